@@ -196,6 +196,55 @@ class Messages(Browsing):
         self.assertEqual(amend.value.post_data_json, {"queue": "tuned", "settings": changes})
         expect(self.main).to_contain_text("doubles from 2 s to 1 h")
 
+    def test_a_policy_that_destroys_present_messages_asks_again(self) -> None:
+        self.bury("aged", "no")
+        self.node("queue/send-batch", queue="aged", messages=[{"body": {"text": "old"}}] * 4)
+        self.node("queue/amend", queue="aged", settings={"overflow": "drop_oldest"})
+        self.open("queues/aged")
+        expect(self.main).to_contain_text("drops its oldest")
+        for label, text, question in [
+            ("Ready messages expire after", "1 ms", "4 ready messages"),
+            ("Dead messages go after", "1 ms", "1 dead message"),
+            ("Most messages", "2", "the oldest 4 of its 5 messages"),
+            ("Most bytes", "1 B", "of its 5 messages"),
+        ]:
+            self.button("Change the policy").click()
+            self.dialog.get_by_role("textbox", name=label).fill(text)
+            self.dialog.get_by_role("button", name="Save").click()
+            expect(self.dialog).to_contain_text(question)
+            self.dialog.get_by_role("button", name="Go back").click()
+        self.assertEqual(self.counts("aged", "ready", "dead"), [4, 1])
+        self.button("Change the policy").click()
+        self.dialog.get_by_role("textbox", name="Ready messages expire after").fill("1 ms")
+        self.dialog.get_by_role("textbox", name="Dead-letter queue").fill("nowhere")
+        self.dialog.get_by_role("button", name="Save").click()
+        self.confirm("for good", "Save and lose them")
+        self.expect_toast("stay here until nowhere is declared")
+        expect(self.main.get_by_role("link", name="Ready 0")).to_be_visible()
+
+    def test_the_deletion_of_one_message_spares_it_if_it_has_changed(self) -> None:
+        job = self.bury("single", "no")
+        self.open("queues/single?state=dead")
+        self.button(f"Delete: message {job}").click()
+        expect(self.dialog).to_contain_text("for good")
+        self.node("queue/run", queue="single", job={"id": job})
+        self.dialog.get_by_role("button", name="Delete the message").click()
+        expect(self.dialog.get_by_role("alert")).to_contain_text("has changed")
+        self.assertEqual(self.counts("single", "ready"), [1])
+
+    def test_a_dead_letter_leads_to_its_traceback_and_the_original_offers_no_action(self) -> None:
+        self.node("queue/declare", queue="kept")
+        # Another test counts the dead letters of the cluster.
+        self.addCleanup(self.node, "queue/remove", queue="kept")
+        self.bury("left", "no luck")
+        self.node("queue/amend", queue="left", settings={"dead_to": "kept"})
+        self.open("queues/kept")
+        self.main.get_by_role("link", name=re.compile("^Message ")).click()
+        self.main.get_by_role("link", name="attempts and traceback").click()
+        expect(self.main).to_contain_text("Traceback of no luck")
+        expect(self.main).to_contain_text("It has moved to")
+        expect(self.button("Retry").or_(self.button("Delete"))).to_have_count(0)
+
     def test_during_an_upgrade_messages_are_listed_and_nothing_is_purged(self) -> None:
         job = self.bury("early", "no such address", "an old body")
         refusal = {"code": "InvalidArgument", "detail": "SearchMessages needs feature level 4, and the cluster has 3"}

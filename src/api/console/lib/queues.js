@@ -31,7 +31,7 @@ export const TRAFFIC = [
  */
 export const queueHref = (line) =>
   href(["queues", line.queue], {
-    state: line.failing && line.retrying ? "retrying" : STATE_NAMES.find((state) => countOf(line, state) > 0),
+    state: [...(line.failing ? STATE_NAMES.filter(canRetry) : []), ...STATE_NAMES].find((state) => countOf(line, state) > 0),
   });
 
 /** The queue of which this may be a partition. */

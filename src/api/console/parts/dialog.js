@@ -48,7 +48,7 @@ export const field = (label, control, hint) => h("label.field", h("span", label)
 /**
  * Asks before an action. An error leaves the question open.
  * @param {{ title: string, text: Child, fields?: Child, verb: string, destroys?: boolean }} question
- * @param {(values: Record<string, string>) => Promise<string>} action Gets the fields by name, and returns what it has done.
+ * @param {(values: Record<string, string>) => Promise<string>} action Gets the fields by name, and returns what it has done: nothing if it asks again.
  */
 export function ask({ title, text, fields, verb, destroys }, action) {
   const key = made++;
@@ -77,7 +77,8 @@ export function ask({ title, text, fields, verb, destroys }, action) {
     const isOpen = () => dialog.open && form.isConnected;
     draw(true);
     try {
-      toast("good", await action(/** @type {Record<string, string>} */ (Object.fromEntries(new FormData(form)))));
+      const done = await action(/** @type {Record<string, string>} */ (Object.fromEntries(new FormData(form))));
+      if (done) toast("good", done);
       if (isOpen()) closeDialog();
     } catch (error) {
       const { message } = /** @type {Error} */ (error);

@@ -44,7 +44,8 @@ const client = ({ client, identity }) => [client, identity && h("span.muted", ` 
 function askToForce(lock, { holders, holders_total }) {
   if (holders.length === 0) throw new Error(`nobody holds ${lock} any more`);
   const grants = holders.map(({ client, token, held_ms }) => `${client}, with token ${token}, for ${age(held_ms)}`);
-  if (holders_total > holders.length) grants.push(`but not ${counted(holders_total - holders.length, "later holder")}`);
+  if (holders_total > holders.length)
+    grants.push(`of ${counted(holders_total - holders.length, "further holder")}, those with such a token`);
   ask(
     {
       title: `Force-release ${lock}?`,

@@ -48,13 +48,16 @@ export function messageView(queue, id) {
         [queue, href(["queues", queue], { state })],
       ],
       badges: word && (state ? badge(STATES[state], state) : outcome(word === "gone" && ended ? ended.outcome : word)),
-      actions: state && jobButtons(queue, id, state, ""),
+      actions: state && !shown.data?.moved_to && jobButtons(queue, id, state, ""),
     }),
     loaded(
       shown,
       (job) => [
         why(job, ended),
-        state && state !== "dead" && job.content?.failure && lastFailure(job.content.failure),
+        state &&
+          state !== "dead" &&
+          job.content?.failure &&
+          lastFailure(job.content.failure, state === "retrying" ? {} : job.content.headers),
         h(
           "div.split",
           h(
@@ -102,9 +105,14 @@ function why({ state, summary, message, moved_to }, ended) {
   return notice(ended?.outcome === "done" ? "good" : "info", "The message is not in its queue. ", moved || fate);
 }
 
-/** @param {Failure} failure */
-const lastFailure = ({ reason, at_ms }) =>
-  notice("warning", ["Its last failure", at_ms && [" was ", moment(at_ms)]], h("p", h("code", reason)));
+/** @param {Failure} failure @param {Record<string, string>} headers Those of a dead letter name the message that has died. */
+function lastFailure({ reason, at_ms }, headers) {
+  const [, id, queue] = (headers["trine:died_of"] && headers["trine:earlier"]?.match(/^(\d+)@(.+)/)) || [];
+  if (!id) return notice("warning", ["Its last failure", at_ms && [" was ", moment(at_ms)]], h("p", h("code", reason)));
+  const link = h("a", { href: href(["queues", queue, id]) }, "attempts and traceback");
+  const title = [`It died in ${visible(queue)}`, at_ms && [", and came here ", moment(at_ms)], ". "];
+  return notice("warning", title, h("span.muted", "That queue keeps its ", link, "."), h("p", h("code", reason)));
+}
 
 /** @param {string} queue @param {Job} job @param {FinishedJob | undefined} ended @param {number} passedMs */
 function details(queue, { state, message, content, unique, join }, ended, passedMs) {

@@ -58,9 +58,9 @@ export function messages(queue, state, shown, narrower) {
   const title = find ? "Found messages" : `${STATES[state ?? "ready"]} messages`;
   if (!may("queue:take", queue)) return card(title, null, forbidden(`queue:take ${queue}`, "these messages"));
   const by = chosenField();
-  if (find && by === "id" && !/^\s*[1-9]\d{0,14}\s*$/.test(find))
-    return card(title, null, empty("search", "That is no id", "An id is a number, such as 41."));
-  const criteria = { queue, state, cause, ...(find && (by === "id" ? { ids: [Number(find)] } : { [by]: find })) };
+  const [, id] = find?.match(/^\s*([1-9]\d{0,14})(?:#\d+)?\s*$/) ?? [];
+  if (find && by === "id" && !id) return card(title, null, empty("search", "That is no id", "An id is a number, such as 41."));
+  const criteria = { queue, state, cause, ...(find && (by === "id" ? { ids: [Number(id)] } : { [by]: find })) };
   const list = JSON.stringify([criteria, after]);
   if (choice.list !== list) choice = { list, keys: new Set() };
   const found = listing(criteria, after, choice.keys.size > 0);
@@ -161,7 +161,15 @@ function columns(queue, state, passedMs) {
         ? ["Age", (message) => age(message.age_ms + passedMs)]
         : [state === "in_flight" ? "Times out in" : "Due in", ({ due_in_ms }) => (due_in_ms ? age(due_in_ms - passedMs) : "–")];
   return [
-    { title: "Id", cell: (it) => h("a.row", { href: href(["queues", home(it), it.id]), "aria-label": `Message ${it.id}` }, it.id) },
+    {
+      title: "Id",
+      cell: (it) =>
+        h(
+          "a.row",
+          { href: href(["queues", home(it), it.id]), "aria-label": `Message ${it.id}` },
+          partitionName(String(it.id), it.partition),
+        ),
+    },
     {
       title: "Body",
       class: "main fills",

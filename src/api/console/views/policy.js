@@ -162,8 +162,48 @@ const USUAL = {
   back_off: "none, unless a message brings one",
 };
 
-/** @param {Queue} shown @returns {Record<string, unknown>} */
+/** @param {Queue} shown @returns {Record<string, any>} */
 const settingsOf = ({ policy, limits, profile }) => ({ ...policy, ...limits, dead_to: profile?.dead_to });
+
+/**
+ * A sentence for each way in which the changes remove messages that the queue has now.
+ * @param {Queue} shown
+ * @param {Record<string, any>} changes
+ */
+function lossesOf(shown, changes) {
+  const { age_ms_max, expired, dead_ms_max, overflow, messages_max, bytes_max } = Object.assign(settingsOf(shown), changes);
+  const has = (/** @type {string[]} */ ...names) => names.some((name) => name in changes);
+  const total = shown.ready + shown.in_flight + shown.delayed + shown.dead;
+  const drops = has("overflow", "messages_max", "bytes_max") && overflow === "drop_oldest";
+  const [expires, all] = [has("age_ms_max", "expired") && expired !== "bury", counted(total, "message")];
+  return [
+    expires &&
+      age_ms_max > 0 &&
+      shown.oldest_ready_ms >= age_ms_max &&
+      `Of ${counted(shown.ready, "ready message")}, those older than ${duration(age_ms_max)} expire at once.`,
+    has("dead_ms_max") &&
+      dead_ms_max > 0 &&
+      shown.dead > 0 &&
+      `Of ${counted(shown.dead, "dead message")}, those that died more than ${duration(dead_ms_max)} ago go at once.`,
+    drops &&
+      messages_max > 0 &&
+      total >= messages_max &&
+      `The next message drops the oldest ${count(total - messages_max + 1)} of its ${all}.`,
+    drops &&
+      bytes_max > 0 &&
+      shown.bytes >= bytes_max &&
+      `The next message drops the oldest of its ${all}, until ${bytes(shown.bytes)} are down to ${bytes(bytes_max)}.`,
+  ].filter(Boolean);
+}
+
+/** @param {string} queue @param {Record<string, any>} settings */
+async function amend(queue, settings) {
+  await call("queue/amend", { queue, settings });
+  const { dead_to } = settings;
+  const target = dead_to && (await call("queue/show", { queue: dead_to }).catch(() => undefined));
+  const warning = target?.declared === false ? ` Dead messages stay here until ${dead_to} is declared.` : "";
+  return `Changed ${counted(Object.keys(settings).length, "setting")} of ${queue}.${warning}`;
+}
 
 /** @param {Queue} shown */
 function edit(shown) {
@@ -191,8 +231,12 @@ function edit(shown) {
         }
       });
       if (changes.length === 0) return "Nothing has changed.";
-      await call("queue/amend", { queue, settings: Object.fromEntries(changes) });
-      return `Changed ${counted(changes.length, "setting")} of ${queue}.`;
+      const settings = Object.fromEntries(changes);
+      const losses = lossesOf(await call("queue/show", { queue }), settings);
+      if (losses.length === 0) return amend(queue, settings);
+      const text = `${losses.join(" ")} They are gone for good, and the rule holds for later messages too.`;
+      ask({ title: `Lose messages of ${queue}?`, text, verb: "Save and lose them", destroys: true }, () => amend(queue, settings));
+      return "";
     },
   );
 }

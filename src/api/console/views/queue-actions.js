@@ -68,6 +68,8 @@ export function jobButtons(queue, id, state, kind) {
         destroys: true,
       },
       async () => {
+        if (state === "dead" && (await call("queue/state", { queue, job: { id } })).state !== "dead")
+          throw new Error("the message has changed: it is no longer dead, and stays");
         await call("queue/cancel", { queue, job: { id } });
         return `Removed message ${id}.`;
       },
