@@ -33,7 +33,8 @@ pub fn cause_of(reason: &str) -> String {
             let words: Vec<_> = masked(reason).split_whitespace().take(CUT_WORDS).map(str::to_owned).collect();
             words.join(" ") + " *"
         }
-        None => masked(reason),
+        // A reason that is only a code, such as ORA-12541, has nothing else to tell it from others.
+        None => Some(masked(reason)).filter(|cause| cause != "*").unwrap_or_else(|| reason.to_owned()),
     };
     if cause.len() > REASON_BYTES_MAX {
         while cause.len() >= REASON_BYTES_MAX {
@@ -70,21 +71,40 @@ fn masked(text: &str) -> String {
         if let Some((_, behind)) = quoted {
             cause.extend([first, '*', first]);
             rest = behind;
+        } else if first.is_control() {
+            // A cause is typed on one line.
+            cause.push_str(" * ");
+            rest = after.trim_start_matches(|it: char| it.is_whitespace() || it.is_control());
         } else if ends_word(first) {
             cause.push(first);
             rest = after;
         } else {
             let (whole, behind) = rest.split_at(rest.find(ends_word).unwrap_or(rest.len()));
             let word = whole.trim_end_matches(['.', ':', '!', '?']);
-            cause.extend([if is_id(word) { "*" } else { word }, &whole[word.len()..]]);
+            let varies = is_id(word) && !is_code(word, &cause);
+            cause.extend([if varies { "*" } else { word }, &whole[word.len()..]]);
             rest = behind;
         }
     }
     cause
 }
 
+/// Chinese, Japanese and Thai have no spaces between words, so each of their letters stands alone.
 fn ends_word(letter: char) -> bool {
-    letter.is_whitespace() || ",;=()[]{}<>\"".contains(letter)
+    let stands_alone = matches!(letter, '\u{e00}'..='\u{e4f}' | '\u{3000}'..='\u{9fff}');
+    stands_alone || letter.is_whitespace() || letter.is_control() || ",;=()[]{}<>\"，：".contains(letter)
+}
+
+/// Whether a word is a name such as EC2, or the status that the text before it announces.
+fn is_code(word: &str, before: &str) -> bool {
+    let before = before.trim_end_matches([' ', ':', '=', '"']).rsplit([' ', '"', '(', '_']).next().unwrap_or_default();
+    match word.as_bytes() {
+        [b'1'..=b'5', b'0'..=b'9', b'0'..=b'9'] => {
+            ["http", "status", "code"].iter().any(|it| before.eq_ignore_ascii_case(it))
+        }
+        [name @ .., b'0'..=b'9'] => !name.is_empty() && name.iter().all(u8::is_ascii_uppercase),
+        _ => false,
+    }
 }
 
 /// Whether a word is a number, an address, a path, or a hash that happens to lack digits.
@@ -112,6 +132,10 @@ mod tests {
             ("order42: id=0f8fad5b-d9cb-469f, hash deadbeef", "*: id=*, hash *"),
             (r#"status {"error":"rate_limited","id":"a1"}"#, r#"status {"error":"rate_limited","id":"*"}"#),
             ("订单 ４２ 失败", "订单 * 失败"),
+            ("用户123不存在", "用户*不存在"),
+            ("ORA-12541", "ORA-12541"),
+            ("S3 gave HTTP 503 for 404, status: 429", "S3 gave HTTP 503 for *, status: 429"),
+            ("Error: boom\n    at run (/app/w.js:10:5)", "Error: boom * at run (*)"),
             ("the bank is down", "the bank is down"),
             ("", ""),
         ] {

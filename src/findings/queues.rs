@@ -6,7 +6,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_protocol::cause::cause_of;
 use trine_protocol::operations::Call;
 use trine_protocol::queue::{Flow, ListQueues, QueueLine};
 use trine_protocol::words::counted;
@@ -52,7 +51,7 @@ pub(crate) struct Trouble {
     /// The message that loops.
     pub(crate) id: Option<u64>,
     pub(crate) sentence: String,
-    /// A few words for a finding. They have causes in place of reasons, because a finding may go into a support bundle.
+    /// A few words for a finding. They quote no reason, because a finding may go into a support bundle.
     brief: String,
 }
 
@@ -100,11 +99,11 @@ impl Survey {
         };
         let messages_are = |count| counted(count, "message is", "messages are");
         if let Some(failing) = &health.failing {
-            let brief = format!("since {} ago: {}", span(failing.for_ms), cause_of(&failing.reason));
+            let brief = format!("for {}", span(failing.for_ms));
             add(TroubleKind::Failing, health.retrying, Some(failing.for_ms), failing.to_string(), brief);
         }
         if let Some(looping) = &health.looping {
-            let brief = format!("message {}, {} times: {}", looping.id, looping.attempts, cause_of(&looping.reason));
+            let brief = format!("message {}, {} times", looping.id, looping.attempts);
             add(TroubleKind::Looping, looping.attempts.into(), Some(looping.for_ms), looping.to_string(), brief);
         }
         if line.flow == Flow::Paused {

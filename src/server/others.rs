@@ -24,8 +24,10 @@ use super::roster_task;
 /// Timeout for the answers of the other nodes, so that a hanging node does not delay the rest.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Concurrent surveys about keys. Each opens a connection to every node; one more is refused with `Overloaded`.
-/// A timeline, and the note or the hold of a backup, counts as one, and waits for its turn.
+/// The note or the hold of a backup counts as one, and waits for its turn.
 const KEY_SURVEYS_MAX: usize = 4;
+/// Concurrent surveys for timelines; one more waits. They have their own, so that open consoles hold up no backup.
+const TIMELINES_MAX: usize = 8;
 
 /// The last survey of a question that is the same for all clients. The next one holds its lock.
 #[derive(Debug, Default)]
@@ -42,12 +44,13 @@ pub(super) struct Others {
     statuses: Arc<Mutex<Round>>,
     activities: Arc<Mutex<Round>>,
     key_surveys: Arc<Semaphore>,
+    timelines: Arc<Semaphore>,
 }
 
 impl Others {
     pub(super) fn new(arrivals: Arrivals, outbox: Outbox) -> Self {
-        let key_surveys = Arc::new(Semaphore::new(KEY_SURVEYS_MAX));
-        Self { arrivals, outbox, statuses: Arc::default(), activities: Arc::default(), key_surveys }
+        let [key_surveys, timelines] = [KEY_SURVEYS_MAX, TIMELINES_MAX].map(|max| Arc::new(Semaphore::new(max)));
+        Self { arrivals, outbox, statuses: Arc::default(), activities: Arc::default(), key_surveys, timelines }
     }
 
     /// The nodes of a roster, each with its incarnation. The roster itself has none for a founder.
@@ -74,8 +77,12 @@ impl Others {
         let mut last = match question {
             Question::Status => self.statuses.lock().await,
             Question::Activity => self.activities.lock().await,
-            Question::Note(_) | Question::Hold(_) | Question::Timeline(_) => {
+            Question::Note(_) | Question::Hold(_) => {
                 let _permit = self.key_surveys.acquire().await;
+                return Ok(self.ask(own, question).await);
+            }
+            Question::Timeline(_) => {
+                let _permit = self.timelines.acquire().await;
                 return Ok(self.ask(own, question).await);
             }
             Question::Line(_) => {

@@ -234,6 +234,15 @@ async fn a_removal_names_its_number_first_and_then_takes_no_more() {
     node.trine("queue search q --text nothing").await.fails(NOTHING, &["2 of 2 looked at"]);
     node.trine("queue remove q --accept-loss --text=").await.rejects_arguments("--text");
     assert_eq!(node.ok("queue retry q").await, "retried 2");
+    assert!(node.trine("queue remove nosuch --accept-loss").await.errors.contains("nosuch"));
+
+    node.ok("queue declare p --partitions 2").await;
+    node.ok("queue push p#1 body").await;
+    let id = node.ok("queue search p").await.lines().last().unwrap().split_whitespace().next().unwrap().to_owned();
+    let asked = node.trine(&format!("queue remove p --id {}", id.trim_end_matches("#1"))).await;
+    assert!(asked.errors.contains("belongs to one partition"), "{}", asked.errors);
+    node.trine(&format!("queue remove p --id {id} --id 1#0")).await.fails(USAGE, &["one partition"]);
+    assert_eq!(node.ok(&format!("queue remove p --id {id} --accept-loss")).await, "removed 1");
     assert_eq!(node.trine("queue finished q --json").await.json()["tasks"][0]["dead"], 4);
     assert!(node.ok("queue traffic q").await.contains("ago"));
     assert!(node.ok("cluster timeline").await.contains("node1 has started"));

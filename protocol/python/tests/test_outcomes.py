@@ -373,6 +373,13 @@ class Outcomes(IsolatedAsyncioTestCase):
             self.assertLessEqual(len(reason.encode()), wire.REASON_BYTES_MAX)
             self.assertRegex(reason, rf"^ValueError: {text[:3]}.* \[at test_outcomes\.py:\d+ in raising.*\]$")
 
+    def test_the_place_of_a_reason_is_in_the_program_and_not_in_a_library(self) -> None:
+        try:
+            json.loads("x")
+        except ValueError as error:
+            reason = reason_of(error)
+        self.assertRegex(reason, r"^JSONDecodeError: .* \[at test_outcomes\.py:\d+ in test_the_place")
+
     def test_a_reason_names_the_first_cause(self) -> None:
         def chain(*errors: BaseException) -> str:
             for error, cause in itertools.pairwise(errors):

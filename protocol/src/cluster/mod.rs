@@ -1,8 +1,10 @@
 //! Messages about the cluster, its sessions and its health.
 //!
 //! A session belongs to one group, and a change of members to the first. The asked node answers most other requests
-//! itself, or after it has asked the other nodes, so those work without a leader. `timeline` has the last hour of the
-//! cluster.
+//! itself, or after it has asked the other nodes, so those work without a leader.
+//!
+//! `timeline` has the last hour of the cluster. Each node keeps its own part in memory, so that part is lost with a
+//! restart.
 
 mod timeline;
 

@@ -82,15 +82,22 @@ impl Cursor {
     /// Takes one step in a partition. The first step of a search finds out how many there are.
     async fn step(&mut self, node: &dyn Call, search: &SearchMessages, number: usize) -> Result<MessagesFound, Error> {
         loop {
+            // A list shows the partition of each message. A count or a change would take all that share an id.
+            if self.parts.len() > 1 && !search.filter.ids.is_empty() && search.wants != Wanted::Messages {
+                let why = format!("an id belongs to one partition: name it, such as '{}'", self.name(&search.queue, 0));
+                return Err(Error::new(ErrorCode::QueuePartitioned, why).with_hint(self.parts.len().to_string()));
+            }
             let Part { as_of, place } = self.parts.get(number).copied().unwrap_or_default();
+            let began = Some(as_of).filter(|as_of| as_of.id > 0);
             // A list shows the messages as they are now.
-            let as_of = Some(as_of).filter(|as_of| as_of.id > 0 && search.wants != Wanted::Messages);
+            let as_of = began.filter(|_| search.wants != Wanted::Messages);
             let after = Some(place).filter(|place| *place != SearchPlace::default());
             let request = SearchMessages { queue: self.name(&search.queue, number), after, as_of, ..search.clone() };
             match ask(node, request).await {
                 Ok(found) => {
                     self.parts.resize(self.parts.len().max(1), Part::default());
-                    self.parts[number] = Part { as_of: found.as_of, place: found.next.unwrap_or(END) };
+                    // A later moment would cover messages that have come behind the search's back.
+                    self.parts[number] = Part { as_of: began.unwrap_or(found.as_of), place: found.next.unwrap_or(END) };
                     return Ok(found);
                 }
                 Err(error) => {
@@ -133,7 +140,7 @@ pub struct Searched {
 /// a page may be empty although more follow.
 ///
 /// # Errors
-/// Those of `SearchMessages`.
+/// Those of `SearchMessages`; `QueuePartitioned` for ids, unless the search lists messages.
 pub async fn search(
     node: &dyn Call,
     search: &SearchMessages,
@@ -265,10 +272,6 @@ impl Changed {
     ) -> Result<(), Error> {
         let picks = self.cursor.step(node, search, number).await?.picks;
         let (queue, chosen) = (self.cursor.name(&search.queue, number), !search.filter.ids.is_empty());
-        if chosen && queue != search.queue {
-            let why = format!("an id belongs to one partition: name it, such as '{queue}'");
-            return Err(Error::new(ErrorCode::QueuePartitioned, why).with_hint(self.cursor.parts.len().to_string()));
-        }
         let (picked, earlier) = (picks.len() as u64, self.cursor.changed.try_into().unwrap_or(u32::MAX));
         if picked > 0 {
             let retry = per_second.map(|per_second| RetryPace { per_second, earlier, chosen });

@@ -169,8 +169,8 @@ impl QueueHealth {
 
 impl std::fmt::Display for Failing {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Self { failed, attempts, reason, .. }, span) = (self, crate::words::span(self.for_ms));
-        write!(formatter, "{failed} of the last {attempts} attempts have failed, since {span} ago; the last: {reason}")
+        let Self { failed, attempts, reason, .. } = self;
+        write!(formatter, "most attempts fail ({failed} of the last {attempts}), the last with: {reason}")
     }
 }
 

@@ -14,7 +14,7 @@ use crate::spec::specs;
 /// Looks at the next [`crate::limits::SEARCH_LOOKS_MAX`] messages of a queue, and at fewer if it reads their bodies.
 /// Repeat it with `after` for the rest. Needs feature level 4.
 ///
-/// Errors: `QueuePartitioned`; `VersionMismatch` if the leader has restarted since `as_of`.
+/// Errors: `QueuePartitioned`; `VersionMismatch` if the leader has restarted since `as_of`, or if that has not come yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SearchMessages {

@@ -96,9 +96,9 @@ pub(crate) enum JobCommand {
 
 /// The id of a job, and its partition if it names one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Id(u64, Option<u32>);
+pub(crate) struct Id(pub(super) u64, pub(super) Option<u32>);
 
-fn id(text: &str) -> Result<Id, String> {
+pub(super) fn id(text: &str) -> Result<Id, String> {
     let (id, number) = partition(text).map_or((text, None), |(id, number)| (id, Some(number)));
     let wrong = |_| format!("'{text}' is not an id, such as 21, or 21#1 in a partition; a key needs --unique");
     Ok(Id(id.parse().map_err(wrong)?, number))
@@ -110,7 +110,7 @@ impl Id {
     }
 
     /// A name with the partition behind it.
-    fn place(self, name: &str) -> String {
+    pub(super) fn place(self, name: &str) -> String {
         self.1.map_or_else(|| name.to_owned(), |number| partition_name(name, number))
     }
 }

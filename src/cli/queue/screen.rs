@@ -43,7 +43,11 @@ pub(super) fn show(QueueShown { line, group, policy, limits, profile }: &QueueSh
     facts.extend((*ready > 0).then(|| ("oldest ready", span(line.oldest_ready_ms))));
     let health = line.health.as_deref().cloned().unwrap_or_default();
     facts.extend(health.paused_ms.map(|ms| ("paused for", span(ms))));
-    facts.extend(health.failing.map(|failing| ("failing", escaped(&failing.to_string()).into_owned())));
+    facts.extend(
+        health
+            .failing
+            .map(|failing| ("failing", escaped(&format!("for {}, {failing}", span(failing.for_ms))).into_owned())),
+    );
     facts.extend(health.looping.map(|looping| ("looping", escaped(&looping.to_string()).into_owned())));
     facts.push(("idle consumers", line.waiting.to_string()));
     facts.push(("policy", if policy.is_some() { "declared" } else { "not declared" }.to_owned()));

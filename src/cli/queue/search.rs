@@ -9,6 +9,7 @@ use trine_protocol::words::counted;
 
 use super::admin::warn_if_missing;
 use super::history::{ago, id_text};
+use super::jobs::{Id, id};
 use crate::api::v1::objects;
 use crate::clock;
 use crate::terminal::client::{ClientArgs, one_of};
@@ -75,9 +76,9 @@ pub(in crate::cli) struct Chosen {
     /// Only messages in this state. `delayed` is `scheduled` and `retrying` together.
     #[arg(long, value_parser = one_of(&STATES))]
     state: Option<SearchState>,
-    /// Only the message with this id; may be repeated.
-    #[arg(long = "id", value_name = "ID")]
-    ids: Vec<u64>,
+    /// Only the message with this id, such as 21, or 21#1 in a partition; may be repeated.
+    #[arg(long = "id", value_name = "ID", value_parser = id)]
+    ids: Vec<Id>,
     /// Only jobs with this unique key.
     #[arg(long, value_parser = NonEmpty::new())]
     unique: Option<String>,
@@ -134,11 +135,21 @@ impl Chosen {
 
     fn filter(&self) -> MessageFilter {
         let mut filter = MessageFilter::of(self.state);
-        filter.ids.clone_from(&self.ids);
+        filter.ids = self.ids.iter().map(|id| id.0).collect();
         let texts = [&self.unique, &self.task, &self.key, &self.tenant, &self.text, &self.cause];
         [filter.unique, filter.task, filter.key, filter.tenant, filter.text, filter.cause] =
             texts.map(|text| text.clone().unwrap_or_default());
         filter
+    }
+
+    /// The queue, or the partition that the ids name.
+    fn place(&self) -> Result<String, Failure> {
+        match self.ids.first() {
+            Some(first) if self.ids.iter().any(|id| id.1 != first.1) => {
+                Err(Failure::usage("the ids have to be of one partition: use a command for each"))
+            }
+            first => Ok(first.map_or_else(|| self.queue.clone(), |id| id.place(&self.queue))),
+        }
     }
 
     async fn search(&self, search: &SearchMessages, cursor: Cursor, within_ms: u64) -> Result<Searched, Failure> {
@@ -152,11 +163,12 @@ impl Chosen {
     }
 
     async fn search_all(&self, wants: Wanted, as_of: Option<Cursor>) -> Result<Searched, Failure> {
-        self.search(&SearchMessages::new(&self.queue, self.filter(), wants), as_of.unwrap_or_default(), u64::MAX).await
+        self.search(&SearchMessages::new(self.place()?, self.filter(), wants), as_of.unwrap_or_default(), u64::MAX)
+            .await
     }
 
     async fn list(&self, count: u32, after: Cursor, within_ms: u64) -> Result<Exit, Failure> {
-        let mut search = SearchMessages::new(&self.queue, self.filter(), Wanted::Messages);
+        let mut search = SearchMessages::new(self.place()?, self.filter(), Wanted::Messages);
         search.count_max = count;
         let searched = self.search(&search, after, within_ms).await?;
         let rest = searched.cursor.next().map(|next| format!("; go on with --after {next}"));
@@ -197,8 +209,9 @@ impl Chosen {
 
     async fn change(&self, per_second: Option<u32>, as_of: Option<Cursor>) -> Result<Exit, Failure> {
         let (connected, cursor) = (self.client.connect().await?, as_of.unwrap_or_default());
-        let changed = operations::change(&connected, &self.queue, self.filter(), per_second, cursor, &|| true).await?;
-        if changed.messages == 0 && per_second.is_some() {
+        let changed =
+            operations::change(&connected, &self.place()?, self.filter(), per_second, cursor, &|| true).await?;
+        if changed.messages == 0 {
             warn_if_missing(&connected, &self.queue).await;
         }
         let verb = if per_second.is_some() { "retried" } else { "removed" };

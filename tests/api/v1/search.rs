@@ -91,6 +91,16 @@ fn a_cause_is_counted_listed_retried_and_removed_in_all_partitions_and_spares_ne
 }
 
 #[test]
+fn the_moment_of_a_search_is_that_of_its_first_page() {
+    let api = Api::start(1);
+    ["a", "b"].into_iter().for_each(|body| drop(api.send("q", body, json!({}))));
+    let next = api.ok("queue/search", json!({ "queue": "q", "count_max": 1 }))["next"].take();
+    api.send("q", "never listed", json!({}));
+    let as_of = api.ok("queue/search", json!({ "queue": "q", "after": next }))["as_of"].take();
+    assert_eq!(api.ok("queue/remove", json!({ "queue": "q", "as_of": as_of }))["messages"], 2);
+}
+
+#[test]
 fn a_failing_queue_is_told_everywhere_until_its_jobs_succeed() {
     let api = Api::start(1);
     for number in 0..6 {
@@ -104,6 +114,7 @@ fn a_failing_queue_is_told_everywhere_until_its_jobs_succeed() {
     assert_eq!(each(&troubles(&api), "/kind"), json!(["failing"]));
     let findings = api.ok("cluster/show", json!({ "queues": true }))["findings"].take();
     assert!(each(&findings, "/check").as_array().unwrap().contains(&json!("failures")), "{findings}");
+    assert!(!findings.to_string().contains("for hook"), "a finding may go into a support bundle: {findings}");
     assert_eq!(api.ok("queue/rank", json!({ "sort": "retrying" }))["sums"]["retrying"], 6);
 
     assert_eq!(api.ok("queue/retry", json!({ "queue": "hooks", "state": "retrying" }))["messages"], 6);

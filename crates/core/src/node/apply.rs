@@ -264,7 +264,7 @@ impl Replica {
         }
         let mut response = answer.with_bodies(&body);
         for delivery in deliveries_of(&mut response).into_iter().flatten() {
-            self.member.machine.queue.note_task(delivery.id, &delivery.body);
+            self.member.machine.queue.learn_task(delivery.id, &delivery.body);
         }
         self.answer(step, reply_to, Ok(response));
     }

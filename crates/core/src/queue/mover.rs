@@ -76,6 +76,8 @@ pub struct Mover {
     /// The first messages up to this id go back to the same queue.
     alike_through: u64,
     per_second: u32,
+    /// The most messages that this round moves.
+    count_max: u32,
     /// The cause of the dead letters that a task takes; None for all messages.
     cause: Option<String>,
     /// The trouble on record.
@@ -183,13 +185,14 @@ impl Mover {
             }
             None => return MoveStep::Retry,
         };
-        let count_max = match self.per_second {
+        self.count_max = match self.per_second {
             _ if !self.trouble.is_empty() => 1,
             0 => BATCH_MAX,
             per_second => (per_second / ROUNDS_PER_SECOND).clamp(1, BATCH_MAX),
         };
         self.rehearsed = (state == MessageState::Ready && !self.trouble.is_empty()).then(|| self.to.clone());
-        self.peek(state, count_max)
+        // The letters of other causes are passed in whole pages, whatever the rate.
+        self.peek(state, if self.cause.is_some() { BATCH_MAX } else { self.count_max })
     }
 
     fn peek(&mut self, state: MessageState, count_max: u32) -> MoveStep {
@@ -215,6 +218,7 @@ impl Mover {
                 return self.skip(last.message.id, true);
             }
             messages.retain(is_wanted);
+            messages.truncate(self.count_max as usize);
         }
         let Some(MovingMessage { message: first, .. }) = messages.first() else {
             return if self.source == Source::DeadLetters {

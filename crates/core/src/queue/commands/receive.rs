@@ -156,6 +156,7 @@ impl State {
             self.forget_body(slot, id);
             self.leave_ready(slot, id);
             self.enter_flight(slot, id, delivery, deadline_ms);
+            self.changes.note(id);
             self.counts.extended += 1;
         }
         Ok(())

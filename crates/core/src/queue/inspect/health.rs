@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use trine_protocol::cause::cause_of;
 use trine_protocol::queue::{Failing, Flow, FurtherCause, Looping, QueueHealth};
-use trine_protocol::words::counted;
+use trine_protocol::words::{counted, span};
 
 use super::queries::Instants;
 use crate::ids::Index;
@@ -47,16 +47,12 @@ impl Attempts {
         self.count = u64::BITS.min(self.count + 1);
     }
 
-    fn mostly_fail(&self) -> bool {
-        self.failures.count_ones() >= FAILURES_MIN && self.failures.count_ones() * 2 > self.count
-    }
-
     fn is_quiet(&self, now_ms: u64) -> bool {
         self.last.as_ref().is_none_or(|last| now_ms.saturating_sub(last.failed_ms) >= QUIET_MS)
     }
 
-    pub(super) fn succeed(&mut self, now_ms: u64) {
-        if self.is_quiet(now_ms) {
+    pub(super) fn succeed(&mut self, now_ms: u64, has_retrying: bool) {
+        if self.is_quiet(now_ms) && !has_retrying {
             self.failures = 0;
         }
         self.push(false);
@@ -70,7 +66,8 @@ impl State {
         let attempts = self.endless_attempts(queue, id);
         let is_worst =
             attempts >= FAILURES_MIN && worst.is_none_or(|it| self.endless_attempts(queue, it.0) <= attempts);
-        let goes_on = queue.attempts.mostly_fail() || queue.attempts.failures & 0xff != 0;
+        let Attempts { failures, count, .. } = &queue.attempts;
+        let goes_on = mostly_fail(failures.count_ones(), *count) || failures & 0xff != 0;
         let begins = !goes_on || (queue.attempts.is_quiet(now_ms) && attempts_of(queue, id) <= 1);
         let attempts = &mut self.queues[slot].attempts;
         attempts.push(true);
@@ -95,18 +92,22 @@ impl State {
 
     fn failing(&self, now: Instants, queue: &Queue) -> Option<Failing> {
         let Attempts { failures, count, last } = &queue.attempts;
-        let retrying = queue.retrying.len() as u64;
-        if *count < FAILURES_MIN && failures.count_ones() == *count && retrying >= FAILURES_MIN.into() {
-            // The replica has restarted, and has only the messages to go by.
-            let oldest = self.attributes.get(queue.retrying.first()?).and_then(|it| it.history.first());
-            let for_ms = oldest.map_or(0, |attempt| now.span_ms.saturating_sub(attempt.ended_ms));
-            let reason = self.failure_of(queue, *queue.retrying.last()?)?.0.to_owned();
-            return Some(Failing { failed: retrying, attempts: retrying, for_ms, reason });
+        let retrying = u32::try_from(queue.retrying.len()).unwrap_or(u32::MAX);
+        // A replica that has restarted has not seen the failures of the messages that retry.
+        let unseen = retrying.saturating_sub(failures.count_ones()).min(u64::BITS - count);
+        let (failed, attempts) = (failures.count_ones() + unseen, count + unseen);
+        if !mostly_fail(failed, attempts) || (retrying == 0 && queue.attempts.is_quiet(now.stamp_ms)) {
+            return None;
         }
-        let lasts = retrying > 0 || !queue.attempts.is_quiet(now.stamp_ms);
-        let last = last.as_ref().filter(|_| lasts && queue.attempts.mostly_fail())?;
-        let (failed, for_ms) = (failures.count_ones().into(), now.stamp_ms.saturating_sub(last.began_ms));
-        Some(Failing { failed, attempts: (*count).into(), for_ms, reason: last.reason.clone() })
+        let (for_ms, reason) = match last.as_deref().filter(|_| unseen == 0) {
+            Some(last) => (now.stamp_ms.saturating_sub(last.began_ms), last.reason.as_str()),
+            None => {
+                let oldest = self.attributes.get(queue.retrying.first()?).and_then(|it| it.history.first());
+                let for_ms = oldest.map_or(0, |attempt| now.span_ms.saturating_sub(attempt.ended_ms));
+                (for_ms, self.failure_of(queue, *queue.retrying.last()?)?.0)
+            }
+        };
+        Some(Failing { failed: failed.into(), attempts: attempts.into(), for_ms, reason: reason.to_owned() })
     }
 
     fn looping(&self, now: Instants, queue: &Queue) -> Option<Looping> {
@@ -142,7 +143,7 @@ impl State {
         let wait = counted(queue.retrying.len() as u64, "message waits", "messages wait");
         let retrying = causes.into_iter().max_by_key(|(_, count)| *count);
         let sentences = [
-            ("Failing", self.failing(now, queue).map(|failing| failing.to_string())),
+            ("Failing", self.failing(now, queue).map(|it| format!("for {}, {it}", span(it.for_ms)))),
             ("Looping", self.looping(now, queue).map(|looping| looping.to_string())),
             ("Retrying", retrying.map(|(cause, _)| format!("{wait} to retry, {mostly}after: {cause}"))),
         ];
@@ -150,6 +151,10 @@ impl State {
             |(kind, sentence): (&str, _)| Some(FurtherCause { kind: kind.into(), sentence: sentence?, ends_in_ms: 0 });
         sentences.into_iter().filter_map(cause).collect()
     }
+}
+
+fn mostly_fail(failed: u32, attempts: u32) -> bool {
+    failed >= FAILURES_MIN && failed * 2 > attempts
 }
 
 fn attempts_of(queue: &Queue, id: Index) -> u32 {

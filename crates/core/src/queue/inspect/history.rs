@@ -131,8 +131,14 @@ impl State {
         self.note_task(id, body);
     }
 
-    /// Notes the task of a message, unless that has left its queue.
-    pub fn note_task(&mut self, id: Index, body: &[u8]) {
+    /// Learns the task of a message that was sent before this replica's start, from the body of its delivery.
+    pub fn learn_task(&mut self, id: Index, body: &[u8]) {
+        if id < self.changes.first_id && self.histories.task(id).is_none() {
+            self.note_task(id, body);
+        }
+    }
+
+    fn note_task(&mut self, id: Index, body: &[u8]) {
         let Some((name, message)) = task_of(body).and_then(|name| Some((name, self.messages.get(id)?))) else { return };
         let mut task = None;
         self.histories.with(&self.queues[message.slot].name, self.jobs.now.span_ms, |it| task = it.task(name));
@@ -161,7 +167,7 @@ impl State {
         let (queue, Instants { stamp_ms, span_ms }) = (&mut self.queues[slot], self.jobs.now);
         if outcome == JobState::Done {
             queue.traffic.acknowledged += 1;
-            queue.attempts.succeed(stamp_ms);
+            queue.attempts.succeed(stamp_ms, !queue.retrying.is_empty());
         } else if outcome != JobState::Dead && queue.dead.contains(&id) {
             return;
         }

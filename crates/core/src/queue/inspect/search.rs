@@ -36,6 +36,8 @@ pub(in crate::queue) const NO_REASON: &str = "no reason was given";
 pub(crate) struct Changes {
     /// The first token for which `tokens` is complete.
     first_token: u64,
+    /// Messages with lower ids were restored from records.
+    pub(super) first_id: Index,
     /// The index of the current entry, its first id and its token.
     index: Index,
     id: Index,
@@ -44,7 +46,7 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// Notes that a message has become ready, delayed or dead.
+    /// Notes that a message has changed its state without a new delivery.
     pub(in crate::queue) fn note(&mut self, id: Index) {
         if id < self.id {
             self.tokens.insert(id, self.token);
@@ -77,7 +79,7 @@ impl Scan {
 
     /// The answer. `fill` adds its body and headers to a message, and returns None if the message is gone.
     pub fn finish(mut self, fill: &dyn Fn(PeekedMessage) -> Option<PeekedMessage>) -> MessagesFound {
-        let needles = needles(&self.request.filter.text);
+        let needle = self.request.filter.text.to_lowercase();
         for (found, examined) in std::mem::take(&mut self.unread) {
             let Some(message) = fill(found.message) else { continue };
             let died_of = Header::find(&message.attributes.headers, Header::DIED_OF);
@@ -91,7 +93,7 @@ impl Scan {
             let MessageFilter { task, cause, .. } = &self.request.filter;
             if (task.is_empty() || *task == found.task)
                 && (cause.is_empty() || found.failure.as_ref().is_some_and(|it| has_cause(&it.reason, cause)))
-                && (needles.is_empty() || has_text(&found, &needles))
+                && (needle.is_empty() || has_text(&found, &needle))
             {
                 let PeekedMessage { id, token, state, .. } = found.message;
                 self.tally(Pick { id, token, state }, || found.failure.clone());
@@ -139,21 +141,26 @@ impl Scan {
     }
 }
 
-/// The forms of a text in lower case: as it is, and as JSON may escape it.
-fn needles(text: &str) -> Vec<String> {
-    let escaped = |text: &str| {
-        let unit = |unit: u16| match u8::try_from(unit).map(char::from) {
-            Ok(letter @ ('"' | '\\')) => format!("\\{letter}"),
-            Ok(letter) if letter.is_ascii() => letter.to_ascii_lowercase().to_string(),
-            _ => format!("\\u{unit:04x}"),
+/// A text without the escapes of JSON. One that is broken stays.
+fn unescaped(text: &str) -> String {
+    let (mut units, mut rest) = (Vec::new(), text);
+    while let Some((plain, escape)) = rest.split_once('\\') {
+        let hex = escape.strip_prefix('u').and_then(|digits| u16::from_str_radix(digits.get(..4)?, 16).ok());
+        let (unit, length) = match (hex, escape.bytes().next()) {
+            (Some(unit), _) => (unit, 5),
+            (_, Some(b'n')) => (b'\n'.into(), 1),
+            (_, Some(b't')) => (b'\t'.into(), 1),
+            (_, Some(byte @ (b'"' | b'/' | b'\\'))) => (byte.into(), 1),
+            _ => (b'\\'.into(), 0),
         };
-        text.encode_utf16().map(unit).collect()
-    };
-    let lower = text.to_lowercase();
-    BTreeSet::from([escaped(text), escaped(&lower), lower]).into_iter().filter(|needle| !needle.is_empty()).collect()
+        units.extend(plain.encode_utf16().chain([unit]));
+        rest = &escape[length..];
+    }
+    String::from_utf16_lossy(&units) + rest
 }
 
-fn has_text(FoundMessage { message, unique, failure, .. }: &FoundMessage, needles: &[String]) -> bool {
+/// `needle` is in lower case.
+fn has_text(FoundMessage { message, unique, failure, .. }: &FoundMessage, needle: &str) -> bool {
     let body = String::from_utf8_lossy(&message.body);
     let reasons = message.history.iter().filter_map(|attempt| match &attempt.end {
         AttemptEnd::GivenBack(reason) => Some(reason),
@@ -163,17 +170,15 @@ fn has_text(FoundMessage { message, unique, failure, .. }: &FoundMessage, needle
     let names = [unique, &message.attributes.key, &message.attributes.tenant];
     let others = names.into_iter().chain(failure.iter().map(|it| &it.reason)).chain(reasons).chain(headers);
     let mut texts = std::iter::once(&*body).chain(others.map(String::as_str)).filter(|text| !text.is_empty());
-    texts.any(|text| {
-        let text = text.to_lowercase();
-        needles.iter().any(|needle| text.contains(needle))
-    })
+    let has = |text: &str| text.to_lowercase().contains(needle);
+    texts.any(|text| has(text) || (text.contains('\\') && has(&unescaped(text))))
 }
 
 impl State {
     /// Starts an entry. Without this call, a search cannot tell which messages have changed.
     pub fn begin_entry(&mut self, at: At) {
         if self.changes.index == 0 {
-            self.changes.first_token = at.token().saturating_sub(1);
+            (self.changes.first_token, self.changes.first_id) = (at.token().saturating_sub(1), self.first_id(at));
         }
         (self.changes.index, self.changes.id, self.changes.token) = (at.index, self.first_id(at), at.token());
     }
@@ -190,6 +195,12 @@ impl State {
             return Err(Error::new(VersionMismatch, why));
         }
         let moment = Moment { id: self.changes.index + 1 + self.id_skew(), token: self.changes.token };
+        if as_of.is_some_and(|as_of| as_of.id > moment.id || as_of.token > moment.token) {
+            return Err(Error::new(
+                VersionMismatch,
+                "as_of is from a count of another queue or partition: count again",
+            ));
+        }
         let found = MessagesFound { as_of: as_of.unwrap_or(moment), ..MessagesFound::default() };
         let (causes, unread) = (BTreeMap::new(), Vec::new());
         let mut scan = Scan { request: request.clone(), date_ahead_ms, now, found, causes, unread };
@@ -260,7 +271,7 @@ impl State {
     fn candidates<'a>(
         &'a self,
         queue: &'a Queue,
-        SearchMessages { filter, wants, after, .. }: &'a SearchMessages,
+        SearchMessages { filter, wants, after, as_of, .. }: &'a SearchMessages,
     ) -> Box<dyn Iterator<Item = SearchPlace> + 'a> {
         let rises = matches!(wants, Wanted::Count | Wanted::Picks);
         let mut named = BTreeSet::from_iter(filter.ids.iter().copied());
@@ -294,7 +305,9 @@ impl State {
             }
         };
         let start = after.map_or(if rises { 0 } else { Index::MAX }, |place| place.id);
-        Box::new(std::iter::successors(Some(start), next).skip(1).map(|id| SearchPlace { order: 0, id }))
+        let end = as_of.filter(|_| rises).map_or(Index::MAX, |as_of| as_of.id);
+        let ids = std::iter::successors(Some(start), next).skip(1).take_while(move |id| *id < end);
+        Box::new(ids.map(|id| SearchPlace { order: 0, id }))
     }
 
     /// Why a message has died or last failed, and the span time of that; 0 if that is unknown.

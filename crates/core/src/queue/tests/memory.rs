@@ -14,6 +14,9 @@ const MESSAGES: u64 = 500_000;
 /// Environment variable that makes this process a probe, with this number of queues.
 const PROBE: &str = "TRINE_TEST_QUEUE_MEMORY";
 
+/// In the probe with this number of queues, the messages are the jobs of a task.
+const WITH_TASKS: u64 = 2;
+
 fn at(index: u64) -> At {
     At { index, stamp_ms: index, span_ms: 0, generation: 0, token_floor: 0 }
 }
@@ -24,7 +27,9 @@ fn probe(queues: u64) {
     let mut state = State::default();
     for index in 1..=MESSAGES {
         let queue = format!("queue-{:09}", index % queues);
-        let enqueue = Enqueue { queue, body: Bytes::copy_from_slice(&index.to_be_bytes()), ..Enqueue::default() };
+        let body =
+            if queues == WITH_TASKS { r#"{"task":"t"}"#.into() } else { Bytes::copy_from_slice(&index.to_be_bytes()) };
+        let enqueue = Enqueue { queue, body, ..Enqueue::default() };
         state.apply(at(index), &Command::Enqueue(enqueue)).unwrap();
         if index % 10_000 == 0 {
             state.take_changes();
@@ -64,7 +69,7 @@ fn memory_of_a_waiting_message() {
         return probe(queues.parse().unwrap());
     }
     // A debug build takes more with many queues, because its allocations leave other gaps.
-    for (queues, waiting_max, in_flight_max) in [(1, 80, 300), (1_000, 100, 300)] {
+    for (queues, waiting_max, in_flight_max) in [(1, 80, 300), (WITH_TASKS, 120, 350), (1_000, 100, 300)] {
         let (waiting, in_flight) = measure(queues);
         println!("{queues} queues: {waiting} bytes waiting, {in_flight} bytes in flight");
         assert!(waiting <= waiting_max, "{queues} queues: {waiting} bytes waiting");

@@ -202,6 +202,33 @@ fn a_message_that_changes_after_it_was_picked_stays() {
 }
 
 #[test]
+fn a_delivery_that_is_taken_up_again_after_the_count_stays() {
+    let mut bench = Bench::default();
+    bench.send("a", 0);
+    let receipt = bench.take().unwrap();
+    bench.pass(500);
+    let in_flight = MessageFilter::of(Some(SearchState::InFlight));
+    let as_of = bench.step(&SearchMessages::new(QUEUE, in_flight.clone(), Wanted::Count)).unwrap().as_of;
+    bench.apply(Command::Retime(Retime {
+        queue: QUEUE.into(),
+        timeouts: vec![NewTimeout { receipt, visibility_ms: 900 }],
+    }));
+    assert_eq!([None, Some(as_of)].map(|as_of| bench.picks(in_flight.clone(), as_of).len()), [1, 0]);
+}
+
+#[test]
+fn a_search_stops_at_its_moment_and_refuses_one_that_has_not_come() {
+    let mut bench = Bench::default();
+    bench.send("counted", 0);
+    let mut search = SearchMessages::new(QUEUE, MessageFilter::default(), Wanted::Picks);
+    search.as_of = Some(bench.step(&search).unwrap().as_of);
+    bench.send("later", 0);
+    assert_eq!(bench.step(&search).unwrap().examined, 1);
+    search.as_of = Some(Moment { id: 900, token: 899 });
+    assert_eq!(bench.step(&search).unwrap_err().code, ErrorCode::VersionMismatch);
+}
+
+#[test]
 fn a_replica_that_has_restarted_refuses_an_earlier_moment() {
     let mut bench = Bench::default();
     bench.send("a", 0);
@@ -215,11 +242,11 @@ fn a_replica_that_has_restarted_refuses_an_earlier_moment() {
 #[test]
 fn a_step_is_bounded_and_a_text_is_found_however_json_writes_it() {
     let mut bench = Bench::default();
-    let escaped = bench.send(r#"{"to": "M\u00fcller \"M\""}"#, 0);
+    let escaped = bench.send(r#"{"to": "M\u00fcller \"M\"\n\u00d6zil \ud83d\ude00 \u12"}"#, 0);
     for _ in 0..3 * SEARCH_LOOKS_MAX {
         bench.send("other", 0);
     }
-    for text in ["müller", "MÜLLER \"m"] {
+    for text in ["müller", "MÜLLER \"m", "\"\nözil 😀", r"\u00fc"] {
         let steps = bench.steps(SearchMessages::new(QUEUE, with_text(None, text), Wanted::Picks));
         assert!(steps.iter().all(|step| step.examined <= 256));
         assert_eq!(steps.iter().map(|step| step.examined).sum::<u64>(), steps[0].total);
@@ -259,11 +286,18 @@ fn a_queue_fails_for_as_long_as_its_jobs_back_off_also_after_a_restart() {
     let failing = Failing { failed: 33, attempts: 64, for_ms: 600_064, reason: "503 for order 7".into() };
     assert_eq!(bench.health().failing, Some(failing.clone()));
     let explained = bench.state.explain(bench.now(), QUEUE, &About::Queue, Demand::default());
-    assert_eq!(explained.summary, failing.to_string());
+    assert_eq!(explained.summary, "for 10m, most attempts fail (33 of the last 64), the last with: 503 for order 7");
     assert_eq!(explained.further[1].sentence, "33 messages wait to retry, after: * for order *");
-    bench.restart();
-    assert_eq!(bench.health().failing, Some(Failing { attempts: 33, for_ms: 600_065, ..failing }));
     bench.finish(1);
+    assert!(bench.health().failing.is_some(), "one success is no recovery");
+    bench.restart();
+    assert_eq!(bench.health().failing, Some(Failing { attempts: 33, for_ms: 600_067, ..failing }));
+    bench.finish(1);
+    assert!(bench.health().failing.is_some(), "nor after a restart");
+    (0..40).for_each(|_| {
+        bench.send("m", 0);
+        bench.finish(1);
+    });
     assert_eq!((bench.health().retrying, bench.health().failing), (33, None));
 }
 

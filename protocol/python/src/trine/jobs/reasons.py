@@ -7,7 +7,9 @@ A node keeps `REASON_BYTES_MAX` bytes, and older nodes refuse more. So the inner
 
 from __future__ import annotations
 
+import itertools
 import os
+import sysconfig
 import traceback
 from collections.abc import Iterable
 from types import FrameType
@@ -20,6 +22,7 @@ FRAMES_BYTES_MIN = 100
 WRAPPER_BYTES_MAX = 90
 TRACEBACK_BYTES_MAX = 8192
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
+_LIBRARIES = (_PACKAGE, "<frozen ", *(sysconfig.get_path(name) + os.sep for name in ("stdlib", "purelib", "platlib")))
 
 
 def cut(text: str, bytes_max: int = wire.REASON_BYTES_MAX) -> str:
@@ -47,7 +50,10 @@ def reason_of(error: BaseException) -> str:
         told = describe(cause)
         if (told.partition(": ")[2] or told) not in text:
             text = f"{cut(text, WRAPPER_BYTES_MAX)} (caused by {told})"
-    return with_frames(text, reversed(list(traceback.walk_tb(innermost.__traceback__))))
+    frames = list(traceback.walk_tb(innermost.__traceback__))[::-1]
+    # Failures are grouped by their first place, and one inside a library is the same for all its callers.
+    own = list(itertools.dropwhile(lambda at: at[0].f_code.co_filename.startswith(_LIBRARIES), frames))
+    return with_frames(text, own or frames)
 
 
 def traceback_of(error: BaseException) -> str:

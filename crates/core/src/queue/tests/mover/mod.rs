@@ -290,3 +290,20 @@ fn dead_letters_go_back_after_the_partitions_have_changed() {
         assert_eq!(group.state.len(), keys.len());
     }
 }
+
+#[test]
+fn a_move_of_one_cause_passes_the_others_in_whole_pages_and_keeps_its_rate() {
+    let mut group = Group::with(&["dead", "back"]);
+    let letter = |body: &str, cause: &str| BatchMessage {
+        headers: vec![Header::new(Header::DIED_OF, cause)],
+        ..BatchMessage::new(body.to_owned())
+    };
+    group.call(EnqueueBatch::new("dead", vec![letter("x", "no answer"); 200])).unwrap();
+    group
+        .call(EnqueueBatch::new("dead", [letter("a", "order 1"), letter("y", "late"), letter("b", "order 2")]))
+        .unwrap();
+    let start = StartMove { queue: "dead".into(), to: "back".into(), per_second: 10 };
+    group.call(StartMoveByCause::new(start, "order *")).unwrap();
+    assert_eq!(group.run()[..4], [0, 100, 0, 100]);
+    assert_eq!((group.task("dead").state, group.letters(["back"])), (MoveState::Completed, ["ab".to_owned()]));
+}
