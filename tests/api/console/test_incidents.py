@@ -41,6 +41,7 @@ class Incidents(Browsing):
         self.open("")
         self.incident("Looping", "images").click()
         expect(self.main.locator("pre")).to_have_text("a broken file")
+        expect(self.main).to_contain_text("It fails again and again.")
         expect(self.main).to_contain_text(MARKUP)
         self.assert_sound()
 

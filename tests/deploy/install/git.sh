@@ -2,9 +2,9 @@
 # Installs the server and the client from the URL of this repository, at its last commit, and follows the tutorial with them.
 #
 #   git.sh FOLDER      outside the checkout; FOLDER/bin keeps the programs
-#
-# Cargo builds in CARGO_TARGET_DIR if that is set, and else in a temporary folder.
 set -euo pipefail
+# Cargo would take the build of another checkout in that folder for this commit's.
+unset CARGO_TARGET_DIR
 folder=$(realpath --canonicalize-missing "${1:?usage: git.sh FOLDER}")
 checkout=$(cd "$(dirname "$0")/../../.." && pwd)
 commit=$(git -C "$checkout" rev-parse HEAD)

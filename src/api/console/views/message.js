@@ -41,6 +41,7 @@ export function messageView(queue, id) {
   const word = shown.data?.state;
   const state = word === "delayed" && shown.data?.content?.state === "retrying" ? "retrying" : STATE_OF_JOB[word ?? ""];
   const ended = word && !state && may("queue:take", queue) ? finishedJobs(queue).data?.jobs.find((job) => job.id === id) : undefined;
+  const looping = state && may("queue:look", queue) ? live("queue/show", { queue }).data?.looping : undefined;
   return [
     heading(`Message ${id}`, {
       trail: [
@@ -53,6 +54,8 @@ export function messageView(queue, id) {
     loaded(
       shown,
       (job) => [
+        looping?.id === id &&
+          notice("bad", "It fails again and again. ", h("span.muted", "It has no limit of attempts."), h("p", h("code", looping.reason))),
         why(job, ended),
         state &&
           state !== "dead" &&

@@ -99,7 +99,9 @@ function waiting(state, surveyed) {
           const cause = live("queue/explain", { queue }, { everyMs: 5_000 }).data?.causes[0];
           return row(queue, "ready", null, cause && sentence(cause.sentence), h("span", age(oldest_ready_ms)));
         });
-      return rows.length ? h("ul.rows", rows) : empty("good", "No consumer is behind", "A queue shows here when its messages wait.");
+      return rows.length
+        ? h("ul.rows", rows)
+        : empty("good", "No consumer is behind", "A queue shows here when its messages wait, unless it is paused.");
     }),
   );
 }
