@@ -3,7 +3,6 @@
 //! The queues are listed with the client's own rights, so a finding names only what that client may look at. A listing
 //! works at every feature level, and only a page of it is in memory at a time.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use trine_protocol::operations::Call;
@@ -93,7 +92,8 @@ impl Survey {
                 sentence,
                 brief: brief + paused,
             });
-            troubles.sort_by_key(|it| Reverse(if kind == TroubleKind::Old { it.for_ms } else { Some(it.count) }));
+            let figure = |it: &Trouble| if kind == TroubleKind::Old { it.for_ms } else { Some(it.count) };
+            troubles.sort_by(|one, other| (figure(other), &one.queue).cmp(&(figure(one), &other.queue)));
             troubles.truncate(TROUBLES_MAX);
             *all += 1;
         };

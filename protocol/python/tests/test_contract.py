@@ -21,8 +21,8 @@ def as_sent(value: Any) -> Any:
     """The value as nodes send it: they leave out the last fields of these while they are empty."""
     growing = (wire.Attributes, wire.QueueLine, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView, wire.PeekedMessage)
     requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue)
-    if isinstance(value, (*growing, wire.JobShown, wire.ScheduleLine, *requests)) and not value[-1]:
-        value = value[: -2 if isinstance(value, (wire.QueueShown, wire.DeleteQueue, wire.JobShown)) and not value[-2] else -1]
+    if isinstance(value, (*growing, wire.JobShown, wire.ScheduleLine, wire.MoveTask, *requests)) and not value[-1]:
+        value = value[: -2 if isinstance(value, (wire.QueueLine, wire.QueueShown, wire.DeleteQueue, wire.JobShown)) and not value[-2] else -1]
     return tuple.__new__(type(value), map(as_sent, value)) if isinstance(value, tuple) else value
 
 
@@ -60,6 +60,7 @@ class Golden(unittest.TestCase):
         said = sample.values
         if kind == wire.REQUEST:
             assert isinstance(body, tuple)
+            body = body[-2:]  # a feature level may stand before them
             return kind, [wire.READERS[wire.RequestHeader](body[0]), wire.READERS[of_code[command]](body[1])], [said[0], said[1].values[0]]
         if kind == wire.RESPONSE:
             return kind, [of_code[command].answer(None, body)], [said[0].values[0]]
@@ -81,6 +82,8 @@ class Golden(unittest.TestCase):
                 values = [as_sent(value) for value in values]
                 _, _, identity, command = codec.HEAD.unpack_from(sample.frame)
                 body = ... if not values else values if kind == wire.REQUEST else values[0]
+                if kind == wire.REQUEST and sample.frame[codec.HEAD.size] == 0x93:
+                    body = [sample.frame[codec.HEAD.size + 1], *values]
                 self.assertEqual(codec.pack(kind, identity, command, body), sample.frame)
         self.assertGreaterEqual(count, least)
 

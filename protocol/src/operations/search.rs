@@ -273,7 +273,8 @@ impl Changed {
         let picks = self.cursor.step(node, search, number).await?.picks;
         let (queue, chosen) = (self.cursor.name(&search.queue, number), !search.filter.ids.is_empty());
         let (picked, earlier) = (picks.len() as u64, self.cursor.changed.try_into().unwrap_or(u32::MAX));
-        if picked > 0 {
+        // The last step asks in any case, so that a missing grant is refused also if nothing matches.
+        if picked > 0 || self.cursor.next().is_none() {
             let retry = per_second.map(|per_second| RetryPace { per_second, earlier, chosen });
             let changed = u64::from(ask(node, ChangeMessages::new(queue, picks, retry)).await?.messages);
             self.messages += changed;

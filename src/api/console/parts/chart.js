@@ -155,7 +155,7 @@ export function chart(title, aside, series, lines, format, topMin = 1, topMax = 
           paths,
           pointed && h("path.cursor", { d: `M${x(pointed.atMs)} 0v100` }),
         ),
-        marks(x),
+        marks(x, share !== undefined),
       ),
       h(
         "div.times",
@@ -168,18 +168,20 @@ export function chart(title, aside, series, lines, format, topMin = 1, topMax = 
 /**
  * Events that would overlap share a mark. A lost node decides its colour.
  * @param {(atMs: number) => number} x
+ * @param {boolean} isPointedAt Only then do the marks have their texts.
  */
-function marks(x) {
+function marks(x, isPointedAt) {
   const events = timeline()?.events.filter(({ at_ms }) => x(at_ms) >= 0) ?? [];
   return runs(events, (before, event) => x(event.at_ms) - x(before.at_ms) < 2).map((run) =>
     h(
       "span.mark",
       { class: EVENT_TONES[(run.find(({ kind }) => kind === "away") ?? run[0]).kind], style: { x: `${x(run[0].at_ms).toFixed(2)}%` } },
-      h(
-        "span.tip",
-        run.slice(0, 5).map(({ at_ms, sentence }) => h("span", `${clock(at_ms, true)} ${sentence}`)),
-        run.length > 5 && h("span", `and ${run.length - 5} more`),
-      ),
+      isPointedAt &&
+        h(
+          "span.tip",
+          run.slice(0, 5).map(({ at_ms, sentence }) => h("span", `${clock(at_ms, true)} ${sentence}`)),
+          run.length > 5 && h("span", `and ${run.length - 5} more`),
+        ),
     ),
   );
 }
