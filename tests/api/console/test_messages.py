@@ -114,7 +114,7 @@ class Messages(Browsing):
         self.main.get_by_label("Choose all on this page").check()
         expect(self.main).to_contain_text("The list stands still")
         self.assert_sound()
-        # One of the four dies anew, of something that the list has not shown.
+        # One of the four messages dies again after the list has shown it, so the deletion spares that message.
         self.node("queue/retry", queue="wide", state="dead", text="reason c")
         self.node("queue/nack", queue="wide#2", receipt=self.node.take("wide#2")["receipt"], reason="news", reject=True)
         self.button("Delete 4 chosen").click()
