@@ -424,6 +424,8 @@ DIRECT = {
     # A hook comes back as it is.
     "Trine.on_worker_start": "self._it.on_worker_start(hook)",
     "Trine.on_worker_stop": "self._it.on_worker_stop(hook)",
+    "Trine.on_dead": "self._it.on_dead(hook)",
+    "Trine.middleware": "self._it.middleware(around)",
 }
 SPECIAL = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__", "__call__": "__call__"}
 

@@ -46,6 +46,12 @@ async def stopped() -> None:
     note("stop", os.getpid())
 
 
+@t.on_dead
+def dead(job: trine.sync.Job, task: str, error: BaseException) -> None:
+    if isinstance(error, trine.Dead):
+        note("dead", task, *job.json()["args"], error.hint)
+
+
 @t.task(queue=QUEUE, name="good")
 def good(job: trine.sync.Job, number: int) -> None:
     note("good", number, job.attempt, os.getpid())

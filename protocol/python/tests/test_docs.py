@@ -61,7 +61,8 @@ class Examples(unittest.IsolatedAsyncioTestCase):
     def test_the_page_has_each_flag_and_metric_of_the_worker(self) -> None:
         page = PAGE.with_name("python-worker.md").read_text(encoding="utf-8")
         for block in re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
-            exec(block, {})  # noqa: S102
+            if "sentry_sdk" not in block:  # `with_sentry` runs that one.
+                exec(block, {})  # noqa: S102
         names = [*re.findall(r"--[a-z-]+", make_parser().format_usage()), *(PREFIX + family for family in FAMILIES)]
         self.assertEqual([name for name in names if f"`{name}" not in page], [])
 

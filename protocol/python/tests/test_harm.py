@@ -23,8 +23,7 @@ def is_alive(pid: str) -> bool:
     return bool(state) and not state.startswith("Z")
 
 
-@needs_nodes
-class Harm(WithWorkers):
+class WithHarm(WithWorkers):
     async def asyncSetUp(self) -> None:
         await super().asyncSetUp()
         folder = tempfile.TemporaryDirectory()
@@ -58,6 +57,9 @@ class Harm(WithWorkers):
             await asyncio.sleep(0.05)
         self.fail(f"jobs are left: {line}")
 
+
+@needs_nodes
+class Harm(WithHarm):
     async def test_only_the_job_that_kills_its_process_uses_up_attempts(self) -> None:
         await self.work()
         for number in range(4):

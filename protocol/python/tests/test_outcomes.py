@@ -34,7 +34,7 @@ def raising(error: BaseException) -> NoReturn:
     raise error
 
 
-class Outcomes(IsolatedAsyncioTestCase):
+class WithWorker(IsolatedAsyncioTestCase):
     def setUp(self) -> None:
         self.t = trine.testing.connect()
         self.ran: list[object] = []
@@ -62,6 +62,8 @@ class Outcomes(IsolatedAsyncioTestCase):
     async def dead(self) -> list[str]:
         return [message.dead.note for message in await self.messages("Dead") if message.dead]
 
+
+class Outcomes(WithWorker):
     async def test_whatever_can_be_awaited_is_awaited(self) -> None:
         async def body(job: trine.Job, number: int) -> None:
             await job.save(number)

@@ -119,6 +119,7 @@ async fn the_python_package_works_in_its_frameworks() {
         "gevent",
         "msgspec",
         "opentelemetry.sdk",
+        "sentry_sdk",
         "taskiq",
         "uvicorn",
     ];

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import re
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
@@ -37,6 +38,10 @@ A = TypeVar("A")
 P = ParamSpec("P")
 R = TypeVar("R")
 
+# The first parameter is the job of `trine` or that of `trine.sync`.
+Middleware = Callable[[Any, str], Generator[None, Any, None]]
+DeadHook = Callable[[Any, str, BaseException], object]
+
 PORT = 4101
 # The addresses that `trine up` uses.
 ENDPOINTS = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103"
@@ -64,6 +69,8 @@ class Program:
         self.crons: dict[str, Defined] = {}
         self.start_hooks: list[Callable[[], object]] = []
         self.stop_hooks: list[Callable[[], object]] = []
+        self.middleware: list[Middleware] = []
+        self.dead_hooks: list[DeadHook] = []
 
     def source(self, function: Callable[..., object] | None) -> str:
         """Names the program in its schedules: as `connect` says, or else by the top-level package of a task."""
@@ -269,6 +276,29 @@ class Trine:
         self.program.stop_hooks.append(hook)
         return hook
 
+    def middleware(self, around: Callable[[Any, str], R]) -> Callable[[Any, str], R]:
+        """Marks a generator that surrounds each attempt of each task, in the task's thread and context. The first one is the outermost.
+
+        around: Gets the job and the name of the task, and has one `yield`. That raises the exception of the task, or returns its result or
+            the `Snooze` that puts it off.
+        """
+        _check_parameters(around, "a middleware", "job", "task")
+        generator: Any = around
+        if not inspect.isgeneratorfunction(generator):
+            raise TypeError("a middleware is a plain `def` with one `yield`, where the task runs: no `async def` and no `contextmanager`")
+        self.program.middleware.append(generator)
+        return around
+
+    def on_dead(self, hook: Callable[[Any, str, BaseException], R]) -> Callable[[Any, str, BaseException], R]:
+        """Marks a function, async or not, that a worker calls after a job has become dead. It changes nothing of the job.
+
+        hook: Gets the job, the name of the task, and the exception of the last attempt. Without an exception that is a `Dead`, whose `hint`
+            is the reason.
+        """
+        _check_parameters(hook, "a hook for dead jobs", "job", "task", "error")
+        self.program.dead_hooks.append(hook)
+        return hook
+
     async def call(self, request: Request[A]) -> A:
         """Sends any command of `trine.wire`. A wait for messages or for the end of a job adds to the deadline."""
         return await self.caller.call(request, wait_ms_of(request) / 1000)
@@ -287,6 +317,14 @@ class Trine:
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self.close()
+
+
+def _check_parameters(function: Callable[..., object], what: str, *names: str) -> None:
+    """The mistake would otherwise show only when a job fails."""
+    try:
+        inspect.signature(function).bind(*names)
+    except TypeError as error:
+        raise TypeError(f"{what} is a function of ({', '.join(names)}): {error}") from None
 
 
 def addresses(endpoints: str | Iterable[str]) -> list[str]:

@@ -964,6 +964,24 @@ class Trine(Twin):
         answer: Callable[[], R] = self._it.on_worker_stop(hook)
         return answer
 
+    def middleware(self, around: Callable[[Any, str], R]) -> Callable[[Any, str], R]:
+        """Marks a generator that surrounds each attempt of each task, in the task's thread and context. The first one is the outermost.
+
+        around: Gets the job and the name of the task, and has one `yield`. That raises the exception of the task, or returns its result or
+            the `Snooze` that puts it off.
+        """
+        answer: Callable[[Any, str], R] = self._it.middleware(around)
+        return answer
+
+    def on_dead(self, hook: Callable[[Any, str, BaseException], R]) -> Callable[[Any, str, BaseException], R]:
+        """Marks a function, async or not, that a worker calls after a job has become dead. It changes nothing of the job.
+
+        hook: Gets the job, the name of the task, and the exception of the last attempt. Without an exception that is a `Dead`, whose `hint`
+            is the reason.
+        """
+        answer: Callable[[Any, str, BaseException], R] = self._it.on_dead(hook)
+        return answer
+
     def call(self, request: Request[A]) -> A:
         """Sends any command of `trine.wire`. A wait for messages or for the end of a job adds to the deadline."""
         answer: A = self._wait(self._it.call(request))

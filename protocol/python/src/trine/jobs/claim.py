@@ -36,6 +36,8 @@ class Claim:
         self.taken, self.visibility_ms = taken, visibility_ms
         # Empty until the cluster has what became of the job.
         self.outcome = ""
+        # What a `nack` or a `reject` has told the cluster.
+        self.reason = ""
         self.is_cancelled = False
         # The results of members that were read, which the acknowledgement deletes.
         self.read: Sequence[Record] = ()

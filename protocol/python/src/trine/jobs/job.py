@@ -208,11 +208,13 @@ class Job:
             is_last, back_off_ms = await self.claim.limits.after(self.claim.caller, self.queue, self.id, self.attempt)
             reason, delay_ms = reason or "returned by its task", back_off_ms if delay is None else delay_ms
         nacked = await self.claim.caller.call(wire.Nack(self.queue, self.claim.receipt, delay_ms, cut(reason), is_last))
+        self.claim.reason = reason
         self.claim.end("dead" if nacked.state == "Dead" else "returned")
 
     async def reject(self, reason: str = "") -> None:
         """Marks the message dead, because nobody can process it."""
         await self.claim.caller.call(wire.Nack(self.queue, self.claim.receipt, None, cut(reason), True))
+        self.claim.reason = reason
         self.claim.end("rejected")
 
     async def snooze(self, delay: Duration, *, hold: bool = False) -> None:

@@ -20,10 +20,12 @@ from ..jobs.limits import DEFAULTS, Limits
 from ..jobs.reasons import cut, describe, with_frames
 from ..sync import Job as SyncJob
 from ..tasks import LIMIT, Task
+from .deaths import why_dead
 from .execution import Execution
 from .history import REPLACED, TIMED_OUT, earlier_ends, is_dangerous
 from .journal import TASK_BYTES_MAX, Entry, State
 from .logs import ABOUT, say
+from .middleware import Layers
 from .reports import DONE, Verdict
 
 if TYPE_CHECKING:
@@ -152,6 +154,8 @@ class Attempt:
             outcome, self.verdict = await reporter.report(self.job, self.verdict, batched=batched)
         self._is_reported = True
         reporter.tell(self._label, outcome, self.verdict, time.monotonic() - self._begun, self._about)
+        if self._pool.deaths.hooks and (reason := await why_dead(self.job, outcome, self.verdict)) is not None:
+            self._pool.deaths.announce(self.job, self._task.name if self._task else self._about.get("task", ""), reason, self.verdict.error)
 
     async def _prepare_retry(self) -> bool:
         """Looks at how the earlier attempts have ended. Returns whether this worker can run the job."""
@@ -166,7 +170,9 @@ class Attempt:
         guard = Guard(job.claim.check_unless_settled)
         keep = task.settings.keep
         result = None if keep is None else lambda value: (task.definition.pack_result(value), keep)
-        execution = self._execution = Execution(self._call, result, pool.journal, self.slot)
+        middleware = pool.t.program.middleware
+        layers = Layers(middleware, self._job_for(task), task.name) if middleware else None
+        execution = self._execution = Execution(self._call, result, pool.journal, self.slot, layers)
         guard.leave_context()
         timer = None if self._timeout_s is None else asyncio.get_running_loop().call_later(self._timeout_s, self._time_out)
         execution.start(None if task.is_async else pool.threads)
@@ -217,7 +223,10 @@ class Attempt:
         bound = task.definition.unpack(self._message["args"], self._message["kwargs"])
         if not task.takes_job:
             return task.function(*bound.args, **bound.kwargs)
-        return task.function(self.job if task.definition.awaits else SyncJob(self.job, self._pool.portal), *bound.args, **bound.kwargs)
+        return task.function(self._job_for(task), *bound.args, **bound.kwargs)
+
+    def _job_for(self, task: Task[Any, Any, Any]) -> Job | SyncJob:
+        return self.job if task.definition.awaits else SyncJob(self.job, self._pool.portal)
 
     def _time_out(self) -> None:
         assert self._execution and self._timeout_s is not None

@@ -1,6 +1,7 @@
 """A worker process, as its supervisor sees it. They share the journal and a socket pair:
 
     supervisor -- a line for each request to stop --> worker      the end of the stream is one too, so no worker outlives its supervisor
+               -- a line for each `Death` of the process before -->
                <-- lines of JSON: `ready` with the way to the cluster, `samples` of the metrics, `ends_within` after the last job, and at
                    last `ended` or `unfit`
 
@@ -26,6 +27,7 @@ from typing import Any
 from ..client import Caller
 from ..clock import lease_time
 from ..within import within
+from .deaths import Death
 from .history import DIED
 from .journal import Entry, Journal, State
 from .keeper import NOTICE_S, Keeper, is_overdue
@@ -70,6 +72,9 @@ class Child:
             self._process = await asyncio.create_subprocess_exec(*command, pass_fds=descriptors, start_new_session=True)
         reader, self._writer = await asyncio.open_connection(sock=ours, limit=REPORT_BYTES_MAX)
         self._listening, self._watching = asyncio.create_task(self._listen(reader)), asyncio.create_task(self._watch())
+
+    def pass_on(self, deaths: Sequence[Death]) -> None:
+        self._writer.write(b"".join(death.line() for death in deaths))
 
     def stop(self, stops: int, grace: float) -> None:
         """1 lets its jobs finish, 2 has them given back."""
@@ -117,6 +122,7 @@ class Child:
     def _keep(self, ready: dict[str, Any]) -> None:
         if ready["cluster"]:
             self.keeper = Keeper(self._connect(ready["cluster"]), ready["queues"], ready["consumer"], self._journal, self._metrics)
+            self.keeper.has_hooks = ready.get("on_dead", False)
 
     async def _listen(self, reader: asyncio.StreamReader) -> None:
         with suppress(OSError, ValueError):  # It has died in the middle of a line.

@@ -19,6 +19,13 @@ def close_old_connections() -> None:
             db.close_old_connections()
 
 
+def close_connections() -> None:
+    """Closes the connections of a thread that ends."""
+    if db := sys.modules.get("django.db"):
+        with suppress(Exception):
+            db.connections.close_all()
+
+
 async def close_broken_connections() -> None:
     """Async tasks query in one thread of asgiref. Another job may be reading from its connection, so a sound one stays."""
     if db := sys.modules.get("django.db"):

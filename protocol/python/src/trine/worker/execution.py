@@ -28,6 +28,7 @@ from ..jobs import Snooze
 from ..jobs.reasons import reason_of
 from .databases import close_broken_connections, close_old_connections
 from .journal import Journal, State
+from .middleware import Layers
 from .reports import DONE, Verdict, not_stored
 from .threads import Threads, interrupt
 
@@ -36,9 +37,11 @@ LOOK_S = 0.02
 
 
 class Execution:
-    def __init__(self, call: Callable[[], object], keep: Callable[[object], tuple[object, Duration]] | None, journal: Journal, slot: int) -> None:
+    def __init__(
+        self, call: Callable[[], object], keep: Callable[[object], tuple[object, Duration]] | None, journal: Journal, slot: int, layers: Layers | None
+    ) -> None:
         """keep: Makes the result to store, with its time, of what the function returns."""
-        self._call, self._keep, self._journal, self._slot = call, keep, journal, slot
+        self._call, self._keep, self._journal, self._slot, self._layers = call, keep, journal, slot, layers
         self._process = os.getpid()
         # `setdefault` is atomic, and cannot be left locked by an interruption.
         self._first: dict[str, Any] = {}
@@ -106,10 +109,14 @@ class Execution:
             try:
                 self._journal.begin(self._slot, lease_time())
                 close_old_connections()
+                if self._layers:
+                    self._context.run(self._layers.enter)
                 value = self._context.run(self._call)
             except BaseException as raised:  # noqa: BLE001 - whatever a task raises
                 error = raised
         self._end_if_forked(error)
+        if self._layers and not _is_pending(value):
+            error = self._context.run(self._layers.leave, value, error)
         close_old_connections()
         if self._first.setdefault("thread", "ended") != "ended":
             return None
@@ -124,17 +131,22 @@ class Execution:
             self._task.add_done_callback(self._task_ended)
 
     async def _await(self, value: Any) -> None:
-        error = None
+        error, began_here = None, value is None
         CURRENT.set(self)
         try:
-            if value is None:
+            if began_here:
                 self._journal.begin(self._slot, lease_time())
+                if self._layers:
+                    self._layers.enter()
                 value = self._call()
             while _is_pending(value):
                 value = await (asyncio.wrap_future(value) if isinstance(value, concurrent.futures.Future) else value)
         except BaseException as raised:  # noqa: BLE001 - `SystemExit` would end the event loop
             error = raised
         self._end_if_forked(error)
+        if self._layers:
+            # A context variable can be reset only in the context that has set it, of which this task has a copy.
+            error = self._layers.leave(value, error) if began_here else self._context.run(self._layers.leave, value, error)
         if isinstance(error, Exception):
             with suppress(asyncio.CancelledError):  # The job ends now in any case.
                 await close_broken_connections()

@@ -24,7 +24,8 @@ from ..jobs.limits import Limits
 from ..jobs.partitions import Partitions
 from ..jobs.queue import Taker
 from .attempt import CANCEL_S, overdue
-from .history import REPLACED
+from .deaths import Death, why_dead
+from .history import REPLACED, in_flight
 from .intake import FRESH
 from .journal import Entry, Journal, Record, State
 from .metrics import Metrics
@@ -51,6 +52,9 @@ class Keeper:
         self._reporter = Reporter(caller, metrics)
         self._renewing: set[tuple[str, int]] = set()
         self._known: set[tuple[str, int, int]] = set()
+        self.has_hooks = False
+        self.deaths: list[Death] = []
+        """The jobs that `settle` has left dead, if the program has hooks for them."""
 
     def renew(self, record: Record, now: float) -> None:
         entry = record.entry
@@ -113,7 +117,13 @@ class Keeper:
     async def _report(self, record: Record, verdict: Verdict) -> None:
         entry = record.entry
         job = self._job(entry._replace(taken=record.renewed))
+        # The journal has no body, and a dead job may move to another queue at once.
+        may_die = self.has_hooks and verdict.state not in (State.DONE, State.UNFINISHED)
+        message = await in_flight(self.caller, entry.queue, entry.id, entry.token) if may_die else None
         outcome, verdict = await self._reporter.report(job, verdict)
+        if self.has_hooks and (reason := await why_dead(job, outcome, verdict)) is not None:
+            delivery = job.claim.delivery._replace(body=message.body, attributes=message.attributes) if message else job.claim.delivery
+            self.deaths.append(Death(entry.queue, delivery, entry.task, reason))
         self._journal.mark(record.slot, State.FREE)
         # The process may have sent this very report.
         if outcome == "lost" and record.state in (State.DONE, State.FAILED, State.REJECTED):

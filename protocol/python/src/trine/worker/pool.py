@@ -15,6 +15,7 @@ from ..jobs.reasons import cut
 from ..portal import Portal
 from ..within import within
 from .attempt import Attempt, Report
+from .deaths import Deaths
 from .journal import Journal, State
 from .logs import say
 from .memory import resident_mb
@@ -45,6 +46,7 @@ class Pool:
         self.on_finished: Callable[[], None] = lambda: None
 
         self.reporter, self.threads = Reporter(t.caller, self.metrics), Threads()
+        self.deaths = Deaths(t.caller, t.program.dead_hooks)
         self.slots: list[int] = []
         # A job is held until the cluster has its outcome. It takes a place only while it runs.
         self.held: dict[Attempt, asyncio.Task[None]] = {}

@@ -21,6 +21,7 @@ from .. import wire
 from ..client import PerLoop
 from ..jobs.reasons import cut, describe
 from .child import END_S, REPORT_S
+from .deaths import Death
 from .execution import Helpers
 from .forks import SIGNALS, keep_from_children
 from .journal import Journal
@@ -68,7 +69,7 @@ class Link:
             cluster = {"endpoints": settings.endpoints, "credentials": settings.credentials.hex(), "deadline_s": settings.deadline_s, "tls": tls}
             worker.pool.is_supervised = lambda: self.is_up
         worker.pool.on_finished = lambda: self.tell(ends_within=worker.pool.grace)
-        self.tell(ready={"cluster": cluster, "queues": worker.queues, "consumer": worker.pool.consumer})
+        self.tell(ready={"cluster": cluster, "queues": worker.queues, "consumer": worker.pool.consumer, "on_dead": bool(worker.pool.deaths.hooks)})
         obeying, running = asyncio.create_task(self._obey(worker)), asyncio.create_task(worker.run())
         try:
             while not running.done():
@@ -81,13 +82,17 @@ class Link:
         await running
 
     async def _obey(self, worker: Worker) -> None:
-        heard = b""
+        unread, stops = b"", 0
         with suppress(OSError):
-            while more := await asyncio.get_running_loop().sock_recv(self.socket, 64):
-                heard += more
-                worker.drain()
-                if heard.count(b"\n") > 1:
-                    worker.stop()
+            while more := await asyncio.get_running_loop().sock_recv(self.socket, 65536):
+                *lines, unread = (unread + more).split(b"\n")
+                for line in lines:
+                    if line != b"stop":
+                        worker.pool.deaths.inherit(Death.of(line))
+                        continue
+                    worker.drain()
+                    if (stops := stops + 1) > 1:
+                        worker.stop()
         worker.drain()
 
     def _end_as_orphan(self, grace: float) -> None:

@@ -44,6 +44,8 @@ class Verdict(NamedTuple):
     result: tuple[object, Duration] | None = None
     """The value to store, and for how long."""
     snooze: Snooze | None = None
+    is_assumed: bool = False
+    """The answer to the report was lost, so a job that counts as returned may be dead."""
 
 
 DONE = Verdict(State.DONE)
@@ -87,6 +89,7 @@ class Reporter:
                     return "lost", verdict._replace(reason=f"{verdict.reason}; {refused}" if verdict.reason else str(refused))
                 # The attempt whose answer was lost has ended the delivery.
                 job.claim.end({State.DONE: "done", State.REJECTED: "rejected"}.get(verdict.state, "snoozed" if verdict.snooze else "returned"))
+                verdict = verdict._replace(is_assumed=verdict.state in (State.FAILED, State.OVERDUE))
                 if verdict.state is State.DONE and not verdict.result:
                     job.claim.drop_bookmark()
             except (NotDone, Unknown) as error:

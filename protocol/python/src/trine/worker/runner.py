@@ -96,6 +96,7 @@ class Worker:
         if not await self._prepare():
             say("stopped before its start hooks had ended", logging.WARNING)
             return
+        self.pool.deaths.may_begin.set()
         say("started", queues=self.queues, concurrency=self.pool.concurrency, tasks=sorted(self._t.tasks))
         taking, stopping = asyncio.create_task(self._take()), asyncio.create_task(self.pool.stopping.wait())
         try:
@@ -110,6 +111,7 @@ class Worker:
             await self._finish()
             self.pool.threads.close()
             self.pool.on_finished()
+            await self.pool.deaths.finish()
             for hook in reversed(self._t.program.stop_hooks):
                 try:
                     await _call_hook(hook)

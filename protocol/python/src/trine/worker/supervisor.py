@@ -21,6 +21,7 @@ from ..client import PerLoop, Settings
 from ..tls import Tls
 from ..within import within
 from .child import Child
+from .deaths import Death
 from .journal import Entry
 from .logs import say
 from .metrics import GAUGES, Metrics
@@ -94,14 +95,18 @@ class Supervisor:
     async def _keep_one(self) -> None:
         pause_s, ready = RESTART_S_MIN, None
         suspects: list[Entry] = []
-        # Suspects get a process even after a stop, which has them given back.
-        while not self._stops or suspects:
+        deaths: list[Death] = []
+        # Suspects get a process even after a stop, which has them given back. So do dead jobs, for their hooks.
+        while not self._stops or suspects or deaths:
             over, begun = self._over, time.monotonic()
             child = Child(self._concurrency, suspects, self._connect, self._metrics)
-            code = await self._run(child, ready, over)
+            code = await self._run(child, ready, over, deaths)
             had_jobs, ready = child.had_jobs, child.said.get("ready", ready)
             is_unfit = "unfit" in child.said or ("ready" not in child.said and code >= 0)
             suspects = await child.settle(code, has_successor=not over.is_set() and not is_unfit)
+            # A process that has been ready may have called the hooks, and may have died of one.
+            unheard = deaths if "ready" not in child.said and not self._stops else []
+            deaths = [*unheard, *(child.keeper.deaths if child.keeper else ())]
             if over.is_set():
                 # A service manager signals each process, also one that has no handler yet.
                 if self._stops and "ended" not in child.said and code != -signal.SIGTERM:
@@ -123,10 +128,11 @@ class Supervisor:
                     with suppress(asyncio.TimeoutError):
                         await within(over.wait(), pause_s)
 
-    async def _run(self, child: Child, ready: dict[str, Any] | None, over: asyncio.Event) -> int:
+    async def _run(self, child: Child, ready: dict[str, Any] | None, over: asyncio.Event, deaths: list[Death]) -> int:
         # Cached bytecode has the time of its source in whole seconds, so it could hide a quick edit.
         await child.start(self._arguments, ready, cache_bytecode=not self._reload)
         self._children.add(child)
+        child.pass_on(deaths)
         if over.is_set():
             child.stop(max(self._stops, 1), self._grace)
         code = await child.wait()

@@ -1,0 +1,220 @@
+"""Middleware, and the hooks for dead jobs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import os
+import signal
+import threading
+from collections.abc import Generator
+from typing import Any
+from unittest import mock
+
+import trine
+import trine.sync
+from trine import errors, wire
+from trine.worker import deaths
+
+from .cluster import needs_nodes, until
+from .test_harm import WithHarm
+from .test_outcomes import WithWorker, raising
+
+Around = Generator[None, Any, None]
+NAME: contextvars.ContextVar[str] = contextvars.ContextVar("name", default="")
+
+
+class Middleware(WithWorker):
+    async def test_it_shares_thread_and_context_with_each_kind_of_task(self) -> None:
+        seen: dict[str, list[object]] = {}
+
+        @self.t.middleware
+        def outer(_: object, task: str) -> Around:
+            token = NAME.set(task)
+            seen[task] = [threading.get_ident()]
+            value = yield
+            NAME.reset(token)
+            seen[task] += ["outer", value]
+
+        @trine.sync.Trine(self.t).middleware
+        def inner(job: object, task: str) -> Around:
+            seen[task].append(type(job))
+            yield
+            seen[task].append("inner")
+
+        def plain() -> tuple[str, int]:
+            return NAME.get(), threading.get_ident()
+
+        async def awaits() -> tuple[str, int]:
+            await asyncio.sleep(0)
+            return plain()
+
+        functions: dict[str, Any] = {"plain": plain, "async": awaits, "wrapped": functools.wraps(awaits)(lambda: awaits())}
+        for name, function in functions.items():
+            await self.t.task(name=name)(function).send()
+        self.start()
+        self.assertEqual(await self.outcomes(3), {"plain done": 1, "async done": 1, "wrapped done": 1})
+        thread, loop = seen["plain"][0], threading.get_ident()
+        self.assertEqual(seen["plain"], [thread, trine.sync.Job, "inner", "outer", ("plain", thread)])
+        self.assertEqual(seen["async"], [loop, trine.Job, "inner", "outer", ("async", loop)])
+        self.assertEqual(seen["wrapped"][1:], [trine.Job, "inner", "outer", ("wrapped", loop)])
+
+    async def test_it_sees_how_a_task_ends_and_cannot_hide_a_failure(self) -> None:
+        seen: dict[str, object] = {}
+
+        @self.t.middleware
+        def swallows(_: object, task: str) -> Around:
+            try:
+                seen[task] = type((yield))
+            except BaseException as error:  # noqa: BLE001
+                seen[task] = f"raises {type(error).__name__}"
+
+        await self.t.task(name="fails", max_deliveries=1)(lambda: raising(OSError("down"))).send()
+        await self.t.task(name="snoozes")(lambda: raising(trine.Snooze(600))).send()
+        await self.t.task(name="hangs", max_deliveries=1, timeout=0.05)(asyncio.Event().wait).send()
+        self.start()
+        self.assertEqual(await self.outcomes(3), {"fails dead": 1, "snoozes snoozed": 1, "hangs dead": 1})
+        await until(lambda: len(seen) == 3)
+        self.assertEqual(seen, {"fails": "raises OSError", "snoozes": trine.Snooze, "hangs": "raises CancelledError"})
+
+    async def test_its_own_mistake_fails_the_attempt(self) -> None:
+        @self.t.middleware
+        def wrong(_: object, task: str) -> Around:
+            if task == "before":
+                raise OSError("before")
+            if task != "none":
+                yield
+            if task == "after":
+                raise OSError("after")
+            if task == "twice":
+                yield
+
+        for name in ("before", "none", "after", "twice"):
+            await self.t.task(name=name, max_deliveries=1)(lambda name: self.ran.append(name)).send(name)
+        await self.t.task(name="stops", max_deliveries=1)(lambda: raising(StopIteration("own"))).send()
+        self.start()
+        await self.outcomes(5)
+        for reason, part in zip(await self.dead(), ["OSError: before", "before its `yield`", "OSError: after", "second `yield`", "StopIteration: own"], strict=True):
+            self.assertIn(part, reason)
+        self.assertCountEqual(self.ran, ["after", "twice"])
+
+    def test_a_wrong_form_is_refused_at_once(self) -> None:
+        async def awaits(job: object, task: str) -> Any:
+            yield
+
+        for function in (awaits, lambda job, task: None):
+            with self.assertRaisesRegex(TypeError, "one `yield`"):
+                self.t.middleware(function)
+        wrong: Any = lambda job: None
+        with self.assertRaisesRegex(TypeError, r"\(job, task, error\)"):
+            self.t.on_dead(wrong)
+
+
+class DeadJobs(WithWorker):
+    def record(self) -> dict[str, str]:
+        seen: dict[str, str] = {}
+
+        @self.t.on_dead
+        async def hook(job: trine.Job, task: str, error: BaseException) -> None:
+            self.ran.append(job.id)
+            seen[task] = f"{job.attempt} {error.hint if isinstance(error, trine.Dead) else repr(error)}"
+
+        return seen
+
+    async def test_the_hook_hears_once_of_each_way_to_die(self) -> None:
+        seen, queue = self.record(), self.t.queue("tasks")
+
+        @self.t.task(name="rejects")
+        async def rejects(job: trine.Job) -> None:
+            await job.reject("no such customer")
+
+        await self.t.task(name="fails", max_deliveries=3, back_off=0)(lambda: raising(OSError("down"))).send()
+        await self.t.task(name="hangs", max_deliveries=1, timeout=0.05)(asyncio.Event().wait).send()
+        await self.t.task(name="good")(lambda: None).send()
+        await rejects.send()
+        await queue.send("no JSON")
+        await queue.send({"task": "unknown", "args": [], "kwargs": {}}, max_deliveries=1)
+        self.start()
+        await self.outcomes(8)
+        await until(lambda: len(self.ran) >= 5)
+        expected = {"fails": "3 OSError('down')", "hangs": "1 TimeoutError", "rejects": "1 no such customer", "": "1 no task", "unknown": "1 LookupError"}
+        self.assertEqual({task: seen[task][: len(expected[task])] for task in seen}, expected)
+        self.assertEqual(len(self.ran), 5)
+
+    async def test_the_hook_runs_if_the_answer_to_the_last_report_is_lost(self) -> None:
+        seen, call = self.record(), self.t.caller.call
+
+        async def lossy(request: Any, *args: Any, **kwargs: Any) -> Any:
+            answer = await call(request, *args, **kwargs)
+            if isinstance(request, wire.Nack):
+                raise errors.OutcomeUnknown("the connection broke")
+            return answer
+
+        await self.t.task(name="fails", max_deliveries=2, back_off=0)(lambda: raising(OSError("down"))).send()
+        with mock.patch.object(self.t.caller, "call", lossy):
+            self.start()
+            await until(lambda: seen)
+        self.assertEqual(seen, {"fails": "2 OSError('down')"})
+
+    async def test_hooks_that_raise_or_hang_hold_up_no_job_no_other_hook_and_no_stop(self) -> None:
+        gate, hanging = threading.Event(), []
+        self.addCleanup(gate.set)
+        self.t.on_dead(lambda *_: raising(SystemExit()))
+
+        @self.t.on_dead
+        def blocks(job: trine.sync.Job, *_: object) -> None:
+            hanging.append(job.id)
+            gate.wait()
+
+        @self.t.on_dead
+        async def waits(job: trine.Job, *_: object) -> None:
+            await asyncio.Event().wait() if job.id % 2 else raising(SystemExit())
+
+        self.record()
+        await self.t.task(name="fails", max_deliveries=1)(lambda: raising(OSError())).send_many([()] * 30)
+        await self.t.task(name="good")(lambda: None).send()
+        self.start(concurrency=1)
+        self.assertEqual(await self.outcomes(31), {"fails dead": 30, "good done": 1})
+        await until(lambda: len(self.ran) == 30 and len(hanging) >= deaths.CALLS_MAX)
+        self.assertEqual(len(hanging), deaths.CALLS_MAX)
+        with mock.patch.object(deaths, "END_S", 0):
+            self.worker.stop()
+            await until(lambda: not self.worker.pool.deaths.calls)
+
+
+@needs_nodes
+class DeadJobsOfProcesses(WithHarm):
+    async def test_the_next_process_calls_the_hook_after_a_crash_or_a_timeout(self) -> None:
+        await self.call("harm", "segfault")
+        await self.call("overrun", "hang")
+        await self.work("--concurrency", "1", "--grace", "0.1")
+        await until(lambda: len(self.notes("dead")) == 2)
+        self.assertEqual([words[:3] for words in self.notes("dead")], [["harm", "segfault", "ProcessDied:"], ["overrun", "hang", "TimeoutError:"]])
+
+    async def test_a_supervisor_that_stops_starts_a_process_for_the_hook(self) -> None:
+        await self.call("neighbour", 7)
+        process = await self.work()
+        await until(lambda: self.notes("waits"))
+        process.terminate()
+        await self.log(process, "finishing")
+        os.kill(int(self.notes("waits")[0][1]), signal.SIGKILL)
+        await asyncio.wait_for(process.communicate(), 60)
+        self.assertEqual([words[:3] for words in self.notes("dead")], [["neighbour", "7", "ProcessDied:"]])
+
+    async def test_a_worker_that_was_frozen_in_the_last_attempt_calls_the_hook(self) -> None:
+        await self.t.queue(self.queue).declare(visibility_ms=2000)
+        sent = await self.call("neighbour", 7)
+        process = await self.work()
+        await until(lambda: self.notes("waits"))
+        both = [process.pid, int(self.notes("waits")[0][1])]
+        try:
+            for pid in both:
+                os.kill(pid, signal.SIGSTOP)
+            with self.assertRaises(trine.Dead):
+                await self.t.queue(self.queue).result(sent, timeout=60)
+        finally:
+            for pid in both:
+                os.kill(pid, signal.SIGCONT)
+        await until(lambda: self.notes("dead"))
+        self.assertEqual([words[:3] for words in self.notes("dead")], [["neighbour", "7", "WorkerLost:"]])
