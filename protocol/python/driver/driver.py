@@ -1,0 +1,189 @@
+"""The driver of protocol/scenarios/README.md. Its worker is `trine-worker`, which imports this module."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import json
+import os
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import trine
+import trine.worker
+from trine import wire
+from trine.jobs.partitions import sent_to
+
+HOUR = 3600
+Fields = dict[str, Any]
+
+t = trine.connect(credentials=os.environ.get("TRINE_TOKEN", ""), deadline=60, cache_any=True)
+
+
+def say(**fields: object) -> None:
+    os.write(1, json.dumps(fields).encode() + b"\n")
+
+
+async def opened(gate: str) -> None:
+    while not os.path.exists(gate):
+        await asyncio.sleep(0.01)
+
+
+async def empty(arg: Any) -> None:
+    pass
+
+
+async def echo(arg: Any) -> Any:
+    return arg
+
+
+async def play(job: trine.Job, arg: Fields) -> list[Any]:
+    tell = functools.partial(say, label=arg["label"], attempt=job.attempt, token=str(job.token))
+    tell(event="started", traceparent=job.headers.get("traceparent"))
+    return [await perform(job, act, tell) for act in arg["acts"]]
+
+
+@functools.cache
+def tasks(queue: str) -> dict[str, trine.Task[Any, Any, Any]]:
+    """A program has each name once, so the tasks of another queue are another program on the same connections."""
+    program = t if queue == os.environ.get("DRIVER_QUEUE") else trine.Trine(t.caller)
+    program.task(queue=queue, name="empty")(empty)
+    program.task(queue=queue, name="echo", keep=HOUR)(echo)
+    program.task(queue=queue, name="play", keep=HOUR)(play)
+    program.task(queue=queue, name="brief", max_deliveries=2, back_off=0.1)(play)
+    return program.tasks
+
+
+async def perform(job: trine.Job, act: Fields, tell: Callable[..., None]) -> Any:
+    async def step(idempotency_key: str) -> str:
+        tell(event="step", name=act["name"], key=idempotency_key)
+        for inner in act["acts"]:
+            await perform(job, inner, tell)
+        return os.environ["DRIVER_NAME"]
+
+    match act["do"]:
+        case "pause":
+            await asyncio.sleep(act["ms"] / 1000)
+        case "gate":
+            try:
+                await opened(act["gate"])
+            except asyncio.CancelledError:
+                tell(event="stopped")
+                raise
+        case "block":
+            while not os.path.exists(act["gate"]):
+                pass
+        case "fail" if job.attempt < act.get("until", sys.maxsize):
+            raise RuntimeError(act["text"] + ("\ud83d" if act.get("cut") else ""))
+        case "reject":
+            await job.reject(act["text"])
+        case "add":
+            tell(event="added", sum=await t.cache.add(act["key"], if_delivery=job))
+        case "send":
+            await tasks(act["queue"])[act["task"]].send(act["arg"])
+        case "step":
+            return await job.step(act["name"], step)
+        case "sleep":
+            await job.sleep(act["name"], act["ms"] / 1000)
+        case "wait":
+            try:
+                return await job.wait(act["name"], timeout=act["timeout_ms"] / 1000 if "timeout_ms" in act else None)
+            except TimeoutError:
+                return "timed out"
+        case "call":
+            return await job.call(act["name"], tasks(act["queue"])[act["task"]].prepare(act["arg"]))
+
+
+class Client:
+    """A method for each verb."""
+
+    def __init__(self) -> None:
+        self._held: dict[str, tuple[trine.Held, asyncio.Event, asyncio.Task[None]]] = {}
+
+    async def send(self, queue: str, task: str, arg: Any, delay_ms: int = 0, traceparent: str = "", **options: Any) -> Fields:
+        options |= {"delay": delay_ms / 1000} if delay_ms else {}
+        options |= {"headers": {"traceparent": traceparent}} if traceparent else {}
+        sent = await tasks(queue)[task].options(**options).send(arg)
+        _, _, partition = sent.queue.partition("#")
+        return {"id": sent.id, "duplicate": sent.duplicate, "partition": int(partition) if partition else None}
+
+    async def result(self, queue: str, job: Fields) -> Any:
+        return await t.queue(queue).result(sent_of(queue, job), timeout=60)
+
+    async def cancel(self, queue: str, job: Fields) -> None:
+        await t.queue(queue).cancel(sent_of(queue, job))
+
+    async def signal(self, queue: str, job: Fields, name: str, value: Any) -> None:
+        await tasks(queue)["play"].signal(sent_of(queue, job), name, value)
+
+    async def lock(self, lock: str, lease_ms: int) -> str:
+        granted, unlocked = asyncio.Future[trine.Held](), asyncio.Event()
+
+        async def hold() -> None:
+            try:
+                async with t.lock(lock, lease=lease_ms / 1000) as held:
+                    granted.set_result(held)
+                    await unlocked.wait()
+            except trine.TrineError as error:
+                if not granted.done():
+                    granted.set_exception(error)
+                elif unlocked.is_set():
+                    raise
+                elif isinstance(error, trine.Lost):
+                    say(event="lost", lock=lock)
+
+        holding = asyncio.create_task(hold())
+        self._held[lock] = await granted, unlocked, holding
+        return str(granted.result().token)
+
+    async def unlock(self, lock: str) -> None:
+        _, unlocked, holding = self._held[lock]
+        unlocked.set()
+        await holding
+
+    async def get(self, key: str) -> Fields | None:
+        got = await t.cache.read(key)
+        return None if got.value is None else {"value": json.loads(got.value), "version": ".".join(map(str, got.version))}
+
+    async def put(self, key: str, value: Any, if_version: str = "", if_absent: bool = False, lock: str = "") -> str:
+        only_if: Any = wire.Version(*map(int, if_version.split("."))) if if_version else "Absent" if if_absent else "Anything"
+        version = await t.cache.set(key, json.dumps(value), only_if=only_if, if_token=self._held[lock][0] if lock else None)
+        return ".".join(map(str, version))
+
+    async def fill(self, key: str, value: Any, gate: str) -> Any:
+        async def make() -> str:
+            say(event="filling")
+            await opened(gate)
+            return json.dumps(value)
+
+        return json.loads(await t.cache.get_or_fill(key, make))
+
+
+def sent_of(queue: str, job: Fields) -> trine.Sent:
+    return sent_to(queue if job.get("partition") is None else f"{queue}#{job['partition']}", wire.Enqueued(job["id"]))
+
+
+async def serve() -> None:
+    client, running = Client(), set()
+
+    async def answer(n: int, do: str, **fields: Any) -> None:
+        try:
+            say(n=n, ok=await getattr(client, do)(**fields))
+        except Exception as error:  # noqa: BLE001 - The scenario judges the error.
+            say(n=n, error=type(error).__name__, detail=str(error))
+
+    async with t:
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            running.add(task := asyncio.create_task(answer(**json.loads(line))))
+            task.add_done_callback(running.discard)
+
+
+if __name__ != "__main__":
+    tasks(os.environ["DRIVER_QUEUE"])
+elif sys.argv[1] == "client":
+    asyncio.run(serve())
+else:
+    os.environ["DRIVER_QUEUE"], concurrency, grace_ms = sys.argv[2:]
+    flags = ["--concurrency", concurrency, "--grace", str(int(grace_ms) / 1000), "--log-level", "warning"]
+    sys.exit(trine.worker.main(["driver:t", *flags]))

@@ -1,0 +1,166 @@
+"""Real nodes of the program that TRINE_BIN names.
+
+Each node has a loopback address of its own and the same ports. So clusters run side by side, and a node that restarts finds its ports free.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import http.client
+import itertools
+import json
+import os
+import shutil
+import signal
+import ssl
+import subprocess
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from script import matches
+
+NATIVE, PEER, HTTP = 3101, 3201, 3301
+# A proxy listens on the port after the node's.
+PROXIED = 1
+# Nothing that works takes this long, even on a loaded machine.
+PATIENCE_S = float(os.environ.get("SCENARIOS_PATIENCE_S", "120"))
+GRANTS = {
+    "admin": ["queue:* *", "cache:* *", "lock:* *", "cluster:*"],
+    "sender": ["queue:send,look *", "cache:read *"],
+    "worker": ["queue:take *", "cache:read,write *"],
+}
+_HOSTS = (f"127.{1 + os.getpid() // 256 % 254}.{os.getpid() % 256}.{last}" for last in itertools.cycle(range(1, 255)))
+
+
+async def until(ask: Callable[[], Awaitable[Any]], pattern: Any) -> Any:
+    """Asks until the answer matches, and returns that answer."""
+    end = time.monotonic() + PATIENCE_S
+    while not matches(pattern, answer := await ask()):
+        assert time.monotonic() < end, f"{pattern} is due, but after {PATIENCE_S} s there is {answer}"
+        await asyncio.sleep(0.05)
+    return answer
+
+
+def plain_environment() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if not name.startswith("TRINE_")}
+
+
+class Cluster:
+    def __init__(self, folder: Path, size: int, groups: int, is_proxied: bool) -> None:
+        self.folder, self.hosts = folder, list(itertools.islice(_HOSTS, size))
+        self.names = {host: f"node{number}" for number, host in enumerate(self.hosts, 1)}
+        self.first = self.hosts[0]
+        """The node that drivers ask first, and that faults hit."""
+        self._shift = PROXIED if is_proxied else 0
+        self._program = Path(shutil.which(os.environ.get("TRINE_BIN", "trine")) or "trine").absolute()
+        self._tls: ssl.SSLContext | None = None
+        self._headers: dict[str, str] = {}
+        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._down: set[str] = set()
+        self._flags = ["--cluster-id", "5ce", "--groups", str(groups), "--memory-mb", "64", "--memory-reserve", "0"]
+        for host, name in self.names.items():
+            # A native client goes to the address that the members have, so that address is the proxy's.
+            self._flags += ["--member", f"{name},{host}:{NATIVE + self._shift},{host}:{PEER},{host}:{HTTP}"]
+
+    def demand_grants(self) -> None:
+        """Each identity of `GRANTS` has its name as a token."""
+        digest = {name: hashlib.sha256(name.encode()).hexdigest() for name in GRANTS}
+        identities = [f'[identity.{name}]\ntokens = ["sha256:{digest[name]}"]\nmay = {json.dumps(may)}\n' for name, may in GRANTS.items()]
+        (self.folder / "access.toml").write_text('mode = "enforce"\n' + "".join(identities))
+        self._flags += ["--access", "access.toml"]
+        self._headers["Authorization"] = "Bearer admin"
+
+    def demand_tls(self) -> None:
+        """Each identity of `GRANTS` has a certificate."""
+        nodes = [["node", name, "--host", host] for host, name in self.names.items()]
+        for arguments in [["authority"], *nodes, *(["client", name] for name in GRANTS)]:
+            subprocess.run([self._program, "cert", *arguments], cwd=self.folder, check=True, capture_output=True)
+        self._flags += ["--tls-peer", "demand", "--tls-client", "demand", "--tls-http", "demand"]
+        self._tls = ssl.create_default_context(cafile=self.folder / "admin.pem")
+        self._tls.load_cert_chain(self.folder / "admin.pem")
+
+    def start(self, host: str) -> None:
+        name = self.names[host]
+        own = ["--node", name, "--data-dir", name, "--listen-client", f"{host}:{NATIVE}", *(["--tls-dir", f"{name}.pem"] if self._tls else [])]
+        with open(self.folder / f"{name}.log", "ab") as log:
+            command = [str(self._program), "serve", *own, *self._flags, "--until-stdin-closes"]
+            self._processes[host] = subprocess.Popen(command, cwd=self.folder, env=plain_environment(), stdin=subprocess.PIPE, stdout=log, stderr=log)
+        self._down.discard(host)
+
+    def kill(self, host: str) -> None:
+        self._down.add(host)
+        with self._processes.pop(host) as process:
+            process.kill()
+
+    def freeze(self, host: str) -> None:
+        self._down.add(host)
+        self._processes[host].send_signal(signal.SIGSTOP)
+
+    def close(self) -> None:
+        for host in list(self._processes):
+            self.kill(host)
+
+    def environment(self) -> dict[str, str]:
+        """How a driver finds the nodes."""
+        hosts = sorted(self.hosts, key=lambda host: host != self.first)
+        return {
+            "TRINE_URLS": ",".join(f"{'https' if self._tls else 'http'}://{host}:{HTTP + self._shift}" for host in hosts),
+            "TRINE_ENDPOINTS": ",".join(f"{host}:{NATIVE + self._shift}" for host in hosts),
+        }
+
+    async def leader(self, group: int = 0) -> str:
+        """The host of a group's leader, once all groups have one that runs."""
+        end = time.monotonic() + PATIENCE_S
+        while True:
+            running = {name: host for host, name in self.names.items() if host not in self._down}
+            leaders = [running.get(line.get("leader")) for line in (await self.ask("cluster/show"))["groups"]]
+            if all(leaders):
+                return str(leaders[group])
+            assert time.monotonic() < end, f"the groups have the leaders {leaders}"
+            await asyncio.sleep(0.1)
+
+    async def ask(self, route: str, **request: Any) -> Any:
+        """The answer of a route of `/v1`, or its refusal. Any other error leads to another try."""
+        end, answer = time.monotonic() + PATIENCE_S, None
+        for host in itertools.cycle([host for host in self.hosts if host not in self._down]):
+            with suppress(OSError, http.client.HTTPException):
+                answer = await asyncio.to_thread(self._post, host, route, request)
+                if answer.get("outcome", "refused") == "refused":
+                    return answer
+            assert time.monotonic() < end, f"no node serves {route}: {answer}"
+            await asyncio.sleep(0.05)
+
+    async def do(self, route: str, **request: Any) -> Any:
+        answer = await self.ask(route, **request)
+        assert "outcome" not in answer, f"{route} is refused: {answer}"
+        return answer
+
+    def _post(self, host: str, route: str, request: object) -> Any:
+        connection = http.client.HTTPSConnection(host, HTTP, context=self._tls) if self._tls else http.client.HTTPConnection(host, HTTP)
+        connection.timeout = 40
+        try:
+            connection.request("POST", f"/v1/{route}", json.dumps(request), self._headers)
+            return json.load(connection.getresponse())
+        finally:
+            connection.close()
+
+
+@asynccontextmanager
+async def cluster(folder: Path, *, size: int = 3, groups: int = 1, is_proxied: bool = False, access: bool = False, tls: bool = False) -> AsyncIterator[Cluster]:
+    folder.mkdir()
+    nodes = Cluster(folder, size, groups, is_proxied)
+    try:
+        if access:
+            nodes.demand_grants()
+        if tls:
+            await asyncio.to_thread(nodes.demand_tls)
+        for host in nodes.hosts:
+            nodes.start(host)
+        nodes.first = await nodes.leader()
+        yield nodes
+    finally:
+        nodes.close()

@@ -1,0 +1,171 @@
+"""Runs the scenarios of `scenarios.txt` with the driver of each language, on nodes of the program that TRINE_BIN names."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import signal
+import sys
+import time
+from collections.abc import Awaitable, Mapping
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+sys.path.append(str(Path(__file__).absolute().parents[1] / "python/src"))
+
+from drivers import BUILDS, Driver, Drivers, build, drivers, in_a_folder
+from nodes import Cluster, cluster, until
+from proxy import Proxy, proxy
+from script import Line, Scenario, matches, read
+
+SIGNALS = {"kill": signal.SIGKILL, "freeze": signal.SIGSTOP, "thaw": signal.SIGCONT, "terminate": signal.SIGTERM}
+QUEUE_VERBS = ("send", "result", "cancel", "signal")
+
+
+class Play:
+    """One run of a scenario."""
+
+    def __init__(self, stack: AsyncExitStack, nodes: Cluster, faults: Proxy, cast: Drivers, variables: dict[str, Any]) -> None:
+        self._stack, self._nodes, self._proxy, self._cast, self._variables = stack, nodes, faults, cast, variables
+        self._queue: str = variables["q"]
+        self._drivers: dict[str, Driver] = {}
+
+    async def perform(self, text: str) -> None:
+        line = Line(text, self._variables)
+        is_repeated = line.takes("until")
+        words = list(line.words)
+        doing = self._begin(line)
+        if line.takes("&"):
+            self._variables[line.word()] = task = asyncio.ensure_future(doing)
+            self._stack.callback(task.cancel)
+            return
+        value = await doing
+        if line.takes("=>"):
+            pattern = line.value(is_pattern=True)
+            if is_repeated:
+                value = await until(lambda: self._begin(Line(" ".join(words), self._variables)), pattern)
+            assert matches(pattern, value), f"{pattern} is due, but there is {value}"
+        else:
+            assert not (isinstance(value, dict) and "detail" in value), f"the error is {value}"
+        if line.takes("->"):
+            self._variables[line.word()] = value
+        assert not line.words, f"the line goes on with {line.words}"
+
+    def _begin(self, line: Line) -> Awaitable[Any]:
+        """Takes the words of a line up to its arrows."""
+        first = line.word()
+        if "/" in first:
+            return self._route(first, line.fields())
+        if driver := self._drivers.get(first):
+            verb = line.word()
+            if verb == "says":
+                return driver.says(line.value(is_pattern=True))
+            if verb in ("exits", "logs"):
+                return driver.exit_code() if verb == "exits" else asyncio.to_thread(driver.log.read_text, errors="replace")
+            return driver.ask(verb, **({"queue": self._queue} if verb in QUEUE_VERBS else {}) | line.fields())
+        if first in ("client", "worker"):
+            return self._start(first, line.word(), **line.fields())
+        if first == "count":
+            return self._count(line.value(is_pattern=True))
+        return self._direct(first, line.value())
+
+    async def _route(self, route: str, request: dict[str, Any]) -> Any:
+        if route.startswith("queue/"):
+            request.setdefault("queue", self._queue)
+        if job := request.get("job"):
+            request |= {"job": {"id": job["id"]}} | ({} if job.get("partition") is None else {"partition": job["partition"]})
+        return await self._nodes.ask(route, **request)
+
+    async def _start(
+        self, role: str, name: str, language: str = "", queue: str = "", concurrency: int = 4, grace_ms: int = 600_000, **identity: str
+    ) -> None:
+        environment = self._nodes.environment()
+        if token := identity.pop("token", ""):
+            environment["TRINE_TOKEN"] = token
+        if certificate := identity.pop("certificate", ""):
+            environment["TRINE_TLS_DIR"] = str(self._nodes.folder / f"{certificate}.pem")
+        assert not identity, f"a driver has no {identity}"
+        arguments = [queue or self._queue, concurrency, grace_ms] if role == "worker" else []
+        self._drivers[name] = await self._cast.start(language or self._variables["language"], name, environment, role, *arguments)
+
+    async def _count(self, pattern: Any) -> int:
+        return sum(matches(pattern, event) for driver in self._cast.started for event in driver.events)
+
+    async def _direct(self, verb: str, what: Any) -> Any:
+        match verb, what:
+            case "let", _:
+                return what
+            case "await", _:
+                return await what
+            case "open", _:
+                Path(what).touch()
+            case "nodes", "own" | "guarded" | "secure":
+                started = cluster(Path(self._variables["dir"]) / "nodes", size=3 if what == "own" else 1, access=what != "own", tls=what == "secure")
+                self._nodes = await self._stack.enter_async_context(started)
+            case "kill" | "freeze", "node":
+                (self._nodes.kill if verb == "kill" else self._nodes.freeze)(self._nodes.first)
+            case "lose", _:
+                self._proxy.to_lose.append((what, self._queue))
+            case "shift", "tokens":
+                self._proxy.shifted.append(self._queue)
+            case "shifted", _:
+                return int(what) in self._proxy.tokens
+            case _:
+                self._drivers[what].signal(SIGNALS[verb])
+
+    def finish(self) -> None:
+        spared = [kind for kind, name in self._proxy.to_lose if name == self._queue]
+        assert not spared, f"the proxy has seen no request to lose the answer of: {spared}"
+
+
+async def passes(scenario: Scenario, variables: dict[str, str], programs: Mapping[str, Path], nodes: Cluster, faults: Proxy) -> bool:
+    folder, began, place = Path(variables["dir"]), time.monotonic(), ""
+    title = f"{variables['language']}{' with ' + variables['other'] if scenario.mentions('$other') else ''}: {scenario.name}"
+    folder.mkdir()
+    try:
+        async with drivers(programs, folder) as cast, AsyncExitStack() as stack:
+            play = Play(stack, nodes, faults, cast, dict(variables))
+            for number, text in scenario.lines:
+                place = f"scenarios.txt:{number}: {text}"
+                await play.perform(text)
+            play.finish()
+    except Exception as error:  # noqa: BLE001 - The other scenarios go on.
+        print(f"FAILED {title}\n  {place}\n  {type(error).__name__}: {str(error)[:2000]}")
+        for driver in cast.started:
+            print(f"  {driver.log}, after the events {driver.events[-5:]}")
+            print("".join(f"    {line[:300]}\n" for line in driver.log.read_text(errors="replace").splitlines()[-12:]), end="", flush=True)
+        return False
+    print(f"ok     {title} ({time.monotonic() - began:.1f} s)", flush=True)
+    return True
+
+
+async def main(asked: argparse.Namespace, folder: Path) -> bool:
+    scenarios = [scenario for scenario in read(Path(__file__).with_name("scenarios.txt")) if asked.words in scenario.name]
+    runs: list[tuple[Scenario, str, str]] = []
+    for scenario in scenarios:
+        for language in asked.language or BUILDS:
+            others = asked.other or [other for other in BUILDS if other != language]
+            runs += [(scenario, language, other) for other in (others if scenario.mentions("$other") else [language])]
+    programs = await build({language for run in runs for language in run[1:]}, folder)
+    places = asyncio.Semaphore(asked.jobs)
+
+    async def run(number: int, scenario: Scenario, language: str, other: str) -> bool:
+        variables = {"q": f"q{number:03}", "dir": str(folder / f"q{number:03}"), "language": language, "other": other}
+        async with places:
+            return await passes(scenario, variables, programs, nodes, faults)
+
+    async with cluster(folder / "nodes", groups=3, is_proxied=True) as nodes, proxy(nodes) as faults:
+        passed = await asyncio.gather(*(run(number, *each) for number, each in enumerate(runs)))
+    print(f"{sum(passed)} of {len(passed)} passed")
+    return bool(passed) and all(passed)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("words", nargs="?", default="", help="only the scenarios with this text in their name")
+    parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
+    parser.add_argument("--other", action="append", choices=BUILDS, help="its partner in scenarios of two languages; by default each other one")
+    parser.add_argument("--jobs", type=int, default=6, help="scenarios at a time")
+    in_a_folder(partial(main, parser.parse_args()))

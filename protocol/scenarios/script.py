@@ -1,0 +1,119 @@
+"""Reads `scenarios.txt`, whose head describes its own format, and compares values with its patterns."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+VARIABLE = r"\$\w+(?:\.\w+)*"
+WORD = re.compile(r'"(?:[^"\\]|\\.)*"|(?<!\S)[=-]>(?!\S)|[\w/-]+\(|[][{})=~>!&]|[^][\s{})="]+')
+
+
+@dataclass
+class Scenario:
+    name: str
+    lines: list[tuple[int, str]] = field(default_factory=list)
+    """Each with its number in the file."""
+
+    def mentions(self, text: str) -> bool:
+        return any(text in line for _, line in self.lines)
+
+
+def read(file: Path) -> list[Scenario]:
+    scenarios: list[Scenario] = []
+    for number, line in enumerate(file.read_text(encoding="utf-8").splitlines(), 1):
+        if not line.strip() or line.lstrip().startswith("#"):
+            continue
+        if line.startswith("    "):
+            first, text = scenarios[-1].lines.pop()
+            scenarios[-1].lines.append((first, f"{text} {line.strip()}"))
+        elif line.startswith("  "):
+            scenarios[-1].lines.append((number, line.strip()))
+        else:
+            scenarios.append(Scenario(line))
+    return scenarios
+
+
+@dataclass
+class Test:
+    """A pattern that is no plain value."""
+
+    text: str
+    holds: Callable[[Any], bool]
+
+    def __repr__(self) -> str:
+        return self.text
+
+
+def matches(pattern: Any, value: Any) -> bool:
+    if isinstance(pattern, Test):
+        return pattern.holds(value)
+    if isinstance(pattern, dict):
+        return isinstance(value, dict) and all(matches(part, value.get(name)) for name, part in pattern.items())
+    if isinstance(pattern, list):
+        return isinstance(value, list) and len(pattern) == len(value) and all(map(matches, pattern, value))
+    return bool(pattern == value) and isinstance(pattern, bool) == isinstance(value, bool)
+
+
+class Line:
+    """The words of a line, which are taken from the left."""
+
+    def __init__(self, text: str, variables: Mapping[str, Any]) -> None:
+        self.words: list[str] = WORD.findall(text)
+        self._variables = variables
+
+    def word(self) -> str:
+        return self.words.pop(0)
+
+    def takes(self, word: str) -> bool:
+        return self.words[:1] == [word] and bool(self.word())
+
+    def fields(self, end: str = "", *, is_pattern: bool = False) -> dict[str, Any]:
+        found = {}
+        while self.words[1:2] == ["="]:
+            name, _ = self.word(), self.word()
+            found[name] = self.value(is_pattern=is_pattern)
+        if end and not self.takes(end):
+            raise ValueError(f"{end} is due before {' '.join(self.words)}")
+        return found
+
+    def value(self, *, is_pattern: bool = False) -> Any:
+        word = self.word()
+        if word == "{":
+            return self.fields("}", is_pattern=is_pattern)
+        if word.endswith("(") and not word.startswith('"'):
+            return {"do": word[:-1], **self.fields(")")}
+        if word == "[":
+            items = []
+            while not self.takes("]"):
+                items.append(self.value(is_pattern=is_pattern))
+            return items
+        if word in ("~", ">", "!"):
+            return self._test(word)
+        if re.fullmatch(VARIABLE, word):
+            known = self._look_up(word)
+            return Test(repr(known), lambda value: bool(value == known)) if is_pattern else known
+        try:
+            plain = json.loads(word)
+        except ValueError:
+            plain = word
+        return re.sub(VARIABLE, lambda name: str(self._look_up(name[0])), plain) if isinstance(plain, str) else plain
+
+    def _test(self, sign: str) -> Test:
+        operand = self.value(is_pattern=sign == "!")
+        tests: dict[str, Callable[[Any], bool]] = {
+            "~": lambda value: isinstance(value, str) and operand in value,
+            ">": lambda value: value is not None and int(value) > int(operand),
+            "!": lambda value: not matches(operand, value),
+        }
+        return Test(f"{sign}{operand!r}", tests[sign])
+
+    def _look_up(self, path: str) -> Any:
+        value: Any = self._variables
+        for name in path[1:].split("."):
+            value = value[int(name) if isinstance(value, list) else name]
+        return value

@@ -1,0 +1,171 @@
+"""Sends and runs jobs across all languages while nodes and workers are killed and frozen, on nodes of the program that TRINE_BIN names.
+
+Each job must end as done, or as dead with its own reason, and must have been stored once. An attempt adds to its job's counter at its start
+and at its end, guarded by its delivery. The sums put these writes in order, so a late attempt shows as an old token after a newer one.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import itertools
+import signal
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from drivers import BUILDS, Driver, Drivers, build, drivers, in_a_folder
+from nodes import PATIENCE_S, Cluster, cluster, until
+
+QUEUE = "trial"
+POLICY = {"visibility_ms": 3000, "max_deliveries": 100, "back_off": {"fixed_ms": 50}}
+CONCURRENCY = 16
+SENDS_AT_A_TIME = 8
+
+
+def is_doomed(number: int) -> bool:
+    return number % 20 == 7
+
+
+def plan(number: int) -> dict[str, Any]:
+    add = {"do": "add", "key": f"{{{QUEUE}}}{number}"}
+    acts = [add, {"do": "pause", "ms": 50}, add]
+    if is_doomed(number):
+        acts.append({"do": "reject", "text": f"order {number} is refused"})
+    elif number % 20 == 13:
+        acts.append({"do": "fail", "text": "try again", "until": 2})
+    return {"label": str(number), "acts": acts}
+
+
+class Trial:
+    def __init__(self, nodes: Cluster, cast: Drivers, languages: list[str], jobs: int, rounds: int) -> None:
+        self._nodes, self._cast, self._languages, self._jobs = nodes, cast, languages, jobs
+        of_workers = [partial(fault, language) for fault in (self._kill_worker, self._freeze_worker) for language in languages]
+        self._faults = [*of_workers, partial(self._kill_leader, languages[0])] * rounds
+        self._workers: dict[str, Driver] = {}
+        self._language_of: dict[Driver, str] = {}
+        self._ids: dict[int, int] = {}
+
+    async def run(self) -> None:
+        await self._nodes.do("queue/declare", queue=QUEUE, policy=POLICY)
+        for language in self._languages:
+            await self._start_worker(language)
+        clients = [await self._cast.start(language, f"{language}-client", self._nodes.environment(), "client") for language in self._languages]
+        # Each fault gets its share of the jobs, so that all faults meet running jobs, however fast the machine is.
+        for place, fault in enumerate(self._faults):
+            share = iter(range(place, self._jobs, len(self._faults)))
+            await asyncio.gather(fault(), *(self._send(client, share) for client in clients * SENDS_AT_A_TIME))
+        await self._drain()
+
+    async def _send(self, client: Driver, numbers: Iterable[int]) -> None:
+        for number in numbers:
+            sent = await client.ask("send", queue=QUEUE, task="play", arg=plan(number))
+            assert "id" in sent, f"{client.log.stem} cannot send job {number}: {sent}"
+            self._ids[number] = sent["id"]
+
+    async def _start_worker(self, language: str) -> None:
+        worker = await self._cast.start(language, f"{language}-worker", self._nodes.environment(), "worker", QUEUE, CONCURRENCY, 1000)
+        self._workers[language], self._language_of[worker] = worker, language
+
+        async def probe() -> bool:
+            """Tells whether the worker has begun, so that no fault hits it earlier."""
+            await self._nodes.do("queue/send", queue=QUEUE, body={"json": {"task": "play", "args": [{"label": "probe", "acts": []}]}})
+            return bool(worker.events)
+
+        await until(probe, True)
+
+    async def _busy(self, language: str) -> Driver:
+        """The worker, right after its next write. Without one in a second, other workers have taken the jobs."""
+        worker, end = self._workers[language], time.monotonic() + 1
+        seen = len(worker.events)
+        while time.monotonic() < end and all(event["event"] != "added" for event in worker.events[seen:]):
+            await asyncio.sleep(0.005)
+        return worker
+
+    async def _kill_worker(self, language: str) -> None:
+        (await self._busy(language)).signal(signal.SIGKILL)
+        await self._start_worker(language)
+
+    async def _freeze_worker(self, language: str) -> None:
+        worker = await self._busy(language)
+        worker.signal(signal.SIGSTOP)
+        await asyncio.sleep(4)  # above the visibility timeout
+        worker.signal(signal.SIGCONT)
+
+    async def _kill_leader(self, language: str) -> None:
+        leader = await self._nodes.leader()
+        await self._busy(language)
+        self._nodes.kill(leader)
+        await self._nodes.leader()
+        self._nodes.start(leader)
+
+    async def _drain(self) -> None:
+        least, end = self._jobs * 2, 0.0
+        while True:
+            shown = await self._nodes.do("queue/show", queue=QUEUE)
+            if not (left := shown["ready"] + shown["delayed"] + shown["in_flight"]):
+                break
+            if left < least:
+                least, end = left, time.monotonic() + PATIENCE_S
+            assert time.monotonic() < end, f"the queue is stuck: {shown}"
+            await asyncio.sleep(0.2)
+        for worker in self._workers.values():
+            worker.signal(signal.SIGTERM)
+        for language, worker in self._workers.items():
+            assert await worker.exit_code() == 0, f"the worker in {language} has failed"
+
+    async def check_ends(self) -> None:
+        assert len(set(self._ids.values())) == self._jobs, "two jobs have one id"
+        jobs = iter(self._ids.items())
+
+        async def check() -> None:
+            for number, identity in jobs:
+                job = await self._nodes.do("queue/state", queue=QUEUE, job={"id": identity})
+                assert job["state"] == ("dead" if is_doomed(number) else "done"), f"job {number}: {job}"
+                assert not is_doomed(number) or f"order {number} is refused" in job["message"]["dead"]["note"], f"job {number}: {job}"
+
+        await asyncio.gather(*(check() for _ in range(4)))
+
+    def check_attempts(self) -> str:
+        tokens, writes, ran = defaultdict[tuple[str, int], set[str]](set), defaultdict[str, list[tuple[int, int]]](list), Counter[str]()
+        for worker, language in self._language_of.items():
+            for event in worker.events:
+                if event["event"] == "started" and event["label"] != "probe":
+                    tokens[event["label"], event["attempt"]].add(event["token"])
+                    ran[language] += 1
+                elif event["event"] == "added":
+                    writes[event["label"]].append((event["sum"], int(event["token"])))
+        assert len(writes) == self._jobs, f"{len(writes)} of {self._jobs} jobs have written"
+        assert len(ran) == len(self._languages), f"only some languages have run jobs: {ran}"
+        twice = [attempt for attempt, each in tokens.items() if len(each) > 1]
+        assert not twice, f"these jobs and attempts had two deliveries, so a send was doubled: {twice}"
+        cut = 0
+        for label, each in writes.items():
+            in_order = [token for _, token in sorted(each)]
+            assert in_order == sorted(in_order), f"job {label} has a late write among these sums and tokens: {sorted(each)}"
+            cut += sum(len(list(same)) == 1 for _, same in itertools.groupby(in_order))
+        assert cut, "no fault has hit a running job"
+        dead = sum(map(is_doomed, range(self._jobs)))
+        return f"{self._jobs - dead} done, {dead} dead; {len(self._faults)} faults cut {cut} attempts between their writes; attempts: {dict(ran)}"
+
+
+async def main(asked: argparse.Namespace, folder: Path) -> bool:
+    languages = asked.language or list(BUILDS)
+    programs, began = await build(languages, folder), time.monotonic()
+    async with cluster(folder / "nodes") as nodes, drivers(programs, folder) as cast:
+        trial = Trial(nodes, cast, languages, asked.jobs, asked.rounds)
+        await trial.run()
+        await trial.check_ends()
+        print(f"{trial.check_attempts()}; {time.monotonic() - began:.0f} s")
+    return True
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--jobs", type=int, default=20_000)
+    parser.add_argument("--rounds", type=int, default=6, help="each kills the leader, and kills and freezes the worker of each language")
+    parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
+    in_a_folder(partial(main, parser.parse_args()))
