@@ -1,0 +1,177 @@
+// Package trine is the client of Trine: typed tasks with a worker, fenced locks, and the cache.
+//
+// A [Client] speaks to the REST API of the nodes, and asks the next node if one fails. A [Task] is sent with a client
+// and run by a [Worker]; [Step] makes a part of a job durable. [Client.WithLock] and [Client.Lead] run a function
+// under a lock, and [Cache] reads, writes and watches keys.
+//
+// The context of a job or a lock ends before the cluster can give either to somebody else. A process can still pause
+// between a check and a write, so only a token protects a write: see [Guard].
+package trine
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// Config has the settings of a [Client]. All are optional.
+type Config struct {
+	// URLs has the HTTP address of each node. The default is TRINE_URLS, with commas, or else the nodes of `trine up`.
+	URLs []string
+	// Token names an identity of the access file. The default is TRINE_TOKEN.
+	Token string
+	// TLS applies to https addresses. The default is [LoadTLS] of TRINE_TLS_DIR, or else the system's authorities.
+	TLS *tls.Config
+	// Timeout is how long a call that does not wait goes on trying, by default 30 s. Keep the time below the
+	// deduplication window of the queues, which keeps a repeated send from doubling a job.
+	Timeout time.Duration
+	// Logger gets the failures of jobs, and of requests that a worker repeats. The default is [slog.Default].
+	Logger *slog.Logger
+	// InjectTrace writes the traceparent and tracestate of a context into the headers of a job that is sent.
+	InjectTrace func(ctx context.Context, headers map[string]string)
+}
+
+// A Client is the connection to a cluster. Any number of goroutines may share one.
+type Client struct {
+	// Cache reads and writes keys.
+	Cache Cache
+
+	config  Config
+	http    *http.Client
+	nodes   []*node
+	current atomic.Pointer[node]
+}
+
+// NewClient checks the settings. The first call connects.
+func NewClient(config Config) (*Client, error) {
+	if len(config.URLs) == 0 {
+		local := "http://127.0.0.1:8000,http://127.0.0.1:8001,http://127.0.0.1:8002"
+		config.URLs = strings.Split(cmp.Or(os.Getenv("TRINE_URLS"), local), ",")
+	}
+	if path := os.Getenv("TRINE_TLS_DIR"); config.TLS == nil && path != "" {
+		var err error
+		if config.TLS, err = LoadTLS(path); err != nil {
+			return nil, err
+		}
+	}
+	config.Token = strings.TrimSpace(cmp.Or(config.Token, os.Getenv("TRINE_TOKEN")))
+	if !isPrintable(config.Token) {
+		return nil, invalid("the token has a line break or another character that no token has")
+	}
+	if config.Timeout < 0 {
+		return nil, invalid("Timeout is %v; give a positive time, or 0 for the default", config.Timeout)
+	}
+	config.Timeout = cmp.Or(config.Timeout, 30*time.Second)
+	config.Logger = cmp.Or(config.Logger, slog.Default())
+
+	c := &Client{config: config, http: newHTTP(config.TLS)}
+	c.Cache = Cache{c}
+	for _, address := range config.URLs {
+		address = strings.TrimRight(strings.TrimSpace(address), "/")
+		u, err := url.Parse(address)
+		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || strings.ContainsAny(address, "?#@") {
+			return nil, invalid("address %d is not of the form http://HOST:PORT or https://HOST:PORT", len(c.nodes)+1)
+		}
+		c.nodes = append(c.nodes, &node{url: address})
+	}
+	for i, n := range c.nodes {
+		n.next = c.nodes[(i+1)%len(c.nodes)]
+	}
+	c.current.Store(c.nodes[0])
+	return c, nil
+}
+
+func newHTTP(config *tls.Config) *http.Client {
+	return &http.Client{
+		// Go would follow most redirects with a GET.
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		Transport: &http.Transport{
+			Proxy:               http.ProxyFromEnvironment,
+			DialContext:         (&net.Dialer{Timeout: answerTime}).DialContext,
+			TLSClientConfig:     config,
+			TLSHandshakeTimeout: answerTime,
+			MaxIdleConnsPerHost: 256,
+			// A node closes an idle connection after 75 s, and a request that crosses that has an unknown outcome.
+			IdleConnTimeout: time.Minute,
+		},
+	}
+}
+
+// Close closes the idle connections.
+func (c *Client) Close() { c.http.CloseIdleConnections() }
+
+// Do calls a route that has no method of its own, such as "queue/declare". The request and the answer are values for
+// encoding/json, and the answer may be nil. A request that may have been executed is not repeated.
+func (c *Client) Do(ctx context.Context, route string, request, answer any) error {
+	return c.do(ctx, call{route: route, request: request, once: true}, answer)
+}
+
+// LoadTLS reads a file of `trine cert client`, a file with only the authority's certificate, or a directory with
+// ca.crt, tls.crt and tls.key.
+func LoadTLS(path string) (*tls.Config, error) {
+	files := []string{path, path, path}
+	if info, err := os.Stat(path); err == nil && info.IsDir() {
+		files = []string{filepath.Join(path, "ca.crt"), filepath.Join(path, "tls.crt"), filepath.Join(path, "tls.key")}
+	}
+	authority, err := os.ReadFile(files[0])
+	if err != nil {
+		return nil, fmt.Errorf("trine: cannot read the certificates: %w", err)
+	}
+	config := &tls.Config{RootCAs: x509.NewCertPool()}
+	if !config.RootCAs.AppendCertsFromPEM(authority) {
+		return nil, invalid("%s has no certificate in PEM", files[0])
+	}
+	if key, err := os.ReadFile(files[2]); errors.Is(err, os.ErrNotExist) || err == nil && !strings.Contains(string(key), "PRIVATE KEY") {
+		return config, nil
+	}
+	// Each new connection reads the files, so a renewed certificate needs no restart.
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		pair, err := tls.LoadX509KeyPair(files[1], files[2])
+		return &pair, err
+	}
+	if _, err := config.GetClientCertificate(nil); err != nil {
+		return nil, fmt.Errorf("trine: cannot read the certificate in %s: %w", path, err)
+	}
+	return config, nil
+}
+
+type traceKey struct{}
+
+// WithTrace returns a context whose sends carry the headers traceparent and tracestate of this map. The context of a
+// job has the job's own. [Config.InjectTrace] overrides both.
+func WithTrace(ctx context.Context, headers map[string]string) context.Context {
+	return context.WithValue(ctx, traceKey{}, headers)
+}
+
+// addTrace uses the headers of the request, because the node knows whether the message has room for a trace.
+func (c *Client) addTrace(ctx context.Context, to http.Header) {
+	var trace map[string]string
+	if c.config.InjectTrace != nil {
+		trace = map[string]string{}
+		c.config.InjectTrace(ctx, trace)
+	}
+	if trace["traceparent"] == "" {
+		trace, _ = ctx.Value(traceKey{}).(map[string]string)
+	}
+	for _, name := range []string{"traceparent", "tracestate"} {
+		if value := trace[name]; value != "" && isPrintable(value) {
+			to.Set(name, value)
+		}
+	}
+}
+
+func isPrintable(header string) bool {
+	return !strings.ContainsFunc(header, func(r rune) bool { return r < ' ' || r > '~' })
+}

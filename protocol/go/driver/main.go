@@ -1,0 +1,172 @@
+// The driver by which the scenarios of all clients use this one. protocol/scenarios/README.md defines it.
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"trine.example/trine"
+)
+
+// An order is a command or an act.
+type order struct {
+	N                                    int
+	Do, Queue, Task, Unique, Key, Name   string
+	Traceparent, Lock, Gate, Text, Label string
+	Arg, Value                           json.RawMessage
+	Job                                  trine.JobRef
+	Acts                                 []order
+	Ms, Until                            int
+	Cut                                  bool
+	DelayMs                              int           `json:"delay_ms"`
+	LeaseMs                              int           `json:"lease_ms"`
+	TimeoutMs                            int           `json:"timeout_ms"`
+	IfVersion                            trine.Version `json:"if_version"`
+	IfAbsent                             bool          `json:"if_absent"`
+}
+
+type object = map[string]any
+
+var (
+	client *trine.Client
+	locks  sync.Map
+)
+
+func main() {
+	var err error
+	if client, err = trine.NewClient(trine.Config{Timeout: time.Minute}); err != nil {
+		log.Fatal(err)
+	}
+	if os.Args[1] == "worker" {
+		if err := work(os.Args[2], os.Args[3], os.Args[4]); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
+	lines := bufio.NewScanner(os.Stdin)
+	lines.Buffer(nil, 8<<20)
+	for lines.Scan() {
+		var command order
+		if err := json.Unmarshal(lines.Bytes(), &command); err != nil {
+			log.Fatal(err)
+		}
+		go func() {
+			if value, err := obey(context.Background(), command); err != nil {
+				say(object{"n": command.N, "error": codeOf(err), "detail": err.Error()})
+			} else {
+				say(object{"n": command.N, "ok": value})
+			}
+		}()
+	}
+}
+
+func say(line object) {
+	if err := json.NewEncoder(os.Stdout).Encode(line); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func codeOf(err error) string {
+	var ended *trine.JobError
+	if errors.As(err, &ended) {
+		return strings.ToUpper(string(ended.State[:1])) + string(ended.State[1:])
+	}
+	code := trine.Code("Error")
+	errors.As(err, &code)
+	return string(code)
+}
+
+func millis(ms int) time.Duration { return time.Duration(ms) * time.Millisecond }
+
+// task has the settings of the tasks of the page.
+func task[A any](queue, name string) trine.Task[A, any] {
+	t := trine.Task[A, any]{Name: name, Queue: queue}
+	switch name {
+	case "echo", "play":
+		t.Keep = time.Hour
+	case "brief":
+		t.MaxAttempts, t.BackOff = 2, trine.BackOff{First: millis(100)}
+	}
+	return t
+}
+
+func obey(ctx context.Context, o order) (any, error) {
+	o.Job.Queue = o.Queue
+	switch o.Do {
+	case "send":
+		if o.Traceparent != "" {
+			ctx = trine.WithTrace(ctx, map[string]string{"traceparent": o.Traceparent})
+		}
+		sent, err := task[any](o.Queue, o.Task).Send(ctx, client, o.Arg, &trine.SendOpts{Unique: o.Unique, Key: o.Key, Delay: millis(o.DelayMs)})
+		job := object{"id": sent.ID, "duplicate": sent.Duplicate}
+		if sent.Partition != nil {
+			job["partition"] = sent.Partition
+		}
+		return job, err
+	case "result":
+		return task[any](o.Queue, "").Result(ctx, client, o.Job)
+	case "cancel":
+		return nil, client.Cancel(ctx, o.Job)
+	case "signal":
+		return client.Signal(ctx, o.Job, o.Name, o.Value)
+	case "lock":
+		return hold(ctx, o)
+	case "unlock":
+		lock, _ := locks.Load(o.Lock)
+		return nil, lock.(*trine.Lock).Release(ctx)
+	case "get":
+		entry, err := client.Cache.Get(ctx, o.Key)
+		if !entry.Exists() {
+			return nil, err
+		}
+		return object{"value": json.RawMessage(entry.Value), "version": entry.Version}, err
+	case "put":
+		opts := trine.WriteOpts{IfVersion: o.IfVersion, IfAbsent: o.IfAbsent}
+		if lock, ok := locks.Load(o.Lock); ok {
+			opts.If = lock.(*trine.Lock)
+		}
+		return client.Cache.Put(ctx, o.Key, o.Value, &opts)
+	case "fill":
+		value, err := client.Cache.GetOrFill(ctx, o.Key, nil, func(ctx context.Context) ([]byte, error) {
+			say(object{"event": "filling"})
+			return o.Value, pass(ctx, o.Gate)
+		})
+		return json.RawMessage(value), err
+	}
+	return nil, fmt.Errorf("no command %q", o.Do)
+}
+
+func hold(ctx context.Context, o order) (any, error) {
+	lock, err := client.Lock(ctx, o.Lock, &trine.LockOpts{Lease: millis(o.LeaseMs)})
+	if err != nil {
+		return nil, err
+	}
+	locks.Store(o.Lock, lock)
+	context.AfterFunc(lock.Context(), func() {
+		if errors.Is(context.Cause(lock.Context()), trine.ErrLost) {
+			say(object{"event": "lost", "lock": o.Lock})
+		}
+	})
+	return strconv.FormatUint(lock.Token, 10), nil
+}
+
+func isOpen(gate string) bool {
+	_, err := os.Stat(gate)
+	return err == nil
+}
+
+func pass(ctx context.Context, gate string) error {
+	for ctx.Err() == nil && !isOpen(gate) {
+		time.Sleep(millis(20))
+	}
+	return ctx.Err()
+}

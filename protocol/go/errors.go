@@ -1,0 +1,111 @@
+package trine
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// A Code names the kind of an [Error], for [errors.Is]. Any code of the protocol works, as in Code("NoSuchQueue").
+type Code string
+
+func (c Code) Error() string { return "trine: " + string(c) }
+
+// The codes that programs look for most.
+const (
+	ErrConditionFailed Code = "ConditionFailed"
+	ErrForbidden       Code = "Forbidden"
+	ErrInvalidArgument Code = "InvalidArgument"
+	ErrLockHeld        Code = "LockHeld"
+	ErrLockNotHeld     Code = "LockNotHeld"
+	ErrNoSuchJob       Code = "NoSuchJob"
+	ErrNotInFlight     Code = "NotInFlight"
+	ErrQueueFull       Code = "QueueFull"
+	ErrStaleReceipt    Code = "StaleReceipt"
+	ErrStaleToken      Code = "StaleToken"
+	ErrTooLarge        Code = "TooLarge"
+	ErrUnauthenticated Code = "Unauthenticated"
+	ErrUnreachable     Code = "Unreachable"
+)
+
+// An Outcome says whether a failed call has had an effect.
+type Outcome string
+
+const (
+	Refused Outcome = "refused"  // The call was not executed, and would be refused again.
+	NotDone Outcome = "not_done" // The call was not executed, and may be repeated.
+	Unknown Outcome = "unknown"  // The call may have been executed.
+)
+
+// An Error is the failure of a call.
+type Error struct {
+	Code    Code
+	Detail  string
+	Outcome Outcome
+	// Hint is the holder of the lock, the newer token or the current version.
+	Hint string
+
+	causes     []error
+	retryAfter time.Duration
+	// isMisconfigured means that the address or the certificates do not fit the node that was asked.
+	isMisconfigured bool
+}
+
+func (e *Error) Error() string {
+	if e.Outcome == Unknown {
+		return fmt.Sprintf("%v: %s (the outcome is unknown)", e.Code, e.Detail)
+	}
+	return fmt.Sprintf("%v: %s", e.Code, e.Detail)
+}
+
+// Unwrap returns the code, and the errors of the network and of the context, if there are any.
+func (e *Error) Unwrap() []error { return append([]error{e.Code}, e.causes...) }
+
+func invalid(format string, values ...any) error {
+	return &Error{Code: ErrInvalidArgument, Detail: fmt.Sprintf(format, values...), Outcome: Refused}
+}
+
+func hasOutcome(err error, outcome Outcome) bool {
+	var e *Error
+	return errors.As(err, &e) && e.Outcome == outcome
+}
+
+// The first four are causes for which a context ends: see [context.Cause].
+var (
+	// ErrLost means that a lock or a job may be somebody else's now, or that the job is cancelled.
+	ErrLost = errors.New("trine: the lease is lost")
+	// ErrTimeout means that a job has run for longer than [Task.Timeout].
+	ErrTimeout = errors.New("trine: the task took too long")
+	// ErrStopping means that the worker stops, and its grace period is over.
+	ErrStopping = errors.New("trine: the worker stops")
+	// ErrSuspended means that a step has to wait. Return the error: the handler runs again when the wait is over.
+	ErrSuspended = errors.New("trine: the job is suspended")
+	// ErrNoSignal means that the timeout of [Wait] has passed.
+	ErrNoSignal = errors.New("trine: no signal came in time")
+)
+
+// A JobError means that a job has ended without a result.
+type JobError struct{ Status }
+
+func (e *JobError) Error() string {
+	if e.State == StateDone {
+		return "trine: the job is done, and has no result: give its task a Keep"
+	}
+	return fmt.Sprintf("trine: the job is %s: %s", e.State, cmp.Or(e.Reason, e.Summary))
+}
+
+// Reject wraps the error of a handler so that the job is dead at once, without further attempts.
+func Reject(err error) error { return rejection{err} }
+
+type rejection struct{ cause error }
+
+func (r rejection) Error() string { return fmt.Sprint(r.cause) }
+func (r rejection) Unwrap() error { return r.cause }
+
+// Snooze returns an error by which a handler puts its job off, without using an attempt.
+func Snooze(delay time.Duration) error { return snooze(max(delay, 0)) }
+
+type snooze time.Duration
+
+func (s snooze) Error() string { return fmt.Sprintf("trine: the job snoozes for %v", time.Duration(s)) }

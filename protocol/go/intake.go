@@ -1,0 +1,160 @@
+package trine
+
+import (
+	"context"
+	"runtime"
+	"time"
+)
+
+const (
+	// receiveWait is short, because a drain lets the last receive end by itself. Breaking one off could lose an answer
+	// that is under way, whose jobs would then stay hidden and use up an attempt.
+	receiveWait = 2 * time.Second
+	// lanes is the most batches of acknowledgements that are under way for a queue.
+	lanes = 2
+)
+
+// A delivery is a job as a node hands it out.
+type delivery struct {
+	ID, Token    uint64
+	Receipt      string
+	Body         data
+	Headers      map[string]string
+	Attempt      int
+	MaxAttempts  int   `json:"max_attempts"`
+	VisibilityMs int64 `json:"visibility_ms"`
+	KeepMs       int64 `json:"keep_ms"`
+}
+
+// An intake takes the jobs of one queue, and never more than it can start at once.
+//
+// Each place is free, or belongs to a request for jobs, or to a job. A job that is done hands its place to a batch of
+// acknowledgements, which asks for the next jobs in the same request. So a busy queue needs one request for each batch.
+// That request does not wait: the places that it cannot fill go to the loop that does.
+type intake struct {
+	*shift
+	queue, consumer string
+	free            chan struct{}
+	done            chan *attempt
+}
+
+func (s *shift) open(queue string, places int) {
+	in := &intake{s, queue, processName(), make(chan struct{}, places), make(chan *attempt, places)}
+	in.release(places)
+	s.busy.Add(1)
+	go in.receive()
+	for range lanes {
+		go in.acknowledge()
+	}
+}
+
+func (in *intake) release(places int) {
+	for range places {
+		in.free <- struct{}{}
+	}
+}
+
+// gather takes up to limit values that are ready in a channel.
+func gather[T any](from chan T, limit int) (values []T) {
+	for len(values) < limit {
+		select {
+		case value := <-from:
+			values = append(values, value)
+		default:
+			return values
+		}
+	}
+	return values
+}
+
+func (in *intake) request(places int) fields {
+	request := fields{"queue": in.queue, "count_max": places, "consumer": in.consumer}
+	return request.with(fields{"visibility_ms": ms(in.config.Visibility)})
+}
+
+func (in *intake) receive() {
+	defer in.busy.Done()
+	for in.taking.Err() == nil {
+		select {
+		case <-in.taking.Done():
+			return
+		case <-in.free:
+		}
+		places := 1 + len(gather(in.free, batchMax-1))
+		ctx, cancel := context.WithCancel(in.reporting)
+		asked := now()
+		receive := call{route: "queue/receive", wait: receiveWait, patient: true}
+		receive.request = in.request(places).with(fields{"wait_ms": ms(receiveWait)})
+		receive.retrying = func(err error) {
+			in.client.config.Logger.Warn("trine: cannot receive jobs", "queue", in.queue, "error", err)
+			if asked = now(); in.taking.Err() != nil {
+				cancel()
+			}
+		}
+		var answer batchAnswer
+		err := in.client.do(ctx, receive, &answer)
+		cancel()
+		if err == nil && len(answer.Messages) > 0 && answer.Messages[0].VisibilityMs == 0 {
+			err = invalid("the node is older than this worker, which needs Trine 0.3")
+		}
+		if err != nil {
+			in.stop(err)
+			return
+		}
+		in.start(answer.Messages, asked, places)
+	}
+}
+
+// start gives places to these jobs, and frees the rest.
+func (in *intake) start(deliveries []delivery, asked instant, places int) {
+	in.busy.Add(len(deliveries))
+	for _, d := range deliveries {
+		go in.work(d, asked)
+	}
+	in.release(places - len(deliveries))
+}
+
+func (in *intake) acknowledge() {
+	for {
+		select {
+		case <-in.reporting.Done():
+			return
+		case first := <-in.done:
+			// Short jobs that have started together can then end in one batch.
+			runtime.Gosched()
+			in.exchange(append(gather(in.done, batchMax-1), first))
+		}
+	}
+}
+
+// exchange acknowledges jobs, and fills their places. A job that the batch fails for reports by itself.
+func (in *intake) exchange(jobs []*attempt) {
+	receipts := make([]string, len(jobs))
+	for i, job := range jobs {
+		receipts[i] = job.Receipt
+	}
+	batch := call{route: "queue/ack-and-receive", request: in.request(len(jobs)).with(fields{"receipts": receipts}), once: true}
+	if in.taking.Err() != nil {
+		batch.route, batch.request = "queue/ack-batch", fields{"queue": in.queue, "receipts": receipts}
+	}
+	var answer batchAnswer
+	asked := now()
+	ctx, cancel := context.WithTimeout(in.reporting, answerTime)
+	defer cancel()
+	// The receipts must reach another node while they are valid.
+	batch.patience = max(jobs[0].lease.length/3, time.Second)
+	if in.client.do(ctx, batch, &answer) != nil {
+		answer = batchAnswer{}
+	}
+	in.start(answer.Messages, asked, len(jobs))
+	for i, job := range jobs {
+		if i < len(answer.Results) && answer.Results[i].Error == nil {
+			in.busy.Done()
+			continue
+		}
+		go func() {
+			defer in.busy.Done()
+			_ = job.report("queue/ack", nil)
+		}()
+	}
+}

@@ -1,0 +1,141 @@
+package trine
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+)
+
+// A JobRef names a job by its ID, or else by the unique key that the job holds.
+type JobRef struct {
+	Queue string
+	ID    uint64
+	// Partition is nil unless the queue has partitions.
+	Partition *int
+	Unique    string
+}
+
+// A Ref is a [JobRef], or anything that has one: a [Sent], a [Status] or a [Job].
+type Ref interface{ ref() JobRef }
+
+func (r JobRef) ref() JobRef { return r }
+
+func (r JobRef) fields() fields {
+	job := fields{"id": r.ID}
+	if r.ID == 0 && r.Unique != "" {
+		job = fields{"unique": r.Unique}
+	}
+	return fields{"queue": r.Queue, "job": job}.with(fields{"partition": r.Partition})
+}
+
+// A State says where a job is.
+type State string
+
+const (
+	StateWaiting   State = "waiting"
+	StateDelayed   State = "delayed"
+	StateRunning   State = "running"
+	StateDead      State = "dead"
+	StateDone      State = "done"
+	StateCancelled State = "cancelled"
+	StateReplaced  State = "replaced"
+	StateRemoved   State = "removed"
+	StateGone      State = "gone" // The job never existed, or its end is not remembered.
+)
+
+// A Status is what the cluster knows of a job.
+type Status struct {
+	JobRef
+	State State
+	// Summary says why, for a person.
+	Summary string
+	// Reason and Traceback are those of a dead job's last failure.
+	Reason, Traceback string
+	// Progress and Result are nil if the job has none.
+	Progress, Result json.RawMessage
+}
+
+// Status looks at a job.
+func (c *Client) Status(ctx context.Context, job Ref) (Status, error) {
+	return c.status(ctx, call{route: "queue/state", request: job.ref().fields()}, job.ref())
+}
+
+func (c *Client) status(ctx context.Context, call call, ref JobRef) (Status, error) {
+	var answer struct {
+		Status
+		Progress, Result data
+		Message          struct{ Dead struct{ Note string } }
+	}
+	answer.Queue, answer.Unique = ref.Queue, ref.Unique
+	err := c.do(ctx, call, &answer)
+	status := answer.Status
+	status.Reason, status.Progress, status.Result = answer.Message.Dead.Note, []byte(answer.Progress), []byte(answer.Result)
+	return status, err
+}
+
+// Cancel removes a job in any state, and returns [ErrNoSuchJob] if the job has left its queue. The context of a running
+// job ends at its next extension.
+func (c *Client) Cancel(ctx context.Context, job Ref) error {
+	// A repetition by the unique key could hit a later job.
+	err := c.do(ctx, call{route: "queue/cancel", request: job.ref().fields(), once: job.ref().ID == 0}, nil)
+	var e *Error
+	if errors.As(err, &e) && e.Code == ErrNoSuchJob && e.Hint == string(StateCancelled) {
+		return nil
+	}
+	return err
+}
+
+// Signal gives a value to the [Wait] of this name, which may come later. The first signal of a name counts.
+// Late means that the wait had timed out.
+func (c *Client) Signal(ctx context.Context, job Ref, name string, value any) (late bool, err error) {
+	text, err := marshal(value)
+	if err != nil {
+		return false, err
+	}
+	var answer struct{ Late bool }
+	request := job.ref().fields().with(fields{"name": name, "value": data(text)})
+	err = c.do(ctx, call{route: "queue/signal", request: request, once: job.ref().ID == 0}, &answer)
+	return answer.Late, err
+}
+
+// A Job is one attempt of a task, as its handler sees it.
+type Job[A any] struct {
+	*JobInfo
+	Args A
+}
+
+// JobInfo is the part of a [Job] that all tasks have in common.
+type JobInfo struct {
+	JobRef
+	Task string
+	// Attempt counts from 1.
+	Attempt int
+	// Token is greater than that of all earlier attempts. Pass it to a resource that must refuse a late worker.
+	Token   uint64
+	Headers map[string]string
+
+	client  *Client
+	receipt string
+}
+
+func (j *JobInfo) delivery() fields { return fields{"queue": j.Queue, "receipt": j.receipt} }
+
+func (j *JobInfo) condition() fields { return fields{"if_delivery": j.delivery()} }
+
+// SaveProgress stores a value for [Status.Progress] and for later attempts, unless the job is lost.
+func (j *JobInfo) SaveProgress(ctx context.Context, progress any) error {
+	text, err := marshal(progress)
+	if err != nil {
+		return err
+	}
+	return j.client.do(ctx, call{route: "queue/progress", request: j.delivery().with(fields{"progress": data(text)})}, nil)
+}
+
+// LoadProgress reads the value that any attempt has saved last into a pointer. Without one, nothing changes.
+func (j *JobInfo) LoadProgress(ctx context.Context, progress any) error {
+	status, err := j.client.Status(ctx, j)
+	if err != nil || status.Progress == nil {
+		return err
+	}
+	return unmarshal(status.Progress, progress)
+}

@@ -1,0 +1,182 @@
+package trine
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+)
+
+// lockWait is close to the longest wait that a node allows. A waiter then goes to the end of the line.
+const lockWait = 50 * time.Second
+
+// LockOpts has the options of a lock. A nil pointer stands for the defaults.
+type LockOpts struct {
+	// Lease is how long the lock outlasts a holder that has died, by default 10 s. It has to cover a failover.
+	Lease time.Duration
+	// NoWait returns [ErrLockHeld] if the lock is not free.
+	NoWait bool
+	// Shared makes a read lock.
+	Shared bool
+	// Permits makes a semaphore for so many holders.
+	Permits int
+	// Note is shown to those who look at the lock, such as the address of a leader.
+	Note string
+}
+
+// A Lock is a grant, which is renewed until [Lock.Release].
+type Lock struct {
+	Name string
+	// Token is greater than that of all earlier grants. Pass it to the resource that the lock protects.
+	Token uint64
+
+	holder string
+	lease  *lease
+}
+
+// Lock waits in line for a lock. The context bounds only that wait.
+func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, error) {
+	o := orZero(opts)
+	if o.Lease = cmp.Or(o.Lease, 10*time.Second); o.Lease < 100*time.Millisecond {
+		return nil, invalid("Lease is %v; give at least 100 ms, or 0 for the default", o.Lease)
+	}
+	for {
+		lock := &Lock{Name: name, holder: processName() + "-" + rand.Text()}
+		asked := now()
+		err := c.acquire(ctx, lock, o)
+		if err == nil {
+			renewal := lock.grant().with(fields{"lease_ms": ms(o.Lease)})
+			lock.lease = c.hold(context.WithoutCancel(ctx), asked, o.Lease, "lock/renew", renewal)
+			if err = lock.lease.check(); err == nil {
+				return lock, nil
+			}
+		}
+		if o.NoWait || !errors.Is(err, ErrLost) && !errors.Is(err, Code("LockTimeout")) && !isHeld(err) {
+			return nil, err
+		}
+	}
+}
+
+// acquire asks for the lock once, and sets its token.
+func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
+	request := fields{"lock": lock.Name, "client": lock.holder, "lease_ms": ms(o.Lease)}.with(fields{"note": o.Note})
+	if o.Shared {
+		request["mode"] = "shared"
+	}
+	if o.Permits != 0 {
+		request["permits"] = fields{"count": 1, "of": o.Permits}
+	}
+	mayBeGranted := false
+	acquire := call{route: "lock/acquire", request: request}
+	acquire.retrying = func(err error) { mayBeGranted = mayBeGranted || hasOutcome(err, Unknown) }
+	if !o.NoWait {
+		request["wait_ms"], acquire.wait, acquire.patient = ms(lockWait), lockWait, true
+	}
+	var grant struct{ Token uint64 }
+	err := c.do(ctx, acquire, &grant)
+	lock.Token = grant.Token
+	if mayBeGranted && isHeld(err) {
+		// The holder may be this very call, whose answer was lost. Without lock:look, that grant has to expire.
+		holders, _ := c.Holders(ctx, lock.Name)
+		for _, holder := range holders {
+			if holder.Client == lock.holder {
+				lock.Token = holder.Token
+				return nil
+			}
+		}
+	}
+	return err
+}
+
+// isHeld includes Deadlock: each holder has a name of its own, so the only cycle is a wait for its own earlier try.
+func isHeld(err error) bool { return errors.Is(err, ErrLockHeld) || errors.Is(err, Code("Deadlock")) }
+
+// Context ends before the cluster can give the lock to somebody else, with [ErrLost] as its cause, or at the release.
+func (l *Lock) Context() context.Context { return leased{l.lease.ctx, l.lease} }
+
+// Release frees the lock, also if the context has ended. It returns [ErrLost] if the lock was lost before. After any
+// other error, the lock is free when its lease ends.
+func (l *Lock) Release(ctx context.Context) error {
+	_ = l.lease.check()
+	l.lease.end(nil)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.lease.length)
+	defer cancel()
+	release := call{route: "lock/release", request: l.grant(), patience: l.lease.renewal.patience}
+	err := l.lease.client.do(ctx, release, nil)
+	if cause := context.Cause(l.lease.ctx); errors.Is(cause, ErrLost) {
+		return cause
+	} else if !errors.Is(err, Code("LockHeldByOther")) && !errors.Is(err, ErrStaleToken) {
+		return err
+	} else if hasOutcome(err, Refused) {
+		return fmt.Errorf("%w: %w", ErrLost, err)
+	}
+	// An earlier try has freed the lock for the next holder.
+	return nil
+}
+
+func (l *Lock) grant() fields { return fields{"lock": l.Name, "client": l.holder, "token": l.Token} }
+
+func (l *Lock) condition() fields {
+	return fields{"if_token": fields{"lock": l.Name, "token": l.Token}}
+}
+
+// WithLock runs a function under a lock, and releases the lock when the function has returned. The function's context
+// ends with the given one, and with [Lock.Context]. The error includes [ErrLost] if the lock was lost meanwhile.
+func (c *Client) WithLock(ctx context.Context, name string, opts *LockOpts, fn func(context.Context, *Lock) error) error {
+	lock, err := c.Lock(ctx, name, opts)
+	if err != nil {
+		return err
+	}
+	return lock.run(ctx, fn)
+}
+
+func (l *Lock) run(ctx context.Context, fn func(context.Context, *Lock) error) (err error) {
+	defer func() {
+		// The work is done, so a release that fails only makes the next holder wait.
+		if lost := l.Release(ctx); errors.Is(lost, ErrLost) {
+			err = errors.Join(err, lost)
+		}
+	}()
+	held, cancel := context.WithCancelCause(l.lease.ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(ctx, func() { cancel(context.Cause(ctx)) })()
+	return fn(leased{held, l.lease}, l)
+}
+
+// Lead takes part in an election, and runs a function for each term as the leader, as [Client.WithLock] does. After a
+// lost term, Lead stands for election again. It ends with the context, or when the function returns in its term.
+func (c *Client) Lead(ctx context.Context, name string, opts *LockOpts, fn func(context.Context, *Lock) error) error {
+	for {
+		lock, err := c.Lock(ctx, name, opts)
+		if err != nil {
+			return err
+		}
+		if err := lock.run(ctx, fn); !errors.Is(context.Cause(lock.lease.ctx), ErrLost) {
+			return err
+		}
+	}
+}
+
+// A Holder has a grant of a lock.
+type Holder struct {
+	Client, Note string
+	Token        uint64
+}
+
+// Holders returns up to 64 holders of a lock, which for an election is its leader, or none.
+func (c *Client) Holders(ctx context.Context, name string) ([]Holder, error) {
+	var answer struct{ Holders []Holder }
+	err := c.do(ctx, call{route: "lock/explain", request: fields{"lock": name}}, &answer)
+	return answer.Holders, err
+}
+
+// processName tells an operator who holds a lock or a job.
+func processName() string {
+	host, _ := os.Hostname()
+	return fmt.Sprintf("%s-%d", cut(host, 50), os.Getpid())
+}
+
+func orZero[T any](opts *T) T { return *cmp.Or(opts, new(T)) }

@@ -1,0 +1,262 @@
+package trine
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+)
+
+const (
+	// batchMax is the most messages or receipts in one request.
+	batchMax = 256
+	// batchBytesMax leaves a batch room for the traces that the node adds, below the node's limit of 1.5 MiB.
+	batchBytesMax = 1 << 20
+)
+
+// A Task describes a kind of job with arguments A and a result R, for its senders and its workers.
+//
+// A struct or a map is the arguments by name, an array is those by position, and any other type is one argument.
+// Use struct{} for no arguments or no result.
+type Task[A, R any] struct {
+	// Name is how a worker in any language finds the handler.
+	Name string
+	// Queue is by default "tasks".
+	Queue string
+	// MaxAttempts and BackOff are by default those of the queue, or else 10 attempts with waits from 1 s to 10 min.
+	MaxAttempts int
+	BackOff     BackOff
+	// Timeout ends the context of an attempt; by default never.
+	Timeout time.Duration
+	// Keep is how long the result stays; by default none is stored.
+	Keep time.Duration
+	// Unique makes the default of [SendOpts.Unique] from the arguments.
+	Unique func(A) string
+}
+
+// A BackOff is the wait after a failure. It starts at First and doubles up to Max. Without Max, it is always First.
+type BackOff struct{ First, Max time.Duration }
+
+func (b BackOff) fields() fields {
+	if b.Max != 0 {
+		// The jitter keeps jobs that have failed together from coming back together.
+		return fields{"exponential": fields{"first_ms": ms(b.First), "max_ms": ms(b.Max), "jitter_percent": 20}}
+	} else if b.First != 0 {
+		return fields{"fixed_ms": ms(b.First)}
+	}
+	return nil
+}
+
+// SendOpts has the options of a job. A nil pointer stands for the defaults.
+type SendOpts struct {
+	// Delay and At put the first attempt off.
+	Delay time.Duration
+	At    time.Time
+	// TTL drops a job that has not started within this time.
+	TTL time.Duration
+	// Priority is 0 to 31; higher ones start first.
+	Priority int
+	// Key makes the jobs that share it run in order, one at a time.
+	Key string
+	// Tenant is whose share the job counts for in a fair queue.
+	Tenant string
+	// Unique is a key that only one unfinished job has. With Replace, this job takes the place of one that waits.
+	Unique  string
+	Replace bool
+	// DedupID drops a later job with the same id within the queue's window. The default is random.
+	DedupID string
+	// MaxAttempts and BackOff override those of the task.
+	MaxAttempts int
+	BackOff     BackOff
+	// Headers reach the handler as [JobInfo.Headers].
+	Headers map[string]string
+	// If is a lock or a job that must still be the sender's.
+	If Guard
+}
+
+// Sent tells what has become of a send.
+type Sent struct {
+	JobRef
+	// Duplicate means that the job is an earlier one with the same unique key or DedupID. After a lost answer, that
+	// can be the job of this very call.
+	Duplicate bool
+}
+
+func (t Task[A, R]) queue() string { return cmp.Or(t.Queue, "tasks") }
+
+// message returns what a send, a batch, a call and a schedule have in common.
+func (t Task[A, R]) message(args A, o SendOpts) (fields, error) {
+	body, err := pack(t.Name, args)
+	if err != nil {
+		return nil, err
+	}
+	message := fields{"body": body}.with(fields{
+		"delay_ms": ms(max(o.Delay, 0)), "ttl_ms": ms(o.TTL), "priority": o.Priority, "key": o.Key, "tenant": o.Tenant,
+		"dedup_id": o.DedupID, "headers": o.Headers,
+		"max_deliveries": cmp.Or(o.MaxAttempts, t.MaxAttempts), "back_off": cmp.Or(o.BackOff, t.BackOff).fields(),
+	})
+	if !o.At.IsZero() {
+		message["at_ms"] = max(o.At.UnixMilli(), 0)
+	}
+	return message, message.check()
+}
+
+// job returns the message with its queue and its unique key.
+func (t Task[A, R]) job(args A, o SendOpts) (fields, error) {
+	job, err := t.message(args, o)
+	if err != nil {
+		return nil, err
+	}
+	if o.Unique == "" && t.Unique != nil {
+		o.Unique = t.Unique(args)
+	}
+	if o.Unique != "" {
+		job["unique"] = fields{"key": o.Unique}.with(fields{"replace": o.Replace})
+	} else if o.Replace {
+		return nil, invalid("Replace needs a unique key: set Unique")
+	}
+	return job.with(fields{"queue": t.queue(), "keep_ms": ms(t.Keep)}).under(o.If), nil
+}
+
+// Send stores a job on a majority of the nodes. A lost answer does not double the job.
+func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts) (Sent, error) {
+	o := orZero(opts)
+	request, err := t.job(args, o)
+	if err != nil {
+		return Sent{}, err
+	}
+	request["dedup_id"] = cmp.Or(o.DedupID, rand.Text())
+	sent := Sent{JobRef: JobRef{Queue: t.queue()}}
+	err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
+	if errors.Is(err, Code("NotColocated")) && o.Key == "" && o.DedupID == "" && request["unique"] == nil {
+		// The random id has chosen a partition, and only the first one is sure to be in the group of the guard.
+		// A queue without partitions is in the same group as this name, so the second request is refused too.
+		request["queue"], sent.Partition = t.queue()+"#0", new(int)
+		err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
+	}
+	sent.Duplicate = sent.Duplicate && (o.DedupID != "" || request["unique"] != nil)
+	return sent, err
+}
+
+// SendMany sends a job for each of the arguments, in batches unless the jobs are unique. Nothing is sent if an
+// argument has no form in JSON. After another error, the jobs whose ID is not 0 are stored, and others may be.
+// [SendOpts.DedupID] gets each job's position as a suffix, so that a repeated call stores only the missing jobs.
+func (t Task[A, R]) SendMany(ctx context.Context, c *Client, args []A, opts *SendOpts) ([]Sent, error) {
+	o := orZero(opts)
+	prefix, messages := cmp.Or(o.DedupID, rand.Text()), make([]fields, len(args))
+	for i := range args {
+		var err error
+		if messages[i], err = t.message(args[i], o); err != nil {
+			return nil, err
+		}
+		messages[i]["dedup_id"] = fmt.Sprintf("%s:%d", prefix, i)
+	}
+	sent := make([]Sent, len(args))
+	for from, count := 0, 1; from < len(args); from += count {
+		var err error
+		if t.Unique != nil || o.Unique != "" || o.Replace || o.If != nil {
+			one := o
+			if o.DedupID != "" {
+				one.DedupID = messages[from]["dedup_id"].(string)
+			}
+			sent[from], err = t.Send(ctx, c, args[from], &one)
+		} else {
+			count = batchSize(messages[from:], o.Headers)
+			err = t.sendBatch(ctx, c, messages[from:from+count], o, sent[from:])
+		}
+		if err != nil {
+			return sent, err
+		}
+	}
+	return sent, nil
+}
+
+func batchSize(messages []fields, headers map[string]string) (count int) {
+	headerBytes := len(fmt.Sprint(headers))
+	for bytes := 0; count < min(len(messages), batchMax); count++ {
+		if bytes += len(messages[count]["body"].(data)) + headerBytes; bytes > batchBytesMax && count > 0 {
+			break
+		}
+	}
+	return count
+}
+
+func (t Task[A, R]) sendBatch(ctx context.Context, c *Client, messages []fields, o SendOpts, sent []Sent) error {
+	var answer batchAnswer
+	err := c.do(ctx, call{route: "queue/send-batch", request: fields{"queue": t.queue(), "messages": messages}}, &answer)
+	for i, result := range answer.Results {
+		if result.Error != nil && err != nil {
+			continue
+		} else if result.Error != nil {
+			// A message fails alone if its partition has no leader. A send of its own goes on trying.
+			request := messages[i].with(fields{"queue": t.queue()})
+			err = c.do(ctx, call{route: "queue/send", request: request}, &result.Sent)
+		}
+		sent[i] = result.Sent
+		sent[i].Queue, sent[i].Duplicate = t.queue(), result.Sent.Duplicate && o.DedupID != ""
+	}
+	return err
+}
+
+type batchAnswer struct {
+	Results []struct {
+		Sent  Sent
+		Error *problem
+	}
+	Messages []delivery
+}
+
+// Result waits for the end of a job, through any outage. The error is a [JobError] if the job has no result.
+func (t Task[A, R]) Result(ctx context.Context, c *Client, job Ref) (result R, err error) {
+	for ref := job.ref(); ; {
+		request := ref.fields().with(fields{"wait_ms": ms(longPoll)})
+		status, err := c.status(ctx, call{route: "queue/result", request: request, wait: longPoll, patient: true}, ref)
+		switch {
+		case err != nil:
+			return result, err
+		case status.State == StateDone && status.Result != nil:
+			return decode[R](status.Result, "the result")
+		case status.State != StateWaiting && status.State != StateDelayed && status.State != StateRunning:
+			return result, &JobError{status}
+		}
+		// A job gives its unique key up at its end.
+		ref = status.JobRef
+	}
+}
+
+// ScheduleOpts has the fire times of a schedule, and the options of its jobs.
+type ScheduleOpts struct {
+	// Cron is an expression such as "0 3 * * *", in the time zone Zone; by default UTC.
+	Cron, Zone string
+	// Every is in place of Cron: each multiple of this time since 1970.
+	Every time.Duration
+	// SkipIfUnfinished skips a fire time while the last job is unfinished.
+	SkipIfUnfinished bool
+	// Priority, Key and Tenant are those of [SendOpts].
+	Priority    int
+	Key, Tenant string
+}
+
+// Schedule makes the cluster send the task at recurring times. It replaces the schedule of that name, so a program may
+// call it at each start.
+func (t Task[A, R]) Schedule(ctx context.Context, c *Client, name string, args A, o ScheduleOpts) error {
+	message, err := t.message(args, SendOpts{Priority: o.Priority, Key: o.Key, Tenant: o.Tenant})
+	if err != nil {
+		return err
+	}
+	request := fields{"schedule": name, "queue": t.queue(), "message": message}.with(fields{
+		"cron": o.Cron, "zone": o.Zone, "every_ms": ms(o.Every), "skip_if_unfinished": o.SkipIfUnfinished, "keep_ms": ms(t.Keep),
+	})
+	return c.do(ctx, call{route: "schedule/put", request: request}, nil)
+}
+
+// Unschedule deletes a schedule of the task's queue, if there is one.
+func (t Task[A, R]) Unschedule(ctx context.Context, c *Client, name string) error {
+	err := c.do(ctx, call{route: "schedule/delete", request: fields{"schedule": name, "queue": t.queue()}}, nil)
+	if errors.Is(err, Code("NoSuchSchedule")) {
+		return nil
+	}
+	return err
+}
