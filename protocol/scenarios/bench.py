@@ -14,10 +14,10 @@ from functools import partial
 from pathlib import Path
 
 from drivers import BUILDS, Drivers, build, drivers, in_a_folder
-from nodes import Cluster, cluster, until
+from nodes import Cluster, body_of, cluster, until
 
 BATCH = 250
-EMPTY = {"body": {"json": {"task": "empty", "args": [None]}}}
+EMPTY = {"body": body_of("empty", None)}
 
 
 async def empty_the_queue(nodes: Cluster, queue: str, jobs: int) -> float:

@@ -45,6 +45,10 @@ async def until(ask: Callable[[], Awaitable[Any]], pattern: Any) -> Any:
     return answer
 
 
+def body_of(task: str, arg: object) -> dict[str, object]:
+    return {"json": {"task": task, "args": [arg], "kwargs": {}}}
+
+
 def plain_environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith("TRINE_")}
 

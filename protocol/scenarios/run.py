@@ -16,7 +16,7 @@ from typing import Any
 sys.path.append(str(Path(__file__).absolute().parents[1] / "python/src"))
 
 from drivers import BUILDS, Driver, Drivers, build, drivers, in_a_folder
-from nodes import Cluster, cluster, until
+from nodes import Cluster, body_of, cluster, until
 from proxy import Proxy, proxy
 from script import Line, Scenario, matches, read
 
@@ -44,7 +44,7 @@ class Play:
         value = await doing
         if line.takes("=>"):
             pattern = line.value(is_pattern=True)
-            if is_repeated:
+            if is_repeated and not matches(pattern, value):
                 value = await until(lambda: self._begin(Line(" ".join(words), self._variables)), pattern)
             assert matches(pattern, value), f"{pattern} is due, but there is {value}"
         else:
@@ -74,6 +74,8 @@ class Play:
     async def _route(self, route: str, request: dict[str, Any]) -> Any:
         if route.startswith("queue/"):
             request.setdefault("queue", self._queue)
+        if "task" in request:
+            request["body"] = body_of(request.pop("task"), request.pop("arg"))
         if job := request.get("job"):
             request |= {"job": {"id": job["id"]}} | ({} if job.get("partition") is None else {"partition": job["partition"]})
         return await self._nodes.ask(route, **request)

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from drivers import BUILDS, Driver, Drivers, build, drivers, in_a_folder
-from nodes import PATIENCE_S, Cluster, cluster, until
+from nodes import PATIENCE_S, Cluster, body_of, cluster, until
 
 QUEUE = "trial"
 POLICY = {"visibility_ms": 3000, "max_deliveries": 100, "back_off": {"fixed_ms": 50}}
@@ -72,7 +72,7 @@ class Trial:
 
         async def probe() -> bool:
             """Tells whether the worker has begun, so that no fault hits it earlier."""
-            await self._nodes.do("queue/send", queue=QUEUE, body={"json": {"task": "play", "args": [{"label": "probe", "acts": []}]}})
+            await self._nodes.do("queue/send", queue=QUEUE, body=body_of("play", {"label": "probe", "acts": []}))
             return bool(worker.events)
 
         await until(probe, True)

@@ -6,13 +6,13 @@
 //! | `gone` | what clients that died or hung up had waited for is for the next living one |
 //! | `one_port` | clients and commands work through one forwarded port, beside another cluster with the same id and names |
 //! | `python` | a client in another language, written from the protocol's description alone, works |
+//! | `scenarios` | the clients in Python, TypeScript and Go pass the same scenarios, and run each other's jobs under faults |
 //! | `walkthrough` | the REST walk-through from a fresh start; a killed cluster comes back with everything it acknowledged |
-//! | `workers` | the documented workers in Node.js and Go lose no job with their leader, and stop cleanly |
 
 mod dropped;
 mod gone;
 mod one_port;
 mod python;
+mod scenarios;
 mod silence;
 mod walkthrough;
-mod workers;

@@ -1,0 +1,51 @@
+//! The programs of `protocol/scenarios`, which start their own nodes and build the driver of each language.
+
+use std::path::Path;
+
+use trine_testkit::sandbox::Sandbox;
+use trine_testkit::{process, python};
+
+use crate::TRINE;
+
+/// Runs a program, and checks that it succeeds and that each language has taken part.
+fn passes(program: &str, arguments: &[&str]) {
+    let sandbox = Sandbox::busy(TRINE);
+    let ended = process::command_with_default_signals(python::with(&["msgpack"]))
+        .arg("-B")
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("protocol/scenarios").join(program))
+        .args(arguments)
+        .env("TRINE_BIN", TRINE)
+        .env("TMPDIR", sandbox.folder())
+        .output()
+        .expect("python3 starts");
+    let printed = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    println!("{printed}");
+    assert!(ended.status.success(), "{program} has failed");
+    for language in ["go", "python", "typescript"] {
+        assert!(printed.split(|c: char| !c.is_alphabetic()).any(|word| word == language), "nothing of {language}");
+    }
+}
+
+#[test]
+#[ignore = "needs Python with msgpack, node, tsc and go"]
+fn every_client_passes_the_scenarios() {
+    passes("run.py", &[]);
+}
+
+#[test]
+#[ignore = "needs Python with msgpack, node, tsc and go"]
+fn jobs_cross_languages_while_nodes_and_workers_die() {
+    passes("trial.py", &["--jobs", "700", "--rounds", "1"]);
+}
+
+#[test]
+#[ignore = "long: 20,000 jobs under 42 faults"]
+fn twenty_thousand_jobs_cross_languages_while_nodes_and_workers_die() {
+    passes("trial.py", &[]);
+}
+
+#[test]
+#[ignore = "long: builds each driver once more"]
+fn the_benchmark_of_workers_runs() {
+    passes("bench.py", &["--jobs", "500", "--rounds", "1"]);
+}
