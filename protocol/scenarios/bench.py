@@ -6,7 +6,6 @@ The languages take turns. In a turn, one worker process starts, and then empties
 from __future__ import annotations
 
 import argparse
-import asyncio
 import signal
 import statistics
 import time

@@ -118,7 +118,7 @@ class Drivers:
     async def start(self, language: str, name: str, environment: Mapping[str, str], *arguments: object) -> Driver:
         file, pipe = self._folder / f"{name}.log", asyncio.subprocess.PIPE
         variables = {**plain_environment(), **environment, "DRIVER_NAME": name}
-        with open(file, "ab") as log:
+        with file.open("ab") as log:
             command = [str(word) for word in (self._programs[language], *arguments)]
             process = await asyncio.create_subprocess_exec(*command, env=variables, stdin=pipe, stdout=pipe, stderr=log, limit=2**24)
         self.started.append(Driver(process, file))
