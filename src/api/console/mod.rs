@@ -37,7 +37,7 @@ const FILES: &[(&str, &str)] = files! {
     "views/cache.js" "views/causes.js" "views/changes.js" "views/dead-letters.js" "views/finished.js"
     "views/incidents.js" "views/key.js" "views/locks.js" "views/message.js" "views/messages.js" "views/nodes.js"
     "views/overview.js" "views/policy.js" "views/queue-actions.js" "views/queue.js" "views/queues.js"
-    "views/schedules.js" "views/sign-in.js" "views/verdict.js" "views/waits.js"
+    "views/schedules.js" "views/sign-in.js" "views/steps.js" "views/verdict.js" "views/waits.js"
 };
 
 /// One tag for all files, because they belong together.

@@ -89,6 +89,16 @@ type Extent = { examined: number; total: number; next?: string };
 /** The console adds the flags. */
 type Listing = Extent & { messages: Found[]; goesOn?: boolean; wasLong?: boolean; isPeeked?: boolean };
 type CauseGroup = { cause: string; count: number; first_ms?: number; example: Failure };
+type Step = {
+  name: string;
+  kind: string;
+  state: string;
+  age_ms: number;
+  value?: Data;
+  left_ms?: number;
+  job?: { queue: string; id: number };
+  reason?: string;
+};
 type Job = {
   state: string;
   summary: string;
@@ -97,6 +107,7 @@ type Job = {
   progress?: Data;
   result?: Data;
   traceback?: string;
+  steps?: Step[];
   join?: { members: number; done: number; dead: number };
   moved_to?: { queue: string; id: number };
   /** The console adds this from a search. */

@@ -1,4 +1,4 @@
-// One message: its state and why, its body, its attempts and its traceback.
+// One message: its state and why, its body, its steps, its attempts and its traceback.
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -12,6 +12,7 @@ import { badge, card, facts, forbidden, heading, loaded, moment, notice } from "
 import { block, show } from "../parts/data.js";
 import { finishedJobs, outcome } from "./finished.js";
 import { jobButtons } from "./queue-actions.js";
+import { steps } from "./steps.js";
 
 /**
  * The state of the message of a job that is in its queue.
@@ -69,6 +70,7 @@ export function messageView(queue, id) {
             job.content
               ? data("Body", job.content.body)
               : !may("queue:take", queue) && card("Body", null, forbidden(`queue:take ${queue}`, "bodies")),
+            !!job.steps?.length && steps(job.steps, since(shown)),
             job.progress && data("Progress", job.progress),
             job.result && data("Result", job.result),
             !!job.message?.history.length && attempts(job.message),

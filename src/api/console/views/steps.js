@@ -1,0 +1,82 @@
+// The steps of a job. The node sends all of them, up to 1,000, so the page filters and pages by itself.
+
+import { h } from "../lib/dom.js";
+import { age, count, counted, visible } from "../lib/format.js";
+import { redraw } from "../lib/live.js";
+import { here, href } from "../lib/route.js";
+import { badge, card } from "../parts/basics.js";
+import { preview, show } from "../parts/data.js";
+import { filter, pager } from "../parts/table.js";
+
+const PAGE = 25;
+/** A longer value does not fit a line on a phone. */
+const SHORT_MAX = 40;
+const LINE_MAX = 200;
+/** @type {Record<string, string | undefined>} */
+const TONES = { done: "good", waiting: "scheduled", timed_out: "retrying", failed: "dead" };
+
+/**
+ * The values that are unfolded. The others are not drawn, because one may have 100,000 elements.
+ * @type {Set<string>}
+ */
+const unfolded = new Set();
+
+/** @param {Step[]} all @param {number} passedMs */
+export function steps(all, passedMs) {
+  const { step = "", after } = here().query;
+  const isOpen = (/** @type {Step} */ { state }) => Number(state === "waiting" || state === "failed");
+  const found = all
+    .filter(({ name }) => name.toLowerCase().includes(step.toLowerCase()))
+    .reverse()
+    .sort((one, other) => isOpen(other) - isOpen(one) || one.age_ms - other.age_ms);
+  const start = Math.max(0, Math.min(Math.trunc(Number(after)) || 0, found.length - 1));
+  const page = found.slice(start, start + PAGE);
+  const end = start + page.length;
+  const isLong = all.length > PAGE || step || after;
+  const extent = page.length ? `${count(start + 1)} to ${count(end)} of ${counted(found.length, "step")}` : "No step has such a name";
+  return card(
+    "Steps",
+    isLong ? filter("step", "Filter steps") : "newest first",
+    h(
+      "ol.steps",
+      { "aria-label": "Steps" },
+      page.map((one) => row(one, passedMs)),
+    ),
+    isLong && pager(extent, end < found.length ? String(end) : undefined),
+  );
+}
+
+/** @param {Step} step @param {number} passedMs */
+function row({ name, kind, state, value, left_ms, age_ms, job, reason }, passedMs) {
+  const key = `${kind} ${name}`;
+  const time = state === "waiting" ? `for ${age(age_ms + passedMs)}` : `${age(age_ms + passedMs)} ago`;
+  return h(
+    "li",
+    { key },
+    h(
+      "div",
+      h("strong", visible(name)),
+      h("span.muted", kind),
+      badge(state.replace("_", " "), TONES[state]),
+      h("span.muted.when", time, left_ms !== undefined && kind !== "call" && [", ", left(kind, left_ms - passedMs)]),
+    ),
+    job && h("p", h("a", { href: href(["queues", job.queue, job.id]) }, `Message ${job.id} of ${visible(job.queue)}`)),
+    reason && h("p", h("code", reason)),
+    value && stored(value, `${here().path} ${key}`),
+  );
+}
+
+/** @param {string} kind @param {number} ms */
+const left = (kind, ms) => (ms <= 0 ? "due" : `${kind === "wait" ? "times out" : "ends"} in ${age(ms)}`);
+
+/** @param {Data} value @param {string} id */
+function stored(value, id) {
+  // A value is no message, so one with a member `task` does not read as a call.
+  const line = h("code", value.text?.slice(0, LINE_MAX) ?? preview(value));
+  if (value.text !== undefined && value.text.length <= SHORT_MAX) return h("p", line);
+  const ontoggle = (/** @type {{ target: HTMLDetailsElement }} */ { target }) => {
+    unfolded[target.open ? "add" : "delete"](id);
+    redraw();
+  };
+  return h("details", { open: unfolded.has(id), ontoggle }, h("summary", line), unfolded.has(id) && show(value).block);
+}
