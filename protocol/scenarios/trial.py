@@ -92,7 +92,8 @@ class Trial:
     async def _freeze_worker(self, language: str) -> None:
         worker = await self._busy(language)
         worker.signal(signal.SIGSTOP)
-        await asyncio.sleep(4)  # above the visibility timeout
+        # The worker wakes up late: when the others have done its jobs.
+        await until(lambda: self._nodes.do("queue/show", queue=QUEUE), {"ready": 0, "in_flight": 0})
         worker.signal(signal.SIGCONT)
 
     async def _kill_leader(self, language: str) -> None:
@@ -153,7 +154,8 @@ class Trial:
 
 
 async def main(asked: argparse.Namespace, folder: Path) -> bool:
-    languages = asked.language or list(BUILDS)
+    languages = sorted(set(asked.language or BUILDS))
+    assert len(languages) > 1, "the trial needs two languages"
     programs, began = await build(languages, folder), time.monotonic()
     async with cluster(folder / "nodes") as nodes, drivers(programs, folder) as cast:
         trial = Trial(nodes, cast, languages, asked.jobs, asked.rounds)
@@ -167,5 +169,5 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--jobs", type=int, default=20_000)
     parser.add_argument("--rounds", type=int, default=6, help="each kills the leader, and kills and freezes the worker of each language")
-    parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
+    parser.add_argument("--language", action="append", choices=BUILDS, help="one of the languages, by default all; may be repeated")
     in_a_folder(partial(main, parser.parse_args()))
