@@ -12,6 +12,8 @@ const PAGE = 25;
 /** A longer value does not fit a line on a phone. */
 const SHORT_MAX = 40;
 const LINE_MAX = 200;
+/** A wait without a timeout lasts ten years. */
+const ENDLESS_MS = 3_650 * 86_400_000;
 /** @type {Record<string, string | undefined>} */
 const TONES = { done: "good", waiting: "scheduled", timed_out: "retrying", failed: "dead" };
 
@@ -49,6 +51,8 @@ export function steps(all, passedMs) {
 /** @param {Step} step @param {number} passedMs */
 function row({ name, kind, state, value, left_ms, age_ms, job, reason }, passedMs) {
   const key = `${kind} ${name}`;
+  // A call's time is only that until the node looks at the called job again.
+  const hasEnd = left_ms !== undefined && kind !== "call" && left_ms + age_ms < ENDLESS_MS;
   const time = state === "waiting" ? `for ${age(age_ms + passedMs)}` : `${age(age_ms + passedMs)} ago`;
   return h(
     "li",
@@ -58,7 +62,7 @@ function row({ name, kind, state, value, left_ms, age_ms, job, reason }, passedM
       h("strong", visible(name)),
       h("span.muted", kind),
       badge(state.replace("_", " "), TONES[state]),
-      h("span.muted.when", time, left_ms !== undefined && kind !== "call" && [", ", left(kind, left_ms - passedMs)]),
+      h("span.muted.when", time, hasEnd && [", ", left(kind, left_ms - passedMs)]),
     ),
     job && h("p", h("a", { href: href(["queues", job.queue, job.id]) }, `Message ${job.id} of ${visible(job.queue)}`)),
     reason && h("p", h("code", reason)),
