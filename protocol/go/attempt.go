@@ -28,6 +28,8 @@ type attempt struct {
 	handler handler
 	lease   *lease
 	steps   steps
+	// stuck is set if the handler is left behind, and tells of its end.
+	stuck <-chan outcome
 }
 
 // An outcome is what a handler has returned.
@@ -58,8 +60,11 @@ func (in *intake) work(d delivery, asked instant) {
 	if ended.err != nil {
 		a.fail(ended.err)
 	}
-	in.release(1)
 	in.busy.Done()
+	if a.stuck != nil {
+		in.outlast(a.stuck)
+	}
+	in.release(1)
 }
 
 func (a *attempt) run() outcome {
@@ -91,8 +96,8 @@ func (a *attempt) run() outcome {
 	return a.judge(ctx, a.await(leased{ctx, a.lease}, body))
 }
 
-// await runs the handler in a goroutine of its own, which nothing can end. So the job is extended until the handler
-// returns, and no later attempt runs beside this one. Only the end of the worker leaves a handler behind.
+// await runs the handler in a goroutine of its own, which nothing can end. A handler that ignores its context is left
+// behind, or its job would be extended for ever. The report makes its receipt void, which fences its writes.
 func (a *attempt) await(ctx context.Context, body envelope) outcome {
 	returned := make(chan outcome, 1)
 	go func() {
@@ -115,16 +120,13 @@ func (a *attempt) await(ctx context.Context, body envelope) outcome {
 		return ended
 	case <-ctx.Done():
 	}
-	for patience := stopTime; ; patience = time.Minute {
-		select {
-		case ended := <-returned:
-			return ended
-		case <-time.After(patience):
-			a.log("trine: the handler goes on although its context has ended", context.Cause(ctx))
-		}
-		if a.in.working.Err() != nil {
-			return outcome{err: context.Cause(ctx)}
-		}
+	select {
+	case ended := <-returned:
+		return ended
+	case <-time.After(stopTime):
+		a.log("trine: the handler goes on although its context has ended", context.Cause(ctx))
+		a.stuck = returned
+		return outcome{err: fmt.Errorf("%w, and the handler has not returned", context.Cause(ctx))}
 	}
 }
 

@@ -51,6 +51,13 @@ type call struct {
 	retrying func(error)
 }
 
+// noteUnknown returns a flag that tells whether a try before the last may have been executed.
+func (c *call) noteUnknown() *bool {
+	mayBeDone := false
+	c.retrying = func(err error) { mayBeDone = mayBeDone || hasOutcome(err, Unknown) }
+	return &mayBeDone
+}
+
 // do asks one node after the other, until one answers or refuses, or the time is over.
 func (c *Client) do(ctx context.Context, call call, answer any) error {
 	body, err := marshalRequest(call.request)

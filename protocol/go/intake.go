@@ -2,7 +2,9 @@ package trine
 
 import (
 	"context"
+	"fmt"
 	"runtime"
+	"sync/atomic"
 	"time"
 )
 
@@ -36,10 +38,12 @@ type intake struct {
 	queue, consumer string
 	free            chan struct{}
 	done            chan *attempt
+	// stuck counts the places of handlers that are left behind.
+	stuck atomic.Int64
 }
 
 func (s *shift) open(queue string, places int) {
-	in := &intake{s, queue, processName(), make(chan struct{}, places), make(chan *attempt, places)}
+	in := &intake{shift: s, queue: queue, consumer: processName(), free: make(chan struct{}, places), done: make(chan *attempt, places)}
 	in.release(places)
 	s.busy.Add(1)
 	go in.receive()
@@ -52,6 +56,15 @@ func (in *intake) release(places int) {
 	for range places {
 		in.free <- struct{}{}
 	}
+}
+
+// outlast waits for a handler that is left behind. Only a new process helps a queue whose places all wait so.
+func (in *intake) outlast(returned <-chan outcome) {
+	if in.stuck.Add(1) == int64(cap(in.free)) {
+		in.stop(fmt.Errorf("trine: all places of queue %q have handlers that ignore the end of their context", in.queue))
+	}
+	<-returned
+	in.stuck.Add(-1)
 }
 
 // gather takes up to limit values that are ready in a channel.

@@ -10,6 +10,9 @@ import (
 // tick is the longest time between two looks at the clock. Go's timers stand still while the machine sleeps.
 const tick = 100 * time.Millisecond
 
+// leaseMin is a lease that no renewal can keep. It finds a number that was meant as seconds.
+const leaseMin = 100 * time.Millisecond
+
 // An instant is a reading of two clocks. The monotonic one stops while the machine sleeps, and the wall clock may be
 // set back. The one that has gone further counts, so a lease may seem shorter than it is, and not longer.
 type instant struct{ monotonic, wall time.Time }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync"
 	"time"
 )
 
@@ -33,15 +34,17 @@ type Lock struct {
 	// Token is greater than that of all earlier grants. Pass it to the resource that the lock protects.
 	Token uint64
 
-	holder string
-	lease  *lease
+	holder   string
+	lease    *lease
+	once     sync.Once
+	released error
 }
 
 // Lock waits in line for a lock. The context bounds only that wait.
 func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, error) {
 	o := orZero(opts)
-	if o.Lease = cmp.Or(o.Lease, 10*time.Second); o.Lease < 100*time.Millisecond {
-		return nil, invalid("Lease is %v; give at least 100 ms, or 0 for the default", o.Lease)
+	if o.Lease = cmp.Or(o.Lease, 10*time.Second); o.Lease < leaseMin {
+		return nil, invalid("Lease is %v; give at least %v, or 0 for the default", o.Lease, leaseMin)
 	}
 	for {
 		lock := &Lock{Name: name, holder: processName() + "-" + rand.Text()}
@@ -69,16 +72,15 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
 	if o.Permits != 0 {
 		request["permits"] = fields{"count": 1, "of": o.Permits}
 	}
-	mayBeGranted := false
 	acquire := call{route: "lock/acquire", request: request}
-	acquire.retrying = func(err error) { mayBeGranted = mayBeGranted || hasOutcome(err, Unknown) }
+	mayBeGranted := acquire.noteUnknown()
 	if !o.NoWait {
 		request["wait_ms"], acquire.wait, acquire.patient = ms(lockWait), lockWait, true
 	}
 	var grant struct{ Token uint64 }
 	err := c.do(ctx, acquire, &grant)
 	lock.Token = grant.Token
-	if mayBeGranted && isHeld(err) {
+	if *mayBeGranted && isHeld(err) {
 		// The holder may be this very call, whose answer was lost. Without lock:look, that grant has to expire.
 		holders, _ := c.Holders(ctx, lock.Name)
 		for _, holder := range holders {
@@ -98,23 +100,31 @@ func isHeld(err error) bool { return errors.Is(err, ErrLockHeld) || errors.Is(er
 func (l *Lock) Context() context.Context { return leased{l.lease.ctx, l.lease} }
 
 // Release frees the lock, also if the context has ended. It returns [ErrLost] if the lock was lost before. After any
-// other error, the lock is free when its lease ends.
+// other error, the lock is free when its lease ends. A second call returns the same.
 func (l *Lock) Release(ctx context.Context) error {
-	_ = l.lease.check()
+	l.once.Do(func() { l.released = l.release(ctx) })
+	return l.released
+}
+
+func (l *Lock) release(ctx context.Context) error {
+	lost := l.lease.check()
 	l.lease.end(nil)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.lease.length)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(l.lease.length, l.lease.client.config.Timeout))
 	defer cancel()
-	release := call{route: "lock/release", request: l.grant(), patience: l.lease.renewal.patience}
-	err := l.lease.client.do(ctx, release, nil)
-	if cause := context.Cause(l.lease.ctx); errors.Is(cause, ErrLost) {
-		return cause
-	} else if !errors.Is(err, Code("LockHeldByOther")) && !errors.Is(err, ErrStaleToken) {
-		return err
-	} else if hasOutcome(err, Refused) {
-		return fmt.Errorf("%w: %w", ErrLost, err)
+	var answer struct {
+		WasHeld bool `json:"was_held"`
 	}
-	// An earlier try has freed the lock for the next holder.
-	return nil
+	release := call{route: "lock/release", request: l.grant(), patience: l.lease.renewal.patience}
+	mayBeFreed := release.noteUnknown()
+	err := l.lease.client.do(ctx, release, &answer)
+	wasGone := err == nil && !answer.WasHeld || errors.Is(err, Code("LockHeldByOther")) || errors.Is(err, ErrStaleToken)
+	switch {
+	case lost != nil || !wasGone:
+		return cmp.Or(lost, err)
+	case *mayBeFreed:
+		return nil
+	}
+	return fmt.Errorf("%w: the grant of %q had ended before its release", ErrLost, l.Name)
 }
 
 func (l *Lock) grant() fields { return fields{"lock": l.Name, "client": l.holder, "token": l.Token} }

@@ -84,11 +84,18 @@ func Wait[T any](ctx context.Context, name string, timeout time.Duration) (T, er
 }
 
 // Call is a step that sends the task once, and returns its result, or a [JobError] if that job is dead or gone.
-// Until then, it returns [ErrSuspended].
+// Until then, it returns [ErrSuspended]. The job is the caller's own, so [Task.Unique] does not apply.
 func (t Task[A, R]) Call(ctx context.Context, name string, args A, opts *SendOpts) (R, error) {
 	return doStep[R](ctx, "call", name, func(string) (fields, error) {
-		job, err := t.job(args, orZero(opts))
-		return fields{"call": job}, err
+		o := orZero(opts)
+		if o.Unique != "" || o.Replace || o.DedupID != "" || o.If != nil {
+			return nil, invalid("call %q has a job of its own: leave out Unique, Replace, DedupID and If", name)
+		}
+		message, err := t.message(args, o)
+		if err != nil {
+			return nil, err
+		}
+		return fields{"call": message.with(fields{"queue": t.queue()})}, nil
 	})
 }
 

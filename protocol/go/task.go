@@ -103,40 +103,31 @@ func (t Task[A, R]) message(args A, o SendOpts) (fields, error) {
 	return message, message.check()
 }
 
-// job returns the message with its queue and its unique key.
-func (t Task[A, R]) job(args A, o SendOpts) (fields, error) {
-	job, err := t.message(args, o)
+// Send stores a job on a majority of the nodes. A lost answer does not double the job.
+func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts) (Sent, error) {
+	o := orZero(opts)
+	request, err := t.message(args, o)
 	if err != nil {
-		return nil, err
+		return Sent{}, err
 	}
 	if o.Unique == "" && t.Unique != nil {
 		o.Unique = t.Unique(args)
 	}
 	if o.Unique != "" {
-		job["unique"] = fields{"key": o.Unique}.with(fields{"replace": o.Replace})
+		request["unique"] = fields{"key": o.Unique}.with(fields{"replace": o.Replace})
 	} else if o.Replace {
-		return nil, invalid("Replace needs a unique key: set Unique")
+		return Sent{}, invalid("Replace needs a unique key: set Unique")
 	}
-	return job.with(fields{"queue": t.queue(), "keep_ms": ms(t.Keep)}).under(o.If), nil
-}
-
-// Send stores a job on a majority of the nodes. A lost answer does not double the job.
-func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts) (Sent, error) {
-	o := orZero(opts)
-	request, err := t.job(args, o)
-	if err != nil {
-		return Sent{}, err
-	}
-	request["dedup_id"] = cmp.Or(o.DedupID, rand.Text())
+	request.under(o.If).with(fields{"queue": t.queue(), "keep_ms": ms(t.Keep), "dedup_id": cmp.Or(o.DedupID, rand.Text())})
 	sent := Sent{JobRef: JobRef{Queue: t.queue()}}
 	err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
-	if errors.Is(err, Code("NotColocated")) && o.Key == "" && o.DedupID == "" && request["unique"] == nil {
+	if errors.Is(err, Code("NotColocated")) && o.Key == "" && o.DedupID == "" && o.Unique == "" {
 		// The random id has chosen a partition, and only the first one is sure to be in the group of the guard.
 		// A queue without partitions is in the same group as this name, so the second request is refused too.
 		request["queue"], sent.Partition = t.queue()+"#0", new(int)
 		err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
 	}
-	sent.Duplicate = sent.Duplicate && (o.DedupID != "" || request["unique"] != nil)
+	sent.Duplicate = sent.Duplicate && (o.DedupID != "" || o.Unique != "")
 	return sent, err
 }
 

@@ -92,7 +92,8 @@ type shift struct {
 // Run works until the context ends, and then drains: running jobs have the grace period to finish. After that their
 // contexts end, and they go back to their queues without using an attempt.
 //
-// Run outlasts any outage. It returns an error if the cluster refuses the worker, or if a job is left behind.
+// Run outlasts any outage. It returns an error if the cluster refuses the worker, if handlers that never return fill
+// the places of a queue, or if a job could not be reported in the drain.
 func (w *Worker) Run(ctx context.Context) error {
 	queues, err := w.queues()
 	if err != nil {
@@ -130,8 +131,8 @@ func (w *Worker) Run(ctx context.Context) error {
 // queues checks the settings, and returns the concurrency of each queue.
 func (w *Worker) queues() (map[string]int, error) {
 	c := w.config
-	if c.Concurrency < 0 || c.Grace < 0 || c.Visibility < 0 {
-		return nil, invalid("Concurrency, Grace and Visibility may not be negative; give 0 for the default")
+	if c.Concurrency < 0 || c.Grace < 0 || c.Visibility != 0 && c.Visibility < leaseMin {
+		return nil, invalid("Concurrency and Grace may not be negative, nor Visibility below %v; give 0 for the default", leaseMin)
 	}
 	if len(w.handlers) == 0 {
 		return nil, invalid("the worker has no task: call Handle before Run")

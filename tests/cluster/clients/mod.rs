@@ -3,6 +3,7 @@
 //! | file | promise |
 //! | --- | --- |
 //! | `dropped` | acquires, releases, enqueues, subscriptions and near reads may be dropped at any await |
+//! | `go` | the Go module passes its own tests, and the examples of its page run |
 //! | `gone` | what clients that died or hung up had waited for is for the next living one |
 //! | `one_port` | clients and commands work through one forwarded port, beside another cluster with the same id and names |
 //! | `python` | a client in another language, written from the protocol's description alone, works |
@@ -10,6 +11,7 @@
 //! | `walkthrough` | the REST walk-through from a fresh start; a killed cluster comes back with everything it acknowledged |
 
 mod dropped;
+mod go;
 mod gone;
 mod one_port;
 mod python;

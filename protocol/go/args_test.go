@@ -1,0 +1,60 @@
+package trine
+
+import (
+	"encoding/json"
+	"testing"
+	"time"
+)
+
+type (
+	greeting struct {
+		Name  string `json:"name"`
+		Skip  int    `json:"-"`
+		Times int    `json:"times,omitempty"`
+	}
+	wrapped struct {
+		First greeting `json:"first"`
+	}
+	embedding struct {
+		greeting
+		Loud bool
+	}
+)
+
+func travels[A any](b *bench, args A, form string) {
+	b.Helper()
+	b.equal(string(must(pack("t", args))), `{"task":"t",`+form+`}`)
+	b.equal(must(read[A](form)), args)
+}
+
+func read[A any](form string) (A, error) {
+	return unpack[A](must(decode[envelope]([]byte("{"+form+"}"), "")))
+}
+
+func TestArgumentsHaveTheFormOfTheirType(t *testing.T) {
+	b := setUp(t)
+	travels(b, greeting{Name: "<Ann>", Times: 2}, `"args":[],"kwargs":{"name":"<Ann>","times":2}`)
+	travels(b, &greeting{Name: "Ann"}, `"args":[],"kwargs":{"name":"Ann"}`)
+	travels(b, struct{}{}, `"args":[],"kwargs":{}`)
+	travels(b, map[string]any{"n": json.Number("9007199254740993")}, `"args":[],"kwargs":{"n":9007199254740993}`)
+	travels(b, [2]any{"Ann", true}, `"args":["Ann",true],"kwargs":{}`)
+	travels(b, []int{1, 2}, `"args":[[1,2]],"kwargs":{}`)
+	travels(b, time.Unix(0, 0).UTC(), `"args":["1970-01-01T00:00:00Z"],"kwargs":{}`)
+	travels[any](b, nil, `"args":[null],"kwargs":{}`)
+}
+
+func TestArgumentsOfOtherLanguagesFit(t *testing.T) {
+	b := setUp(t)
+	ann := greeting{Name: "Ann", Times: 2}
+	for _, form := range []string{`"args":["Ann",2]`, `"args":["Ann"],"kwargs":{"times":2}`, `"args":[{"name":"Ann","times":2}]`} {
+		b.equal(must(read[greeting](form)), ann)
+	}
+	b.equal(must(read[wrapped](`"args":[{"name":"Ann","times":2}]`)), wrapped{ann})
+	b.equal(must(read[wrapped](`"args":[{"first":{"name":"Ann","times":2}}]`)), wrapped{ann})
+	b.equal(must(read[embedding](`"args":["Ann",2,true]`)), embedding{ann, true})
+	b.equal(must(read[int](`"kwargs":{"page":7}`)), 7)
+	b.has(errorOf(read[greeting](`"args":["Ann",2,3]`)).Error(), "do not fit the 2 fields")
+	b.has(errorOf(read[greeting](`"args":["Ann"],"kwargs":{"name":"Bo"}`)).Error(), "by position and by name")
+	b.has(errorOf(read[[2]int](`"args":[1,2,3]`)).Error(), "do not fit")
+	b.has(errorOf(read[int](`"args":[]`)).Error(), "do not fit")
+}

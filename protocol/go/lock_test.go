@@ -1,0 +1,117 @@
+package trine
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+func TestAPauseEndsTheContextAtItsFirstCheck(t *testing.T) {
+	b := setUp(t)
+	pauses := map[string]func(*instant){
+		"frozen": func(i *instant) { i.monotonic = i.monotonic.Add(-time.Hour) },
+		"asleep": func(i *instant) { i.wall = i.wall.Add(-time.Hour) },
+	}
+	for name, pause := range pauses {
+		err := b.WithLock(b.ctx, b.name+name, &LockOpts{Lease: time.Hour}, func(ctx context.Context, lock *Lock) error {
+			b.ok(ctx.Err())
+			since := now()
+			pause(&since)
+			lock.lease.since.Store(&since)
+			b.is(ctx.Err(), context.Canceled)
+			b.is(context.Cause(ctx), ErrLost)
+			return nil
+		})
+		b.is(err, ErrLost)
+	}
+}
+
+func TestALeaderThatIsCutOffEndsBeforeTheNextOneAndStandsAgain(t *testing.T) {
+	b := setUp(t)
+	var isCutOff atomic.Bool
+	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if isCutOff.Load() {
+			panic(http.ErrAbortHandler)
+		}
+		node.ServeHTTP(w, r)
+	})
+	terms, ended := make(chan context.Context, 100), make(chan error, 1)
+	ctx, resign := context.WithCancel(b.ctx)
+	defer resign()
+	go func() {
+		ended <- client.Lead(ctx, b.name, &LockOpts{Lease: 3 * time.Second}, func(ctx context.Context, _ *Lock) error {
+			terms <- ctx
+			<-ctx.Done()
+			return ctx.Err()
+		})
+	}()
+	first := next(b, terms)
+	isCutOff.Store(true)
+	rival := must(b.Lock(b.ctx, b.name, &LockOpts{Lease: time.Hour}))
+	b.is(first.Err(), context.Canceled)
+	b.is(context.Cause(first), ErrLost)
+	isCutOff.Store(false)
+	b.ok(rival.Release(b.ctx))
+	next(b, terms)
+	resign()
+	b.is(next(b, ended), context.Canceled)
+}
+
+func TestKindsOfLocks(t *testing.T) {
+	b := setUp(t)
+	try := func(name string, o LockOpts) (*Lock, error) {
+		o.NoWait, o.Lease = true, time.Hour
+		return b.Lock(b.ctx, b.name+name, &o)
+	}
+	for range 2 {
+		must(try("read", LockOpts{Shared: true}))
+		must(try("permits", LockOpts{Permits: 2}))
+	}
+	b.is(errorOf(try("read", LockOpts{})), ErrLockHeld)
+	b.is(errorOf(try("permits", LockOpts{Permits: 2})), ErrLockHeld)
+
+	forced := must(try("forced", LockOpts{}))
+	b.ok(b.Do(b.ctx, "lock/force-release", fields{"lock": forced.Name}, nil))
+	b.is(forced.Release(b.ctx), ErrLost)
+
+	released := must(try("released", LockOpts{}))
+	b.ok(released.Release(b.ctx))
+	must(try("released", LockOpts{}))
+	b.ok(released.Release(b.ctx))
+
+	short, cancel := context.WithTimeout(b.ctx, 100*time.Millisecond)
+	defer cancel()
+	b.is(errorOf(b.Lock(short, b.name+"read", nil)), context.DeadlineExceeded)
+}
+
+func TestAFillThatFailsPassesItsRightOn(t *testing.T) {
+	b := setUp(t)
+	opts, down := &FillOpts{Lease: 5 * time.Minute}, errors.New("down")
+	b.is(errorOf(b.Cache.GetOrFill(b.ctx, b.name, opts, func(context.Context) ([]byte, error) { return nil, down })), down)
+	value := must(b.Cache.GetOrFill(b.ctx, b.name, opts, func(ctx context.Context) ([]byte, error) {
+		return []byte("stale"), errorOf(b.Cache.Put(ctx, b.name, []byte("\xffnewer"), nil))
+	}))
+	b.equal(string(value), "stale")
+	b.equal(string(must(b.Cache.Get(b.ctx, b.name)).Value), "\xffnewer")
+}
+
+func TestAChangeEndsAWait(t *testing.T) {
+	b := setUp(t)
+	changes := make(chan Entry)
+	go func() {
+		for entry, err := range b.Cache.Watch(b.ctx, b.name) {
+			if err == nil {
+				changes <- entry
+			}
+		}
+	}()
+	b.equal(next(b, changes).Exists(), false)
+	version := must(b.Cache.Put(b.ctx, b.name, nil, nil))
+	b.equal(next(b, changes), Entry{[]byte{}, version})
+	b.ok(b.Cache.Delete(b.ctx, b.name, nil))
+	b.equal(next(b, changes).Exists(), false)
+	b.equal(must(b.Cache.Add(b.ctx, b.name+"sum", 1<<53+1, nil)), int64(1<<53+1))
+}

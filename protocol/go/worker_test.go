@@ -1,0 +1,227 @@
+package trine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"net/http/httptest"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+func (b *bench) has(text, part string) {
+	b.Helper()
+	if !strings.Contains(text, part) {
+		b.Fatalf("%q is not in %q", part, text)
+	}
+}
+
+func TestEachFailureLeavesItsReason(t *testing.T) {
+	b := setUp(t)
+	failing := Task[string, any]{MaxAttempts: 1, Timeout: time.Second}
+	task := serve(b, failing, WorkerConfig{}, func(ctx context.Context, job *Job[string]) (any, error) {
+		switch job.Args {
+		case "panic":
+			panic("no such customer")
+		case "exit":
+			runtime.Goexit()
+		case "timeout":
+			<-ctx.Done()
+			return nil, ctx.Err()
+		case "long":
+			return nil, errors.New(strings.Repeat("\x00long", 1<<20))
+		case "large":
+			return strings.Repeat("x", 1<<20), nil
+		}
+		return math.NaN(), nil
+	})
+	reasons := map[string]string{
+		"panic": "panic: no such customer", "exit": "Goexit", "timeout": "took too long", "long": "long",
+		"large": "cannot be stored", "nan": "cannot be stored",
+	}
+	for how, reason := range reasons {
+		var dead *JobError
+		b.equal(errors.As(errorOf(task.Result(b.ctx, b.Client, must(task.Send(b.ctx, b.Client, how, nil)))), &dead), true)
+		b.has(dead.Reason, reason)
+		if how == "panic" {
+			b.has(dead.Traceback, "goroutine ")
+			b.has(dead.Traceback, "TestEachFailureLeavesItsReason")
+		}
+	}
+}
+
+func TestAnUnknownTaskAndWrongArgumentsFailForARetry(t *testing.T) {
+	b := setUp(t)
+	serve(b, Task[int, int]{}, WorkerConfig{}, func(context.Context, *Job[int]) (int, error) { return 0, nil })
+	for name, reason := range map[string]string{"newer": `no task "newer"`, "task": "does not fit"} {
+		task := Task[string, int]{Name: name, Queue: b.name, MaxAttempts: 2, BackOff: BackOff{First: time.Hour}}
+		sent := must(task.Send(b.ctx, b.Client, "text", nil))
+		b.reach(sent, StateDelayed)
+		b.ok(b.Do(b.ctx, "queue/run", sent.fields(), nil))
+		b.has(b.reach(sent, StateDead).Reason, reason)
+	}
+}
+
+func TestAHandlerThatNeverReturnsIsFencedAndStopsAFullWorker(t *testing.T) {
+	b := setUp(t)
+	task := Task[int, int]{Name: "task", Queue: b.name, MaxAttempts: 1, Timeout: time.Millisecond}
+	worker, jobs := NewWorker(b.Client, WorkerConfig{Concurrency: 1}), make(chan *Job[int], 1)
+	task.Handle(worker, func(_ context.Context, job *Job[int]) (int, error) {
+		jobs <- job
+		<-b.ctx.Done()
+		return 0, nil
+	})
+	ended := b.start(worker)
+	b.has(b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead).Reason, "has not returned")
+	b.equal(hasOutcome(errorOf(b.Cache.Put(b.ctx, b.name, nil, &WriteOpts{If: next(b, jobs)})), Refused), true)
+	b.has(next(b, ended).Error(), "all places")
+}
+
+func TestProgressOutlastsASnoozeThatUsesNoAttempt(t *testing.T) {
+	b := setUp(t)
+	b.declare(fields{"partitions": 4})
+	task := serve(b, Task[int, int64]{MaxAttempts: 1}, WorkerConfig{}, func(ctx context.Context, job *Job[int]) (page int64, err error) {
+		if err := job.LoadProgress(ctx, &page); err != nil || page != 0 {
+			return page, err
+		}
+		return 0, errors.Join(job.SaveProgress(ctx, int64(math.MaxInt64)), Snooze(time.Hour))
+	})
+	sent := must(task.Send(b.ctx, b.Client, 0, nil))
+	b.equal(string(b.reach(sent, StateDelayed).Progress), "9223372036854775807")
+	b.ok(b.Do(b.ctx, "queue/run", sent.fields(), nil))
+	b.equal(must(task.Result(b.ctx, b.Client, sent)), int64(math.MaxInt64))
+}
+
+func TestManyJobsRunOnceInBatchesAlthoughAnswersAreLost(t *testing.T) {
+	b := setUp(t)
+	b.declare(fields{"partitions": 3, "visibility_ms": 600_000})
+	var batches, exchanges, running, runs atomic.Int64
+	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		isLost := r.URL.Path == "/v1/queue/send-batch" && batches.Add(1) == 2
+		if isLost {
+			node.ServeHTTP(httptest.NewRecorder(), r)
+		}
+		if isLost || r.URL.Path == "/v1/queue/ack-and-receive" && exchanges.Add(1) == 2 {
+			panic(http.ErrAbortHandler)
+		}
+		node.ServeHTTP(w, r)
+	})
+	task, args := Task[string, struct{}]{Name: "task", Queue: b.name}, make([]string, 600)
+	for i := range args[:4] {
+		args[i] = strings.Repeat("x", 700_000)
+	}
+	ids := map[string]bool{}
+	for _, sent := range must(task.SendMany(b.ctx, client, args, nil)) {
+		b.equal(sent.Duplicate, false)
+		ids[fmt.Sprint(sent.ID, *sent.Partition)] = true
+	}
+	b.equal(len(ids), len(args))
+	worker := NewWorker(client, WorkerConfig{Concurrency: 16})
+	task.Handle(worker, func(context.Context, *Job[string]) (struct{}, error) {
+		defer running.Add(-1)
+		if runs.Add(1); running.Add(1) > 16 {
+			t.Error("more jobs run than there are places")
+		}
+		return struct{}{}, nil
+	})
+	b.start(worker)
+	b.until("the queue is empty", func() bool {
+		var shown map[string]any
+		b.ok(b.Do(b.ctx, "queue/show", fields{"queue": b.name}, &shown))
+		return fmt.Sprint(shown["ready"], shown["in_flight"], shown["delayed"]) == "000"
+	})
+	b.equal(runs.Load(), int64(len(args)))
+	b.equal(exchanges.Load() > 2, true)
+}
+
+func TestAGuardedSendWorksWithPartitions(t *testing.T) {
+	b := setUp(t)
+	b.declare(fields{"partitions": 8})
+	task, lock := Task[int, int]{Name: "task", Queue: b.name}, must(b.Lock(b.ctx, b.name, &LockOpts{Lease: time.Hour}))
+	for _, sent := range must(task.SendMany(b.ctx, b.Client, make([]int, 10), &SendOpts{If: lock})) {
+		b.equal(must(b.Status(b.ctx, sent)).State, StateWaiting)
+	}
+	b.ok(lock.Release(b.ctx))
+	b.is(errorOf(task.Send(b.ctx, b.Client, 0, &SendOpts{If: lock})), ErrLockNotHeld)
+}
+
+func TestAScheduleSendsItsTask(t *testing.T) {
+	b := setUp(t)
+	fired := make(chan int, 1000)
+	task := serve(b, Task[int, int]{}, WorkerConfig{}, func(_ context.Context, job *Job[int]) (int, error) {
+		fired <- job.Args
+		return 0, nil
+	})
+	b.ok(task.Schedule(b.ctx, b.Client, b.name, 7, ScheduleOpts{Every: time.Second}))
+	b.equal(next(b, fired), 7)
+	b.ok(task.Unschedule(b.ctx, b.Client, b.name))
+	b.is(b.Do(b.ctx, "schedule/show", fields{"schedule": b.name}, nil), Code("NoSuchSchedule"))
+	b.ok(task.Unschedule(b.ctx, b.Client, b.name))
+}
+
+func TestTheHooksCarryATraceIntoACall(t *testing.T) {
+	b := setUp(t)
+	type spanKey struct{}
+	parent := func(span any) string { return fmt.Sprintf("00-0af7651916cd43dd8448eb211c80319c-%016x-01", span) }
+	b.Client = b.connect(Config{InjectTrace: func(ctx context.Context, headers map[string]string) {
+		if span := ctx.Value(spanKey{}); span != nil {
+			headers["traceparent"] = parent(span)
+		}
+	}})
+	config := WorkerConfig{Middleware: func(ctx context.Context, job *JobInfo, next func(context.Context) error) error {
+		return next(context.WithValue(ctx, spanKey{}, 2))
+	}}
+	child := Task[bool, []string]{Name: "task", Queue: b.name}
+	task := serve(b, child, config, func(ctx context.Context, job *Job[bool]) (parents []string, err error) {
+		if job.Args {
+			parents, err = child.Call(ctx, "child", false, nil)
+		}
+		return append(parents, job.Headers["traceparent"]), err
+	})
+	sent := must(task.Send(context.WithValue(b.ctx, spanKey{}, 1), b.Client, true, nil))
+	b.equal(must(task.Result(b.ctx, b.Client, sent)), []string{parent(2), parent(1)})
+}
+
+func TestASuspensionHoldsAndLetsRunningStepsFinish(t *testing.T) {
+	b := setUp(t)
+	var slow, later atomic.Int64
+	task := serve(b, Task[int, string]{MaxAttempts: 1}, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (string, error) {
+		started, waited := make(chan struct{}), make(chan struct{})
+		start := sync.OnceFunc(func() { close(started) })
+		go func() {
+			defer start()
+			_, _ = Step(ctx, "slow", func(ctx context.Context) (int64, error) {
+				start()
+				<-waited
+				return slow.Add(1), ctx.Err()
+			})
+		}()
+		<-started
+		value, _ := Wait[string](ctx, "go", 0)
+		_, _ = Step(ctx, "later", func(context.Context) (int64, error) { return later.Add(1), nil })
+		close(waited)
+		return value, nil
+	})
+	sent := must(task.Send(b.ctx, b.Client, 0, nil))
+	b.reach(sent, StateDelayed)
+	b.equal([]int64{slow.Load(), later.Load()}, []int64{1, 0})
+	b.equal(must(b.Signal(b.ctx, sent, "go", "on")), false)
+	b.equal(must(task.Result(b.ctx, b.Client, sent)), "on")
+	b.equal([]int64{slow.Load(), later.Load()}, []int64{1, 1})
+}
+
+func TestAStepThatIsTooLargeRejectsItsJob(t *testing.T) {
+	b := setUp(t)
+	task := serve(b, Task[int, int]{}, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (int, error) {
+		_, _ = Step(ctx, "large", func(context.Context) ([]byte, error) { return make([]byte, 300_000), nil })
+		return 0, nil
+	})
+	b.has(b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead).Reason, "TooLarge")
+	b.is(Sleep(b.ctx, "outside a job", 0), ErrInvalidArgument)
+}
