@@ -68,6 +68,7 @@ func unpack[A any](body envelope) (args A, err error) {
 		plain = body.Kwargs
 	case kind == reflect.Array && positional == t.Len() && named == 0:
 		plain = body.Args
+	case kind == reflect.Interface && positional+named == 0:
 	case positional == 1 && named == 0:
 		plain = body.Args[0]
 	case positional == 0 && named == 1:

@@ -52,6 +52,7 @@ func TestArgumentsOfOtherLanguagesFit(t *testing.T) {
 	b.equal(must(read[wrapped](`"args":[{"name":"Ann","times":2}]`)), wrapped{ann})
 	b.equal(must(read[wrapped](`"args":[{"first":{"name":"Ann","times":2}}]`)), wrapped{ann})
 	b.equal(must(read[embedding](`"args":["Ann",2,true]`)), embedding{ann, true})
+	b.equal(must(read[any](`"args":[]`)), nil)
 	b.equal(must(read[int](`"kwargs":{"page":7}`)), 7)
 	b.has(errorOf(read[greeting](`"args":["Ann",2,3]`)).Error(), "do not fit the 2 fields")
 	b.has(errorOf(read[greeting](`"args":["Ann"],"kwargs":{"name":"Bo"}`)).Error(), "by position and by name")

@@ -50,7 +50,6 @@ func (in *intake) work(d delivery, asked instant) {
 	extension := job.delivery().with(fields{"visibility_ms": d.VisibilityMs})
 	a.lease = in.client.hold(in.reporting, asked, fromMs(d.VisibilityMs), "queue/extend", extension)
 	ended := a.run()
-	a.lease.end(nil)
 	if keep := max(a.handler.keep, fromMs(d.KeepMs)); ended.err == nil && keep == 0 {
 		in.done <- a
 		return
@@ -60,11 +59,17 @@ func (in *intake) work(d delivery, asked instant) {
 	if ended.err != nil {
 		a.fail(ended.err)
 	}
-	in.busy.Done()
+	a.end()
 	if a.stuck != nil {
 		in.outlast(a.stuck)
 	}
 	in.release(1)
+}
+
+// end follows the report. Until then the job is extended, so a report that a silent node holds up is not too late.
+func (a *attempt) end() {
+	a.lease.end(nil)
+	a.in.busy.Done()
 }
 
 func (a *attempt) run() outcome {

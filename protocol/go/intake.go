@@ -152,21 +152,17 @@ func (in *intake) exchange(jobs []*attempt) {
 	}
 	var answer batchAnswer
 	asked := now()
-	ctx, cancel := context.WithTimeout(in.reporting, answerTime)
-	defer cancel()
-	// The receipts must reach another node while they are valid.
-	batch.patience = max(jobs[0].lease.length/3, time.Second)
-	if in.client.do(ctx, batch, &answer) != nil {
+	if in.client.do(in.reporting, batch, &answer) != nil {
 		answer = batchAnswer{}
 	}
 	in.start(answer.Messages, asked, len(jobs))
 	for i, job := range jobs {
 		if i < len(answer.Results) && answer.Results[i].Error == nil {
-			in.busy.Done()
+			job.end()
 			continue
 		}
 		go func() {
-			defer in.busy.Done()
+			defer job.end()
 			_ = job.report("queue/ack", nil)
 		}()
 	}
