@@ -388,8 +388,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from . import app, cache, cached, jobs, locks, near, schedules, tasks, wire
+from . import app, cache, cached, commit, jobs, locks, near, schedules, tasks, wire
 from .cache import Fill
+from .commit import Pending
 from .connection import Request
 from .hold import Duration
 from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
@@ -413,6 +414,7 @@ TWINS = {
     "locks": ["Held", "Lock", "Election"],
     "jobs": ["Job", "Queue"],
     "tasks": ["Task", "Sender"],
+    "commit": ["CommitSender"],
     "schedules": ["Schedules"],
     "app": ["Trine"],
 }
@@ -421,6 +423,9 @@ DIRECT = {
     "Near.get": "(self._it.reader.hit(key) or self._wait(self._it.reader.fetch(key))).value",
     "Near.read": "self._it.reader.hit(key) or self._wait(self._it.reader.fetch(key))",
     "Cached.__call__": "self._it(*args, **kwargs)",
+    # A connection to a database belongs to its thread.
+    "CommitSender.send": "self._it.binding.put([(args, kwargs)])[0]",
+    "CommitSender.send_many": "self._it.binding.put_many(calls)",
     # A hook comes back as it is.
     "Trine.on_worker_start": "self._it.on_worker_start(hook)",
     "Trine.on_worker_stop": "self._it.on_worker_stop(hook)",

@@ -12,6 +12,7 @@ PAGE = HERE / "REFERENCE.md"
 NAMES = {
     "app": ["connect", "Trine"],
     "tasks": ["Task", "Sender"],
+    "commit": ["CommitSender", "Pending"],
     "jobs/queue": ["Queue"],
     "jobs/table": ["Settings"],
     "jobs/partitions": ["Sent"],

@@ -66,7 +66,12 @@ fn every_alert_has_a_case_on_each_side_of_its_threshold() {
 #[test]
 #[ignore = "needs promtool"]
 fn promtool_agrees_with_every_case() {
-    for arguments in [["check", "config", "prometheus.yml"], ["test", "rules", "alerts_test.yml"]] {
+    let checks = [
+        ["check", "config", "prometheus.yml"],
+        ["test", "rules", "alerts_test.yml"],
+        ["test", "rules", "outbox_alerts_test.yml"],
+    ];
+    for arguments in checks {
         let output =
             Command::new("promtool").args(arguments).current_dir(path("grafana")).output().expect("promtool starts");
         let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

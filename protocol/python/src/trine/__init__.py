@@ -11,6 +11,7 @@ PYTEST_DONT_REWRITE keeps pytest from warning a program that has imported this p
 from . import errors, wire
 from .app import Trine, connect
 from .cached import Cached
+from .commit import Pending
 from .errors import ConditionFailed, Deadlock, LockHeld, LockTimeout, Lost, NotDone, Refused, StaleReceipt, StaleToken, TrineError, Unknown
 from .jobs import (
     Cancelled,
@@ -61,6 +62,7 @@ __all__ = [
     "NoResult",
     "NotDone",
     "Options",
+    "Pending",
     "Prepared",
     "Queue",
     "Refused",

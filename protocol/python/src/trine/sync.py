@@ -16,8 +16,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from . import app, cache, cached, jobs, locks, near, schedules, tasks, wire
+from . import app, cache, cached, commit, jobs, locks, near, schedules, tasks, wire
 from .cache import Fill
+from .commit import Pending
 from .connection import Request
 from .hold import Duration
 from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
@@ -673,9 +674,27 @@ class Task(Twin, Generic[C, P, R]):
         answer: list[Sent] = self._wait(self._it.send_many(calls))
         return answer
 
+    @overload
     def options(self, *, if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[JobOptions]) -> Sender[P]:
-        """The same task, sent in another way. The arguments are those of `Queue.send`, so `unique` is the key itself, and `""` for none."""
-        answer: Sender[P] = self._wrap(self._it.options(if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
+        ...
+
+    @overload
+    def options(self, *, via: object, **options: Unpack[JobOptions]) -> CommitSender[P]:
+        ...
+
+    @overload
+    def options(self, *, on_commit: object, **options: Unpack[JobOptions]) -> CommitSender[P]:
+        ...
+
+    def options(
+        self, *, if_token: Held | None=None, if_delivery: Job | None=None, via: object=..., on_commit: object=..., **options: Unpack[JobOptions]
+    ) -> Sender[P] | CommitSender[P]:
+        """The same task, sent in another way. The arguments are those of `Queue.send`, so `unique` is the key itself, and `""` for none.
+
+        via: A connection or session of Postgres. The job is a row of the outbox in its transaction.
+        on_commit: A connection of Django or a session of SQLAlchemy. The job is sent after its transaction has committed.
+        """
+        answer: Sender[P] | CommitSender[P] = self._wrap(self._it.options(if_token=bare(if_token), if_delivery=bare(if_delivery), via=via, on_commit=on_commit, **options))
         return answer
 
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
@@ -761,6 +780,20 @@ class Sender(Twin, Generic[P]):
     def after(self, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail') -> Sender[P]:
         """A follow-up with these options, like `Task.after`."""
         answer: Sender[P] = self._wrap(self._it.after(members, on_dead=on_dead, on_cancelled=on_cancelled))
+        return answer
+
+
+class CommitSender(Twin, Generic[P]):
+    """Sends a task with a transaction of your database. Made by `Task.options` with `via` or `on_commit`."""
+
+    def send(self, *args: P.args, **kwargs: P.kwargs) -> Pending:
+        """Makes the job depend on the current transaction. Trine is not asked, so this works while the cluster is down."""
+        answer: Pending = self._it.binding.put([(args, kwargs)])[0]
+        return answer
+
+    def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Pending]:
+        """The same for several calls, as in `Task.send_many`. With `via`, that is one statement."""
+        answer: list[Pending] = self._it.binding.put_many(calls)
         return answer
 
 
@@ -1037,6 +1070,7 @@ TWINS.update({
     jobs.Queue: Queue,
     tasks.Task: Task,
     tasks.Sender: Sender,
+    commit.CommitSender: CommitSender,
     schedules.Schedules: Schedules,
     app.Trine: Trine,
 })

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, TypeVar, 
 
 from . import wire
 from .client import Caller
+from .commit import Binding, CommitSender, arguments_of
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, JobStatus, OnCancelled, OnDead, Options, Prepared, Queue, Sent, Which, checked
 from .jobs.batches import Outgoing, send_many
@@ -149,9 +150,29 @@ class Task(Generic[C, P, R]):
         """
         return await self.options().send_many(calls)
 
-    def options(self, *, if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[JobOptions]) -> Sender[P]:
-        """The same task, sent in another way. The arguments are those of `Queue.send`, so `unique` is the key itself, and `""` for none."""
-        return Sender(self.definition, options, if_token, if_delivery)
+    @overload
+    def options(self, *, if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[JobOptions]) -> Sender[P]: ...
+
+    @overload
+    def options(self, *, via: object, **options: Unpack[JobOptions]) -> CommitSender[P]: ...
+
+    @overload
+    def options(self, *, on_commit: object, **options: Unpack[JobOptions]) -> CommitSender[P]: ...
+
+    def options(
+        self, *, if_token: Held | None = None, if_delivery: Job | None = None, via: object = ..., on_commit: object = ..., **options: Unpack[JobOptions]
+    ) -> Sender[P] | CommitSender[P]:
+        """The same task, sent in another way. The arguments are those of `Queue.send`, so `unique` is the key itself, and `""` for none.
+
+        via: A connection or session of Postgres. The job is a row of the outbox in its transaction.
+        on_commit: A connection of Django or a session of SQLAlchemy. The job is sent after its transaction has committed.
+        """
+        sender: Sender[P] = Sender(self.definition, options, if_token, if_delivery)
+        if via is ... and on_commit is ...:
+            return sender
+        if if_token or if_delivery:
+            raise ValueError("a job that waits for a commit has no `if_token` and no `if_delivery`: check the token in your transaction")
+        return CommitSender(Binding(self.name, self.definition.partitions, sender._outgoing, via, on_commit))  # noqa: SLF001
 
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
         """A call that is not sent yet: a member for `after`, or the message of a schedule."""
@@ -240,13 +261,7 @@ class Sender(Generic[P]):
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
         """Sends the task once for each call, like `Task.send_many`."""
         self._check_no_join()
-        messages = []
-        for call in calls:
-            if not isinstance(call, (tuple, Mapping)):
-                raise TypeError(f"a call is a tuple of arguments or a dictionary of them, such as (7,) or {{'user': 7}}, not {call!r:.100}")
-            body, options = self._message(call, {}) if isinstance(call, tuple) else self._message((), call)
-            messages.append(Outgoing(self._submission(body, options), options))
-        return await send_many(self._task.partitions, messages)
+        return await send_many(self._task.partitions, [self._outgoing(*arguments_of(call)) for call in calls])
 
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
         """A call with these options that is not sent yet, like `Task.prepare`."""
@@ -266,6 +281,10 @@ class Sender(Generic[P]):
         if self._task.unique is None or "unique" in self._own:
             return body, self._options
         return body, {**self._options, "unique": self._task.unique_key(args, kwargs)}
+
+    def _outgoing(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Outgoing:
+        body, options = self._message(args, kwargs)
+        return Outgoing(self._submission(body, options), options)
 
     def _submission(self, body: bytes, options: JobOptions) -> wire.Submit:
         return submission(self._task.settings.queue, body, self._task.settings.keep, options, self._if_token, self._if_delivery)

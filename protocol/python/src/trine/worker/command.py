@@ -11,7 +11,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from ..app import Trine, addresses
+from ..app import Trine, addresses, connect
 from ..client import PerLoop
 from ..errors import TrineError
 from ..green import patched
@@ -21,6 +21,7 @@ from ..tls import Tls
 from .logs import Lines, say
 from .metrics import serving
 from .process import Link, adopt, end, end_now, on_signals, run
+from .relaying import Relaying
 from .runner import Worker
 from .supervisor import Supervisor
 
@@ -52,7 +53,7 @@ def configure(t: Trine, endpoints: str, credentials_file: str, tls_dir: str) -> 
         )
 
 
-async def work(t: Trine, *, metrics: str = "", supervisor: Link | None = None, **settings: Any) -> bool:
+async def work(t: Trine, *, metrics: str = "", outbox: str = "", supervisor: Link | None = None, **settings: Any) -> bool:
     """Runs a worker until a signal, in a process that ends with it. Returns whether a task is left that cannot be stopped."""
     if (green := patched()) and (plain := [task.name for task in t.tasks.values() if not task.is_async]):
         raise ValueError(f"{green.name} has patched this process, so {plain[0]} would get no thread of its own: leave the patch out of the worker")
@@ -61,7 +62,7 @@ async def work(t: Trine, *, metrics: str = "", supervisor: Link | None = None, *
     async with t:
         if supervisor is None:
             on_signals(worker.stop)
-            async with serving(metrics, lambda: worker.metrics.samples):
+            async with Relaying(outbox, t) as relaying, serving(metrics, lambda: worker.metrics.samples | relaying.samples):
                 await worker.run()
         else:
             # A service manager sends its signal to the supervisor and to each worker. That is one request, not two.
@@ -75,8 +76,18 @@ async def work(t: Trine, *, metrics: str = "", supervisor: Link | None = None, *
 async def _supervise(arguments: Sequence[str], asked: argparse.Namespace) -> int:
     supervisor = Supervisor(arguments, asked.processes, asked.concurrency, asked.grace, reload=asked.reload)
     on_signals(supervisor.stop)
-    async with serving(asked.metrics, supervisor.samples):
+    # Here no task can hold the relay up, and a host has only one.
+    async with Relaying(asked.outbox, supervisor.cluster) as relaying, serving(asked.metrics, lambda: supervisor.samples() | relaying.samples):
         return await supervisor.run()
+
+
+async def _only_relay(asked: argparse.Namespace) -> int:
+    t, stopping = connect(), asyncio.Event()
+    configure(t, asked.endpoints, asked.credentials_file, asked.tls_dir)
+    on_signals(stopping.set)
+    async with Relaying(asked.outbox, t) as relaying, serving(asked.metrics, lambda: relaying.samples):
+        await stopping.wait()
+    return 0
 
 
 def _weight(text: str) -> tuple[str, int]:
@@ -88,7 +99,7 @@ def _weight(text: str) -> tuple[str, int]:
 
 def make_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("trine-worker", description="Runs the tasks of a program.")
-    parser.add_argument("program", metavar="MODULE:NAME", help="what `trine.connect` returned, such as app:t")
+    parser.add_argument("program", nargs="?", default="", metavar="MODULE:NAME", help="what `trine.connect` returned, such as app:t")
     parser.add_argument("--queue", action="append", default=[], metavar="NAME", help="work on this queue; may be given more than once [default: all]")
     parser.add_argument("--weight", action="append", default=[], type=_weight, metavar="NAME=N", help="a busy queue's part of the places [default: 1]")
     parser.add_argument("--concurrency", type=int, default=8, metavar="N", help="jobs at the same time in each process [default: 8]")
@@ -96,6 +107,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--max-jobs", type=int, default=0, metavar="N", help="replace a process after this many jobs [default: never]")
     parser.add_argument("--max-memory", type=float, default=0, metavar="MIB", help="replace a process that has this much after a job [default: never]")
     parser.add_argument("--prune-schedules", action="store_true", help="remove the schedules that have left the code, and not only warn of them")
+    parser.add_argument("--outbox", metavar="DSN", help="relay the outbox of this Postgres database, also without a program [default: $TRINE_OUTBOX]")
     parser.add_argument("--reload", action="store_true", help="start again when a Python file below the current directory changes")
     parser.add_argument("--metrics", default="", metavar="HOST:PORT", help="serve /metrics for Prometheus, summed over the processes")
     parser.add_argument("--grace", type=float, default=30.0, metavar="SECONDS", help="time to finish after SIGTERM [default: 30]")
@@ -111,6 +123,9 @@ def make_parser() -> argparse.ArgumentParser:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser, arguments = make_parser(), sys.argv[1:] if arguments is None else arguments
     asked = parser.parse_args(arguments)
+    asked.outbox = os.environ.get("TRINE_OUTBOX", "") if asked.outbox is None else asked.outbox
+    if not asked.program and not asked.outbox:
+        parser.error("the following arguments are required: MODULE:NAME, or --outbox")
     for name, least in (("processes", 1), ("concurrency", 1), ("grace", 0), ("max_jobs", 0), ("max_memory", 0)):
         if not getattr(asked, name) >= least:
             parser.error(f"--{name.replace('_', '-')} is {getattr(asked, name)}, at least {least} is needed")
@@ -124,10 +139,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if needs_supervisor and os.name != "posix":
         parser.error("--processes, --reload, --max-jobs and --max-memory need Linux, macOS or another Unix")
     # A caller that has imported the program may have prepared more, which a new process would lack.
-    if not needs_supervisor and (os.name != "posix" or asked.program.partition(":")[0] in sys.modules):
+    if asked.program and not needs_supervisor and (os.name != "posix" or asked.program.partition(":")[0] in sys.modules):
         return _work_here(parser, asked, None)
     try:
-        return asyncio.run(_supervise(arguments, asked))
+        return asyncio.run(_supervise(arguments, asked) if asked.program else _only_relay(asked))
     except (ValueError, OSError) as error:
         say("cannot work", logging.ERROR, error=str(error))
         return 1
@@ -142,7 +157,7 @@ def _work_here(parser: argparse.ArgumentParser, asked: argparse.Namespace, link:
     except Exception as error:  # noqa: BLE001 - whatever a program raises
         say("cannot load the program", logging.ERROR, error, error=describe(error))
         return 1
-    settings = {name: getattr(asked, name) for name in ("concurrency", "grace", "max_jobs", "max_memory", "prune_schedules")}
+    settings = {name: getattr(asked, name) for name in ("concurrency", "grace", "max_jobs", "max_memory", "prune_schedules", "outbox")}
     try:
         is_busy = run(work(t, metrics=asked.metrics, supervisor=link, queues=asked.queue, weights=dict(asked.weight), **settings))
     except Exception as error:  # noqa: BLE001 - whatever a hook raises

@@ -21,6 +21,11 @@ FAMILIES = {
     "concurrency": ("gauge", "Jobs that may run at the same time, in all processes."),
     "poll_errors_total": ("counter", "Requests for jobs that failed, by queue."),
     "restarts_total": ("counter", "Processes that were replaced."),
+    "outbox_oldest_seconds": ("gauge", "Age of the oldest row of the outbox that is not parked."),
+    "outbox_parked_rows": ("gauge", "Rows of the outbox that were refused."),
+    "outbox_up": ("gauge", "1 while the outbox can be measured."),
+    "outbox_leader": ("gauge", "1 while this relay leads."),
+    "outbox_sent_total": ("counter", "Rows of the outbox that this relay has sent."),
 }
 GAUGES = {name for name, (kind, _) in FAMILIES.items() if kind == "gauge"}
 BUCKETS_S = (0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0, 300.0, 1800.0, math.inf)

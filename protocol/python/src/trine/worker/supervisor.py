@@ -54,6 +54,8 @@ class Supervisor:
         # Of the processes that have ended, and of the jobs that the supervisor has reported.
         self._metrics = Metrics(0)
         self._stops = self._code = 0
+        self.cluster: asyncio.Future[PerLoop] = asyncio.get_running_loop().create_future()
+        """A client for the relay, once a process has loaded the program and told its settings."""
         # Set by a stop or a change of the source. Each version of the source has its own.
         self._over = asyncio.Event()
 
@@ -149,4 +151,6 @@ class Supervisor:
             credentials, tls = bytes.fromhex(cluster["credentials"]), Tls(cluster["tls"]) if cluster["tls"] else None
             settings = Settings(cluster["endpoints"], f"supervisor-{os.getpid()}", credentials, cluster["deadline_s"], tls=tls)
             self._clusters[key] = PerLoop(settings)
+            if not self.cluster.done():
+                self.cluster.set_result(PerLoop(settings))
         return self._clusters[key]

@@ -1,0 +1,88 @@
+"""The relay: stands for election, leads, and starts over after any failure of Postgres or Trine."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import NoReturn
+
+from ..app import Trine
+from ..errors import TrineError
+from ..jobs.reasons import describe
+from ..portal import bare
+from ..within import within
+from ..worker.logs import say
+from .passage import Passage
+from .table import Address, Error, explain
+from .term import Term
+
+# The pause after a failure doubles within these bounds.
+RETRY_S_MIN, RETRY_S_MAX = 0.1, 2.0
+MEASURE_S, MEASURE_S_MAX = 2.0, 15.0
+# After this time, the locks are left to their leases.
+LEAVE_S = 2.0
+
+
+class Relay:
+    """Makes one job of each committed row of an outbox. Any number may run: one leads."""
+
+    def __init__(self, dsn: str) -> None:
+        self._address = Address(dsn)
+        self.samples: dict[str, float] = {"outbox_up": 0, "outbox_leader": 0, "outbox_sent_total": 0}
+        """Its metrics."""
+
+    async def run(self, t: Trine) -> None:
+        """Runs until it is cancelled."""
+        # The table is measured apart from the election, because its age matters most while Trine is down.
+        measuring = asyncio.create_task(_for_ever("cannot measure the outbox", self._measure))
+        try:
+            await _for_ever("cannot relay the outbox", lambda: self._stand(bare(t)))
+        finally:
+            measuring.cancel()
+            await asyncio.wait([measuring])
+
+    async def _stand(self, t: Trine) -> None:
+        connect = self._address.connect
+        async with connect() as table:
+            name = await table.prepare_to_write()
+        passage = Passage(t, await t.caller.groups(), name)
+        try:
+            await passage.win()
+            async with connect() as reader, connect() as writer, connect() as listener:
+                # The address may lead to another database by now.
+                if await writer.prepare_to_write() == name:
+                    self.samples["outbox_leader"] = 1
+                    await Term(passage, reader, writer, listener, self.samples).run()
+        finally:
+            self.samples["outbox_leader"] = 0
+            with suppress(asyncio.TimeoutError):
+                await within(passage.leave(), LEAVE_S)
+
+    async def _measure(self) -> None:
+        try:
+            async with self._address.connect() as table:
+                while True:
+                    age_s, parked = await within(table.measure(), MEASURE_S_MAX)
+                    self.samples.update(outbox_up=1, outbox_oldest_seconds=age_s, outbox_parked_rows=parked)
+                    await asyncio.sleep(MEASURE_S)
+        finally:
+            self.samples["outbox_up"] = 0
+
+
+async def _for_ever(event: str, work: Callable[[], Awaitable[None]]) -> NoReturn:
+    """Logs a failure that repeats once a minute."""
+    loop, pause_s, said = asyncio.get_running_loop(), RETRY_S_MIN, ("", 0.0)
+    while True:
+        begun = loop.time()
+        try:
+            await work()
+        except Exception as error:  # noqa: BLE001 - the rows wait for nobody else
+            is_known = isinstance(error, (Error, TrineError))
+            text = explain(error) if isinstance(error, Error) else str(error) if is_known else describe(error)
+            if text != said[0] or loop.time() > said[1] + 60:
+                said = text, loop.time()
+                say(event, logging.ERROR, None if is_known else error, error=text)
+        pause_s = RETRY_S_MIN if loop.time() > begun + RETRY_S_MAX else min(2 * pause_s, RETRY_S_MAX)
+        await asyncio.sleep(pause_s)

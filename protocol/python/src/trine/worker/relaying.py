@@ -1,0 +1,42 @@
+"""The relay of `--outbox`, beside the work of the command."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING
+
+from ..app import Trine
+from ..client import Caller
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class Relaying:
+    """Relays while the body of `async with` runs, unless `dsn` is empty."""
+
+    def __init__(self, dsn: str, cluster: Trine | Awaitable[Caller]) -> None:
+        self._cluster, self._relay = cluster, None
+        self._running: asyncio.Task[None] | None = None
+        if dsn:
+            try:
+                from ..outbox.relay import Relay
+            except ImportError as error:
+                raise ValueError(f"the relay of an outbox needs psycopg 3, which the extra `trine[outbox]` installs: {error}") from error
+            self._relay = Relay(dsn)
+        self.samples = self._relay.samples if self._relay else {}
+
+    async def _run(self) -> None:
+        if self._relay:
+            async with self._cluster if isinstance(self._cluster, Trine) else Trine(await self._cluster) as t:
+                await self._relay.run(t)
+
+    async def __aenter__(self) -> Self:
+        self._running = asyncio.create_task(self._run())
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        assert self._running
+        self._running.cancel()
+        await asyncio.wait([self._running])
