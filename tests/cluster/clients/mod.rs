@@ -8,6 +8,7 @@
 //! | `one_port` | clients and commands work through one forwarded port, beside another cluster with the same id and names |
 //! | `python` | a client in another language, written from the protocol's description alone, works |
 //! | `scenarios` | the clients in Python, TypeScript and Go pass the same scenarios, and run each other's jobs under faults |
+//! | `typescript` | the TypeScript package passes its own tests, and the examples of its page run |
 //! | `walkthrough` | the REST walk-through from a fresh start; a killed cluster comes back with everything it acknowledged |
 
 mod dropped;
@@ -17,4 +18,5 @@ mod one_port;
 mod python;
 mod scenarios;
 mod silence;
+mod typescript;
 mod walkthrough;

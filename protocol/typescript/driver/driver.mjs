@@ -1,0 +1,128 @@
+// The driver that protocol/scenarios/README.md describes.
+
+import { existsSync } from "node:fs";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import { JobError, TimeoutError, Trine, UnrecoverableError } from "trine";
+
+const HOUR_MS = 3_600_000;
+const DEADLINE_MS = 60_000;
+const SETTINGS = { empty: {}, echo: { keep: HOUR_MS }, play: { keep: HOUR_MS }, brief: { attempts: 2, backoff: 100 } };
+
+const trine = new Trine({ deadline: DEADLINE_MS });
+const say = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
+
+/** A client has one task of a name, so each queue gets a client. */
+const senders = new Map();
+function sender(queue, name) {
+  const key = `${name} ${queue}`;
+  if (!senders.has(key)) senders.set(key, new Trine({ deadline: DEADLINE_MS }).task(name, { queue, ...SETTINGS[name] }));
+  return senders.get(key);
+}
+
+async function opened(gate, signal) {
+  while (!existsSync(gate)) await sleep(10, null, { signal });
+}
+
+const idOf = ({ id, partition }) => (partition === undefined ? `${id}` : `${id}#${partition}`);
+const grants = new Map();
+
+const COMMANDS = {
+  async send({ queue, task, arg, unique, key, delay_ms, traceparent }) {
+    const sent = await sender(queue, task).send(arg, { unique, key, delay: delay_ms, headers: traceparent && { traceparent } });
+    const [id, partition] = sent.id.split("#").map(Number);
+    return { id, partition, duplicate: sent.duplicate };
+  },
+  result: ({ queue, job }) => sender(queue, "echo").result(idOf(job), { timeout: DEADLINE_MS }),
+  cancel: ({ queue, job }) => sender(queue, "echo").cancel(idOf(job)),
+  signal: ({ queue, job, name, value }) => sender(queue, "echo").signal(idOf(job), name, value),
+  lock: ({ lock, lease_ms }) =>
+    new Promise((resolve, reject) => {
+      const hold = (token, signal) =>
+        new Promise((unlock) => {
+          grants.set(lock, { token, unlock, ended });
+          signal.addEventListener("abort", () => unlock(say({ event: "lost", lock })));
+          resolve(`${token}`);
+        });
+      const ended = trine.withLock(lock, hold, { lease: lease_ms });
+      ended.catch(reject);
+    }),
+  unlock({ lock }) {
+    grants.get(lock).unlock();
+    return grants.get(lock).ended;
+  },
+  get: ({ key }) => trine.cache.entry(key),
+  put({ key, value, if_version, if_absent, lock }) {
+    const ifToken = lock && { lock, token: grants.get(lock).token };
+    return trine.cache.set(key, value, { ifVersion: if_version, ifExists: if_absent ? false : undefined, ifToken });
+  },
+  fill: ({ key, value, gate }) =>
+    trine.cache.getOrFill(key, async () => {
+      say({ event: "filling" });
+      await opened(gate);
+      return value;
+    }),
+};
+
+async function client() {
+  for await (const line of createInterface({ input: process.stdin })) {
+    const { n, ...command } = JSON.parse(line);
+    const codeOf = (error) => (error instanceof JobError ? error.state.replace(/./, (first) => first.toUpperCase()) : error.code);
+    COMMANDS[command.do](command).then(
+      (ok) => say({ n, ok: ok ?? null }),
+      (error) => say({ n, error: codeOf(error) ?? error.name, detail: error.message }),
+    );
+  }
+  process.exit();
+}
+
+const ACTS = {
+  pause: (job, { ms }) => sleep(ms, null, { signal: job.signal }),
+  gate: (job, { gate }, tell) =>
+    opened(gate, job.signal).catch((error) => {
+      tell("stopped");
+      throw error;
+    }),
+  block(_, { gate }) {
+    while (!existsSync(gate));
+  },
+  fail(job, { text, until = Infinity, cut }) {
+    if (job.attempt < until) throw new Error(cut ? `${text} 😀`.slice(0, -1) : text);
+  },
+  reject(_, { text }) {
+    throw new UnrecoverableError(text);
+  },
+  add: async (job, { key }, tell) => void tell("added", { sum: await trine.cache.add(key, 1, { ifDelivery: job }) }),
+  send: async (_, { queue, task, arg }) => void (await sender(queue, task).send(arg)),
+  step: (job, { name, acts }, tell) =>
+    job.step(name, async (key) => {
+      tell("step", { name, key });
+      await perform(job, acts, tell);
+      return process.env.DRIVER_NAME;
+    }),
+  sleep: (job, { name, ms }) => job.sleep(name, ms),
+  wait: (job, { name, timeout_ms }) =>
+    job.wait(name, { timeout: timeout_ms }).catch((error) => (error instanceof TimeoutError ? "timed out" : Promise.reject(error))),
+  call: (job, { name, queue, task, arg }) => job.call(name, sender(queue, task), arg),
+};
+
+async function perform(job, acts, tell) {
+  const values = [];
+  for (const act of acts) values.push((await ACTS[act.do](job, act, tell)) ?? null);
+  return values;
+}
+
+function play(job) {
+  const tell = (event, fields) => say({ event, label: job.data.label, attempt: job.attempt, token: `${job.token}`, ...fields });
+  tell("started", { traceparent: job.headers.traceparent });
+  return perform(job, job.data.acts, tell);
+}
+
+async function worker(queue, concurrency, grace) {
+  const handlers = { empty() {}, echo: (job) => job.data, play, brief: play };
+  for (const [name, handler] of Object.entries(handlers)) trine.task(name, { queue, ...SETTINGS[name] }, handler);
+  await trine.worker({ concurrency: Number(concurrency), grace: Number(grace) }).closed;
+}
+
+const [role, ...values] = process.argv.slice(2);
+await { client, worker }[role](...values);

@@ -1,0 +1,50 @@
+// Writes `src/wire.ts` from the OpenAPI description of a node: `node generate.mjs http://127.0.0.1:8000`.
+
+import { writeFileSync } from "node:fs";
+import { fileURLToPath } from "node:url";
+
+const ROUTES = {
+  queue:
+    "send send-batch receive ack ack-batch ack-and-receive nack extend snooze progress state result cancel run declare steps step signal",
+  schedule: "put run pause resume delete",
+  lock: "acquire renew release explain",
+  cache: "get put add delete fill",
+};
+/** The integers that may need all 64 bits. */
+const WIDE = ["id", "token", "replaced", "replaced_by", "by", "sum"];
+
+export async function generate(url) {
+  const { paths, components } = await (await fetch(`${url}/openapi.json`)).json();
+  const named = new Map();
+
+  function type(schema, field) {
+    if (schema.$ref) {
+      const name = schema.$ref.split("/").pop();
+      if (!named.has(name)) named.set(name, "").set(name, type(components.schemas[name]));
+      return name;
+    }
+    if (schema.enum) return schema.enum.map((word) => JSON.stringify(word)).join(" | ");
+    if (schema.properties) {
+      const member = ([name, of]) => `${name}${schema.required?.includes(name) ? "" : "?"}: ${type(of, name)}`;
+      return `{ ${Object.entries(schema.properties).map(member).join("; ")} }`;
+    }
+    if (schema.type === "object") return `Record<string, ${type(schema.additionalProperties)}>`;
+    if (schema.type === "array") return `${type(schema.items)}[]`;
+    if (schema.type === "integer") return WIDE.includes(field) ? "number | bigint" : "number";
+    return schema.type ?? "unknown";
+  }
+
+  const routes = Object.entries(ROUTES).flatMap(([area, verbs]) => verbs.split(" ").map((verb) => `${area}/${verb}`));
+  const rows = routes.map((route) => {
+    const { requestBody, responses } = paths[`/v1/${route}`].post;
+    const [request, answer] = [requestBody, responses[200]].map(({ content }) => type(content["application/json"].schema));
+    return `  "${route}": { request: ${request}; answer: ${answer} };`;
+  });
+  const types = [...named.keys()].sort().map((name) => `export type ${name} = ${named.get(name)};`);
+  const head = "// The routes of /v1 that the package uses. generate.mjs writes this file.";
+  return [head, "", "export interface Routes {", ...rows, "}", "", ...types, ""].join("\n");
+}
+
+if (process.argv[1] === fileURLToPath(import.meta.url)) {
+  writeFileSync(new URL("src/wire.ts", import.meta.url), await generate(process.argv[2] ?? "http://127.0.0.1:8000"));
+}

@@ -1,0 +1,98 @@
+// The cache, with values as JSON.
+
+import { known, ms } from "./check.js";
+import { GUARDS, type Guards, guards } from "./context.js";
+import { hasCode } from "./errors.js";
+import { type Nodes, now } from "./http.js";
+import { decode, encode } from "./json.js";
+
+const FILL_WAIT_MS = 20_000;
+
+export interface Conditions extends Guards {
+  /** Only if the key has this version. */
+  ifVersion?: string;
+  /** Only if the key exists, or only if it does not. */
+  ifExists?: boolean;
+  /** Waits for a majority, and not only for one node's disk. */
+  through?: boolean;
+}
+
+export interface Keeping {
+  /** The time to live in milliseconds; by default for ever. */
+  ttl?: number;
+  /** A full cache may evict the value. */
+  evictable?: boolean;
+}
+
+export interface FillOptions extends Keeping {
+  /** After this time another caller computes the value; by default 30,000 ms. */
+  lease?: number;
+  /** Ends the wait for another caller's value. */
+  signal?: AbortSignal;
+}
+
+const CONDITIONS = [...GUARDS, "ifVersion", "ifExists", "through"];
+
+function conditions(options: Conditions) {
+  return { ...guards(options), if_version: options.ifVersion, if_exists: options.ifExists, through: options.through };
+}
+
+/** A write whose answer is lost throws with the outcome `unknown`: a repetition could undo a later write, or count twice. */
+export class Cache {
+  /** @internal */
+  constructor(private readonly nodes: Nodes) {}
+
+  async get<T = unknown>(key: string): Promise<T | undefined> {
+    return (await this.entry<T>(key))?.value;
+  }
+
+  /** The value with its version, for `ifVersion`. */
+  async entry<T = unknown>(key: string): Promise<{ value: T; version: string } | undefined> {
+    const { entry } = await this.nodes.call("cache/get", { key });
+    return entry && { value: decode<T>(entry.value), version: entry.version };
+  }
+
+  /** Returns the new version. */
+  async set(key: string, value: unknown, options: Conditions & Keeping = {}): Promise<string> {
+    known(options, "cache.set", [...CONDITIONS, "ttl", "evictable"]);
+    const request = { key, value: encode(value), ttl_ms: ms(options.ttl), evictable: options.evictable, ...conditions(options) };
+    return (await this.nodes.call("cache/put", request, { once: true })).version;
+  }
+
+  async delete(key: string, options: Conditions = {}): Promise<void> {
+    known(options, "cache.delete", CONDITIONS);
+    await this.nodes.call("cache/delete", { key, ...conditions(options) }, { once: true });
+  }
+
+  /** Adds to a counter, and returns the sum. The first addition starts `ttl`. */
+  add(key: string, by?: number, options?: Guards & { ttl?: number }): Promise<number>;
+  add(key: string, by: bigint, options?: Guards & { ttl?: number }): Promise<bigint>;
+  async add(key: string, by: number | bigint = 1, options: Guards & { ttl?: number } = {}): Promise<number | bigint> {
+    known(options, "cache.add", [...GUARDS, "ttl"]);
+    const { sum } = await this.nodes.call("cache/add", { key, by, ttl_ms: ms(options.ttl), ...guards(options) }, { once: true });
+    return typeof by === "bigint" ? BigInt(sum) : Number(sum);
+  }
+
+  /** Returns the value of a key. If it is missing, one caller in the cluster computes it, and the others wait. */
+  async getOrFill<T>(key: string, compute: () => T | Promise<T>, options: FillOptions = {}): Promise<T> {
+    known(options, "cache.getOrFill", ["ttl", "evictable", "lease", "signal"]);
+    const { lease = 30_000, signal } = options;
+    for (;;) {
+      const { entry, fill } = await this.nodes.call("cache/fill", { key, lease_ms: ms(lease), wait_ms: FILL_WAIT_MS }, { signal });
+      if (entry) return decode(entry.value);
+      if (!fill) continue;
+      const until = now() + lease;
+      try {
+        const value = encode(await compute());
+        const request = { key, value, fill, ttl_ms: ms(options.ttl), evictable: options.evictable };
+        // After a write or a deletion of the key, the value is still right for this caller, who asked before.
+        await this.nodes.call("cache/put", request).catch((error) => hasCode(error, "StaleFill") || Promise.reject(error));
+        return decode(value);
+      } catch (error) {
+        // A deletion ends the right, so that the others need not wait for the lease.
+        if (now() < until) await this.delete(key, { ifExists: false }).catch(() => {});
+        throw error;
+      }
+    }
+  }
+}

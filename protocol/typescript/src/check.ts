@@ -1,0 +1,23 @@
+// Checks of settings, for callers without a type checker and for values from the environment.
+
+import { inspect } from "node:util";
+
+/** A longer timer of Node.js fires at once. */
+export const TIMER_MS_MAX = 2 ** 31 - 1;
+
+export function known(options: object, what: string, names: readonly string[]): void {
+  if (typeof options !== "object" || options === null) throw new TypeError(`the options of ${what} are an object, not ${inspect(options)}`);
+  for (const name of Object.keys(options)) {
+    if (!names.includes(name)) throw new TypeError(`${what} has no option '${name}'; there are ${names.join(", ")}`);
+  }
+}
+
+export function whole(name: string, value: number | undefined, min: number, max = Number.MAX_SAFE_INTEGER): void {
+  if (value === undefined || (Number.isInteger(value) && value >= min && value <= max)) return;
+  throw new RangeError(`${name} is ${inspect(value)}; give a whole number from ${min} to ${max}`);
+}
+
+/** Rounds a computed time, such as one with jitter. The node refuses what is no number. */
+export function ms<T extends number | undefined>(time: T): T {
+  return (typeof time === "number" ? Math.ceil(time) : time) as T;
+}

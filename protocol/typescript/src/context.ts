@@ -1,0 +1,56 @@
+// What the parts of one client share, and the job in which the calling code runs.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+import type { Nodes } from "./http.js";
+import type { Job } from "./job.js";
+import type { Keeper } from "./keeper.js";
+import type { LockToken, QueueReceipt } from "./wire.js";
+
+/** Connects a tracer, such as OpenTelemetry. */
+export interface Tracing {
+  /** Writes the current trace into the headers of a job that is being sent. */
+  inject?(headers: Record<string, string>): void;
+  /** Surrounds an attempt. It has to call `run`, which rejects if the attempt fails. */
+  around?(job: Job<unknown>, run: () => Promise<void>): Promise<unknown>;
+}
+
+export interface Context {
+  nodes: Nodes;
+  tracing: Tracing;
+  /** Starts the thread unless it runs. */
+  keeper(): Keeper;
+}
+
+export interface Scope {
+  headers: Record<string, string>;
+  /** Are called if the attempt ends while a part of its handler may never go on. */
+  onAbandon: Set<(reason: Error) => void>;
+  /** The step whose function runs. */
+  step?: string;
+}
+
+export const scope = new AsyncLocalStorage<Scope>();
+
+/** Conditions that the cluster checks in one step with a write. The names need a common `{tag}`. */
+export interface Guards {
+  /** Only while this grant lasts. */
+  ifToken?: { lock: string; token: bigint };
+  /** Only while this job is this worker's. */
+  ifDelivery?: Pick<Job<unknown>, "queue" | "receipt">;
+}
+
+export const GUARDS = ["ifToken", "ifDelivery"];
+
+export function guards({ ifToken, ifDelivery }: Guards): { if_token?: LockToken; if_delivery?: QueueReceipt } {
+  return { if_token: ifToken, if_delivery: ifDelivery && { queue: ifDelivery.queue, receipt: ifDelivery.receipt } };
+}
+
+/** Adds the current trace to headers that have none. */
+export function traced({ tracing }: Context, own?: Record<string, string>): Record<string, string> | undefined {
+  if (own?.traceparent) return own;
+  const headers: Record<string, string> = {};
+  tracing.inject?.(headers);
+  const { traceparent, tracestate } = scope.getStore()?.headers ?? {};
+  if (traceparent && !headers.traceparent) Object.assign(headers, { traceparent }, tracestate && { tracestate });
+  return own || Object.keys(headers).length ? { ...headers, ...own } : undefined;
+}

@@ -1,0 +1,63 @@
+/** What an error says about its request: not executed and pointless to repeat, not executed, or possibly executed. */
+export type Outcome = "refused" | "not_done" | "unknown";
+
+/** A request has failed. `code` is that of the node, such as `ConditionFailed`, or `Unreachable`, `NoAnswer` or `Tls`. */
+export class TrineError extends Error {
+  override name = "TrineError";
+
+  constructor(
+    readonly code: string,
+    readonly outcome: Outcome,
+    readonly detail: string,
+    readonly hint?: string,
+    readonly retryAfter = 0,
+  ) {
+    super(`${code}: ${detail}`);
+  }
+}
+
+/** A job or a lock is no longer this process's, or may not be. */
+export class LostError extends Error {
+  override name = "LostError";
+}
+
+/** A job, or a wait for a result or a signal, has taken too long. */
+export class TimeoutError extends Error {
+  override name = "TimeoutError";
+}
+
+/** A job has ended without a result. */
+export class JobError extends Error {
+  override name = "JobError";
+
+  constructor(
+    /** Such as `dead`, `cancelled` or `gone`; `failed` for a job that a step has called. */
+    readonly state: string,
+    message: string,
+    readonly traceback?: string,
+  ) {
+    super(message);
+  }
+}
+
+/** Thrown by a handler, it makes the job dead at once. */
+export class UnrecoverableError extends Error {
+  override name = "UnrecoverableError";
+}
+
+/** Thrown by a handler, it puts the job off without using an attempt. `hold` also stops the jobs that share its limit. */
+export class Snooze extends Error {
+  override name = "Snooze";
+
+  constructor(
+    readonly delay: number,
+    readonly options: { hold?: boolean } = {},
+  ) {
+    super(`the job comes again in ${delay} ms`);
+    if (!(delay >= 0 && Number.isFinite(delay))) throw new RangeError(`a snooze takes milliseconds from 0, not ${delay}`);
+  }
+}
+
+export function hasCode(error: unknown, ...codes: string[]): error is TrineError {
+  return error instanceof TrineError && codes.includes(error.code);
+}

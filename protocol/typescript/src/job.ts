@@ -1,0 +1,88 @@
+// A job as its handler sees it.
+
+import { known, ms } from "./check.js";
+import { type Context, traced } from "./context.js";
+import { JobError, TimeoutError } from "./errors.js";
+import { decode, encode } from "./json.js";
+import type { Lease } from "./keeper.js";
+import { JOB_OPTIONS, type JobOptions } from "./options.js";
+import type { Steps } from "./steps.js";
+import type { Task } from "./task.js";
+import type { Delivery } from "./wire.js";
+
+export class Job<Data = unknown> {
+  /** The same as `send` has returned. */
+  readonly id: string;
+  /** The name of the task. */
+  name = "";
+  data = undefined as Data;
+  /** From 1. Snoozes and sleeps do not count. */
+  readonly attempt: number;
+  /** The fencing token of this delivery, greater than those of the job's earlier ones. */
+  readonly token: bigint;
+  readonly receipt: string;
+  readonly headers: Record<string, string>;
+  readonly key?: string;
+  readonly tenant?: string;
+  readonly #context: Context;
+  readonly #lease: Lease;
+  readonly #steps: () => Steps;
+
+  /** @internal */
+  constructor(
+    context: Context,
+    readonly queue: string,
+    delivery: Delivery,
+    lease: Lease,
+    steps: () => Steps,
+  ) {
+    this.#context = context;
+    this.#lease = lease;
+    this.#steps = steps;
+    const partition = delivery.receipt.indexOf("#");
+    this.id = `${delivery.id}${partition < 0 ? "" : delivery.receipt.slice(partition)}`;
+    this.attempt = delivery.attempt;
+    this.token = BigInt(delivery.token);
+    this.receipt = delivery.receipt;
+    this.headers = delivery.headers;
+    this.key = delivery.key;
+    this.tenant = delivery.tenant;
+  }
+
+  /** Aborts if the job is cancelled or lost, at its timeout, and when the grace period of a stopping worker ends. */
+  get signal(): AbortSignal {
+    return this.#lease.signal;
+  }
+
+  /** Saves a value that `task.state` shows. */
+  async updateProgress(progress: unknown): Promise<void> {
+    await this.#context.nodes.call("queue/progress", { queue: this.queue, receipt: this.receipt, progress: encode(progress) });
+  }
+
+  /** Runs a function unless an earlier attempt has stored its result, and returns that result as JSON gives it back. */
+  async step<T>(name: string, run: (idempotencyKey: string) => T | Promise<T>): Promise<T> {
+    return decode((await this.#steps().take("run", name, async (key) => ({ result: encode(await run(key)) }))).value);
+  }
+
+  /** Sleeps without a worker. The handler then runs again from its start. */
+  async sleep(name: string, time: number): Promise<void> {
+    await this.#steps().take("sleep", name, () => ({ sleep_ms: ms(Math.max(time, 0)) }));
+  }
+
+  /** Sleeps until `task.signal`, and returns its value. Throws a `TimeoutError` after `timeout`. */
+  async wait<T = unknown>(name: string, options: { timeout?: number } = {}): Promise<T> {
+    known(options, "wait", ["timeout"]);
+    const step = await this.#steps().take("wait", name, () => ({ wait: { timeout_ms: ms(options.timeout) } }));
+    if (step.state === "timed_out") throw new TimeoutError(`the signal '${name}' has not come in time`);
+    return decode(step.value);
+  }
+
+  /** Sends another task once, and sleeps until it has a result. Throws a `JobError` if that job is dead or gone. */
+  async call<D, R>(name: string, task: Task<D, R>, data: D, options: JobOptions = {}): Promise<R> {
+    known(options, "call", JOB_OPTIONS);
+    const call = { queue: task.queue, ...task.pack(data, options), headers: traced(this.#context, options.headers) };
+    const step = await this.#steps().take("call", name, () => ({ call }));
+    if (step.state === "failed") throw new JobError("failed", `the job of '${task.name}' has failed: ${step.reason}`);
+    return decode(step.value);
+  }
+}

@@ -1,0 +1,120 @@
+// Runs a function under a lock, whose lease the client's own thread renews.
+
+import { randomUUID } from "node:crypto";
+import { hostname } from "node:os";
+import { known, ms, whole } from "./check.js";
+import { type Context, scope } from "./context.js";
+import { hasCode, LostError, TrineError } from "./errors.js";
+import { now, type Request } from "./http.js";
+import { Lease } from "./keeper.js";
+
+const WAIT_MS_MAX = 55_000;
+
+export interface LockOptions {
+  /** How long a dead holder keeps the lock; by default 10,000 ms. */
+  lease?: number;
+  /** How long to wait for the lock; by default for ever. The error is `LockHeld` for 0, and otherwise `LockTimeout`. */
+  wait?: number;
+  /** Ends the wait. */
+  signal?: AbortSignal;
+  /** Holds the lock together with other shared holders. */
+  shared?: boolean;
+  /** Takes permits of a semaphore. */
+  permits?: { count: number; of: number };
+  /** What those see who look at the lock. */
+  note?: string;
+}
+
+export type Holder<T> = (token: bigint, signal: AbortSignal) => T | Promise<T>;
+
+interface Grant {
+  renew: Request<"lock/renew">;
+  asked: number;
+}
+
+export async function withLock<T>(context: Context, lock: string, holder: Holder<T>, options: LockOptions): Promise<T> {
+  known(options, "withLock", ["lease", "wait", "signal", "shared", "permits", "note"]);
+  whole("lease", options.lease, 100, 86_400_000);
+  if (typeof holder !== "function") throw new TypeError("withLock takes a name, a function, and then the options");
+  const keeper = context.keeper();
+  const unuse = keeper.use();
+  const until = now() + (options.wait ?? Infinity);
+  try {
+    await keeper.ready;
+    for (;;) {
+      const ended = await hold(context, await acquire(context, lock, until, options), holder, options.signal);
+      if (ended) return ended.value;
+    }
+  } finally {
+    unuse();
+  }
+}
+
+async function acquire({ nodes }: Context, lock: string, until: number, options: LockOptions): Promise<Grant> {
+  const { lease: lease_ms = 10_000, signal, shared, permits, note } = options;
+  for (let doubted = now(); ; ) {
+    // A name of its own makes each holder exclude the others of its process.
+    const client = `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
+    const [asked, wait_ms] = [now(), ms(Math.min(Math.max(until - now(), 0), WAIT_MS_MAX))];
+    const request = { lock, client, lease_ms, wait_ms, mode: shared ? ("shared" as const) : undefined, permits, note };
+    try {
+      const { token } = await nodes.call("lock/acquire", request, { signal, once: true });
+      return { renew: { lock, client, token, lease_ms }, asked };
+    } catch (error) {
+      if (error instanceof TrineError && error.outcome === "unknown") {
+        // The lock may be ours. Without the grant to look, it stays so until its lease ends.
+        const shown = await nodes.call("lock/explain", { lock }, { signal }).catch(() => undefined);
+        const token = shown?.holders.find((held) => held.client === client)?.token;
+        if (token) return { renew: { lock, client, token, lease_ms }, asked };
+        if (now() > doubted + wait_ms + nodes.connection.deadline) throw error;
+      } else if (hasCode(error, "LockTimeout", "WaitCancelled") && now() < until) doubted = now();
+      else if (hasCode(error, "LockHeld") && options.wait) throw new TrineError("LockTimeout", "refused", error.detail, error.hint);
+      else throw error;
+    }
+  }
+}
+
+/** Returns nothing if the grant has ended before the holder could begin. */
+async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, waiting?: AbortSignal): Promise<{ value: T } | undefined> {
+  const keeper = context.keeper();
+  const { lock, client, token } = grant.renew;
+  const [id, lease] = [keeper.newId(), new Lease(keeper, `the lock '${lock}'`, 0)];
+  await new Promise<void>((resolve) => {
+    keeper.leases.set(id, (news) => resolve(lease.hear(news)));
+    keeper.order({ is: "hold", id, ...grant });
+  });
+
+  let released: Promise<boolean> | undefined;
+  /** Resolves to false if the grant had certainly ended before. */
+  const release = () => {
+    if (released) return released;
+    lease.end();
+    keeper.leases.delete(id);
+    keeper.order({ is: "drop", id });
+    let tries = 0;
+    // The lease ends by itself, so a cluster that does not answer must not hold up the caller for longer.
+    const calling = { signal: AbortSignal.timeout(ms(Math.max(lease.until - now(), 1_000))), onTry: () => tries++ };
+    released = context.nodes.call("lock/release", { lock, client, token }, calling).then(
+      ({ was_held }) => was_held || tries > 1,
+      (error) => !(error instanceof TrineError && error.outcome === "refused"),
+    );
+    return released;
+  };
+  // A handler that sleeps or has timed out may never leave its function.
+  const abandon = (reason: Error) => {
+    lease.abort(reason);
+    void release();
+  };
+  const onAbandon = scope.getStore()?.onAbandon.add(abandon);
+  try {
+    waiting?.throwIfAborted();
+    if (lease.isStopped()) return undefined;
+    const value = await holder(BigInt(token), lease.signal);
+    lease.check();
+    if (!(await release())) throw new LostError(`the lock '${lock}' is lost: its grant had ended before the release`);
+    return { value };
+  } finally {
+    onAbandon?.delete(abandon);
+    await release();
+  }
+}

@@ -1,0 +1,75 @@
+// The options of jobs, and their forms on the wire. Times are milliseconds.
+
+import { inspect } from "node:util";
+import { known, ms, whole } from "./check.js";
+import type * as wire from "./wire.js";
+
+const BACK_OFF_MS_MAX = 600_000;
+
+/** A number is a fixed wait. The others grow from `delay` up to `max`, by default 10 minutes. `jitter` is a share from 0 to 1. */
+export type Backoff =
+  | number
+  | { type: "fixed"; delay: number }
+  | { type: "linear"; delay: number; max?: number }
+  | { type: "exponential"; delay: number; max?: number; jitter?: number };
+
+export interface Retries {
+  /** The job is dead after so many failures. By default the queue's policy applies, else 10. */
+  attempts?: number;
+  /** The wait after a failure. By default the queue's policy applies, else it doubles from 1 s to 10 minutes. */
+  backoff?: Backoff;
+}
+
+export interface MessageOptions extends Retries {
+  /** From 0 to 31. Higher ones run first. */
+  priority?: number;
+  /** Jobs with the same key run in order, one at a time. */
+  key?: string;
+  /** Whose share the job counts for in a fair queue. */
+  tenant?: string;
+  delay?: number;
+  /** The job expires unless it starts within this time. */
+  ttl?: number;
+  headers?: Record<string, string>;
+}
+
+export interface JobOptions extends MessageOptions {
+  /** The earliest start. */
+  at?: Date;
+  /** While a job with this key is unfinished, no second one is stored. */
+  unique?: string | { key: string; replace?: boolean; latest?: number; again?: boolean };
+}
+
+export const MESSAGE_OPTIONS = ["attempts", "backoff", "priority", "key", "tenant", "delay", "ttl", "headers"];
+export const JOB_OPTIONS = [...MESSAGE_OPTIONS, "at", "unique"];
+
+function backOff(backoff: Backoff): wire.BackOff {
+  const rule = typeof backoff === "number" ? ({ type: "fixed", delay: backoff } as const) : backoff;
+  known(rule, "backoff", ["type", "delay", "max", "jitter"]);
+  const { delay, max = Math.max(delay, BACK_OFF_MS_MAX), jitter = 0 } = rule as { delay: number; max?: number; jitter?: number };
+  const [first_ms, max_ms, jitter_percent] = [ms(delay), ms(max), Math.round(100 * jitter)];
+  whole("the delay of backoff", first_ms ?? Number.NaN, 0);
+  whole("the max of backoff", max_ms, first_ms);
+  whole("the jitter of backoff, in percent,", jitter_percent, 0, rule.type === "exponential" ? 100 : 0);
+  if (rule.type === "fixed") return { fixed_ms: first_ms };
+  if (rule.type === "linear") return { linear: { step_ms: first_ms, max_ms } };
+  if (rule.type === "exponential") return { exponential: { first_ms, max_ms, jitter_percent } };
+  throw new TypeError(`backoff is ${inspect(backoff)}; its type is "fixed", "linear" or "exponential"`);
+}
+
+export function retries({ attempts, backoff }: Retries): { max_deliveries?: number; back_off?: wire.BackOff } {
+  whole("attempts", attempts, 1, 2 ** 32 - 1);
+  return { max_deliveries: attempts, back_off: backoff === undefined ? undefined : backOff(backoff) };
+}
+
+export function message(options: JobOptions): Omit<wire.Message, "body"> & { unique?: wire.Unique } {
+  const { priority, key, tenant, headers, delay, at, ttl } = options;
+  const times = { delay_ms: ms(delay), at_ms: at?.getTime(), ttl_ms: ms(ttl) };
+  return { priority, key, tenant, headers, ...times, ...retries(options), unique: unique(options.unique) };
+}
+
+function unique(given: JobOptions["unique"]): wire.Unique | undefined {
+  if (typeof given !== "object") return given === undefined ? undefined : { key: given };
+  const { latest, ...rest } = given;
+  return { ...rest, latest_ms: ms(latest) };
+}

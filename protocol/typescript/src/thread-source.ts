@@ -1,0 +1,2 @@
+/** The script of `thread.ts`, which the build fills in. A text survives any bundler, and the path of a file does not. */
+export const source: string = "";

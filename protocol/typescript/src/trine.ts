@@ -1,0 +1,102 @@
+// The client: its settings, its tasks, and the way to its workers, locks and cache.
+
+import { readFileSync, statSync } from "node:fs";
+import { join } from "node:path";
+import { Cache } from "./cache.js";
+import { known, whole } from "./check.js";
+import type { Context, Tracing } from "./context.js";
+import { type Answer, type Connection, Nodes, type Request } from "./http.js";
+import { Keeper } from "./keeper.js";
+import { type Holder, type LockOptions, withLock } from "./lock.js";
+import { type Handler, Task, type TaskOptions } from "./task.js";
+import type { Routes } from "./wire.js";
+import { Worker, type WorkerOptions } from "./worker.js";
+
+const URLS = "http://127.0.0.1:8000,http://127.0.0.1:8001,http://127.0.0.1:8002";
+/** A repeated send has to arrive within the 5 minutes for which a queue remembers its id by default. */
+const DEADLINE_MS_MAX = 240_000;
+
+export interface TrineOptions {
+  /** The HTTP addresses of the nodes, as a list or with commas; by default `TRINE_URLS`, else those of `trine up`. */
+  urls?: string | string[];
+  /** By default `TRINE_TOKEN`. */
+  token?: string;
+  /** PEM texts, or the path of a file of `trine cert` or of a folder with `tls.crt`, `tls.key` and `ca.crt`; by default `TRINE_TLS_DIR`. */
+  tls?: string | { ca?: string | Buffer; cert?: string | Buffer; key?: string | Buffer };
+  /** How long a request is repeated while no node serves it; by default 30,000 ms. */
+  deadline?: number;
+  tracing?: Tracing;
+}
+
+function address(text: string): string {
+  const url = /^https?:\/\/[^/]/i.test(text.trim()) ? new URL(text.trim()) : undefined;
+  if (!url || url.username || url.search || url.hash) {
+    throw new TypeError(`'${text.replace(/\/\/.*@/, "//...@")}' is not the HTTP address of a node, such as http://127.0.0.1:8000`);
+  }
+  return url.origin + url.pathname.replace(/\/+$/, "");
+}
+
+function certificates(tls: NonNullable<TrineOptions["tls"]>): Connection["tls"] {
+  if (typeof tls !== "string") {
+    known(tls, "tls", ["ca", "cert", "key"]);
+    return { ca: tls.ca?.toString(), cert: tls.cert?.toString(), key: tls.key?.toString() };
+  }
+  const read = (path: string) => (statSync(path, { throwIfNoEntry: false }) ? readFileSync(path, "utf8") : undefined);
+  if (statSync(tls).isDirectory())
+    return { ca: read(join(tls, "ca.crt")), cert: read(join(tls, "tls.crt")), key: read(join(tls, "tls.key")) };
+  const pem = read(tls);
+  return pem?.includes("PRIVATE KEY") ? { ca: pem, cert: pem, key: pem } : { ca: pem };
+}
+
+function connection(options: TrineOptions): Connection {
+  const { env } = process;
+  const { urls: given = env.TRINE_URLS || URLS, token = env.TRINE_TOKEN, tls = env.TRINE_TLS_DIR, deadline = 30_000 } = options;
+  const urls = (typeof given === "string" ? given.split(",").filter((url) => url.trim()) : given).map(address);
+  if (!urls.length) throw new TypeError("urls is empty; give the HTTP address of a node, such as http://127.0.0.1:8000");
+  if (tls && urls.some((url) => url.startsWith("http:"))) throw new TypeError("with certificates, each address has to begin with https://");
+  if (token && !/^[!-~]+$/.test(token.trim())) throw new TypeError("the token has a space or a character that is not ASCII");
+  whole("deadline", deadline, 1, DEADLINE_MS_MAX);
+  return { urls, token: token?.trim(), tls: tls ? certificates(tls) : undefined, deadline };
+}
+
+/** A client connects at its first request. An idle one does not keep the process alive. */
+export class Trine {
+  readonly cache: Cache;
+  readonly #context: Context;
+  readonly #tasks = new Map<string, Task<unknown, unknown>>();
+
+  constructor(options: TrineOptions = {}) {
+    known(options, "Trine", ["urls", "token", "tls", "deadline", "tracing"]);
+    const nodes = new Nodes(connection(options));
+    let running: Keeper | undefined;
+    const keeper = () => (running = running && !running.hasEnded ? running : new Keeper(nodes.connection));
+    this.#context = { nodes, tracing: options.tracing ?? {}, keeper };
+    this.cache = new Cache(nodes);
+  }
+
+  /** Defines a task. Without a handler, this program only sends it. */
+  task<Data = void, Result = void>(name: string, options: TaskOptions<Data> = {}, handler?: Handler<Data, Result>): Task<Data, Result> {
+    if (this.#tasks.has(name)) throw new TypeError(`the task '${name}' is defined twice`);
+    const task = new Task<Data, Result>(this.#context, name, options);
+    if (handler !== undefined) task.handle(handler);
+    this.#tasks.set(name, task as Task<unknown, unknown>);
+    return task;
+  }
+
+  /** Starts a worker for the tasks that have a handler. */
+  worker(options: WorkerOptions = {}): Worker {
+    return new Worker(this.#context, this.#tasks, options);
+  }
+
+  /** Runs a function under a lock. Its signal aborts before the lease can end, and the call then throws a `LostError`. */
+  withLock<T>(name: string, holder: Holder<T>, options: LockOptions = {}): Promise<T> {
+    return withLock(this.#context, name, holder, options);
+  }
+
+  /** Calls any route below `/v1`. A request whose outcome is unknown is not repeated. */
+  request<R extends keyof Routes>(route: R, request: Request<R>): Promise<Answer<R>>;
+  request<R extends string>(route: Exclude<R, keyof Routes>, request: object): Promise<unknown>;
+  request(route: string, request: object): Promise<unknown> {
+    return this.#context.nodes.call(route as keyof Routes, request as never, { once: true });
+  }
+}

@@ -1,0 +1,132 @@
+// Settings, values, sends, locks and the cache.
+
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { once } from "node:events";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { describe, test } from "node:test";
+import { api, ephemeral, fixture, PATIENCE_MS, program, project, run, start, until, url, WAIT } from "./setup.mjs";
+
+const { Trine, LostError } = api;
+
+describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
+  test("names a bad setting", async (t) => {
+    const { trine, task } = fixture(t);
+    assert.throws(() => new Trine({ urls: "localhost:8000" }), /not the HTTP address/);
+    assert.throws(() => new Trine({ url }), /no option 'url'/);
+    assert.throws(() => new Trine({ urls: url, tls: { ca: "x" } }), /https/);
+    assert.throws(() => trine.worker(), /needs a task with a handler/);
+    const good = task("good", () => {});
+    assert.throws(() => trine.worker({ concurrency: Number("four") }), /concurrency is NaN/);
+    assert.throws(() => trine.worker({ queues: ["typo"] }), /needs a task with a handler/);
+    assert.throws(() => task("good"), /defined twice/);
+    assert.throws(() => task("bad", undefined, { backoff: { type: "random", delay: 1 } }), /its type is/);
+    await assert.rejects(good.send(1, { jobId: "a" }), /no option 'jobId'/);
+    await assert.rejects(good.send(1, { priority: 99 }), { code: "InvalidArgument", outcome: "refused" });
+    await assert.rejects(good.state("digest:7"), /names no job/);
+    await assert.rejects(new Trine({ urls: `${url}/v1` }).cache.get("a"), { outcome: "refused", message: /\/v1\/v1\/cache\/get/ });
+    assert.equal(await new Trine({ urls: ` ${url}/, ${url}//,` }).cache.get("missing"), undefined);
+  });
+
+  test("keeps large integers exact, and refuses what JSON would lose", async (t) => {
+    const { trine, queue } = fixture(t);
+    const value = {
+      id: 2n ** 63n - 1n,
+      list: [-(2n ** 53n), 2 ** 53 - 1, 1e20, 0.1234567890123456],
+      text: ':12345678901234567890 \\" \ud83d',
+    };
+    await trine.cache.set(queue, value);
+    assert.deepEqual(await trine.cache.get(queue), value);
+    assert.equal(await trine.cache.add(`${queue}n`, 2n ** 62n + 1n), 2n ** 62n + 1n);
+    for (const bad of [{ n: Number.NaN }, [new Map()], () => {}]) await assert.rejects(trine.cache.set(queue, bad), TypeError);
+    const job = await trine.task("far", { queue }).state(`${2n ** 62n + 1n}`);
+    assert.equal(job.state, "gone");
+  });
+
+  test("sends many in their order, across batches and unique keys", async (t) => {
+    const { queue, task, work } = fixture(t);
+    const seen = [];
+    const note = task("note", (job) => void seen.push(job.data.n), { keep: undefined });
+    const items = Array.from({ length: 300 }, (_, n) => ({ n, padding: n < 5 ? '"'.repeat(400_000) : "" }));
+    const sent = await note.sendMany([...items, { n: 10 }], ({ n }) => ({ unique: n === 10 ? queue : undefined }));
+    assert.deepEqual(sent.pop(), { id: sent[10].id, duplicate: true });
+    work({ concurrency: 1 });
+    await until(() => seen.length === items.length);
+    assert.deepEqual(seen, [...items.keys()]);
+  });
+
+  test("sends under a guard to a queue with partitions", async (t) => {
+    const { trine, queue, task } = fixture(t);
+    await trine.request("queue/declare", { queue, policy: { partitions: 8 } });
+    const [lock, note] = [`{${queue}}lock`, task("note")];
+    const sent = await trine.withLock(lock, (token) => note.sendMany(Array(20).keys(), { ifToken: { lock, token } }));
+    for (const job of sent) assert.equal((await note.state(job)).state, "waiting");
+    const elsewhere = await Promise.allSettled([..."abcdefgh"].map((lock) => note.send(1, { ifToken: { lock: `${lock}/l`, token: 1n } })));
+    assert(elsewhere.every(({ reason }) => reason.outcome === "refused"));
+  });
+
+  test("passes the right to fill on if the function throws", async (t) => {
+    const { trine, queue } = fixture(t);
+    const failing = trine.cache.getOrFill(queue, () => Promise.reject(new Error("down")), { lease: 300_000 });
+    await assert.rejects(failing, /down/);
+    assert.equal(await trine.cache.getOrFill(queue, () => 1, { signal: AbortSignal.timeout(PATIENCE_MS) }), 1);
+  });
+
+  test("ends a wait for a lock at its limit or its signal, and reports a forced release", async (t) => {
+    const { trine, queue } = fixture(t);
+    const waiters = async () => (await trine.request("lock/explain", { lock: queue })).waiters_total;
+    const holding = trine.withLock(queue, async () => {
+      await assert.rejects(trine.withLock(queue, assert.fail, { wait: 0 }), { code: "LockHeld" });
+      await assert.rejects(trine.withLock(queue, assert.fail, { wait: 50 }), { code: "LockTimeout" });
+      const stop = new AbortController();
+      const waiting = trine.withLock(queue, assert.fail, { signal: stop.signal });
+      await until(waiters);
+      stop.abort(new Error("enough"));
+      await assert.rejects(waiting, /enough/);
+      await until(async () => (await waiters()) === 0);
+      await trine.request("lock/force-release", { lock: queue });
+    });
+    await assert.rejects(holding, LostError);
+  });
+
+  test("tells a holder that is cut off from the cluster", async (t) => {
+    const node = await ephemeral();
+    const { trine } = fixture(t, { urls: node.url });
+    const cutOff = (_, signal) => node.child.kill("SIGSTOP") && once(signal, "abort");
+    await assert.rejects(trine.withLock("a", cutOff, { lease: 2_000 }), /is lost: no node has renewed it/);
+  });
+
+  test("works with an authority and the grant to take alone, and refuses a node that it cannot trust", async (t) => {
+    const cwd = join(project, "secure");
+    mkdirSync(cwd);
+    // On a loopback address of its own, the node finds its ports free.
+    const host = `127.${1 + ((process.pid >> 8) % 254)}.${process.pid % 256}.1`;
+    for (const values of [["authority"], ["node", "node1", "--host", host], ["client", "admin"]]) {
+      await run(program, ["cert", ...values], { cwd });
+    }
+    const digest = createHash("sha256").update("taker").digest("hex");
+    const identities = `[identity.admin]\nmay = ["queue:* *", "cache:* *"]\n[identity.taker]\ntokens = ["sha256:${digest}"]\nmay = ["queue:take *"]`;
+    writeFileSync(join(cwd, "access.toml"), `mode = "enforce"\n${identities}\n`);
+    const [client, peer, http] = [3111, 3211, 3311].map((port) => `${host}:${port}`);
+    const flags = `--node node1 --cluster-id 7 --groups 1 --member node1,${client},${peer},${http} --until-stdin-closes --tls-http demand`;
+    start(program, `serve ${flags} --data-dir secure/data --tls-dir secure/node1.pem --access secure/access.toml`.split(" "));
+    const urls = `https://${http}`;
+    const admin = fixture(t, { urls, tls: join(cwd, "admin.pem"), deadline: PATIENCE_MS });
+    const [fine, broken, kept] = ["fine", "broken", "kept"].map((name) => admin.task(name, undefined, { attempts: 1 }));
+    // A new cluster takes a moment to reach its feature level.
+    await until(() => fine.state("1").catch(() => false));
+    const jobs = [await fine.send(), await broken.send(), await kept.send()];
+    await assert.rejects(new Trine({ urls }).cache.get("a"), { code: "Tls" });
+
+    const ca = /-----BEGIN CERTIFICATE[^-]*-----[^-]*-----END CERTIFICATE-----\s*$/.exec(readFileSync(join(cwd, "admin.pem"), "utf8"))[0];
+    const { trine, work } = fixture(t, { urls, tls: { ca }, token: "taker" });
+    trine.task("fine", { queue: admin.queue }, (job) => job.step("one", () => 1));
+    trine.task("broken", { queue: admin.queue }, () => assert.fail("no such customer"));
+    trine.task("kept", { queue: admin.queue, keep: 1_000 }, () => 1);
+    work();
+    await until(async () => (await fine.state(jobs[0])).state === "done");
+    await assert.rejects(broken.result(jobs[1], WAIT), /no such customer \[at client.mjs:\d+/);
+    await assert.rejects(kept.result(jobs[2], WAIT), /the result is refused: Forbidden/);
+  });
+});

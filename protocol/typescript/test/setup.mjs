@@ -1,0 +1,100 @@
+// Installs the package outside the checkout, and starts nodes of the program that TRINE_BIN names.
+
+import assert from "node:assert/strict";
+import { execFile, spawn } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+
+/** Nothing that works takes this long, even on a loaded machine. */
+export const PATIENCE_MS = 120_000;
+export const source = fileURLToPath(new URL("..", import.meta.url));
+const tools = join(source, "../../target/typescript");
+assert(process.env.TRINE_BIN, "TRINE_BIN names no program");
+export const program = resolve(process.env.TRINE_BIN);
+for (const name of Object.keys(process.env)) if (/^(TRINE_|npm_|NODE_TEST)/.test(name)) delete process.env[name];
+process.env.PATH = `${tools}/tools:${process.env.PATH}`;
+
+const folder = mkdtempSync(join(tmpdir(), "trine-typescript-"));
+const children = new Set();
+process.on("exit", () => {
+  for (const child of children) child.kill("SIGKILL");
+  rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
+});
+
+/** A user's project that has the package. */
+export const project = join(folder, "project");
+
+export async function run(command, values, options = {}) {
+  const ended = promisify(execFile)(command, values, { cwd: project, timeout: 5 * PATIENCE_MS, ...options });
+  return (await ended.catch((error) => assert.fail(`${error.message}${error.stdout}`))).stdout;
+}
+
+async function install() {
+  const copy = join(folder, "package");
+  cpSync(source, copy, { recursive: true, filter: (path) => !/(node_modules|dist)$/.test(path) });
+  const types = [join(source, "node_modules/@types"), join(tools, "types")].find(existsSync);
+  assert(types, "the types of Node.js are missing: run .ci/run typescript");
+  const npm = (cwd, ...values) => run("npm", [...values, "--offline", "--silent", "--cache", join(folder, "cache")], { cwd });
+  const giveTypes = (to) => symlinkSync(types, join(to, "node_modules/@types"));
+  mkdirSync(join(copy, "node_modules"));
+  giveTypes(copy);
+  const file = (await npm(copy, "pack")).trim();
+  mkdirSync(project);
+  writeFileSync(join(project, "package.json"), "{}");
+  await npm(project, "install", join(copy, file));
+  giveTypes(project);
+}
+
+/** Starts a process that ends with the tests, and keeps none of them waiting. */
+export function start(command, values, env = {}) {
+  const child = spawn(command, values, { cwd: project, env: { ...process.env, TMPDIR: folder, ...env }, stdio: ["pipe", "pipe", "pipe"] });
+  children.add(child);
+  child.lines = [];
+  child.log = "";
+  child.ended = once(child, "close").then(([code]) => code);
+  createInterface({ input: child.stdout }).on("line", (line) => child.lines.push(line));
+  child.stderr.on("data", (text) => (child.log += text));
+  for (const handle of [child, child.stdin, child.stdout, child.stderr]) handle.unref();
+  return child;
+}
+
+/** Asks until the answer is truthy, and returns it. */
+export async function until(ask) {
+  for (const end = performance.now() + PATIENCE_MS; performance.now() < end; await sleep(20)) {
+    const answer = await ask();
+    if (answer) return answer;
+  }
+  assert.fail(`never true: ${ask}`);
+}
+
+export async function ephemeral() {
+  const child = start(program, ["up", "--ephemeral"]);
+  return { child, url: JSON.parse(await until(() => child.lines[0])).http };
+}
+
+await install();
+export const api = createRequire(join(project, "index.js"))("trine");
+export const { url } = await ephemeral();
+
+/** A client, a queue of its own, and workers that end with the test. */
+export function fixture(test, options = {}) {
+  const [trine, queue] = [new api.Trine({ urls: url, ...options }), `q${randomUUID().slice(0, 8)}`];
+  function work(settings = {}) {
+    const worker = trine.worker({ signals: false, ...settings });
+    const events = { completed: [], failed: [], error: [] };
+    for (const [event, list] of Object.entries(events)) worker.on(event, (...values) => list.push(values));
+    test.after(() => worker.close({ force: true }));
+    return events;
+  }
+  return { trine, queue, work, task: (name, handler, more) => trine.task(name, { queue, keep: 600_000, ...more }, handler) };
+}
+
+export const WAIT = { timeout: PATIENCE_MS };

@@ -1,0 +1,22 @@
+//! The package in `protocol/typescript`, whose tests start nodes of their own.
+
+use std::path::Path;
+
+use trine_testkit::process;
+
+use crate::TRINE;
+
+#[test]
+#[ignore = "needs Node.js, and the compiler that `.ci/run typescript` installs"]
+fn the_typescript_package_passes_its_tests() {
+    let ended = process::command_with_default_signals("node")
+        .args(["--test", "--test-reporter=tap", "test/all.test.mjs"])
+        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("protocol/typescript"))
+        .env("TRINE_BIN", TRINE)
+        .output()
+        .expect("node starts");
+    let printed = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    assert!(ended.status.success() && printed.contains("# skipped 0"), "{printed}");
+    let passed = printed.lines().find_map(|line| line.strip_prefix("# pass ")?.parse::<u32>().ok());
+    assert!(passed >= Some(10), "{printed}");
+}
