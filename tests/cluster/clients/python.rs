@@ -148,6 +148,42 @@ fn the_pytest_fixture_passes_its_tests_and_those_of_the_example() {
     assert!(ended.status.success() && !printed.contains("skipped"), "{printed}");
 }
 
+/// Runs a module that starts its own Postgres and nodes.
+fn with_postgres(arguments: &[&str]) {
+    let python = python::with(&["msgpack", "asyncpg", "django", "psycopg", "sqlalchemy"]);
+    let (package, sandbox) = (python::package(), Sandbox::busy(TRINE));
+    let ended = process::command_with_default_signals(python)
+        .args(["-B", "-m"])
+        .args(arguments)
+        .current_dir(&package)
+        .env("PYTHONPATH", package.join("src"))
+        .env("TRINE", TRINE)
+        .env("TRINE_PORT_OFFSET", (sandbox.address(CLIENT, 1).port() - CLIENT).to_string())
+        .output()
+        .expect("python3 starts");
+    let printed = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    assert!(ended.status.success() && !printed.contains("skipped") && !printed.contains("Ran 0 tests"), "{printed}");
+    println!("{printed}");
+}
+
+#[test]
+#[ignore = "needs Postgres, and the drivers that .ci/python installs"]
+fn the_python_package_sends_with_sql_transactions() {
+    with_postgres(&["unittest", "discover", "-t", ".", "-s", "tests/outbox", "-p", "on_*.py"]);
+}
+
+#[test]
+#[ignore = "needs Postgres, and the drivers that .ci/python installs"]
+fn the_outbox_makes_one_job_of_each_row_while_everything_is_killed() {
+    with_postgres(&["tests.outbox.trial", "--transactions", "2000", "--rounds", "1"]);
+}
+
+#[test]
+#[ignore = "long: 100,000 transactions, and each fault three times"]
+fn a_hundred_thousand_transactions_and_their_jobs_match_one_to_one() {
+    with_postgres(&["tests.outbox.trial", "--transactions", "100000", "--rounds", "3"]);
+}
+
 #[test]
 #[ignore = "needs Python with msgpack"]
 fn a_python_worker_puts_the_schedule_of_a_removed_identity_again() {

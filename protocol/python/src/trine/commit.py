@@ -23,7 +23,7 @@ from .jobs.partitions import Partitions
 from .jobs.sending import send
 from .outbox import TABLE
 from .outbox.drivers import driver_of
-from .outbox.rows import values_of
+from .outbox.rows import AGAIN, values_of
 from .transactions import hook_of
 
 P = ParamSpec("P")
@@ -107,7 +107,8 @@ def _complete(message: Outgoing, of_trace: Mapping[str, str]) -> Outgoing:
     job, options = message
     if len(job.enqueue.body) > wire.VALUE_BYTES_MAX:
         raise TooLarge(f"body has {len(job.enqueue.body)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
-    own = options.get("headers") or {}
+    own = dict(options.get("headers") or {})
+    own.update([AGAIN] if job.unique and options.get("again") else [])
     if not own and not of_trace:
         return message
     bare = {name: of_trace[name] for name in tracing.HEADERS if name in of_trace}

@@ -6,9 +6,10 @@ an earlier relay has sent can arrive any more, and the cluster's state is final:
 | row | is sent | and counts as sent if |
 | --- | --- | --- |
 | plain | in one log entry with a fence that is named after the row | that fence exists |
-| unique, which such an entry cannot carry | first as a placeholder, whose id goes into the row; then the job replaces that | the row's placeholder no longer holds the key |
+| unique, which such an entry cannot carry | first as a placeholder, whose id goes into the row; then the job replaces that | the row's placeholder is gone |
 
 A placeholder is the job with a date that never comes. Fences are removed by generation, and only after their rows.
+A unique row that can have no placeholder rests on deduplication.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from ..jobs.partitions import Partitions
 from ..jobs.sending import partition_key
 from ..locks import Held, if_token_of
 from ..placement import Ring
-from .rows import Row
+from .rows import AGAIN, Row
 
 A = TypeVar("A")
 
@@ -118,27 +119,38 @@ class Passage:
 
     async def _place(self, row: Row, _group: int, job: wire.Submit) -> int:
         assert job.unique
-        # A placeholder that is in no row yet is taken over, and not replaced: a relay that wakes up late may still note its id.
-        holder = await self._caller.call(wire.ShowJob(job.enqueue.queue, {"Unique": job.unique.key}))
-        found = holder.id if holder.state == "Delayed" and holder.message and holder.message.due_in_ms > AGES_MS else 0
+        queue = job.enqueue.queue
         if row.placeholder is not None:
-            return found if found == row.placeholder else 0
-        if found:
+            return await self._placeholder(queue, {"Id": row.placeholder})
+        # A placeholder that is in no row yet is taken over, and not replaced: a relay that wakes up late may still note its id.
+        if job.unique.replace and (found := await self._placeholder(queue, {"Unique": job.unique.key})):
             return found
-        # A job that follows a running one does not hold the key, and a queue with an age limit refuses the date.
-        if not (holder.state == "Running" and getattr(job.unique, "again", False)):
-            with suppress(InvalidArgument):
+        # Replacing the placeholder of `again` would also replace a holder that waits for its next attempt.
+        if AGAIN.name not in dict(job.headers):
+            with suppress(InvalidArgument):  # A queue with an age limit refuses the date.
                 placed = await self._caller.call(_with_options(job, at_ms=NEVER_MS, ttl_ms=0))
-                return 0 if placed.duplicate else placed.id
+                return await self._placeholder(queue, {"Id": placed.id}) if placed.duplicate else placed.id
         await self._caller.call(_with_options(job, dedup_id=(job.enqueue.options and job.enqueue.options.dedup_id) or row.uuid))
         return 0
+
+    async def _placeholder(self, queue: str, which: wire.WhichJob) -> int:
+        """The id of this job if it is a placeholder, and else 0."""
+        job = await self._caller.call(wire.ShowJob(queue, which))
+        return job.id if job.state == "Delayed" and job.message and AGES_MS < job.message.due_in_ms <= NEVER_MS else 0
 
     async def release(self, job: wire.Submit) -> None:
         """The second step, once the row has the id of its placeholder."""
         assert job.unique
         unique = job.unique if job.unique.replace else job.unique._replace(replace=True, latest_ms=wire.TTL_MS_MAX)
         # The placeholder has used up the deduplication id.
-        await self._at_partition(_with_options(job._replace(unique=unique), dedup_id=""), lambda _, job: self._caller.call(job))
+        await self._at_partition(_with_options(job._replace(unique=unique), dedup_id=""), self._release)
+
+    async def _release(self, _group: int, job: wire.Submit) -> None:
+        assert job.unique
+        sent = await self._caller.call(job)
+        # Nothing replaces a placeholder that has got a signal, so it becomes the job itself.
+        if sent.duplicate and await self._placeholder(job.enqueue.queue, {"Id": sent.id}):
+            await self._caller.call(wire.RunJob(job.enqueue.queue, {"Unique": job.unique.key}))
 
     async def _at_partition(self, job: wire.Submit, call: Callable[[int, wire.Submit], Awaitable[A]]) -> A:
         """Calls with the group, and with the job for its partition and under the lock there."""

@@ -10,9 +10,11 @@ from ..errors import InvalidArgument, TooLarge
 
 # Far more than the options that a cluster accepts.
 OPTIONS_BYTES_MAX = 65_536
+# How the wire has `again` of a unique job.
+AGAIN = wire.Header("trine:again", "1")
 
 _OPTIONS = {**wire.EnqueueOptions._field_defaults, "back_off": {}, "headers": {}, "unique": {}}
-_UNIQUE = {"key": "", **wire.Unique._field_defaults}
+_UNIQUE = {"key": "", **wire.Unique._field_defaults, "again": False}
 _GROWING = {"Linear": ("step_ms", "max_ms"), "Exponential": ("first_ms", "max_ms", "jitter_percent")}
 _BACK_OFF = {"fixed_ms": 0, "linear": {}, "exponential": {}}
 _KINDS = {int: "a whole number from 0 to 2^63 - 1", str: "a text", bool: "true or false", dict: "an object"}
@@ -63,12 +65,15 @@ def job_of(row: Row) -> wire.Submit:
         raise InvalidArgument(f"the options cannot be read: {error}") from error
     headers, unique = options.pop("headers", {}), options.pop("unique", None)
     headers = _members("headers", headers, dict.fromkeys(headers, ""))
+    if unique is not None:
+        unique = {"key": "", **_members("unique", unique, _UNIQUE)}
+        headers.update([AGAIN] if unique.pop("again", False) else [])
     if "back_off" in options:
         options["back_off"] = _back_off(options["back_off"])
     return wire.Submit(
         wire.Enqueue(row.queue, row.body.encode(), None, wire.EnqueueOptions(**options) if options else None),
         [wire.Header(*header) for header in headers.items()],
-        unique=None if unique is None else wire.Unique(**{"key": "", **_members("unique", unique, _UNIQUE)}),
+        unique=None if unique is None else wire.Unique(**unique),
     )
 
 

@@ -1,4 +1,4 @@
-"""The relay's statements. None is prepared, because the table's size changes too much for one plan."""
+"""The relay's statements."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ ROWS_OF_QUEUE_MAX, ROWS_OF_SLOW_QUEUE_MAX, BYTES_MAX = 256, 16, 16 * wire.VALUE_
 DEFAULTS = {"application_name": "trine-outbox", "connect_timeout": 10, "keepalives_idle": 5, "keepalives_interval": 2, "tcp_user_timeout": 15_000}
 
 # Ids commit out of order, so there is no cursor. The index is read queue by queue, so no backlog is in the way of another queue.
+# With `=` in place of BETWEEN, the planner may walk the primary key through such a backlog.
 TAKE = f"""
 WITH RECURSIVE queues (name) AS (
     (SELECT queue FROM {TABLE} WHERE error IS NULL ORDER BY queue LIMIT 1)
@@ -31,7 +32,7 @@ WITH RECURSIVE queues (name) AS (
 SELECT id, uuid, queue, body, options, placeholder FROM (
     SELECT *, sum(octet_length(body)) OVER (ORDER BY place, id) AS bytes FROM queues, LATERAL (
         SELECT {COLUMNS}, row_number() OVER (ORDER BY queue, id) AS place FROM {TABLE}
-        WHERE error IS NULL AND queue = name AND id <> ALL (%(sent)s::bigint[]) ORDER BY queue, id
+        WHERE error IS NULL AND queue BETWEEN name AND name AND id NOT IN (SELECT unnest(%(sent)s::bigint[])) ORDER BY queue, id
         LIMIT CASE WHEN name = ANY (%(slow)s::text[]) THEN {ROWS_OF_SLOW_QUEUE_MAX} ELSE {ROWS_OF_QUEUE_MAX} END
     ) AS first WHERE name <> ALL (%(busy)s::text[])
 ) AS taken WHERE coalesce(bytes, 0) <= {BYTES_MAX} ORDER BY place, id LIMIT %(count)s"""
@@ -58,8 +59,10 @@ class Address:
 
     @asynccontextmanager
     async def connect(self) -> AsyncIterator[Table]:
-        connection = await psycopg.AsyncConnection.connect(autocommit=True, prepare_threshold=None, **self._settings)
+        connection = await psycopg.AsyncConnection.connect(autocommit=True, **self._settings)
         try:
+            # The statistics of a table that is mostly empty mislead the planner, and psycopg keeps its plans.
+            await connection.execute("SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off")
             yield Table(connection)
         finally:
             await connection.close()
@@ -94,8 +97,8 @@ class Table:
         return str((await self._one(IDENTITY))[0])
 
     async def prepare_to_take(self) -> None:
-        # The statistics of a table that is mostly empty mislead the planner.
-        await self._connection.execute("SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off")
+        # Planning would take most of the time of a look.
+        await self._connection.execute("SET plan_cache_mode = force_generic_plan")
 
     async def take(self, count: int, busy: Collection[str], slow: Collection[str], sent: Iterable[int]) -> list[Row]:
         """The first rows of each queue that is not `busy`, without those that are `sent`. Those of one queue are in their order."""
