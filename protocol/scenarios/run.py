@@ -97,7 +97,7 @@ class Play:
 
     async def _direct(self, verb: str, what: Any) -> Any:
         match verb, what:
-            case "let", _:
+            case "let" | "except", _:
                 return what
             case "await", _:
                 return await what
@@ -148,6 +148,8 @@ async def main(asked: argparse.Namespace, folder: Path) -> bool:
     runs: list[tuple[Scenario, str, str]] = []
     for scenario in scenarios:
         for language in asked.language or BUILDS:
+            if scenario.mentions(f"except {language}"):
+                continue
             others = asked.other or [other for other in BUILDS if other != language]
             runs += [(scenario, language, other) for other in (others if scenario.mentions("$other") else [language])]
     programs = await build({language for run in runs for language in run[1:]}, folder)
