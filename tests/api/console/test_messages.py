@@ -1,6 +1,9 @@
 """The page of a queue: finding messages, changing exactly those that a question names, its history and its policy."""
 
+import json
 import re
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from urllib.parse import quote
 
 from browsing import MARKUP, Browsing
@@ -256,3 +259,38 @@ class Messages(Browsing):
         expect(self.main.locator("input").or_(self.button("Purge"))).to_have_count(0)
         self.main.get_by_role("link", name=f"Message {job}").click()
         expect(self.main.locator("pre", has_text="an old body")).to_be_visible()
+
+    def test_a_job_lists_its_steps_as_text_and_leads_to_the_job_that_it_calls(self) -> None:
+        job = self.node("queue/send", queue="orders", body={"text": "an order"})["id"]
+        step = partial(self.node, "queue/step", queue="orders", receipt=self.node.take("orders", visibility_ms=600_000)["receipt"])
+        step(name=MARKUP, result={"text": json.dumps({"id": 2**63, "note": MARKUP})})
+        step(name="x" * 128, result={"text": '"<b>short</b>"'})
+        step(name="cool off", sleep_ms=90_000_000)
+        called = step(name="pack", call={"queue": "parcels/#?", "body": {"text": "a parcel"}})["job"]
+        self.open(f"queues/orders/{job}")
+        rows = self.main.get_by_role("list", name="Steps").get_by_role("listitem")
+        expect(rows).to_have_count(4)
+        expect(rows.filter(has_text="cool off")).to_have_text(re.compile(r"^cool offsleepwaiting.*ends in 1 d"))
+        expect(rows.filter(has_text="x" * 128)).to_contain_text('"<b>short</b>"')
+        expect(rows.locator("strong", has_text=MARKUP)).to_be_visible()
+        rows.locator("summary").click()
+        expect(rows.locator("pre")).to_contain_text(f'"id": {2**63},')
+        self.assert_sound()
+        rows.get_by_role("link", name=f"Message {called['id']} of parcels/#?").click()
+        expect(self.main.locator("pre")).to_have_text("a parcel")
+
+    def test_of_a_thousand_steps_the_waiting_one_comes_first_and_each_is_found(self) -> None:
+        job = self.node("queue/send", queue="imports", body={"text": "a long one"})["id"]
+        step = partial(self.node, "queue/step", queue="imports", receipt=self.node.take("imports", visibility_ms=600_000)["receipt"])
+        step(name="approval", wait={})
+        with ThreadPoolExecutor(16) as threads:
+            list(threads.map(lambda number: step(name=f"page {number:03}", result={"text": str(number)}), range(999)))
+        self.open(f"queues/imports/{job}")
+        rows = self.main.get_by_role("list", name="Steps").get_by_role("listitem")
+        expect(rows).to_have_count(25)
+        expect(rows.first).to_have_text(re.compile("^approvalwaitwaitingfor [^,]*$"))
+        self.main.get_by_role("link", name="Next").click()
+        expect(self.main).to_contain_text("26 to 50 of 1,000 steps")
+        self.main.get_by_label("Filter steps").fill("page 417")
+        expect(rows).to_have_text([re.compile("^page 417rundone.*417$")])
+        self.assert_sound()
