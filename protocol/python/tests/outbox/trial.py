@@ -100,7 +100,7 @@ class Trial:
         return [(int(pid), int(rows)) for rows, pid in re.findall(r'"sent_before": (\d+), "pid": (\d+)', self.log.read_text())]
 
     def leader(self) -> subprocess.Popen[bytes]:
-        return next(relay for relay in self.relays if relay.pid == self.terms()[-1][0])
+        return {relay.pid: relay for relay in self.relays}[self.terms()[-1][0]]
 
     async def kill_relay(self) -> None:
         self.leader().kill()
