@@ -21,7 +21,7 @@ from trine import wire
 KINDS = {
     "send": "queue/send queue/send-batch Enqueue Submit EnqueueBatch",
     "ack": "queue/ack queue/ack-batch queue/ack-and-receive Ack AckBatch AckAndDequeue Transact",
-    "step": "queue/step Step",
+    "step": "queue/step TakeStep",
     "acquire": "lock/acquire Acquire",
     "put": "cache/put Put",
 }
