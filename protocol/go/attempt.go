@@ -50,10 +50,13 @@ func (in *intake) work(d delivery, asked instant) {
 	extension := job.delivery().with(fields{"visibility_ms": d.VisibilityMs})
 	a.lease = in.client.hold(in.reporting, asked, fromMs(d.VisibilityMs), "queue/extend", extension)
 	ended := a.run()
-	if keep := max(a.handler.keep, fromMs(d.KeepMs)); ended.err == nil && keep == 0 {
+	keep := max(a.handler.keep, fromMs(d.KeepMs))
+	if ended.err == nil && keep == 0 {
 		in.done <- a
 		return
-	} else if ended.err == nil {
+	}
+	in.running.Add(-1)
+	if ended.err == nil {
 		ended.err = a.store(ended.result, keep)
 	}
 	if ended.err != nil {

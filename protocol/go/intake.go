@@ -3,7 +3,6 @@ package trine
 import (
 	"context"
 	"fmt"
-	"runtime"
 	"sync/atomic"
 	"time"
 )
@@ -12,8 +11,8 @@ const (
 	// receiveWait is short, because a drain lets the last receive end by itself. Breaking one off could lose an answer
 	// that is under way, whose jobs would then stay hidden and use up an attempt.
 	receiveWait = 2 * time.Second
-	// lanes is the most batches of acknowledgements that are under way for a queue.
-	lanes = 2
+	// linger is how long a batch waits for more jobs. That is less than one more request would take.
+	linger = time.Millisecond
 )
 
 // A delivery is a job as a node hands it out.
@@ -38,8 +37,8 @@ type intake struct {
 	queue, consumer string
 	free            chan struct{}
 	done            chan *attempt
-	// stuck counts the places of handlers that are left behind.
-	stuck atomic.Int64
+	// running counts the jobs that may yet join a batch, and stuck the places of handlers that are left behind.
+	running, stuck atomic.Int64
 }
 
 func (s *shift) open(queue string, places int) {
@@ -47,9 +46,7 @@ func (s *shift) open(queue string, places int) {
 	in.release(places)
 	s.busy.Add(1)
 	go in.receive()
-	for range lanes {
-		go in.acknowledge()
-	}
+	go in.acknowledge()
 }
 
 func (in *intake) release(places int) {
@@ -121,22 +118,40 @@ func (in *intake) receive() {
 // start gives places to these jobs, and frees the rest.
 func (in *intake) start(deliveries []delivery, asked instant, places int) {
 	in.busy.Add(len(deliveries))
+	in.running.Add(int64(len(deliveries)))
 	for _, d := range deliveries {
 		go in.work(d, asked)
 	}
 	in.release(places - len(deliveries))
 }
 
+// acknowledge collects the jobs that are done. It lingers for those that still run, because short jobs that have started
+// together can end in one batch.
 func (in *intake) acknowledge() {
+	// With more batches at a time than the places need, small ones would never merge again.
+	underWay := make(chan struct{}, 1+cap(in.free)/batchMax)
 	for {
+		var jobs []*attempt
 		select {
 		case <-in.reporting.Done():
 			return
 		case first := <-in.done:
-			// Short jobs that have started together can then end in one batch.
-			runtime.Gosched()
-			in.exchange(append(gather(in.done, batchMax-1), first))
+			jobs = append(jobs, first)
 		}
+		underWay <- struct{}{}
+		for late := time.After(linger); late != nil && len(jobs) < batchMax && in.running.Load() > int64(len(jobs)); {
+			select {
+			case job := <-in.done:
+				jobs = append(jobs, job)
+			case <-late:
+				jobs, late = append(jobs, gather(in.done, batchMax-len(jobs))...), nil
+			}
+		}
+		in.running.Add(-int64(len(jobs)))
+		go func() {
+			in.exchange(jobs)
+			<-underWay
+		}()
 	}
 }
 

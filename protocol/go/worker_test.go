@@ -100,7 +100,7 @@ func TestProgressOutlastsASnoozeThatUsesNoAttempt(t *testing.T) {
 
 func TestManyJobsRunOnceInBatchesAlthoughAnswersAreLost(t *testing.T) {
 	b := setUp(t)
-	b.declare(fields{"partitions": 3, "visibility_ms": 600_000})
+	b.declare(fields{"partitions": 3})
 	var batches, exchanges, running, runs atomic.Int64
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 		isLost := r.URL.Path == "/v1/queue/send-batch" && batches.Add(1) == 2
@@ -113,8 +113,8 @@ func TestManyJobsRunOnceInBatchesAlthoughAnswersAreLost(t *testing.T) {
 		node.ServeHTTP(w, r)
 	})
 	task, args := Task[string, struct{}]{Name: "task", Queue: b.name}, make([]string, 600)
-	for i := range args[:4] {
-		args[i] = strings.Repeat("x", 700_000)
+	for i := range args[:3] {
+		args[i] = strings.Repeat("x", 550_000)
 	}
 	ids := map[string]bool{}
 	for _, sent := range must(task.SendMany(b.ctx, client, args, nil)) {
