@@ -150,7 +150,11 @@ fn the_pytest_fixture_passes_its_tests_and_those_of_the_example() {
 
 /// Runs a module that starts its own Postgres and nodes.
 fn with_postgres(arguments: &[&str]) {
-    let python = python::with(&["msgpack", "asyncpg", "django", "psycopg", "sqlalchemy"]);
+    with_own_nodes(&python::with(&["msgpack", "asyncpg", "django", "psycopg", "sqlalchemy"]), arguments);
+}
+
+/// Runs a module that starts its own nodes.
+fn with_own_nodes(python: &Path, arguments: &[&str]) {
     let (package, sandbox) = (python::package(), Sandbox::busy(TRINE));
     let ended = process::command_with_default_signals(python)
         .args(["-B", "-m"])
@@ -182,6 +186,18 @@ fn the_outbox_makes_one_job_of_each_row_while_everything_is_killed() {
 #[ignore = "long: 100,000 transactions, and each fault three times"]
 fn a_hundred_thousand_transactions_and_their_jobs_match_one_to_one() {
     with_postgres(&["tests.outbox.trial", "--transactions", "100000", "--rounds", "3"]);
+}
+
+#[test]
+#[ignore = "needs Python with msgpack"]
+fn orders_resume_at_their_steps_while_workers_and_leaders_fail() {
+    with_own_nodes(&python::with(&["msgpack"]), &["tests.trial_steps", "--orders", "60", "--wave", "30"]);
+}
+
+#[test]
+#[ignore = "long: 2,000 orders, and each fault twenty times"]
+fn two_thousand_orders_end_and_no_stored_step_runs_again() {
+    with_own_nodes(&python::with(&["msgpack"]), &["tests.trial_steps", "--orders", "2000"]);
 }
 
 #[test]

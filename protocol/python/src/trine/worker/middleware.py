@@ -13,9 +13,6 @@ from typing import Any
 from ..app import Middleware
 from ..jobs import Snooze
 
-# These put a job off. A middleware gets them as the value of its `yield`, so that it neither reports them nor rolls back.
-NO_FAILURES: tuple[type[BaseException], ...] = (Snooze,)
-
 
 class Layers:
     def __init__(self, middleware: Sequence[Middleware], job: object, task: str) -> None:
@@ -38,7 +35,8 @@ class Layers:
             layer = self._entered.pop()
             try:
                 with suppress(StopIteration):
-                    if error is None or isinstance(error, NO_FAILURES):
+                    # A job that is put off, also by a step, has not failed. So a middleware neither reports that nor rolls back.
+                    if error is None or isinstance(error, Snooze):
                         layer.send(value if error is None else error)
                     else:
                         layer.throw(error)
