@@ -426,6 +426,8 @@ DIRECT = {
     # A connection to a database belongs to its thread.
     "CommitSender.send": "self._it.binding.put([(args, kwargs)])[0]",
     "CommitSender.send_many": "self._it.binding.put_many(calls)",
+    # The function of a step may belong to a transaction of this thread.
+    "Job.step": "self._it._steps.run_here(self._portal.wait, name, function, args, kwargs)  # noqa: SLF001",
     # A hook comes back as it is.
     "Trine.on_worker_start": "self._it.on_worker_start(hook)",
     "Trine.on_worker_stop": "self._it.on_worker_stop(hook)",
@@ -500,7 +502,7 @@ def signature(method: ast.FunctionDef | ast.AsyncFunctionDef, name: str) -> list
 def passed(method: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
     """The arguments, as they are passed on."""
     asked, parts = method.args, []
-    for argument in [*asked.args, *asked.kwonlyargs]:
+    for argument in [*asked.posonlyargs, *asked.args, *asked.kwonlyargs]:
         kind = ast.unparse(argument.annotation) if argument.annotation else ""
         value = f"bare({argument.arg})" if "Held" in kind or "Job" in kind else f"in_thread({argument.arg})" if kind == "Fill" else argument.arg
         if argument.arg != "self":

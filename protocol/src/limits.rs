@@ -79,6 +79,9 @@ limits! {
     ENDING_MS_DEFAULT: u64 = 3_600_000, "How long a group remembers that a job was cancelled or replaced, in milliseconds, unless the job asks for longer.";
     JOIN_MEMBERS_MAX: u32 = 100_000, "Members of one join; above it `InvalidArgument`.";
     JOIN_OPEN_MS_DEFAULT: u32 = 60_000, "How long a join waits for its next missing member if it does not say, in milliseconds.";
+    STEP_NAME_BYTES_MAX: usize = 128, "Bytes of a step's name, so that its idempotency key fits other systems; above it `TooLarge`.";
+    STEPS_MAX: usize = 1_000, "Steps of one job; above it `TooLarge`.";
+    STEPS_BYTES_MAX: usize = 262_144, "Names and values of one job's steps, with 128 bytes for each, so that they move with the largest body; above it `TooLarge`.";
     MEMBERS_LISTED_MAX: usize = 1_000, "Members of a join in one answer to a listing.";
     SETTINGS_MAX: usize = 256, "Settings in one amendment; above it `InvalidArgument`.";
     ATTRIBUTES_MAX: usize = 128, "Attributes of a queue; above it `InvalidArgument`.";

@@ -184,6 +184,10 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     }
     /// The node's status, without a message to any other node.
     fn status(&self) -> NodeStatus;
+    /// The cluster's feature level, as far as this node knows.
+    fn level(&self) -> u32 {
+        self.status().level
+    }
     /// Asks every node.
     ///
     /// # Errors

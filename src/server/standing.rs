@@ -84,6 +84,10 @@ impl Standing {
         })
     }
 
+    pub(super) fn level(&self) -> u32 {
+        self.roster.borrow().level()
+    }
+
     /// The roster with the newest addresses.
     pub(super) fn located(&self) -> Roster {
         self.ask(|peers, roster, _| peers.locate(roster))

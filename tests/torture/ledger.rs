@@ -301,7 +301,14 @@ impl Ledger {
 
 #[test]
 fn what_is_missing_is_noticed_and_what_is_unknown_is_not() {
-    let delivery = |id, body: &Bytes| Delivery { id, token: 100, deliveries: 1, body: body.clone(), attributes: None };
+    let delivery = |id, body: &Bytes| Delivery {
+        id,
+        token: 100,
+        deliveries: 1,
+        body: body.clone(),
+        attributes: None,
+        terms: None,
+    };
     let mut messages = Messages::default();
     let (kept, kept_body) = messages.send();
     let (lost, _) = messages.send();

@@ -86,6 +86,8 @@ pub const LIFETIMES: u32 = Command::SetTtl.level();
 pub const RESIZES: u32 = 4;
 /// From here on, the line of a queue has its health.
 pub const HEALTH: u32 = Command::SearchMessages.level();
+/// A delivery names its limits.
+pub const TERMS: u32 = 4;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

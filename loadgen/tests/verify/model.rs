@@ -160,7 +160,14 @@ impl Model {
             message.token = index;
             message.hidden_until = Some(now + visibility);
             let Message { id, deliveries: count, token, .. } = *message;
-            deliveries.push(Delivery { id, token, deliveries: count, body: message.body.clone(), attributes: None });
+            deliveries.push(Delivery {
+                id,
+                token,
+                deliveries: count,
+                body: message.body.clone(),
+                attributes: None,
+                terms: None,
+            });
         }
         if !deliveries.is_empty() && self.lies(Lie::DeliverTwice) {
             // The next consumer gets it, too. The first receipt stays valid, so that nothing else is wrong.

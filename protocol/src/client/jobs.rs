@@ -101,6 +101,14 @@ impl Client {
         operations::run_job(self, queue, &job.into()).await
     }
 
+    /// Ends a job's wait for a signal.
+    ///
+    /// # Errors
+    /// Those of [`operations::signal`].
+    pub async fn signal(&self, signal: &crate::queue::Signal) -> Result<Found<crate::queue::Signalled>, Error> {
+        operations::signal(self, signal).await
+    }
+
     /// Saves the progress of a delivery for `keep_ms`, 0 for no limit.
     ///
     /// # Errors

@@ -75,11 +75,11 @@ pub struct MemberPage {
 }
 
 /// Asks the queue about a job, or for a unique key one partition after another until `has_job` accepts an answer.
-async fn find<R: Rpc>(
+pub(super) async fn find<R: Rpc>(
     node: &dyn Call,
     queue: &str,
     job: &WhichJob,
-    request: fn(String, WhichJob) -> R,
+    request: impl Fn(String, WhichJob) -> R,
     has_job: fn(&R::Answer) -> bool,
 ) -> Result<Found<R::Answer>, Error> {
     let refusal = match ask(node, request(queue.to_owned(), job.clone())).await {
@@ -187,12 +187,17 @@ fn value_of(record: &Got, content_type: &str) -> Option<Bytes> {
     record.value.clone().filter(|_| record.content_type == content_type)
 }
 
-/// Shows a job as it is now. A client that may not read the record gets no progress and no result.
+/// Shows a job as it is now. A client that may not read the record gets no progress and no result, and one that may
+/// not take the job gets its steps without their values.
 ///
 /// # Errors
 /// Those of `ShowJob` and `Get`; `QueuePartitioned` for an id without its partition.
 pub async fn show_job(node: &dyn Call, ring: &Ring, queue: &str, job: &WhichJob) -> Result<Job, Error> {
     let mut job = Job::find(node, queue, job).await?;
+    if !job.shown.steps().is_empty() {
+        let show = ShowJob { queue: job.queue.clone(), job: job.shown.id.into(), wait_ms: 0, as_consumer: true };
+        job.shown.run = ask(node, show).await.ok().and_then(|shown| shown.run).or(job.shown.run);
+    }
     match job.read_record(node, ring).await {
         Err(error) if error.code != ErrorCode::Forbidden => Err(error),
         _ => Ok(job),

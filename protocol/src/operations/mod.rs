@@ -18,6 +18,7 @@
 //! | `figures` | [`dead_groups`], [`peek_dead`], [`consumers`], [`traceback`] |
 //! | `search` | [`search()`], [`change`], [`history`] |
 //! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
+//! | `workers` | [`step`], [`call`], [`signal`], [`fail`] |
 //! | `schedules` | [`put_schedule`], [`schedules()`], [`show_schedule`], [`run_schedule`], [`change_schedule`] |
 //!
 //! # Caveats
@@ -42,6 +43,7 @@ mod messages;
 mod queries;
 mod schedules;
 mod search;
+mod workers;
 
 pub(crate) use batches::has_room;
 pub use batches::{Acks, Each, ack_all};
@@ -59,6 +61,7 @@ pub use messages::{Executed, Queue, Received, Sent, execute, plain};
 pub use queries::{AnyCause, Explanation, Page, cause_name, explain, list, peek, show};
 pub use schedules::{Scheduled, change_schedule, put_schedule, run_schedule, schedule_page, schedules, show_schedule};
 pub use search::{Changed, Cursor, History, Searched, change, history, search};
+pub use workers::{CALLED_MS, CALLER_HEADER, Retries, call, fail, signal, step};
 
 /// Deliveries, and the name of the queue or partition that they are from.
 pub type Taken = (String, Vec<Delivery>);

@@ -4,7 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Enqueue, EnqueueOptions, Header, JobMoves, MessageState, PeekedMessage, QueueReceipt};
+use super::{
+    DeliveryTerms, Enqueue, EnqueueOptions, Header, JobMoves, MessageState, PeekedMessage, QueueReceipt, StepLine,
+};
 use crate::error::Error;
 use crate::limits::{JOIN_MEMBERS_MAX, TTL_MS_MAX, UNIQUE_KEY_BYTES_MAX};
 use crate::spec::specs;
@@ -195,6 +197,18 @@ pub struct JobShown {
     /// From feature level 4, its other ids if it has moved. Then `max_deliveries` is present too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<Box<JobMoves>>,
+    /// From feature level 4, if the job has terms or steps. Then `moves` is present too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<Box<JobRun>>,
+}
+
+/// What the workers of a job go by.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobRun {
+    /// The terms of its last delivery.
+    pub terms: Option<Box<DeliveryTerms>>,
+    /// Its steps. Their values are empty without [`ShowJob::as_consumer`], and after a wait.
+    pub steps: Vec<StepLine>,
 }
 
 /// How far the members of a join are.
@@ -347,8 +361,15 @@ impl fmt::Display for WhichJob {
     }
 }
 
+impl JobShown {
+    /// The job's steps.
+    pub fn steps(&self) -> &[StepLine] {
+        self.run.as_ref().map_or(&[], |run| &run.steps)
+    }
+}
+
 impl WhichJob {
-    fn check(&self) -> Result<(), Error> {
+    pub(super) fn check(&self) -> Result<(), Error> {
         match self {
             Self::Id(_) => Ok(()),
             Self::Unique(key) => unique_key(key),

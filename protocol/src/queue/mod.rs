@@ -23,6 +23,7 @@ mod repartition;
 mod schedule;
 mod search;
 mod settings;
+mod steps;
 mod throttle;
 mod transact;
 
@@ -49,6 +50,7 @@ pub use repartition::{Repartition, RepartitionStep, Repartitioned};
 pub use schedule::*;
 pub use search::*;
 pub use settings::*;
+pub use steps::*;
 pub use throttle::*;
 pub use transact::*;
 
@@ -187,6 +189,22 @@ pub struct Delivery {
     /// Attributes, which most messages do not have.
     #[serde(default)]
     pub attributes: Option<Box<Attributes>>,
+    /// From feature level 4; nil there if all of them have their defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terms: Option<Box<DeliveryTerms>>,
+}
+
+/// The limits that the message and its queue set for a delivery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveryTerms {
+    /// The queue's visibility timeout, which counts unless the dequeue names one; 0 for the default.
+    pub visibility_ms: u32,
+    /// The attempts that the message has; 0 for no limit.
+    pub max_deliveries: u32,
+    /// The wait after a failure of this delivery; nil if there is no back-off.
+    pub back_off_ms: Option<u32>,
+    /// The deliveries before the last redrive, which do not count as attempts.
+    pub forgiven: u32,
 }
 
 /// Attributes that a consumer gets with a message.

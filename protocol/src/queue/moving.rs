@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackOff, BatchMessage, Header, PeekedMessage};
+use super::{BackOff, BatchMessage, Header, JobSteps, PeekedMessage};
 use crate::command::Request;
 use crate::spec::specs;
 
@@ -47,6 +47,9 @@ pub struct MovingMessage {
     pub keep_ms: u64,
     /// Its unique key; empty for none.
     pub unique: String,
+    /// Its steps, if it has begun any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steps: Option<JobSteps>,
 }
 
 /// Removes messages whose copies another queue has stored, and remembers where they are. The leader of the queue's
@@ -146,13 +149,15 @@ impl Header {
     pub const UNIQUE: &str = "trine:unique";
     /// How often a dead letter has moved in a row, from the second time on.
     pub const DEATHS: &str = "trine:deaths";
+    /// The steps of a job on its way to another queue. No answer shows this header.
+    pub const STEPS: &str = "trine:steps";
     /// The identity that has sent a message over SQS.
     pub const SQS_SENDER: &str = "sqs:sender";
 
     /// Whether a move writes this header.
     pub fn tells_past(&self) -> bool {
         let of_death = [Self::DIED_IN, Self::DIED_OF, Self::DEATHS, Self::DELIVERIES, Self::FIRST_DELIVERY_MS];
-        let of_job = [Self::FIRST_ID, Self::SENT_MS, Self::EARLIER, Self::UNIQUE];
+        let of_job = [Self::FIRST_ID, Self::SENT_MS, Self::EARLIER, Self::UNIQUE, Self::STEPS];
         of_death.into_iter().chain(of_job).any(|name| name == self.name)
     }
 }

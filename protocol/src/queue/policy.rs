@@ -111,3 +111,23 @@ pub struct TenantWeight {
     /// 1 to [`crate::limits::WEIGHT_MAX`].
     pub weight: u32,
 }
+
+impl BackOff {
+    /// How long a message waits after this failed delivery, in milliseconds of log time.
+    pub fn wait_ms(self, id: u64, token: u64, attempt: u32) -> u32 {
+        let round = attempt.max(1);
+        match self {
+            Self::None => 0,
+            Self::Fixed { ms } => ms,
+            Self::Linear { step_ms, max_ms } => step_ms.saturating_mul(round).min(max_ms),
+            Self::Exponential { first_ms, max_ms, jitter_percent } => {
+                let longest_ms =
+                    1u32.checked_shl(round - 1).map_or(u32::MAX, |factor| first_ms.saturating_mul(factor)).min(max_ms);
+                let spread_ms = u64::from(longest_ms) * u64::from(jitter_percent.min(100)) / 100;
+                // Not a random number, because every replica must get the same one.
+                let hash = || xxhash_rust::xxh3::xxh3_64([id.to_be_bytes(), token.to_be_bytes()].as_flattened());
+                longest_ms - if spread_ms == 0 { 0 } else { (hash() % (spread_ms + 1)) as u32 }
+            }
+        }
+    }
+}

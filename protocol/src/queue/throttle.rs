@@ -32,7 +32,8 @@ pub struct Amended {
 }
 
 /// Puts a delivery off: the message comes again after a delay, and the delivery does not count as an attempt. The
-/// message holds its key meanwhile. Needs feature level 3.
+/// message holds its key meanwhile. A step that the delivery waits for ends the delay early: see [`super::TakeStep`].
+/// Needs feature level 3.
 ///
 /// Errors: those of [`super::Extend`]; with `hold`, those of [`Hold`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -261,7 +261,7 @@ fn causes() -> Vec<Cause> {
 fn delivery() -> Delivery {
     let attributes =
         Some(Box::new(Attributes { priority: 7, key: "customer:9".into(), tenant: "eu".into(), headers: vec![] }));
-    Delivery { id: 41, token: 45, deliveries: 2, body: Bytes::from_static(b"hello"), attributes }
+    Delivery { id: 41, token: 45, deliveries: 2, body: Bytes::from_static(b"hello"), attributes, terms: None }
 }
 
 /// The pushes to a subscription: deliveries, and its end.

@@ -179,7 +179,7 @@ impl<G: Gateway> Call for RestService<G> {
     }
 
     fn has_batches(&self) -> bool {
-        self.gateway.status().level >= trine_core::level::BATCHES
+        self.gateway.level() >= trine_core::level::BATCHES
     }
 
     fn call_all(&self, requests: Vec<Request>) -> BoxFuture<'_, Vec<Result<Response, Error>>> {

@@ -104,6 +104,11 @@ impl Checker {
                 };
                 entries(json, '{').filter(|members| members.len() <= max).map(|members| self.parts(members, &kind))
             }
+            Kind::Prose => {
+                // Bytes keep the half of a surrogate pair, which a cut through an emoji leaves.
+                let bytes = json.starts_with('"').then(|| serde_json::from_str::<Bytes>(json).ok()).flatten();
+                bytes.map(|bytes| Input::Text(String::from_utf8_lossy(&bytes).replace("���", "�")))
+            }
             Kind::Text | Kind::Sized { .. } | Kind::Pattern(_) | Kind::Base64 | Kind::Choice { .. } => {
                 serde_json::from_str(json).ok().and_then(|text| string(kind, text))
             }
@@ -200,6 +205,7 @@ fn expected(kind: Kind) -> String {
         Kind::Flag => "true or false".into(),
         Kind::Integer { min, max } => format!("an integer from {min} to {max}"),
         Kind::Text => "a string of valid Unicode".into(),
+        Kind::Prose => "a string".into(),
         Kind::Sized { min, max } => format!("a string of {min} to {max} characters"),
         Kind::Pattern(pattern) => pattern.expected.into(),
         Kind::Base64 => "a string in standard base64, with padding and without line breaks".into(),

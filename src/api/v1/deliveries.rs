@@ -4,12 +4,13 @@ use bytes::Bytes;
 use trine_core::node::claim::Won;
 use trine_protocol::Error;
 use trine_protocol::limits::{
-    BATCH_MAX, CONSUMER_BYTES_MAX, HEADERS_MAX, VALUE_BYTES_MAX, VISIBILITY_MS_MAX, WAIT_MS_MAX,
+    BATCH_MAX, CONSUMER_BYTES_MAX, HEADERS_MAX, VISIBILITY_MS_DEFAULT, VISIBILITY_MS_MAX, WAIT_MS_MAX,
 };
 use trine_protocol::lock::IfToken;
-use trine_protocol::operations::{self, Acks, Each, Queue, RESULT_MS_DEFAULT, Received};
+use trine_protocol::operations::{self, Acks, Each, Queue, RESULT_MS_DEFAULT, Received, Retries};
 use trine_protocol::queue::{
-    Ack, AckWhich, Attributes, CacheWrite, Delivery, Dequeue, Extend, Extended, Nack, Nacked, QueueReceipt, Receipt,
+    Ack, AckWhich, Attributes, CacheWrite, Delivery, DeliveryTerms, Dequeue, Extend, Extended, Nack, Nacked,
+    QueueReceipt, Receipt,
 };
 
 use crate::api::http::reply::Effect;
@@ -17,13 +18,15 @@ use crate::api::receipt;
 
 use super::common::{ATOMIC, DELIVERY, ENCODING, ID, IF_TOKEN, QUEUE, RECEIPT, TTL_MS, read_receipt};
 use super::error::{ERROR, FAILED, failed, refusal};
-use super::form::{DATA, FLAG, Form, NUMBER, TEXT, nonempty, plain, range, text};
+use super::form::{DATA, FLAG, Form, NUMBER, TEXT, nonempty, plain, range};
 use super::node::Caller;
+use super::policy::BACK_OFF;
 use super::queries::STATES;
 use super::shape::Kind;
 
 pub(super) const CONSUMER: Form = nonempty(CONSUMER_BYTES_MAX);
 pub(super) const BODY: Form = DATA.about("The body.");
+const PROSE: Form = plain(Kind::Prose);
 const VISIBILITY_MS: Form = range(1, VISIBILITY_MS_MAX)
     .about("How long the message is hidden from others; by default the queue's setting, or 30,000.");
 /// A message from a batch or from SQS may have longer headers than a request here.
@@ -31,8 +34,8 @@ const HEADERS: Form = plain(Kind::Map { names: &Kind::Text, of: &Kind::Text, max
 static NO_ATTRIBUTES: Attributes =
     Attributes { priority: 0, key: String::new(), tenant: String::new(), headers: Vec::new() };
 
-/// Deliveries with their receipts.
-type Messages = Vec<(Delivery, String)>;
+/// Deliveries with their receipts, and with their terms unless the cluster is too old to tell them.
+type Messages = Vec<(Delivery, String, Option<DeliveryTerms>)>;
 
 requests! {
     RECEIVE = Receive(dequeue: Dequeue) {
@@ -41,6 +44,10 @@ requests! {
         visibility_ms?: VISIBILITY_MS;
         consumer?: CONSUMER, "Your name, for `peek` and `explain`.";
         ..ENCODING;
+    };
+    DEFAULTS = RetryDefaults(retries: Retries) {
+        max_deliveries?: range(0, u32::MAX), "By default 10; 0 for no limit.";
+        back_off?: BACK_OFF, "By default waits that double from a second to ten minutes.";
     };
     JOB_RESULT = JobResult(value: Bytes, keep_ms: u64) {
         *value: DATA, "Python reads it as JSON.";
@@ -55,11 +62,20 @@ answers! {
         key?: TEXT, "The key, if it has one.";
         tenant?: TEXT, "The tenant, if it has one.";
     };
-    DELIVERED = Delivery(delivery: Delivery, receipt: String) {
+    DELIVERED = Delivery(delivery: Delivery, receipt: String, terms: Option<DeliveryTerms>) {
         id: ID;
         *receipt: RECEIPT;
         token: NUMBER, "The fencing token of this delivery.";
         deliveries: NUMBER, "How often it has been delivered, including this time.";
+        attempt?: NUMBER, "The same since its last redrive. Absent below feature level 4, like the next three."
+            => terms.map(|terms| delivery.deliveries.saturating_sub(terms.forgiven));
+        visibility_ms?: NUMBER, "How long it is hidden." => terms.map(|terms| terms.visibility_ms);
+        max_attempts?: NUMBER, "Present if the message or its queue limits them."
+            => terms.map_or(0, |terms| terms.max_deliveries);
+        back_off_ms?: NUMBER, "The wait after a failure, if the message or its queue has a back-off."
+            => terms.and_then(|terms| terms.back_off_ms);
+        keep_ms?: NUMBER, "Present if another job's step waits for the result: store one for this long."
+            => delivery.header(operations::CALLER_HEADER).map(|_| operations::CALLED_MS);
         body: BODY;
         ..ATTRIBUTES => delivery.attributes.as_deref().unwrap_or(&NO_ATTRIBUTES);
     };
@@ -82,7 +98,7 @@ routes! {
         answer: RECEIVED,
         execute: |caller| {
             let received = Queue::new(dequeue.queue.as_str()).receive(caller.node, &dequeue).await?;
-            hand_out(caller, received, Effect::Undoable)
+            hand_out(caller, &dequeue, received, Effect::Undoable)
         },
     }
 
@@ -142,22 +158,25 @@ routes! {
             let queue = Queue::new(dequeue.queue.as_str());
             let (results, received) = queue.ack_and_receive(caller.node, &acks, &dequeue).await?;
             let effect = if acks.deliveries.is_empty() { Effect::Undoable } else { Effect::Lasting };
-            (with_ids(results, &acks), hand_out(caller, received, effect))
+            (with_ids(results, &acks), hand_out(caller, &dequeue, received, effect))
         },
     }
 
     /// Returns a delivery to its queue, or makes its message a dead letter.
     changes "/v1/queue/nack" {
         example: r#"{"queue": "jobs", "receipt": "a-c", "delay_ms": 500}"#,
-        request: NackRequest(nack: Nack) {
+        request: NackRequest(nack: Nack, defaults: Option<Retries>, traceback: String) {
             queue: QUEUE;
             receipt: RECEIPT => nack.receipt = read_receipt(receipt, &mut nack.queue);
             delay_ms?: range(0, VISIBILITY_MS_MAX), "Until it is ready; by default its back-off.";
-            reason?: text(VALUE_BYTES_MAX), "For the message's history. The node cuts a long one.";
+            reason?: PROSE, "For the message's history. The node cuts a long one.";
+            *traceback?: PROSE, "For `/v1/queue/state`, if the message is dead now. The node cuts a long one.";
+            *defaults?: DEFAULTS, "The limits of the task. Each counts unless the message or its queue has one.";
             reject?: FLAG, "Makes it a dead letter at once.";
             if_token?: IF_TOKEN;
         },
         answer: Nacked(nacked: Nacked) { state: STATES, "The state of the message now." },
+        execute: |caller| operations::fail(caller.node, &caller.ring()?, nack, defaults, &traceback).await?,
     }
 
     /// Restarts the visibility timeout of a delivery.
@@ -180,11 +199,24 @@ fn with_ids(results: Each<()>, acks: &Acks) -> Each<u64> {
     results.into_iter().zip(&acks.deliveries).map(|(result, delivery)| result.map(|()| delivery.receipt.id)).collect()
 }
 
-/// Notes the deliveries in the request's effect, and gives each its receipt.
-fn hand_out(caller: Caller<'_>, received: Received, effect: fn(Option<Box<Won>>) -> Effect) -> Messages {
+/// Notes the deliveries in the request's effect, and gives each its receipt and its terms.
+fn hand_out(
+    caller: Caller<'_>,
+    asked: &Dequeue,
+    received: Received,
+    effect: fn(Option<Box<Won>>) -> Effect,
+) -> Messages {
     let Received { queue, partition, deliveries } = received;
     let won = Won::Messages { queue, receipts: deliveries.iter().map(Delivery::receipt).collect() };
     caller.note(effect((!deliveries.is_empty()).then(|| Box::new(won))));
-    let receipts: Vec<_> = deliveries.iter().map(|delivery| receipt::write_in(partition, delivery)).collect();
-    deliveries.into_iter().zip(receipts).collect()
+    let has_terms = caller.node.level() >= trine_core::level::TERMS;
+    let with_terms = |delivery: Delivery| {
+        let terms = delivery.terms.as_deref().copied().or(has_terms.then(DeliveryTerms::default)).map(|terms| {
+            let named = [asked.visibility_ms, terms.visibility_ms].into_iter().find(|ms| *ms > 0);
+            DeliveryTerms { visibility_ms: named.unwrap_or(VISIBILITY_MS_DEFAULT), ..terms }
+        });
+        let receipt = receipt::write_in(partition, &delivery);
+        (delivery, receipt, terms)
+    };
+    deliveries.into_iter().map(with_terms).collect()
 }

@@ -101,7 +101,7 @@ impl Schemas {
                 let format = if max > i32::MAX.into() { "int64" } else { "int32" };
                 json!({ "type": "integer", "format": format, "minimum": min, "maximum": max })
             }
-            Kind::Text => json!({ "type": "string" }),
+            Kind::Text | Kind::Prose => json!({ "type": "string" }),
             Kind::Sized { min, max } => json!({ "type": "string", "minLength": min, "maxLength": max }),
             Kind::Pattern(pattern) => json!({ "type": "string", "pattern": pattern.regex }),
             Kind::Base64 => json!({ "type": "string", "pattern": BASE64 }),

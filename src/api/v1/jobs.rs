@@ -18,9 +18,10 @@ use super::node::Caller;
 use super::queries::COURSE;
 use super::send::{JOIN_RULE, KEEP_MS, MESSAGE, ORDER_KEY, SENT, TENANT, UNIQUE, UNIQUE_KEY};
 use super::shape::{Kind, Rule};
+use super::steps::STEP;
 use super::trace;
 
-const TIME_MS: Form = plain(Kind::Integer { min: 0, max: TTL_MS_MAX as i64 });
+pub(super) const TIME_MS: Form = plain(Kind::Integer { min: 0, max: TTL_MS_MAX as i64 });
 pub(super) const STATE: Form =
     choice("JobState", &["waiting", "delayed", "running", "dead", "done", "cancelled", "replaced", "removed", "gone"]);
 const IN_PARTITION: Form = range(0, PARTITIONS_MAX - 1).about("The partition that `send` has named; an id needs it.");
@@ -28,7 +29,7 @@ const RESULT: Form = DATA.about("The result that its acknowledgement has stored.
 
 /// A job as a request names it.
 #[derive(Default)]
-struct Named {
+pub(super) struct Named {
     queue: String,
     job: Option<WhichJob>,
     partition: Option<u32>,
@@ -36,11 +37,11 @@ struct Named {
 
 impl Named {
     /// The name of its queue or partition.
-    fn place(&self) -> String {
+    pub(super) fn place(&self) -> String {
         self.partition.map_or_else(|| self.queue.clone(), |number| partition_name(&self.queue, number))
     }
 
-    fn job(&self) -> &WhichJob {
+    pub(super) fn job(&self) -> &WhichJob {
         self.job.as_ref().expect("the schema demands it")
     }
 }
@@ -54,7 +55,7 @@ requests! {
         id?: NUMBER, "The job with this id." => *job = Some(WhichJob::Id(id));
         unique?: UNIQUE_KEY, "The job that holds this key." => *job = Some(WhichJob::Unique(unique));
     } where Rule::ExactlyOne;
-    OF_JOB = JobRequest(named: Named) { queue: QUEUE; job: WHICH, "The job."; partition?: IN_PARTITION };
+    pub(super) OF_JOB = JobRequest(named: Named) { queue: QUEUE; job: WHICH, "The job."; partition?: IN_PARTITION };
     MEMBER = MemberMessage(member: Submit) {
         queue?: NAME, "By default that of the join." => member.enqueue.queue = queue;
         keep_ms?: KEEP_MS;
@@ -75,7 +76,7 @@ answers! {
         dead: NUMBER, "Those that are dead.";
         done: NUMBER, "Those that were acknowledged.";
     };
-    PLACE = JobPlace(place: JobPlace) { queue: NAME, "The queue or partition."; id: NUMBER, "The job's id there." };
+    pub(super) PLACE = JobPlace(place: JobPlace) { queue: NAME, "The queue or partition."; id: NUMBER, "The job's id there." };
     JOB = Job(job: Job, traceback: String) {
         state: STATE, "`gone`: it never existed, or its end is not remembered." => job.shown.state.name();
         summary: TEXT, "Why it is in this state, for a person." => job.shown.summary;
@@ -88,6 +89,8 @@ answers! {
             => job.shown.message;
         *traceback?: TEXT, "Present if it is dead, and its last worker has left one.";
         join?: JOIN, "Present if it is a join." => job.shown.join;
+        steps?: STEP.list(), "Present if it has steps. Their values need the grant `queue:take`."
+            => Some(job.shown.steps().to_vec()).filter(|steps| !steps.is_empty());
         progress?: DATA, "What its worker has saved last.";
         result?: RESULT;
     };
@@ -173,7 +176,7 @@ routes! {
         request: SnoozeRequest(snooze: Snooze) {
             queue: QUEUE;
             receipt: RECEIPT => snooze.receipt = read_receipt(receipt, &mut snooze.queue);
-            delay_ms: TIME_MS, "Until the message comes again.";
+            delay_ms: TIME_MS, "Until the message comes again, or a step is due that the delivery has found waiting.";
             hold?: FLAG, "Also holds the messages that share its limit or its key.";
         },
         answer: Snoozed(id: u64, snoozed: Snoozed) {

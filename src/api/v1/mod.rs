@@ -49,6 +49,7 @@ mod schedules;
 mod search;
 mod send;
 mod shape;
+mod steps;
 mod trace;
 mod transact;
 
@@ -89,6 +90,7 @@ const TABLE: &[&[Route]] = &[
     figures::ROUTES,
     history::ROUTES,
     jobs::ROUTES,
+    steps::ROUTES,
     manage::ROUTES,
     profile::ROUTES,
     schedules::ROUTES,

@@ -26,6 +26,7 @@ pub(in crate::api) trait Node: Call {
     fn call_waiting(&self, request: Request, wait_ms: u32) -> Pending<'_>;
     fn memory(&self) -> Memory;
     fn status(&self) -> NodeStatus;
+    fn level(&self) -> u32;
     fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>>;
     fn rights(&self) -> Rights;
     fn deadline_ms(&self) -> u64;
@@ -43,6 +44,10 @@ impl<G: Gateway> Node for RestService<G> {
 
     fn status(&self) -> NodeStatus {
         self.gateway().status()
+    }
+
+    fn level(&self) -> u32 {
+        self.gateway().level()
     }
 
     fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>> {

@@ -43,6 +43,8 @@ pub(super) enum Kind {
     },
     /// Any string.
     Text,
+    /// The same for a text that people read. Half of a surrogate pair is replaced, and is no fault.
+    Prose,
     /// A string of so many characters.
     Sized {
         min: usize,

@@ -11,7 +11,8 @@ use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::operations::{Found, Job, Joined, PROGRESS_MS_DEFAULT, Sent};
 use trine_protocol::placement::{partition, partition_name};
 use trine_protocol::queue::{
-    Enqueue, Hold, JobState, Join, LimitBy, OnCancelled, OnDead, QueueReceipt, Submit, Unique, WhichJob,
+    Enqueue, Hold, JobState, Join, LimitBy, OnCancelled, OnDead, QueueReceipt, Signal, StepLine, Submit, Unique,
+    WhichJob,
 };
 
 use crate::terminal::client::{ClientArgs, one_of, value_or_input, with_text};
@@ -31,6 +32,17 @@ pub(crate) enum JobCommand {
     Cancel(JobArgs),
     /// Makes a delayed or dead job ready now.
     Run(JobArgs),
+    /// Ends a job's wait for a signal, also one that the job has not reached yet. Exit code 4 if the wait has timed out.
+    Signal {
+        #[command(flatten)]
+        job: JobArgs,
+        /// The name of the wait.
+        #[arg(long)]
+        name: String,
+        /// What the wait returns.
+        #[arg(long, value_name = "JSON", value_parser = json_text)]
+        value: Option<String>,
+    },
     /// Waits for the end of a job and prints its result.
     ///
     /// The exit code is 0 if the job is done; 3 if it is unknown; 4 if it is dead, cancelled, replaced or removed; and 5
@@ -102,6 +114,11 @@ pub(super) fn id(text: &str) -> Result<Id, String> {
     let (id, number) = partition(text).map_or((text, None), |(id, number)| (id, Some(number)));
     let wrong = |_| format!("'{text}' is not an id, such as 21, or 21#1 in a partition; a key needs --unique");
     Ok(Id(id.parse().map_err(wrong)?, number))
+}
+
+fn json_text(text: &str) -> Result<String, String> {
+    let checked = serde_json::from_str::<Value>(text).map(|_| text.to_owned());
+    checked.map_err(|error| format!("it is not JSON, such as true or '\"yes\"': {error}"))
 }
 
 impl Id {
@@ -266,6 +283,17 @@ impl JobCommand {
                     if matches!(answer.was, JobState::Delayed | JobState::Dead) { "readied" } else { "unchanged" };
                 args.changed(status, &queue, Id(answer.id, partition), answer.was)
             }
+            Self::Signal { job, name, value } => {
+                let (queue, which) = job.named();
+                let signal = Signal::new(queue, which, &name, value.unwrap_or_default());
+                let Found { queue, answer, .. } = job.client.connect().await?.signal(&signal).await?;
+                if answer.late {
+                    return Err(Failure::new(Exit::Refused, format!("the wait '{name}' has timed out")));
+                }
+                let status = if answer.duplicate { "duplicate" } else { "signalled" };
+                let json = json!({ "status": status, "queue": queue, "id": answer.id });
+                job.client.answer(format!("{status} {}", answer.id), &json)
+            }
             Self::Result { job, wait } => result(&job, wait.map_or(Duration::MAX, Duration::from_millis)).await,
             Self::Snooze { queue, receipt, delay, hold, client } => {
                 let QueueReceipt { queue, receipt } = read_receipt(&queue, &receipt)?;
@@ -349,6 +377,10 @@ fn job_text(job: &Job) -> String {
     if !job.shown.unique.is_empty() {
         lines.push(format!("job {} with the unique key '{}'", job.shown.id, escaped(&job.shown.unique)));
     }
+    for StepLine { name, kind, state, value, .. } in job.shown.steps() {
+        let line = format!("step {name} ({}): {} {value}", kind.name(), state.name().replace('_', " "));
+        lines.push(escaped(line.trim_end()).into_owned());
+    }
     for (name, value) in [("progress", &job.progress), ("result", &job.result)] {
         lines.extend(value.iter().map(|value| format!("{name} {}", escaped(&String::from_utf8_lossy(value)))));
     }
@@ -368,6 +400,16 @@ fn job_json(Job { queue, partition, shown, progress, result }: &Job) -> Value {
     json["join"] = json!(shown.join);
     if let Some(to) = shown.moves.as_ref().and_then(|moves| moves.to.as_ref()) {
         json["moved_to"] = json!(to);
+    }
+    if !shown.steps().is_empty() {
+        let step = |StepLine { name, kind, state, value, left_ms, age_ms, job }: &StepLine| {
+            let (kind, state) = (kind.name(), state.name());
+            json!({
+                "name": name, "kind": kind, "state": state, "value": value, "left_ms": left_ms, "age_ms": age_ms,
+                "job": job,
+            })
+        };
+        json["steps"] = shown.steps().iter().map(step).collect();
     }
     let json = with_bytes(json, "progress", progress.as_ref());
     with_partition(with_bytes(json, "result", result.as_ref()), *partition)

@@ -506,6 +506,10 @@ impl Gateway for NodeGateway {
         self.router.replies.push_clients.listen(client)
     }
 
+    fn level(&self) -> u32 {
+        self.router.node.standing.level()
+    }
+
     fn status(&self) -> NodeStatus {
         let Router { node: info, started_us, .. } = &*self.router;
         let NodeInfo { identity, standing, protection, others, .. } = info;

@@ -10,6 +10,7 @@ mod locks;
 mod profiles;
 mod queues;
 mod search;
+mod steps;
 mod verbs;
 
 use std::cell::Cell;

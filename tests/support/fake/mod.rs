@@ -282,8 +282,14 @@ impl World {
                 let count_max = dequeue.count_max as usize;
                 let waiting = self.queues.get_mut(&dequeue.queue).into_iter();
                 let taken = waiting.flat_map(|waiting| waiting.drain(..waiting.len().min(count_max)));
-                let deliver =
-                    |(id, body)| Delivery { id, token: 1 << 48 | index, deliveries: 1, body, attributes: None };
+                let deliver = |(id, body)| Delivery {
+                    id,
+                    token: 1 << 48 | index,
+                    deliveries: 1,
+                    body,
+                    attributes: None,
+                    terms: None,
+                };
                 let deliveries: Vec<_> = taken.map(deliver).collect();
                 self.in_flight.extend(deliveries.iter().map(|one| (dequeue.queue.clone(), one.clone())));
                 Response::Dequeue(Dequeued { deliveries })

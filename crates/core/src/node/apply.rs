@@ -79,6 +79,11 @@ pub(crate) struct Taken {
 impl Bodiless {
     /// Leaves out a message without a body: it was acknowledged meanwhile, and a repeated dequeue may still deliver it.
     fn with_bodies(self, body: &dyn Fn(Index) -> Option<Content>) -> Response {
+        let body = |id| {
+            let mut content = body(id)?;
+            content.headers.retain(|header| header.name != trine_protocol::queue::Header::STEPS);
+            Some(content)
+        };
         let filled = |mut message: PeekedMessage| {
             Content { body: message.body, headers: message.attributes.headers } = body(message.id)?;
             Some(message)
@@ -96,12 +101,12 @@ impl Bodiless {
             }
         };
         let deliveries = messages.into_iter().filter_map(|message| {
-            let queue::DeliveredMessage { id, token, deliveries, mut attributes } = message;
+            let queue::DeliveredMessage { id, token, deliveries, mut attributes, terms } = message;
             let Content { body, headers } = body(id)?;
             if !headers.is_empty() {
                 attributes.get_or_insert_default().headers = headers;
             }
-            Some(Delivery { id, token, deliveries, body, attributes })
+            Some(Delivery { id, token, deliveries, body, attributes, terms })
         });
         if let Some(list) = deliveries_of(&mut response) {
             list.extend(deliveries);

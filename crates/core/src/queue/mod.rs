@@ -89,7 +89,7 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::DEQUEUE_BYTES_MAX;
-use trine_protocol::queue::Attributes;
+use trine_protocol::queue::{Attributes, DeliveryTerms};
 
 use crate::ids::Index;
 
@@ -104,7 +104,7 @@ pub use inspect::queries::{Counts, Instants, Stats, Totals};
 pub use inspect::search::Scan;
 pub use jobs::{
     Calendar, DueMoves, ENDINGS_MAX, Firing, GATES_MAX, Grants, JOIN_MEMBERS_PER_GROUP_MAX, JobTotals,
-    PROFILE_BYTES_MAX, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey, can_move,
+    PROFILE_BYTES_MAX, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, STEP_BYTES_MAX, ScheduleKey, can_move,
 };
 pub use mover::{MoveStep, Mover};
 pub use state::State;
@@ -134,4 +134,7 @@ pub struct DeliveredMessage {
     /// Priority, key and tenant; None if it has none of them.
     #[serde(default)]
     pub attributes: Option<Box<Attributes>>,
+    /// Its limits, from feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terms: Option<Box<DeliveryTerms>>,
 }

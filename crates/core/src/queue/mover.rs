@@ -253,7 +253,7 @@ impl Mover {
 
     /// The same job at the target. A dead letter does not hold its unique key, and takes it again with a task.
     fn copy(&self, moving: MovingMessage, date_ms: u64) -> BatchMessage {
-        let MovingMessage { message, max_deliveries, back_off, keep_ms, unique } = moving;
+        let MovingMessage { message, max_deliveries, back_off, keep_ms, unique, steps } = moving;
         let mut past = vec![(Header::EARLIER, self.earlier(&message, !unique.is_empty()))];
         let of_dead = || Header::find(&message.attributes.headers, Header::UNIQUE).map(str::to_owned);
         let unique = Some(unique).filter(|key| !key.is_empty()).or_else(of_dead).filter(|_| !self.is_old);
@@ -280,6 +280,8 @@ impl Mover {
             (unique.is_some() || keep_ms > 0).then(|| Box::new(BatchJob { unique, keep_ms, ..Default::default() }));
         let mut copy = BatchMessage { body, headers: attributes.headers, options: Some(Box::new(options)), job };
         copy.headers.retain(|header| !header.tells_past());
+        // Also without room: the target then refuses the copy, and the job stays whole.
+        copy.headers.extend(steps.as_ref().map(super::jobs::steps_header));
         for (name, value) in past {
             let room = ENQUEUE_BATCH_BYTES_MAX.saturating_sub(copy.payload_bytes());
             let value = value.filter(|value| copy.headers.len() < HEADERS_MAX && name.len() + value.len() <= room);

@@ -206,6 +206,7 @@ mod tests {
 
     fn deliveries(of: &[(u64, u64, u32, &'static str)]) -> Response {
         let delivery = |(id, token, deliveries, body): &(u64, u64, u32, &'static str)| Delivery {
+            terms: None,
             id: *id,
             token: *token,
             deliveries: *deliveries,

@@ -12,7 +12,20 @@ from . import errors, wire
 from .app import Trine, connect
 from .cached import Cached
 from .commit import Pending
-from .errors import ConditionFailed, Deadlock, LockHeld, LockTimeout, Lost, NotDone, Refused, StaleReceipt, StaleToken, TrineError, Unknown
+from .errors import (
+    ConditionFailed,
+    Deadlock,
+    LockHeld,
+    LockTimeout,
+    Lost,
+    NoSuchJob,
+    NotDone,
+    Refused,
+    StaleReceipt,
+    StaleToken,
+    TrineError,
+    Unknown,
+)
 from .jobs import (
     Cancelled,
     Dead,
@@ -29,6 +42,8 @@ from .jobs import (
     Sent,
     Settings,
     Snooze,
+    StepNotStored,
+    Suspended,
     UnknownJob,
 )
 from .locks import Election, Held, Leader, Lock
@@ -60,6 +75,7 @@ __all__ = [
     "Near",
     "NearStats",
     "NoResult",
+    "NoSuchJob",
     "NotDone",
     "Options",
     "Pending",
@@ -74,6 +90,8 @@ __all__ = [
     "Snooze",
     "StaleReceipt",
     "StaleToken",
+    "StepNotStored",
+    "Suspended",
     "Task",
     "Trine",
     "TrineError",

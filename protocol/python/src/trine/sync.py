@@ -376,6 +376,35 @@ class Job(Twin):
         """
         self._wait(self._it.save(bookmark, keep=keep))
 
+    @overload
+    def step(self, name: str, function: Callable[..., Coroutine[Any, Any, A]], /, *args: Any, **kwargs: Any) -> A:
+        ...
+
+    @overload
+    def step(self, name: str, function: Callable[..., A], /, *args: Any, **kwargs: Any) -> A:
+        ...
+
+    def step(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Calls the function and stores its result, unless an earlier attempt has. Returns the stored value, as the function's return annotation
+        reads it. A parameter named `idempotency_key` gets a text that is the same in every attempt.
+        """
+        answer: Any = self._it._steps.run_here(self._portal.wait, name, function, args, kwargs)  # noqa: SLF001
+        return answer
+
+    def sleep(self, name: str, time: Duration) -> None:
+        """A step that waits for this time, and holds no worker. The task then runs again from its start, and skips its stored steps."""
+        self._wait(self._it.sleep(name, time))
+
+    def wait(self, name: str, timeout: Duration | None=None) -> Any:
+        """A step that waits like `sleep`, for the signal with this name. Returns the signal's value, or raises `TimeoutError`."""
+        answer: Any = self._wait(self._it.wait(name, timeout))
+        return answer
+
+    def call(self, name: str, called: Prepared) -> Any:
+        """A step that sends a job once, waits like `sleep`, and returns that job's result. Raises `Dead` or a `NoResult` if it has none."""
+        answer: Any = self._wait(self._it.call(name, called))
+        return answer
+
     def members(self) -> list[Member]:
         """The members that this follow-up has waited for, in their order, each with its state."""
         answer: list[Member] = self._wait(self._it.members())
@@ -523,6 +552,13 @@ class Queue(Twin):
     def run_now(self, sent: Which) -> bool:
         """Makes a delayed or dead job ready, also a follow-up whose members are unfinished. Returns False if the job is not in the queue."""
         answer: bool = self._wait(self._it.run_now(sent))
+        return answer
+
+    def signal(self, sent: Which, name: str, value: object=None) -> bool:
+        """Ends a job's `wait` with this name, also one that the job has not reached yet. Returns False if an earlier signal or the timeout
+        has ended it. Raises `NoSuchJob` if the job is not in the queue.
+        """
+        answer: bool = self._wait(self._it.signal(sent, name, value))
         return answer
 
     def get(self, *, wait: Duration=0, visibility: Duration | None=None) -> Job | None:
@@ -756,6 +792,24 @@ class Task(Twin, Generic[C, P, R]):
     def run_now(self, sent: Which) -> bool:
         """Makes a delayed or dead job ready, like `Queue.run_now`."""
         answer: bool = self._wait(self._it.run_now(sent))
+        return answer
+
+    def signal(self, sent: Which, name: str, value: object=None) -> bool:
+        """Ends a job's `wait` with this name, like `Queue.signal`."""
+        answer: bool = self._wait(self._it.signal(sent, name, value))
+        return answer
+
+    @overload
+    def call(self: Task[C, P, Coroutine[Any, Any, A]], job: Job, name: str, /, *args: P.args, **kwargs: P.kwargs) -> A:
+        ...
+
+    @overload
+    def call(self, job: Job, name: str, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        ...
+
+    def call(self, job: Job, name: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Runs this task as the step `name` of another job, and returns its result, like `Job.call`."""
+        answer: Any = self._wait(self._it.call(bare(job), name, *args, **kwargs))
         return answer
 
 

@@ -224,6 +224,20 @@ class Task(Generic[C, P, R]):
         """Makes a delayed or dead job ready, like `Queue.run_now`."""
         return await self._queue.run_now(sent)
 
+    async def signal(self, sent: Which, name: str, value: object = None) -> bool:
+        """Ends a job's `wait` with this name, like `Queue.signal`."""
+        return await self._queue.signal(sent, name, value)
+
+    @overload
+    async def call(self: Task[C, P, Coroutine[Any, Any, A]], job: Job, name: str, /, *args: P.args, **kwargs: P.kwargs) -> A: ...
+
+    @overload
+    async def call(self, job: Job, name: str, /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+
+    async def call(self, job: Job, name: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Runs this task as the step `name` of another job, and returns its result, like `Job.call`."""
+        return await job.call(name, self.prepare(*args, **kwargs))
+
     def _check_keeps(self) -> None:
         if self.settings.keep is None:
             raise ValueError(f"task {self.name} keeps no results: give it a time, as in @t.task(keep=3600)")
@@ -269,7 +283,7 @@ class Sender(Generic[P]):
         if self._if_token or self._if_delivery:
             raise ValueError("a prepared call has no `if_token` and no `if_delivery`: give them to the follow-up")
         body, options = self._message(args, kwargs)
-        return Prepared(self._task.settings.queue, body, self._task.settings.keep, options)
+        return Prepared(self._task.settings.queue, body, self._task.settings.keep, options, self._task.calls.result)
 
     def after(self, members: Iterable[Prepared], *, on_dead: OnDead = "fail", on_cancelled: OnCancelled = "fail") -> Sender[P]:
         """A follow-up with these options, like `Task.after`."""

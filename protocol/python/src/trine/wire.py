@@ -151,6 +151,13 @@ ENDING_MS_DEFAULT = 3_600_000
 JOIN_MEMBERS_MAX = 100_000
 # How long a join waits for its next missing member if it does not say, in milliseconds.
 JOIN_OPEN_MS_DEFAULT = 60_000
+# Bytes of a step's name, so that its idempotency key fits other systems; above it TooLarge.
+STEP_NAME_BYTES_MAX = 128
+# Steps of one job; above it TooLarge.
+STEPS_MAX = 1_000
+# Names and values of one job's steps, with 128 bytes for each, so that they move with the largest body; above it
+# TooLarge.
+STEPS_BYTES_MAX = 262_144
 # Members of a join in one answer to a listing.
 MEMBERS_LISTED_MAX = 1_000
 # Settings in one amendment; above it InvalidArgument.
@@ -265,6 +272,9 @@ ScheduleChange: TypeAlias = Literal["Pause", "Resume", "Remove"]
 SearchState: TypeAlias = Literal["Ready", "Delayed", "Scheduled", "Retrying", "InFlight", "Dead"]
 Setting: TypeAlias = str | Mapping[str, Any]
 Source: TypeAlias = Literal["LocalCache", "MainMemory"]
+StepAction: TypeAlias = str | Mapping[str, Any]
+StepKind: TypeAlias = Literal["Run", "Sleep", "Wait", "Call"]
+StepState: TypeAlias = Literal["Waiting", "Done", "TimedOut", "Failed"]
 Wanted: TypeAlias = Literal["Messages", "Causes", "Count", "Picks"]
 WhichJob: TypeAlias = str | Mapping[str, Any]
 
@@ -1073,6 +1083,21 @@ class Attributes(NamedTuple):
     headers: Sequence[Header] = ()
 
 
+class DeliveryTerms(NamedTuple):
+    """The limits that the message and its queue set for a delivery.
+
+    visibility_ms: The queue's visibility timeout, which counts unless the dequeue names one; 0 for the default.
+    max_deliveries: The attempts that the message has; 0 for no limit.
+    back_off_ms: The wait after a failure of this delivery; nil if there is no back-off.
+    forgiven: The deliveries before the last redrive, which do not count as attempts.
+    """
+
+    visibility_ms: int
+    max_deliveries: int
+    back_off_ms: int | None
+    forgiven: int
+
+
 class Delivery(NamedTuple):
     """A message, delivered to one consumer until its visibility timeout ends.
 
@@ -1081,6 +1106,7 @@ class Delivery(NamedTuple):
     deliveries: Number of deliveries of the message, including this one.
     body: The body as it was enqueued.
     attributes: Attributes, which most messages do not have.
+    terms: From feature level 4; nil there if all of them have their defaults.
     """
 
     id: int
@@ -1088,6 +1114,7 @@ class Delivery(NamedTuple):
     deliveries: int
     body: bytes
     attributes: Attributes | None = None
+    terms: DeliveryTerms | None = None
 
 
 class Dequeued(NamedTuple):
@@ -2323,6 +2350,38 @@ class JobMoves(NamedTuple):
     earlier: Sequence[JobPlace]
 
 
+class StepLine(NamedTuple):
+    """One step. Its kind and its name identify it.
+
+    name: Its name.
+    kind: Its kind.
+    state: Its state.
+    value: The result, or the value of the signal; empty for none.
+    left_ms: Milliseconds until a step that waits is due.
+    age_ms: Milliseconds since it has got this state.
+    job: The job that it has called.
+    """
+
+    name: str
+    kind: StepKind
+    state: StepState
+    value: str
+    left_ms: int
+    age_ms: int
+    job: JobPlace | None
+
+
+class JobRun(NamedTuple):
+    """What the workers of a job go by.
+
+    terms: The terms of its last delivery.
+    steps: Its steps. Their values are empty without ShowJob.as_consumer, and after a wait.
+    """
+
+    terms: DeliveryTerms | None
+    steps: Sequence[StepLine]
+
+
 class JobShown(NamedTuple):
     """Answer to ShowJob.
 
@@ -2336,6 +2395,7 @@ class JobShown(NamedTuple):
     max_deliveries: The message's own EnqueueOptions.max_deliveries, 0 for none. Nil below feature level 4, and if the
         job has left its queue without a move.
     moves: From feature level 4, its other ids if it has moved. Then max_deliveries is present too.
+    run: From feature level 4, if the job has terms or steps. Then moves is present too.
     """
 
     id: int
@@ -2347,6 +2407,7 @@ class JobShown(NamedTuple):
     join: JoinLine | None
     max_deliveries: int | None = None
     moves: JobMoves | None = None
+    run: JobRun | None = None
 
 
 class CancelJob(NamedTuple):
@@ -2483,7 +2544,8 @@ class Amended(NamedTuple):
 
 class Snooze(NamedTuple):
     """Puts a delivery off: the message comes again after a delay, and the delivery does not count as an attempt. The
-    message holds its key meanwhile. Needs feature level 3.
+    message holds its key meanwhile. A step that the delivery waits for ends the delay early: see TakeStep. Needs
+    feature level 3.
 
     queue: Name of the queue.
     receipt: The delivery.
@@ -3656,6 +3718,17 @@ class PeekMove(NamedTuple):
         return answer
 
 
+class JobSteps(NamedTuple):
+    """Steps of one job. Answer to TakeStep, with all steps for Begin, and otherwise with one.
+
+    key: Names the job for as long as it lives. With a colon and a step's name, it is an idempotency key.
+    steps: In the order of their first use.
+    """
+
+    key: str
+    steps: Sequence[StepLine]
+
+
 class MovingMessage(NamedTuple):
     """A message with the options that move with it.
 
@@ -3664,6 +3737,7 @@ class MovingMessage(NamedTuple):
     back_off: As in EnqueueOptions.back_off.
     keep_ms: As in Submit.keep_ms.
     unique: Its unique key; empty for none.
+    steps: Its steps, if it has begun any.
     """
 
     message: PeekedMessage
@@ -3671,6 +3745,7 @@ class MovingMessage(NamedTuple):
     back_off: BackOff | None
     keep_ms: int
     unique: str
+    steps: JobSteps | None = None
 
 
 class MovePage(NamedTuple):
@@ -3756,6 +3831,61 @@ class MoveByCauseStarted(NamedTuple):
     """
 
     task: int
+
+
+class TakeStep(NamedTuple):
+    """Reads or stores a step of the job that a delivery belongs to. The first outcome of a step is final, so the
+    command may be repeated. The steps stay with the job while it is dead, move with it, and end with it. Needs feature
+    level 4.
+
+    queue: Name of the queue.
+    receipt: The delivery.
+    name: The step's name, 1 to STEP_NAME_BYTES_MAX bytes; empty for Begin.
+    action: What to do.
+    """
+
+    queue: str
+    receipt: Receipt
+    name: str
+    action: StepAction
+
+    def answer(self, raw: object) -> JobSteps:
+        """Reads the answer to this command."""
+        answer: JobSteps = READERS[JobSteps](raw)
+        return answer
+
+
+class Signal(NamedTuple):
+    """Ends a job's wait with this name, also one that the job has not reached yet. Needs feature level 4.
+
+    queue: Name of the queue.
+    job: The job.
+    name: The name of the wait, 1 to STEP_NAME_BYTES_MAX bytes.
+    value: What the wait returns, as JSON; empty for nothing.
+    """
+
+    queue: str
+    job: WhichJob
+    name: str
+    value: str
+
+    def answer(self, raw: object) -> Signalled:
+        """Reads the answer to this command."""
+        answer: Signalled = READERS[Signalled](raw)
+        return answer
+
+
+class Signalled(NamedTuple):
+    """Answer to Signal.
+
+    id: The job's id.
+    duplicate: An earlier signal has this name, so this one was not stored.
+    late: The wait has timed out, so the signal was not stored.
+    """
+
+    id: int
+    duplicate: bool
+    late: bool
 
 
 class Acquire(NamedTuple):
@@ -5027,7 +5157,8 @@ READERS[Enqueued] = struct(Enqueued, integer, boolean, optional(READERS[Durabili
 READERS[Dequeue] = struct(Dequeue, text, integer, integer, integer, text)
 READERS[Header] = struct(Header, text, text)
 READERS[Attributes] = struct(Attributes, integer, text, text, listed(READERS[Header]))
-READERS[Delivery] = struct(Delivery, integer, integer, integer, data, optional(READERS[Attributes]))
+READERS[DeliveryTerms] = struct(DeliveryTerms, integer, integer, optional(integer), integer)
+READERS[Delivery] = struct(Delivery, integer, integer, integer, data, optional(READERS[Attributes]), optional(READERS[DeliveryTerms]))
 READERS[Dequeued] = struct(Dequeued, listed(READERS[Delivery]))
 READERS[Ack] = struct(Ack, text, case, optional(READERS[IfToken]))
 READERS[Acked] = struct(Acked, integer)
@@ -5105,7 +5236,9 @@ READERS[ShowJob] = struct(ShowJob, text, case, integer, boolean)
 READERS[JoinLine] = struct(JoinLine, integer, integer, integer, integer, integer)
 READERS[JobPlace] = struct(JobPlace, text, integer)
 READERS[JobMoves] = struct(JobMoves, optional(READERS[JobPlace]), listed(READERS[JobPlace]))
-READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]), optional(integer), optional(READERS[JobMoves]))
+READERS[StepLine] = struct(StepLine, text, case, case, text, integer, integer, optional(READERS[JobPlace]))
+READERS[JobRun] = struct(JobRun, optional(READERS[DeliveryTerms]), listed(READERS[StepLine]))
+READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]), optional(integer), optional(READERS[JobMoves]), optional(READERS[JobRun]))
 READERS[CancelJob] = struct(CancelJob, text, case)
 READERS[JobCancelled] = struct(JobCancelled, integer, case)
 READERS[RunJob] = struct(RunJob, text, case)
@@ -5189,13 +5322,17 @@ READERS[MoveSettled] = struct(MoveSettled, integer)
 READERS[ListSources] = struct(ListSources, integer, text, text)
 READERS[Sources] = struct(Sources, listed(text), boolean)
 READERS[PeekMove] = struct(PeekMove, text, integer, integer)
-READERS[MovingMessage] = struct(MovingMessage, READERS[PeekedMessage], integer, optional(case), integer, text)
+READERS[JobSteps] = struct(JobSteps, text, listed(READERS[StepLine]))
+READERS[MovingMessage] = struct(MovingMessage, READERS[PeekedMessage], integer, optional(case), integer, text, optional(READERS[JobSteps]))
 READERS[MovePage] = struct(MovePage, listed(READERS[MovingMessage]), integer)
 READERS[MovedMessage] = struct(MovedMessage, integer, integer)
 READERS[RecordMove] = struct(RecordMove, text, integer, text, listed(READERS[MovedMessage]), integer, boolean, boolean)
 READERS[MoveRecorded] = struct(MoveRecorded, integer)
 READERS[StartMoveByCause] = struct(StartMoveByCause, READERS[StartMove], text)
 READERS[MoveByCauseStarted] = struct(MoveByCauseStarted, integer)
+READERS[TakeStep] = struct(TakeStep, text, READERS[Receipt], text, case)
+READERS[Signal] = struct(Signal, text, case, text, text)
+READERS[Signalled] = struct(Signalled, integer, boolean, boolean)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -5358,6 +5495,8 @@ COMMANDS: dict[type, Command] = {
     PeekMove: Command(0x0246, "PeekMove", "queue", "Freely"),
     RecordMove: Command(0x0247, "RecordMove", "queue", "InSession"),
     StartMoveByCause: Command(0x0248, "StartMoveByCause", "queue", "InSession"),
+    TakeStep: Command(0x0249, "TakeStep", "queue", "InSession"),
+    Signal: Command(0x024a, "Signal", "queue", "InSession"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

@@ -62,7 +62,7 @@ answers! {
         ("answer to a batch of acks", Response::AckBatch(acked.clone())),
         ("answer to ack and dequeue", Response::AckAndDequeue(AckedAndDequeued {
             acked,
-            deliveries: vec![Delivery { id: 43, token: 48, deliveries: 1, body: "three".into(), attributes: None }],
+            deliveries: vec![Delivery { id: 43, token: 48, deliveries: 1, body: "three".into(), attributes: None, terms: None }],
         })),
     ]
 }

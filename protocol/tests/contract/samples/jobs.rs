@@ -93,6 +93,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("submit, a member", Submit { member, ..job() }.into()),
         ("show job", ShowJob { queue: mail(), job: WhichJob::Id(41), wait_ms: 20_000, as_consumer: true }.into()),
         ("cancel job", CancelJob { queue: mail(), job: key }.into()),
+        ("take step", TakeStep::new(mail(), RECEIPT, "charge", StepAction::Run("true".into())).into()),
+        ("signal", Signal::new(mail(), WhichJob::Id(41), "approved", "true").into()),
         ("run job", RunJob { queue: mail(), job: WhichJob::Id(41) }.into()),
         ("list members", ListMembers { queue: mail(), id: 41, from: 1_000 }.into()),
         ("amend", Amend { queue: mail(), settings: settings(), if_queue: None }.into()),
@@ -118,7 +120,11 @@ answers! {
         replaced_by: 0,
         join: Some(JoinLine { members: 9, sent: 8, unfinished: 4, dead: 1, done: 3 }),
         moves: None,
+        run: None,
     };
+    let job = Some(JobPlace { queue: mail(), id: 44 });
+    let line_of_step = StepLine { name: "ship".into(), kind: StepKind::Call, left_ms: 50, job, ..StepLine::default() };
+    let steps = JobSteps { key: "9f".into(), steps: vec![line_of_step] };
     let members = vec![MemberLine { place: 2, queue: mail(), id: 44, state: JobState::Done }];
     let schedule = ScheduleShown { line: Box::new(line()), definition: definition(), upcoming_ms: vec![1_800_086_400_000] };
     let further = vec![FurtherCause { kind: "Rate".into(), sentence: "it waits".into(), ends_in_ms: 80 }];
@@ -127,6 +133,8 @@ answers! {
         ("answer to submit", Response::Submit(Submitted { id: 44, duplicate: false, running: false, replaced: 41 })),
         ("answer to show job", Response::ShowJob(shown)),
         ("answer to cancel job", Response::CancelJob(JobCancelled { id: 41, was: JobState::Running })),
+        ("answer to take step", Response::TakeStep(steps)),
+        ("answer to signal", Response::Signal(Signalled { id: 41, duplicate: true, late: false })),
         ("answer to run job", Response::RunJob(JobReadied { id: 41, was: JobState::Dead })),
         ("answer to list members", Response::ListMembers(Members { members, more: true })),
         ("answer to amend", Response::Amend(Amended { made: true, policy: Box::default(), limits: limits() })),

@@ -339,7 +339,7 @@ fn reshapes() -> Vec<(&'static str, RequestHeader, Request)> {
 answers! {
     let version = Version { epoch: 300, count: 2 };
     let body = Bytes::from_static(b"hello");
-    let delivery = Delivery { id: 41, token: 45, deliveries: 1, body, attributes: None };
+    let delivery = Delivery { id: 41, token: 45, deliveries: 1, body, attributes: None, terms: None };
     let got = Got {
         value: Some(Bytes::from_static(b"{\"value\":42}")),
         version,

@@ -77,13 +77,13 @@ fn profile() -> Profile {
 }
 
 answers! {
-    let deliveries = vec![Delivery { id: 41, token: 45, deliveries: 1, body: "one".into(), attributes: None }];
+    let deliveries = vec![Delivery { id: 41, token: 45, deliveries: 1, body: "one".into(), attributes: None, terms: None }];
     let dates = vec![MessageDates { id: 41, sent_ms: DATE_MS, first_delivery_ms: DATE_MS + 7 }];
     let refused = vec![RefusedMessages { place: 0, count: 1, error: Error::new(ErrorCode::StaleReceipt, "too late") }];
     let shown = QueueShown { limits: Some(QueueLimits::default()), profile: Some(Box::new(profile())), ..QueueShown::default() };
     let messages = vec![PeekedMessage { id: 41, first_delivery_ms: Some(DATE_MS), ..PeekedMessage::default() }];
     let (message, back_off) = (PeekedMessage::default(), Some(BackOff::Fixed { ms: 500 }));
-    let moving = MovingMessage { message, max_deliveries: 2, back_off, keep_ms: 60_000, unique: "digest:7".into() };
+    let moving = MovingMessage { message, max_deliveries: 2, back_off, keep_ms: 60_000, unique: "digest:7".into(), steps: None };
     let (to, earlier) = (Some(JobPlace { queue: failed(), id: 7 }), vec![JobPlace { queue: mail(), id: 30 }]);
     let moves = vec![MoveTask { cause: Some("order *".into()), ..profile().moves.remove(0) }];
     let (limits, only_moves) = (Some(QueueLimits::default()), Some(Box::new(Profile { moves, ..Profile::default() })));

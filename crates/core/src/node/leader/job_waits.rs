@@ -73,11 +73,13 @@ impl Replica {
             let waits = Error::new(ErrorCode::StillWaiting, format!("job {} is {}", shown.id, shown.state.name()));
             result = leadership.job_waits.park((shown.id, reply_to), payer, &show.queue, until_us).and(Err(waits));
         }
-        self.answer_job(step, reply_to, result);
+        self.answer_job(step, reply_to, result, show.as_consumer && show.wait_ms == 0);
     }
 
-    fn answer_job(&mut self, step: &mut Step, reply_to: ReplyTo, mut result: Result<JobShown, Error>) {
-        if let Ok(JobShown { message: Some(message), max_deliveries, moves, .. }) = &mut result {
+    /// The values of steps are for those who may read the body.
+    fn answer_job(&mut self, step: &mut Step, reply_to: ReplyTo, mut result: Result<JobShown, Error>, values: bool) {
+        if let Ok(JobShown { message: Some(message), max_deliveries, moves, run, .. }) = &mut result {
+            run.iter_mut().filter(|_| !values).flat_map(|run| &mut run.steps).for_each(|step| step.value.clear());
             self.date(step, message);
             // An older node on the way could not read it.
             *max_deliveries =
@@ -97,7 +99,7 @@ impl Replica {
             }
             _ => queues.show_job(self.instants(step), &queue, &WhichJob::Id(job)),
         };
-        self.answer_job(step, reply_to, result);
+        self.answer_job(step, reply_to, result, false);
     }
 
     /// Answers the requests whose job has ended with the last entry.

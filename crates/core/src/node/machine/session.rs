@@ -134,6 +134,9 @@ fn bytes_of(result: &Stored) -> usize {
             batch.matched.len() * ITEM_BYTES + errors(&batch.refused)
         }
         Ok(Answer::Queue(queue::Answer::Received(it))) => delivered(&it.messages) + it.dates.len() * ITEM_BYTES,
+        Ok(Answer::Queue(queue::Answer::JobSteps(it))) => {
+            it.steps.iter().map(|step| DETAILS_BYTES + step.name.len() + step.value.len()).sum()
+        }
         Ok(Answer::Queue(queue::Answer::Retimed(retimed))) => errors(&retimed.refused),
         Ok(Answer::Queue(queue::Answer::AckedBatch(acked))) => errors(&acked.refused),
         Ok(Answer::Queue(queue::Answer::AckedAndDelivered(acked, messages))) => {
@@ -513,7 +516,7 @@ mod tests {
     #[test]
     fn results_are_bounded_by_their_bytes_and_acknowledging_some_makes_room() {
         let (mut sessions, id) = open();
-        let message = queue::DeliveredMessage { id: 1, token: 2, deliveries: 1, attributes: None };
+        let message = queue::DeliveredMessage { id: 1, token: 2, deliveries: 1, attributes: None, terms: None };
         let delivered = Ok(Answer::Queue(queue::Answer::Delivered(vec![message; 256])));
         let mut sequence = 0;
         while sessions.check_room(id, sequence + 1, 1).is_ok() {
@@ -537,7 +540,7 @@ mod tests {
         let error = |message: &str| Err(Error::new(ErrorCode::Deadlock, message).with_hint("a→l→a"));
         assert_eq!([bytes_of(&error("")), bytes_of(&error("the wording of another version"))], [329, 329]);
         let attributes = Some(Box::new(Attributes { key: "key".into(), ..Attributes::default() }));
-        let message = queue::DeliveredMessage { id: 1, token: 2, deliveries: 1, attributes };
+        let message = queue::DeliveredMessage { id: 1, token: 2, deliveries: 1, attributes, terms: None };
         let refused = || vec![RefusedReceipt { place: 0, code: ErrorCode::NotInFlight }; 256];
         let results = [
             Answer::Queue(queue::Answer::Delivered(vec![message; 2])),

@@ -100,7 +100,8 @@ impl State {
             Delivery { token: at.token(), deadline_ms: None, count, began_ms, details },
             deadline_ms,
         );
-        DeliveredMessage { id, token: at.token(), deliveries: count, attributes: self.wire_attributes(id) }
+        let (attributes, terms) = (self.wire_attributes(id), self.wire_terms(slot, id));
+        DeliveredMessage { id, token: at.token(), deliveries: count, attributes, terms }
     }
 
     /// Puts a message that is in no state in flight, until this log time.

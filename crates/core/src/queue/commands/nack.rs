@@ -18,7 +18,8 @@
 
 use trine_protocol::limits::VISIBILITY_MS_MAX;
 use trine_protocol::queue::{
-    Attempt, AttemptEnd, DeadLetter, DeadReason, Extend, Extended, JobState, MessageState, Nack, Nacked, Receipt,
+    Attempt, AttemptEnd, BackOff, DeadLetter, DeadReason, DeliveryTerms, Extend, Extended, JobState, MessageState,
+    Nack, Nacked, Receipt,
 };
 use trine_protocol::{Error, ErrorCode};
 
@@ -26,7 +27,6 @@ use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::inspect::search::NO_REASON;
 use crate::queue::state::State;
-use crate::queue::store::attributes::back_off_ms;
 use crate::queue::store::table::Slot;
 use crate::queue::{Handle, Progress};
 
@@ -49,7 +49,7 @@ impl Handle<Nack> for State {
         let id = nack.receipt.id;
         let slot = self.find_in_flight(&nack.queue, nack.receipt)?;
         self.mark_dirty(id);
-        let delay_ms = nack.delay_ms.unwrap_or_else(|| self.back_off_ms(slot, id));
+        let delay_ms = nack.delay_ms.or_else(|| self.terms(slot, id).back_off_ms).unwrap_or(0);
         self.end_by_nack(slot, id, &nack.reason, at.span_ms);
         let dead = match nack.reject {
             true => Some(DeadReason::Rejected),
@@ -95,14 +95,23 @@ impl State {
         Err(Error::new(ErrorCode::NotInFlight, message))
     }
 
-    /// The back-off after the current delivery, by the message's own setting or the queue's policy.
-    fn back_off_ms(&self, slot: Slot, id: Index) -> u32 {
-        let queue = &self.queues[slot];
-        let delivery = &queue.deliveries[&id];
-        let attributes = self.attributes.get(&id);
-        let back_off = attributes.and_then(|attributes| attributes.back_off).unwrap_or(queue.policy().back_off);
-        let forgiven = attributes.map_or(0, |attributes| attributes.forgiven);
-        back_off_ms(back_off, id, delivery.token, delivery.count.saturating_sub(forgiven))
+    /// The limits of a message's last delivery: its own, or else those of its queue.
+    fn terms(&self, slot: Slot, id: Index) -> DeliveryTerms {
+        let (queue, attributes) = (&self.queues[slot], self.attributes.get(&id));
+        let (policy, forgiven) = (queue.policy(), attributes.map_or(0, |attributes| attributes.forgiven));
+        let own = attributes.and_then(|attributes| attributes.back_off);
+        let back_off = own.or(Some(policy.back_off).filter(|it| *it != BackOff::None));
+        let back_off_ms = back_off.and_then(|back_off| {
+            let delivery = queue.deliveries.get(&id)?;
+            Some(back_off.wait_ms(id, delivery.token, delivery.count.saturating_sub(forgiven)))
+        });
+        let max_deliveries = attributes.map_or(policy.max_deliveries, |of| of.max_deliveries(policy));
+        DeliveryTerms { visibility_ms: policy.visibility_ms, max_deliveries, back_off_ms, forgiven }
+    }
+
+    /// The same for an answer. Most messages have none.
+    pub(in crate::queue) fn wire_terms(&self, slot: Slot, id: Index) -> Option<Box<DeliveryTerms>> {
+        Some(self.terms(slot, id)).filter(|terms| !self.old_rules && *terms != DeliveryTerms::default()).map(Box::new)
     }
 
     /// Ends a delivery and voids its receipt. The caller puts the message into its next state.

@@ -101,8 +101,8 @@ impl State {
         let restart = |id| {
             self.move_deadline(slot, id, deadline_ms);
             let delivery = &self.queues[slot].deliveries[&id];
-            let attributes = self.wire_attributes(id);
-            DeliveredMessage { id, token: delivery.token, deliveries: delivery.count, attributes }
+            let (attributes, terms) = (self.wire_attributes(id), self.wire_terms(slot, id));
+            DeliveredMessage { id, token: delivery.token, deliveries: delivery.count, attributes, terms }
         };
         Some(ids.into_iter().map(restart).collect())
     }

@@ -98,6 +98,7 @@ impl State {
             self.wait_for_place(slot, id);
         }
         self.note_earlier(queue, id, earlier);
+        self.adopt_steps(id, &message.headers);
         Ok(stored)
     }
 

@@ -104,8 +104,9 @@ impl State {
             return Some(cause("InFlightMax", sentence, 0));
         }
         let delivery = self.queues[slot].deliveries.get(&id).filter(|delivery| delivery.deadline_ms.is_some())?;
-        let sentence =
-            format!("its consumer has put it off without an attempt, and it is ready in {}", span(due_in_ms));
+        let sentence = self.step_sentence(id, span, due_in_ms).unwrap_or_else(|| {
+            format!("its consumer has put it off without an attempt, and it is ready in {}", span(due_in_ms))
+        });
         delivery.details.as_ref()?.snoozed.then(|| cause("Snoozed", sentence, due_in_ms))
     }
 

@@ -106,10 +106,11 @@ impl Handle<Snooze> for State {
         }
         self.undo_delivery(slot, id).snoozed = true;
         self.counts.snoozed += 1;
-        if snooze.delay_ms == 0 || self.is_expired(id, at.into()) {
+        let due_ms = at.stamp_ms.saturating_add(snooze.delay_ms).min(self.steps_due_ms(id).unwrap_or(u64::MAX));
+        if due_ms <= at.stamp_ms || self.is_expired(id, at.into()) {
             self.requeue_tried(id, at.into());
         } else {
-            self.delay(slot, id, at.stamp_ms.saturating_add(snooze.delay_ms));
+            self.delay(slot, id, due_ms);
         }
         Ok(Snoozed { held: held.map(|(_, by, _)| by) })
     }

@@ -5,6 +5,7 @@
 //! | `submit` | unique keys, and replacing the holder of one |
 //! | `one` | shows, cancels and runs one job, and remembers how jobs have ended |
 //! | `joins` | a job that waits for others |
+//! | `steps` | the stored results, sleeps and waits of a job |
 //! | `endless` | a job that waits for others does not age, and is not dropped |
 //! | `moved`, `arrivals` | a job that leaves for another queue, and its copy there |
 //! | `gates` | rates, maximums in flight, holds, snoozes |
@@ -36,6 +37,7 @@ mod one;
 mod parking;
 mod places;
 mod schedules;
+mod steps;
 mod submit;
 
 pub(super) use submit::Admission;
@@ -76,6 +78,9 @@ use parking::{Parked, Sender};
 use places::{Place, PlaceKey, Taken};
 use schedules::StoredSchedule;
 pub use schedules::{Firing, Grants, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
+pub use steps::STEP_BYTES_MAX;
+pub(super) use steps::steps_header;
+use steps::{Caller, Steps};
 
 /// The side tables.
 #[derive(Clone, Debug, Default)]
@@ -98,6 +103,9 @@ pub(super) struct Jobs {
     earlier: Timed<Index, Earlier>,
     /// By queue and unique key.
     moved_keys: Timed<(String, String), MovedKey>,
+    steps: Timed<Index, Steps>,
+    /// By the called job.
+    callers: Timed<Index, Caller>,
 
     // Derived.
     /// The holder of each unique key.
@@ -109,6 +117,7 @@ pub(super) struct Jobs {
     /// Bytes of the messages in `schedules`.
     schedule_bytes: usize,
     pub(super) profile_bytes: usize,
+    step_bytes: usize,
     /// Each queue that gets dead messages, with each queue that they come from.
     pub(super) sources: BTreeSet<(String, String)>,
     pub(super) due_moves: Arc<DueMoves>,
@@ -197,7 +206,9 @@ macro_rules! tables {
             (b's', $($borrow)+ $jobs.schedules),
             (b't', $($borrow)+ $jobs.traces),
             (b'u', $($borrow)+ $jobs.moved_keys),
+            (b'v', $($borrow)+ $jobs.steps),
             (b'w', $($borrow)+ $jobs.joins),
+            (b'y', $($borrow)+ $jobs.callers),
         ]
     };
 }
@@ -282,6 +293,7 @@ impl State {
         of_schedules
             .chain(self.jobs.members.ledger.usage(self.members_fill()))
             .chain(self.jobs.gates.ledger.usage(self.gates_fill()))
+            .chain(self.jobs.steps.ledger.usage(self.steps_fill()))
             .chain(self.jobs.profiles.ledger.usage(self.profiles_fill()))
     }
 
@@ -326,6 +338,8 @@ impl State {
         self.unpark_message(id);
         self.index_dead_job(id, false);
         self.jobs.earlier.remove(&id);
+        self.remove_steps(id);
+        self.tell_caller(id);
         let job = self.jobs.jobs.remove(&id);
         self.remember_ending(id, end, job.as_ref().map_or(0, |job| job.keep_ms));
         let Some(job) = job else { return };
@@ -344,6 +358,7 @@ impl State {
     pub(super) fn job_died(&mut self, slot: Slot, id: Index) {
         self.jobs.ended.push((id, JobState::Dead));
         self.plan_dead_chore(slot);
+        self.tell_caller(id);
         self.index_dead_job(id, true);
         let Some(Job { unique, member, .. }) = self.jobs.jobs.get(&id).cloned() else { return };
         self.jobs.uniques.remove(&(slot, unique));
@@ -371,6 +386,9 @@ impl State {
 
     /// Derives the unique keys of at most `jobs_max` jobs with ids above `through`. Returns how many they were.
     pub(super) fn restore_jobs(&mut self, through: &mut Index, jobs_max: usize) -> Result<usize, BadRecord> {
+        if *through == 0 {
+            self.jobs.step_bytes = self.jobs.sum_step_bytes();
+        }
         let Jobs { jobs, joins, uniques, dead_uniques, staying_dead, schedules, schedule_bytes, places, taken, .. } =
             &mut self.jobs;
         if *through == 0 {
@@ -417,5 +435,6 @@ impl State {
         self.check_joins();
         self.check_moved();
         self.check_profiles();
+        self.check_steps();
     }
 }

@@ -38,6 +38,8 @@ use crate::queue::{Handle, Progress};
 const TRACES_MAX: usize = 250_000;
 /// A trace lasts for a week, like the progress of a job, unless the job asks for longer.
 const TRACE_MS_MIN: u64 = 604_800_000;
+/// The steps in one page of a move, which has to fit a frame beside its bodies.
+const PAGE_STEP_BYTES_MAX: usize = 2 * trine_protocol::limits::STEPS_BYTES_MAX;
 
 /// Where a job has gone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,15 +131,21 @@ impl State {
             }
             self.page(now, slot, MessageState::Ready, ready().take_while(|id| !self.is_in_join(*id)), peek.count_max).0
         };
-        Ok(MovePage { messages: messages.into_iter().map(|message| self.moving(message)).collect(), stays_through: 0 })
+        let mut step_bytes = 0;
+        let fitting = messages.into_iter().take_while(|message| {
+            step_bytes += self.bytes_of_steps(message.id);
+            step_bytes <= PAGE_STEP_BYTES_MAX
+        });
+        Ok(MovePage { messages: fitting.map(|message| self.moving(message, now)).collect(), stays_through: 0 })
     }
 
-    fn moving(&self, message: PeekedMessage) -> MovingMessage {
+    fn moving(&self, message: PeekedMessage, now: Instants) -> MovingMessage {
         let attributes = self.attributes.get(&message.id).filter(|_| !bugs::has(Bug::MoveDropsLimits));
         let (max_deliveries, back_off) = attributes.map_or((0, None), |it| (it.max_deliveries, it.back_off));
         let Job { unique, keep_ms, .. } = self.jobs.jobs.get(&message.id).cloned().unwrap_or_default();
         let message = PeekedMessage { history: Vec::new(), ..message };
-        MovingMessage { message, max_deliveries, back_off, keep_ms, unique }
+        let steps = self.steps_of(message.id, now.stamp_ms);
+        MovingMessage { message, max_deliveries, back_off, keep_ms, unique, steps }
     }
 
     /// Lets the earlier ids of a job that has arrived lead to it.

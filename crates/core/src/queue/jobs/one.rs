@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::ENDING_MS_DEFAULT;
-use trine_protocol::queue::{About, CancelJob, JobCancelled, JobReadied, JobShown, JobState, RunJob, WhichJob};
+use trine_protocol::queue::{About, CancelJob, JobCancelled, JobReadied, JobRun, JobShown, JobState, RunJob, WhichJob};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::ids::{At, Index};
@@ -66,6 +66,9 @@ impl Handle<RunJob> for State {
             _ => return Err(no_such_job(&run.queue, &run.job, was)),
         }
         self.release_join(id);
+        if was == JobState::Delayed {
+            self.end_sleeps(id);
+        }
         self.end_delay(id);
         Ok(JobReadied { id, was })
     }
@@ -126,6 +129,8 @@ impl State {
         }
         let slot = self.messages[id].slot;
         let in_state = self.queues[slot].state_of(id).expect("the job is in its queue");
+        let steps = self.steps_of(id, now.stamp_ms).unwrap_or_default().steps;
+        let run = Some(JobRun { terms: self.wire_terms(slot, id), steps }).filter(|run| *run != JobRun::default());
         Ok(JobShown {
             id,
             state,
@@ -135,7 +140,9 @@ impl State {
             replaced_by: 0,
             join: self.jobs.joins.get(&id).map(|join| join.line),
             max_deliveries: Some(self.attributes.get(&id).map_or(0, |attributes| attributes.max_deliveries)),
-            moves: self.moves_of(id),
+            // Only the last fields of an answer can be left out.
+            moves: self.moves_of(id).or_else(|| run.as_ref().map(|_| Box::default())),
+            run: run.map(Box::new),
         })
     }
 

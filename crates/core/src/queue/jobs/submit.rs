@@ -5,7 +5,7 @@
 //! | none: it is done, dead or cancelled | a new job | a new job |
 //! | is delayed | duplicate | replaced |
 //! | is ready | duplicate | replaced, but after the latest time only if it is the last ready message |
-//! | is running, or is a join | duplicate | duplicate |
+//! | is running, has steps, or is a join | duplicate | duplicate |
 //!
 //! A replacement needs free space only for what it has more than the holder. It also makes the dead jobs with its key
 //! *outdated*, and those that have moved away, so that no redrive and no move lets an older edit run after it.
@@ -155,7 +155,7 @@ impl State {
     fn may_replace(&self, id: Index, left_ms: u64) -> bool {
         let is_last = || self.queues[self.messages[id].slot].ready.after(id).is_none();
         match self.live_state(id) {
-            _ if self.jobs.joins.get(&id).is_some() => false,
+            _ if self.jobs.joins.get(&id).is_some() || self.has_steps(id) => false,
             Some(JobState::Delayed) => true,
             Some(JobState::Waiting) => left_ms > 0 || is_last(),
             _ => false,
@@ -202,7 +202,8 @@ impl State {
 
     pub(crate) fn duplicate_of(&mut self, id: Index) -> Submitted {
         self.counts.duplicates += 1;
-        Submitted { id, duplicate: true, running: self.live_state(id) == Some(JobState::Running), replaced: 0 }
+        let running = self.live_state(id) == Some(JobState::Running) || self.has_steps(id);
+        Submitted { id, duplicate: true, running, replaced: 0 }
     }
 }
 

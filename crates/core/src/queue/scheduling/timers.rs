@@ -177,6 +177,7 @@ impl State {
 
     /// Makes a message that is in no state ready, or expires it if its time to live is over.
     pub(crate) fn requeue(&mut self, id: Index, now: Instants) {
+        self.resume_steps(id);
         self.make_ready(self.messages[id].slot, id);
         if self.is_expired(id, now) {
             self.expire_message(id, DeadReason::Expired, now.span_ms);

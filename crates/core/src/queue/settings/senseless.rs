@@ -8,7 +8,6 @@ use trine_protocol::words::span;
 
 use crate::queue::jobs::FOR_MEMBERS_MS;
 use crate::queue::state::State;
-use crate::queue::store::attributes::back_off_ms;
 use crate::refusal::{invalid, too_large};
 
 /// Refuses a wait after which the age limit drops a message at once.
@@ -24,7 +23,7 @@ fn check_wait(policy: &Policy, what: &str, wait_ms: u64) -> Result<(), Error> {
 }
 
 fn check_retries(policy: &Policy) -> Result<(), Error> {
-    let first_ms = if policy.max_deliveries == 1 { 0 } else { back_off_ms(policy.back_off, 0, 0, 1) };
+    let first_ms = if policy.max_deliveries == 1 { 0 } else { policy.back_off.wait_ms(0, 0, 1) };
     check_wait(policy, "back-off", first_ms.into())
 }
 

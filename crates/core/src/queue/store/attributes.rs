@@ -7,9 +7,6 @@
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::HISTORY_MAX;
 use trine_protocol::queue::{self as wire, Attempt, BackOff, DeadLetter, EnqueueOptions, Policy};
-use xxhash_rust::xxh3::xxh3_64;
-
-use crate::ids::Index;
 
 /// See the module. The default values are those of a message without attributes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,32 +118,13 @@ impl Attributes {
     }
 }
 
-/// How long a message backs off after this delivery, in milliseconds of log time.
-pub(crate) fn back_off_ms(back_off: BackOff, id: Index, token: u64, deliveries: u32) -> u32 {
-    let round = deliveries.max(1);
-    match back_off {
-        BackOff::None => 0,
-        BackOff::Fixed { ms } => ms,
-        BackOff::Linear { step_ms, max_ms } => step_ms.saturating_mul(round).min(max_ms),
-        BackOff::Exponential { first_ms, max_ms, jitter_percent } => {
-            let longest_ms =
-                1u32.checked_shl(round - 1).map_or(u32::MAX, |factor| first_ms.saturating_mul(factor)).min(max_ms);
-            let spread_ms = u64::from(longest_ms) * u64::from(jitter_percent.min(100)) / 100;
-            // Not a random number, because every replica must get the same one.
-            let hash = xxh3_64(&[id.to_be_bytes(), token.to_be_bytes()].concat());
-            let jitter_ms = if spread_ms == 0 { 0 } else { hash % (spread_ms + 1) };
-            longest_ms - jitter_ms as u32
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn back_offs_grow_up_to_their_maximum() {
-        let waits = |back_off: BackOff| [1, 2, 3, 4, 40].map(|round| back_off_ms(back_off, 1, 2, round));
+        let waits = |back_off: BackOff| [1, 2, 3, 4, 40].map(|round| back_off.wait_ms(1, 2, round));
         assert_eq!(waits(BackOff::None), [0; 5]);
         assert_eq!(waits(BackOff::Fixed { ms: 70 }), [70; 5]);
         assert_eq!(waits(BackOff::Linear { step_ms: 100, max_ms: 350 }), [100, 200, 300, 350, 350]);
@@ -157,11 +135,11 @@ mod tests {
     #[test]
     fn jitter_stays_within_its_percentage_and_differs_between_messages() {
         let back_off = BackOff::Exponential { first_ms: 1_000, max_ms: 60_000, jitter_percent: 25 };
-        let waits: Vec<u32> = (1..200).map(|id| back_off_ms(back_off, id, id + 1_000, 1)).collect();
+        let waits: Vec<u32> = (1..200).map(|id| back_off.wait_ms(id, id + 1_000, 1)).collect();
         assert!(waits.iter().all(|wait| (750..=1_000).contains(wait)), "{waits:?}");
         let distinct: std::collections::BTreeSet<u32> = waits.iter().copied().collect();
         assert!(distinct.len() > 100, "only {} of 199 differ", distinct.len());
-        assert_eq!(back_off_ms(back_off, 5, 6, 1), back_off_ms(back_off, 5, 6, 1));
+        assert_eq!(back_off.wait_ms(5, 6, 1), back_off.wait_ms(5, 6, 1));
     }
 
     #[test]

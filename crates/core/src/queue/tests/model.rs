@@ -91,6 +91,7 @@ impl Model {
                             token: at.token(),
                             deliveries,
                             attributes: None,
+                            terms: None,
                         });
                     }
                 }

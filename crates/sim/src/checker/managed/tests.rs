@@ -39,6 +39,7 @@ fn dequeue(queue: &str, count_max: u32) -> Dequeue {
 /// Deliveries of one dequeue: the token, then id, count and body of each.
 fn deliveries(token: u64, of: &[(u64, u32, &str)]) -> Response {
     let delivery = |(id, deliveries, body): &(u64, u32, &str)| Delivery {
+        terms: None,
         id: *id,
         token,
         deliveries: *deliveries,

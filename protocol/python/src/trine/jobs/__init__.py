@@ -16,9 +16,10 @@ from .partitions import Sent
 from .queue import POLL_S, VISIBILITY, Queue
 from .record import Dead
 from .state import Cancelled, JobStatus, NoResult, Replaced, UnknownJob, Which
+from .steps import StepNotStored, Suspended
 from .table import Settings
 
 __all__ = [
     "POLL_S", "VISIBILITY", "Cancelled", "Dead", "Job", "JobOptions", "JobStatus", "Member", "Message", "NoResult", "OnCancelled", "OnDead",
-    "Options", "Prepared", "Queue", "Replaced", "Sent", "Settings", "Snooze", "UnknownJob", "Which", "checked", "give_back", "options_to_wire",
+    "Options", "Prepared", "Queue", "Replaced", "Sent", "Settings", "Snooze", "StepNotStored", "Suspended", "UnknownJob", "Which", "checked", "give_back", "options_to_wire",
 ]

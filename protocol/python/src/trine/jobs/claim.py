@@ -39,6 +39,8 @@ class Claim:
         # What a `nack` or a `reject` has told the cluster.
         self.reason = ""
         self.is_cancelled = False
+        # Set once a step has ended the attempt: the longest time until the job goes on.
+        self.suspended_ms: int | None = None
         # The results of members that were read, which the acknowledgement deletes.
         self.read: Sequence[Record] = ()
         # A worker sets them, in case the message has none of its own.

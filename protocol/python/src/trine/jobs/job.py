@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from datetime import datetime, timezone
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from .. import wire
 from ..bodies import to_bytes
@@ -24,16 +24,19 @@ from ..values import Kind, read
 from ..values.untagged import dump
 from ..writes import Set, Write, write_to_wire
 from .claim import Claim, give_back
-from .joins import Member, keep_of_result, members_of
+from .joins import Member, Prepared, keep_of_result, members_of
 from .options import Options, options_to_wire, with_headers
 from .partitions import Partitions, sent_to
 from .reasons import cut, reason_of
 from .record import BOOKMARK, RESULT, Record, earlier_places
 from .sending import partition_key, together
 from .state import NoResult
+from .steps import StepNotStored, Steps, Suspended
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
+
+A = TypeVar("A")
 
 SCHEDULE_HEADER, FIRE_TIME_HEADER = "trine-schedule", "trine-scheduled-ms"
 
@@ -145,6 +148,35 @@ class Job:
             self.claim.note(refused)
             self.claim.hold.lose(str(refused))
             raise self.claim.hold.lost() from refused
+
+    @overload
+    async def step(self, name: str, function: Callable[..., Coroutine[Any, Any, A]], /, *args: Any, **kwargs: Any) -> A: ...
+
+    @overload
+    async def step(self, name: str, function: Callable[..., A], /, *args: Any, **kwargs: Any) -> A: ...
+
+    async def step(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Calls the function and stores its result, unless an earlier attempt has. Returns the stored value, as the function's return annotation
+        reads it. A parameter named `idempotency_key` gets a text that is the same in every attempt.
+        """
+        return await self._steps.run(name, function, args, kwargs)
+
+    async def sleep(self, name: str, time: Duration) -> None:
+        """A step that waits for this time, and holds no worker. The task then runs again from its start, and skips its stored steps."""
+        await self._steps.wait("Sleep", name, {"Sleep": ms(time)})
+
+    async def wait(self, name: str, timeout: Duration | None = None) -> Any:
+        """A step that waits like `sleep`, for the signal with this name. Returns the signal's value, or raises `TimeoutError`."""
+        return await self._steps.wait("Wait", name, {"Wait": wire.TTL_MS_MAX if timeout is None else ms(timeout)})
+
+    async def call(self, name: str, called: Prepared) -> Any:
+        """A step that sends a job once, waits like `sleep`, and returns that job's result. Raises `Dead` or a `NoResult` if it has none."""
+        return await self._steps.call(name, called, called.result)
+
+    @cached_property
+    def _steps(self) -> Steps:
+        steps: Steps = self.__dict__.setdefault("_steps", Steps(self.claim))  # Two threads may be the first to ask.
+        return steps
 
     async def members(self) -> list[Member]:
         """The members that this follow-up has waited for, in their order, each with its state."""
@@ -300,6 +332,8 @@ class Job:
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool | None:
         (guard, processing), self._bodies = self._bodies[-1], self._bodies[:-1]
         guard.end()
+        error = put_off(self.claim, error)
+        kind = type(error) if error else None
         try:
             await self._leave(kind, error)
         except BaseException as raised:
@@ -330,6 +364,8 @@ class Job:
             except Refused as refused:
                 self.claim.note(refused)
                 raise Lost(f"job {self.id} of '{self.queue}' was lost before it was acknowledged: {refused}") from refused
+        elif isinstance(error, StepNotStored):
+            await self.reject(_failure(error))
         else:
             failure = _failure(error)
             with suppress(TrineError):  # It returns after its visibility timeout.
@@ -344,6 +380,18 @@ async def give_back_all(jobs: Iterable[Job]) -> None:
         queues.setdefault(job.queue, []).append(job.claim)
     for queue, claims in queues.items():
         await give_back(claims[0].caller, queue, [claim.delivery for claim in claims])
+
+
+def put_off(claim: Claim, error: BaseException | None) -> BaseException | None:
+    """What an attempt ends with: a `Snooze` if a step has suspended the job, unless something else has failed."""
+    if claim.suspended_ms is None or (error and not _is_suspension(error)):
+        return error
+    return Snooze(claim.suspended_ms / 1000)
+
+
+def _is_suspension(error: BaseException) -> bool:
+    """A group of tasks raises a group of exceptions."""
+    return isinstance(error, Suspended) or all(map(_is_suspension, getattr(error, "exceptions", ()))) and hasattr(error, "exceptions")
 
 
 def _failure(error: BaseException | None) -> str:

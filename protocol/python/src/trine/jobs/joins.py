@@ -14,6 +14,7 @@ from ..client import Caller
 from ..errors import NoSuchJob, NotColocated
 from ..hold import Duration, ms
 from ..placement import partition, placement_key
+from ..values.hints import ANY, Kind
 from .batches import Outgoing, send_many
 from .options import JobOptions
 from .partitions import Partitions, Sent
@@ -24,15 +25,17 @@ OnDead: TypeAlias = Literal["fail", "count", "wait"]
 OnCancelled: TypeAlias = Literal["fail", "count"]
 
 MEMBER_HEADER = "trine-member"
+# The same for a job that a step has called. Its worker stores a result also if the task keeps none.
+CALLER_HEADER = "trine-caller"
 # The result of a member is kept at least this long. A follow-up that is cancelled or purged deletes no results, so they need an end.
 MEMBER_KEEP_S = 30 * 86_400
 
 
 class Prepared:
-    """A message that is not sent yet: a member for a join, or the message of a schedule. Made by `Task.prepare` and `Queue.prepare`."""
+    """A message that is not sent yet: a member for a join, the job of `Job.call`, or the message of a schedule. Made by `Task.prepare` and `Queue.prepare`."""
 
-    def __init__(self, queue: str, body: bytes, keep: Duration | None, options: JobOptions) -> None:
-        self.outgoing = Outgoing(submission(queue, body, keep, options), options)
+    def __init__(self, queue: str, body: bytes, keep: Duration | None, options: JobOptions, result: Kind = ANY) -> None:
+        self.outgoing, self.result = Outgoing(submission(queue, body, keep, options), options), result
 
 
 class Member(Sent):
@@ -97,7 +100,7 @@ async def send_join(partitions: Partitions, job: wire.Submit, options: JobOption
 
 
 def keep_of_result(headers: Iterable[wire.Header], keep: Duration) -> Duration:
-    is_member = any(name == MEMBER_HEADER for name, _ in headers)
+    is_member = any(name in (MEMBER_HEADER, CALLER_HEADER) for name, _ in headers)
     return max(ms(keep) / 1000, MEMBER_KEEP_S) if is_member and ms(keep) else keep
 
 

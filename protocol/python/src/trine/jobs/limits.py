@@ -37,20 +37,22 @@ class Limits(NamedTuple):
 
     async def after(self, caller: Caller, queue: str, identity: int, attempt: int) -> tuple[bool, int | None]:
         """Whether a failed attempt is the last, and the wait until the next one; None leaves the wait to the cluster."""
+        shown = None
+        with suppress(Refused):
+            shown = await show(caller, queue, {"Id": identity}, as_consumer=True)
+        if shown and shown.max_deliveries is not None:
+            terms = (shown.run and shown.run.terms) or wire.DeliveryTerms(0, 0, None, 0)
+            attempt -= terms.forgiven
+            return not terms.max_deliveries and 0 < self.deliveries_max <= attempt, self._wait_ms(attempt) if terms.back_off_ms is None else None
+        # An older cluster does not tell. A message that outlives its claim was redriven, or has no limit.
         if self.claimed:
-            own = None
-            with suppress(Refused):
-                own = (await show(caller, queue, {"Id": identity}, as_consumer=True)).max_deliveries
-            if own is None:
-                # An older cluster does not tell. A message that outlives its claim was redriven, or has no limit.
-                return attempt > self.claimed and attempt % self.claimed == 0, None
-            if own:
-                return False, None
+            return attempt > self.claimed and attempt % self.claimed == 0, None
         policy = wire.Policy()
         with suppress(Refused):  # This client may take messages, and not look at the queue.
             policy = (await caller.call(wire.ShowQueue(queue))).policy or policy
-        earlier = (attempt - 1) % self.deliveries_max if self.deliveries_max else attempt - 1
-        wait_ms = min(self.first_ms << min(earlier, 32), self.longest_ms, wire.VISIBILITY_MS_MAX)
-        if self.first_ms != self.longest_ms:
-            wait_ms -= random.randint(0, wait_ms * JITTER_PERCENT // 100)
+        wait_ms = self._wait_ms((attempt - 1) % self.deliveries_max + 1 if self.deliveries_max else attempt)
         return not policy.max_deliveries and self.is_last(attempt), wait_ms if policy.back_off == "None" else None
+
+    def _wait_ms(self, attempt: int) -> int:
+        wait_ms = min(self.first_ms << min(max(attempt - 1, 0), 32), self.longest_ms, wire.VISIBILITY_MS_MAX)
+        return wait_ms - (random.randint(0, wait_ms * JITTER_PERCENT // 100) if self.first_ms != self.longest_ms else 0)

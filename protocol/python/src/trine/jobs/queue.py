@@ -16,6 +16,8 @@ from ..clock import lease_time
 from ..errors import InvalidArgument, NotColocated, NotDone, Refused, TrineError, Unknown
 from ..hold import Duration, ms
 from ..locks import Held
+from ..values import encode, write
+from ..values.hints import ANY
 from . import manage
 from .acks import acknowledge
 from .batches import Outgoing, send_many
@@ -146,6 +148,12 @@ class Queue:
     async def run_now(self, sent: Which) -> bool:
         """Makes a delayed or dead job ready, also a follow-up whose members are unfinished. Returns False if the job is not in the queue."""
         return await self._one(sent).change(wire.RunJob)
+
+    async def signal(self, sent: Which, name: str, value: object = None) -> bool:
+        """Ends a job's `wait` with this name, also one that the job has not reached yet. Returns False if an earlier signal or the timeout
+        has ended it. Raises `NoSuchJob` if the job is not in the queue.
+        """
+        return await self._one(sent).signal(name, encode(write(value, ANY, "the value of a signal")).decode())
 
     def _one(self, sent: Which) -> One:
         if self._partitions.count > 1 and not isinstance(sent, (Sent, str)):

@@ -6,7 +6,7 @@ import asyncio
 import json
 import math
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -69,6 +69,7 @@ class JobStatus(NamedTuple):
     replaced_by: The id of the job that has replaced it.
     join: For a join, the numbers of its `members`, and of those that are `sent`, `unfinished`, `dead` and `done`.
     moved_to: The `queue` that it has moved to, and its `id` there.
+    steps: Its steps, each with `name`, `kind` and `state`.
     """
 
     state: wire.JobState
@@ -83,6 +84,7 @@ class JobStatus(NamedTuple):
     replaced_by: int = 0
     join: wire.JoinLine | None = None
     moved_to: wire.JobPlace | None = None
+    steps: Sequence[wire.StepLine] = ()
 
 
 async def show(caller: Caller, queue: str, which: wire.WhichJob, wait_s: float = 0, *, as_consumer: bool = False) -> wire.JobShown:
@@ -149,7 +151,7 @@ class One:
 
         return await partitions.follow(attempt)
 
-    async def _show(self) -> tuple[str, wire.JobShown]:
+    async def show(self) -> tuple[str, wire.JobShown]:
         return await self._follow(*await self._find(lambda queue, which: show(self._caller, queue, which), lambda shown: shown.id))
 
     async def _follow(self, queue: str, shown: wire.JobShown) -> tuple[str, wire.JobShown]:
@@ -172,7 +174,7 @@ class One:
     async def _record(self) -> Record:
         if isinstance(self._which, int):
             return Record(self._caller, self._queue, self._which)
-        queue, shown = await self._show()
+        queue, shown = await self.show()
         return Record(self._caller, queue, shown.id)
 
     async def change(self, command: Callable[[str, wire.WhichJob], Request[Any]]) -> bool:
@@ -185,9 +187,21 @@ class One:
 
         return (await self._find(ask, bool))[1]
 
+    async def signal(self, name: str, value: str) -> bool:
+        async def ask(queue: str, which: wire.WhichJob) -> wire.Signalled | NoSuchJob:
+            try:
+                return await self._caller.call(wire.Signal(queue, which, name, value))
+            except NoSuchJob as refusal:
+                return refusal
+
+        _, answer = await self._find(ask, lambda answer: isinstance(answer, wire.Signalled))
+        if isinstance(answer, NoSuchJob):
+            raise answer
+        return not (answer.duplicate or answer.late)
+
     async def progress(self) -> Any:
         try:
-            queue, shown = await self._show()
+            queue, shown = await self.show()
         except (*REFUSALS, ValueError):  # The record alone does, unless the job has moved.
             saved = await (await self._record()).read(BOOKMARK)
         else:
@@ -196,10 +210,10 @@ class One:
         return None if saved is None else json.loads(saved)
 
     async def status(self) -> JobStatus:
-        queue, shown = await self._show()
+        queue, shown = await self.show()
         status = JobStatus(shown.state, shown.summary, queue, shown.id, unique=shown.unique, replaced_by=shown.replaced_by, join=shown.join)
         if shown.moves:
-            status = status._replace(moved_to=shown.moves.to)
+            status = status._replace(moved_to=shown.moves.to, steps=shown.run.steps if shown.run else ())
         if message := shown.message:
             reason = (message.dead.note or message.dead.reason) if message.dead else ""
             status = status._replace(attempt=message.deliveries, consumer=message.consumer, reason=reason)
@@ -229,14 +243,14 @@ class One:
             shown = await await_end(self._caller, queue, shown.id, until)
         if (value := await Record(self._caller, queue, shown.id).read(RESULT)) is not None:
             return json.loads(value)
-        raise _no_result(queue, shown)
+        raise no_result(queue, shown)
 
 
 def ambiguous(queue: str) -> ValueError:
     return ValueError(f"queue '{queue}' has partitions, so an id names no message: give what `send` returned")
 
 
-def _no_result(queue: str, shown: wire.JobShown) -> Exception:
+def no_result(queue: str, shown: wire.JobShown) -> Exception:
     if shown.message and shown.message.dead:
         return dead(queue, shown.id, shown.message.dead)
     if shown.state in UNFINISHED:

@@ -16,6 +16,7 @@ from ..errors import Lost
 from ..guards import Guard, unguarded
 from ..jobs import Job
 from ..jobs.job import give_back_all
+from ..jobs.joins import CALLER_HEADER, MEMBER_KEEP_S
 from ..jobs.limits import DEFAULTS, Limits
 from ..jobs.reasons import cut, describe, with_frames
 from ..sync import Job as SyncJob
@@ -77,10 +78,10 @@ class Attempt:
     def _read(self) -> None:
         try:
             message = self._message = json.loads(self.job.body)
-            if not isinstance(message["args"], list) or not isinstance(message["kwargs"], dict):
+            if not isinstance(message.setdefault("args", []), list) or not isinstance(message.setdefault("kwargs", {}), dict):
                 raise TypeError("`args` is a list, and `kwargs` an object")
             name = str(message["task"])
-        except (ValueError, KeyError, TypeError, RecursionError) as error:
+        except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
             self.verdict = Verdict(State.REJECTED, f"no task: {describe(error)}")
             return
         self._about["task"], self._task = name[:TASK_BYTES_MAX], self._pool.t.tasks.get(name)
@@ -169,10 +170,12 @@ class Attempt:
         pool, job = self._pool, self.job
         guard = Guard(job.claim.check_unless_settled)
         keep = task.settings.keep
+        if keep is None and job.claim.delivery.attributes and CALLER_HEADER in job.headers:
+            keep = MEMBER_KEEP_S
         result = None if keep is None else lambda value: (task.definition.pack_result(value), keep)
         middleware = pool.t.program.middleware
         layers = Layers(middleware, self._job_for(task), task.name) if middleware else None
-        execution = self._execution = Execution(self._call, result, pool.journal, self.slot, layers)
+        execution = self._execution = Execution(job.claim, self._call, result, pool.journal, self.slot, layers)
         guard.leave_context()
         timer = None if self._timeout_s is None else asyncio.get_running_loop().call_later(self._timeout_s, self._time_out)
         execution.start(None if task.is_async else pool.threads)

@@ -24,7 +24,9 @@ from typing import Any
 
 from ..clock import lease_time
 from ..hold import Duration
-from ..jobs import Snooze
+from ..jobs import Snooze, StepNotStored
+from ..jobs.claim import Claim
+from ..jobs.job import put_off
 from ..jobs.reasons import reason_of
 from .databases import close_broken_connections, close_old_connections
 from .journal import Journal, State
@@ -38,11 +40,11 @@ LOOK_S = 0.02
 
 class Execution:
     def __init__(
-        self, call: Callable[[], object], keep: Callable[[object], tuple[object, Duration]] | None, journal: Journal, slot: int, layers: Layers | None
+        self, claim: Claim, call: Callable[[], object], keep: Callable[[object], tuple[object, Duration]] | None, journal: Journal, slot: int, layers: Layers | None
     ) -> None:
         """keep: Makes the result to store, with its time, of what the function returns."""
         self._call, self._keep, self._journal, self._slot, self._layers = call, keep, journal, slot, layers
-        self._process = os.getpid()
+        self._claim, self._process = claim, os.getpid()
         # `setdefault` is atomic, and cannot be left locked by an interruption.
         self._first: dict[str, Any] = {}
         self._thread: threading.Thread | None = None
@@ -116,7 +118,7 @@ class Execution:
                 error = raised
         self._end_if_forked(error)
         if self._layers and not _is_pending(value):
-            error = self._context.run(self._layers.leave, value, error)
+            error = self._context.run(self._layers.leave, value, put_off(self._claim, error))
         close_old_connections()
         if self._first.setdefault("thread", "ended") != "ended":
             return None
@@ -145,6 +147,7 @@ class Execution:
             error = raised
         self._end_if_forked(error)
         if self._layers:
+            error = put_off(self._claim, error)
             # A context variable can be reset only in the context that has set it, of which this task has a copy.
             error = self._layers.leave(value, error) if began_here else self._context.run(self._layers.leave, value, error)
         if isinstance(error, Exception):
@@ -165,10 +168,11 @@ class Execution:
             os._exit(code if isinstance(code, int) else int(code is not None))
 
     def _conclude(self, value: object, error: BaseException | None) -> None:
+        error = put_off(self._claim, error)
         if isinstance(error, Snooze):
             self._decide(Verdict(State.UNFINISHED, snooze=error))
         elif error is not None:
-            self._decide(Verdict(State.FAILED, reason_of(error), error))
+            self._decide(Verdict(State.REJECTED if isinstance(error, StepNotStored) else State.FAILED, reason_of(error), error))
         elif value is not None and (inspect.isgenerator(value) or inspect.isasyncgen(value)):
             self._decide(Verdict(State.REJECTED, "TypeError: the task returns a generator, whose body has not run; a task has no `yield`"))
         elif self._keep is None:

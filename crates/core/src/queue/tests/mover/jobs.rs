@@ -3,7 +3,7 @@
 use super::*;
 
 impl Group {
-    fn submit(&mut self, queue: &str, letter: &str, job: BatchJob) -> u64 {
+    pub(super) fn submit(&mut self, queue: &str, letter: &str, job: BatchJob) -> u64 {
         let back_off = Some(BackOff::Fixed { ms: 70 });
         let options = Some(Box::new(EnqueueOptions { max_deliveries: 2, back_off, ..EnqueueOptions::default() }));
         let message = BatchMessage { options, job: Some(Box::new(job)), ..BatchMessage::new(letter.to_owned()) };
@@ -11,13 +11,13 @@ impl Group {
         stored.results(1).remove(0).unwrap().id
     }
 
-    fn take(&mut self, queue: &str) -> Receipt {
+    pub(super) fn take(&mut self, queue: &str) -> Receipt {
         let (at, dequeue) = (self.next_entry(), Dequeue { queue: queue.into(), ..Dequeue::default() });
         let taken = self.state.receive(at, &dequeue, None).unwrap().messages.remove(0);
         Receipt { id: taken.id, token: taken.token }
     }
 
-    fn nack(&mut self, queue: &str, reject: bool) {
+    pub(super) fn nack(&mut self, queue: &str, reject: bool) {
         let receipt = self.take(queue);
         self.call(Nack {
             queue: queue.into(),
@@ -30,7 +30,7 @@ impl Group {
         .unwrap();
     }
 
-    fn job(&self, queue: &str, job: impl Into<WhichJob>) -> JobShown {
+    pub(super) fn job(&self, queue: &str, job: impl Into<WhichJob>) -> JobShown {
         self.state.show_job(Instants::default(), queue, &job.into()).unwrap()
     }
 
@@ -39,20 +39,20 @@ impl Group {
         Vec::from_iter(further.into_iter().map(|cause| cause.sentence)).join("\n")
     }
 
-    fn move_on(&mut self, queue: &str, to: &str) {
+    pub(super) fn move_on(&mut self, queue: &str, to: &str) {
         self.start(queue, to, 0);
         self.run();
     }
 }
 
 /// `q` moves its dead messages to `dead`.
-fn with_dead_letters() -> Group {
+pub(super) fn with_dead_letters() -> Group {
     let mut group = Group::with(&["dead"]);
     group.call(Amend::new("q", vec![Setting::DeadTo("dead".into())])).unwrap();
     group
 }
 
-fn unique(key: &str) -> BatchJob {
+pub(super) fn unique(key: &str) -> BatchJob {
     BatchJob { unique: Some(Unique { key: key.into(), ..Unique::default() }), keep_ms: 9_000, ..BatchJob::default() }
 }
 

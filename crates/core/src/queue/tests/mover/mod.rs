@@ -1,6 +1,7 @@
 //! Rounds of a [`Mover`] against real queues, which are restored before every request.
 
 mod jobs;
+mod steps;
 
 use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use trine_protocol::placement::{partition_name, partition_of};

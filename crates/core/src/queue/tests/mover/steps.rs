@@ -1,0 +1,193 @@
+//! The steps of a job: their outcomes, what wakes the job, and that they stay with it.
+
+use trine_protocol::limits::{STEPS_BYTES_MAX, STEPS_MAX, TTL_MS_MAX};
+
+use super::jobs::{unique, with_dead_letters};
+use super::*;
+
+impl Group {
+    fn try_step(&mut self, receipt: Receipt, name: &str, action: StepAction) -> Result<JobSteps, ErrorCode> {
+        match self.call(TakeStep::new("q", receipt, name, action)).map_err(|error| error.code)? {
+            Response::TakeStep(steps) => Ok(steps),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn step(&mut self, receipt: Receipt, name: &str, action: StepAction) -> (StepState, String) {
+        let step = self.try_step(receipt, name, action).unwrap().steps.remove(0);
+        (step.state, step.value)
+    }
+
+    fn suspend(&mut self, receipt: Receipt) {
+        self.call(Snooze { queue: "q".into(), receipt, delay_ms: TTL_MS_MAX, hold: false }).unwrap();
+    }
+
+    fn signal(&mut self, id: u64, name: &str, value: &str) -> (bool, bool) {
+        let Ok(Response::Signal(it)) = self.call(Signal::new("q", id.into(), name, value)) else { panic!() };
+        (it.duplicate, it.late)
+    }
+
+    fn state_at(&mut self, now_ms: u64, id: u64) -> JobState {
+        self.now_ms = now_ms;
+        self.next_entry();
+        self.job("q", id).state
+    }
+
+    fn ack(&mut self, queue: &str) {
+        let Receipt { id, token } = self.take(queue);
+        self.call(Ack { queue: queue.into(), which: AckWhich::Receipt { id, token }, if_token: None }).unwrap();
+    }
+}
+
+fn running() -> (Group, Receipt) {
+    let mut group = Group::default();
+    group.submit("q", "a", unique("k"));
+    let receipt = group.take("q");
+    (group, receipt)
+}
+
+fn done(value: &str) -> (StepState, String) {
+    (StepState::Done, value.into())
+}
+
+fn run(value: &str) -> StepAction {
+    StepAction::Run(value.into())
+}
+
+#[test]
+fn the_first_outcome_is_final_and_a_late_worker_stores_none() {
+    let (mut group, late) = running();
+    let key = group.try_step(late, "", StepAction::Begin).unwrap().key;
+    assert_eq!(group.step(late, "a", run("1")), done("1"));
+    group.state_at(30_000, late.id);
+    assert_eq!(group.try_step(late, "b", run("2")), Err(ErrorCode::NotInFlight));
+    let current = group.take("q");
+    assert_eq!(group.try_step(late, "b", run("2")), Err(ErrorCode::StaleReceipt));
+    assert_eq!(group.step(current, "a", run("3")), done("1"));
+    let begun = group.try_step(current, "", StepAction::Begin).unwrap();
+    assert_eq!((begun.key, begun.steps.len()), (key, 1));
+    group.call(CancelJob { queue: "q".into(), job: late.id.into() }).unwrap();
+    group.restart();
+}
+
+#[test]
+fn a_snooze_ends_with_the_first_step_that_is_due_and_a_sleep_counts_from_its_first_use() {
+    let (mut group, receipt) = running();
+    group.step(receipt, "long", StepAction::Sleep(9_000));
+    group.step(receipt, "short", StepAction::Wait(500));
+    group.suspend(receipt);
+    assert_eq!([499, 500].map(|ms| group.state_at(ms, receipt.id)), [JobState::Delayed, JobState::Waiting]);
+    assert_eq!(group.signal(receipt.id, "short", "1"), (false, true));
+    let receipt = group.take("q");
+    assert_eq!(group.step(receipt, "short", StepAction::Wait(500)).0, StepState::TimedOut);
+    group.step(receipt, "long", StepAction::Sleep(9_000));
+    group.suspend(receipt);
+    assert!(group.job("q", receipt.id).summary.contains("its step 'long' sleeps"));
+    assert_eq!([8_999, 9_000].map(|ms| group.state_at(ms, receipt.id)), [JobState::Delayed, JobState::Waiting]);
+    assert_eq!(group.job("q", receipt.id).message.unwrap().deliveries, 0, "no attempt is used");
+}
+
+#[test]
+fn a_signal_counts_whenever_it_comes() {
+    for moment in 0..3 {
+        let (mut group, receipt) = running();
+        let signal_at = |group: &mut Group, now| {
+            assert!(moment != now || group.signal(receipt.id, "go", "7") == (false, false));
+        };
+        signal_at(&mut group, 0);
+        group.step(receipt, "go", StepAction::Wait(TTL_MS_MAX));
+        signal_at(&mut group, 1);
+        if moment > 0 {
+            group.suspend(receipt);
+            signal_at(&mut group, 2);
+        }
+        let receipt = if moment > 0 { group.take("q") } else { receipt };
+        assert_eq!(group.signal(receipt.id, "go", "8"), (true, false));
+        assert_eq!(group.step(receipt, "go", StepAction::Wait(TTL_MS_MAX)), done("7"));
+        assert_eq!(group.step(receipt, "go", run("9")), done("9"), "a step of another kind");
+    }
+}
+
+#[test]
+fn a_signal_ends_no_back_off_and_no_other_wait() {
+    let (mut group, receipt) = running();
+    group.step(receipt, "go", StepAction::Wait(TTL_MS_MAX));
+    group.call(Nack { queue: "q".into(), receipt, ..Nack::default() }).unwrap();
+    group.signal(receipt.id, "go", "");
+    assert_eq!([69, 70].map(|ms| group.state_at(ms, receipt.id)), [JobState::Delayed, JobState::Waiting]);
+    let receipt = group.take("q");
+    group.step(receipt, "nap", StepAction::Sleep(9_000));
+    group.suspend(receipt);
+    group.signal(receipt.id, "later", "");
+    assert_eq!(group.job("q", receipt.id).state, JobState::Delayed);
+    group.call(RunJob { queue: "q".into(), job: receipt.id.into() }).unwrap();
+    let receipt = group.take("q");
+    assert_eq!(group.step(receipt, "nap", StepAction::Sleep(9_000)), done(""), "`run` ends a sleep");
+}
+
+#[test]
+fn the_end_of_a_called_job_wakes_its_caller_and_one_elsewhere_is_looked_at_again() {
+    let ends: [fn(&mut Group); 3] = [
+        |group| group.ack("other"),
+        |group| group.nack("other", true),
+        |group| drop(group.call(Purge { queue: "other".into(), state: None }).unwrap()),
+    ];
+    for end in ends {
+        let (mut group, receipt) = running();
+        let id = group.submit("other", "b", BatchJob::default());
+        group.step(receipt, "b", StepAction::Call(JobPlace { queue: "other".into(), id }));
+        group.suspend(receipt);
+        assert_eq!(group.state_at(3_600_000, receipt.id), JobState::Delayed);
+        end(&mut group);
+        let receipt = group.take("q");
+        group.step(receipt, "b", StepAction::Call(JobPlace { queue: "other".into(), id }));
+        group.suspend(receipt);
+        assert_eq!(group.state_at(3_660_000, receipt.id), JobState::Waiting);
+    }
+}
+
+#[test]
+fn a_sleeping_job_does_not_expire_age_or_get_replaced() {
+    let mut group = Group::default();
+    group.declare("q", Policy { age_ms_max: 100, ..Policy::default() });
+    let options = Some(Box::new(EnqueueOptions { ttl_ms: 100, ..EnqueueOptions::default() }));
+    let unique = Some(Unique { key: "k".into(), replace: true, latest_ms: 0 });
+    let job = Submit { unique, ..Submit::new(Enqueue { queue: "q".into(), options, ..Enqueue::default() }) };
+    group.call(job.clone()).unwrap();
+    let receipt = group.take("q");
+    group.try_step(receipt, "", StepAction::Begin).unwrap();
+    group.step(receipt, "nap", StepAction::Sleep(1_000));
+    group.suspend(receipt);
+    assert!(matches!(group.call(job), Ok(Response::Submit(Submitted { duplicate: true, running: true, .. }))));
+    assert_eq!([1_000, 1_099].map(|ms| group.state_at(ms, receipt.id)), [JobState::Waiting; 2]);
+}
+
+#[test]
+fn steps_move_to_the_dead_letter_queue_and_back() {
+    let mut group = with_dead_letters();
+    group.submit("q", "a", unique("k"));
+    let receipt = group.take("q");
+    group.step(receipt, "ä", run("\"😀\""));
+    group.step(receipt, "nap", StepAction::Sleep(9_000));
+    let before = group.try_step(receipt, "", StepAction::Begin).unwrap();
+    group.call(Nack { queue: "q".into(), receipt, reject: true, ..Nack::default() }).unwrap();
+    let refusal = group.call(Signal::new("q", receipt.id.into(), "go", "")).unwrap_err();
+    assert_eq!(refusal.code, ErrorCode::Overloaded, "its copy may be on its way");
+    group.run();
+    assert_eq!(group.job("dead", group.messages("dead")[0].id).steps(), before.steps);
+    group.move_on("dead", "");
+    let receipt = group.take("q");
+    assert_eq!(group.try_step(receipt, "", StepAction::Begin), Ok(before));
+}
+
+#[test]
+fn a_job_has_bounded_steps() {
+    let (mut group, receipt) = running();
+    let half = "1".repeat(STEPS_BYTES_MAX / 2);
+    group.step(receipt, "a", run(&half));
+    assert_eq!(group.try_step(receipt, "b", run(&half)), Err(ErrorCode::TooLarge));
+    let (mut group, receipt) = running();
+    let mut store = |number: usize| group.execute(TakeStep::new("q", receipt, number.to_string(), run("1")).into());
+    assert!((0..STEPS_MAX).all(|number| store(number).is_ok()));
+    assert_eq!((store(0).is_ok(), store(STEPS_MAX).unwrap_err().code), (true, ErrorCode::TooLarge));
+}

@@ -1,0 +1,140 @@
+//! What a worker does in several commands: a step that calls another job, and the report of a failure.
+
+use super::{Call, Found, Queue, ask, jobs, traceback_key};
+use crate::cache::{Delete, KeyWrite, Put, WriteKeys};
+use crate::error::{Error, ErrorCode};
+use crate::placement::Ring;
+use crate::queue::{
+    BackOff, Header, JobPlace, MessageState, Nack, Nacked, QueueReceipt, ShowJob, Signal, Signalled, StepAction,
+    StepKind, StepLine, StepState, Submit, TakeStep, Unique, WhichJob,
+};
+use crate::validate;
+
+/// The header of a job that a step has called. Its value is `ID@QUEUE` of the caller.
+pub const CALLER_HEADER: &str = "trine-caller";
+/// How long a worker keeps the result of such a job: 30 days. The caller deletes the result when it has stored it.
+pub const CALLED_MS: u64 = 2_592_000_000;
+/// Bytes of a stored traceback. A longer one loses its middle.
+const TRACEBACK_BYTES_MAX: usize = 8_192;
+/// How long a traceback stays: a week.
+const TRACEBACK_MS: u64 = 604_800_000;
+
+/// The limits of a task, for a message that has none and whose queue has none.
+#[derive(Clone, Copy, Debug)]
+pub struct Retries {
+    /// 0 for no limit.
+    pub max_deliveries: u32,
+    /// The wait after a failure.
+    pub back_off: BackOff,
+}
+
+impl Default for Retries {
+    fn default() -> Self {
+        let back_off = BackOff::Exponential { first_ms: 1_000, max_ms: 600_000, jitter_percent: 20 };
+        Self { max_deliveries: 10, back_off }
+    }
+}
+
+/// Takes one step of a delivery's job.
+///
+/// # Errors
+/// Those of `TakeStep`.
+pub async fn step(node: &dyn Call, of: &QueueReceipt, name: &str, action: StepAction) -> Result<StepLine, Error> {
+    let mut taken = ask(node, TakeStep::new(&of.queue, of.receipt, name, action)).await?;
+    taken.steps.pop().ok_or_else(|| Error::new(ErrorCode::Internal, "the node answered with no step"))
+}
+
+/// The step that sends `job` once, and stores its result. Repeat it in a later delivery while the step waits.
+///
+/// # Errors
+/// Those of `TakeStep`, `Submit` and [`jobs::await_job`].
+pub async fn call(
+    node: &dyn Call,
+    ring: &Ring,
+    of: &QueueReceipt,
+    name: &str,
+    mut job: Submit,
+) -> Result<StepLine, Error> {
+    let has_key = job.unique.is_some() || job.enqueue.options.as_ref().is_some_and(|it| !it.dedup_id.is_empty());
+    validate::holds(!has_key, "a called job has no unique key and no dedup_id: the step sends it once")?;
+    TakeStep::new(&of.queue, of.receipt, name, StepAction::Sleep(0)).check()?;
+    let begun = ask(node, TakeStep::new(&of.queue, of.receipt, "", StepAction::Begin)).await?;
+    let known = begun.steps.into_iter().find(|step| step.kind == StepKind::Call && step.name == name);
+    let Some((place, line)) = known.and_then(|line| Some((line.job.clone()?, line))) else {
+        // The unique key covers a job that is unfinished, and the id one that has just ended.
+        let key = format!("{}:{:x}", begun.key, xxhash_rust::xxh3::xxh3_128(name.as_bytes()));
+        job.enqueue.options.get_or_insert_default().dedup_id.clone_from(&key);
+        job.unique = Some(Unique { key, ..Unique::default() });
+        job.headers.retain(|header| header.name != CALLER_HEADER);
+        job.headers.push(Header::new(CALLER_HEADER, format!("{}@{}", of.receipt.id, of.queue)));
+        let sent = Queue::new(job.enqueue.queue.as_str()).submit(node, &job).await?;
+        return step(node, of, name, StepAction::Call(JobPlace { queue: sent.queue, id: sent.submitted.id })).await;
+    };
+    if line.state == StepState::Done {
+        return Ok(line);
+    }
+    let called = jobs::await_job(node, ring, &place.queue, &place.id.into(), &|| 0).await?;
+    match called.result {
+        Some(result) => {
+            let stored = step(node, of, name, StepAction::Called(String::from_utf8_lossy(&result).into())).await?;
+            // The result expires if this fails.
+            let key = ring.record_key(&called.queue, called.shown.id);
+            let _ = ask(node, Delete { key, through: true, ..Delete::default() }).await;
+            Ok(stored)
+        }
+        None if called.shown.state.has_ended() => {
+            let value = format!("job {} of queue '{}' has no result: {}", place.id, place.queue, called.shown.summary);
+            Ok(StepLine { state: StepState::Failed, value, left_ms: 0, ..line })
+        }
+        None => step(node, of, name, StepAction::Call(place)).await,
+    }
+}
+
+/// Sends a signal to a job.
+///
+/// # Errors
+/// Those of `Signal`; `QueuePartitioned` for an id without its partition.
+pub async fn signal(node: &dyn Call, signal: &Signal) -> Result<Found<Signalled>, Error> {
+    let request = |queue, job| Signal { queue, job, ..signal.clone() };
+    jobs::find(node, &signal.queue, &signal.job, request, |_| true).await
+}
+
+/// Reports a failed delivery under the limits of its task, and stores the traceback if the job is dead then.
+///
+/// # Errors
+/// Those of `Nack`.
+pub async fn fail(
+    node: &dyn Call,
+    ring: &Ring,
+    mut nack: Nack,
+    defaults: Option<Retries>,
+    traceback: &str,
+) -> Result<Nacked, Error> {
+    let (id, token) = (nack.receipt.id, nack.receipt.token);
+    if let Some(Retries { max_deliveries, back_off }) = defaults.filter(|_| !nack.reject) {
+        let show = ShowJob { queue: nack.queue.clone(), job: WhichJob::Id(id), wait_ms: 0, as_consumer: true };
+        let shown = ask(node, show).await?;
+        let terms = shown.run.and_then(|run| run.terms).unwrap_or_default();
+        let attempt = shown.message.map_or(0, |message| message.deliveries).saturating_sub(terms.forgiven);
+        nack.reject = terms.max_deliveries == 0 && (1..=attempt).contains(&max_deliveries);
+        let own_ms = terms.back_off_ms.is_none().then(|| back_off.wait_ms(id, token, attempt));
+        nack.delay_ms = nack.delay_ms.or(own_ms);
+    }
+    let key = traceback_key(ring, &nack.queue, id);
+    let nacked = ask(node, nack).await?;
+    if nacked.state == MessageState::Dead && !traceback.is_empty() {
+        let half = TRACEBACK_BYTES_MAX / 2;
+        let value = match traceback.len() {
+            ..=TRACEBACK_BYTES_MAX => format!("{id} {token}\n{traceback}"),
+            bytes => {
+                let (head, tail) = (traceback.floor_char_boundary(half), traceback.ceil_char_boundary(bytes - half));
+                format!("{id} {token}\n{}\n[...]\n{}", &traceback[..head], &traceback[tail..])
+            }
+        };
+        let (value, content_type) = (value.into(), "text/plain".into());
+        let put = Put { key, value, content_type, ttl_ms: TRACEBACK_MS, through: true, ..Put::default() };
+        // The job is dead with its reason, also if the worker may not write to the cache.
+        let _ = ask(node, WriteKeys { writes: vec![KeyWrite::Put(put)], atomic: false, evictable: true }).await;
+    }
+    Ok(nacked)
+}

@@ -1,0 +1,213 @@
+//! The steps of a job, by which a later attempt goes on where an earlier one has stopped. All need feature level 4.
+
+use serde::{Deserialize, Serialize};
+
+use super::{JobPlace, Receipt, WhichJob};
+use crate::error::Error;
+use crate::limits::{STEP_NAME_BYTES_MAX, STEPS_BYTES_MAX, TTL_MS_MAX};
+use crate::spec::specs;
+use crate::validate;
+
+/// Reads or stores a step of the job that a delivery belongs to. The first outcome of a step is final, so the command
+/// may be repeated. The steps stay with the job while it is dead, move with it, and end with it. Needs feature level 4.
+///
+/// If the answer is a step that waits, put the delivery off for its `left_ms` with [`super::Snooze`]. That snooze ends
+/// as soon as any step is due that this delivery has found waiting.
+///
+/// Errors: those of [`super::Extend`]; `TooLarge` above [`crate::limits::STEPS_MAX`] steps or
+/// [`crate::limits::STEPS_BYTES_MAX`] bytes; `QueueFull` if the group has no room for steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TakeStep {
+    /// Name of the queue.
+    pub queue: String,
+    /// The delivery.
+    pub receipt: Receipt,
+    /// The step's name, 1 to [`crate::limits::STEP_NAME_BYTES_MAX`] bytes; empty for `Begin`.
+    pub name: String,
+    /// What to do.
+    pub action: StepAction,
+}
+
+/// What a [`TakeStep`] does.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum StepAction {
+    /// Returns all steps. The job's time to live no longer counts, and no job replaces this one.
+    #[default]
+    Begin,
+    /// Stores the result of a function.
+    Run(String),
+    /// Waits for so many milliseconds of log time from its first use, up to [`crate::limits::TTL_MS_MAX`].
+    Sleep(u64),
+    /// Waits for a [`Signal`] for so many milliseconds from its first use, up to [`crate::limits::TTL_MS_MAX`].
+    Wait(u64),
+    /// Waits for the end of another job. For a job of another group, the step is due again after a quarter of its age,
+    /// and within a minute.
+    Call(JobPlace),
+    /// Stores the result of the job that `Call` has named.
+    Called(String),
+}
+
+/// Steps of one job. Answer to [`TakeStep`], with all steps for `Begin`, and otherwise with one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobSteps {
+    /// Names the job for as long as it lives. With a colon and a step's name, it is an idempotency key.
+    pub key: String,
+    /// In the order of their first use.
+    pub steps: Vec<StepLine>,
+}
+
+/// One step. Its kind and its name identify it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepLine {
+    /// Its name.
+    pub name: String,
+    /// Its kind.
+    pub kind: StepKind,
+    /// Its state.
+    pub state: StepState,
+    /// The result, or the value of the signal; empty for none.
+    pub value: String,
+    /// Milliseconds until a step that waits is due.
+    pub left_ms: u64,
+    /// Milliseconds since it has got this state.
+    pub age_ms: u64,
+    /// The job that it has called.
+    pub job: Option<JobPlace>,
+}
+
+/// The kind of a step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StepKind {
+    /// A function of the worker.
+    #[default]
+    Run,
+    /// A wait for a time.
+    Sleep,
+    /// A wait for a signal.
+    Wait,
+    /// A wait for another job.
+    Call,
+}
+
+/// The state of a step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StepState {
+    /// It has no outcome yet.
+    #[default]
+    Waiting,
+    /// It has its value.
+    Done,
+    /// No signal has come in time.
+    TimedOut,
+    /// The called job is dead or gone, and the value says why. The cluster never stores this state, so the step goes on
+    /// if that job is redriven.
+    Failed,
+}
+
+/// Ends a job's wait with this name, also one that the job has not reached yet. Needs feature level 4.
+///
+/// Errors: `NoSuchJob`; `QueuePartitioned`; `Overloaded` while the job moves; the limits of [`TakeStep`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Signal {
+    /// Name of the queue.
+    pub queue: String,
+    /// The job.
+    pub job: WhichJob,
+    /// The name of the wait, 1 to [`crate::limits::STEP_NAME_BYTES_MAX`] bytes.
+    pub name: String,
+    /// What the wait returns, as JSON; empty for nothing.
+    pub value: String,
+}
+
+/// Answer to [`Signal`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signalled {
+    /// The job's id.
+    pub id: u64,
+    /// An earlier signal has this name, so this one was not stored.
+    pub duplicate: bool,
+    /// The wait has timed out, so the signal was not stored.
+    pub late: bool,
+}
+
+impl TakeStep {
+    /// A step of this delivery's job.
+    pub fn new(queue: impl Into<String>, receipt: Receipt, name: impl Into<String>, action: StepAction) -> Self {
+        Self { queue: queue.into(), receipt, name: name.into(), action }
+    }
+}
+
+impl Signal {
+    /// A signal for this job.
+    pub fn new(queue: impl Into<String>, job: WhichJob, name: impl Into<String>, value: impl Into<String>) -> Self {
+        Self { queue: queue.into(), job, name: name.into(), value: value.into() }
+    }
+}
+
+impl StepKind {
+    /// The word for it in lower case.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Run => "run",
+            Self::Sleep => "sleep",
+            Self::Wait => "wait",
+            Self::Call => "call",
+        }
+    }
+}
+
+impl StepState {
+    /// The word for it in lower case, such as `timed_out`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::Done => "done",
+            Self::TimedOut => "timed_out",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+impl StepAction {
+    fn value(&self) -> &str {
+        if let Self::Run(value) | Self::Called(value) = self { value } else { "" }
+    }
+
+    fn check(&self, name: &str) -> Result<(), Error> {
+        match self {
+            Self::Begin => return validate::holds(name.is_empty(), "Begin names no step: leave the name empty"),
+            Self::Run(_) | Self::Called(_) => {}
+            Self::Sleep(ms) | Self::Wait(ms) => validate::in_range("the time of a step", *ms, 0, TTL_MS_MAX)?,
+            Self::Call(job) => validate::name("the called queue", &job.queue)?,
+        }
+        check_step(name, self.value())
+    }
+}
+
+fn check_step(name: &str, value: &str) -> Result<(), Error> {
+    validate::not_empty("the name of a step", name)?;
+    validate::at_most("the name of a step", name.len(), STEP_NAME_BYTES_MAX)?;
+    validate::at_most("the value of a step", value.len(), STEPS_BYTES_MAX)
+}
+
+specs! {
+    TakeStep { queue, receipt, name, action } {
+        check: [validate::name("queue", queue), action.check(name)],
+        needs: [
+            On(QueueTake, queue),
+            if let StepAction::Call(job) = action { Some(On(QueueSend, &job.queue)) } else { None },
+        ],
+        place: FirstName,
+        // It does not count as growth: a job frees its room only by finishing its steps.
+        effect: Effect { payload_bytes: action.value().len(), ..Effect::NONE },
+    }
+    Signal { queue, job, name, value } {
+        check: [validate::name("queue", queue), job.check(), check_step(name, value)],
+        needs: [On(QueueSend, queue)],
+        place: Names,
+        effect: Effect { payload_bytes: value.len(), ..Effect::NONE },
+    }
+}

@@ -1,0 +1,78 @@
+//! What a thin client leaves to the node: the terms of a delivery, the report of a failure, and steps.
+
+use serde_json::{Value, json};
+
+use super::{Api, with};
+
+fn take(api: &Api, queue: &str) -> Value {
+    api.ok("queue/receive", json!({ "queue": queue, "wait_ms": 30_000 }))["messages"][0].take()
+}
+
+fn under(queue: &str, message: &Value, more: Value) -> Value {
+    with(&json!({ "queue": queue, "receipt": message["receipt"] }), more)
+}
+
+fn terms(message: &Value) -> Value {
+    json!(["attempt", "visibility_ms", "max_attempts", "back_off_ms"].map(|name| &message[name]))
+}
+
+#[test]
+fn the_limits_of_a_task_count_only_where_message_and_queue_have_none() {
+    let api = Api::start(1);
+    let defaults = json!({ "defaults": { "max_deliveries": 2, "back_off": { "fixed_ms": 1 } }, "traceback": "at 7" });
+    let policy = json!({ "max_deliveries": 3, "back_off": { "fixed_ms": 600_000 }, "visibility_ms": 70_000 });
+    api.ok("queue/declare", json!({ "queue": "own", "policy": policy }));
+    let job = json!({ "queue": "own", "job": { "id": api.send("own", "job", json!({}))["id"] } });
+    for attempt in 1..3 {
+        let message = take(&api, "own");
+        assert_eq!(terms(&message), json!([attempt, 70_000, 3, 600_000]));
+        api.ok("queue/nack", under("own", &message, defaults.clone()));
+        assert_eq!(api.ok("queue/run", job.clone())["was"], "delayed");
+    }
+    let job = json!({ "queue": "q", "job": { "id": api.send("q", "job", json!({}))["id"] } });
+    for (attempt, state) in [(1, "delayed"), (2, "dead"), (1, "delayed"), (2, "dead")] {
+        let message = take(&api, "q");
+        assert_eq!(terms(&message), json!([attempt, 30_000, null, null]));
+        assert_eq!(api.ok("queue/nack", under("q", &message, defaults.clone()))["state"], state);
+        if state == "dead" {
+            assert_eq!(api.ok("queue/state", job.clone())["traceback"], "at 7");
+            api.ok("queue/run", job.clone());
+        }
+    }
+}
+
+#[test]
+fn a_step_calls_a_job_of_any_group_once_and_stores_its_result() {
+    let api = Api::start(3);
+    for other in ["{q}b", "b", "c", "d"] {
+        let job = json!({ "queue": "q", "job": { "id": api.send("q", "job", json!({}))["id"] } });
+        let call = json!({ "name": "ship", "call": { "queue": other, "body": { "text": "it" } } });
+        let caller = take(&api, "q");
+        let [first, second] = [(); 2].map(|()| api.ok("queue/step", under("q", &caller, call.clone())));
+        assert_eq!((&first["state"], &first["job"]), (&json!("waiting"), &second["job"]));
+        api.ok("queue/snooze", under("q", &caller, json!({ "delay_ms": second["left_ms"] })));
+        api.ok("queue/nack", under(other, &take(&api, other), json!({ "reject": true, "reason": "no van" })));
+        let caller = take(&api, "q");
+        let failed = api.ok("queue/step", under("q", &caller, call.clone()));
+        assert!(failed["reason"].as_str().unwrap().contains("no van"), "{failed}");
+        api.ok("queue/redrive", json!({ "queue": other }));
+        let called = take(&api, other);
+        let result = json!({ "result": { "value": { "json": 7 }, "keep_ms": called["keep_ms"] } });
+        api.ok("queue/ack", under(other, &called, result));
+        for _ in 0..2 {
+            assert_eq!(api.ok("queue/step", under("q", &caller, call.clone()))["value"], json!({ "text": "7" }));
+        }
+        assert_eq!(api.ok("queue/state", job)["steps"][0]["value"], json!({ "text": "7" }));
+        api.ok("queue/ack", under("q", &caller, json!({})));
+    }
+}
+
+#[test]
+fn a_step_has_one_action_and_a_value_of_json() {
+    let api = Api::start(1);
+    api.send("q", "job", json!({}));
+    let step = under("q", &take(&api, "q"), json!({ "name": "a" }));
+    for wrong in [json!({}), json!({ "sleep_ms": 1, "wait": {} }), json!({ "result": { "text": "no JSON" } })] {
+        api.refused("queue/step", with(&step, wrong), "InvalidArgument");
+    }
+}
