@@ -110,6 +110,17 @@ class Rows(WithRelay):
         await self.emptied()
         self.assertEqual(await self.finish(), ["x"])
 
+    async def test_a_signal_does_not_strand_a_placeholder(self) -> None:
+        pending = await self.task.options(via=self.db, unique="u").send("x")
+        with self.stall(Passage, "release") as (reached, go):
+            self.start()
+            await asyncio.wait_for(reached.wait(), PATIENCE_S)
+            await self.task.signal(pending.unique, "paid")
+            go.set()
+            await self.emptied()
+        self.assertEqual([step.name for step in (await self.task.state("u")).steps], ["paid"])
+        self.assertEqual(await self.finish(), ["x"])
+
     async def test_keys_keep_their_order_in_partitions(self) -> None:
         await self.t.queue("q").declare(partitions=3)
         for number in range(300):
