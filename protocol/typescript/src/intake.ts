@@ -148,7 +148,7 @@ export class Intake {
 
   #keep(delivery: Delivery, asked: number): void {
     const { worker, queue } = this.taking;
-    const [id, { receipt, visibility_ms }] = [++lastId, delivery];
+    const [id, { receipt, visibility_ms = 0 }] = [++lastId, delivery];
     const renewal = new Renewal({
       leaseMs: visibility_ms,
       renew: (calling) => this.nodes.call("queue/extend", { queue, receipt, visibility_ms }, calling),
@@ -166,7 +166,12 @@ export class Intake {
     });
     const job: Taken = { id, receipt, intake: this, renewal };
     taken.set(id, job);
-    renewal.start(asked);
+    if (visibility_ms) renewal.start(asked);
+    else {
+      this.#trouble({ code: "UnknownCommand", detail: "a node is older than Trine 0.3, which a worker needs" }, true);
+      this.stop();
+      this.end(job, GIVE_BACK);
+    }
   }
 
   #report(job: Taken, report: Report, overruled?: string): void {

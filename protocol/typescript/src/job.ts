@@ -5,7 +5,7 @@ import { type Context, traced } from "./context.js";
 import { JobError, TimeoutError } from "./errors.js";
 import { decode, encode } from "./json.js";
 import type { Lease } from "./keeper.js";
-import { JOB_OPTIONS, type JobOptions } from "./options.js";
+import { type JobOptions, MESSAGE_OPTIONS } from "./options.js";
 import type { Steps } from "./steps.js";
 import type { Task } from "./task.js";
 import type { Delivery } from "./wire.js";
@@ -41,7 +41,7 @@ export class Job<Data = unknown> {
     this.#steps = steps;
     const partition = delivery.receipt.indexOf("#");
     this.id = `${delivery.id}${partition < 0 ? "" : delivery.receipt.slice(partition)}`;
-    this.attempt = delivery.attempt;
+    this.attempt = delivery.attempt ?? delivery.deliveries;
     this.token = BigInt(delivery.token);
     this.receipt = delivery.receipt;
     this.headers = delivery.headers;
@@ -61,7 +61,7 @@ export class Job<Data = unknown> {
 
   /** Runs a function unless an earlier attempt has stored its result, and returns that result as JSON gives it back. */
   async step<T>(name: string, run: (idempotencyKey: string) => T | Promise<T>): Promise<T> {
-    return decode((await this.#steps().take("run", name, async (key) => ({ result: encode(await run(key)) }))).value);
+    return decode((await this.#steps().take("run", name, async (key) => ({ result: await run(key) }))).value);
   }
 
   /** Sleeps without a worker. The handler then runs again from its start. */
@@ -78,8 +78,8 @@ export class Job<Data = unknown> {
   }
 
   /** Sends another task once, and sleeps until it has a result. Throws a `JobError` if that job is dead or gone. */
-  async call<D, R>(name: string, task: Task<D, R>, data: D, options: JobOptions = {}): Promise<R> {
-    known(options, "call", JOB_OPTIONS);
+  async call<D, R>(name: string, task: Task<D, R>, data: D, options: Omit<JobOptions, "unique"> = {}): Promise<R> {
+    known(options, "call", [...MESSAGE_OPTIONS, "at"]);
     const call = { queue: task.queue, ...task.pack(data, options), headers: traced(this.#context, options.headers) };
     const step = await this.#steps().take("call", name, () => ({ call }));
     if (step.state === "failed") throw new JobError("failed", `the job of '${task.name}' has failed: ${step.reason}`);

@@ -4,12 +4,13 @@
 // which might swallow it, or undo the earlier steps.
 
 import { type Scope, scope } from "./context.js";
-import { hasCode } from "./errors.js";
+import { TrineError } from "./errors.js";
 import type { Nodes, Request } from "./http.js";
+import { encode } from "./json.js";
 import type { Lease } from "./keeper.js";
 import type { QueueReceipt, Step } from "./wire.js";
 
-type Fields = Omit<Request<"queue/step">, "queue" | "receipt" | "name">;
+type Fields = Pick<Request<"queue/step">, "sleep_ms" | "wait" | "call"> & { result?: unknown };
 
 export class Steps {
   readonly #used = new Set<string>();
@@ -57,11 +58,14 @@ export class Steps {
     const stored = steps.find((step) => step.kind === kind && step.name === name);
     if (stored?.state === "done" || stored?.state === "timed_out") return stored;
     this.lease.check();
-    const request = { ...this.delivery, name, ...(await fields(`${key}:${name}`)) };
-    return this.nodes.call("queue/step", request).catch((error) => {
-      if (!hasCode(error, "TooLarge")) throw error;
+    const { result, ...rest } = await fields(`${key}:${name}`);
+    try {
+      return await this.nodes.call("queue/step", { ...this.delivery, name, ...rest, result: kind === "run" ? encode(result) : undefined });
+    } catch (error) {
+      // For a result that has no JSON or is too large, a retry would only repeat the work.
+      if (error instanceof TrineError && error.code !== "TooLarge") throw error;
       this.attempt.reject(error);
       return undefined;
-    });
+    }
   }
 }

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
-import { once } from "node:events";
 import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
@@ -59,7 +58,6 @@ export function start(command, values, env = {}) {
   children.add(child);
   child.lines = [];
   child.log = "";
-  child.ended = once(child, "close").then(([code]) => code);
   createInterface({ input: child.stdout }).on("line", (line) => child.lines.push(line));
   child.stderr.on("data", (text) => (child.log += text));
   for (const handle of [child, child.stdin, child.stdout, child.stderr]) handle.unref();

@@ -10,12 +10,14 @@ import { api, fixture, PATIENCE_MS, project, start, until, url, WAIT } from "./s
 
 const never = () => new Promise(() => {});
 
-const SPINNING = `const trine = new (require("trine").Trine)();
+const PROGRAM = `const trine = new (require("trine").Trine)();
 const queue = process.argv[2];
 trine.task("spin", { queue, timeout: 100 }, () => { for (;;); });
 trine.task("other", { queue }, () => new Promise(() => console.log("started")));
-trine.worker({ concurrency: 3 });
+trine.worker({ concurrency: 3, grace: 3_600_000 });
+setInterval(() => {}, 1_000);
 `;
+writeFileSync(join(project, "program.cjs"), PROGRAM);
 
 describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("fails a job at its timeout, whether the handler throws, returns, hangs or computes, and frees its place", async (t) => {
@@ -36,8 +38,7 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
 
   test("fails a job that blocks the event loop past its timeout, and gives the others back", async (t) => {
     const { trine, queue, task } = fixture(t);
-    writeFileSync(join(project, "spinning.cjs"), SPINNING);
-    const worker = start(process.execPath, ["spinning.cjs", queue], { TRINE_URLS: url });
+    const worker = start(process.execPath, ["program.cjs", queue], { TRINE_URLS: url });
     t.after(() => worker.kill("SIGKILL"));
     const [spin, other] = [task("spin"), task("other")];
     const innocent = await other.send(undefined, { attempts: 1 });
@@ -45,6 +46,17 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(spin.result(await spin.send(undefined, { attempts: 1 }), WAIT), /TimeoutError/);
     const back = await until(async () => (await trine.request("queue/receive", { queue })).messages[0]);
     assert.deepEqual([`${back.id}`, back.attempt], [innocent.id, 1]);
+  });
+
+  test("gives its jobs back at a second signal, and ends a process that would stay", async (t) => {
+    const { queue, task } = fixture(t);
+    const worker = start(process.execPath, ["program.cjs", queue], { TRINE_URLS: url });
+    const other = task("other");
+    const job = await other.send(undefined, { attempts: 1 });
+    await until(() => worker.lines.length);
+    for (const signal of ["SIGTERM", "SIGINT"]) worker.kill(signal);
+    await until(() => worker.exitCode !== null);
+    assert.deepEqual([worker.exitCode, (await other.state(job)).state], [0, "waiting"]);
   });
 
   test("fails an unknown task for a retry, and rejects a result that cannot be stored", async (t) => {
@@ -83,11 +95,13 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.deepEqual(seen, ["step", "finally"]);
   });
 
-  test("counts a step's failure beside a sleep, and rejects a step that is too large", async (t) => {
+  test("counts a step's failure beside a sleep, and rejects a step that cannot be stored", async (t) => {
     const { task, work } = fixture(t);
     const both = task("both", (job) => Promise.all([job.sleep("day", 86_400_000), job.step("bad", () => assert.fail("down"))]));
     const large = task("large", (job) => job.step("large", () => "x".repeat(300_000)).catch(() => "swallowed"));
+    const odd = task("odd", (job) => job.step("odd", () => new Map()).catch(() => "swallowed"));
     work();
+    await assert.rejects(odd.result(await odd.send(), WAIT), /which JSON does not have/);
     await assert.rejects(both.result(await both.send(undefined, { attempts: 1 }), WAIT), /down/);
     await assert.rejects(large.result(await large.send(), WAIT), /TooLarge/);
   });
