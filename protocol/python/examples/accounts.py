@@ -1,39 +1,52 @@
-"""Customer accounts in FastAPI, with workers: mail with retries and a rate for each customer, a nightly job, an export that is unique, shows its
-progress and can be cancelled, a cached profile, and a lock around a payment.
+"""Customer accounts in FastAPI and Postgres, with workers: mail with retries and a rate for each customer, a nightly job, an export that is unique,
+shows its progress and can be cancelled, a cached profile, a payment with a lock and the outbox, and a bonus whose steps take weeks.
 
+    export ACCOUNTS_DB=postgresql:///accounts
+    python accounts.py  # creates the tables
     uvicorn accounts:app --port 8080
-    trine-worker accounts:t
-    pytest test_accounts.py
+    trine-worker accounts:t --outbox $ACCOUNTS_DB
 
-The data is in the SQLite file of ACCOUNTS_DB. A mail is posted to MAIL_URL and a payment to LEDGER_URL, or else printed.
+A mail is posted to MAIL_URL and a booking to LEDGER_URL, or else printed.
 """
 
 import asyncio
 import json
 import os
-import sqlite3
 import urllib.request
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
 from typing import Any
 from urllib.error import HTTPError
 
+import psycopg
 from fastapi import FastAPI, HTTPException, Request
 from fastapi.responses import JSONResponse
 from pydantic import BaseModel, NonNegativeInt, PositiveInt
 
 import trine
+import trine.outbox
 
 t = trine.connect(cache_any=True)
 
 
-async def sql(statement: str, *values: object) -> list[Any]:
-    def execute() -> list[Any]:
-        with closing(sqlite3.connect(os.environ.get("ACCOUNTS_DB", "accounts.db"), timeout=30)) as database, database:
-            database.execute("CREATE TABLE IF NOT EXISTS customers (id INTEGER PRIMARY KEY, email, owes, token DEFAULT 0)")
-            return database.execute(statement, values).fetchall()
+def create_tables() -> None:
+    with psycopg.connect(os.environ["ACCOUNTS_DB"]) as database:
+        database.execute("CREATE TABLE IF NOT EXISTS customers (id bigint PRIMARY KEY, email text, owes bigint, token bigint DEFAULT 0)")
+        database.execute(trine.outbox.SCHEMA)
 
-    return await asyncio.to_thread(execute)
+
+@asynccontextmanager
+async def transaction() -> AsyncIterator[psycopg.AsyncConnection[Any]]:
+    """Commits at its end. A busy application would take the connection from a pool."""
+    async with await psycopg.AsyncConnection.connect(os.environ["ACCOUNTS_DB"]) as database:
+        yield database
+
+
+async def sql(statement: str, *values: object) -> list[Any]:
+    async with transaction() as database:
+        cursor = await database.execute(statement, values)
+        return await cursor.fetchall() if cursor.description else []
 
 
 def post(variable: str, body: dict[str, object]) -> None:
@@ -62,7 +75,7 @@ class Profile(BaseModel):
 
 @t.cached("profile:{customer}", ttl=3600)
 async def profile(customer: int) -> Profile | None:
-    rows = await sql("SELECT email, owes FROM customers WHERE id = ?", customer)
+    rows = await sql("SELECT email, owes FROM customers WHERE id = %s", customer)
     return Profile(email=rows[0][0], owes=rows[0][1]) if rows else None
 
 
@@ -76,7 +89,8 @@ async def get_customer(customer: int) -> Profile:
 
 @app.put("/customers/{customer}")
 async def put_customer(customer: int, new: Profile) -> Profile:
-    await sql("INSERT INTO customers (id, email, owes) VALUES (?1, ?2, ?3) ON CONFLICT DO UPDATE SET email = ?2, owes = ?3", customer, new.email, new.owes)
+    upsert = "INSERT INTO customers VALUES (%s, %s, %s) ON CONFLICT (id) DO UPDATE SET email = excluded.email, owes = excluded.owes"
+    await sql(upsert, customer, new.email, new.owes)
     await profile.invalidate(customer)
     return new
 
@@ -157,25 +171,63 @@ async def get_file(job: PositiveInt) -> str:
 
 
 @t.task(queue="ledger", max_deliveries=6, back_off=600)
-def book(customer: int, cents: int, payment: int) -> None:
-    """The ledger tells a repeated booking by its customer and payment."""
-    post("LEDGER_URL", {"customer": customer, "cents": cents, "payment": payment})
+async def book(customer: int, cents: int, payment: int) -> None:
+    await enter(customer, cents, idempotency_key=f"payment:{customer}:{payment}")
+    with suppress(trine.NoSuchJob):  # The customer has no offer.
+        await bonus.signal(bonus.unique_key(customer), "paid", cents)
+
+
+async def enter(customer: int, cents: int, idempotency_key: str) -> None:
+    """The ledger tells a repeated entry by its key."""
+    await asyncio.to_thread(post, "LEDGER_URL", {"customer": customer, "cents": cents, "key": idempotency_key})
 
 
 @app.post("/customers/{customer}/payments")
 async def pay(customer: int, cents: PositiveInt) -> Profile:
     async with t.lock(f"payments/{customer}", wait=10) as lock:
-        rows = await sql("UPDATE customers SET token = ?1 WHERE id = ?2 AND token < ?1 RETURNING owes", lock.token, customer)
+        rows = await sql("UPDATE customers SET token = %s WHERE id = %s AND token < %s RETURNING owes", lock.token, customer, lock.token)
         if not rows or rows[0][0] < cents:
             raise HTTPException(409, "the customer owes less")
-        if not await sql("UPDATE customers SET owes = owes - ? WHERE id = ? AND token = ? RETURNING id", cents, customer, lock.token):
-            raise HTTPException(503, "another payment came between")
+        async with transaction() as database:
+            paid = await database.execute("UPDATE customers SET owes = owes - %s WHERE id = %s AND token = %s", (cents, customer, lock.token))
+            if not paid.rowcount:
+                raise HTTPException(503, "another payment came between")
+            # The job is a row of the outbox, so the payment and its booking commit together.
+            await book.options(via=database).send(customer, cents, lock.token)
     await profile.invalidate(customer)
-    await book.send(customer, cents, lock.token)
     return await get_customer(customer)
+
+
+# A bonus for a quick payment: the job takes weeks, holds no worker while it waits, and resumes at its step after a crash.
+
+
+async def offer(customer: int, idempotency_key: str) -> None:
+    email = (await get_customer(customer)).email
+    await mail.options(tenant=str(customer), dedup_id=idempotency_key).send(email, "Pay within a week, and get 5% back after 30 days")
+
+
+@t.task(queue="bonuses", unique="bonus:{customer}")
+async def bonus(job: trine.Job, customer: int) -> None:
+    await job.step("offer", offer, customer)
+    try:
+        cents = await job.wait("paid", timeout=timedelta(weeks=1))
+    except TimeoutError:
+        return
+    await job.sleep("hold back", timedelta(days=30))
+    await job.step("pay back", enter, customer, -(cents // 20))
+
+
+@app.post("/customers/{customer}/bonus", status_code=202)
+async def offer_bonus(customer: int) -> dict[str, int]:
+    await get_customer(customer)
+    return {"job": (await bonus.send(customer)).id}
 
 
 @app.exception_handler(trine.NotDone)
 @app.exception_handler(trine.LockTimeout)
 async def unavailable(_: Request, error: trine.TrineError) -> JSONResponse:
     return JSONResponse({"detail": error.message}, 503)
+
+
+if __name__ == "__main__":
+    create_tables()

@@ -1,16 +1,23 @@
-"""The tests of accounts.py, each on a node of its own. They need pytest and httpx2."""
+"""The tests of accounts.py, each with a node and a database of its own. They need pytest, httpx2, and a Postgres that PGHOST and PGUSER name.
 
+    pg_virtualenv pytest test_accounts.py  # Debian and Ubuntu start a Postgres for one command
+"""
+
+import uuid
 from collections.abc import Iterator
 from datetime import timedelta
-from pathlib import Path
-from unittest.mock import Mock, call
+from typing import Any
+from unittest.mock import ANY, Mock, call
 
 import accounts
+import psycopg
 import pytest
 from accounts import t
 from fastapi.testclient import TestClient
 
 from trine.fixture import Node
+
+Database = psycopg.Connection[Any]
 
 
 @pytest.fixture
@@ -21,19 +28,31 @@ def post(monkeypatch: pytest.MonkeyPatch) -> Mock:
 
 
 @pytest.fixture
-def web(trine_node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]:
+def database(monkeypatch: pytest.MonkeyPatch) -> Iterator[Database]:
+    name = f"test_{uuid.uuid4().hex}"
+    with psycopg.connect(dbname="postgres", autocommit=True) as server:
+        server.execute(f"CREATE DATABASE {name}")
+        monkeypatch.setenv("ACCOUNTS_DB", f"dbname={name}")
+        accounts.create_tables()
+        with psycopg.connect(dbname=name, autocommit=True) as database:
+            yield database
+        server.execute(f"DROP DATABASE {name} WITH (FORCE)")
+
+
+@pytest.fixture
+def web(trine_node: Node, database: Database) -> Iterator[TestClient]:
     """The application at noon, far from its nightly job. Ann owes 700 cents, and Bob nothing."""
     trine_node.advance(trine_node.now().replace(hour=12) + timedelta(days=1))
-    monkeypatch.setenv("ACCOUNTS_DB", str(tmp_path / "accounts.db"))
     with TestClient(accounts.app) as web:
         web.put("/customers/1", json={"email": "ann", "owes": 700})
         web.put("/customers/2", json={"email": "bob", "owes": 0})
         yield web
 
 
-def test_a_booking_is_retried_after_ten_minutes(trine_node: Node, web: TestClient, post: Mock) -> None:
+def test_a_booking_is_retried_after_ten_minutes(trine_node: Node, web: TestClient, database: Database, post: Mock) -> None:
     post.side_effect = [ConnectionError("the ledger is down"), None]
     assert web.post("/customers/1/payments?cents=200").json()["owes"] == 500
+    assert trine_node.relay(database) == 1
     [first] = trine_node.run(t, check=False)
     assert isinstance(first.error, ConnectionError)
     assert trine_node.run(t, advance=timedelta(minutes=9)) == []
@@ -42,10 +61,41 @@ def test_a_booking_is_retried_after_ten_minutes(trine_node: Node, web: TestClien
     assert post.call_args.args[1]["cents"] == 200
 
 
-def test_a_debtor_is_reminded_each_night_until_she_pays(trine_node: Node, web: TestClient, post: Mock) -> None:
+def test_a_payment_whose_booking_cannot_be_stored_is_rolled_back(web: TestClient, database: Database) -> None:
+    database.execute("ALTER TABLE trine_outbox ADD CHECK (false)")
+    with pytest.raises(psycopg.IntegrityError):
+        web.post("/customers/1/payments?cents=200")
+    assert database.execute("SELECT owes FROM customers WHERE id = 1").fetchall() == [(700,)]
+
+
+def test_a_quick_payment_earns_a_bonus_after_thirty_days(trine_node: Node, web: TestClient, database: Database, post: Mock) -> None:
+    web.post("/customers/1/bonus")
+    trine_node.run(t, advance=timedelta(days=6))
+    web.post("/customers/1/payments?cents=700")
+    trine_node.relay(database)
+    trine_node.run(t, advance=timedelta(days=29), queues=["ledger", "bonuses"])
+    assert ["5%" in one.args[1].get("text", "") for one in post.call_args_list].count(True) == 1
+    post.reset_mock()
+    post.side_effect = [ConnectionError("the answer is lost"), None]
+    trine_node.run(t, advance=timedelta(days=2), check=False)
+    first, second = post.call_args_list
+    assert first == second == call("LEDGER_URL", {"customer": 1, "cents": -35, "key": ANY})
+
+
+def test_a_late_payment_earns_no_bonus(trine_node: Node, web: TestClient, database: Database, post: Mock) -> None:
+    web.post("/customers/1/bonus")
+    trine_node.run(t, advance=timedelta(days=8), queues=["bonuses"])
+    web.post("/customers/1/payments?cents=700")
+    trine_node.relay(database)
+    trine_node.run(t, advance=timedelta(days=31), queues=["ledger", "bonuses"])
+    assert [one.args[1]["cents"] for one in post.call_args_list] == [700]
+
+
+def test_a_debtor_is_reminded_each_night_until_she_pays(trine_node: Node, web: TestClient, database: Database, post: Mock) -> None:
     trine_node.run(t, advance=timedelta(days=3))
     assert post.call_args_list == [call("MAIL_URL", {"to": "ann", "text": "You owe 700 cents"})] * 3
     web.post("/customers/1/payments?cents=700")
+    trine_node.relay(database)
     assert [one.task for one in trine_node.run(t, advance=timedelta(days=1))] == ["accounts:book", "accounts:remind"]
 
 

@@ -108,7 +108,7 @@ async fn the_python_package_passes_its_tests_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the frameworks that .ci/python installs"]
+#[ignore = "needs Postgres, and the frameworks that .ci/python installs"]
 async fn the_python_package_works_in_its_frameworks() {
     let modules = [
         "msgpack",
@@ -119,6 +119,7 @@ async fn the_python_package_works_in_its_frameworks() {
         "gevent",
         "msgspec",
         "opentelemetry.sdk",
+        "psycopg",
         "sentry_sdk",
         "taskiq",
         "uvicorn",
@@ -130,12 +131,13 @@ async fn the_python_package_works_in_its_frameworks() {
 }
 
 #[test]
-#[ignore = "needs the frameworks that .ci/python installs"]
+#[ignore = "needs Postgres, and the frameworks that .ci/python installs"]
 fn the_pytest_fixture_passes_its_tests_and_those_of_the_example() {
-    let python = python::with(&["msgpack", "fastapi", "httpx2", "pytest_asyncio", "pytest_django", "xdist"]);
+    let python = python::with(&["msgpack", "fastapi", "httpx2", "psycopg", "pytest_asyncio", "pytest_django", "xdist"]);
     let (package, sandbox) = (python::package(), Sandbox::busy(TRINE));
     let ended = process::command_with_default_signals(python)
-        .args(["-m", "pytest", "-p", "pytest_trine", "-p", "no:cacheprovider", "-n", "2", "tests/fixture", "examples"])
+        .args(["-m", "tests.outbox.postgres"])
+        .args(["pytest", "-p", "pytest_trine", "-p", "no:cacheprovider", "-n", "2", "tests/fixture", "examples"])
         .current_dir(&package)
         .env("PYTHONPATH", package.join("src"))
         // The tests start pytest a dozen times, and compiling it takes longer than they do.

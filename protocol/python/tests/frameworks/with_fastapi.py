@@ -9,7 +9,6 @@ import random
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 import unittest
@@ -23,6 +22,7 @@ from typing import Any
 import trine.sync
 
 from ..cluster import ADDRESSES, needs_nodes
+from ..outbox.postgres import Postgres
 
 PACKAGE = Path(__file__).resolve().parents[2]
 
@@ -30,10 +30,12 @@ PACKAGE = Path(__file__).resolve().parents[2]
 class Example(unittest.TestCase):
     variables: dict[str, str] | None = None
 
+    def environment(self) -> dict[str, str]:
+        return os.environ | {"TRINE_ENDPOINTS": ADDRESSES, "PYTHONPATH": str(PACKAGE / "src"), **(self.variables or {})}
+
     def start(self, *arguments: str, files: tuple[int, ...] = ()) -> None:
-        environment = os.environ | {"TRINE_ENDPOINTS": ADDRESSES, "PYTHONPATH": str(PACKAGE / "src"), **(self.variables or {})}
         command = [sys.executable, "-B", "-m", *arguments, "--log-level", "warning"]
-        process = subprocess.Popen(command, env=environment, cwd=PACKAGE / "examples", pass_fds=files)
+        process = subprocess.Popen(command, env=self.environment(), cwd=PACKAGE / "examples", pass_fds=files)
         self.addCleanup(process.wait)
         self.addCleanup(process.terminate)
 
@@ -71,26 +73,32 @@ class Shop(Example):
 class Accounts(Example):
     def setUp(self) -> None:
         self.ann, self.bob = random.sample(range(10**12), 2)
-        # What the provider of mail has accepted, and the statuses that it answers a text with before that.
+        # What the provider of mail and the ledger have accepted, and the statuses that a text is answered with before that.
         self.mails: list[tuple[str, str]] = []
+        self.entries: dict[str, int] = {}
         self.refusals = {"flaky": [500, 500], "limited": [429] * 6}
         test = self
 
         class Provider(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
-                mail = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-                status = test.refusals[mail["text"]].pop() if test.refusals.get(mail["text"]) else 200
-                if status == 200:
-                    test.mails.append((mail["to"], mail["text"]))
+                body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+                status = test.refusals[body["text"]].pop() if test.refusals.get(body.get("text")) else 200
+                if self.path == "/ledger":
+                    test.entries[body["key"]] = body["cents"]
+                elif status == 200:
+                    test.mails.append((body["to"], body["text"]))
                 self.send_response_only(status)
                 self.send_header("Retry-After", "0.05")
                 self.end_headers()
 
-        provider, folder = ThreadingHTTPServer(("127.0.0.1", 0), Provider), tempfile.TemporaryDirectory()
+        self.addCleanup((postgres := Postgres("fsync=off")).close)
+        provider = ThreadingHTTPServer(("127.0.0.1", 0), Provider)
         threading.Thread(target=provider.serve_forever).start()
-        for cleanup in (folder.cleanup, provider.server_close, provider.shutdown):
+        for cleanup in (provider.server_close, provider.shutdown):
             self.addCleanup(cleanup)
-        self.variables = {"ACCOUNTS_DB": f"{folder.name}/accounts.db", "MAIL_URL": f"http://127.0.0.1:{provider.server_port}", "no_proxy": "*"}
+        url, database = f"http://127.0.0.1:{provider.server_port}", postgres.url()
+        self.variables = {"ACCOUNTS_DB": database, "TRINE_OUTBOX": database, "MAIL_URL": url, "LEDGER_URL": f"{url}/ledger", "no_proxy": "*"}
+        subprocess.run([sys.executable, "-B", "accounts.py"], env=self.environment(), cwd=PACKAGE / "examples", check=True)
         self.t = trine.sync.connect(ADDRESSES)
         self.addCleanup(self.t.close)
         self.addCleanup(self.t.schedules.remove, "accounts:remind", queue="nightly")
@@ -104,7 +112,7 @@ class Accounts(Example):
 
     def test_it_does_all_that_it_says(self) -> None:
         # One start of three processes serves all parts.
-        for part in (self.check_profile_and_payments, self.check_mail, self.check_nightly_job, self.check_export):
+        for part in (self.check_profile_and_payments, self.check_mail, self.check_nightly_job, self.check_export, self.check_bonus):
             with self.subTest(part.__name__):
                 part()
 
@@ -118,6 +126,18 @@ class Accounts(Example):
         with ThreadPoolExecutor(6) as pool:
             statuses = sorted(pool.map(lambda _: self.ask("POST", f"{ann}/payments?cents=200")[0], range(6)))
         self.assertEqual((statuses, self.ask("GET", ann)[1]["owes"]), ([200] * 3 + [409] * 3, 100))
+        self.until(lambda: list(self.entries.values()) == [200] * 3)
+
+    def check_bonus(self) -> None:
+        self.entries.clear()
+        self.ask("POST", f"/customers/{self.ann}/bonus")
+        self.until(lambda: any("5%" in text for _, text in self.mails))
+        self.ask("POST", f"/customers/{self.ann}/payments?cents=100")
+        bonuses, key = self.t.queue("bonuses"), f"bonus:{self.ann}"
+        self.until(lambda: "hold back" in [step.name for step in bonuses.state(key).steps])
+        self.until(lambda: bonuses.state(key).state == "Delayed")
+        bonuses.run_now(key)
+        self.until(lambda: list(self.entries.values()) == [100, -5])
 
     def check_mail(self) -> None:
         # The provider refuses the second mail more often than a mail has attempts.

@@ -1,4 +1,7 @@
-"""A Postgres in a temporary folder, which listens only on a socket there."""
+"""A Postgres in a temporary folder, which listens only on a socket there.
+
+    python -m tests.outbox.postgres pytest examples    # runs a module with PGHOST and PGUSER
+"""
 
 from __future__ import annotations
 
@@ -7,10 +10,11 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 import uuid
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -74,3 +78,8 @@ class Postgres:
         self._process.send_signal(signal.SIGQUIT)
         self._process.wait()
         shutil.rmtree(self.folder)
+
+
+if __name__ == "__main__":
+    with closing(Postgres("fsync=off")) as server:
+        sys.exit(subprocess.call([sys.executable, "-m", *sys.argv[1:]], env=os.environ | {"PGHOST": server.folder, "PGUSER": "test"}))
