@@ -28,6 +28,8 @@ type attempt struct {
 	handler handler
 	lease   *lease
 	steps   steps
+	// interrupt ends the context of the handler.
+	interrupt context.CancelCauseFunc
 	// stuck is set if the handler is left behind, and tells of its end.
 	stuck <-chan outcome
 }
@@ -92,10 +94,10 @@ func (a *attempt) run() outcome {
 		// A newer worker may know the task.
 		return outcome{err: fmt.Errorf("no task %.200q in this worker", body.Task)}
 	}
-	ctx, interrupt := context.WithCancelCause(context.WithValue(WithTrace(a.lease.ctx, a.Headers), attemptKey{}, a))
+	ctx, interrupt := context.WithCancelCause(WithTrace(a.lease.ctx, a.Headers))
 	defer interrupt(nil)
+	a.interrupt = interrupt
 	defer context.AfterFunc(a.in.working, func() { interrupt(ErrStopping) })()
-	a.steps.interrupt = interrupt
 	if limit := a.handler.timeout; limit > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w: over %v", ErrTimeout, limit))
@@ -109,18 +111,15 @@ func (a *attempt) run() outcome {
 func (a *attempt) await(ctx context.Context, body envelope) outcome {
 	returned := make(chan outcome, 1)
 	go func() {
-		ended := outcome{err: errors.New("the handler has called runtime.Goexit")}
-		defer func() {
-			a.steps.close()
-			returned <- ended
-		}()
+		ended := outcome{err: errGoexit}
+		defer func() { returned <- ended }()
 		var result any
-		next := func(ctx context.Context) (err error) {
-			defer catch(&err)
+		handle := func(ctx context.Context) (err error) {
 			result, err = a.handler.run(ctx, a.job, body)
 			return err
 		}
-		err := a.surround(ctx, next)
+		root := &branch{attempt: a, isRoot: true}
+		err := a.surround(ctx, func(ctx context.Context) error { return root.follow(ctx, handle) })
 		ended = outcome{result, err}
 	}()
 	select {
@@ -149,7 +148,7 @@ func (a *attempt) surround(ctx context.Context, next func(context.Context) error
 // judge lets the steps and the end of the context override what the handler has returned.
 func (a *attempt) judge(ctx context.Context, ended outcome) outcome {
 	cause := context.Cause(ctx)
-	switch verdict := a.steps.verdict(); {
+	switch verdict := a.steps.decide(nil); {
 	case verdict != nil:
 		ended.err = verdict
 	case ended.err == nil || cause == nil || errors.As(ended.err, new(rejection)) || errors.As(ended.err, new(snooze)):
@@ -224,6 +223,8 @@ func (a *attempt) log(message string, err error) {
 	}
 	a.in.client.config.Logger.Warn(message, values...)
 }
+
+var errGoexit = errors.New("the handler has called runtime.Goexit")
 
 type panicked struct {
 	value any

@@ -1,6 +1,7 @@
 package trine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,10 +9,10 @@ import (
 	"time"
 )
 
-type (
-	attemptKey struct{}
-	stepKey    struct{}
-)
+// fullTime is how long a job waits if the cluster has no room for its steps.
+const fullTime = 5 * time.Second
+
+type stepKey struct{}
 
 // A step is as a node shows it.
 type step struct {
@@ -20,11 +21,8 @@ type step struct {
 	LeftMs                    int64 `json:"left_ms"`
 }
 
-// steps has what one attempt knows of its job's steps. Several may run at once.
+// steps has what the branches of one attempt share.
 type steps struct {
-	// interrupt ends the context of the handler.
-	interrupt context.CancelCauseFunc
-
 	load   sync.Once
 	stored struct {
 		Key   string
@@ -32,18 +30,17 @@ type steps struct {
 	}
 	loadErr error
 
-	mutex   sync.Mutex
-	used    map[[2]string]bool
-	running int
-	ended   sync.WaitGroup
-	// wake is set once a step waits, and fatal once a retry cannot help. Neither depends on what the handler returns.
-	wake     time.Time
-	fatal    error
-	isClosed bool
+	mutex sync.Mutex
+	// used has the steps that have begun, by kind and name, and failed the functions that have failed, by name.
+	used   map[[2]string]bool
+	failed map[string]error
+	// verdict ends the attempt, whatever the handler returns.
+	verdict error
 }
 
 // Step runs a function of a job, and stores its result with the job. Later attempts get that result, and skip the
-// function. The context must be the handler's, or descend from it. A step that fails stores nothing.
+// function. A step that fails stores nothing. All steps need the context and the goroutine of the handler, or those of
+// a branch of [All].
 //
 // The function runs again if the worker dies before the result is stored, so give other systems [IdempotencyKey].
 func Step[T any](ctx context.Context, name string, fn func(context.Context) (T, error)) (T, error) {
@@ -53,8 +50,11 @@ func Step[T any](ctx context.Context, name string, fn func(context.Context) (T, 
 			return nil, err
 		}
 		text, err := marshal(&result)
+		if err == nil {
+			_, err = decode[T](text, "its JSON")
+		}
 		if err != nil {
-			return nil, Reject(err)
+			return nil, notStored{err}
 		}
 		return fields{"result": data(text)}, nil
 	})
@@ -88,8 +88,8 @@ func Wait[T any](ctx context.Context, name string, timeout time.Duration) (T, er
 func (t Task[A, R]) Call(ctx context.Context, name string, args A, opts *SendOpts) (R, error) {
 	return doStep[R](ctx, "call", name, func(string) (fields, error) {
 		o := orZero(opts)
-		if o.Unique != "" || o.Replace || o.DedupID != "" || o.If != nil {
-			return nil, invalid("call %q has a job of its own: leave out Unique, Replace, DedupID and If", name)
+		if o.Unique != "" || o.Replace || o.Again || o.DedupID != "" || o.If != nil {
+			return nil, invalid("call %q has a job of its own: leave out Unique, Replace, Again, DedupID and If", name)
 		}
 		message, err := t.message(args, o)
 		if err != nil {
@@ -99,26 +99,38 @@ func (t Task[A, R]) Call(ctx context.Context, name string, args A, opts *SendOpt
 	})
 }
 
+// notStored is the fault of a step that a retry would only repeat.
+type notStored struct{ error }
+
 // doStep returns the stored outcome of a step. Only if there is none, it asks for the fields of the request.
 func doStep[T any](ctx context.Context, kind, name string, describe func(key string) (fields, error)) (none T, err error) {
-	a, _ := ctx.Value(attemptKey{}).(*attempt)
-	if a == nil || IdempotencyKey(ctx) != "" {
-		return none, invalid("step %q needs the context of a handler, and may not be inside another step", name)
-	}
-	if name == "" || len(name) > 128 || cut(name, 128) != name {
+	if name == "" || cut(name, 128) != name {
 		return none, invalid("the name of a step is %.200q; give 1 to 128 bytes of UTF-8", name)
 	}
-	if err := a.steps.begin(kind, name); err != nil {
+	b, err := enter(ctx, fmt.Sprintf("step %q", name))
+	if err != nil {
 		return none, err
 	}
-	defer a.steps.finish()
-	s, err := a.step(ctx, kind, name, describe)
-	switch {
-	case err != nil:
+	all := &b.attempt.steps
+	if err := all.begin(kind, name); err != nil {
 		return none, err
+	}
+	// The step counts as failed until it has an outcome, in case the handler recovers from its panic.
+	failure := errors.New("it has panicked")
+	b.isInStep = true
+	defer func() {
+		b.isInStep = false
+		all.finish(kind, name, failure)
+	}()
+	s, failure := b.attempt.step(ctx, kind, name, describe)
+	if fault, ok := failure.(notStored); ok {
+		return none, b.decide(Reject(fmt.Errorf("step %q is not stored: %w", name, fault.error)))
+	}
+	switch {
+	case failure != nil:
+		return none, failure
 	case s.State == "waiting":
-		a.steps.suspend(fromMs(s.LeftMs))
-		return none, ErrSuspended
+		return none, b.suspend(time.Now().Add(fromMs(s.LeftMs)))
 	case s.State == "timed_out":
 		return none, ErrNoSignal
 	case s.State == "failed":
@@ -129,15 +141,16 @@ func doStep[T any](ctx context.Context, kind, name string, describe func(key str
 
 func (a *attempt) step(ctx context.Context, kind, name string, describe func(key string) (fields, error)) (s step, err error) {
 	// What has run is stored even if the caller's context has ended, for as long as the job is this worker's.
-	ask := func(route string, request fields, answer any) error {
-		storing, cancel := context.WithCancel(context.WithoutCancel(ctx))
-		defer cancel()
-		defer context.AfterFunc(a.lease.ctx, cancel)()
-		return a.in.client.do(storing, call{route: route, request: request, patient: true}, answer)
-	}
-	all := &a.steps
-	all.load.Do(func() { all.loadErr = ask("queue/steps", a.job.delivery(), &all.stored) })
-	if all.loadErr != nil {
+	storing, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(a.lease.ctx, cancel)()
+	all, client := &a.steps, a.in.client
+	all.load.Do(func() {
+		all.loadErr = client.do(storing, call{route: "queue/steps", request: a.job.delivery(), patient: true}, &all.stored)
+	})
+	if errors.Is(all.loadErr, ErrQueueFull) {
+		return step{State: "waiting", LeftMs: ms(fullTime)}, nil
+	} else if all.loadErr != nil {
 		return s, all.loadErr
 	}
 	for _, s := range all.stored.Steps {
@@ -145,18 +158,21 @@ func (a *attempt) step(ctx context.Context, kind, name string, describe func(key
 			return s, nil
 		}
 	}
-	if a.lease.check(); ctx.Err() != nil {
-		return s, context.Cause(ctx)
+	if err := cmp.Or(a.lease.check(), context.Cause(ctx)); err != nil {
+		return s, err
 	}
 	request, err := describe(all.stored.Key)
 	if err != nil {
 		return s, err
 	}
-	err = ask("queue/step", request.with(a.job.delivery()).with(fields{"name": name}), &s)
+	// A call does not outlast a queue that is full or draining, since that queue may be waiting for the caller.
+	store := call{route: "queue/step", request: request.with(a.job.delivery()).with(fields{"name": name}), patient: kind != "call"}
+	for err = client.do(storing, store, &s); store.patient && errors.Is(err, ErrQueueFull) && storing.Err() == nil; {
+		sleep(storing, time.Second)
+		err = client.do(storing, store, &s)
+	}
 	if errors.Is(err, ErrTooLarge) {
-		all.mutex.Lock()
-		defer all.mutex.Unlock()
-		all.fatal = Reject(err)
+		return s, notStored{err}
 	}
 	return s, err
 }
@@ -164,56 +180,43 @@ func (a *attempt) step(ctx context.Context, kind, name string, describe func(key
 func (s *steps) begin(kind, name string) error {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	switch {
-	case s.fatal != nil:
-		return s.fatal
-	case !s.wake.IsZero():
-		return ErrSuspended
-	case s.isClosed:
-		return invalid("step %q begins after its handler has returned", name)
-	case s.used[[2]string{kind, name}]:
+	if s.used[[2]string{kind, name}] {
 		return invalid("step %q is used twice in one attempt; give each step a name of its own", name)
-	case s.used == nil:
-		s.used = map[[2]string]bool{}
+	} else if s.used == nil {
+		s.used, s.failed = map[[2]string]bool{}, map[string]error{}
 	}
 	s.used[[2]string{kind, name}] = true
-	s.running++
-	s.ended.Add(1)
 	return nil
 }
 
-// finish ends the context of a suspended handler after its last step, in case the handler ignores the error.
-func (s *steps) finish() {
+// finish lets the handler try a step again that has failed.
+func (s *steps) finish(kind, name string, failure error) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	if s.running--; s.running == 0 && !s.wake.IsZero() {
-		s.interrupt(ErrSuspended)
+	if failure != nil {
+		delete(s.used, [2]string{kind, name})
 	}
-	s.ended.Done()
-}
-
-func (s *steps) suspend(left time.Duration) {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	if wake := time.Now().Add(left); s.wake.IsZero() || wake.Before(s.wake) {
-		s.wake = wake
+	if kind == "run" {
+		s.failed[name] = failure
 	}
 }
 
-// close waits for the steps that the handler has left running.
-func (s *steps) close() {
-	s.mutex.Lock()
-	s.isClosed = true
-	s.mutex.Unlock()
-	s.ended.Wait()
-}
-
-// verdict returns the error that ends the attempt, if the steps decide that.
-func (s *steps) verdict() error {
+// mayWait refuses a wait after a failure that the handler has ignored. The next run might take another way from there.
+func (s *steps) mayWait() error {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	if s.fatal == nil && !s.wake.IsZero() {
-		return Snooze(time.Until(s.wake))
+	for name, err := range s.failed {
+		if err != nil {
+			return invalid("step %q has failed, and would run again after the wait: handle its error inside the step: %v", name, err)
+		}
 	}
-	return s.fatal
+	return nil
+}
+
+// decide keeps the first verdict, and returns the one that holds, if there is any.
+func (s *steps) decide(verdict error) error {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	s.verdict = cmp.Or(s.verdict, verdict)
+	return s.verdict
 }

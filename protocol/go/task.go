@@ -63,8 +63,9 @@ type SendOpts struct {
 	// Tenant is whose share the job counts for in a fair queue.
 	Tenant string
 	// Unique is a key that only one unfinished job has. With Replace, this job takes the place of one that waits.
-	Unique  string
-	Replace bool
+	// With Again, this job runs after one that has begun, and is not dropped.
+	Unique         string
+	Replace, Again bool
 	// DedupID drops a later job with the same id within the queue's window. The default is random.
 	DedupID string
 	// MaxAttempts and BackOff override those of the task.
@@ -93,13 +94,10 @@ func (t Task[A, R]) message(args A, o SendOpts) (fields, error) {
 		return nil, err
 	}
 	message := fields{"body": body}.with(fields{
-		"delay_ms": ms(max(o.Delay, 0)), "ttl_ms": ms(o.TTL), "priority": o.Priority, "key": o.Key, "tenant": o.Tenant,
-		"dedup_id": o.DedupID, "headers": o.Headers,
+		"delay_ms": ms(max(o.Delay, 0)), "at_ms": unixMs(o.At), "ttl_ms": ms(o.TTL),
+		"priority": o.Priority, "key": o.Key, "tenant": o.Tenant, "dedup_id": o.DedupID, "headers": o.Headers,
 		"max_deliveries": cmp.Or(o.MaxAttempts, t.MaxAttempts), "back_off": cmp.Or(o.BackOff, t.BackOff).fields(),
 	})
-	if !o.At.IsZero() {
-		message["at_ms"] = max(o.At.UnixMilli(), 0)
-	}
 	return message, message.check()
 }
 
@@ -114,9 +112,9 @@ func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts)
 		o.Unique = t.Unique(args)
 	}
 	if o.Unique != "" {
-		request["unique"] = fields{"key": o.Unique}.with(fields{"replace": o.Replace})
-	} else if o.Replace {
-		return Sent{}, invalid("Replace needs a unique key: set Unique")
+		request["unique"] = fields{"key": o.Unique}.with(fields{"replace": o.Replace, "again": o.Again})
+	} else if o.Replace || o.Again {
+		return Sent{}, invalid("Replace and Again need a unique key: set Unique")
 	}
 	request.under(o.If).with(fields{"queue": t.queue(), "keep_ms": ms(t.Keep), "dedup_id": cmp.Or(o.DedupID, rand.Text())})
 	sent := Sent{JobRef: JobRef{Queue: t.queue()}}
@@ -147,7 +145,7 @@ func (t Task[A, R]) SendMany(ctx context.Context, c *Client, args []A, opts *Sen
 	sent := make([]Sent, len(args))
 	for from, count := 0, 1; from < len(args); from += count {
 		var err error
-		if t.Unique != nil || o.Unique != "" || o.Replace || o.If != nil {
+		if t.Unique != nil || o.Unique != "" || o.Replace || o.Again || o.If != nil {
 			one := o
 			if o.DedupID != "" {
 				one.DedupID = messages[from]["dedup_id"].(string)
@@ -223,6 +221,9 @@ type ScheduleOpts struct {
 	Cron, Zone string
 	// Every is in place of Cron: each multiple of this time since 1970.
 	Every time.Duration
+	// Start and End bound the fire times, and Jitter puts each off by up to this time.
+	Start, End time.Time
+	Jitter     time.Duration
 	// SkipIfUnfinished skips a fire time while the last job is unfinished.
 	SkipIfUnfinished bool
 	// Priority, Key and Tenant are those of [SendOpts].
@@ -239,6 +240,7 @@ func (t Task[A, R]) Schedule(ctx context.Context, c *Client, name string, args A
 	}
 	request := fields{"schedule": name, "queue": t.queue(), "message": message}.with(fields{
 		"cron": o.Cron, "zone": o.Zone, "every_ms": ms(o.Every), "skip_if_unfinished": o.SkipIfUnfinished, "keep_ms": ms(t.Keep),
+		"start_ms": unixMs(o.Start), "end_ms": unixMs(o.End), "jitter_ms": ms(o.Jitter),
 	})
 	return c.do(ctx, call{route: "schedule/put", request: request}, nil)
 }

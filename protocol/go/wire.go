@@ -106,6 +106,14 @@ func ms(d time.Duration) int64 {
 	return d.Milliseconds()
 }
 
+// unixMs is 0 only for the zero time.
+func unixMs(t time.Time) int64 {
+	if t.IsZero() {
+		return 0
+	}
+	return max(t.UnixMilli(), 1)
+}
+
 func fromMs(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
 // A problem is an error as a node writes it.

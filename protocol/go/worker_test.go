@@ -9,7 +9,6 @@ import (
 	"net/http/httptest"
 	"runtime"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -151,6 +150,21 @@ func TestAGuardedSendWorksWithPartitions(t *testing.T) {
 	b.is(errorOf(task.Send(b.ctx, b.Client, 0, &SendOpts{If: lock})), ErrLockNotHeld)
 }
 
+func TestAUniqueJobRunsAgainAfterOneThatHasBegun(t *testing.T) {
+	b := setUp(t)
+	began, gate := make(chan int, 2), make(chan struct{})
+	task := serve(b, Task[int, int]{}, WorkerConfig{}, func(_ context.Context, job *Job[int]) (int, error) {
+		began <- job.Args
+		<-gate
+		return 0, nil
+	})
+	must(task.Send(b.ctx, b.Client, 1, &SendOpts{Unique: "page"}))
+	b.equal(next(b, began), 1)
+	must(task.Send(b.ctx, b.Client, 2, &SendOpts{Unique: "page", Again: true}))
+	close(gate)
+	b.equal(next(b, began), 2)
+}
+
 func TestAScheduleSendsItsTask(t *testing.T) {
 	b := setUp(t)
 	fired := make(chan int, 1000)
@@ -158,7 +172,9 @@ func TestAScheduleSendsItsTask(t *testing.T) {
 		fired <- job.Args
 		return 0, nil
 	})
-	b.ok(task.Schedule(b.ctx, b.Client, b.name, 7, ScheduleOpts{Every: time.Second}))
+	b.ok(task.Schedule(b.ctx, b.Client, b.name, 7, ScheduleOpts{
+		Every: time.Second, Start: time.Now(), End: time.Now().Add(time.Hour), Jitter: 100 * time.Millisecond,
+	}))
 	b.equal(next(b, fired), 7)
 	b.ok(task.Unschedule(b.ctx, b.Client, b.name))
 	b.is(b.Do(b.ctx, "schedule/show", fields{"schedule": b.name}, nil), Code("NoSuchSchedule"))
@@ -186,42 +202,4 @@ func TestTheHooksCarryATraceIntoACall(t *testing.T) {
 	})
 	sent := must(task.Send(context.WithValue(b.ctx, spanKey{}, 1), b.Client, true, nil))
 	b.equal(must(task.Result(b.ctx, b.Client, sent)), []string{parent(2), parent(1)})
-}
-
-func TestASuspensionHoldsAndLetsRunningStepsFinish(t *testing.T) {
-	b := setUp(t)
-	var slow, later atomic.Int64
-	task := serve(b, Task[int, string]{MaxAttempts: 1}, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (string, error) {
-		started, waited := make(chan struct{}), make(chan struct{})
-		start := sync.OnceFunc(func() { close(started) })
-		go func() {
-			defer start()
-			_, _ = Step(ctx, "slow", func(ctx context.Context) (int64, error) {
-				start()
-				<-waited
-				return slow.Add(1), ctx.Err()
-			})
-		}()
-		<-started
-		value, _ := Wait[string](ctx, "go", 0)
-		_, _ = Step(ctx, "later", func(context.Context) (int64, error) { return later.Add(1), nil })
-		close(waited)
-		return value, nil
-	})
-	sent := must(task.Send(b.ctx, b.Client, 0, nil))
-	b.reach(sent, StateDelayed)
-	b.equal([]int64{slow.Load(), later.Load()}, []int64{1, 0})
-	b.equal(must(b.Signal(b.ctx, sent, "go", "on")), false)
-	b.equal(must(task.Result(b.ctx, b.Client, sent)), "on")
-	b.equal([]int64{slow.Load(), later.Load()}, []int64{1, 1})
-}
-
-func TestAStepThatIsTooLargeRejectsItsJob(t *testing.T) {
-	b := setUp(t)
-	task := serve(b, Task[int, int]{}, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (int, error) {
-		_, _ = Step(ctx, "large", func(context.Context) ([]byte, error) { return make([]byte, 300_000), nil })
-		return 0, nil
-	})
-	b.has(b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead).Reason, "TooLarge")
-	b.is(Sleep(b.ctx, "outside a job", 0), ErrInvalidArgument)
 }

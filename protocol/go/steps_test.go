@@ -1,0 +1,110 @@
+package trine
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// count is a step that counts its runs.
+func count(ctx context.Context, name string, runs *atomic.Int64) error {
+	return errorOf(Step(ctx, name, func(context.Context) (int64, error) { return runs.Add(1), nil }))
+}
+
+func TestASuspensionHoldsIfItsErrorIsIgnored(t *testing.T) {
+	b := setUp(t)
+	var later atomic.Int64
+	task := serve(b, Task[int, string]{MaxAttempts: 1}, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (string, error) {
+		value, err := Wait[string](ctx, "go", 0)
+		if err != nil && context.Cause(ctx) != ErrSuspended {
+			t.Error("the context goes on")
+		}
+		_ = count(ctx, "later", &later)
+		return value, nil
+	})
+	sent := must(task.Send(b.ctx, b.Client, 0, nil))
+	b.reach(sent, StateDelayed)
+	b.equal(later.Load(), int64(0))
+	b.equal(must(b.Signal(b.ctx, sent, "go", "on")), false)
+	b.equal(must(task.Result(b.ctx, b.Client, sent)), "on")
+	b.equal(later.Load(), int64(1))
+}
+
+func TestAWaitLetsTheOtherBranchesTakeTheirSteps(t *testing.T) {
+	b := setUp(t)
+	var asked, woken atomic.Int64
+	task := serve(b, Task[int, string]{MaxAttempts: 1}, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (answer string, _ error) {
+		waited := make(chan struct{})
+		err := All(ctx, func(ctx context.Context) (_ error) {
+			defer close(waited)
+			answer, _ = Wait[string](ctx, "first", 0)
+			return nil
+		}, func(ctx context.Context) error {
+			<-waited
+			return errors.Join(count(ctx, "ask", &asked), errorOf(Wait[any](ctx, "second", 0)), count(ctx, "woken", &woken))
+		})
+		return answer, err
+	})
+	sent := must(task.Send(b.ctx, b.Client, 0, nil))
+	b.reach(sent, StateDelayed)
+	b.equal([]int64{asked.Load(), woken.Load()}, []int64{1, 0})
+	must(b.Signal(b.ctx, sent, "second", nil))
+	b.until("the second branch goes on", func() bool { return woken.Load() == 1 })
+	must(b.Signal(b.ctx, sent, "first", "yes"))
+	b.equal(must(task.Result(b.ctx, b.Client, sent)), "yes")
+	b.equal([]int64{asked.Load(), woken.Load()}, []int64{1, 1})
+}
+
+func TestAFailureBeatsAWaitAndComesAfterTheOtherSteps(t *testing.T) {
+	b := setUp(t)
+	var slow atomic.Int64
+	twice := Task[int, int]{MaxAttempts: 2, BackOff: BackOff{First: time.Millisecond}}
+	task := serve(b, twice, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (int, error) {
+		failed := make(chan struct{})
+		return 0, All(ctx, func(ctx context.Context) error {
+			defer close(failed)
+			return errorOf(Step(ctx, "broken", func(context.Context) (int, error) { panic("down") }))
+		}, func(ctx context.Context) error {
+			<-failed
+			return errors.Join(count(ctx, "slow", &slow), Sleep(ctx, "night", time.Hour))
+		})
+	})
+	b.equal(b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead).Reason, "panic: down")
+	b.equal(slow.Load(), int64(1))
+}
+
+func TestAnotherGoroutineTakesNoStep(t *testing.T) {
+	b := setUp(t)
+	task := serve(b, Task[int, string]{}, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (string, error) {
+		refusal := make(chan error)
+		go func() { refusal <- Sleep(ctx, "loser", time.Hour) }()
+		return (<-refusal).Error(), nil
+	})
+	b.has(must(task.Result(b.ctx, b.Client, must(task.Send(b.ctx, b.Client, 0, nil)))), "trine.All")
+}
+
+func TestAWaitAfterAnIgnoredFailureFailsUnlessTheStepWasRepeated(t *testing.T) {
+	b := setUp(t)
+	task := serve(b, Task[bool, int]{MaxAttempts: 1}, WorkerConfig{}, func(ctx context.Context, job *Job[bool]) (int, error) {
+		_, err := Step(ctx, "charge", func(context.Context) (int, error) { return 0, errors.New("declined") })
+		if err != nil && job.Args {
+			_ = count(ctx, "charge", new(atomic.Int64))
+		}
+		_ = Sleep(ctx, "night", time.Hour)
+		return 0, nil
+	})
+	b.has(b.reach(must(task.Send(b.ctx, b.Client, false, nil)), StateDead).Reason, "inside the step")
+	b.reach(must(task.Send(b.ctx, b.Client, true, nil)), StateDelayed)
+}
+
+func TestAStepThatIsTooLargeRejectsItsJob(t *testing.T) {
+	b := setUp(t)
+	task := serve(b, Task[int, int]{}, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (int, error) {
+		_, _ = Step(ctx, "large", func(context.Context) ([]byte, error) { return make([]byte, 300_000), nil })
+		return 0, nil
+	})
+	b.has(b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead).Reason, "TooLarge")
+	b.is(Sleep(b.ctx, "outside a job", 0), ErrInvalidArgument)
+}
