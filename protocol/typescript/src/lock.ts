@@ -36,17 +36,14 @@ export async function withLock<T>(context: Context, lock: string, holder: Holder
   known(options, "withLock", ["lease", "wait", "signal", "shared", "permits", "note"]);
   whole("lease", options.lease, 100, 86_400_000);
   if (typeof holder !== "function") throw new TypeError("withLock takes a name, a function, and then the options");
-  const keeper = context.keeper();
-  const unuse = keeper.use();
   const until = now() + (options.wait ?? Infinity);
-  try {
-    await keeper.ready;
-    for (;;) {
-      const ended = await hold(context, await acquire(context, lock, until, options), holder, options.signal);
-      if (ended) return ended.value;
-    }
-  } finally {
-    unuse();
+  for (;;) {
+    // The start of the thread must not take a part of the lease.
+    const keeper = context.keeper();
+    const unuse = keeper.use();
+    const grant = await keeper.ready.then(() => acquire(context, lock, until, options)).finally(unuse);
+    const ended = await hold(context, grant, holder, options.signal);
+    if (ended) return ended.value;
   }
 }
 
@@ -78,7 +75,7 @@ async function acquire({ nodes }: Context, lock: string, until: number, options:
 async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, waiting?: AbortSignal): Promise<{ value: T } | undefined> {
   const keeper = context.keeper();
   const { lock, client, token } = grant.renew;
-  const [id, lease] = [keeper.newId(), new Lease(keeper, `the lock '${lock}'`, 0)];
+  const [id, unuse, lease] = [keeper.newId(), keeper.use(), new Lease(keeper, `the lock '${lock}'`, 0)];
   await new Promise<void>((resolve) => {
     keeper.leases.set(id, (news) => resolve(lease.hear(news)));
     keeper.order({ is: "hold", id, ...grant });
@@ -91,6 +88,7 @@ async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, waitin
     lease.end();
     keeper.leases.delete(id);
     keeper.order({ is: "drop", id });
+    unuse();
     let tries = 0;
     // The lease ends by itself, so a cluster that does not answer must not hold up the caller for longer.
     const calling = { signal: AbortSignal.timeout(ms(Math.max(lease.until - now(), 1_000))), onTry: () => tries++ };

@@ -8,6 +8,8 @@ const CERTAIN = 0.9;
 /** A holder also learns of a cancel or a forced release by a renewal. */
 const INTERVAL_MS_MAX = 2_000;
 
+const at = (time: number, call: () => void) => setTimeout(call, Math.max(time - now(), 0));
+
 export interface Renewing {
   leaseMs: number;
   renew(calling: Calling<unknown>): Promise<unknown>;
@@ -46,13 +48,13 @@ export class Renewal {
   #held(asked: number): void {
     const until = asked + CERTAIN * this.of.leaseMs;
     clearTimeout(this.#end);
-    this.#next = setTimeout(() => this.#renew(until), asked + Math.min(this.of.leaseMs / 3, INTERVAL_MS_MAX) - now());
+    this.#next = at(asked + Math.min(this.of.leaseMs / 3, INTERVAL_MS_MAX), () => this.#renew(until));
     this.of.onHeld(until);
   }
 
   async #renew(until: number | undefined): Promise<void> {
     const { leaseMs } = this.of;
-    this.#end = setTimeout(() => this.lose("no node has renewed it in time"), until ? until - now() : leaseMs);
+    this.#end = at(until ?? now() + leaseMs, () => this.lose("no node has renewed it in time"));
     this.#asking = new AbortController();
     // A silent node must leave time for another.
     const tryMs = Math.min(Math.max(leaseMs / 4, 250), 6_000);

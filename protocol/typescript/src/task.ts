@@ -225,6 +225,7 @@ export class Task<Data = void, Result = void> {
     if (params && args.length <= params.length)
       return { ...Object.fromEntries(args.map((arg, at) => [params[at], arg])), ...kwargs } as Data;
     if (args.length <= 1 && !named.length) return args[0] as Data;
+    if (!args.length) return kwargs as Data;
     throw new TypeError(
       `'${this.name}' got ${args.length} arguments by position and ${named.length} by name: list them in its option 'params'`,
     );

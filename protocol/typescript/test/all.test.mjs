@@ -1,5 +1,14 @@
 // What the scenarios of all clients do not cover. The tests share one process, so that the package is built once.
 
+import { after } from "node:test";
 import "./installed.mjs";
 import "./client.mjs";
 import "./worker.mjs";
+
+// An idle client must not keep a process alive.
+after(() => {
+  setTimeout(() => {
+    console.error(`the process stays alive for ${process.getActiveResourcesInfo()}`);
+    process.exit(1);
+  }, 60_000).unref();
+});

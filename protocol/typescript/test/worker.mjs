@@ -121,16 +121,17 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
 
   test("names the arguments of another language by params", async (t) => {
     const { trine, queue, task, work } = fixture(t);
-    const [named, plain] = [task("named", (job) => job.data, { params: ["name", "times"] }), task("plain", () => {})];
+    const [named, plain] = [task("named", (job) => job.data, { params: ["name", "times"] }), task("plain", (job) => job.data)];
     await named.send({ name: "Ann" });
     const { messages } = await trine.request("queue/receive", { queue, encoding: "json", visibility_ms: 600_000 });
     assert.deepEqual(messages[0].body.json, { task: "named", args: [], kwargs: { name: "Ann" } });
     work();
-    const send = async (task) => {
-      const body = { json: { task, args: ["Ann"], kwargs: { times: 2 } } };
+    const send = async (task, args = ["Ann"]) => {
+      const body = { json: { task, args, kwargs: { times: 2 } } };
       return `${(await trine.request("queue/send", { queue, body, max_deliveries: 1 })).id}`;
     };
     assert.deepEqual(await named.result(await send("named"), WAIT), { name: "Ann", times: 2 });
+    assert.deepEqual(await plain.result(await send("plain", []), WAIT), { times: 2 });
     await assert.rejects(plain.result(await send("plain"), WAIT), /list them in its option 'params'/);
   });
 
