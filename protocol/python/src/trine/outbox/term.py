@@ -95,6 +95,9 @@ class Term:
         self._failure: asyncio.Future[NoReturn] = asyncio.get_running_loop().create_future()
         self._news, self._has_sent = asyncio.Event(), asyncio.Event()
         self._busy: set[str] = set()
+        # Whether writers notify, and the queues for which the relay has to look again after their batch all the same.
+        self._is_notified = False
+        self._passed_over: set[str] = set()
         # The queues whose last batch has met an obstacle, and when that was last logged.
         self._slow: dict[str, float] = {}
         # By id, the generation of each row that is sent and not deleted.
@@ -137,24 +140,26 @@ class Term:
             self._news.set()
 
     async def _take(self) -> None:
-        is_notified, pause_s = False, POLL_S_MIN
+        pause_s = POLL_S_MIN
         while True:
             self._passage.check()
             self._news.clear()
+            self._passed_over = set(self._busy)
             rows = await self._reader.take(max(ROWS_MAX - self._open.total(), 0), self._busy, self._slow, self._sent)
             self._start_batches(rows)
             if rows:
                 pause_s = POLL_S_MIN
-                if is_notified and len(rows) >= CROWD:
+                if self._is_notified and len(rows) >= CROWD:
+                    self._is_notified = False
                     await self._reader.end_notices()
-                    is_notified = False
-            elif not is_notified and pause_s > POLL_S_MIN and (is_notified := await self._reader.ask_for_notices()):
+            elif not self._is_notified and pause_s > POLL_S_MIN and await self._reader.ask_for_notices():
+                self._is_notified = True
                 continue  # A row may have come just before.
             else:
                 pause_s = min(2 * pause_s, POLL_S_MAX)
             # The end of a batch is news too, so a relay that is busy with one queue need not look so often.
             with suppress(asyncio.TimeoutError):
-                await within(self._news.wait(), ASLEEP_S if is_notified else POLL_S_MAX if rows else pause_s)
+                await within(self._news.wait(), ASLEEP_S if self._is_notified else POLL_S_MAX if rows else pause_s)
 
     def _start_batches(self, rows: Sequence[Row]) -> None:
         if self._generation_rows >= GENERATION_ROWS:
@@ -187,7 +192,9 @@ class Term:
         else:
             self._slow.pop(queue, None)
         self._busy.remove(queue)
-        self._news.set()
+        # A needless look would compete with the start of the job that was just sent.
+        if not self._is_notified or batch.obstacle or queue in self._passed_over:
+            self._news.set()
 
     async def _delete(self) -> None:
         while True:
