@@ -40,6 +40,11 @@ export interface ScheduleOptions extends MessageOptions {
   timezone?: string;
   /** In place of `cron`: each multiple of so many milliseconds. */
   every?: number;
+  /** No fire time is outside these dates. */
+  start?: Date;
+  end?: Date;
+  /** Delays each job by up to so many milliseconds. */
+  jitter?: number;
   skipIfUnfinished?: boolean;
   catchUp?: wire.CatchUp;
 }
@@ -194,7 +199,8 @@ export class Task<Data = void, Result = void> {
 
   /** Creates or replaces a schedule, by which the cluster sends this task. A program may do so at every start. */
   async schedule(name: string, options: ScheduleOptions, data: Data): Promise<void> {
-    known(options, "schedule", [...MESSAGE_OPTIONS, "cron", "timezone", "every", "skipIfUnfinished", "catchUp"]);
+    known(options, "schedule", [...MESSAGE_OPTIONS, "cron", "timezone", "every", "start", "end", "jitter", "skipIfUnfinished", "catchUp"]);
+    const window = { start_ms: options.start?.getTime(), end_ms: options.end?.getTime(), jitter_ms: ms(options.jitter) };
     await this.context.nodes.call("schedule/put", {
       schedule: name,
       queue: this.queue,
@@ -203,6 +209,7 @@ export class Task<Data = void, Result = void> {
       cron: options.cron,
       zone: options.timezone,
       every_ms: options.every,
+      ...window,
       skip_if_unfinished: options.skipIfUnfinished,
       catch_up: options.catchUp,
       keep_ms: this.options.keep,
