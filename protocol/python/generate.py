@@ -382,7 +382,7 @@ the next write to Trine and the end of its `with` raise `Lost`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from types import TracebackType
@@ -428,6 +428,7 @@ DIRECT = {
     "CommitSender.send_many": "self._it.binding.put_many(calls)",
     # The function of a step may belong to a transaction of this thread.
     "Job.step": "self._it._steps.run_here(self._portal.wait, name, function, args, kwargs)  # noqa: SLF001",
+    "Job.gather": "self._it._steps.gather_here(branches, return_exceptions)  # noqa: SLF001",
     # A hook comes back as it is.
     "Trine.on_worker_start": "self._it.on_worker_start(hook)",
     "Trine.on_worker_stop": "self._it.on_worker_stop(hook)",

@@ -345,6 +345,7 @@ commands! {
         0x0244 SettleMove: queue -> MoveSettled, InSession, level 3;
         0x0247 RecordMove: queue -> MoveRecorded, InSession, level 4;
         0x0248 StartMoveByCause: queue -> MoveByCauseStarted, InSession, level 4;
+        0x024b SubmitFenced: queue -> FencedSubmitted, InSession, level 4;
         0x0249 TakeStep: queue -> JobSteps, InSession, level 4;
         0x024a Signal: queue -> Signalled, InSession, level 4;
         0x0236 ChangeMessages: queue -> MessagesChanged, InSession, level 4;

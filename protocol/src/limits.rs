@@ -82,6 +82,7 @@ limits! {
     STEP_NAME_BYTES_MAX: usize = 128, "Bytes of a step's name, so that its idempotency key fits other systems; above it `TooLarge`.";
     STEPS_MAX: usize = 1_000, "Steps of one job; above it `TooLarge`.";
     STEPS_BYTES_MAX: usize = 262_144, "Names and values of one job's steps, with 128 bytes for each, so that they move with the largest body; above it `TooLarge`.";
+    SIGNALS_BYTES_MAX: usize = 65_536, "The values of one job's signals, so that its other steps have room; above it `TooLarge`.";
     MEMBERS_LISTED_MAX: usize = 1_000, "Members of a join in one answer to a listing.";
     SETTINGS_MAX: usize = 256, "Settings in one amendment; above it `InvalidArgument`.";
     ATTRIBUTES_MAX: usize = 128, "Attributes of a queue; above it `InvalidArgument`.";

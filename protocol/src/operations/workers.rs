@@ -3,10 +3,10 @@
 use super::{Call, Found, Queue, ask, jobs, traceback_key};
 use crate::cache::{Delete, KeyWrite, Put, WriteKeys};
 use crate::error::{Error, ErrorCode};
-use crate::placement::Ring;
+use crate::placement::{Ring, partition};
 use crate::queue::{
-    BackOff, Header, JobPlace, MessageState, Nack, Nacked, QueueReceipt, ShowJob, Signal, Signalled, StepAction,
-    StepKind, StepLine, StepState, Submit, TakeStep, Unique, WhichJob,
+    BackOff, CALL_KEY_PREFIX, Header, JobPlace, JobState, MessageState, Nack, Nacked, QueueReceipt, ShowJob, Signal,
+    Signalled, StepAction, StepKind, StepLine, StepState, Submit, TakeStep, Unique, WhichJob,
 };
 use crate::validate;
 
@@ -14,6 +14,8 @@ use crate::validate;
 pub const CALLER_HEADER: &str = "trine-caller";
 /// How long a worker keeps the result of such a job: 30 days. The caller deletes the result when it has stored it.
 pub const CALLED_MS: u64 = 2_592_000_000;
+/// A caller whose called queue has no room tries again after this time.
+const FULL_MS: u64 = 5_000;
 /// Bytes of a stored traceback. A longer one loses its middle.
 const TRACEBACK_BYTES_MAX: usize = 8_192;
 /// How long a traceback stays: a week.
@@ -62,18 +64,30 @@ pub async fn call(
     let known = begun.steps.into_iter().find(|step| step.kind == StepKind::Call && step.name == name);
     let Some((place, line)) = known.and_then(|line| Some((line.job.clone()?, line))) else {
         // The unique key covers a job that is unfinished, and the id one that has just ended.
-        let key = format!("{}:{:x}", begun.key, xxhash_rust::xxh3::xxh3_128(name.as_bytes()));
+        let key = format!("{CALL_KEY_PREFIX}{}:{:x}", begun.key, xxhash_rust::xxh3::xxh3_128(name.as_bytes()));
         job.enqueue.options.get_or_insert_default().dedup_id.clone_from(&key);
         job.unique = Some(Unique { key, ..Unique::default() });
         job.headers.retain(|header| header.name != CALLER_HEADER);
         job.headers.push(Header::new(CALLER_HEADER, format!("{}@{}", of.receipt.id, of.queue)));
-        let sent = Queue::new(job.enqueue.queue.as_str()).submit(node, &job).await?;
-        return step(node, of, name, StepAction::Call(JobPlace { queue: sent.queue, id: sent.submitted.id })).await;
+        let whole = |queue| partition(queue).map_or(queue, |(whole, _)| whole);
+        return match Queue::new(job.enqueue.queue.as_str()).submit(node, &job).await {
+            Ok(sent) => {
+                step(node, of, name, StepAction::Call(JobPlace { queue: sent.queue, id: sent.submitted.id })).await
+            }
+            // The caller's own queue would wait for the callers in turn.
+            Err(Error { code: ErrorCode::QueueFull | ErrorCode::QueueDraining, .. })
+                if whole(&job.enqueue.queue) != whole(&of.queue) =>
+            {
+                Ok(StepLine { name: name.into(), kind: StepKind::Call, left_ms: FULL_MS, ..StepLine::default() })
+            }
+            Err(error) => Err(error),
+        };
     };
     if line.state == StepState::Done {
         return Ok(line);
     }
     let called = jobs::await_job(node, ring, &place.queue, &place.id.into(), &|| 0).await?;
+    let moved = called.shown.moves.and_then(|moves| moves.to).filter(|_| called.shown.state == JobState::Removed);
     match called.result {
         Some(result) => {
             let stored = step(node, of, name, StepAction::Called(String::from_utf8_lossy(&result).into())).await?;
@@ -82,11 +96,14 @@ pub async fn call(
             let _ = ask(node, Delete { key, through: true, ..Delete::default() }).await;
             Ok(stored)
         }
-        None if called.shown.state.has_ended() => {
+        None if called.shown.state.has_ended() && moved.is_none() => {
             let value = format!("job {} of queue '{}' has no result: {}", place.id, place.queue, called.shown.summary);
             Ok(StepLine { state: StepState::Failed, value, left_ms: 0, ..line })
         }
-        None => step(node, of, name, StepAction::Call(place)).await,
+        None => {
+            let place = moved.unwrap_or(JobPlace { queue: called.queue, id: called.shown.id });
+            step(node, of, name, StepAction::Call(place)).await
+        }
     }
 }
 

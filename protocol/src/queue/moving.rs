@@ -170,6 +170,7 @@ impl Request {
         let drop = |headers: &mut Vec<Header>| headers.retain(is_own);
         match self {
             Self::Submit(submit) => drop(&mut submit.headers),
+            Self::SubmitFenced(fenced) => drop(&mut fenced.job.headers),
             Self::Transact(transact) => drop(&mut transact.headers),
             Self::EnqueueBatch(batch) => batch.messages.iter_mut().for_each(|message| drop(&mut message.headers)),
             Self::PutSchedule(put) => drop(&mut put.definition.headers),

@@ -8,6 +8,9 @@ use crate::limits::{STEP_NAME_BYTES_MAX, STEPS_BYTES_MAX, TTL_MS_MAX};
 use crate::spec::specs;
 use crate::validate;
 
+/// The unique key of a job that a step has called begins like this.
+pub const CALL_KEY_PREFIX: &str = "step:";
+
 /// Reads or stores a step of the job that a delivery belongs to. The first outcome of a step is final, so the command
 /// may be repeated. The steps stay with the job while it is dead, move with it, and end with it. Needs feature level 4.
 ///
@@ -42,7 +45,7 @@ pub enum StepAction {
     Sleep(u64),
     /// Waits for a [`Signal`] for so many milliseconds from its first use, up to [`crate::limits::TTL_MS_MAX`].
     Wait(u64),
-    /// Waits for the end of another job. For a job of another group, the step is due again after a quarter of its age,
+    /// Waits for the end of another job, at the place that it has now. For a job of another group, the step is due again after a quarter of its age,
     /// and within a minute.
     Call(JobPlace),
     /// Stores the result of the job that `Call` has named.
@@ -108,7 +111,8 @@ pub enum StepState {
 
 /// Ends a job's wait with this name, also one that the job has not reached yet. Needs feature level 4.
 ///
-/// Errors: `NoSuchJob`; `QueuePartitioned`; `Overloaded` while the job moves; the limits of [`TakeStep`].
+/// Errors: `NoSuchJob`; `QueuePartitioned`; `Overloaded` while the job moves; `TooLarge` above
+/// [`crate::limits::SIGNALS_BYTES_MAX`]; the limits of [`TakeStep`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Signal {

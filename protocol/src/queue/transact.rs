@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Enqueue, Enqueued, HandOff, LockStep, QueueReceipt};
+use super::{Enqueue, Enqueued, HandOff, LockStep, QueueReceipt, Submit, Submitted};
 use crate::cache::{Add, Delete, Put, Version};
 use crate::lock::{Fence, Fenced, IfToken};
 use crate::needs::Need;
@@ -144,7 +144,40 @@ impl<'a> Needs<'a> for &'a CacheWrite {
     }
 }
 
+/// A [`Submit`] and a [`Fence`] of its group in one log entry: both take effect, or neither does. So the fence tells for
+/// as long as it stays that the job was sent, also as a duplicate. Needs feature level 4.
+///
+/// Errors: those of both.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SubmitFenced {
+    /// The job.
+    pub job: Box<Submit>,
+    /// The token to present.
+    pub fence: Fence,
+}
+
+/// Answer to [`SubmitFenced`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FencedSubmitted {
+    /// The answer for the job.
+    pub job: Submitted,
+}
+
+impl SubmitFenced {
+    /// This job with this fence.
+    pub fn new(job: Submit, fence: Fence) -> Self {
+        Self { job: Box::new(job), fence }
+    }
+}
+
 specs! {
+    SubmitFenced { job, fence } {
+        check: [job.check(), fence.check()],
+        needs: [&**job, fence],
+        place: Names,
+        effect: job.effect(),
+    }
     Transact { if_delivery, ack, enqueue, headers, lock, fence, write } {
         check: [
             validate::holds(enqueue.is_some() || headers.is_empty(), "headers belong to a message: add an enqueue"),

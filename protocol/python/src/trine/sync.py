@@ -10,7 +10,7 @@ the next write to Trine and the end of its `with` raise `Lost`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from types import TracebackType
@@ -403,6 +403,13 @@ class Job(Twin):
     def call(self, name: str, called: Prepared) -> Any:
         """A step that sends a job once, waits like `sleep`, and returns that job's result. Raises `Dead` or a `NoResult` if it has none."""
         answer: Any = self._wait(self._it.call(name, called))
+        return answer
+
+    def gather(self, *branches: Awaitable[Any] | Callable[[], Any], return_exceptions: bool=False) -> list[Any]:
+        """`asyncio.gather` for branches that may wait: the job is suspended once each has ended or waits. A plain task gives functions
+        without parameters, which run one after the other, each until it waits.
+        """
+        answer: list[Any] = self._it._steps.gather_here(branches, return_exceptions)  # noqa: SLF001
         return answer
 
     def members(self) -> list[Member]:

@@ -93,6 +93,10 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("submit, a member", Submit { member, ..job() }.into()),
         ("show job", ShowJob { queue: mail(), job: WhichJob::Id(41), wait_ms: 20_000, as_consumer: true }.into()),
         ("cancel job", CancelJob { queue: mail(), job: key }.into()),
+        (
+            "submit fenced",
+            SubmitFenced::new(job(), trine_protocol::lock::Fence { resource: "{mail}row".into(), token: 7 }).into(),
+        ),
         ("take step", TakeStep::new(mail(), RECEIPT, "charge", StepAction::Run("true".into())).into()),
         ("signal", Signal::new(mail(), WhichJob::Id(41), "approved", "true").into()),
         ("run job", RunJob { queue: mail(), job: WhichJob::Id(41) }.into()),
@@ -133,6 +137,7 @@ answers! {
         ("answer to submit", Response::Submit(Submitted { id: 44, duplicate: false, running: false, replaced: 41 })),
         ("answer to show job", Response::ShowJob(shown)),
         ("answer to cancel job", Response::CancelJob(JobCancelled { id: 41, was: JobState::Running })),
+        ("answer to submit fenced", Response::SubmitFenced(FencedSubmitted::default())),
         ("answer to take step", Response::TakeStep(steps)),
         ("answer to signal", Response::Signal(Signalled { id: 41, duplicate: true, late: false })),
         ("answer to run job", Response::RunJob(JobReadied { id: 41, was: JobState::Dead })),

@@ -39,6 +39,9 @@ impl Content {
         if let Operation::Queue(queue::Command::Submit(job)) = operation {
             return Some(of_job(job));
         }
+        if let Operation::Queue(queue::Command::SubmitFenced(fenced)) = operation {
+            return Some(of_job(*fenced.job));
+        }
         let body = std::mem::take(&mut operation.enqueue_mut()?.body);
         let headers = operation.transact().map(|transact| transact.headers.clone()).unwrap_or_default();
         Some(Self { body, headers })

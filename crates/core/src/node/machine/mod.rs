@@ -382,6 +382,12 @@ impl Machine {
     fn execute(&mut self, at: At, by: lock::Caller, operation: &Operation) -> Stored {
         self.check_demand(operation.effect().if_token)?;
         match operation {
+            Operation::Queue(command @ queue::Command::SubmitFenced(fenced)) => {
+                self.lock.check_fence(at, &fenced.fence)?;
+                let answer = self.queue.apply(at, command)?;
+                self.lock.apply(at, by, &lock::Command::Fence(fenced.fence.clone())).expect("its token was checked");
+                Ok(Answer::Queue(answer))
+            }
             Operation::Queue(command) => self.queue.apply(at, command).map(Answer::Queue),
             Operation::Lock(command) => self.execute_lock(at, by, command).map(Answer::Lock),
             Operation::Own(own) => self.write(at, by, own).map(Answer::Own),

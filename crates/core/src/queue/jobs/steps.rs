@@ -14,10 +14,10 @@
 //! - Steps need no timers: each look at a step compares its time with that of the entry.
 
 use serde::{Deserialize, Serialize};
-use trine_protocol::limits::{STEPS_BYTES_MAX, STEPS_MAX, TTL_MS_MAX};
+use trine_protocol::limits::{SIGNALS_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX, TTL_MS_MAX};
 use trine_protocol::queue::{
-    Header, JobPlace, JobState, JobSteps, Receipt, Signal, Signalled, StepAction, StepKind, StepLine, StepState,
-    TakeStep,
+    CALL_KEY_PREFIX, Header, JobPlace, JobState, JobSteps, Receipt, Signal, Signalled, StepAction, StepKind, StepLine,
+    StepState, TakeStep,
 };
 use trine_protocol::{Error, ErrorCode};
 use xxhash_rust::xxh3::xxh3_128;
@@ -30,9 +30,10 @@ use crate::queue::state::State;
 use crate::queue::store::timed::Row;
 use crate::queue::{Handle, Progress};
 use crate::record;
-use crate::refusal::invalid;
+use crate::refusal::{invalid, too_large};
 
-/// Bytes of the steps of all jobs in a group. A job begins only below half of this, so that begun jobs can finish.
+/// Bytes of the steps of all jobs in a group. A job begins only below half of this, so that begun jobs can finish,
+/// and the jobs that they call.
 pub const STEP_BYTES_MAX: usize = 1 << 30;
 /// What a job and each of its steps count beside names and values.
 const OVERHEAD_BYTES: usize = 128;
@@ -127,7 +128,8 @@ impl Handle<TakeStep> for State {
             match &take.action {
                 StepAction::Run(value) | StepAction::Called(value) => step.finish(value, now_ms),
                 StepAction::Call(job) => {
-                    called = self.callee(step.job.get_or_insert_with(|| job.clone()), id);
+                    called = self.callee(step.job.insert(job.clone()), id);
+                    called.map_or(Ok(()), |called| self.check_not_behind(called, id))?;
                     let look_ms = (now_ms.saturating_sub(step.since_ms) / 4).clamp(LOOK_MS.0, LOOK_MS.1);
                     (step.due_ms, step.awaited_by) = (now_ms + called.map_or(look_ms, |_| TTL_MS_MAX), token);
                 }
@@ -158,6 +160,11 @@ impl Handle<Signal> for State {
         let mut step = self.step_now(id, StepKind::Wait, &signal.name, TTL_MS_MAX);
         let before = step.state;
         if before == StepState::Waiting {
+            let signals = self.stored_steps(id).filter(|step| step.kind == StepKind::Wait);
+            let bytes = signal.value.len() + signals.map(|step| step.value.len()).sum::<usize>();
+            if bytes > SIGNALS_BYTES_MAX {
+                return Err(too_large("sum of the job's signals", bytes, SIGNALS_BYTES_MAX));
+            }
             step.finish(&signal.value, at.stamp_ms);
             self.store_steps(id, Some(step))?;
             self.wake_if_due(id);
@@ -213,8 +220,10 @@ impl State {
             _ => {
                 let (identity, fill) = (self.ledger.identity(), self.steps_fill());
                 let paid = row.filter(|row| row.identity == identity).map_or(0, |row| row.bytes);
-                let max = if row.is_some() { fill.max } else { fill.max / 2 };
-                let fill = Fill { used: fill.used - (before - paid) as u64, max, ..fill };
+                if row.is_none() && !self.unique_key(id).starts_with(CALL_KEY_PREFIX) {
+                    self.check_room_to_begin(fill)?;
+                }
+                let fill = Fill { used: fill.used - (before - paid) as u64, ..fill };
                 self.jobs.steps.ledger.check_for(self.ledger.payer(), fill, bytes - paid)?;
                 identity
             }
@@ -226,6 +235,26 @@ impl State {
         }
         self.insert_steps(id, Steps { key: key.clone(), steps, bytes, identity });
         Ok(key)
+    }
+
+    fn check_room_to_begin(&self, fill: Fill) -> Result<(), Error> {
+        let payer = self.ledger.payer();
+        let own = self.jobs.steps.ledger.of(fill.table, payer.identity());
+        if 2 * fill.used < fill.max && 2 * own <= payer.quota(own, fill) {
+            return Ok(());
+        }
+        let why = "steps fill half of the limit or quota of step_bytes, and the rest is for jobs that have begun";
+        Err(Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS))
+    }
+
+    /// Refuses to wait for a job that waits for its caller's key.
+    fn check_not_behind(&self, called: Index, caller: Index) -> Result<(), Error> {
+        let slot = self.messages[caller].slot;
+        let has_order = self.messages[called].slot == slot && self.queues[slot].policy().key_in_flight_max <= 1;
+        match self.key_of(caller).filter(|key| has_order && self.key_of(called).as_ref() == Some(key)) {
+            Some(key) => Err(invalid(format!("job {called} waits for its caller's key '{key}': give it another key"))),
+            None => Ok(()),
+        }
     }
 
     /// The key follows from the message alone, so a job has the same one after a restore from before its first step.
@@ -248,16 +277,14 @@ impl State {
     fn callee(&self, job: &JobPlace, caller: Index) -> Option<Index> {
         let (id, state) = self.find_job(&job.queue, &job.id.into()).ok()?;
         let is_free = self.jobs.callers.get(&id).is_none_or(|known| known.0 == caller);
-        (!state.has_ended() && is_free).then_some(id)
+        (id == job.id && !state.has_ended() && is_free).then_some(id)
     }
 
     /// Notes that a job has died or is leaving, for the step that waits for it.
     pub(super) fn tell_caller(&mut self, called: Index) {
         let Some(Caller(id)) = self.jobs.callers.remove(&called) else { return };
         let (now_ms, queue) = (self.jobs.now.stamp_ms, self.queues[self.messages[called].slot].name.clone());
-        let is_call = |step: &Step| {
-            step.job.as_ref().is_some_and(|job| *job.queue == *queue && self.latest_id(&queue, job.id) == called)
-        };
+        let is_call = |step: &Step| step.job.as_ref().is_some_and(|job| *job.queue == *queue && job.id == called);
         let Some(place) = self.stored_steps(id).position(is_call) else { return };
         self.jobs.steps.update(&id, |row| row.steps[place].due_ms = now_ms);
         self.wake_if_due(id);

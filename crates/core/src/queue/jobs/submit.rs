@@ -16,6 +16,8 @@
 use trine_protocol::Error;
 use trine_protocol::queue::{Enqueue, JobState, Overflow, Submit, Submitted, Unique};
 
+use trine_protocol::queue::{FencedSubmitted, SubmitFenced};
+
 use super::joins::FOR_MEMBERS_MS;
 use super::{Job, Stays};
 use crate::bugs::{self, Bug};
@@ -41,6 +43,13 @@ impl Job {
 impl Handle<Submit> for State {
     fn handle(&mut self, at: At, submit: &Submit, _: Progress) -> Result<Submitted, Error> {
         self.enqueue(at, self.first_id(at), New::Job(submit))
+    }
+}
+
+/// The group's machine presents the fence.
+impl Handle<SubmitFenced> for State {
+    fn handle(&mut self, at: At, fenced: &SubmitFenced, from: Progress) -> Result<FencedSubmitted, Error> {
+        Ok(FencedSubmitted { job: self.handle(at, &*fenced.job, from)? })
     }
 }
 

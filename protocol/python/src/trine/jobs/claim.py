@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cached_property
+from typing import Any
 
 from .. import wire
 from ..client import Caller
@@ -41,6 +43,9 @@ class Claim:
         self.is_cancelled = False
         # Set once a step has ended the attempt: the longest time until the job goes on.
         self.suspended_ms: int | None = None
+        # The task of asyncio that works on the job, and the ends of the steps that it or others run.
+        self.task: asyncio.Task[Any] | None = None
+        self.running_steps: tuple[asyncio.Future[None], ...] = ()
         # The results of members that were read, which the acknowledgement deletes.
         self.read: Sequence[Record] = ()
         # A worker sets them, in case the message has none of its own.
@@ -84,6 +89,11 @@ class Claim:
         if await await_cancel(self.caller, self.queue, self.delivery.id):
             self.is_cancelled = True
             self.hold.lose("it was cancelled")
+
+    async def store_steps(self, error: BaseException | None) -> None:
+        """Waits for the steps that go on after the function has ended, because the report would void their results."""
+        while self.running_steps and not isinstance(error, asyncio.CancelledError):
+            await asyncio.wait(self.running_steps)
 
     def note(self, refused: TrineError) -> None:
         self.is_cancelled = self.is_cancelled or refused.hint == CANCELLED

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from datetime import datetime, timezone
 from functools import cached_property, partial
@@ -173,6 +173,12 @@ class Job:
         """A step that sends a job once, waits like `sleep`, and returns that job's result. Raises `Dead` or a `NoResult` if it has none."""
         return await self._steps.call(name, called, called.result)
 
+    async def gather(self, *branches: Awaitable[Any] | Callable[[], Any], return_exceptions: bool = False) -> list[Any]:
+        """`asyncio.gather` for branches that may wait: the job is suspended once each has ended or waits. A plain task gives functions
+        without parameters, which run one after the other, each until it waits.
+        """
+        return await self._steps.gather(branches, return_exceptions)
+
     @cached_property
     def _steps(self) -> Steps:
         steps: Steps = self.__dict__.setdefault("_steps", Steps(self.claim))  # Two threads may be the first to ask.
@@ -326,11 +332,13 @@ class Job:
         A `Snooze` puts it off, and goes no further.
         """
         self.claim.hold.start(asyncio.current_task())
+        self.claim.task = self.claim.task or asyncio.current_task()
         self._bodies += ((Guard(self.claim.check_unless_settled), Processing(self.queue, self.id, self.attempt, self.headers)),)
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool | None:
         (guard, processing), self._bodies = self._bodies[-1], self._bodies[:-1]
+        await self.claim.store_steps(error)
         guard.end()
         error = put_off(self.claim, error)
         kind = type(error) if error else None

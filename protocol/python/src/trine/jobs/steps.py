@@ -1,7 +1,7 @@
 """The steps of one delivery. The cluster stores them with the job, so a later attempt goes on where this one stops.
 
-A step that has to wait ends the attempt by `Suspended`, once the other steps have stored their results. The claim remembers that, so the
-job is put off also if its function swallows the exception.
+A step that has to wait ends its branch by `Suspended`. The claim remembers that, so the job is put off also if its function swallows the
+exception. Only `gather` makes further branches that may wait: nothing tells when the other tasks of asyncio have taken their steps.
 """
 
 from __future__ import annotations
@@ -12,13 +12,16 @@ import functools
 import hashlib
 import inspect
 import json
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, NoReturn
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple, NoReturn
 
 from .. import wire
-from ..errors import NotDone, NotInFlight, QueueFull, StaleReceipt, TooLarge, Unknown
+from ..errors import NotDone, NotInFlight, QueueDraining, QueueFull, StaleReceipt, TooLarge, Unknown
 from ..guards import unguarded
+from ..hold import THREAD
+from ..placement import partition
 from ..routes import Backoff
 from ..values import Calls, Kind, encode, read, write_anyhow
 from ..values.hints import ANY
@@ -29,12 +32,14 @@ from .record import RESULT, Record
 from .sending import send
 from .state import UNFINISHED, One, no_result
 
+Wait = Callable[[Awaitable[Any]], Any]
+
 KEY_PARAMETER = "idempotency_key"
-# A job that cannot begin for lack of room comes again after this time, and leaves its worker to the jobs that free some.
+# A job that lacks room for its steps, or for a job that it calls, comes again after this time.
 FULL_MS = 5_000
-# After a step has failed beside one that waits, its exception has this long to end the attempt. Nothing tells that the task has caught it.
-UNWIND_S = 1.0
-INSIDE: contextvars.ContextVar[tuple[Steps, str] | None] = contextvars.ContextVar("trine_step", default=None)
+# How the unique key of a called job begins.
+CALL_KEY_PREFIX = "step:"
+BRANCH: contextvars.ContextVar[Branch | None] = contextvars.ContextVar("trine_branch", default=None)
 
 
 class Suspended(BaseException):
@@ -43,6 +48,10 @@ class Suspended(BaseException):
 
 class StepNotStored(Exception):
     """A step is too large, or its result has no form in JSON. The job is dead at once, because a retry would only repeat the work."""
+
+
+class _Raised(NamedTuple):
+    error: BaseException
 
 
 @functools.lru_cache(maxsize=1024)
@@ -69,70 +78,118 @@ def _value(line: wire.StepLine, kind: Kind) -> Any:
     return read(json.loads(line.value), kind) if line.value else None
 
 
+@dataclass
+class Branch:
+    """One flow of a job's function."""
+
+    steps: Steps
+    task: asyncio.Task[Any] | None
+    """The only task that may wait; None for any."""
+    inside: str = ""
+    """The step whose function runs."""
+    suspended_ms: int | None = None
+
+
 class Steps:
     def __init__(self, claim: Claim) -> None:
         self._claim = claim
         self._key = ""
         self._stored: dict[tuple[wire.StepKind, str], wire.StepLine] = {}
         self._used: set[tuple[wire.StepKind, str]] = set()
+        self._failed: dict[str, BaseException] = {}
         self._beginning = asyncio.Lock()
-        self._running = self._failures = 0
-        self._idle = asyncio.Event()
-        self._loop: asyncio.AbstractEventLoop
+        self._root = Branch(self, claim.task)
+
+    @property
+    def _branch(self) -> Branch:
+        return branch if (branch := BRANCH.get()) and branch.steps is self else self._root
 
     async def run(self, name: str, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         kind, takes_key = _describe(function)
         if line := await self._enter("Run", name):
             return _value(line, kind)
-        with self._leaving():
+        ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._claim.running_steps += (ended,)
+        try:
             with self._inside(name, takes_key) as key:
                 value = function(*args, **key | kwargs)
                 while inspect.isawaitable(value):
                     value = await value
             return await self._store(name, value, kind)
+        finally:
+            self._claim.running_steps = tuple(other for other in self._claim.running_steps if other is not ended)
+            ended.set_result(None)
 
-    def run_here(self, wait: Callable[[Awaitable[Any]], Any], name: str, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def run_here(self, wait: Wait, name: str, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """The same for a caller in a thread, whose function stays in that thread."""
         kind, takes_key = _describe(function)
         if line := wait(self._enter("Run", name)):
             return _value(line, kind)
-        with self._leaving():
-            with self._inside(name, takes_key) as key:
-                value = function(*args, **key | kwargs)
-                if inspect.isawaitable(value):
-                    value = wait(value)
-            return wait(self._store(name, value, kind))
+        with self._inside(name, takes_key) as key:
+            value = function(*args, **key | kwargs)
+            if inspect.isawaitable(value):
+                value = wait(value)
+        return wait(self._store(name, value, kind))
 
     async def wait(self, kind: wire.StepKind, name: str, action: wire.StepAction) -> Any:
         """A sleep, or the wait for a signal."""
-        if not (line := await self._enter(kind, name)):
-            with self._leaving():
-                line = (await self._take(name, action)).steps[0]
+        line = await self._enter(kind, name) or (await self._take(name, action)).steps[0]
         if line.state == "TimedOut":
             raise TimeoutError(f"job {self._claim.delivery.id} has got no signal '{name}' in time")
-        return _value(line, ANY) if line.state == "Done" else await self._suspend(line.left_ms)
+        return _value(line, ANY) if line.state == "Done" else self._suspend(line.left_ms)
 
     async def call(self, name: str, called: Prepared, kind: Kind) -> Any:
         if called.outgoing.job.unique or called.outgoing.options.get("dedup_id"):
             raise ValueError("a called job has no unique key and no dedup_id, because the step sends it once: use options(unique='')")
-        if not (line := await self._enter("Call", name)):
-            with self._leaving():
-                line = await self._call(name, called)
-        return _value(line, kind) if line.state == "Done" else await self._suspend(line.left_ms)
+        line = await self._enter("Call", name) or await self._call(name, called)
+        return _value(line, kind) if line.state == "Done" else self._suspend(line.left_ms)
+
+    async def gather(self, branches: Sequence[Any], return_exceptions: bool) -> list[Any]:
+        self._check_may_wait("gather")
+        outer = self._branch
+
+        async def run(branch: Any) -> tuple[Branch, Any]:
+            BRANCH.set(own := replace(outer, task=asyncio.current_task()))
+            try:
+                value = branch() if callable(branch) else branch
+                return own, await value if inspect.isawaitable(value) else value
+            except (Exception, Suspended) as error:  # noqa: BLE001 - `_join` raises it
+                return own, _Raised(error)
+
+        return self._join(await asyncio.gather(*map(run, branches)), return_exceptions)
+
+    def gather_here(self, branches: Sequence[Any], return_exceptions: bool) -> list[Any]:
+        """The same in a thread: one branch after the other, each until it waits."""
+
+        def run(branch: Callable[[], object]) -> tuple[Branch, Any]:
+            before = BRANCH.set(own := replace(self._branch))
+            try:
+                return own, branch()
+            except (Exception, Suspended) as error:  # noqa: BLE001 - `_join` raises it
+                return own, _Raised(error)
+            finally:
+                BRANCH.reset(before)
+
+        return self._join([run(branch) for branch in branches], return_exceptions)
+
+    def _join(self, ends: Sequence[tuple[Branch, Any]], return_exceptions: bool) -> list[Any]:
+        for _, end in ends:
+            if isinstance(end, _Raised) and isinstance(end.error, Exception) and not return_exceptions:
+                raise end.error
+        if waits := [branch.suspended_ms for branch, _ in ends if branch.suspended_ms is not None]:
+            self._suspend(min(waits))
+        return [end.error if isinstance(end, _Raised) else end for _, end in ends]
 
     async def _call(self, name: str, called: Prepared) -> wire.StepLine:
         """Follows `operations::call` of the Rust crate."""
         caller, known = self._claim.caller, self._stored.get(("Call", name))
         if not (known and known.job):
-            # The unique key covers a job that is unfinished, and the id one that has just ended.
-            key, (job, options) = f"{self._key}:{hashlib.sha256(name.encode()).hexdigest()[:32]}", called.outgoing
-            enqueue = job.enqueue._replace(options=(job.enqueue.options or wire.EnqueueOptions())._replace(dedup_id=key))
-            headers = {**options.get("headers", {}), CALLER_HEADER: f"{self._claim.delivery.id}@{self._claim.queue}"}
-            sent = await send(Partitions(caller, enqueue.queue), job._replace(enqueue=enqueue, unique=wire.Unique(key)), {"headers": headers})
-            return (await self._take(name, {"Call": wire.JobPlace(sent.queue, sent.id)})).steps[0]
+            return await self._await(name, await self._send(name, called))
         queue, shown = await One(caller, known.job.queue, known.job.id).show()
         if shown.state in UNFINISHED:
-            return (await self._take(name, {"Call": known.job})).steps[0]
+            return await self._await(name, wire.JobPlace(queue, shown.id))
+        if shown.state == "Removed" and shown.moves and shown.moves.to:
+            return await self._await(name, shown.moves.to)
         record = Record(caller, queue, shown.id)
         if (result := await record.read(RESULT)) is None:
             raise no_result(queue, shown)
@@ -140,39 +197,47 @@ class Steps:
         caller.spawn(record.remove())
         return line
 
+    async def _await(self, name: str, job: wire.JobPlace) -> wire.StepLine:
+        return (await self._take(name, {"Call": job})).steps[0]
+
+    async def _send(self, name: str, called: Prepared) -> wire.JobPlace:
+        # The unique key covers a job that is unfinished, and the id one that has just ended.
+        (job, options), claim = called.outgoing, self._claim
+        key = f"{CALL_KEY_PREFIX}{self._key}:{hashlib.sha256(name.encode()).hexdigest()[:32]}"
+        enqueue = job.enqueue._replace(options=(job.enqueue.options or wire.EnqueueOptions())._replace(dedup_id=key))
+        headers = {**options.get("headers", {}), CALLER_HEADER: f"{claim.delivery.id}@{claim.queue}"}
+        try:
+            sent = await send(Partitions(claim.caller, enqueue.queue), job._replace(enqueue=enqueue, unique=wire.Unique(key)), {"headers": headers})
+        except (QueueFull, QueueDraining):
+            # Its own queue would wait for the callers in turn.
+            if partition(enqueue.queue)[0] == partition(claim.queue)[0]:
+                raise
+            self._suspend(FULL_MS)
+        return wire.JobPlace(sent.queue, sent.id)
+
     async def _enter(self, kind: wire.StepKind, name: str) -> wire.StepLine | None:
-        """The outcome of a step. Without one, the step counts as running until the end of `_leaving`."""
+        """The outcome of a step, if it has one."""
         if not isinstance(name, str) or not 0 < len(name.encode()) <= wire.STEP_NAME_BYTES_MAX:
             raise ValueError(f"the name of a step is a text of 1 to {wire.STEP_NAME_BYTES_MAX} bytes, not {name!r:.200}")
-        if (outer := INSIDE.get()) and outer[0] is self:
-            raise RuntimeError(f"step '{name}' is inside step '{outer[1]}', which a later attempt would skip: put one after the other")
+        if outer := self._branch.inside:
+            raise RuntimeError(f"step '{name}' is inside step '{outer}', which a later attempt would skip: put one after the other")
+        if kind != "Run":
+            self._check_may_wait(f"step '{name}'")
         if not self._key:
             await self._begin()
-        if self._claim.suspended_ms is not None:
+        if self._branch.suspended_ms is not None:
             raise Suspended(name)
         if (kind, name) in self._used:
             raise ValueError(f"this job has a step '{name}' already: give each its own name, as in f'{name}:{{number}}'")
-        if (line := self._stored.get((kind, name))) is None or line.state == "Waiting":
-            self._claim.hold.check()
-            line, self._running, self._loop = None, self._running + 1, asyncio.get_running_loop()
         self._used.add((kind, name))
-        return line
+        if (line := self._stored.get((kind, name))) and line.state != "Waiting":
+            return line
+        self._claim.hold.check()
+        return None
 
-    @contextmanager
-    def _leaving(self) -> Iterator[None]:
-        """Works in any thread."""
-        try:
-            yield
-        except BaseException:
-            self._failures += 1
-            raise
-        finally:
-            self._loop.call_soon_threadsafe(self._leave)
-
-    def _leave(self) -> None:
-        self._running -= 1
-        if not self._running:
-            self._idle.set()
+    def _check_may_wait(self, what: str) -> None:
+        if self._branch.task not in (None, asyncio.current_task()) and not THREAD.get(None):
+            raise RuntimeError(f"{what} may suspend the job, and is in another task of asyncio: use `job.gather`, or the timeout of `job.wait`")
 
     async def _begin(self) -> None:
         async with self._beginning:
@@ -180,19 +245,21 @@ class Steps:
                 try:
                     begun = await self._take("", "Begin")
                 except QueueFull:
-                    await self._suspend(FULL_MS)
+                    self._suspend(FULL_MS)
                 self._key, self._stored = begun.key, {(line.kind, line.name): line for line in begun.steps}
 
     @contextmanager
     def _inside(self, name: str, takes_key: bool) -> Iterator[dict[str, Any]]:
-        before = INSIDE.set((self, name))
+        before = BRANCH.set(replace(self._branch, inside=name))
+        self._failed.pop(name, None)
         try:
             yield {KEY_PARAMETER: f"{self._key}:{name}"} if takes_key else {}
-        except BaseException:
+        except BaseException as error:
             self._used.discard(("Run", name))  # The function may try the step again.
+            self._failed[name] = error
             raise
         finally:
-            INSIDE.reset(before)
+            BRANCH.reset(before)
 
     async def _store(self, name: str, value: object, kind: Kind) -> Any:
         try:
@@ -221,12 +288,12 @@ class Steps:
                 claim.hold.check()
                 await asyncio.sleep(max(backoff.next(), error.retry_after_ms / 1000))
 
-    async def _suspend(self, for_ms: int) -> NoReturn:
-        while self._running:
-            failures = self._failures
-            self._idle.clear()
-            await self._idle.wait()
-            if self._failures > failures:
-                await asyncio.sleep(UNWIND_S)
-        self._claim.suspended_ms = for_ms  # The cluster ends the snooze when any of the steps is due.
+    def _suspend(self, for_ms: int) -> NoReturn:
+        """The cluster ends the snooze when any of the steps is due."""
+        branch = self._branch
+        if branch is self._root:
+            for name, error in self._failed.items():
+                raise RuntimeError(f"step '{name}' would run again after the wait: catch its exception inside the step") from error
+            self._claim.suspended_ms = for_ms
+        branch.suspended_ms = for_ms
         raise Suspended

@@ -135,6 +135,7 @@ class Execution:
     async def _await(self, value: Any) -> None:
         error, began_here = None, value is None
         CURRENT.set(self)
+        self._claim.task = self._task
         try:
             if began_here:
                 self._journal.begin(self._slot, lease_time())
@@ -146,6 +147,10 @@ class Execution:
         except BaseException as raised:  # noqa: BLE001 - `SystemExit` would end the event loop
             error = raised
         self._end_if_forked(error)
+        self._claim.task = None  # The task refers to this object, and so to the claim.
+        if self._claim.running_steps:
+            with suppress(asyncio.CancelledError):
+                await self._claim.store_steps(error)
         if self._layers:
             error = put_off(self._claim, error)
             # A context variable can be reset only in the context that has set it, of which this task has a copy.

@@ -1,9 +1,10 @@
 //! The steps of a job: their outcomes, what wakes the job, and that they stay with it.
 
-use trine_protocol::limits::{STEPS_BYTES_MAX, STEPS_MAX, TTL_MS_MAX};
+use trine_protocol::limits::{SIGNALS_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX, TTL_MS_MAX};
 
 use super::jobs::{unique, with_dead_letters};
 use super::*;
+use crate::ledger::{Identity, Payer, Table, Terms};
 
 impl Group {
     fn try_step(&mut self, receipt: Receipt, name: &str, action: StepAction) -> Result<JobSteps, ErrorCode> {
@@ -183,6 +184,8 @@ fn steps_move_to_the_dead_letter_queue_and_back() {
 #[test]
 fn a_job_has_bounded_steps() {
     let (mut group, receipt) = running();
+    let large = Signal::new("q", receipt.id.into(), "go", "1".repeat(SIGNALS_BYTES_MAX + 1));
+    assert_eq!(group.call(large).unwrap_err().code, ErrorCode::TooLarge);
     let half = "1".repeat(STEPS_BYTES_MAX / 2);
     group.step(receipt, "a", run(&half));
     assert_eq!(group.try_step(receipt, "b", run(&half)), Err(ErrorCode::TooLarge));
@@ -190,4 +193,33 @@ fn a_job_has_bounded_steps() {
     let mut store = |number: usize| group.execute(TakeStep::new("q", receipt, number.to_string(), run("1")).into());
     assert!((0..STEPS_MAX).all(|number| store(number).is_ok()));
     assert_eq!((store(0).is_ok(), store(STEPS_MAX).unwrap_err().code), (true, ErrorCode::TooLarge));
+}
+
+#[test]
+fn a_call_that_waits_for_its_callers_key_is_refused() {
+    let mut group = Group::default();
+    let options = Some(Box::new(EnqueueOptions { key: "k".into(), ..EnqueueOptions::default() }));
+    let message = BatchMessage { options, ..BatchMessage::new("a") };
+    group.call(EnqueueBatch::new("q", [message.clone(), message])).unwrap();
+    let receipt = group.take("q");
+    let call = StepAction::Call(JobPlace { queue: "q".into(), id: receipt.id + 1 });
+    assert_eq!(group.try_step(receipt, "b", call), Err(ErrorCode::InvalidArgument));
+}
+
+#[test]
+fn half_of_a_quota_is_for_begun_jobs_and_those_that_they_call() {
+    let mut group = Group::default();
+    let [begun, new, called] = ["a", "b", "step:c"].map(|key| {
+        group.submit("q", "a", unique(key));
+        group.take("q")
+    });
+    let shares = vec![(Table::StepBytes as u8, 2_000)];
+    let payer = Payer::from(Terms { identity: Identity::named("shop"), shares, ..Terms::default() });
+    let mut store = |receipt, name: &str, bytes| {
+        group.state.ledger().set_payer(Some(payer.clone()));
+        let stored = group.execute(TakeStep::new("q", receipt, name, run(&"1".repeat(bytes))).into());
+        stored.map(drop).map_err(|error| error.code)
+    };
+    let results = [store(begun, "a", 900), store(new, "a", 1), store(called, "a", 1), store(begun, "b", 1)];
+    assert_eq!(results, [Ok(()), Err(ErrorCode::QueueFull), Ok(()), Ok(())]);
 }
