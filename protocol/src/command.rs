@@ -348,6 +348,7 @@ commands! {
         0x024b SubmitFenced: queue -> FencedSubmitted, InSession, level 4;
         0x0249 TakeStep: queue -> JobSteps, InSession, level 4;
         0x024a Signal: queue -> Signalled, InSession, level 4;
+        0x024c PutScheduleWithin: queue -> SchedulePutWithin, InSession, level 4;
         0x0236 ChangeMessages: queue -> MessagesChanged, InSession, level 4;
     }
     // The same for locks.

@@ -88,6 +88,7 @@ limits! {
     ATTRIBUTES_MAX: usize = 128, "Attributes of a queue; above it `InvalidArgument`.";
     ATTRIBUTES_BYTES_MAX: usize = 48 * 1024, "Bytes of all names and values of a queue's attributes; above it `TooLarge`. They share a record on disk.";
     MOVES_KEPT_MAX: usize = 10, "Moves that a queue remembers; the oldest are dropped.";
+    BACK_OFF_MS_MAX: u32 = 3_888_000_000, "Longest back-off, or delay of a nack, in milliseconds, 45 days; above it `InvalidArgument`. More than 12 hours need feature level 4.";
     RATE_COUNT_MAX: u32 = 100_000, "Deliveries in one period of a rate; above it `InvalidArgument`.";
     RATE_PERIOD_MS_MIN: u32 = 1_000, "Shortest period of a rate in milliseconds; below it `InvalidArgument`. A leader looks at its timers each 20 ms.";
     RATE_PERIOD_MS_MAX: u32 = 2_678_400_000, "Longest period of a rate in milliseconds, 31 days; above it `InvalidArgument`.";
@@ -96,6 +97,7 @@ limits! {
     CRON_BYTES_MAX: usize = 256, "Bytes of a cron expression, and of the name of a time zone; above it `TooLarge`.";
     EVERY_MS_MIN: u64 = 100, "Shortest interval of a schedule in milliseconds; below it `InvalidArgument`.";
     SCHEDULE_LATE_MS: u64 = 5_000, "Milliseconds without a leader after which the fire times of a schedule count as missed. Longer than a failover.";
+    SCHEDULE_DATE_MS_MAX: u64 = 32_503_680_000_000, "Latest start or end of a schedule in milliseconds since 1970, the year 3000; above it `InvalidArgument`.";
     SCHEDULES_LISTED_MAX: usize = 1_000, "Schedules in one answer to a listing.";
     CREDIT_MAX: u32 = 4_096, "Deliveries that a subscription may have outstanding; above it `InvalidArgument`.";
     SUBSCRIPTIONS_MAX: usize = 64, "Subscriptions per connection; above it `TooLarge`.";

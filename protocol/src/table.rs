@@ -200,7 +200,7 @@ macro_rules! settings {
             }
 
             /// The feature level of its row.
-            pub(super) fn level(&self) -> u32 {
+            fn level_of_row(&self) -> u32 {
                 match self { $(Self::$case(_) => $level,)* _ => 1 }
             }
         }

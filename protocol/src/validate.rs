@@ -112,14 +112,14 @@ pub(crate) fn options(options: &EnqueueOptions) -> Result<(), Error> {
 fn back_off(back_off: &BackOff) -> Result<(), Error> {
     match *back_off {
         BackOff::None => Ok(()),
-        BackOff::Fixed { ms } => in_range("ms", ms, 0, VISIBILITY_MS_MAX),
+        BackOff::Fixed { ms } => in_range("ms", ms, 0, BACK_OFF_MS_MAX),
         BackOff::Linear { step_ms, max_ms } => {
-            in_range("step_ms", step_ms, 0, VISIBILITY_MS_MAX)?;
-            in_range("max_ms", max_ms, 0, VISIBILITY_MS_MAX)
+            in_range("step_ms", step_ms, 0, BACK_OFF_MS_MAX)?;
+            in_range("max_ms", max_ms, 0, BACK_OFF_MS_MAX)
         }
         BackOff::Exponential { first_ms, max_ms, jitter_percent } => {
-            in_range("first_ms", first_ms, 0, VISIBILITY_MS_MAX)?;
-            in_range("max_ms", max_ms, 0, VISIBILITY_MS_MAX)?;
+            in_range("first_ms", first_ms, 0, BACK_OFF_MS_MAX)?;
+            in_range("max_ms", max_ms, 0, BACK_OFF_MS_MAX)?;
             in_range("jitter_percent", jitter_percent, 0, 100)
         }
     }

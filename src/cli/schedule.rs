@@ -10,8 +10,10 @@ use trine_core::queue::Calendar;
 use trine_protocol::Error;
 use trine_protocol::client::Client;
 use trine_protocol::limits::{EVERY_MS_MIN, TTL_MS_MAX};
-use trine_protocol::operations::Scheduled;
-use trine_protocol::queue::{CatchUp, Header, Runs, Schedule, ScheduleChange, ScheduleLine, ScheduleShown, Timing};
+use trine_protocol::operations::{self, Scheduled};
+use trine_protocol::queue::{
+    CatchUp, Header, PutSchedule, Runs, Schedule, ScheduleChange, ScheduleLine, ScheduleShown, ScheduleWindow, Timing,
+};
 
 use crate::text::missing;
 use crate::text::printable::escaped;
@@ -72,6 +74,15 @@ pub(super) struct PutArgs {
     /// The time zone of the expression, such as Europe/Berlin; by default UTC.
     #[arg(long, value_name = "ZONE", conflicts_with = "every")]
     tz: Option<String>,
+    /// No fire time is before this one, such as 2030-01-01T00:00:00Z.
+    #[arg(long, value_name = "DATE", value_parser = date_ms)]
+    start: Option<u64>,
+    /// No fire time is after this one, such as 2030-12-31T23:59:59+01:00.
+    #[arg(long, value_name = "DATE", value_parser = date_ms)]
+    end: Option<u64>,
+    /// Delay each message by up to this time, so that schedules with one fire time do not all start together.
+    #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(0..=TTL_MS_MAX))]
+    jitter: Option<u64>,
     /// The queue that gets the messages.
     #[arg(long)]
     queue: String,
@@ -99,6 +110,12 @@ pub(super) struct PutArgs {
     client: ClientArgs,
 }
 
+fn date_ms(text: &str) -> Result<u64, String> {
+    let ms = text.parse::<Timestamp>().ok().and_then(|at| u64::try_from(at.as_millisecond()).ok());
+    let wrong = || format!("'{text}' is not a date after 1970 with its time and offset, such as 2030-01-01T00:00:00Z");
+    ms.filter(|ms| *ms > 0).ok_or_else(wrong)
+}
+
 impl PutArgs {
     async fn run(self) -> Result<Exit, Failure> {
         let Self { name, queue, client, .. } = &self;
@@ -113,8 +130,11 @@ impl PutArgs {
             skip_if_unfinished: self.skip_if_unfinished,
             source: self.source.clone(),
         };
+        let put = PutSchedule { queue: queue.clone(), schedule: name.clone(), definition: Box::new(definition) };
+        let window = ScheduleWindow::new(self.start.unwrap_or(0), self.end.unwrap_or(0), self.jitter.unwrap_or(0));
         let connected = client.connect().await?;
-        let Scheduled { put, moved_from } = connected.put_schedule(name, queue, definition).await?;
+        let Scheduled { put, moved_from } =
+            operations::put_schedule_within(&connected, connected.ring().groups(), &put, window).await?;
         let (status, mut text) = match (moved_from.is_empty(), put.made, put.changed) {
             (false, ..) => ("moved", format!("moved {name} from queue {} to {queue}", moved_from.join(", "))),
             (_, true, _) => ("created", format!("created {name}")),
@@ -200,29 +220,35 @@ fn fire_time(timing: &Timing, ms: u64) -> Option<String> {
 fn next_text(line: &ScheduleLine) -> String {
     match fire_time(&line.timing, line.next_ms) {
         _ if line.paused => "paused".to_owned(),
+        _ if line.runs.ended => "ended".to_owned(),
         Some(next) => format!("next {next}"),
         None => "no next instant yet".to_owned(),
     }
 }
 
-fn when(timing: &Timing) -> String {
-    match timing.every_ms {
+fn when(ScheduleLine { timing, window, .. }: &ScheduleLine) -> String {
+    let mut text = match timing.every_ms {
         0 => format!("{} {}", timing.cron, timing.zone).trim_end().to_owned(),
         every_ms => format!("every {}", duration::text_of(every_ms)),
-    }
+    };
+    let ScheduleWindow { start_ms, end_ms, jitter_ms, .. } = window.unwrap_or_default();
+    text.extend(fire_time(timing, start_ms).map(|start| format!(" from {start}")));
+    text.extend(fire_time(timing, end_ms).map(|end| format!(" until {end}")));
+    text.extend((jitter_ms > 0).then(|| format!(" with jitter {}", duration::text_of(jitter_ms))));
+    text
 }
 
 /// The list for a terminal.
 fn table(lines: &[ScheduleLine]) -> String {
     let row = |line: &ScheduleLine| {
-        let ScheduleLine { schedule, queue, timing, runs, .. } = line;
+        let ScheduleLine { schedule, queue, runs, .. } = line;
         let next = next_text(line).trim_start_matches("next ").to_owned();
         let mut past = format!("{} sent", runs.sent);
         for (count, what) in [(runs.skipped, "skipped"), (runs.missed, "missed")] {
             past.extend((count > 0).then(|| format!(", {count} {what}")));
         }
         past.extend((!runs.trouble.is_empty()).then(|| format!(", REFUSED: {}", runs.trouble)));
-        [schedule.clone(), queue.clone(), when(timing), next, past]
+        [schedule.clone(), queue.clone(), when(line), next, past]
     };
     layout::headed(["SCHEDULE", "QUEUE", "WHEN", "NEXT", "RUNS"], lines.iter().map(row))
 }
@@ -235,20 +261,22 @@ fn line_text(line: &ScheduleLine) -> String {
     words.extend((!source.is_empty()).then(|| format!("from {source}")));
     words.extend((!runs.trouble.is_empty()).then(|| format!("REFUSED: {}", runs.trouble)));
     if is_for_people() {
-        words.insert(0, format!("{schedule} sends to {queue}: {}", when(timing)));
+        words.insert(0, format!("{schedule} sends to {queue}: {}", when(line)));
         return words.iter().map(|line| escaped(line)).collect::<Vec<_>>().join("\n");
     }
-    [schedule.as_str(), queue.as_str(), when(timing).as_str(), words.join(", ").as_str()].map(escaped).join("\t")
+    [schedule.as_str(), queue.as_str(), when(line).as_str(), words.join(", ").as_str()].map(escaped).join("\t")
 }
 
 fn line_json(line: &ScheduleLine) -> Value {
     let ScheduleLine { schedule, queue, timing, source, paused, next_ms, runs, .. } = line;
-    let Runs { last_ms, last_id, sent, skipped, missed, trouble } = runs;
+    let Runs { last_ms, last_id, sent, skipped, missed, trouble, ended } = runs;
+    let ScheduleWindow { start_ms, end_ms, jitter_ms, .. } = line.window.unwrap_or_default();
     json!({
         "schedule": schedule, "queue": queue, "cron": timing.cron, "zone": timing.zone, "every_ms": timing.every_ms,
         "source": source, "paused": paused, "next": fire_time(timing, *next_ms), "next_ms": next_ms,
         "last": fire_time(timing, *last_ms), "last_ms": last_ms, "last_id": last_id,
         "sent": sent, "skipped": skipped, "missed": missed, "trouble": trouble,
+        "start_ms": start_ms, "end_ms": end_ms, "jitter_ms": jitter_ms, "ended": ended,
     })
 }
 

@@ -117,6 +117,31 @@ async fn a_join_takes_its_members_from_a_pipe() {
 }
 
 #[tokio::test]
+async fn again_a_burst_a_back_off_of_days_and_the_end_of_a_schedule_have_flags() {
+    let node = Real::start().await;
+    node.ok("queue declare q --rate 1/h --burst 2 --back-off 1d:30d").await;
+    assert!(node.ok("queue show q").await.ends_with("\nrate 1/h, limit-by queue, burst 2"));
+    let push = "queue push q m --unique k --again --header a=b";
+    let (first, receipt) = (node.ok(push).await, node.pull("q").await);
+    let second = node.ok(push).await;
+    assert!(second != first && node.ok(push).await == second);
+    assert!(node.ok(&format!("queue state q {second}")).await.contains(&format!("when job {first} ")));
+    node.ok(&format!("queue ack q {receipt}")).await;
+    let nack = format!("queue nack q {} --delay 30d", node.pull("q").await);
+    assert_eq!(node.ok(&nack).await, format!("returned {second}, delayed"));
+
+    let put = "schedule put s @daily --queue r --jitter 5m";
+    let created = node.ok(&format!("{put} --start 2090-01-01T00:00:00Z")).await;
+    assert_eq!(created, "created s, next 2090-01-01T00:00:00+00:00");
+    assert_eq!(node.ok(&format!("{put} --end 2020-01-01T01:00:00+01:00")).await, "changed s, ended");
+    let listed = async || Some(node.ok("schedule ls").await).filter(|line| line.contains("\tended"));
+    let line = trine_testkit::wait::until("the end", trine_testkit::wait::PATIENCE, listed).await;
+    assert!(line.contains("@daily until 2020-01-01T00:00:00+00:00 with jitter 5m"), "{line}");
+    let wrong = node.trine(&format!("{put} --end tomorrow")).await;
+    assert!(wrong.code == USAGE && wrong.errors.contains("such as 2030-01-01T00:00:00Z"), "{wrong:?}");
+}
+
+#[tokio::test]
 async fn limits_are_declared_changed_and_explained_and_go_with_their_queue() {
     let node = Real::start().await;
     let declare = "queue declare mail --rate 1/h --in-flight-max 2 --limit-by key --dead-max-age 7d";

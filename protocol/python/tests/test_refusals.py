@@ -53,7 +53,7 @@ def samples(tag: str) -> list[Any]:
     put, release, renew = wire.Put(k, b"v", content_type="t"), wire.Release(lock, "c", 1, b"left", [f"{tag}m"]), wire.Renew(lock, "c", 1, 1)
     weights, small = [wire.TenantWeight("tenant", 1)], wire.Enqueue(q, b"m")
     header, keyed = wire.Header("name", ""), wire.EnqueueOptions(1, "key", "tenant", 1)
-    numbers = "MaxDeliveries VisibilityMs MessagesMax BytesMax AgeMsMax DedupWindowMs AgeingMs KeyInFlightMax InFlightMax DeadMsMax"
+    numbers = "MaxDeliveries VisibilityMs MessagesMax BytesMax AgeMsMax DedupWindowMs AgeingMs KeyInFlightMax InFlightMax DeadMsMax Burst"
     settings: list[wire.Setting] = [{case: 1} for case in numbers.split()]
     settings += [{"Rate": wire.Rate(1, 1000)}, {"Weight": weights[0]}, {"Weights": weights}, {"BackOff": {"Fixed": (1,)}}, {"Fair": True}]
     return [
@@ -68,6 +68,7 @@ def samples(tag: str) -> list[Any]:
         wire.Hold(q, "Key", "key", 1),
         wire.DeleteQueue(q),
         wire.PutSchedule(q, "s", wire.Schedule(wire.Timing(every_ms=LONG_MS), b"m", [header], keyed, 1, source="s")),
+        wire.PutScheduleWithin(wire.PutSchedule(q, "s", wire.Schedule(wire.Timing(every_ms=LONG_MS), b"m")), wire.ScheduleWindow(2, 3, 1)),
         wire.ChangeSchedule(q, "s", "Pause"),
         wire.ShowSchedule(q, "s"),
         wire.ListSchedules(0, "s", q, "s", q),
@@ -118,6 +119,7 @@ def samples(tag: str) -> list[Any]:
 
 # The number of groups belongs to a cluster; the memory has no reentries and no sessions; `seen=0` waits; only nodes read cron; a fence takes any issued token.
 NOT_COMPARED = {("group",), ("reenter",), ("through_session",), ("seen",), ("fence", "token"), ("definition", "timing", "cron")}
+NOT_COMPARED |= {("put", "definition", "timing", "cron")}
 
 
 def parts(value: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
@@ -312,8 +314,8 @@ class SameRefusals(OnNodes):
                 if path == ("wait_ms",) and isinstance(request, wire.Dequeue):
                     await t.queue(f"{tag}q").send("so that nobody waits")
                 outcomes.append((await outcome(t, request))[0])
-                if isinstance(request, wire.PutSchedule):
-                    await outcome(t, wire.ChangeSchedule(request.queue, request.schedule, "Remove"))
+                if isinstance(put := getattr(request, "put", request), wire.PutSchedule):
+                    await outcome(t, wire.ChangeSchedule(put.queue, put.schedule, "Remove"))
             seen.add(str(outcomes[1]))
             if outcomes[0] != outcomes[1]:
                 differences.append(f"{type(request).__name__} {path} = {make(dict(parts(good))[path])!r:.60}: {outcomes}")

@@ -69,6 +69,28 @@ class WithSchedules(WithWorker):
 
 
 class Schedules(WithSchedules):
+    async def test_a_worker_sees_its_start_end_and_jitter_as_unchanged(self) -> None:
+        t = trine.Trine(self.new().caller, self.tag)
+        start, end = datetime(2090, 1, 1, tzinfo=timezone.utc), datetime(2099, 1, 1, tzinfo=timezone.utc)
+        t.cron(OLD, start=start, end=end, jitter=90, queue=self.queue.name, name=f"{self.tag}s")(lambda: None)
+        await self.start(t)
+        await self.more_rounds()
+        self.assertEqual(self.events.count("schedule put"), 1)
+        (line,) = await t.schedules.list(f"{self.tag}s")
+        self.assertEqual((line.window, line.runs.ended), ((start.timestamp() * 1000, end.timestamp() * 1000, 90_000), False))
+
+    async def test_a_schedule_ends_and_a_put_without_an_end_lets_it_go_on(self) -> None:
+        schedules, name, message, past = self.t.schedules, f"{self.tag}s", self.queue.prepare(""), datetime(2020, 1, 1, tzinfo=timezone.utc)
+        self.assertEqual([await schedules.put(name, message, OLD, end=past) for _ in range(2)], [True, False])
+        self.assertTrue((await schedules.show(name)).line.runs.ended)
+        self.assertTrue(await schedules.put(name, message, OLD))
+        line = (await schedules.show(name)).line
+        self.assertEqual((line.window, line.runs.ended), (None, False))
+        with self.assertRaisesRegex(errors.InvalidArgument, "ends before its start"):
+            await schedules.put(name, message, OLD, start=past.replace(year=2021), end=past)
+        with self.assertRaisesRegex(ValueError, "has no time zone"):
+            await schedules.put(name, message, OLD, end=past.replace(tzinfo=None))
+
     async def test_a_key_of_another_partition_is_refused(self) -> None:
         await self.queue.declare(partitions=3)
         with self.assertRaisesRegex(errors.InvalidArgument, f"belongs to '{self.queue.name}#2'"):

@@ -17,6 +17,7 @@ import trine.sync
 import trine.testing
 from trine import errors, wire
 from trine.jobs import batches, joins
+from trine.jobs.limits import Limits
 from trine.jobs.record import RESULT
 from trine.worker import Worker
 
@@ -55,6 +56,62 @@ class WithWorker(OnMemory):
 
 
 class Verbs(WithWorker):
+    async def test_sends_with_again_give_one_more_run_after_the_holder(self) -> None:
+        queue = self.queue
+        await queue.declare(partitions=2)
+        first, early = [await queue.send(body, unique="k", again=True) for body in "ab"]
+        self.assertEqual((early.duplicate, early.id), (True, first.id))
+        job = await taken(queue)
+        second, third = await queue.send_many(["c", "d"], unique="k", again=True, headers={"h": "v"})
+        self.assertEqual((second.duplicate, third.duplicate, third.id), (False, True, second.id))
+        with self.assertRaises(errors.UniqueHeld):
+            await queue.run_now(second)
+        await job.nack(delay=0)
+        job = await taken(queue)
+        self.assertEqual((job.body, (await queue.state(second)).state), (b"a", "Delayed"))
+        await job.reject("it fails")
+        job = await taken(queue)
+        self.assertEqual((job.body, job.headers["h"]), (b"c", "v"))
+        await job.ack()
+        self.assertIsNone(await queue.get(wait=0))
+        with self.assertRaisesRegex(ValueError, "add `unique`"):
+            await queue.send("", again=True)
+        with self.assertRaisesRegex(errors.InvalidArgument, "leave again out"):
+            await queue.join("", [], unique="k", again=True)
+
+    async def test_a_task_runs_again_with_the_last_edit_of_its_run(self) -> None:
+        seen: list[str] = []
+
+        @self.t.task(queue=self.queue.name, unique="page:{page}", replace=True, again=True)
+        async def index(page: int, text: str) -> None:
+            for edit in "bcd" if text == "a" else "":
+                await index.send(page, edit)
+            await asyncio.sleep(0)
+            seen.append(text)
+
+        await index.send(1, "a")
+        await self.outcomes(self.work(), 2)
+        self.assertEqual((seen, (await index.state(index.unique_key(1, ""))).state), (["a", "d"], "Gone"))
+
+    async def test_a_burst_goes_at_once_for_each_tenant(self) -> None:
+        queue = self.queue
+        await queue.declare(rate="1/h", burst=3, limit_by="tenant")
+        for tenant in "xy":
+            await queue.send_many([tenant] * 5, tenant=tenant)
+        self.assertEqual(sorted([(await taken(queue)).body for _ in range(6)]), [b"x"] * 3 + [b"y"] * 3)
+        self.assertIsNone(await queue.get(wait=0))
+
+    async def test_a_back_off_lasts_for_days(self) -> None:
+        queue, day = self.queue, 24 * HOUR
+        await queue.declare(back_off=30 * day)
+        for options, delay, days in ({}, None, 30), ({"back_off": 20 * day}, None, 20), ({}, 45 * day, 45):
+            sent = await queue.send("m", **options)  # type: ignore[arg-type]
+            await (await taken(queue)).nack(delay=delay)
+            message = (await self.t.call(wire.ShowJob(queue.name, {"Id": sent.id}))).message
+            self.assertEqual(message and round(message.due_in_ms / 1000 / day), days)
+        with self.assertRaisesRegex(errors.InvalidArgument, "3888000000"):
+            await queue.send("m", back_off=46 * day)
+
     async def test_a_unique_key_is_held_until_its_job_is_done(self) -> None:
         queue = self.queue
         first, second = [await queue.send(body, unique="k") for body in "ab"]
@@ -293,7 +350,7 @@ class Verbs(WithWorker):
             await queue.declare(partitions=partitions)
         await queue.amend(in_flight_max=5)
         for number in range(4):
-            self.assertEqual((await self.t.call(wire.ShowQueue(f"{queue.name}#{number}"))).limits, ((1, 1000 * HOUR), 5, "Key", 0))
+            self.assertEqual((await self.t.call(wire.ShowQueue(f"{queue.name}#{number}"))).limits, ((1, 1000 * HOUR), 5, "Key", 0, 0))
         await queue.hold(HOUR, key="held")
         await queue.send("x", key="held")
         await queue.send_many(range(4), key="k")
@@ -426,7 +483,26 @@ class Verbs(WithWorker):
 
 @needs_nodes
 class VerbsOnNodes(OnNodes, Verbs):
-    pass
+    async def test_a_worker_gives_a_message_without_limits_a_back_off_of_days(self) -> None:
+        sent, limits = await self.queue.send("m"), Limits.of({"back_off": 48 * HOUR})
+        self.assertEqual(await limits.after(self.t.caller, self.queue.name, sent.id, 1), (False, 48_000 * HOUR))
+
+    async def test_an_edit_with_again_follows_a_job_that_sleeps(self) -> None:
+        seen: list[str] = []
+
+        @self.t.task(queue=self.queue.name, unique="page", replace=True, again=True)
+        async def index(job: trine.Job, text: str) -> None:
+            if text == "a":
+                await job.sleep("pause", HOUR)
+            seen.append(text)
+
+        first, worker = await index.send("a"), self.work()
+        await self.outcomes(worker, 1)
+        second, third = await index.send("b"), await index.send("c")
+        self.assertEqual((third.replaced, (await index.state(third)).state), (second.id, "Delayed"))
+        await index.run_now(first)
+        await until(lambda: len(seen) == 2)
+        self.assertEqual(seen, ["a", "c"])
 
 
 class WithRefusals(unittest.IsolatedAsyncioTestCase):

@@ -59,7 +59,10 @@ pub use manage::{
 };
 pub use messages::{Executed, Queue, Received, Sent, execute, plain};
 pub use queries::{AnyCause, Explanation, Page, cause_name, explain, list, peek, show};
-pub use schedules::{Scheduled, change_schedule, put_schedule, run_schedule, schedule_page, schedules, show_schedule};
+pub use schedules::{
+    Scheduled, change_schedule, put_schedule, put_schedule_within, run_schedule, schedule_page, schedules,
+    show_schedule,
+};
 pub use search::{Changed, Cursor, History, Searched, change, history, search};
 pub use workers::{CALLED_MS, CALLER_HEADER, Retries, call, fail, signal, step};
 

@@ -7,8 +7,8 @@ use super::{Call, Queue, Sent, ask};
 use crate::error::{Error, ErrorCode};
 use crate::limits::SCHEDULES_LISTED_MAX;
 use crate::queue::{
-    ChangeSchedule, ListSchedules, PutSchedule, ScheduleChange, ScheduleLine, SchedulePut, ScheduleShown, Schedules,
-    ShowSchedule,
+    ChangeSchedule, ListSchedules, PutSchedule, PutScheduleWithin, ScheduleChange, ScheduleLine, SchedulePut,
+    ScheduleShown, ScheduleWindow, Schedules, ShowSchedule,
 };
 
 /// The queues that the error for an ambiguous name lists.
@@ -83,12 +83,29 @@ async fn queue_of(node: &dyn Call, groups: u32, name: &str, queue: Option<&str>)
 /// # Errors
 /// Those of `PutSchedule`; `OutcomeUnknown` if the schedule is put and its old queue may still have it.
 pub async fn put_schedule(node: &dyn Call, groups: u32, put: &PutSchedule) -> Result<Scheduled, Error> {
+    put_schedule_within(node, groups, put, ScheduleWindow::default()).await
+}
+
+/// The same with a start, an end or jitter, which need feature level 4.
+///
+/// # Errors
+/// Those of [`put_schedule`].
+pub async fn put_schedule_within(
+    node: &dyn Call,
+    groups: u32,
+    put: &PutSchedule,
+    window: ScheduleWindow,
+) -> Result<Scheduled, Error> {
     let mut others = match named(node, groups, &put.schedule).await {
         Err(error) if error.code == ErrorCode::Forbidden => Vec::new(),
         lines => lines?,
     };
     others.retain(|line| line.queue != put.queue && line.source == put.definition.source && !line.foreign);
-    let mut scheduled = Scheduled { put: ask(node, put.clone()).await?, moved_from: Vec::new() };
+    let answer = match window.is_open() {
+        true => ask(node, put.clone()).await?,
+        false => ask(node, PutScheduleWithin::new(put.clone(), window)).await?.put,
+    };
+    let mut scheduled = Scheduled { put: answer, moved_from: Vec::new() };
     for ScheduleLine { queue, paused, .. } in others {
         let change =
             |queue: &str, change| ChangeSchedule { queue: queue.into(), schedule: put.schedule.clone(), change };

@@ -157,6 +157,7 @@ specs! {
         needs: [On(QueueManage, queue)],
         place: Names,
         effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
+        level: policy.back_off.level(),
     }
     Undeclare { queue } {
         check: [name("queue", queue)],

@@ -184,7 +184,13 @@ impl BatchMessage {
         options.as_deref().map_or(Ok(()), validate::options)?;
         let Some(BatchJob { unique, keep_ms, join, member }) = job.as_deref() else { return Ok(()) };
         validate::in_range("keep_ms", *keep_ms, 0, TTL_MS_MAX)?;
-        super::job::check_parts(options.as_deref(), unique.as_ref(), join.as_ref(), member.as_ref())
+        super::job::check_parts(options.as_deref(), headers, unique.as_ref(), join.as_ref(), member.as_ref())
+    }
+
+    fn level(&self) -> u32 {
+        let unique = self.job.as_ref().and_then(|job| job.unique.as_ref());
+        let is_new = self.has_moved() || super::job::runs_again(unique, &self.headers);
+        if is_new { 4 } else { self.options.as_deref().map_or(1, EnqueueOptions::level) }
     }
 }
 
@@ -299,7 +305,7 @@ specs! {
             has_spans: messages.iter().filter_map(|message| message.options.as_deref()).any(EnqueueOptions::has_spans),
             ..Effect::NONE
         },
-        level: if messages.iter().any(BatchMessage::has_moved) { 4 } else { 1 },
+        level: messages.iter().map(BatchMessage::level).fold(1, u32::max),
     }
     AckBatch { queue, receipts, atomic, if_token, in_time } {
         check: [

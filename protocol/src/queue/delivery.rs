@@ -67,7 +67,7 @@ pub struct Nack {
     pub queue: String,
     /// The delivery.
     pub receipt: Receipt,
-    /// Milliseconds of log time until the next delivery, 0 to [`crate::limits::VISIBILITY_MS_MAX`]; nil for the
+    /// Milliseconds of log time until the next delivery, 0 to [`crate::limits::BACK_OFF_MS_MAX`]; nil for the
     /// back-off of the message or its queue.
     #[serde(default)]
     pub delay_ms: Option<u32>,
@@ -148,12 +148,13 @@ specs! {
         check: [
             name("queue", queue),
             validate::if_token(if_token.as_ref()),
-            in_range("delay_ms", delay_ms.unwrap_or(0), 0, VISIBILITY_MS_MAX),
+            in_range("delay_ms", delay_ms.unwrap_or(0), 0, BACK_OFF_MS_MAX),
             at_most("reason", reason.len(), REASON_BYTES_MAX),
         ],
         needs: [On(QueueTake, queue), if_token],
         place: Names,
         effect: Effect { if_token: if_token.as_ref(), settles: Settles::One(*receipt), ..Effect::NONE },
+        level: super::policy::level_of_wait(delay_ms.unwrap_or(0)),
     }
     AckMany { queue, receipts, if_token } {
         check: [

@@ -102,5 +102,6 @@ specs! {
         ],
         place: Names,
         effect: Effect { settles: settles(ack.as_ref()), ..enqueue.as_ref().map_or(Effect::NONE, Spec::effect) },
+        level: enqueue.as_ref().map_or(1, Spec::level),
     }
 }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::error::Error;
 use crate::limits::{JOIN_MEMBERS_MAX, TTL_MS_MAX, UNIQUE_KEY_BYTES_MAX};
-use crate::spec::specs;
+use crate::spec::{Spec, specs};
 use crate::validate::{self, holds};
 
 /// An [`Enqueue`] whose message may be unique, wait for a join, or be a member of one. Needs feature level 3.
@@ -43,6 +43,10 @@ pub struct Submit {
 }
 
 /// A key that one job of a queue holds until it is done, dead or cancelled.
+///
+/// From feature level 4, a job with the header `trine:again` is no duplicate of a holder that has been delivered. It is
+/// stored, and is delayed until the holder has ended. Until then, later jobs with the key are its duplicates, or replace
+/// it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unique {
     /// 1 to [`crate::limits::UNIQUE_KEY_BYTES_MAX`] bytes.
@@ -250,7 +254,7 @@ pub struct JobCancelled {
 /// Makes a delayed or dead job ready now, also a join whose members are not done. Leaves a waiting or running job as it
 /// is. Needs feature level 3.
 ///
-/// Errors: `NoSuchJob`; `UniqueHeld`; `QueuePartitioned`.
+/// Errors: `NoSuchJob`; `UniqueHeld` if another job holds its unique key; `QueuePartitioned`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunJob {
     /// Name of the queue.
@@ -390,7 +394,31 @@ fn unique_key(key: &str) -> Result<(), Error> {
     validate::at_most("the unique key", key.len(), UNIQUE_KEY_BYTES_MAX)
 }
 
+impl Header {
+    /// Lets a [`Unique`] job run once more after a holder that has begun, whatever its value. Needs feature level 4.
+    // A header, because programs fill in `Unique` and each struct around it, so that none can get a field.
+    pub const AGAIN: &str = "trine:again";
+}
+
+/// Whether a job follows a holder of its unique key that has begun.
+pub(super) fn runs_again(unique: Option<&Unique>, headers: &[Header]) -> bool {
+    unique.is_some() && Header::find(headers, Header::AGAIN).is_some()
+}
+
 impl Submit {
+    /// The same unique job, which runs once more if the holder of its key has begun. Needs feature level 4.
+    pub fn again(mut self) -> Self {
+        if Header::find(&self.headers, Header::AGAIN).is_none() {
+            self.headers.push(Header::new(Header::AGAIN, "1"));
+        }
+        self
+    }
+
+    /// Whether it is unique, and has the header of [`Submit::again`].
+    pub fn runs_again(&self) -> bool {
+        runs_again(self.unique.as_ref(), &self.headers)
+    }
+
     /// A job with this message and no other option.
     pub fn new(enqueue: Enqueue) -> Self {
         Self { enqueue, ..Self::default() }
@@ -416,6 +444,7 @@ impl Submit {
 
 pub(super) fn check_parts(
     options: Option<&EnqueueOptions>,
+    headers: &[Header],
     unique: Option<&Unique>,
     join: Option<&Join>,
     member: Option<&Member>,
@@ -428,6 +457,7 @@ pub(super) fn check_parts(
     }
     if let Some(join) = join {
         validate::in_range("members", join.members, 0, JOIN_MEMBERS_MAX)?;
+        holds(!runs_again(unique, headers), "a join cannot follow a running job: leave again out")?;
         let is_delayed = options.is_some_and(|options| options.delay_ms > 0 || options.at_ms > 0);
         holds(!is_delayed, "a join waits for its members, and not for a time: delay the members")?;
     }
@@ -446,11 +476,12 @@ specs! {
             validate::headers(headers),
             if_delivery.as_ref().map_or(Ok(()), |of| name("if_delivery.queue", &of.queue)),
             in_range("keep_ms", *keep_ms, 0, TTL_MS_MAX),
-            check_parts(enqueue.options.as_deref(), unique.as_ref(), join.as_ref(), member.as_ref()),
+            check_parts(enqueue.options.as_deref(), headers, unique.as_ref(), join.as_ref(), member.as_ref()),
         ],
         needs: [enqueue, if_delivery.as_ref(), member.as_ref().map(|member| On(QueueSend, &member.queue))],
         place: Names,
         effect: Effect { payload_bytes: enqueue.body.len() + Header::bytes(headers), ..enqueue.effect() },
+        level: if runs_again(unique.as_ref(), headers) { 4 } else { Spec::level(enqueue) },
     }
     ShowJob { queue, job, wait_ms, as_consumer } {
         check: [name("queue", queue), job.check(), in_range("wait_ms", *wait_ms, 0, WAIT_MS_MAX)],

@@ -287,6 +287,10 @@ impl EnqueueOptions {
     fn has_spans(&self) -> bool {
         self.delay_ms > 0 || self.ttl_ms > 0 || self.at_ms > 0 || !self.dedup_id.is_empty()
     }
+
+    fn level(&self) -> u32 {
+        self.back_off.map_or(1, BackOff::level)
+    }
 }
 
 impl AckWhich {
@@ -322,6 +326,7 @@ specs! {
             has_spans: options.as_deref().is_some_and(EnqueueOptions::has_spans),
             ..Effect::NONE
         },
+        level: options.as_deref().map_or(1, EnqueueOptions::level),
     }
     Dequeue { queue, visibility_ms, count_max, wait_ms, consumer } {
         check: [

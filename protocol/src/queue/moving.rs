@@ -173,7 +173,9 @@ impl Request {
             Self::SubmitFenced(fenced) => drop(&mut fenced.job.headers),
             Self::Transact(transact) => drop(&mut transact.headers),
             Self::EnqueueBatch(batch) => batch.messages.iter_mut().for_each(|message| drop(&mut message.headers)),
-            Self::PutSchedule(put) => drop(&mut put.definition.headers),
+            Self::PutSchedule(put) | Self::PutScheduleWithin(super::PutScheduleWithin { put, .. }) => {
+                drop(&mut put.definition.headers)
+            }
             _ => {}
         }
     }

@@ -52,7 +52,7 @@ pub struct Policy {
     pub partitions: u32,
 }
 
-/// How long a message waits after its n-th failed delivery, at most [`crate::limits::VISIBILITY_MS_MAX`] milliseconds.
+/// How long a message waits after its n-th failed delivery, at most [`crate::limits::BACK_OFF_MS_MAX`] milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackOff {
     /// It does not wait.
@@ -81,6 +81,24 @@ pub enum BackOff {
         #[serde(default)]
         jitter_percent: u32,
     },
+}
+
+impl BackOff {
+    /// The feature level that a cluster needs for it.
+    pub(super) fn level(self) -> u32 {
+        level_of_wait(match self {
+            Self::None => 0,
+            Self::Fixed { ms } => ms,
+            Self::Linear { step_ms: first_ms, max_ms } | Self::Exponential { first_ms, max_ms, .. } => {
+                first_ms.max(max_ms)
+            }
+        })
+    }
+}
+
+/// The feature level for a wait after a failed delivery. Older replicas would refuse a long one that the others apply.
+pub(super) fn level_of_wait(ms: u32) -> u32 {
+    if ms > crate::limits::VISIBILITY_MS_MAX { 4 } else { 1 }
 }
 
 /// The action if a queue is full.

@@ -1,4 +1,4 @@
-//! Schedules, which send a message to a queue at recurring fire times. All commands need feature level 3.
+//! Schedules, which send a message to a queue at recurring fire times. They need feature level 3.
 //!
 //! A schedule lives in the group of its queue, so its name and its queue together identify it. Fire times are in
 //! milliseconds since 1970.
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Enqueue, EnqueueOptions, Header, Submit, Unique};
 use crate::error::Error;
 use crate::limits::*;
-use crate::spec::specs;
+use crate::spec::{Spec, specs};
 use crate::validate::{self, at_most, holds, in_range};
 
 /// The header with the name of the schedule that has sent a message.
@@ -98,6 +98,41 @@ pub struct SchedulePut {
     pub changed: bool,
 }
 
+/// A [`PutSchedule`] with a start, an end or jitter. A plain put removes the three. Needs feature level 4.
+///
+/// Errors: those of [`PutSchedule`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PutScheduleWithin {
+    /// The schedule.
+    pub put: PutSchedule,
+    /// Its start, end and jitter.
+    pub window: ScheduleWindow,
+}
+
+/// The fire times of a [`Timing`] that count, and how late their messages may become ready.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ScheduleWindow {
+    /// No fire time is before this date, at most [`crate::limits::SCHEDULE_DATE_MS_MAX`]; 0 for no start.
+    #[serde(default)]
+    pub start_ms: u64,
+    /// No fire time is after this date, at most [`crate::limits::SCHEDULE_DATE_MS_MAX`]; 0 for no end.
+    #[serde(default)]
+    pub end_ms: u64,
+    /// Delays each message by up to this many milliseconds, at most [`crate::limits::TTL_MS_MAX`]. The delay follows
+    /// from the schedule's name, its queue and the fire time.
+    #[serde(default)]
+    pub jitter_ms: u64,
+}
+
+/// Answer to [`PutScheduleWithin`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SchedulePutWithin {
+    /// As for a plain put.
+    pub put: SchedulePut,
+}
+
 /// Pauses, resumes or removes a schedule. Needs feature level 3.
 ///
 /// Errors: `NoSuchSchedule`.
@@ -147,7 +182,7 @@ pub struct ScheduleShown {
     pub line: Box<ScheduleLine>,
     /// The definition.
     pub definition: Box<Schedule>,
-    /// The next five fire times; none while it is paused.
+    /// The next five fire times; none while it is paused, and fewer before its end.
     pub upcoming_ms: Vec<u64>,
 }
 
@@ -196,6 +231,9 @@ pub struct ScheduleLine {
     pub next_ms: u64,
     /// Its past.
     pub runs: Runs,
+    /// Its start, end and jitter. Nil if it has none, unless `foreign` follows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub window: Option<ScheduleWindow>,
     /// In a list, from feature level 4: it belongs to another identity than the client's, so no put of the client moves it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub foreign: bool,
@@ -216,6 +254,40 @@ pub struct Runs {
     pub missed: u64,
     /// Why the next fire time gets no message, such as a full queue; empty if nothing is wrong. The leader keeps trying.
     pub trouble: String,
+    /// No fire time is left before [`ScheduleWindow::end_ms`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ended: bool,
+}
+
+impl PutScheduleWithin {
+    /// Gives a schedule this window.
+    pub fn new(put: PutSchedule, window: ScheduleWindow) -> Self {
+        Self { put, window }
+    }
+}
+
+impl ScheduleWindow {
+    /// A window with these fields; 0 leaves one out.
+    pub fn new(start_ms: u64, end_ms: u64, jitter_ms: u64) -> Self {
+        Self { start_ms, end_ms, jitter_ms }
+    }
+
+    /// Whether it has neither a start, nor an end, nor jitter.
+    pub fn is_open(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether a fire time is after the end.
+    pub fn is_over_at(&self, fire_ms: u64) -> bool {
+        (1..fire_ms).contains(&self.end_ms)
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        in_range("start_ms", self.start_ms, 0, SCHEDULE_DATE_MS_MAX)?;
+        in_range("end_ms", self.end_ms, 0, SCHEDULE_DATE_MS_MAX)?;
+        holds(!self.is_over_at(self.start_ms), "the schedule ends before its start: give a later end, or none")?;
+        in_range("jitter_ms", self.jitter_ms, 0, TTL_MS_MAX)
+    }
 }
 
 impl Timing {
@@ -278,6 +350,13 @@ specs! {
             has_spans: true,
             ..Effect::NONE
         },
+        level: Spec::level(&definition.job(queue, schedule, None)),
+    }
+    PutScheduleWithin { put, window } {
+        check: [put.check(), window.check()],
+        needs: [put],
+        place: Names,
+        effect: Spec::effect(put),
     }
     ChangeSchedule { queue, schedule, change } {
         check: [name("queue", queue), schedule_name(schedule)],

@@ -29,9 +29,18 @@ pub struct QueueLimits {
     /// A dead message is removed after this many milliseconds, or up to a twentieth later; 0 for never.
     #[serde(default)]
     pub dead_ms_max: u64,
+    /// With a `rate`, so many deliveries may go at once after an idle time, up to [`crate::limits::RATE_COUNT_MAX`]; 0
+    /// means 1. A period then has up to this many more than its count, less one. Needs feature level 4.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub burst: u32,
 }
 
-/// At most `count` deliveries in any period of `per_ms`. They are spread evenly, so an idle time saves nothing up.
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
+/// At most `count` deliveries in any period of `per_ms`. They are spread evenly, so an idle time saves nothing up
+/// but a [`QueueLimits::burst`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rate {
     /// 1 to [`crate::limits::RATE_COUNT_MAX`].
@@ -99,6 +108,8 @@ pub enum Setting {
     Attribute(Header),
     /// Removes the attribute with this name.
     NoAttribute(String),
+    /// [`QueueLimits::burst`]
+    Burst(u32),
 }
 
 choices! {
@@ -160,6 +171,9 @@ settings! {
     DeadMsMax in Limits.dead_ms_max, "dead_ms_max", "dead-max-age",
         level 3, number(Unit::Ms, TTL_MS_MAX, 0),
         "The time after which a dead message is removed", "never";
+    Burst in Limits.burst, "burst", "burst",
+        level 4, number(Unit::Count, RATE_COUNT_MAX as u64, 0),
+        "The deliveries that a rate lets go at once after an idle time", "1";
 }
 
 impl LimitBy {
@@ -248,6 +262,11 @@ impl Setting {
             Self::NoAttribute(name) => profile.attributes.retain(|it| it.name != *name),
             _ => {}
         }
+    }
+
+    /// The feature level that a cluster needs for it.
+    pub(super) fn level(&self) -> u32 {
+        if let Self::BackOff(back_off) = self { back_off.level() } else { self.level_of_row() }
     }
 
     pub(super) fn attribute_bytes(&self) -> usize {

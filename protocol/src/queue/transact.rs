@@ -216,5 +216,6 @@ specs! {
                 ..sent
             }
         },
+        level: enqueue.as_deref().map_or(1, Spec::level),
     }
 }

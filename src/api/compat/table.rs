@@ -1,7 +1,7 @@
 //! The routes for compatibility: their paths, methods and fields are fixed.
 
 use hyper::Method;
-use trine_protocol::limits::{KEY_BYTES_MAX, LEASE_MS_MAX, NAME_BYTES_MAX, VISIBILITY_MS_MAX};
+use trine_protocol::limits::{BACK_OFF_MS_MAX, KEY_BYTES_MAX, LEASE_MS_MAX, NAME_BYTES_MAX, VISIBILITY_MS_MAX};
 
 use super::field::{Field, Kind, Presence};
 use crate::api::http::WAIT_MS_MAX;
@@ -53,7 +53,7 @@ const LEASE_SEC: Kind = Kind::Integer { min: 1, max: LEASE_MS_MAX as u64 / 1000 
 const QUEUE: Field = optional("queue", NAME);
 const RECEIPT: Field = required("receipt", Kind::Text);
 const VISIBILITY_MS: Field = optional("visibility_ms", Kind::Integer { min: 1, max: VISIBILITY_MS_MAX as u64 });
-const DELAY_MS: Field = optional("delay_ms", Kind::Integer { min: 0, max: VISIBILITY_MS_MAX as u64 });
+const DELAY_MS: Field = optional("delay_ms", Kind::Integer { min: 0, max: BACK_OFF_MS_MAX as u64 });
 const LOCK: Field = required("lock_name", NAME);
 const CLIENT: Field = required("client_id", NAME);
 const TOKEN: Field = required("fencing_token", NUMBER);

@@ -122,8 +122,12 @@ type Schedule = {
   cron?: string;
   zone?: string;
   every_ms?: number;
+  start_ms?: number;
+  end_ms?: number;
+  jitter_ms?: number;
   source?: string;
   paused: boolean;
+  ended?: boolean;
   next_ms?: number;
   last_ms?: number;
   last_id?: number;

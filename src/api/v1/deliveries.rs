@@ -4,7 +4,7 @@ use bytes::Bytes;
 use trine_core::node::claim::Won;
 use trine_protocol::Error;
 use trine_protocol::limits::{
-    BATCH_MAX, CONSUMER_BYTES_MAX, HEADERS_MAX, VISIBILITY_MS_DEFAULT, VISIBILITY_MS_MAX, WAIT_MS_MAX,
+    BACK_OFF_MS_MAX, BATCH_MAX, CONSUMER_BYTES_MAX, HEADERS_MAX, VISIBILITY_MS_DEFAULT, VISIBILITY_MS_MAX, WAIT_MS_MAX,
 };
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{self, Acks, Each, Queue, RESULT_MS_DEFAULT, Received, Retries};
@@ -168,7 +168,7 @@ routes! {
         request: NackRequest(nack: Nack, defaults: Option<Retries>, traceback: String) {
             queue: QUEUE;
             receipt: RECEIPT => nack.receipt = read_receipt(receipt, &mut nack.queue);
-            delay_ms?: range(0, VISIBILITY_MS_MAX), "Until it is ready; by default its back-off.";
+            delay_ms?: range(0, BACK_OFF_MS_MAX), "Until it is ready; by default its back-off.";
             reason?: PROSE, "For the message's history. The node cuts a long one.";
             *traceback?: PROSE, "For `/v1/queue/state`, if the message is dead now. The node cuts a long one.";
             *defaults?: DEFAULTS, "The limits of the task. Each counts unless the message or its queue has one.";

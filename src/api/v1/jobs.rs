@@ -16,7 +16,7 @@ use super::common::{DELIVERY, ENCODING, ID, NAME, PARTITION, QUEUE, RECEIPT, TTL
 use super::form::{DATA, FLAG, Form, NUMBER, TEXT, choice, plain, range};
 use super::node::Caller;
 use super::queries::COURSE;
-use super::send::{JOIN_RULE, KEEP_MS, MESSAGE, ORDER_KEY, SENT, TENANT, UNIQUE, UNIQUE_KEY};
+use super::send::{JOIN_RULE, KEEP_MS, MESSAGE, ORDER_KEY, SENT, TENANT, UNIQUE, UNIQUE_KEY, make_unique};
 use super::shape::{Kind, Rule};
 use super::steps::STEP;
 use super::trace;
@@ -207,7 +207,7 @@ routes! {
             queue: QUEUE => job.enqueue.queue = queue;
             *members: MEMBER.list_of(0, BATCH_MAX as usize), "Their queues must be in the group of `queue`.";
             ..MESSAGE;
-            unique?: UNIQUE;
+            unique?: UNIQUE => make_unique(job, unique);
             keep_ms?: KEEP_MS;
             ..JOIN_RULE => *job.join.get_or_insert_default();
         },

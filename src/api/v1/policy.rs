@@ -2,7 +2,7 @@
 //! as they are.
 
 use trine_protocol::limits::{
-    PARTITIONS_MAX, RATE_COUNT_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN, TENANT_BYTES_MAX, VISIBILITY_MS_MAX,
+    BACK_OFF_MS_MAX, PARTITIONS_MAX, RATE_COUNT_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN, TENANT_BYTES_MAX,
     WEIGHT_MAX, WEIGHTS_MAX,
 };
 use trine_protocol::queue::{BackOff, Policy, QueueLimits, Rate, SETTING_ROWS, Setting, TenantWeight};
@@ -13,7 +13,7 @@ use super::input::{FromInput, Input};
 use super::json::{Json, ToJson};
 use super::shape::{Kind, Member, Rule, Shape, optional};
 
-const PAUSE_MS: Form = range(0, VISIBILITY_MS_MAX);
+const PAUSE_MS: Form = range(0, BACK_OFF_MS_MAX);
 const FIRST_MS: Form = PAUSE_MS.about("The first wait.");
 const MAX_MS: Form = PAUSE_MS.about("The longest wait.");
 const WEIGHTS: Kind =

@@ -2,16 +2,18 @@
 
 use bytes::Bytes;
 use trine_protocol::Error;
-use trine_protocol::limits::{CRON_BYTES_MAX, EVERY_MS_MIN, NAME_BYTES_MAX, SCHEDULE_NAME_BYTES_MAX, TTL_MS_MAX};
+use trine_protocol::limits::{
+    CRON_BYTES_MAX, EVERY_MS_MIN, NAME_BYTES_MAX, SCHEDULE_DATE_MS_MAX, SCHEDULE_NAME_BYTES_MAX, TTL_MS_MAX,
+};
 use trine_protocol::operations::{self, Scheduled};
 use trine_protocol::queue::{
-    Attributes, CatchUp, ListSchedules, PutSchedule, Schedule, ScheduleChange, ScheduleLine, ScheduleShown, Schedules,
-    Submit, Timing,
+    Attributes, CatchUp, ListSchedules, PutSchedule, Schedule, ScheduleChange, ScheduleLine, ScheduleShown,
+    ScheduleWindow, Schedules, Submit, Timing,
 };
 
 use crate::text::missing;
 
-use super::common::{ENCODING, NAME, QUEUE};
+use super::common::{ENCODING, NAME, QUEUE, TTL_MS};
 use super::deliveries::{ATTRIBUTES, BODY};
 use super::form::{FLAG, Form, NUMBER, TEXT, Words, nonempty, plain, text};
 use super::node::Caller;
@@ -25,6 +27,10 @@ const CRON: Form =
 const ZONE: Form = nonempty(CRON_BYTES_MAX).about("The time zone of `cron`, such as `Europe/Berlin`; by default UTC.");
 const EVERY_MS: Form = plain(Kind::Integer { min: EVERY_MS_MIN as i64, max: TTL_MS_MAX as i64 })
     .about("In place of `cron`: each multiple of this time since 1970.");
+const DATE_MS: Form = plain(Kind::Integer { min: 1, max: SCHEDULE_DATE_MS_MAX as i64 });
+const START_MS: Form = DATE_MS.about("No fire time is before this one, in milliseconds since 1970.");
+const END_MS: Form = DATE_MS.about("No fire time is after this one, in milliseconds since 1970.");
+const JITTER_MS: Form = TTL_MS.about("Delays each message by up to this time.");
 const SOURCE: Form = SCHEDULE.about("The program that owns it. A put moves only one of the same source.");
 const CATCH_UP: Form<Words<CatchUp>> = CATCH_UPS.about("Whether one message makes up for an outage; by default `one`.");
 const SKIP: Form = FLAG.about("Skips a fire time while the last job is unfinished.");
@@ -46,6 +52,7 @@ requests! {
         queue?: NAME, "Its queue; needed only if several have the name.";
     };
     TIMING = Timing(timing: Timing) { cron?: CRON; zone?: ZONE; every_ms?: EVERY_MS };
+    WINDOW = Window(window: ScheduleWindow) { start_ms?: START_MS; end_ms?: END_MS; jitter_ms?: JITTER_MS };
     DEFINITION = Definition(definition: Schedule) {
         ..TIMING => definition.timing;
         source?: SOURCE;
@@ -60,13 +67,16 @@ requests! {
 
 answers! {
     POSITION = SchedulePosition(line: ScheduleLine) { schedule: SCHEDULE; queue: QUEUE };
+    SHOWN_WINDOW = Window(window: ScheduleWindow) { start_ms?: START_MS; end_ms?: END_MS; jitter_ms?: JITTER_MS };
     SUMMARY = ScheduleSummary(line: ScheduleLine) {
         ..POSITION;
         cron?: CRON => line.timing.cron;
         zone?: ZONE => line.timing.zone;
         every_ms?: EVERY_MS => line.timing.every_ms;
+        ..SHOWN_WINDOW => line.window.unwrap_or_default();
         source?: SOURCE;
         paused: FLAG, "Whether it is paused.";
+        ended?: FLAG, "Present if no fire time is left before its end." => line.runs.ended;
         next_ms?: NUMBER, "The next fire time, in milliseconds since 1970.";
         last_ms?: NUMBER, "The fire time of the last message." => line.runs.last_ms;
         last_id?: NUMBER, "The id of that message." => line.runs.last_id;
@@ -87,17 +97,18 @@ routes! {
     /// Creates a schedule, replaces it, or moves it to this queue. Repeat it if it fails half-way.
     changes "/v1/schedule/put" {
         example: r#"{"schedule": "nightly", "queue": "jobs", "cron": "0 3 * * *", "message": {"body": {"json": {}}}}"#,
-        request: PutScheduleRequest(put: PutSchedule) {
+        request: PutScheduleRequest(put: PutSchedule, window: ScheduleWindow) {
             schedule: SCHEDULE;
             queue: QUEUE;
             ..DEFINITION => *put.definition;
+            ..WINDOW => *window;
         } where Rule::NotBoth("cron", "every_ms"),
         answer: SchedulePut(scheduled: Scheduled) {
             made: FLAG, "False if the queue had the schedule." => scheduled.put.made;
             changed: FLAG, "False if it had this very definition." => scheduled.put.changed;
             moved_from: TEXT.list(), "The queues that no longer have the schedule.";
         },
-        execute: |caller| operations::put_schedule(caller.node, caller.groups(), &put).await?,
+        execute: |caller| operations::put_schedule_within(caller.node, caller.groups(), &put, window).await?,
     }
 
     /// Shows a schedule with its message and its next fire times.
@@ -110,7 +121,7 @@ routes! {
             skip_if_unfinished?: SKIP => Some(shown.definition.skip_if_unfinished);
             keep_ms?: KEEP_MS => shown.definition.keep_ms;
             message: SCHEDULED, "What it sends." => message_of(&shown.definition);
-            upcoming: FIRE_TIME.list(), "The next five fire times, unless it is paused." => shown.upcoming_ms;
+            upcoming: FIRE_TIME.list(), "The next five fire times, unless it is paused or ends." => shown.upcoming_ms;
         },
         execute: |caller| {
             let (name, queue) = (&named.schedule, named.queue.as_deref());

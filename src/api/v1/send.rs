@@ -21,7 +21,7 @@ use super::trace;
 pub(super) const ORDER_KEY: Form = nonempty(ORDER_KEY_BYTES_MAX);
 pub(super) const TENANT: Form = nonempty(TENANT_BYTES_MAX);
 pub(super) const UNIQUE_KEY: Form = nonempty(UNIQUE_KEY_BYTES_MAX);
-pub(super) const UNIQUE: Asked<Unique> = UNIQUE_RULE.about("Makes the job unique.");
+pub(super) const UNIQUE: Asked<(Unique, bool)> = UNIQUE_RULE.about("Makes the job unique.");
 pub(super) const KEEP_MS: Form = TTL_MS.about("How long the queue remembers how the job has ended.");
 const IF_DECLARED: Form = FLAG.about("Only if the queue is declared; otherwise `NoSuchQueue`.");
 const HEADERS: Form =
@@ -53,10 +53,11 @@ requests! {
         max_deliveries?: range(1, u32::MAX), "A message is a dead letter after so many failed deliveries.";
         back_off?: BACK_OFF, "The wait after a failed delivery.";
     };
-    UNIQUE_RULE = Unique(unique: Unique) {
+    UNIQUE_RULE = Unique(unique: Unique, again: bool) {
         key: UNIQUE_KEY, "One job of the queue holds it, until that job is done, dead or cancelled.";
         replace?: FLAG, "Takes the place of the holder, if that is still ready or delayed.";
         latest_ms?: TTL_MS, "With `replace`: the longest delay after the first of the replaced jobs.";
+        *again?: FLAG, "If the holder has begun, this job runs once more after it. Not for a join.";
     };
     pub(super) JOIN_RULE = JoinRule(join: Join) {
         on_dead?: ON_DEAD, "How a dead member counts; by default `fail`, which makes the join dead.";
@@ -93,7 +94,7 @@ routes! {
         request: SendRequest(job: Submit, if_declared: bool) {
             queue: QUEUE => job.enqueue.queue = queue;
             ..MESSAGE;
-            unique?: UNIQUE;
+            unique?: UNIQUE => make_unique(job, unique);
             keep_ms?: KEEP_MS;
             join?: JOIN, "Makes the job wait for members that you send next.";
             member?: PLACE, "Makes the job a member of such a join.";
@@ -121,6 +122,14 @@ routes! {
             *results: RESULT.list(), "One for each message.";
         },
         execute: |caller| send_batch(caller, batch, messages).await?,
+    }
+}
+
+/// The job has its headers by now.
+pub(super) fn make_unique(job: &mut Submit, (unique, again): (Unique, bool)) {
+    job.unique = Some(unique);
+    if again {
+        *job = std::mem::take(job).again();
     }
 }
 

@@ -11,8 +11,8 @@ use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::operations::{Found, Job, Joined, PROGRESS_MS_DEFAULT, Sent};
 use trine_protocol::placement::{partition, partition_name};
 use trine_protocol::queue::{
-    Enqueue, Hold, JobState, Join, LimitBy, OnCancelled, OnDead, QueueReceipt, Signal, StepLine, Submit, Unique,
-    WhichJob,
+    Enqueue, Header, Hold, JobState, Join, LimitBy, OnCancelled, OnDead, QueueReceipt, Signal, StepLine, Submit,
+    Unique, WhichJob,
 };
 
 use crate::terminal::client::{ClientArgs, one_of, value_or_input, with_text};
@@ -172,6 +172,9 @@ pub(crate) struct JobOptions {
     /// Take the place of the job with that key if it still waits. With --delay, this debounces.
     #[arg(long, requires = "unique")]
     replace: bool,
+    /// If the job with that key has begun, run once more after it.
+    #[arg(long, requires = "unique")]
+    again: bool,
     /// End the delay at most this long after the first of the replaced jobs; by default ten delays, at least a minute.
     #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(1..=TTL_MS_MAX), requires = "replace")]
     latest: Option<u64>,
@@ -181,10 +184,11 @@ pub(crate) struct JobOptions {
 }
 
 impl JobOptions {
-    pub(super) fn job(self, enqueue: Enqueue) -> Submit {
-        let Self { unique, replace, latest, keep } = self;
+    pub(super) fn job(self, enqueue: Enqueue, headers: Vec<Header>) -> Submit {
+        let Self { unique, replace, again, latest, keep } = self;
         let unique = unique.map(|key| Unique { key, replace, latest_ms: latest.unwrap_or(0) });
-        Submit { unique, keep_ms: keep.unwrap_or(0), ..Submit::new(enqueue) }
+        let job = Submit { unique, headers, keep_ms: keep.unwrap_or(0), ..Submit::new(enqueue) };
+        if again { job.again() } else { job }
     }
 }
 

@@ -308,8 +308,8 @@ impl QueueCommand {
             Self::Push(push) => {
                 let PushArgs { queue, if_token, headers, .. } = *push;
                 let (body, options) = (value_or_input(push.message)?, push.options.to_wire(push.dedup_id));
-                let job = push.job.job(Enqueue { queue, body, if_token, options });
-                let job = Submit { headers, if_delivery: push.if_delivery.if_delivery, ..job };
+                let job = push.job.job(Enqueue { queue, body, if_token, options }, headers);
+                let job = Submit { if_delivery: push.if_delivery.if_delivery, ..job };
                 messages::push(job, push.if_declared, &push.client).await
             }
             Self::Pull { queue, count, visibility, wait_ms, wait, consumer, ack, client } => {

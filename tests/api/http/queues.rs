@@ -29,7 +29,7 @@ async fn what_is_wrong_is_said() {
     for (path, body, status) in [
         ("/v1/queues/nack", json!({}), 422),
         ("/v1/queues/nack", json!({ "receipt": "nonsense" }), 404),
-        ("/v1/queues/nack", json!({ "receipt": "7-9", "delay_ms": 43_200_001 }), 422),
+        ("/v1/queues/nack", json!({ "receipt": "7-9", "delay_ms": 3_888_000_001_u64 }), 422),
         ("/v1/queues/extend", json!({ "receipt": "7-9", "visibility_ms": 0 }), 422),
     ] {
         let answer = service.post(path, &body.to_string()).await;

@@ -88,6 +88,31 @@ fn partitions_share_limits_holds_and_unique_keys_and_are_deleted_together() {
 }
 
 #[test]
+fn again_a_burst_a_back_off_of_days_and_the_window_of_a_schedule_are_members() {
+    let api = Api::start(1);
+    let month_ms = 2_592_000_000_u64;
+    let settings =
+        json!({ "rate": { "count": 1, "per_ms": 3_600_000 }, "burst": 2, "back_off": { "fixed_ms": month_ms } });
+    assert_eq!(api.ok("queue/amend", json!({ "queue": "q", "settings": settings }))["limits"]["burst"], 2);
+    let send = || api.send("q", "m", json!({ "unique": { "key": "k", "again": true }, "headers": { "a": "b" } }));
+    send();
+    let holder = api.receive("q")[0].take();
+    let follower = send();
+    assert_eq!((&follower["duplicate"], send()), (&json!(false), with(&follower, json!({ "duplicate": true }))));
+    api.ok("queue/nack", under("q", &holder, json!({ "delay_ms": month_ms })));
+    assert_eq!(api.receive("q"), json!([]));
+    api.ok("queue/cancel", of("q", &holder));
+    assert_eq!(api.receive("q")[0]["id"], follower["id"]);
+
+    let put = json!({ "schedule": "s", "queue": "r", "every_ms": 1_000, "message": { "body": { "text": "m" } } });
+    api.refused("schedule/put", with(&put, json!({ "start_ms": 2, "end_ms": 1 })), "InvalidArgument");
+    api.ok("schedule/put", with(&put, json!({ "start_ms": 1, "end_ms": 2, "jitter_ms": 3 })));
+    let shown = api.ok("schedule/show", json!({ "schedule": "s" }));
+    let members = ["start_ms", "end_ms", "jitter_ms", "ended", "upcoming"].map(|name| &shown[name]);
+    assert_eq!(json!(members), json!([1, 2, 3, true, []]));
+}
+
+#[test]
 fn amendments_at_the_same_time_lose_nothing() {
     let api = Api::start(1);
     let amend = |tenant: u32| json!({ "queue": "q", "settings": { "weights": { tenant.to_string(): 2 } } });

@@ -8,12 +8,14 @@ use futures_util::future::join_all;
 use trine_protocol::client::{Client, SubscriptionConfig};
 use trine_protocol::operations::{self, Sent};
 use trine_protocol::queue::{
-    Amend, CANCELLED, Delivery, Dequeue, Enqueue, EnqueueOptions, INSTANT_HEADER, JobState, Join, Member, Rate,
-    Schedule, ScheduleChange, Setting, Submit, Timing, Unique,
+    Amend, BackOff, CANCELLED, Declare, Delivery, Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, HandOff,
+    INSTANT_HEADER, JobState, Join, Member, Nack, Policy, PutSchedule, PutScheduleWithin, Rate, Schedule,
+    ScheduleChange, ScheduleWindow, Setting, Submit, Timing, Transact, Unique,
 };
-use trine_protocol::{ErrorCode, Response};
+use trine_protocol::{ErrorCode, Request, Response};
 use trine_testkit::clients::drain;
 use trine_testkit::cluster::{Cluster, others};
+use trine_testkit::sandbox::Sandbox;
 use trine_testkit::wait;
 
 use crate::TRINE;
@@ -197,6 +199,90 @@ async fn a_deletion_is_finished_by_the_next_leader() {
     });
     assert!(!sent.await.submitted.duplicate);
     assert_eq!(drain(&client, "{t}old").await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_a_used_burst_a_long_back_off_and_a_schedules_end_outlive_the_leader() {
+    const EVERY_MS: u64 = 200;
+    let mut doomed = Doomed::start().await;
+    let client = doomed.client.clone();
+    let page = unique("k", false, job("{t}pages", "m")).again();
+    client.submit(page.clone()).await.unwrap();
+    let holder = take(&client, "{t}pages").await;
+
+    let rate = Setting::Rate(Rate { count: 1, per_ms: HOUR_MS as u32 });
+    let month = Setting::BackOff(BackOff::Fixed { ms: 30 * 24 * HOUR_MS as u32 });
+    client.call(Amend::new("{t}calls", vec![rate, Setting::Burst(3), month])).await.unwrap();
+    for _ in 0..5 {
+        client.submit(job("{t}calls", "m")).await.unwrap();
+    }
+    let [failed, _] = [take(&client, "{t}calls").await, take(&client, "{t}calls").await];
+    client.call(Nack { queue: "{t}calls".into(), receipt: failed.receipt(), ..Nack::default() }).await.unwrap();
+
+    let definition = Schedule { timing: Timing { every_ms: EVERY_MS, ..Timing::default() }, ..Schedule::default() };
+    let put = PutSchedule { queue: "{t}ticks".into(), schedule: "tick".into(), definition: Box::new(definition) };
+    let line = async || client.show_schedule("tick", Some("{t}ticks")).await.expect("the schedule").line;
+    client.call(PutScheduleWithin::new(put.clone(), ScheduleWindow::new(0, 0, 500))).await.unwrap();
+    wait::until("a fire time", wait::PATIENCE, async || (line().await.runs.sent > 0).then_some(())).await;
+    let end_ms = line().await.next_ms + 10 * EVERY_MS;
+    client.call(PutScheduleWithin::new(put, ScheduleWindow::new(0, end_ms, 500))).await.unwrap();
+
+    let before = crowd(&client, page.clone()).await;
+    doomed.kill();
+    let sent = [before, crowd(&client, page).await].concat();
+    assert_eq!(sent.iter().filter(|sent| !sent.submitted.duplicate).count(), 1);
+    assert_eq!(drain(&client, "{t}pages").await.len(), 0);
+    client.ack("{t}pages", &holder).await.unwrap();
+    assert_eq!(Vec::from_iter(drain(&client, "{t}pages").await.iter().map(|one| one.id)), [sent[0].submitted.id]);
+
+    assert_eq!(drain(&client, "{t}calls").await.len(), 1);
+    let waiting = client.job("{t}calls", failed.id).await.unwrap().shown.message.unwrap();
+    assert!(waiting.due_in_ms > 29 * 24 * HOUR_MS, "{waiting:?}");
+
+    let ended = async || Some(line().await.runs).filter(|runs| runs.ended);
+    let runs = wait::until("the end", wait::PATIENCE, ended).await;
+    let mut instants = BTreeSet::new();
+    for _ in 0..runs.sent {
+        let instant = take(&client, "{t}ticks").await.header(INSTANT_HEADER).unwrap().parse::<u64>().unwrap();
+        assert!(instant % EVERY_MS == 0 && instants.insert(instant), "{instant} after {instants:?}");
+    }
+    // On a busy machine, a takeover may take long enough to count as an outage.
+    let last_ms = end_ms.max(runs.last_ms);
+    assert_eq!((last_ms - instants.first().unwrap()) / EVERY_MS + 1, runs.sent + runs.missed, "{instants:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn again_bursts_long_back_offs_and_windows_need_the_fourth_feature_level() {
+    let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--no-auto-upgrade"]).await;
+    let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
+    let (queue, ms) = (|| "q".to_owned(), 12 * HOUR_MS as u32 + 1);
+    let back_off = BackOff::Fixed { ms };
+    let options = EnqueueOptions { back_off: Some(back_off), ..EnqueueOptions::default() };
+    let (slow, again) = (with(options, job("q", "m")), unique("k", false, job("q", "m")).again());
+    let definition =
+        Box::new(Schedule { timing: Timing { every_ms: HOUR_MS, ..Timing::default() }, ..Schedule::default() });
+    let put = PutSchedule { queue: queue(), schedule: "s".into(), definition };
+    let mut slow_put = put.clone();
+    slow_put.definition.options = slow.enqueue.options.clone();
+    let requests: [Request; 13] = [
+        again.clone().into(),
+        EnqueueBatch::new("q", [again.into()]).into(),
+        Amend::new("q", vec![Setting::Burst(2)]).into(),
+        Amend::new("q", vec![Setting::BackOff(back_off)]).into(),
+        Declare { queue: queue(), policy: Policy { back_off, ..Policy::default() }.into() }.into(),
+        Nack { queue: queue(), delay_ms: Some(ms), ..Nack::default() }.into(),
+        slow.enqueue.clone().into(),
+        Transact::enqueue(slow.enqueue.clone(), Vec::new()).into(),
+        HandOff { enqueue: Some(slow.enqueue.clone()), ..HandOff::default() }.into(),
+        EnqueueBatch::new("q", [slow.clone().into()]).into(),
+        slow.into(),
+        slow_put.into(),
+        PutScheduleWithin::new(put, ScheduleWindow::new(0, 0, 1)).into(),
+    ];
+    for request in requests {
+        let error = client.call(request.clone()).await.unwrap_err();
+        assert!(error.message.contains("needs feature level 4"), "{request:?}: {error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,7 @@ import os
 import re
 import socket
 from collections.abc import Callable, Generator, Iterable, Sequence
+from datetime import datetime
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
@@ -24,7 +25,7 @@ from .locks import Election, Lock
 from .near import Near
 from .requests import wait_ms_of
 from .saved import secret
-from .schedules import Defined, Schedules, define
+from .schedules import Defined, Schedules, define, window_of
 from .tasks import Settings as TaskSettings
 from .tasks import Task, name_of
 from .tls import Tls
@@ -234,6 +235,9 @@ class Trine:
         *,
         every: Duration | None = None,
         tz: str = "",
+        start: datetime | None = None,
+        end: datetime | None = None,
+        jitter: Duration = 0,
         catch_up: bool = True,
         skip_if_unfinished: bool = False,
         queue: str = "tasks",
@@ -247,6 +251,9 @@ class Trine:
         cron: Five fields from the minute to the weekday, six with the second before them, or a word such as `@daily`.
         every: An interval in place of `cron`. The fire times are its multiples since 1970.
         tz: The IANA name of the time zone of `cron`; by default UTC.
+        start: No fire time is before this one, which has a time zone.
+        end: No fire time is after this one, which has a time zone.
+        jitter: Delays each job by up to this time. `job.scheduled_for` stays the fire time.
         catch_up: Whether one job makes up for the fire times that an outage of the cluster has cost.
         skip_if_unfinished: Skips a fire time while the last job is unfinished.
         name: The name of the task and of its schedule. This and the remaining arguments are those of `task`.
@@ -254,6 +261,7 @@ class Trine:
         if not isinstance(cron, str):
             raise TypeError('`cron` needs its fire times, as in @t.cron("0 7 * * MON") or @t.cron(every=300)')
         make: Callable[[Any], Task[Any, Any, Any]] = self.task(queue=queue, name=name, timeout=timeout, keep=keep, **checked(options))
+        window = window_of(start, end, jitter)
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
             task, source = make(function), self.program.source(function)
@@ -261,7 +269,7 @@ class Trine:
                 message = task.prepare()
             except TypeError as error:
                 raise TypeError(f"a schedule calls {task.name} without arguments: {error}; `t.schedules.put` takes some") from error
-            self.program.crons[task.name] = define(task.name, message, cron, every, tz, catch_up, skip_if_unfinished, source)
+            self.program.crons[task.name] = define(task.name, message, cron, every, tz, catch_up, skip_if_unfinished, source, window)
             return task
 
         return decorate

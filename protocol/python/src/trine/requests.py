@@ -10,6 +10,9 @@ from . import wire
 from .placement import Ring
 from .specs import SPECS, Path
 
+# This header lets a unique job follow a holder that has begun. An older node would ignore it, so its request states the level.
+AGAIN_HEADER, AGAIN_LEVEL = "trine:again", 4
+
 
 def _at(part: Any, path: Path) -> Iterator[Any]:
     for depth, step in enumerate(path):
@@ -46,8 +49,18 @@ def wait_ms_of(request: Any) -> int:
     return max([0, *_at(request, path)]) if path else 0
 
 
+def runs_again(unique: object, headers: object) -> bool:
+    """Whether a job with these fields follows a holder of its unique key that has begun."""
+    return bool(unique) and AGAIN_HEADER in _at(headers, ("*", "name"))
+
+
 def level_of(request: object) -> int:
     """The feature level that a request has to state, or 0."""
+    if type(request) is wire.Submit:
+        return AGAIN_LEVEL if runs_again(request.unique, request.headers) else 0
+    if type(request) is wire.EnqueueBatch:
+        jobs = (message for message in _at(request, ("messages", "*")) if getattr(message, "job", None))
+        return AGAIN_LEVEL if any(runs_again(getattr(job.job, "unique", None), job.headers) for job in jobs) else 0
     if type(request) is not wire.Amend:
         return 0
     cases = [case for setting in _at(request, ("settings", "*")) if isinstance(setting, Mapping) for case in setting]

@@ -38,15 +38,48 @@ class Defined(NamedTuple):
     queue: str
     name: str
     definition: wire.Schedule
+    window: wire.ScheduleWindow
+
+    @property
+    def request(self) -> wire.PutSchedule | wire.PutScheduleWithin:
+        """The oldest command that puts it."""
+        put = wire.PutSchedule(self.queue, self.name, self.definition)
+        return wire.PutScheduleWithin(put, self.window) if any(self.window) else put
+
+    async def put(self, caller: Caller) -> wire.SchedulePut:
+        request = self.request
+        return await caller.call(request) if isinstance(request, wire.PutSchedule) else (await caller.call(request)).put
 
     @property
     def lock(self) -> str:
         """The lock that all workers with this very definition share."""
-        return f"schedules/{hashlib.sha256(packer()(self)).hexdigest()[:32]}"
+        return f"schedules/{hashlib.sha256(packer()(self.request)).hexdigest()[:32]}"
+
+
+def window_of(start: datetime | None, end: datetime | None, jitter: Duration) -> wire.ScheduleWindow:
+    def date_ms(date: datetime | None) -> int:
+        if date is None:
+            return 0
+        if not isinstance(date, datetime):
+            raise TypeError(f"the start and the end of a schedule are each a `datetime`, not {date!r:.100}")
+        if date.utcoffset() is None:
+            # Workers in two zones would each put their own.
+            raise ValueError(f"{date} has no time zone: give it one, as in `tzinfo=timezone.utc`")
+        return max(1, round(date.timestamp() * 1000))
+
+    return wire.ScheduleWindow(date_ms(start), date_ms(end), ms(jitter))
 
 
 def define(
-    name: str, message: Prepared, cron: str, every: Duration | None, tz: str, catch_up: bool, skip_if_unfinished: bool, source: str
+    name: str,
+    message: Prepared,
+    cron: str,
+    every: Duration | None,
+    tz: str,
+    catch_up: bool,
+    skip_if_unfinished: bool,
+    source: str,
+    window: wire.ScheduleWindow,
 ) -> Defined:
     if not isinstance(message, Prepared):
         raise TypeError(f"the message of a schedule is what `task.prepare(...)` or `queue.prepare(...)` returns, not {message!r:.100}")
@@ -59,7 +92,8 @@ def define(
     timing = wire.Timing(cron, str(tz), ms(every or 0))
     headers = headers_to_wire(options.get("headers", {}))
     rule: wire.CatchUp = "One" if catch_up else "Skip"
-    return Defined(job.enqueue.queue, name, wire.Schedule(timing, job.enqueue.body, headers, job.enqueue.options, job.keep_ms, rule, skip_if_unfinished, source))
+    definition = wire.Schedule(timing, job.enqueue.body, headers, job.enqueue.options, job.keep_ms, rule, skip_if_unfinished, source)
+    return Defined(job.enqueue.queue, name, definition, window)
 
 
 class Schedules:
@@ -76,6 +110,9 @@ class Schedules:
         *,
         every: Duration | None = None,
         tz: str = "",
+        start: datetime | None = None,
+        end: datetime | None = None,
+        jitter: Duration = 0,
         catch_up: bool = True,
         skip_if_unfinished: bool = False,
         source: str = "",
@@ -85,9 +122,9 @@ class Schedules:
         message: What `task.prepare(...)` or `queue.prepare(...)` returned. The other arguments are those of `t.cron`.
         source: Only a schedule of this identity with the same name and source moves, so two queues can each have a `nightly`.
         """
-        own = define(name, message, cron, every, tz, catch_up, skip_if_unfinished, source)
+        own = define(name, message, cron, every, tz, catch_up, skip_if_unfinished, source, window_of(start, end, jitter))
         others = await elsewhere(self, self._caller, own)
-        changed = (await self._caller.call(wire.PutSchedule(*own))).changed
+        changed = (await own.put(self._caller)).changed
         return any([await move(self._caller, line, own.queue) for line in others]) or changed
 
     async def list(self, name: str = "", *, queue_prefix: str = "") -> Sequence[wire.ScheduleLine]:
@@ -188,7 +225,8 @@ async def move(caller: Caller, old: wire.ScheduleLine, queue: str) -> bool:
 
 async def stored(caller: Caller, queue: str, name: str) -> Defined | None:
     with suppress(NoSuchSchedule):
-        return Defined(queue, name, (await caller.call(wire.ShowSchedule(queue, name))).definition)
+        shown = await caller.call(wire.ShowSchedule(queue, name))
+        return Defined(queue, name, shown.definition, shown.line.window or wire.ScheduleWindow())
     return None
 
 

@@ -92,6 +92,7 @@ SPECS: dict[type, Spec] = {
     wire.StartMoveByCause: Spec("Log", True, (), names=(("queue", ("start", "queue")),)),
     wire.TakeStep: Spec("Log", True, (), names=(("queue", ("queue",)),)),
     wire.Signal: Spec("Log", True, (), names=(("queue", ("queue",)),)),
+    wire.PutScheduleWithin: Spec("Log", True, (), names=(("queue", ("put", "queue")),)),
     wire.Acquire: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Release: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Renew: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),

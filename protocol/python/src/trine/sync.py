@@ -862,14 +862,14 @@ class Schedules(Twin):
     """The schedules of the cluster. A schedule belongs to its queue; `queue` may be left out where only one schedule has the name."""
 
     def put(
-        self, name: str, message: Prepared, cron: str='', *, every: Duration | None=None, tz: str='', catch_up: bool=True, skip_if_unfinished: bool=False, source: str=''
+        self, name: str, message: Prepared, cron: str='', *, every: Duration | None=None, tz: str='', start: datetime | None=None, end: datetime | None=None, jitter: Duration=0, catch_up: bool=True, skip_if_unfinished: bool=False, source: str=''
     ) -> bool:
         """Creates a schedule, replaces its definition, or moves it from another queue. A pause stays. Returns whether anything has changed.
 
         message: What `task.prepare(...)` or `queue.prepare(...)` returned. The other arguments are those of `t.cron`.
         source: Only a schedule of this identity with the same name and source moves, so two queues can each have a `nightly`.
         """
-        answer: bool = self._wait(self._it.put(name, message, cron, every=every, tz=tz, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, source=source))
+        answer: bool = self._wait(self._it.put(name, message, cron, every=every, tz=tz, start=start, end=end, jitter=jitter, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, source=source))
         return answer
 
     def list(self, name: str='', *, queue_prefix: str='') -> Sequence[wire.ScheduleLine]:
@@ -1034,18 +1034,21 @@ class Trine(Twin):
         return answer
 
     def cron(
-        self, cron: str='', *, every: Duration | None=None, tz: str='', catch_up: bool=True, skip_if_unfinished: bool=False, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, **options: Unpack[Options]
+        self, cron: str='', *, every: Duration | None=None, tz: str='', start: datetime | None=None, end: datetime | None=None, jitter: Duration=0, catch_up: bool=True, skip_if_unfinished: bool=False, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, **options: Unpack[Options]
     ) -> Decorator:
         """Makes a task that the cluster sends once for each fire time of a schedule, however many workers run. The workers put the schedule.
 
         cron: Five fields from the minute to the weekday, six with the second before them, or a word such as `@daily`.
         every: An interval in place of `cron`. The fire times are its multiples since 1970.
         tz: The IANA name of the time zone of `cron`; by default UTC.
+        start: No fire time is before this one, which has a time zone.
+        end: No fire time is after this one, which has a time zone.
+        jitter: Delays each job by up to this time. `job.scheduled_for` stays the fire time.
         catch_up: Whether one job makes up for the fire times that an outage of the cluster has cost.
         skip_if_unfinished: Skips a fire time while the last job is unfinished.
         name: The name of the task and of its schedule. This and the remaining arguments are those of `task`.
         """
-        answer: Decorator = self._wrap(self._it.cron(cron, every=every, tz=tz, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, queue=queue, name=name, timeout=timeout, keep=keep, **options))
+        answer: Decorator = self._wrap(self._it.cron(cron, every=every, tz=tz, start=start, end=end, jitter=jitter, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, queue=queue, name=name, timeout=timeout, keep=keep, **options))
         return answer
 
     def on_worker_start(self, hook: Callable[[], R]) -> Callable[[], R]:

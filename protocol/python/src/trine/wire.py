@@ -168,6 +168,9 @@ ATTRIBUTES_MAX = 128
 ATTRIBUTES_BYTES_MAX = 49_152
 # Moves that a queue remembers; the oldest are dropped.
 MOVES_KEPT_MAX = 10
+# Longest back-off, or delay of a nack, in milliseconds, 45 days; above it InvalidArgument. More than 12 hours need
+# feature level 4.
+BACK_OFF_MS_MAX = 3_888_000_000
 # Deliveries in one period of a rate; above it InvalidArgument.
 RATE_COUNT_MAX = 100_000
 # Shortest period of a rate in milliseconds; below it InvalidArgument. A leader looks at its timers each 20 ms.
@@ -184,6 +187,8 @@ CRON_BYTES_MAX = 256
 EVERY_MS_MIN = 100
 # Milliseconds without a leader after which the fire times of a schedule count as missed. Longer than a failover.
 SCHEDULE_LATE_MS = 5_000
+# Latest start or end of a schedule in milliseconds since 1970, the year 3000; above it InvalidArgument.
+SCHEDULE_DATE_MS_MAX = 32_503_680_000_000
 # Schedules in one answer to a listing.
 SCHEDULES_LISTED_MAX = 1_000
 # Deliveries that a subscription may have outstanding; above it InvalidArgument.
@@ -220,7 +225,7 @@ BACKUP_IDLE_MS_MAX = 30_000
 MOVES_HOLD_MS = 10_000
 
 # The cases of `Setting` that need a higher feature level than `Amend`.
-NEWER_SETTINGS: dict[str, int] = {}
+NEWER_SETTINGS: dict[str, int] = {"Burst": 4}
 
 # The kinds of frames.
 HELLO = 1
@@ -1199,7 +1204,7 @@ class Nack(NamedTuple):
 
     queue: Name of the queue.
     receipt: The delivery.
-    delay_ms: Milliseconds of log time until the next delivery, 0 to VISIBILITY_MS_MAX; nil for the back-off of the
+    delay_ms: Milliseconds of log time until the next delivery, 0 to BACK_OFF_MS_MAX; nil for the back-off of the
         message or its queue.
     reason: The reason, for the message's history. The node cuts it to REASON_BYTES_MAX bytes; version 0.1 refuses a
         longer one with TooLarge.
@@ -1697,7 +1702,8 @@ class ShowQueue(NamedTuple):
 
 
 class Rate(NamedTuple):
-    """At most count deliveries in any period of per_ms. They are spread evenly, so an idle time saves nothing up.
+    """At most count deliveries in any period of per_ms. They are spread evenly, so an idle time saves nothing up but a
+    QueueLimits.burst.
 
     count: 1 to RATE_COUNT_MAX.
     per_ms: RATE_PERIOD_MS_MIN to RATE_PERIOD_MS_MAX milliseconds of log time.
@@ -1714,12 +1720,15 @@ class QueueLimits(NamedTuple):
     in_flight_max: Maximum number of messages in flight; 0 for none. By key, this sets Policy.key_in_flight_max.
     by: The scope of rate and in_flight_max.
     dead_ms_max: A dead message is removed after this many milliseconds, or up to a twentieth later; 0 for never.
+    burst: With a rate, so many deliveries may go at once after an idle time, up to RATE_COUNT_MAX; 0 means 1. A period
+        then has up to this many more than its count, less one. Needs feature level 4.
     """
 
     rate: Rate | None = None
     in_flight_max: int = 0
     by: LimitBy = "Queue"
     dead_ms_max: int = 0
+    burst: int = 0
 
 
 class MoveTask(NamedTuple):
@@ -2756,6 +2765,7 @@ class Runs(NamedTuple):
     missed: Fire times that got no message because of an outage. Of a cron expression, at most 100 count for one outage.
     trouble: Why the next fire time gets no message, such as a full queue; empty if nothing is wrong. The leader keeps
         trying.
+    ended: No fire time is left before ScheduleWindow.end_ms.
     """
 
     last_ms: int
@@ -2764,6 +2774,21 @@ class Runs(NamedTuple):
     skipped: int
     missed: int
     trouble: str
+    ended: bool = False
+
+
+class ScheduleWindow(NamedTuple):
+    """The fire times of a Timing that count, and how late their messages may become ready.
+
+    start_ms: No fire time is before this date, at most SCHEDULE_DATE_MS_MAX; 0 for no start.
+    end_ms: No fire time is after this date, at most SCHEDULE_DATE_MS_MAX; 0 for no end.
+    jitter_ms: Delays each message by up to this many milliseconds, at most TTL_MS_MAX. The delay follows from the
+        schedule's name, its queue and the fire time.
+    """
+
+    start_ms: int = 0
+    end_ms: int = 0
+    jitter_ms: int = 0
 
 
 class ScheduleLine(NamedTuple):
@@ -2776,6 +2801,7 @@ class ScheduleLine(NamedTuple):
     paused: Whether it is paused.
     next_ms: The next fire time; 0 if it has none.
     runs: Its past.
+    window: Its start, end and jitter. Nil if it has none, unless foreign follows.
     foreign: In a list, from feature level 4: it belongs to another identity than the client's, so no put of the client
         moves it.
     """
@@ -2787,6 +2813,7 @@ class ScheduleLine(NamedTuple):
     paused: bool
     next_ms: int
     runs: Runs
+    window: ScheduleWindow | None = None
     foreign: bool = False
 
 
@@ -2795,7 +2822,7 @@ class ScheduleShown(NamedTuple):
 
     line: The summary.
     definition: The definition.
-    upcoming_ms: The next five fire times; none while it is paused.
+    upcoming_ms: The next five fire times; none while it is paused, and fewer before its end.
     """
 
     line: ScheduleLine
@@ -3886,6 +3913,31 @@ class Signalled(NamedTuple):
     id: int
     duplicate: bool
     late: bool
+
+
+class PutScheduleWithin(NamedTuple):
+    """A PutSchedule with a start, an end or jitter. A plain put removes the three. Needs feature level 4.
+
+    put: The schedule.
+    window: Its start, end and jitter.
+    """
+
+    put: PutSchedule
+    window: ScheduleWindow
+
+    def answer(self, raw: object) -> SchedulePutWithin:
+        """Reads the answer to this command."""
+        answer: SchedulePutWithin = READERS[SchedulePutWithin](raw)
+        return answer
+
+
+class SchedulePutWithin(NamedTuple):
+    """Answer to PutScheduleWithin.
+
+    put: As for a plain put.
+    """
+
+    put: SchedulePut
 
 
 class Acquire(NamedTuple):
@@ -5197,7 +5249,7 @@ READERS[QueueLine] = struct(QueueLine, text, boolean, case, integer, integer, in
 READERS[Queues] = struct(Queues, listed(READERS[QueueLine]), boolean)
 READERS[ShowQueue] = struct(ShowQueue, text)
 READERS[Rate] = struct(Rate, integer, integer)
-READERS[QueueLimits] = struct(QueueLimits, optional(READERS[Rate]), integer, case, integer)
+READERS[QueueLimits] = struct(QueueLimits, optional(READERS[Rate]), integer, case, integer, integer)
 READERS[MoveTask] = struct(MoveTask, integer, text, integer, integer, integer, integer, case, text, optional(text))
 READERS[Profile] = struct(Profile, integer, integer, integer, listed(READERS[Header]), text, text, listed(READERS[MoveTask]))
 READERS[QueueShown] = struct(QueueShown, READERS[QueueLine], optional(READERS[Policy]), integer, optional(READERS[QueueLimits]), optional(READERS[Profile]))
@@ -5261,8 +5313,9 @@ READERS[SchedulePut] = struct(SchedulePut, boolean, boolean)
 READERS[ChangeSchedule] = struct(ChangeSchedule, text, text, case)
 READERS[ScheduleChanged] = struct(ScheduleChanged, boolean)
 READERS[ShowSchedule] = struct(ShowSchedule, text, text)
-READERS[Runs] = struct(Runs, integer, integer, integer, integer, integer, text)
-READERS[ScheduleLine] = struct(ScheduleLine, text, text, READERS[Timing], text, boolean, integer, READERS[Runs], boolean)
+READERS[Runs] = struct(Runs, integer, integer, integer, integer, integer, text, boolean)
+READERS[ScheduleWindow] = struct(ScheduleWindow, integer, integer, integer)
+READERS[ScheduleLine] = struct(ScheduleLine, text, text, READERS[Timing], text, boolean, integer, READERS[Runs], optional(READERS[ScheduleWindow]), boolean)
 READERS[ScheduleShown] = struct(ScheduleShown, READERS[ScheduleLine], READERS[Schedule], listed(integer))
 READERS[ListSchedules] = struct(ListSchedules, integer, text, text, text, text)
 READERS[Schedules] = struct(Schedules, listed(READERS[ScheduleLine]), boolean)
@@ -5333,6 +5386,8 @@ READERS[MoveByCauseStarted] = struct(MoveByCauseStarted, integer)
 READERS[TakeStep] = struct(TakeStep, text, READERS[Receipt], text, case)
 READERS[Signal] = struct(Signal, text, case, text, text)
 READERS[Signalled] = struct(Signalled, integer, boolean, boolean)
+READERS[PutScheduleWithin] = struct(PutScheduleWithin, READERS[PutSchedule], READERS[ScheduleWindow])
+READERS[SchedulePutWithin] = struct(SchedulePutWithin, READERS[SchedulePut])
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -5497,6 +5552,7 @@ COMMANDS: dict[type, Command] = {
     StartMoveByCause: Command(0x0248, "StartMoveByCause", "queue", "InSession"),
     TakeStep: Command(0x0249, "TakeStep", "queue", "InSession"),
     Signal: Command(0x024a, "Signal", "queue", "InSession"),
+    PutScheduleWithin: Command(0x024c, "PutScheduleWithin", "queue", "InSession"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

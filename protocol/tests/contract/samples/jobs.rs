@@ -43,9 +43,31 @@ fn definition() -> Box<Schedule> {
 }
 
 fn line() -> ScheduleLine {
-    let runs = Runs { last_ms: 1_800_000_000_000, last_id: 41, sent: 9, skipped: 1, missed: 2, trouble: "full".into() };
+    let runs = Runs {
+        last_ms: 1_800_000_000_000,
+        last_id: 41,
+        sent: 9,
+        skipped: 1,
+        missed: 2,
+        trouble: "full".into(),
+        ended: false,
+    };
     let (timing, source, next_ms) = (timing(), "shop".into(), 1_800_086_400_000);
-    ScheduleLine { schedule: nightly(), queue: mail(), timing, source, paused: false, next_ms, runs, foreign: false }
+    ScheduleLine {
+        schedule: nightly(),
+        queue: mail(),
+        timing,
+        source,
+        paused: false,
+        next_ms,
+        runs,
+        window: None,
+        foreign: false,
+    }
+}
+
+fn window() -> ScheduleWindow {
+    ScheduleWindow::new(1_800_000_000_000, 1_900_000_000_000, 60_000)
 }
 
 fn settings() -> Vec<Setting> {
@@ -110,6 +132,19 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("change schedule", ChangeSchedule { queue: mail(), schedule: nightly(), change }.into()),
         ("show schedule", ShowSchedule { queue: mail(), schedule: nightly() }.into()),
         ("list schedules", list.into()),
+        (
+            "put schedule within",
+            PutScheduleWithin::new(
+                PutSchedule { queue: mail(), schedule: nightly(), definition: definition() },
+                window(),
+            )
+            .into(),
+        ),
+        (
+            "submit, again",
+            Submit { unique: Some(Unique { key: "digest:7".into(), ..Unique::default() }), ..job() }.again().into(),
+        ),
+        ("amend, a burst", Amend::new(mail(), vec![Setting::Burst(20)]).into()),
     ]
 }
 
@@ -131,6 +166,7 @@ answers! {
     let steps = JobSteps { key: "9f".into(), steps: vec![line_of_step] };
     let members = vec![MemberLine { place: 2, queue: mail(), id: 44, state: JobState::Done }];
     let schedule = ScheduleShown { line: Box::new(line()), definition: definition(), upcoming_ms: vec![1_800_086_400_000] };
+    let ended = ScheduleLine { next_ms: 0, runs: Runs { ended: true, ..Runs::default() }, window: Some(window()), ..line() };
     let further = vec![FurtherCause { kind: "Rate".into(), sentence: "it waits".into(), ends_in_ms: 80 }];
     let explained = ExplainedQueue { summary: "it waits".into(), causes: Vec::new(), further };
     [
@@ -152,5 +188,8 @@ answers! {
         ("answer to list schedules", Response::ListSchedules(Schedules { schedules: vec![line()], more: false })),
         ("answer to show queue, with limits", Response::ShowQueue(QueueShown { limits: Some(limits()), ..QueueShown::default() })),
         ("answer to explain queue, further causes", Response::ExplainQueue(explained)),
+        ("answer to put schedule within", Response::PutScheduleWithin(SchedulePutWithin { put: SchedulePut { made: true, changed: true } })),
+        ("answer to list schedules, one that has ended", Response::ListSchedules(Schedules { schedules: vec![ended], more: false })),
+        ("answer to amend, a burst", Response::Amend(Amended { made: false, policy: Box::default(), limits: QueueLimits { burst: 20, ..limits() } })),
     ]
 }

@@ -141,6 +141,7 @@ const SETTINGS = [
   ["dead_to", "Dead-letter queue", QUEUE, "none"],
   ["dead_ms_max", "Dead messages go after", TIME, "never"],
   ["rate", "Rate of deliveries", RATE, "no limit"],
+  ["burst", "Burst after an idle time", COUNT, "1"],
   ["in_flight_max", "Most in flight", COUNT, "no limit"],
   ["limit_by", "Rate and most in flight hold for", choice({ queue: "the whole queue", key: "each key", tenant: "each tenant" })],
   ["key_in_flight_max", "Most in flight of one key", COUNT, "1"],

@@ -18,7 +18,11 @@ const PAGE = 50;
 const timing = ({ cron, zone, every_ms = 0 }) =>
   cron ? [h("code", cron), h("span.muted", ` · ${zone ?? "UTC"}`)] : `every ${duration(every_ms)}`;
 /** @param {Schedule} line */
-const badges = ({ paused, trouble }) => [paused && badge("paused", "warning"), trouble && badge("refused", "bad")];
+const badges = ({ paused, ended, trouble }) => [
+  paused && badge("paused", "warning"),
+  ended && badge("ended"),
+  trouble && badge("refused", "bad"),
+];
 /** @param {Schedule} line */
 const nextRun = ({ paused, next_ms }) => (next_ms && !paused ? moment(next_ms) : h("span.zero", "–"));
 /** @param {Schedule} line */
@@ -123,7 +127,7 @@ export function scheduleView(queue, schedule) {
               "in your time zone",
               shown.upcoming.length
                 ? facts(shown.upcoming.map(({ at_ms }) => [instant(at_ms), moment(at_ms)]))
-                : h("p.remark", "A paused schedule has none."),
+                : h("p.remark", shown.paused ? "A paused schedule has none." : "The schedule has ended."),
             ),
             data("Message", shown.message.body),
           ),
@@ -135,6 +139,9 @@ export function scheduleView(queue, schedule) {
               facts([
                 ["Queue", h("a", { href: href(["queues", queue]) }, queue)],
                 ["When", timing(shown)],
+                ["Start", shown.start_ms && instant(shown.start_ms)],
+                ["End", shown.end_ms && instant(shown.end_ms)],
+                ["Jitter", shown.jitter_ms && `up to ${duration(shown.jitter_ms)}`],
                 ["Last run", lastRun(shown)],
                 ["Last message", shown.last_id && h("a", { href: href(["queues", queue, shown.last_id]) }, shown.last_id)],
                 ["Sent", count(shown.sent)],

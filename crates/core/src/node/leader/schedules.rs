@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trine_protocol::limits::SCHEDULE_LATE_MS;
+use trine_protocol::queue::PutScheduleWithin;
 use trine_protocol::{Error, Request};
 
 use crate::ids::Now;
@@ -47,7 +48,9 @@ impl Replica {
 
     /// Refuses a schedule whose fire times this node cannot tell.
     pub(super) fn check_calendar(&self, request: &Request) -> Result<(), Error> {
-        let Request::PutSchedule(put) = request else { return Ok(()) };
+        let (Request::PutSchedule(put) | Request::PutScheduleWithin(PutScheduleWithin { put, .. })) = request else {
+            return Ok(());
+        };
         self.member.machine.queue().check_timing(put)
     }
 

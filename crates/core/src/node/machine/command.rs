@@ -259,7 +259,7 @@ impl Once {
     fn level_of_operation(&self) -> u32 {
         match &self.operation {
             _ if self.rehearsed => level::REHEARSAL,
-            Operation::Queue(queue::Command::DeclareGradual(_)) => level::GRADUAL,
+            Operation::Queue(queue::Command::DeclareGradual(declare)) => level::GRADUAL.max(declare.level()),
             Operation::Queue(command) => command.row().level().max(command.spec().level()),
             Operation::Lock(command) => command.row().level().max(command.spec().level()),
             Operation::Write(_) => level::CACHE_BATCHES,

@@ -19,8 +19,8 @@
 use std::collections::BTreeSet;
 
 use trine_protocol::queue::{
-    AckAndDequeue, AckBatch, AckedBatch, BatchMessage, Enqueue, EnqueueBatch, EnqueuedBatch, MatchedMessage, Overflow,
-    RefusedMessages, Submit, Submitted,
+    AckAndDequeue, AckBatch, AckedBatch, BatchMessage, Enqueue, EnqueueBatch, EnqueuedBatch, Header, MatchedMessage,
+    Overflow, RefusedMessages, Submit, Submitted,
 };
 use trine_protocol::{Error, ErrorCode, Request};
 
@@ -66,7 +66,10 @@ impl Handle<EnqueueBatch> for State {
                 self.arrive(at, id, batch, message)
             } else if message.job.is_some() {
                 // The condition holds for the whole batch, even if an earlier message has dropped that delivery.
-                let job = Submit { if_delivery: None, headers: Vec::new(), ..batch.single(message.clone()) };
+                let mut job = Submit { if_delivery: None, ..batch.single(message.clone()) };
+                // A batch may have larger headers than a single job, and only this one is read.
+                job.headers.retain(|header| header.name == Header::AGAIN);
+                job.headers.iter_mut().for_each(|header| header.value.clear());
                 let result = self.enqueue(at, id, New::Job(&job));
                 // A job that replaces another one waives the quotas, for itself only.
                 self.ledger.set_payer(Some(payer.clone()));

@@ -278,6 +278,7 @@ impl State {
         let by_unique = named.is_empty() && !filter.unique.is_empty();
         if by_unique {
             named.extend(self.unique_holder(&queue.name, &filter.unique));
+            named.extend(named.first().and_then(|holder| self.follower_of(*holder)));
         } else if named.is_empty() && !rises && filter.state == Some(SearchState::Dead) {
             let earlier = queue.deaths.range((Unbounded, after.map_or(Unbounded, |it| Excluded((it.order, it.id)))));
             return Box::new(earlier.rev().map(|&(order, id)| SearchPlace { order, id }));

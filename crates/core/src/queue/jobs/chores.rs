@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use trine_protocol::queue::{DeleteQueue, JobState, LimitBy, MessageState, QueueDeleted};
 use trine_protocol::{Error, ErrorCode};
 
-use super::gates::{Gate, GateKey, spacing_us};
+use super::gates::{Gate, GateKey, lead_us, spacing_us};
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::queue::state::State;
@@ -139,8 +139,10 @@ impl State {
         *after = gates.last().filter(|_| gates.len() == self.limits.budget.changes_max).map(|(key, _)| key.clone());
         for (key, gate) in gates {
             let rate = limits.rate.filter(|_| limits.by == key.1);
-            let latest_us = rate.map_or(0, |rate| self.jobs.now.stamp_ms * 1_000 + spacing_us(rate).0);
-            self.set_gate(key, Gate { rate_us: gate.rate_us.min(latest_us), ..gate });
+            let lead_us = rate.map_or(0, |rate| lead_us(rate, limits.burst));
+            let latest_us = rate.map_or(0, |rate| self.jobs.now.stamp_ms * 1_000 + spacing_us(rate).0 + lead_us);
+            let used_us = gate.used_us().min(latest_us);
+            self.set_gate(key, gate.used_until(used_us, lead_us));
         }
         after.is_some()
     }

@@ -1,4 +1,5 @@
-//! Jobs that are delayed without an end, because they wait for other jobs: joins, and the job after a cancelled one.
+//! Jobs that are delayed without an end, because they wait for other jobs: joins, followers, and the job after a
+//! cancelled one.
 //!
 //! No consumer could have taken such a job, so `DropOldest` spares it like a message in flight. A join does not age
 //! either, and its time to live has not begun.

@@ -91,13 +91,16 @@ impl State {
         causes
     }
 
-    /// Why a delayed message waits, if it is a join, follows a cancelled job or was put off.
+    /// Why a delayed message waits, if it is a join, follows another job or was put off.
     pub(in crate::queue) fn delay_cause(&self, slot: Slot, id: Index, due_in_ms: u64) -> Option<FurtherCause> {
         if let Some(join) = self.jobs.joins.get(&id).filter(|join| join.waits()) {
             let JoinLine { members, sent, unfinished, dead, done } = join.line;
             let (unsent, members) = (members - sent, counted(members, "member", "members"));
             let states = format!("{done} done, {unfinished} unfinished, {dead} dead, {unsent} not sent");
             return Some(cause("Join", format!("it follows the {members} of its join: {states}"), 0));
+        }
+        if let Some(holder) = self.followed_by(id).filter(|_| self.has_no_end(id)) {
+            return Some(cause("InFlightMax", format!("it runs when job {holder} with its unique key has ended"), 0));
         }
         if let Some((_, before)) = self.place_before(slot, id).filter(|_| self.has_no_end(id)) {
             let sentence = format!("job {before} with its unique key was cancelled or purged, and may still run");
@@ -149,7 +152,7 @@ impl State {
             let wait = counted(followers, "delayed job waits", "delayed jobs wait");
             remarks.push(cause(
                 "InFlightMax",
-                format!("{wait} for a cancelled one with the same unique key to stop"),
+                format!("{wait} for an earlier one with the same unique key to stop"),
                 0,
             ));
         }

@@ -9,6 +9,9 @@
 //! interval is (period + slack) / count, so that no period has more than its count even after catching up. The slack is
 //! at most a twentieth of the period, which is all that a busy queue loses.
 //!
+//! **A burst** opens the gate earlier by a *lead*, so that the burst passes at once after an idle time. The gate stays
+//! until that lead is saved up again, because a subject without a gate has the whole burst.
+//!
 //! A delivery that is given back moves that time back, if no later entry has passed the gate. Otherwise its interval is
 //! over and counts as idle time: one more delivery would be too many for the period that begins with the later one.
 
@@ -52,11 +55,30 @@ pub(super) struct Gate {
     /// The token of the last deliveries that have used its rate, from feature level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) token: Option<u64>,
+    /// Under a burst, when the rate would allow the next delivery without one. Then `token` is present too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) even_us: Option<u64>,
 }
 
 impl Gate {
     pub(super) fn opens_ms(&self) -> u64 {
         self.rate_us.div_ceil(1_000).max(self.held_ms)
+    }
+
+    /// The time up to which its deliveries have used the rate.
+    pub(super) fn used_us(&self) -> u64 {
+        self.even_us.unwrap_or(self.rate_us)
+    }
+
+    /// The same gate with the rate used up to this time. It opens `lead_us` before that.
+    pub(super) fn used_until(self, used_us: u64, lead_us: u64) -> Self {
+        let even_us = (used_us > 0 && lead_us > 0).then_some(used_us);
+        Self { rate_us: used_us.saturating_sub(lead_us), token: self.token.or(even_us.and(Some(0))), even_us, ..self }
+    }
+
+    /// From then on it is as good as no gate.
+    fn rested_ms(&self) -> u64 {
+        self.used_us().div_ceil(1_000).max(self.held_ms)
     }
 }
 
@@ -69,7 +91,7 @@ impl Row for Gate {
 
     /// An open gate is removed once its slack is over, at a full second, so that one entry removes many.
     fn due_ms(&self) -> Option<u64> {
-        let removed_ms = (self.opens_ms() + SLACK_US_MAX / 1_000).next_multiple_of(1_000);
+        let removed_ms = (self.rested_ms() + SLACK_US_MAX / 1_000).next_multiple_of(1_000);
         Some(if self.closed && !bugs::has(Bug::RateOpensLate) { self.opens_ms() } else { removed_ms })
     }
 }
@@ -79,6 +101,12 @@ pub(super) fn spacing_us(rate: Rate) -> (u64, u64) {
     let period_us = u64::from(rate.per_ms) * 1_000;
     let slack_us = (period_us / 20).min(SLACK_US_MAX);
     ((period_us + slack_us).div_ceil(rate.count.max(1).into()), slack_us)
+}
+
+/// The lead that lets a burst pass at once, in microseconds. The slack lets a part of it pass anyway.
+pub(super) fn lead_us(rate: Rate, burst: u32) -> u64 {
+    let (interval_us, slack_us) = spacing_us(rate);
+    (u64::from(burst.saturating_sub(1)) * interval_us).saturating_sub(slack_us)
 }
 
 impl Handle<Hold> for State {
@@ -169,7 +197,7 @@ impl State {
     /// Stores a gate, closed or open according to its times, and lets the order of its queue follow.
     pub(super) fn set_gate(&mut self, key: GateKey, gate: Gate) {
         let (was_closed, closed) = (gate.closed, gate.opens_ms() > self.jobs.now.stamp_ms);
-        if gate.opens_ms() == 0 {
+        if gate.rested_ms() == 0 {
             self.jobs.gates.remove(&key);
         } else {
             self.jobs.gates.insert(key.clone(), Gate { closed, ..gate });
@@ -269,8 +297,8 @@ impl State {
         let gate = self.gate(&key, if is_free { Identity::default() } else { self.sender_of(id) });
         let token = (!self.old_rules).then(|| self.queues[slot].deliveries[&id].token);
         let earliest_us = self.jobs.now.stamp_ms.saturating_mul(1_000).saturating_sub(slack_us);
-        let rate_us = gate.rate_us.max(earliest_us).saturating_add(interval_us);
-        self.set_gate(key, Gate { rate_us, token, ..gate });
+        let used_us = gate.used_us().max(earliest_us).saturating_add(interval_us);
+        self.set_gate(key, Gate { token, ..gate }.used_until(used_us, lead_us(rate, limits.burst)));
     }
 
     /// Returns to the rate what a delivery in flight has taken, if its entry was the last to take any.
@@ -280,7 +308,8 @@ impl State {
             return;
         };
         if let Some(gate) = self.jobs.gates.get(&key).filter(|gate| gate.token == Some(token)).cloned() {
-            self.set_gate(key, Gate { rate_us: gate.rate_us.saturating_sub(spacing_us(rate).0), ..gate });
+            let used_us = gate.used_us().saturating_sub(spacing_us(rate).0);
+            self.set_gate(key, gate.used_until(used_us, lead_us(rate, limits.burst)));
         }
     }
 

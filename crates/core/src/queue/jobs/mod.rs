@@ -3,6 +3,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | `submit` | unique keys, and replacing the holder of one |
+//! | `followers` | a unique job that runs once more after the holder of its key |
 //! | `one` | shows, cancels and runs one job, and remembers how jobs have ended |
 //! | `joins` | a job that waits for others |
 //! | `steps` | the stored results, sleeps and waits of a job |
@@ -30,6 +31,7 @@ mod calendar;
 pub(super) mod chores;
 mod endless;
 mod explain;
+mod followers;
 mod gates;
 mod joins;
 mod moved;
@@ -110,6 +112,8 @@ pub(super) struct Jobs {
     // Derived.
     /// The holder of each unique key.
     uniques: BTreeMap<(Slot, String), Index>,
+    /// The job that takes a unique key when its holder has ended.
+    followers: BTreeMap<(Slot, String), Index>,
     /// The dead jobs with a unique key that are not outdated.
     dead_uniques: BTreeSet<(Slot, String, Index)>,
     taken: Taken,
@@ -147,7 +151,7 @@ struct Job {
 /// Why a dead job stays where it is, from feature level 4.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Stays {
-    /// A job with its unique key and `replace` was stored while this one was dead, so no redrive of all takes it.
+    /// A job with its unique key and `replace` was stored while this one was dead or ran, so no redrive of all takes it.
     outdated: bool,
     /// It has gone round in dead-letter queues, or is too large for the next one. A redrive ends that.
     cannot_move: bool,
@@ -346,7 +350,7 @@ impl State {
         let slot = self.messages[id].slot;
         let was_dead = self.queues[slot].dead.contains(&id);
         if !was_dead {
-            self.jobs.uniques.remove(&(slot, job.unique));
+            self.pass_key_on(slot, id, job.unique);
         }
         self.join_left(id);
         if let Some(member) = job.member {
@@ -361,7 +365,7 @@ impl State {
         self.tell_caller(id);
         self.index_dead_job(id, true);
         let Some(Job { unique, member, .. }) = self.jobs.jobs.get(&id).cloned() else { return };
-        self.jobs.uniques.remove(&(slot, unique));
+        self.pass_key_on(slot, id, unique);
         self.join_died(id);
         if let Some(member) = member {
             self.member_died(member);
@@ -389,8 +393,19 @@ impl State {
         if *through == 0 {
             self.jobs.step_bytes = self.jobs.sum_step_bytes();
         }
-        let Jobs { jobs, joins, uniques, dead_uniques, staying_dead, schedules, schedule_bytes, places, taken, .. } =
-            &mut self.jobs;
+        let Jobs {
+            jobs,
+            joins,
+            uniques,
+            followers,
+            dead_uniques,
+            staying_dead,
+            schedules,
+            schedule_bytes,
+            places,
+            taken,
+            ..
+        } = &mut self.jobs;
         if *through == 0 {
             *taken = Taken::of(places.range(..));
             *schedule_bytes = schedules.range(..).map(|(_, schedule)| schedule.bytes()).sum();
@@ -400,7 +415,12 @@ impl State {
             let bad = || BadRecord { key: timed::record_key(b'j', id), why: "options of no message".into() };
             let slot = self.messages.get(*id).ok_or_else(bad)?.slot;
             if !job.unique.is_empty() && !self.queues[slot].dead.contains(id) {
-                uniques.insert((slot, job.unique.clone()), *id);
+                let key = (slot, job.unique.clone());
+                if uniques.contains_key(&key) {
+                    followers.insert(key, *id)
+                } else {
+                    uniques.insert(key, *id)
+                };
             } else if job.can_be_outdated() {
                 dead_uniques.insert((slot, job.unique.clone(), *id));
             }
@@ -417,7 +437,7 @@ impl State {
         let mut held = 0;
         for (id, job) in self.jobs.jobs.range(..) {
             let slot = self.messages[*id].slot;
-            if !job.unique.is_empty() && !self.queues[slot].dead.contains(id) {
+            if !job.unique.is_empty() && !self.queues[slot].dead.contains(id) && self.followed_by(*id).is_none() {
                 held += 1;
                 assert_eq!(self.jobs.uniques.get(&(slot, job.unique.clone())), Some(id), "holder of '{}'", job.unique);
             }
@@ -432,6 +452,7 @@ impl State {
         assert_eq!(self.jobs.taken, Taken::of(self.jobs.places.range(..)), "places");
         self.check_dead_jobs();
         self.check_endless();
+        self.check_followers();
         self.check_joins();
         self.check_moved();
         self.check_profiles();

@@ -52,14 +52,17 @@ impl Handle<RunJob> for State {
     fn handle(&mut self, at: At, run: &RunJob, _: Progress) -> Result<JobReadied, Error> {
         run.check()?;
         let (id, was) = self.find_job(&run.queue, &run.job)?;
+        if let Some((key, Some(holder))) =
+            self.needed_key(id).filter(|_| matches!(was, JobState::Delayed | JobState::Dead))
+            && holder != id
+        {
+            let why = format!("job {holder} holds the unique key '{key}': wait for its end, or cancel it");
+            return Err(Error::new(ErrorCode::UniqueHeld, why).with_hint(holder.to_string()));
+        }
         match was {
             JobState::Waiting | JobState::Running => return Ok(JobReadied { id, was }),
             JobState::Delayed => {}
             JobState::Dead => {
-                if let Some((key, Some(holder))) = self.needed_key(id) {
-                    let why = format!("job {holder} holds the unique key '{key}': wait for its end, or cancel it");
-                    return Err(Error::new(ErrorCode::UniqueHeld, why).with_hint(holder.to_string()));
-                }
                 self.revive(at, self.messages[id].slot, id, 0);
                 self.counts.redriven += 1;
             }

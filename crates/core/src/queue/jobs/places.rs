@@ -36,7 +36,7 @@ pub(super) struct Place {
     /// Empty for none.
     unique: String,
     /// The job with the same unique key that is delayed for it; 0 for none.
-    next: Index,
+    pub(super) next: Index,
     /// The sender of the job.
     identity: Identity,
 }
@@ -186,15 +186,18 @@ impl State {
         self.jobs.taken.uniques.range(with(0)..=with(Index::MAX)).next().map(|(queue, _, id)| (queue.clone(), *id))
     }
 
-    /// Delays a ready job while an earlier one with its unique key keeps its place. A job in the order of a key stays
-    /// ready, because later ones would pass a delayed one.
+    /// Delays a ready job while an earlier one with its unique key keeps its place, or holds the key. Behind a place, a
+    /// job in the order of a key stays ready, because later ones would pass a delayed one.
     pub(in crate::queue) fn wait_for_place(&mut self, slot: Slot, id: Index) {
-        let Some(key) = self.place_before(slot, id) else { return };
         let queue = &self.queues[slot];
-        if !queue.ready.contains(id) || (self.key_of(id).is_some() && queue.policy().key_in_flight_max <= 1) {
+        if !queue.ready.contains(id) {
             return;
         }
-        self.jobs.places.update(&key, |place| place.next = id);
+        if self.followed_by(id).is_none() {
+            let is_in_order = || self.key_of(id).is_some() && queue.policy().key_in_flight_max <= 1;
+            let Some(key) = self.place_before(slot, id).filter(|_| !is_in_order()) else { return };
+            self.jobs.places.update(&key, |place| place.next = id);
+        }
         self.leave_ready(slot, id);
         self.attributes.or_default(&id).due_ms = Some(FOR_MEMBERS_MS);
         self.make_ready_at(slot, id, Some(FOR_MEMBERS_MS));

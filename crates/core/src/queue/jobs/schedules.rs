@@ -9,7 +9,7 @@
 //!                                                                         ^-----------------------------------'
 //! ```
 //!
-//! All times here are dates.
+//! All times here are dates. Jitter is a delay of the message, so it moves no firing, and may exceed the interval.
 //!
 //! # Caveats
 //! - If the date is set back by more than [`SET_BACK_MS`], the fire times come again. Otherwise a clock that was a year
@@ -19,10 +19,11 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::{SCHEDULE_LATE_MS, SCHEDULES_LISTED_MAX};
-use trine_protocol::placement::{partition_name, partition_of};
+use trine_protocol::placement::{hash, partition_name, partition_of};
 use trine_protocol::queue::{
-    CatchUp, ChangeSchedule, FurtherCause, Header, ListSchedules, PutSchedule, Runs, Schedule, ScheduleChange,
-    ScheduleChanged, ScheduleLine, SchedulePut, ScheduleShown, Schedules, Submit,
+    CatchUp, ChangeSchedule, FurtherCause, Header, ListSchedules, PutSchedule, PutScheduleWithin, Runs, Schedule,
+    ScheduleChange, ScheduleChanged, ScheduleLine, SchedulePut, SchedulePutWithin, ScheduleShown, ScheduleWindow,
+    Schedules, Submit,
 };
 use trine_protocol::{Error, ErrorCode};
 
@@ -69,6 +70,8 @@ pub(super) struct StoredSchedule {
     runs: Runs,
     /// Who has put it last. It pays for the messages too, under these quotas unless a [`Firing`] has others.
     payer: Payer,
+    #[serde(default, skip_serializing_if = "ScheduleWindow::is_open")]
+    window: ScheduleWindow,
 }
 
 impl Row for StoredSchedule {
@@ -84,7 +87,7 @@ impl Row for StoredSchedule {
     }
 
     fn due_ms(&self) -> Option<u64> {
-        (!self.paused).then(|| self.next_ms.max(self.retry_ms))
+        (!self.paused && !self.runs.ended).then(|| self.next_ms.max(self.retry_ms))
     }
 }
 
@@ -98,6 +101,12 @@ impl StoredSchedule {
         (self.through_ms, self.next_ms, self.retry_ms) = (self.through_ms.max(date_ms.unwrap_or(0)), 0, 0);
         self.is_undated = date_ms.is_none();
         self.runs.trouble.clear();
+        self.runs.ended = false;
+    }
+
+    /// The date from which the calendar is read for the first fire time after this one.
+    fn not_before_start(&self, after_ms: u64) -> u64 {
+        after_ms.max(self.window.start_ms.saturating_sub(1))
     }
 
     fn is_set_back(&self, now_ms: u64) -> bool {
@@ -125,11 +134,27 @@ impl StoredSchedule {
             timing: definition.timing.clone(),
             source: definition.source.clone(),
             paused: *paused,
-            next_ms: if *paused { 0 } else { *next_ms },
+            next_ms: if *paused || runs.ended { 0 } else { *next_ms },
             runs: runs.clone(),
+            window: Some(self.window).filter(|window| !window.is_open()),
             foreign: false,
         }
     }
+}
+
+/// The same job with a longer delay, which costs it no time to live.
+fn put_off(mut job: Submit, by_ms: u64) -> Submit {
+    if by_ms > 0 {
+        let options = job.enqueue.options.get_or_insert_default();
+        options.delay_ms = options.delay_ms.saturating_add(by_ms);
+        options.ttl_ms = if options.ttl_ms == 0 { 0 } else { options.ttl_ms.saturating_add(by_ms) };
+    }
+    job
+}
+
+/// The jitter of one fire time. Not a random number, so that every leader chooses the same one.
+fn jitter_ms((name, queue): &ScheduleKey, fire_ms: u64, max_ms: u64) -> u64 {
+    hash(&[name.as_bytes(), queue.as_bytes(), &fire_ms.to_be_bytes()].concat()) % (max_ms + 1)
 }
 
 /// The leader's decision about a schedule that is due.
@@ -159,22 +184,40 @@ pub trait Grants: std::fmt::Debug + Send + Sync {
 impl Handle<PutSchedule> for State {
     fn handle(&mut self, at: At, put: &PutSchedule, _: Progress) -> Result<SchedulePut, Error> {
         put.check()?;
+        self.put_schedule(at, put, ScheduleWindow::default())
+    }
+}
+
+impl Handle<PutScheduleWithin> for State {
+    fn handle(&mut self, at: At, within: &PutScheduleWithin, _: Progress) -> Result<SchedulePutWithin, Error> {
+        within.check()?;
+        Ok(SchedulePutWithin { put: self.put_schedule(at, &within.put, within.window)? })
+    }
+}
+
+impl State {
+    fn put_schedule(&mut self, at: At, put: &PutSchedule, window: ScheduleWindow) -> Result<SchedulePut, Error> {
         self.destination(&put.queue, &put.definition)?;
         let key = (put.schedule.clone(), put.queue.clone());
         let before = self.jobs.schedules.get(&key);
         let made = before.is_none();
-        let (payer, changed) = (self.ledger.payer(), before.is_none_or(|before| before.definition != *put.definition));
+        let changed = before.is_none_or(|before| before.definition != *put.definition || before.window != window);
+        let payer = self.ledger.payer();
         if before.is_some_and(|before| !changed && before.payer == *payer) {
             return Ok(SchedulePut { made, changed });
         }
         if let Some(slot) = self.queues.find(&put.queue).filter(|_| changed) {
-            let job = put.definition.job(&put.queue, &put.schedule, None);
+            let job = put_off(put.definition.job(&put.queue, &put.schedule, None), window.jitter_ms);
             self.check_message_makes_sense(&job.enqueue, self.queues[slot].policy())?;
         }
         let before = before.cloned().unwrap_or_default();
-        let is_retimed = before.definition.timing != put.definition.timing;
+        // Another end keeps a next fire time that is before it.
+        let is_retimed = before.definition.timing != put.definition.timing
+            || before.window.start_ms != window.start_ms
+            || before.runs.ended != window.is_over_at(before.next_ms);
         let definition = (*put.definition).clone();
-        let mut schedule = StoredSchedule { definition, revision: at.index, payer: payer.clone(), ..before.clone() };
+        let mut schedule =
+            StoredSchedule { definition, revision: at.index, payer: payer.clone(), window, ..before.clone() };
         // Another identity that takes the schedule over pays for all of it.
         let is_own = !made && before.identity() == payer.identity();
         for fill in self.schedule_fills() {
@@ -268,21 +311,23 @@ impl State {
     /// Decides about a schedule that is due, or far ahead. The leader has been able to send since `awake_ms`.
     pub fn plan_firing(&self, key: &ScheduleKey, now_ms: u64, awake_ms: u64) -> Option<Firing> {
         let schedule = self.jobs.schedules.get(key)?;
-        let StoredSchedule { definition, revision, next_ms: fire_ms, runs, .. } = schedule;
+        let StoredSchedule { definition, revision, next_ms: fire_ms, runs, window, .. } = schedule;
         let mut firing = Firing { key: key.clone(), revision: *revision, ..Firing::default() };
         let planned = Calendar::of(&definition.timing).and_then(|calendar| {
             firing.through_ms = schedule.after_ms(now_ms);
-            if (1..=now_ms).contains(fire_ms) {
+            if (1..=now_ms).contains(fire_ms) && !runs.ended {
                 let hindered_until_ms = if runs.trouble.is_empty() { awake_ms } else { now_ms };
                 let is_missed = fire_ms + SCHEDULE_LATE_MS < hindered_until_ms || fire_ms + BEHIND_MS_MAX < now_ms;
                 let sends = !is_missed || definition.catch_up == CatchUp::One;
                 if sends {
-                    firing.job = Some(definition.job(&self.destination(&key.1, definition)?, &key.0, Some(*fire_ms)));
+                    let job = definition.job(&self.destination(&key.1, definition)?, &key.0, Some(*fire_ms));
+                    firing.job = Some(put_off(job, jitter_ms(key, *fire_ms, window.jitter_ms)));
                 }
                 firing.through_ms = if is_missed { now_ms } else { *fire_ms };
-                firing.missed = if is_missed { calendar.count(*fire_ms, now_ms) + u64::from(!sends) } else { 0 };
+                let last_ms = if window.is_over_at(now_ms) { window.end_ms } else { now_ms };
+                firing.missed = if is_missed { calendar.count(*fire_ms, last_ms) + u64::from(!sends) } else { 0 };
             }
-            calendar.after(firing.through_ms)
+            calendar.after(schedule.not_before_start(firing.through_ms))
         });
         Some(match planned {
             Ok(next_ms) => Firing { next_ms, ..firing },
@@ -377,6 +422,7 @@ impl State {
             runs.missed += firing.missed;
             counts.schedule_missed += firing.missed;
             runs.trouble.clear();
+            runs.ended = schedule.window.is_over_at(firing.next_ms);
             schedule.is_undated = false;
             (schedule.through_ms, schedule.next_ms, schedule.retry_ms) = (firing.through_ms, firing.next_ms, 0);
         });
@@ -389,9 +435,12 @@ impl State {
     pub fn show_schedule(&self, key: &ScheduleKey, now_ms: u64) -> Result<ScheduleShown, Error> {
         let schedule = self.find_schedule(key)?;
         let calendar = Calendar::of(&schedule.definition.timing).ok().filter(|_| !schedule.paused);
-        let upcoming = calendar.iter().flat_map(|calendar| calendar.fire_times(schedule.after_ms(now_ms)));
-        let upcoming_ms: Vec<u64> = upcoming.take(UPCOMING).collect();
-        let line = ScheduleLine { next_ms: upcoming_ms.first().copied().unwrap_or(0), ..schedule.line(key) };
+        let after_ms = schedule.not_before_start(schedule.after_ms(now_ms));
+        let upcoming = calendar.iter().flat_map(|calendar| calendar.fire_times(after_ms)).take(UPCOMING);
+        let upcoming_ms: Vec<u64> = upcoming.take_while(|ms| !schedule.window.is_over_at(*ms)).collect();
+        let mut line = ScheduleLine { next_ms: upcoming_ms.first().copied().unwrap_or(0), ..schedule.line(key) };
+        // Right after a put, no firing has noted the end yet.
+        line.runs.ended |= calendar.is_some() && upcoming_ms.is_empty() && schedule.window.end_ms > 0;
         Ok(ScheduleShown { line: Box::new(line), definition: Box::new(schedule.definition.clone()), upcoming_ms })
     }
 
@@ -401,7 +450,8 @@ impl State {
         let all = self.jobs.schedules.range((Bound::Excluded(after), Bound::Unbounded));
         let named = all.take_while(|((name, _), _)| list.schedule.is_empty() || *name == list.schedule);
         let mut lines = named.filter(|((_, queue), _)| queue.starts_with(&list.queue_prefix)).map(|(key, it)| {
-            ScheduleLine { foreign: asker.is_some_and(|asker| it.is_foreign_to(asker)), ..it.line(key) }
+            let (line, foreign) = (it.line(key), asker.is_some_and(|asker| it.is_foreign_to(asker)));
+            ScheduleLine { window: line.window.or(foreign.then_some(it.window)), foreign, ..line }
         });
         Schedules { schedules: lines.by_ref().take(SCHEDULES_LISTED_MAX).collect(), more: lines.next().is_some() }
     }

@@ -7,6 +7,8 @@
 //! | is ready | duplicate | replaced, but after the latest time only if it is the last ready message |
 //! | is running, has steps, or is a join | duplicate | duplicate |
 //!
+//! With `again`, a duplicate of a holder that has begun is stored as its follower. The table then applies to that one.
+//!
 //! A replacement needs free space only for what it has more than the holder. It also makes the dead jobs with its key
 //! *outdated*, and those that have moved away, so that no redrive and no move lets an older edit run after it.
 //!
@@ -64,8 +66,10 @@ pub(crate) enum Admission {
 pub(crate) struct Admitted {
     /// Its message, with the delay that a join or a replacement gives it.
     pub(crate) enqueue: Enqueue,
-    /// The holder of its unique key.
+    /// The holder of its unique key, or the follower of that one.
     pub(crate) replaces: Option<Index>,
+    /// The holder that it runs after.
+    follows: Option<Index>,
     /// The time to live of a join, which begins when its members are done.
     ttl_ms: Option<u64>,
     /// When the first job with its unique key came.
@@ -85,14 +89,21 @@ impl State {
         let holder = unique.as_ref().and_then(|unique| self.unique_holder(&enqueue.queue, &unique.key));
         let is_freed = |id| bugs::has(Bug::UniqueKeyFreedAtDelivery) && self.live_state(id) == Some(JobState::Running);
         let holder = holder.filter(|id| !is_freed(*id));
-        let first_ms = holder.and_then(|id| self.jobs.jobs.get(&id)).map_or(at.stamp_ms, |job| job.first_ms);
-        let left_ms = unique
-            .as_ref()
-            .filter(|unique| unique.replace)
-            .map(|unique| first_ms.saturating_add(latest_ms(unique, enqueue)).saturating_sub(at.stamp_ms));
-        if let Some(holder) = holder.filter(|id| !left_ms.is_some_and(|left_ms| self.may_replace(*id, left_ms))) {
-            return Ok(Admission::Duplicate(holder));
+        let follower = holder.and_then(|id| self.follower_of(id));
+        let (mut follows, mut holder) = (follower.and(holder), follower.or(holder));
+        let first_ms =
+            |id: Option<Index>| id.and_then(|id| self.jobs.jobs.get(&id)).map_or(at.stamp_ms, |job| job.first_ms);
+        let left_ms = |holder| {
+            let unique = unique.as_ref().filter(|unique| unique.replace)?;
+            Some(first_ms(holder).saturating_add(latest_ms(unique, enqueue)).saturating_sub(at.stamp_ms))
+        };
+        if let Some(id) = holder.filter(|id| !left_ms(holder).is_some_and(|left_ms| self.may_replace(*id, left_ms))) {
+            if self.old_rules || follows.is_some() || !submit.runs_again() || !self.has_begun(id) {
+                return Ok(Admission::Duplicate(id));
+            }
+            follows = holder.take();
         }
+        let (first_ms, left_ms) = (first_ms(holder), left_ms(holder));
         holder.map_or(Ok(()), |holder| self.check_not_moving(holder))?;
         self.check_partition_of(&enqueue.queue, submit.partition_key().unwrap_or_default())?;
         let mut enqueue = enqueue.clone();
@@ -117,7 +128,7 @@ impl State {
             self.ledger.waive_quotas();
             self.replace(old, id);
         }
-        Ok(Admission::New(Admitted { enqueue, replaces: holder, ttl_ms, first_ms }))
+        Ok(Admission::New(Admitted { enqueue, replaces: holder, follows, ttl_ms, first_ms }))
     }
 
     /// The part of [`State::enqueue`] after a job's message is stored.
@@ -127,13 +138,25 @@ impl State {
             self.replace(old, id);
         }
         let slot = self.messages[id].slot;
+        // `DropOldest` may have dropped the holder.
+        let mut follows = job.follows.filter(|holder| self.is_live(*holder));
         if let Some(unique) = unique.as_ref().filter(|unique| unique.replace && !self.old_rules) {
+            // A holder that has failed meanwhile would keep the newest edit waiting through its back-off.
+            if let Some(holder) = follows
+                .take_if(|holder| self.live_state(*holder) == Some(JobState::Delayed) && self.may_replace(*holder, 0))
+            {
+                self.replace(holder, id);
+            }
+            if let Some(holder) = follows {
+                self.jobs.jobs.update(&holder, |job| job.stays.outdated = true);
+            }
             self.outdate(slot, &unique.key);
             self.jobs.moved_keys.update(&(enqueue.queue.clone(), unique.key.clone()), |key| key.newest_edit = id);
         }
         let unique = unique.as_ref().map(|unique| unique.key.clone()).unwrap_or_default();
         if !unique.is_empty() {
-            self.jobs.uniques.insert((slot, unique.clone()), id);
+            let keys = if follows.is_some() { &mut self.jobs.followers } else { &mut self.jobs.uniques };
+            keys.insert((slot, unique.clone()), id);
         }
         if let Some(join) = join {
             self.begin_join(id, *join, job.ttl_ms);

@@ -115,7 +115,7 @@ impl State {
         }
         self.update_age_timer(slot);
         self.note_refilled(slot);
-        if self.has_places() {
+        if self.has_places() || self.has_followers() {
             self.wait_for_place(slot, id);
         }
     }

@@ -59,7 +59,7 @@ impl State {
             let with_places = self.tenants_with_places(&name);
             tenants.iter().chain(&with_places).for_each(|tenant| self.update_turn(slot, tenant));
         }
-        if before.rate.is_some() && (before.rate, before.by) != (limits.rate, limits.by) {
+        if before.rate.is_some() && (before.rate, before.by, before.burst) != (limits.rate, limits.by, limits.burst) {
             self.begin_chore(&name, ChoreKind::NewRate);
         }
         if before.dead_ms_max != limits.dead_ms_max {

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use trine_protocol::queue::*;
 
 use super::steps::{self, expand};
-use crate::queue::Answer;
+use crate::queue::{Answer, Command};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -71,10 +71,12 @@ pub(super) fn submit(queue: &str, body: &str, mut words: Words) -> Outcome<Submi
         None => None,
     };
     let header = words.0.remove("header").map(|value| Header::new("h", expand(&value)));
-    let keep_ms = words.take("keep")?;
+    let (keep_ms, again) = (words.take("keep")?, words.take("again")?);
     let enqueue =
         Enqueue { queue: queue.into(), body: expand(body).into(), if_token: None, options: steps::options(&words.0)? };
-    Ok(Submit { unique, keep_ms, join, member, if_delivery, headers: Vec::from_iter(header), ..Submit::new(enqueue) })
+    let job =
+        Submit { unique, keep_ms, join, member, if_delivery, headers: Vec::from_iter(header), ..Submit::new(enqueue) };
+    Ok(if again { job.again() } else { job })
 }
 
 pub(super) fn settings(words: &Words) -> Outcome<Vec<Setting>> {
@@ -88,6 +90,7 @@ pub(super) fn settings(words: &Words) -> Outcome<Vec<Setting>> {
             ("unset", _) => Setting::NoAttribute(value.clone()),
             ("dead_to", _) => Setting::DeadTo(value.clone()),
             ("in_flight", _) => Setting::InFlightMax(value.parse()?),
+            ("burst", _) => Setting::Burst(value.parse()?),
             ("by", _) => Setting::LimitBy(limit_by(value)?),
             ("dead", _) => Setting::DeadMsMax(value.parse()?),
             ("deaths", _) => Setting::MaxDeliveries(value.parse()?),
@@ -99,15 +102,22 @@ pub(super) fn settings(words: &Words) -> Outcome<Vec<Setting>> {
     words.0.iter().map(setting).collect()
 }
 
-pub(super) fn schedule(mut words: Words) -> Outcome<Box<Schedule>> {
-    Ok(Box::new(Schedule {
+pub(super) fn put_schedule(queue: String, schedule: String, mut words: Words) -> Outcome<Command> {
+    let window = ScheduleWindow::new(words.take("start")?, words.take("end")?, words.take("jitter")?);
+    let definition = Box::new(Schedule {
         timing: Timing { cron: words.take("cron")?, zone: words.take("zone")?, every_ms: words.take("every")? },
         body: words.take::<String>("body")?.into(),
         catch_up: if words.take::<String>("catch_up")? == "skip" { CatchUp::Skip } else { CatchUp::One },
         skip_if_unfinished: words.take("alone")?,
         options: steps::options(&words.0)?,
         ..Schedule::default()
-    }))
+    });
+    let put = PutSchedule { queue, schedule, definition };
+    Ok(if window.is_open() {
+        Command::PutSchedule(put)
+    } else {
+        Command::PutScheduleWithin(PutScheduleWithin::new(put, window))
+    })
 }
 
 pub(super) fn change(word: &str) -> Outcome<ScheduleChange> {
@@ -128,6 +138,7 @@ pub(super) fn describe(answer: &Answer) -> String {
         Answer::Submitted(Submitted { id, duplicate: true, .. }) => format!("a duplicate of {id}"),
         Answer::Submitted(Submitted { id, replaced: 0, .. }) => format!("submitted {id}"),
         Answer::Submitted(Submitted { id, replaced, .. }) => format!("submitted {id} in place of {replaced}"),
+        Answer::SchedulePutWithin(within) => format!("{:?}", within.put),
         Answer::JobCancelled(JobCancelled { id, was }) => format!("cancelled {id}, was {}", was.name()),
         Answer::JobReadied(JobReadied { id, was }) => format!("readied {id}, was {}", was.name()),
         Answer::Amended(Amended { policy, limits, .. }) => {
@@ -150,8 +161,14 @@ pub(super) fn shown(JobShown { id, state, summary, unique, .. }: &JobShown) -> S
 }
 
 pub(super) fn line(ScheduleLine { schedule, queue, paused, next_ms, runs, .. }: &ScheduleLine) -> String {
-    let Runs { last_ms, last_id, sent, skipped, missed, trouble } = runs;
-    let next = if *paused { "paused".to_owned() } else { format!("next at {next_ms}") };
+    let Runs { last_ms, last_id, sent, skipped, missed, trouble, ended } = runs;
+    let next = if *paused {
+        "paused".to_owned()
+    } else if *ended {
+        "ended".to_owned()
+    } else {
+        format!("next at {next_ms}")
+    };
     let past = format!("last {last_id} at {last_ms}, {sent} sent, {skipped} skipped, {missed} missed");
     format!("{schedule} to {queue}: {next}, {past}{}{trouble}\n", if trouble.is_empty() { "" } else { "; " })
 }

@@ -8,8 +8,8 @@ use trine_protocol::queue::{
     About, Ack, AckAndDequeue, AckBatch, AckMany, AckWhich, Acked, AckedBatch, AckedMany, Amend, BatchMessage,
     CancelJob, ChangeSchedule, Declare, Declared, DeleteQueue, Dequeue, Enqueue, EnqueueBatch, EnqueuedBatch, Extend,
     Extended, Flow, FlowSet, GiveBack, GivenBack, Hold, ListMembers, ListSchedules, MessageState, Nack, Nacked, Peek,
-    PeekedMessage, Purge, Purged, PutSchedule, Receipt, Redriven, RefusedMessages, Repartition, Repartitioned, RunJob,
-    SetFlow, Snooze, Undeclare, Undeclared,
+    PeekedMessage, Purge, Purged, Receipt, Redriven, RefusedMessages, Repartition, Repartitioned, RunJob, SetFlow,
+    Snooze, Undeclare, Undeclared,
 };
 
 use super::disk::Disk;
@@ -439,11 +439,7 @@ impl Runner {
             Step::Delete { queue, when, keep } => {
                 Command::DeleteQueue(DeleteQueue { queue, if_queue: condition(&when)?, keeps_declaration: keep })
             }
-            Step::Schedule { name, queue, words } => Command::PutSchedule(PutSchedule {
-                queue,
-                schedule: name,
-                definition: job_steps::schedule(Words(words))?,
-            }),
+            Step::Schedule { name, queue, words } => job_steps::put_schedule(queue, name, Words(words))?,
             Step::Change(schedule, queue, change) => {
                 Command::ChangeSchedule(ChangeSchedule { queue, schedule, change: job_steps::change(&change)? })
             }

@@ -118,7 +118,7 @@ pub(super) enum Step {
         #[arg(key, many, optional)]
         words: BTreeMap<String, String>,
     },
-    /// `submit QUEUE BODY [unique= replace= latest= keep= members= on_dead= on_cancelled= open= member=QUEUE/ID/PLACE
+    /// `submit QUEUE BODY [unique= replace= again= latest= keep= members= on_dead= on_cancelled= open= member=QUEUE/ID/PLACE
     /// if_delivery=ID/TOKEN header=VALUE]`, and the options of `enqueue`
     Submit {
         queue: String,
@@ -202,7 +202,7 @@ pub(super) enum Step {
     Payer(String, u64),
     /// `usage`: how many of those bytes each identity pays for.
     Usage,
-    /// `schedule NAME QUEUE [cron= zone= every= body= catch_up=skip alone=true]`, and the options of `enqueue`
+    /// `schedule NAME QUEUE [cron= zone= every= body= catch_up=skip alone=true start= end= jitter=]`, and the options of `enqueue`
     Schedule {
         name: String,
         queue: String,

@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeVar
 from .. import tracing, wire
 from ..errors import NotColocated, NotDone, QueuePartitioned, TooLarge, TrineError, error_of
 from .offers import unless_too_old
-from .options import JobOptions, headers_to_wire, with_headers
+from .options import JobOptions, headers_to_wire, own_headers, with_headers
 from .partitions import Partitions, Sent
 from .sending import partition_key, send, submitted_to, together
 
@@ -69,7 +69,7 @@ def in_parts(elements: Iterable[A], bytes_of: Callable[[A], int], count_max: int
 
 
 def _with_own_headers(message: Outgoing) -> Outgoing:
-    headers = message.options.get("headers")
+    headers = own_headers(message.options)
     return Outgoing(message.job._replace(headers=headers_to_wire(headers)), message.options) if headers else message
 
 

@@ -43,16 +43,18 @@ class Limits(NamedTuple):
         if shown and shown.max_deliveries is not None:
             terms = (shown.run and shown.run.terms) or wire.DeliveryTerms(0, 0, None, 0)
             attempt -= terms.forgiven
-            return not terms.max_deliveries and 0 < self.deliveries_max <= attempt, self._wait_ms(attempt) if terms.back_off_ms is None else None
+            own_ms = self._wait_ms(attempt, wire.BACK_OFF_MS_MAX) if terms.back_off_ms is None else None
+            return not terms.max_deliveries and 0 < self.deliveries_max <= attempt, own_ms
         # An older cluster does not tell. A message that outlives its claim was redriven, or has no limit.
         if self.claimed:
             return attempt > self.claimed and attempt % self.claimed == 0, None
         policy = wire.Policy()
         with suppress(Refused):  # This client may take messages, and not look at the queue.
             policy = (await caller.call(wire.ShowQueue(queue))).policy or policy
-        wait_ms = self._wait_ms((attempt - 1) % self.deliveries_max + 1 if self.deliveries_max else attempt)
+        # It also refuses a longer wait than this.
+        wait_ms = self._wait_ms((attempt - 1) % self.deliveries_max + 1 if self.deliveries_max else attempt, wire.VISIBILITY_MS_MAX)
         return not policy.max_deliveries and self.is_last(attempt), wait_ms if policy.back_off == "None" else None
 
-    def _wait_ms(self, attempt: int) -> int:
-        wait_ms = min(self.first_ms << min(max(attempt - 1, 0), 32), self.longest_ms, wire.VISIBILITY_MS_MAX)
+    def _wait_ms(self, attempt: int, most_ms: int) -> int:
+        wait_ms = min(self.first_ms << min(max(attempt - 1, 0), 32), self.longest_ms, most_ms)
         return wait_ms - (random.randint(0, wait_ms * JITTER_PERCENT // 100) if self.first_ms != self.longest_ms else 0)

@@ -10,6 +10,7 @@ from typing import TypedDict, TypeVar, cast
 from .. import tracing, wire
 from ..errors import InvalidArgument, TooLarge, UnknownCommand
 from ..hold import Duration, ms
+from ..requests import AGAIN_HEADER
 
 A = TypeVar("A")
 
@@ -51,11 +52,13 @@ class JobOptions(Options, total=False):
     replace: The new job takes the place of one with its unique key that still waits. With a `delay`, that debounces.
     latest: With `replace`: the delay ends at most this long after the first of the replaced jobs was sent; by default ten delays, and at
         least a minute.
+    again: If the job with its unique key has begun, this one runs after it. Any number of sends meanwhile give one more run.
     """
 
     unique: str
     replace: bool
     latest: Duration
+    again: bool
 
 
 O = TypeVar("O", bound=Options)
@@ -75,8 +78,8 @@ def split(options: JobOptions) -> tuple[Options, wire.Unique | None]:
     if not options or UNIQUE.isdisjoint(checked(options, JobOptions)):
         return options, None
     unique = wire.Unique(options.get("unique", ""), options.get("replace", False), ms(options.get("latest", 0)))
-    if "unique" not in options and any(unique):
-        raise ValueError("`replace` and `latest` belong to a job with a key: add `unique`")
+    if "unique" not in options and (any(unique) or options.get("again")):
+        raise ValueError("`replace`, `latest` and `again` belong to a job with a key: add `unique`")
     return cast("Options", {name: value for name, value in options.items() if name not in UNIQUE}), unique if unique.key else None
 
 
@@ -107,9 +110,15 @@ def headers_to_wire(headers: Mapping[str, str]) -> list[wire.Header]:
     return [wire.Header(name, value) for name, value in headers.items()]
 
 
+def own_headers(options: Options) -> Mapping[str, str]:
+    """The headers that the options ask for."""
+    own = options.get("headers") or {}
+    return {**own, AGAIN_HEADER: "1"} if options.get("again") and options.get("unique") else own
+
+
 async def with_headers(queue: str, options: Options, send: Callable[[Sequence[wire.Header]], Awaitable[A]]) -> A:
     """Sends a message with its own headers and those of the current trace."""
-    own = options.get("headers") or {}
+    own = own_headers(options)
     with tracing.sending(queue) as of_trace:
         if of_trace and "traceparent" not in own:
             bare = {name: of_trace[name] for name in tracing.HEADERS if name in of_trace}

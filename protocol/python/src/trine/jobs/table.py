@@ -11,9 +11,9 @@ from ..hold import Duration
 LimitBy: TypeAlias = Literal["queue", "key", "tenant"]
 
 # The settings that are no part of a policy, each with its field in `wire.QueueLimits`.
-LIMITS = {"rate": "rate", "in_flight_max": "in_flight_max", "limit_by": "by", "dead_ms_max": "dead_ms_max"}
+LIMITS = {"rate": "rate", "in_flight_max": "in_flight_max", "limit_by": "by", "dead_ms_max": "dead_ms_max", "burst": "burst"}
 # The field of each case of `wire.Setting`, in `wire.Policy` or `wire.QueueLimits`.
-FIELDS = {"MaxDeliveries": "max_deliveries", "BackOff": "back_off", "VisibilityMs": "visibility_ms", "MessagesMax": "messages_max", "BytesMax": "bytes_max", "AgeMsMax": "age_ms_max", "Overflow": "overflow", "Expired": "expired", "DedupWindowMs": "dedup_window_ms", "AgeingMs": "ageing_ms", "KeyInFlightMax": "key_in_flight_max", "Fair": "fair", "Weights": "weights", "Rate": "rate", "InFlightMax": "in_flight_max", "LimitBy": "by", "DeadMsMax": "dead_ms_max"}
+FIELDS = {"MaxDeliveries": "max_deliveries", "BackOff": "back_off", "VisibilityMs": "visibility_ms", "MessagesMax": "messages_max", "BytesMax": "bytes_max", "AgeMsMax": "age_ms_max", "Overflow": "overflow", "Expired": "expired", "DedupWindowMs": "dedup_window_ms", "AgeingMs": "ageing_ms", "KeyInFlightMax": "key_in_flight_max", "Fair": "fair", "Weights": "weights", "Rate": "rate", "InFlightMax": "in_flight_max", "LimitBy": "by", "DeadMsMax": "dead_ms_max", "Burst": "burst"}
 
 
 class Settings(TypedDict, total=False):
@@ -38,6 +38,7 @@ class Settings(TypedDict, total=False):
     limit_by: The scope of the rate and of the maximum in flight; by default the whole queue. `"queue"`, `"key"` or
         `"tenant"`.
     dead_ms_max: The time after which a dead message is removed; by default never.
+    burst: The deliveries that a rate lets go at once after an idle time; by default 1.
     weight: The weights of some tenants; the others stay.
     dead_to: The declared queue to which dead messages move; None if they stay. Only `amend` takes it.
     """
@@ -59,5 +60,6 @@ class Settings(TypedDict, total=False):
     in_flight_max: int
     limit_by: LimitBy
     dead_ms_max: int
+    burst: int
     weight: Mapping[str, int]
     dead_to: str | None

@@ -55,7 +55,7 @@ class Memory(Caller):
         self.clock = Clock()
         self.locks = Locks(self.clock)
         self.queues = Jobs(self.clock, self.locks)
-        self.schedules = Schedules(self.queues)
+        self.schedules = Schedules(self.queues, self.clock)
         self.keys = Keys(self.clock, self.locks)
         # Sync functions reach this cluster through an event loop in another thread.
         self._mutex = threading.RLock()

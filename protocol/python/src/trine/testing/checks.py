@@ -10,7 +10,7 @@ from ..errors import InvalidArgument, NotColocated, TooLarge
 from ..jobs.job import FIRE_TIME_HEADER, SCHEDULE_HEADER
 from ..jobs.table import FIELDS
 from ..placement import partition, placement_key, tag_of
-from ..requests import names_of, writes_of
+from ..requests import names_of, runs_again, writes_of
 from .decode import RANGES, decode
 from .shapes import BOUNDS
 
@@ -85,7 +85,7 @@ def _check_together(part: Any) -> None:
             _check_job(part)
         case wire.BatchMessage():
             _check_headers(part.headers, wire.ENQUEUE_BATCH_BYTES_MAX - len(part.body))
-            _check_job(wire.Submit(wire.Enqueue("", b"", None, part.options), (), None, *part.job or ()))
+            _check_job(wire.Submit(wire.Enqueue("", b"", None, part.options), part.headers, None, *part.job or ()))
         case wire.EnqueueBatch():
             meets_jobs = any(job.unique or job.join or job.member for message in part.messages if (job := message.job))
             _holds(not (part.atomic and meets_jobs), "an atomic batch has no unique job, no join and no member of one: leave atomic out")
@@ -102,6 +102,8 @@ def _check_together(part: Any) -> None:
             _holds(bool(part.cron) != bool(part.every_ms), "a schedule has either a cron expression or an interval")
             _holds(not (part.every_ms and part.zone), "an interval is the same in every zone: leave the zone out")
             _holds(not 0 < part.every_ms < wire.EVERY_MS_MIN, f"every_ms is {part.every_ms}, at least {wire.EVERY_MS_MIN} are needed")
+        case wire.ScheduleWindow():
+            _holds(not 0 < part.end_ms < part.start_ms, "the schedule ends before its start: give a later end, or none")
         case wire.PutSchedule(definition=wire.Schedule(options=options, headers=headers)):
             _holds(not (options and (options.at_ms or options.dedup_id)), "the message of a schedule has no at_ms and no dedup_id")
             added = wire.Header(SCHEDULE_HEADER, part.schedule), wire.Header(FIRE_TIME_HEADER, str(RANGES["u64"][-1]))
@@ -119,6 +121,7 @@ def _check_job(job: wire.Submit) -> None:
     if job.unique:
         _holds(job.unique.replace or not job.unique.latest_ms, "a latest time belongs to a job that replaces: add replace")
         _holds(not (job.unique.replace and job.join), "a join cannot replace a job: leave replace out")
+        _holds(not (job.join and runs_again(job.unique, job.headers)), "a join cannot follow a running job: leave again out")
     _holds(not (job.join and (options.delay_ms or options.at_ms)), "a join waits for its members, and not for a time: delay the members")
     _holds(not (job.member and (job.unique or options.dedup_id)), "a member of a join has no unique key and no dedup_id: give them to the join")
 

@@ -9,6 +9,7 @@ from .. import wire
 from ..errors import InvalidArgument, NoSuchJob, QueueFull, QueuePartitioned, TooLarge, TrineError, UniqueHeld
 from ..jobs.sending import partition_key
 from ..jobs.state import UNFINISHED
+from ..requests import runs_again
 from .checks import accepted
 from .limits import Gates, amended, gate_of, suited
 from .locks import Locks
@@ -133,13 +134,18 @@ class Jobs(Queues):
                 raise InvalidArgument(f"place is {request.member.place}, and join {join.job.id} has {join.rule.members} places, counted from 0")
             if first := join.members.get(request.member.place):
                 return wire.Submitted(first.id, True, self._state(first) == "Running", 0)
-        holder, options = self._line(enqueue.queue).holder(unique.key) if unique else None, enqueue.options or wire.EnqueueOptions()
-        first_ms, left_ms = holder.first if holder else now, None
-        if unique and unique.replace:
-            left_ms = max(0, first_ms + (unique.latest_ms or max(LATEST_DELAYS * options.delay_ms, LATEST_MS_MIN)) - now)
-            enqueue = enqueue._replace(options=options._replace(delay_ms=min(options.delay_ms, left_ms)))
-        if holder and (left_ms is None or not self._may_replace(holder, left_ms)):
-            return wire.Submitted(holder.id, True, self._state(holder) == "Running", 0)
+        with_key, options = self._line(enqueue.queue).with_key(unique.key) if unique else [], enqueue.options or wire.EnqueueOptions()
+        # A follower stands for its key.
+        holder, follows = with_key[-1] if with_key else None, with_key[0] if len(with_key) > 1 else None
+        replaces = bool(unique and unique.replace)
+        latest_ms = (unique.latest_ms if unique else 0) or max(LATEST_DELAYS * options.delay_ms, LATEST_MS_MIN)
+        if holder and not (replaces and self._may_replace(holder, holder.first + latest_ms - now)):
+            if not (holder.token and runs_again(unique, request.headers)):
+                return wire.Submitted(holder.id, True, self._state(holder) == "Running", 0)
+            holder, follows = None, holder
+        first_ms = holder.first if holder else now
+        if replaces:
+            enqueue = enqueue._replace(options=options._replace(delay_ms=min(options.delay_ms, max(0, first_ms + latest_ms - now))))
         self._check_partition(enqueue.queue, partition_key(request) or "")
         line = self._lines[enqueue.queue]
         if holder and line.policy and line.policy.overflow == "DropOldest" and not self._admit(enqueue):
@@ -149,9 +155,11 @@ class Jobs(Queues):
             return wire.Submitted(sent.id, True, False, 0)
         job = line.messages[sent.id]
         job.unique, job.first, job.keep_ms = unique.key if unique else "", first_ms, request.keep_ms
-        if holder:
-            self._remove(holder, "Replaced")
-            holder.replaced_by = job.id
+        job.follows = follows
+        has_failed = replaces and follows and self._state(follows) == "Delayed" and self._may_replace(follows, 0)
+        for old in filter(None, (holder, follows if has_failed else None)):
+            self._remove(old, "Replaced")
+            old.replaced_by = job.id
         if request.join:
             job.due, self._joins[job.id] = FOR_MEMBERS, Join(job, request.join, now)
         if join and request.member:
@@ -223,9 +231,9 @@ class Jobs(Queues):
     def RunJob(self, request: wire.RunJob) -> wire.JobReadied:
         job = self._live(request.queue, request.job)
         was = self._state(job)
+        if (holder := self._lines[job.queue].holder(job.unique)) and holder is not job:
+            raise UniqueHeld(f"job {holder.id} holds the unique key '{job.unique}': wait for its end, or cancel it", 0, str(holder.id))
         if was == "Dead":
-            if holder := self._lines[job.queue].holder(job.unique):
-                raise UniqueHeld(f"job {holder.id} holds the unique key '{job.unique}': wait for its end, or cancel it", 0, str(holder.id))
             job.revive()
         if was != "Running":
             job.due = self._clock.now()

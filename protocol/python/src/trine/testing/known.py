@@ -1,4 +1,4 @@
-"""The part of the wire contract that the cluster in memory models. That part does not grow: new features are tested on a real node."""
+"""The part of the wire contract that the cluster in memory models. The other features are tested on a real node."""
 
 from ..errors import UnknownCommand
 
@@ -11,9 +11,9 @@ KNOWN = {
     "Get": 1, "GetOrFill": 2, "GiveBack": 2, "HandOff": 3, "Header": 2, "Hold": 4, "IfQueue": 3, "IfToken": 2, "Inspect": 1, "Join": 4,
     "KeyWrite": 2, "LimitBy": 3, "ListFences": 3, "ListKeys": 3, "ListMembers": 3, "ListSchedules": 5, "LockStep": 2, "Member": 3,
     "MessageState": 4, "Mode": 3, "MultiGet": 1, "MultiPut": 1, "Nack": 6, "Observe": 2, "OnCancelled": 2, "OnDead": 3, "OnlyIf": 4,
-    "Overflow": 2, "Peek": 4, "Policy": 14, "Purge": 2, "Put": 8, "PutSchedule": 3, "QueueReceipt": 2, "Rate": 2, "Receipt": 2,
-    "Redrive": 4, "RedriveFilter": 4, "Release": 5, "Renew": 5, "RunJob": 2, "Schedule": 8, "ScheduleChange": 3, "SetFlow": 2,
-    "Setting": 21, "ShowJob": 4, "ShowQueue": 1, "ShowSchedule": 2, "Snooze": 4, "Status": 0, "Submit": 7, "TenantWeight": 2,
+    "Overflow": 2, "Peek": 4, "Policy": 14, "Purge": 2, "Put": 8, "PutSchedule": 3, "PutScheduleWithin": 2, "QueueReceipt": 2, "Rate": 2, "Receipt": 2,
+    "Redrive": 4, "RedriveFilter": 4, "Release": 5, "Renew": 5, "RunJob": 2, "Schedule": 8, "ScheduleChange": 3, "ScheduleWindow": 3, "SetFlow": 2,
+    "Setting": 22, "ShowJob": 4, "ShowQueue": 1, "ShowSchedule": 2, "Snooze": 4, "Status": 0, "Submit": 7, "TenantWeight": 2,
     "Timing": 3, "Transact": 7, "Undeclare": 1, "Unfence": 2, "UnfencePrefix": 2, "Unique": 3, "Version": 2, "WhichJob": 2,
     "WriteKeys": 3,
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any, TypeAlias
 
 from .. import wire
@@ -29,6 +30,8 @@ class Gates:
 
     rated: dict[Gate, float] = field(default_factory=dict)
     """When the rate allows the next delivery."""
+    lead: float = 0
+    """By so much a burst has brought those times forward."""
     held: dict[Gate, int] = field(default_factory=dict)
 
     def opens(self) -> Iterable[int]:
@@ -50,12 +53,13 @@ class Gates:
 
     def charge(self, limits: wire.QueueLimits, options: wire.EnqueueOptions, now: int) -> None:
         if limits.rate and (gate := gate_of(limits.by, options)):
-            self.rated[gate] = max(self.rated.get(gate, 0), now - _slack_ms(limits.rate)) + _interval_ms(limits.rate)
+            self.rated[gate] = max(self.rated.get(gate, -inf), now - _slack_ms(limits.rate) - self.lead) + _interval_ms(limits.rate)
 
     def follow(self, limits: wire.QueueLimits, now: int) -> None:
         """No gate waits for longer than a new rate asks."""
-        rate = limits.rate
-        self.rated = {gate: min(at, now + _interval_ms(rate)) for gate, at in self.rated.items() if rate and gate[0] == limits.by}
+        rate, before = limits.rate, self.lead
+        self.lead = max(0, (limits.burst - 1) * _interval_ms(rate) - _slack_ms(rate)) if rate else 0
+        self.rated = {gate: min(at + before - self.lead, now + _interval_ms(rate)) for gate, at in self.rated.items() if rate and gate[0] == limits.by}
 
 
 def _slack_ms(rate: wire.Rate) -> float:

@@ -49,9 +49,14 @@ class Message:
     end: wire.JobState | None = None
     """How it has left its queue."""
     replaced_by: int = 0
+    follows: Message | None = None
+    """The holder of its unique key, which had begun when this job was sent."""
+
+    def is_following(self) -> bool:
+        return self.follows is not None and not (self.follows.end or self.follows.dead)
 
     def die(self, reason: wire.DeadReason, now: int, note: str | None = None) -> None:
-        self.dead, self.died, self.note = reason, now, self.note if note is None else note
+        self.dead, self.died, self.note, self.follows = reason, now, self.note if note is None else note, None
 
     def revive(self) -> None:
         self.dead, self.expires, self.has_timed_out, self.forgiven, self.is_snoozed = None, None, False, self.deliveries, False
@@ -64,7 +69,7 @@ class Message:
             return "Dead"
         if self.hidden_until is not None:
             return "InFlight"
-        return "Delayed" if self.due > now else "Ready"
+        return "Delayed" if self.due > now or self.is_following() else "Ready"
 
     def holds_key(self, now: int) -> bool:
         return self.state(now) == "InFlight" or (self.state(now) == "Delayed" and (self.is_snoozed or self.deliveries > self.forgiven))
@@ -92,8 +97,12 @@ class Line:
     endings: dict[int, tuple[int, Message]] = field(default_factory=dict)
     """The jobs whose end is remembered, and until when."""
 
+    def with_key(self, unique: str) -> list[Message]:
+        """The holder of a unique key, and then its follower."""
+        return [message for message in self.messages.values() if unique and message.unique == unique and not message.dead]
+
     def holder(self, unique: str) -> Message | None:
-        return next((message for message in self.messages.values() if unique and message.unique == unique and not message.dead), None)
+        return next(iter(self.with_key(unique)), None)
 
     @property
     def partitions(self) -> int:
@@ -105,7 +114,7 @@ class Line:
         count, size = len(self.messages) + 1, len(body)
         if policy.bytes_max:
             size += sum(len(message.body) for message in self.messages.values())
-        droppable = (message for message in self.messages.values() if message.hidden_until is None)
+        droppable = (message for message in self.messages.values() if message.hidden_until is None and not message.is_following())
         while 0 < policy.messages_max < count or 0 < policy.bytes_max < size:
             oldest = next(droppable, None) if policy.overflow == "DropOldest" else None
             if oldest is None:
@@ -143,6 +152,8 @@ class Queues:
         """The queue, after what has happened by itself."""
         line, now = self._lines[queue], self._clock.now()
         for message in list(line.messages.values()):
+            if not message.is_following():
+                message.follows = None  # A redrive of the holder does not delay it again.
             if message.hidden_until is not None and message.hidden_until <= now:
                 self._fail(line, message, 0, "")  # A back-off follows only a nack.
                 message.has_timed_out = True
@@ -222,7 +233,7 @@ class Queues:
             key = message.options.key
             if message.dead or message.hidden_until is not None or (key and busy[key] >= key_max):
                 continue
-            if message.due <= now and not self._cause(line, message):
+            if message.state(now) == "Ready" and not self._cause(line, message):
                 busy[key] += 1
                 line.gates.charge(line.limits, message.options, now)
                 message.token, message.deliveries, message.is_snoozed = self._clock.index(), message.deliveries + 1, False

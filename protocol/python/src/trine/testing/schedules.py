@@ -6,11 +6,13 @@ from .. import wire
 from ..errors import InvalidArgument, NoSuchSchedule
 from ..placement import hashed
 from .queues import Queues
+from .state import Clock
 
 
 class Schedules:
-    def __init__(self, queues: Queues) -> None:
-        self._queues = queues
+    def __init__(self, queues: Queues, clock: Clock) -> None:
+        self._queues, self._clock = queues, clock
+        self._windows: dict[tuple[str, str], wire.ScheduleWindow] = {}
         # By name and queue: the definition, and whether it is paused.
         self._all: dict[tuple[str, str], tuple[wire.Schedule, bool]] = {}
 
@@ -21,16 +23,26 @@ class Schedules:
 
     def _line(self, name: str, queue: str) -> wire.ScheduleLine:
         definition, paused = self._find(queue, name)
-        return wire.ScheduleLine(name, queue, definition.timing, definition.source, paused, 0, wire.Runs(0, 0, 0, 0, 0, ""))
+        window = self._windows[name, queue]
+        runs = wire.Runs(0, 0, 0, 0, 0, "", ended=not paused and 0 < window.end_ms < self._clock.now())
+        return wire.ScheduleLine(name, queue, definition.timing, definition.source, paused, 0, runs, window if any(window) else None)
 
     def PutSchedule(self, request: wire.PutSchedule) -> wire.SchedulePut:
+        return self._put(request, wire.ScheduleWindow())
+
+    def PutScheduleWithin(self, request: wire.PutScheduleWithin) -> wire.SchedulePutWithin:
+        return wire.SchedulePutWithin(self._put(request.put, request.window))
+
+    def _put(self, request: wire.PutSchedule, window: wire.ScheduleWindow) -> wire.SchedulePut:
         options, policy = request.definition.options, self._queues.ShowQueue(wire.ShowQueue(request.queue)).policy
         if options and options.key and policy and (number := hashed(options.key) % max(1, policy.partitions)):
             why = f"a schedule of '{request.queue}' sends to the first partition, and the key '{options.key}' belongs to '{request.queue}#{number}'"
             raise InvalidArgument(f"{why}: name that as the queue, or leave the key out")
-        before, paused = self._all.get((request.schedule, request.queue), (None, False))
-        self._all[request.schedule, request.queue] = (request.definition, paused)
-        return wire.SchedulePut(before is None, before != request.definition)
+        key = request.schedule, request.queue
+        before, paused = self._all.get(key, (None, False))
+        changed = before != request.definition or self._windows[key] != window
+        self._all[key], self._windows[key] = (request.definition, paused), window
+        return wire.SchedulePut(before is None, changed)
 
     def ChangeSchedule(self, request: wire.ChangeSchedule) -> wire.ScheduleChanged:
         definition, was_paused = self._find(request.queue, request.schedule)

@@ -80,11 +80,11 @@ class Crons:
                 self._say_once("other workers define a schedule differently", logging.WARNING, other.queue, own.name)
                 return
         if not is_right:
-            await caller.call(wire.PutSchedule(*own))
+            await own.put(caller)
             say("schedule put", schedule=own.name, queue=own.queue)
         elif search and (await caller.call(wire.ShowSchedule(own.queue, own.name))).line.runs.trouble:
             # A schedule sends with the grants of whoever put it last, and that identity may be gone.
-            await caller.call(wire.PutSchedule(*own))
+            await own.put(caller)
         for line in former:
             if await move(caller, line, own.queue):
                 say("schedule moved", logging.WARNING, schedule=own.name, queue=own.queue, former_queue=line.queue)

@@ -20,7 +20,7 @@ use crate::random::Random;
 use run::Run;
 
 /// The options of a send, and what consumers do. [`verbs::OF_OPERATORS`] has the other verbs.
-const OF_CLIENTS: &str = "priority key tenant delay ttl dedup own_limits keep unique replace join batch \
+const OF_CLIENTS: &str = "priority key tenant delay ttl dedup own_limits keep unique replace again join batch \
     receive nack poison reject time_out extend give_back snooze late_ack old_handle dead_to";
 
 /// A feature has an effect only with one feature of each of these sets.
@@ -39,6 +39,8 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("fair", &["tenant"]),
     ("weights", &["fair"]),
     ("limit_by", &["rate in_flight_max", "key", "tenant"]),
+    ("burst", &["rate"]),
+    ("again", &["unique replace"]),
     ("dead_ms_max", &["reject"]),
     ("dead_to", &["reject max_deliveries"]),
     ("redrive", &["reject max_deliveries"]),

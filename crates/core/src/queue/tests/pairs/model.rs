@@ -24,6 +24,8 @@ pub(super) struct Job {
     pub state: Option<MessageState>,
     pub end: Option<JobState>,
     pub attempts: u32,
+    /// It was delivered, or has moved.
+    pub has_begun: bool,
     pub due_ms: u64,
     pub backs_off: bool,
     pub expires_ms: Option<u64>,
@@ -103,6 +105,13 @@ impl Model {
         self.in_queue().filter(|(_, job)| job.state == Some(Ready))
     }
 
+    /// The holder of a job's unique key, and then its follower.
+    pub(super) fn with_key_of(&self, job: &Job) -> Vec<usize> {
+        let has_key =
+            |other: &Job| job.unique().is_some() && other.unique() == job.unique() && other.state != Some(Dead);
+        self.in_queue().filter(|(_, other)| has_key(other)).map(|(number, _)| number).collect()
+    }
+
     pub(super) fn running(&self) -> impl Iterator<Item = &Job> {
         self.flights.iter().filter(|flight| flight.until_ms > self.now_ms).map(|flight| &self.jobs[flight.job])
     }
@@ -130,13 +139,14 @@ impl Model {
         let is_held = holds.any(|((by, subject), until_ms)| *until_ms > self.now_ms && job.scope(*by) == Some(subject));
         promise(!is_held, "a hold stops its messages")?;
         let running = |by| self.running().filter(|other| job.shares(other, by)).count() as u32;
-        let QueueLimits { rate, in_flight_max, by, .. } = self.limits;
+        let QueueLimits { rate, in_flight_max, by, burst, .. } = self.limits;
         promise(in_flight_max == 0 || running(by) < in_flight_max, "no more jobs run than the maximum")?;
         promise(running(LimitBy::Key) < self.policy.key_in_flight_max.max(1), "no more of a key run than its maximum")?;
         let is_before = |other: &Job| other.backs_off || (other.state == Some(Ready) && other.id < job.id);
         let is_behind = self.in_queue().any(|(_, other)| job.shares(other, LimitBy::Key) && is_before(other));
         promise(self.policy.key_in_flight_max > 1 || !is_behind, "a key keeps its order")?;
-        promise(rate.is_none_or(|it| self.rated_within(job, it.per_ms) < it.count as usize), "no rate is exceeded")
+        let most = |rate: Rate| (rate.count + burst.saturating_sub(1)) as usize;
+        promise(rate.is_none_or(|it| self.rated_within(job, it.per_ms) < most(it)), "no rate is exceeded")
     }
 
     /// Whether nothing holds a ready job back. A rate is spread evenly, and a key offers one job at a time.
@@ -172,7 +182,7 @@ impl Model {
             self.passes(flight.job, waiting, is_receive)?;
         }
         let job = &mut self.jobs[flight.job];
-        (job.state, job.attempts) = (Some(InFlight), job.attempts + 1);
+        (job.state, job.attempts, job.has_begun) = (Some(InFlight), job.attempts + 1, true);
         self.flights.push(flight);
         self.rated.push(flight);
         self.stop_counting();
@@ -238,6 +248,12 @@ impl Model {
             job.state = here.get(&number).map(|(_, state)| *state);
             job.backs_off &= job.state == Some(Delayed) && job.due_ms > self.now_ms;
         }
+        for (_, job) in self.in_queue() {
+            if let [holder, follower, ref more @ ..] = self.with_key_of(job)[..] {
+                let waits = self.jobs[holder].has_begun && self.jobs[follower].state == Some(Delayed);
+                promise(waits && more.is_empty(), "one job follows a holder that has begun, and waits for its end")?;
+            }
+        }
         self.stop_counting();
         Ok(())
     }
@@ -269,6 +285,7 @@ impl Model {
             if job.id != id || self.policy.age_ms_max > 0 {
                 job.since_ms = now_ms;
             }
+            job.has_begun |= job.id != id;
             (job.id, job.attempts, job.due_ms) = (id, 0, now_ms);
             (job.expires_ms, job.is_rejected) = (None, false);
             self.forgive_passes(number);
@@ -293,6 +310,7 @@ impl Model {
             Ready => promise(job.due_ms <= now_ms, "a job keeps its delay and its back-off"),
             Delayed => {
                 let follows = job.unique().is_some() && self.running().any(|other| other.unique() == job.unique());
+                let follows = follows || self.with_key_of(job).first().is_some_and(|holder| *holder < number);
                 promise(job.waits || follows || job.due_ms > now_ms, "a delay ends")
             }
             Dead | InFlight => Ok(()),

@@ -172,32 +172,41 @@ impl<'a> Run<'a> {
         body[0] = self.model.jobs.len().try_into().expect("a run has fewer jobs");
         let (bytes, now_ms) = (body.len(), self.model.now_ms);
         let job = (parts != BatchJob::default()).then(|| Box::new(parts.clone()));
-        let message = BatchMessage { options: Some(Box::new(options.clone())), job, ..BatchMessage::new(body) };
+        let again = parts.unique.is_some() && self.uses("again", 700);
+        let headers = Vec::from_iter(again.then(|| Header::new(Header::AGAIN, "1")));
+        let message =
+            BatchMessage { headers, options: Some(Box::new(options.clone())), job, ..BatchMessage::new(body) };
         let Ok(Response::EnqueueBatch(stored)) = self.ask(EnqueueBatch::new(QUEUE, [message])) else { panic!() };
         let (due_ms, waits) = (now_ms + options.delay_ms, parts.join.is_some());
         let job = Job { options, parts, bytes: bytes as u64, due_ms, waits, ..Job::default() };
         let model = &mut self.model;
         let holds = |other: &&Job| job.unique().is_some() && other.unique() == job.unique();
-        let holder = model.in_queue().find(|(_, other)| holds(other) && other.state != Some(MessageState::Dead));
-        let fits = holder.map_or(model.fits(1, bytes), |(_, holder)| job.bytes <= holder.bytes);
+        let with_key = model.with_key_of(&job);
+        let holder = with_key.last().map(|number| (*number, &model.jobs[*number]));
+        let may_follow = again && holder.is_some_and(|(_, holder)| holder.has_begun);
+        let fits = holder.is_none_or(|(_, holder)| job.bytes <= holder.bytes)
+            && (model.fits(1, bytes) || (holder.is_some() && !may_follow));
         let is_futile =
             model.policy.expired == Expired::Drop && (1..=job.options.delay_ms).contains(&model.policy.age_ms_max);
-        let id = match stored.results(1).remove(0).map_err(|error| error.code) {
-            Ok(Submitted { id, duplicate: false, .. }) => Ok(id),
-            Ok(_) => Err(holder.is_some() || job.options.dedup_id == "d"),
+        let stored = match stored.results(1).remove(0).map_err(|error| error.code) {
+            Ok(Submitted { id, duplicate: false, replaced, .. }) => Ok((id, replaced)),
+            Ok(_) => Err((holder.is_some() && !may_follow) || job.options.dedup_id == "d"),
             Err(ErrorCode::QueueFull) => Err(!fits),
             Err(ErrorCode::QueueDraining) => Err(model.flow == Flow::Draining),
             Err(_) => Err(is_futile),
         };
-        let id = match id {
-            Ok(id) => id,
+        let (id, replaced) = match stored {
+            Ok(stored) => stored,
             Err(has_reason) => return promise(has_reason, "no send is refused without a reason").map(|()| None),
         };
         promise(!is_futile, "a job that could never run is refused")?;
         let replaces = job.parts.unique.as_ref().is_some_and(|unique| unique.replace);
-        if let Some((number, holder)) = holder {
+        if let Some((number, holder)) = holder.filter(|_| replaced > 0 || !may_follow) {
             promise(replaces && holder.state != Some(MessageState::InFlight), "a unique key has one holder")?;
             model.jobs[number].end = Some(JobState::Replaced);
+            if model.jobs[with_key[0]].state == Some(MessageState::Delayed) {
+                model.jobs[with_key[0]].end = Some(JobState::Replaced);
+            }
         }
         model.jobs.iter_mut().for_each(|other| other.is_outdated |= replaces && holds(&&*other));
         model.overflows = (!model.fits(1, bytes)).then(|| job.join());

@@ -116,7 +116,7 @@ impl Run<'_> {
         if self.features.contains("receive") || self.model.running().any(|job| job.end.is_some()) {
             self.acknowledge_all()?;
         }
-        if matches!(setting, Setting::Rate(_) | Setting::LimitBy(_)) {
+        if matches!(setting, Setting::Rate(_) | Setting::LimitBy(_) | Setting::Burst(_)) {
             (self.model.rated, self.model.old_rate_ms) = (Vec::new(), self.model.now_ms + 1_100);
         }
         for job in &mut self.model.jobs {
