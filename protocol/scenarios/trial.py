@@ -72,7 +72,7 @@ class Trial:
 
         async def probe() -> bool:
             """Tells whether the worker has begun, so that no fault hits it earlier."""
-            await self._nodes.do("queue/send", queue=QUEUE, body=body_of("play", {"label": "probe", "acts": []}))
+            await self._nodes.do("queue/send", queue=QUEUE, body=body_of("brief", {"label": "probe", "acts": []}))
             return bool(worker.events)
 
         await until(probe, True)
@@ -130,6 +130,22 @@ class Trial:
 
         await asyncio.gather(*(check() for _ in range(4)))
 
+    async def check_no_send_is_doubled(self) -> None:
+        """A copy of a job would leave one more result, or one more dead message."""
+        ended, after = (await self._nodes.do("queue/show", queue=QUEUE))["dead"], {}
+        while True:
+            page = await self._nodes.do("cache/list", prefix=f"{{{QUEUE}}}:job:", **after)
+            ended += sum(not item["key"].endswith(":traceback") for item in page["items"])
+            if "next" not in page:
+                break
+            after = {"after": page["next"]}
+        assert ended == self._jobs, f"{ended} jobs have ended, but {self._jobs} were sent"
+
+    def _story(self, label: str) -> list[object]:
+        """The events of a job, each with the number and the language of its worker."""
+        workers = enumerate(self._language_of.items())
+        return [(number, language, event) for number, (worker, language) in workers for event in worker.events if event["label"] == label]
+
     def check_attempts(self) -> str:
         tokens, writes, ran = defaultdict[tuple[str, int], set[str]](set), defaultdict[str, list[tuple[int, int]]](list), Counter[str]()
         for worker, language in self._language_of.items():
@@ -141,12 +157,13 @@ class Trial:
                     writes[event["label"]].append((event["sum"], int(event["token"])))
         assert len(writes) == self._jobs, f"{len(writes)} of {self._jobs} jobs have written"
         assert len(ran) == len(self._languages), f"only some languages have run jobs: {ran}"
-        twice = [attempt for attempt, each in tokens.items() if len(each) > 1]
-        assert not twice, f"these jobs and attempts had two deliveries, so a send was doubled: {twice}"
+        # A delivery that is given back keeps its number. That is no fault, but rare without a drain.
+        if uncounted := [label for (label, _), each in tokens.items() if len(each) > 1]:
+            print(f"{len(uncounted)} jobs ran twice as the same attempt, such as {self._story(uncounted[0])}")
         cut = 0
         for label, each in writes.items():
             in_order = [token for _, token in sorted(each)]
-            assert in_order == sorted(in_order), f"job {label} has a late write among these sums and tokens: {sorted(each)}"
+            assert in_order == sorted(in_order), f"job {label} has a late write: {self._story(label)}"
             cut += sum(len(list(same)) == 1 for _, same in itertools.groupby(in_order))
         assert cut, "no fault has hit a running job"
         dead = sum(map(is_doomed, range(self._jobs)))
@@ -161,6 +178,7 @@ async def main(asked: argparse.Namespace, folder: Path) -> bool:
         trial = Trial(nodes, cast, languages, asked.jobs, asked.rounds)
         await trial.run()
         await trial.check_ends()
+        await trial.check_no_send_is_doubled()
         print(f"{trial.check_attempts()}; {time.monotonic() - began:.0f} s")
     return True
 
