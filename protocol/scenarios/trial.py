@@ -132,7 +132,7 @@ class Trial:
 
     async def check_no_send_is_doubled(self) -> None:
         """A copy of a job would leave one more result, or one more dead message."""
-        ended, after = (await self._nodes.do("queue/show", queue=QUEUE))["dead"], {}
+        ended, after = (await self._nodes.do("queue/show", queue=QUEUE))["dead"], dict[str, str]()
         while True:
             page = await self._nodes.do("cache/list", prefix=f"{{{QUEUE}}}:job:", **after)
             ended += sum(not item["key"].endswith(":traceback") for item in page["items"])
