@@ -21,9 +21,11 @@ def as_sent(value: Any) -> Any:
     """The value as nodes send it: they leave out the last fields of these while they are empty."""
     growing = (wire.Attributes, wire.QueueLine, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView, wire.PeekedMessage)
     requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue)
-    if isinstance(value, (*growing, wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, *requests)) and not value[-1]:
-        has_two = isinstance(value, (wire.QueueLine, wire.QueueShown, wire.DeleteQueue, wire.JobShown, wire.ScheduleLine))
-        value = value[: -2 if has_two and not value[-2] else -1]
+    others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery, wire.MovingMessage)
+    if isinstance(value, (*growing, *others, *requests)):
+        counts = {wire.QueueLine: 2, wire.QueueShown: 2, wire.DeleteQueue: 2, wire.JobShown: 3, wire.ScheduleLine: 2}
+        for _ in range(counts.get(type(value), 1)):
+            value = value if value[-1] else value[:-1]
     return tuple.__new__(type(value), map(as_sent, value)) if isinstance(value, tuple) else value
 
 

@@ -55,7 +55,7 @@ class Examples(unittest.IsolatedAsyncioTestCase):
         page = reference["PAGE"].read_text(encoding="utf-8")
         self.assertEqual(page, reference["page"](), "run reference.py")
         for name in trine.__all__:
-            if inspect.isclass(kind := getattr(trine, name)) and not issubclass(kind, Exception):
+            if inspect.isclass(kind := getattr(trine, name)) and not issubclass(kind, BaseException):
                 self.assertIn(f"## {name}\n", page)
 
     def test_the_page_has_each_flag_and_metric_of_the_worker(self) -> None:

@@ -92,6 +92,7 @@ SPECS: dict[type, Spec] = {
     wire.StartMoveByCause: Spec("Log", True, (), names=(("queue", ("start", "queue")),)),
     wire.TakeStep: Spec("Log", True, (), names=(("queue", ("queue",)),)),
     wire.Signal: Spec("Log", True, (), names=(("queue", ("queue",)),)),
+    wire.SubmitFenced: Spec("Log", True, (), names=(("queue", ("job", "enqueue", "queue")), ("lock", ("job", "enqueue", "if_token", "lock")), ("queue", ("job", "if_delivery", "queue")), ("queue", ("job", "member", "queue")), ("lock", ("fence", "resource")))),
     wire.PutScheduleWithin: Spec("Log", True, (), names=(("queue", ("put", "queue")),)),
     wire.Acquire: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Release: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),

@@ -158,6 +158,8 @@ STEPS_MAX = 1_000
 # Names and values of one job's steps, with 128 bytes for each, so that they move with the largest body; above it
 # TooLarge.
 STEPS_BYTES_MAX = 262_144
+# The values of one job's signals, so that its other steps have room; above it TooLarge.
+SIGNALS_BYTES_MAX = 65_536
 # Members of a join in one answer to a listing.
 MEMBERS_LISTED_MAX = 1_000
 # Settings in one amendment; above it InvalidArgument.
@@ -3915,6 +3917,32 @@ class Signalled(NamedTuple):
     late: bool
 
 
+class SubmitFenced(NamedTuple):
+    """A Submit and a Fence of its group in one log entry: both take effect, or neither does. So the fence tells for as
+    long as it stays that the job was sent, also as a duplicate. Needs feature level 4.
+
+    job: The job.
+    fence: The token to present.
+    """
+
+    job: Submit
+    fence: Fence
+
+    def answer(self, raw: object) -> FencedSubmitted:
+        """Reads the answer to this command."""
+        answer: FencedSubmitted = READERS[FencedSubmitted](raw)
+        return answer
+
+
+class FencedSubmitted(NamedTuple):
+    """Answer to SubmitFenced.
+
+    job: The answer for the job.
+    """
+
+    job: Submitted
+
+
 class PutScheduleWithin(NamedTuple):
     """A PutSchedule with a start, an end or jitter. A plain put removes the three. Needs feature level 4.
 
@@ -5386,6 +5414,8 @@ READERS[MoveByCauseStarted] = struct(MoveByCauseStarted, integer)
 READERS[TakeStep] = struct(TakeStep, text, READERS[Receipt], text, case)
 READERS[Signal] = struct(Signal, text, case, text, text)
 READERS[Signalled] = struct(Signalled, integer, boolean, boolean)
+READERS[SubmitFenced] = struct(SubmitFenced, READERS[Submit], READERS[Fence])
+READERS[FencedSubmitted] = struct(FencedSubmitted, READERS[Submitted])
 READERS[PutScheduleWithin] = struct(PutScheduleWithin, READERS[PutSchedule], READERS[ScheduleWindow])
 READERS[SchedulePutWithin] = struct(SchedulePutWithin, READERS[SchedulePut])
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
@@ -5552,6 +5582,7 @@ COMMANDS: dict[type, Command] = {
     StartMoveByCause: Command(0x0248, "StartMoveByCause", "queue", "InSession"),
     TakeStep: Command(0x0249, "TakeStep", "queue", "InSession"),
     Signal: Command(0x024a, "Signal", "queue", "InSession"),
+    SubmitFenced: Command(0x024b, "SubmitFenced", "queue", "InSession"),
     PutScheduleWithin: Command(0x024c, "PutScheduleWithin", "queue", "InSession"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),

@@ -153,6 +153,7 @@ SHAPES: dict[str, Any] = {
     "Status": {"fields": {}},
     "StepAction": {"cases": {"Begin": None, "Run": "text", "Sleep": "u64", "Wait": "u64", "Call": "JobPlace", "Called": "text"}},
     "Submit": {"fields": {"enqueue": "Enqueue", "headers": {"list": "Header"}, "if_delivery": {"optional": "QueueReceipt"}, "unique": {"optional": "Unique"}, "keep_ms": "u64", "join": {"optional": "Join"}, "member": {"optional": "Member"}}},
+    "SubmitFenced": {"fields": {"job": "Submit", "fence": "Fence"}},
     "Subscribe": {"fields": {"queue": "text", "consumer": "text", "credit": "u32", "visibility_ms": "u32"}},
     "Survey": {"fields": {}},
     "TakeStep": {"fields": {"queue": "text", "receipt": "Receipt", "name": "text", "action": "StepAction"}},
