@@ -18,12 +18,12 @@ from . import tracing, wire
 from .errors import TooLarge
 from .guards import before_write, unguarded
 from .jobs.batches import Outgoing, send_many
-from .jobs.options import headers_to_wire
+from .jobs.options import headers_to_wire, own_headers
 from .jobs.partitions import Partitions
 from .jobs.sending import send
 from .outbox import TABLE
 from .outbox.drivers import driver_of
-from .outbox.rows import AGAIN, values_of
+from .outbox.rows import values_of
 from .transactions import hook_of
 
 P = ParamSpec("P")
@@ -107,8 +107,7 @@ def _complete(message: Outgoing, of_trace: Mapping[str, str]) -> Outgoing:
     job, options = message
     if len(job.enqueue.body) > wire.VALUE_BYTES_MAX:
         raise TooLarge(f"body has {len(job.enqueue.body)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
-    own = dict(options.get("headers") or {})
-    own.update([AGAIN] if job.unique and options.get("again") else [])
+    own = own_headers(options)
     if not own and not of_trace:
         return message
     bare = {name: of_trace[name] for name in tracing.HEADERS if name in of_trace}

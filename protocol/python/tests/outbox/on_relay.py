@@ -20,7 +20,7 @@ from trine.outbox.passage import Passage
 from trine.outbox.relay import Relay
 from trine.outbox.table import Table
 
-from .base import PATIENCE_S, WithDatabase, postgres, until
+from .base import PATIENCE_S, WithDatabase, note, postgres, until
 
 MONTH = timedelta(days=30)
 
@@ -50,6 +50,9 @@ class WithRelay(WithDatabase):
 
     async def emptied(self) -> None:
         await until(lambda: not self.column("SELECT 1 FROM trine_outbox WHERE error IS NULL LIMIT 1"))
+
+    async def asleep(self) -> None:
+        await until(lambda: self.column("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND mode = 'ExclusiveLock'"))
 
     def write(self, queue: str, what: object, options: object = None) -> None:
         """As another language does."""
@@ -103,23 +106,26 @@ class Rows(WithRelay):
             self.assertEqual(await self.finish(), expected)
             self.node.advance(3600)
 
-    async def test_a_unique_row_reaches_a_queue_with_an_age_limit(self) -> None:
-        await self.t.queue("q").declare(age_ms_max=3_600_000)
-        await self.task.options(via=self.db, unique="u").send("x")
+    async def test_again_follows_a_job_that_runs(self) -> None:
+        await self.task.options(unique="u").send("running")
+        running = await self.t.queue("q").get()
+        assert running
+        await self.task.options(via=self.db, unique="u").send("duplicate")
+        await self.task.options(via=self.db, unique="u", again=True).send("again")
         self.start()
         await self.emptied()
-        self.assertEqual(await self.finish(), ["x"])
+        await running.ack()
+        self.assertEqual(await self.finish(), ["again"])
 
-    async def test_a_signal_does_not_strand_a_placeholder(self) -> None:
-        pending = await self.task.options(via=self.db, unique="u").send("x")
-        with self.stall(Passage, "release") as (reached, go):
-            self.start()
-            await asyncio.wait_for(reached.wait(), PATIENCE_S)
-            await self.task.signal(pending.unique, "paid")
-            go.set()
-            await self.emptied()
-        self.assertEqual([step.name for step in (await self.task.state("u")).steps], ["paid"])
-        self.assertEqual(await self.finish(), ["x"])
+    async def test_the_end_of_a_job_is_kept_as_long_as_its_task_says(self) -> None:
+        await self.t.task(queue="q", name="kept", keep=3600)(note).options(via=self.db).send("x")
+        self.start()
+        job = await self.t.queue("q").get(wait=PATIENCE_S)
+        assert job
+        await job.ack()
+        for expected in ("Done", "Gone"):
+            self.node.advance(2000)
+            self.assertEqual((await self.task.state(job.id)).state, expected)
 
     async def test_keys_keep_their_order_in_partitions(self) -> None:
         await self.t.queue("q").declare(partitions=3)
@@ -148,9 +154,27 @@ class Rows(WithRelay):
             self.start()
             for _ in range(3):
                 await self.emptied()
-                await until(lambda: self.column("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND mode = 'ExclusiveLock'"))
+                await self.asleep()
                 self.write("q", "wakes")
             await self.emptied()
+
+    async def test_a_row_that_comes_during_a_batch_needs_no_second_notice(self) -> None:
+        real, passed_over = Table.take, asyncio.Event()
+
+        async def take(table: Table, count: int, busy: set[str], *more: Any) -> Any:
+            if busy:
+                passed_over.set()
+            return await real(table, count, busy, *more)
+
+        with patch.object(term, "ASLEEP_S", 10 * PATIENCE_S), patch.object(Table, "take", take), self.stall(Passage, "send") as (reached, go):
+            self.start()
+            await self.asleep()
+            for what, event in (("first", reached), ("second", passed_over)):
+                self.write("q", what)
+                await asyncio.wait_for(event.wait(), PATIENCE_S)
+            go.set()
+            await self.emptied()
+        self.assertEqual(await self.finish(), ["first", "second"])
 
     async def test_fences_do_not_pile_up(self) -> None:
         with patch.object(term, "GENERATION_ROWS", 5):
@@ -239,8 +263,6 @@ class Once(WithRelay):
         self.start(url)
         await self.emptied()
         await self.stop()
-        self.node.advance(MONTH)
-        self.assertEqual(await self.t.queue("q").peek("Delayed"), [])
         return sorted(done + await self.finish())
 
     async def test_after_a_death_between_the_send_and_the_deletion(self) -> None:
@@ -251,13 +273,37 @@ class Once(WithRelay):
         self.assertEqual(len(self.rows()), 21)
         self.assertEqual(await self.resume(), list(range(21)))
 
-    async def test_after_a_death_at_each_step_of_a_unique_row(self) -> None:
-        for owner, method in ((Passage, "place"), (Table, "note_placeholders"), (Passage, "release"), (Table, "delete")):
-            for replace in (False, True):
-                with self.subTest(method, replace=replace):
-                    await self.task.options(via=self.db, unique="u", replace=replace, dedup_id="d").send("x")
-                    await self.die_at(owner, method)
-                    self.assertEqual((self.rows(), await self.resume()), (["x"], ["x"]))
+    async def test_after_a_death_before_and_after_the_send_of_a_unique_row(self) -> None:
+        for owner, method in ((Passage, "send"), (Table, "delete")):
+            kinds: list[trine.JobOptions] = [{}, {"dedup_id": method}, {"replace": True}, {"again": True}, {"replace": True, "again": True}]
+            with self.subTest(method):
+                for number, options in enumerate(kinds):
+                    options["unique"] = str(number)
+                    await self.task.options(via=self.db, **options).send(number)
+                await self.die_at(owner, method)
+                self.assertEqual((self.rows(), await self.resume()), 2 * ([0, 1, 2, 3, 4],))
+
+    async def test_in_a_queue_with_an_age_limit(self) -> None:
+        await self.t.queue("q").declare(age_ms_max=3_600_000)
+        await self.task.options(via=self.db, unique="u").send("x")
+        await self.die_at(Table, "delete")
+        self.assertEqual(await self.resume(), ["x"])
+
+    async def test_a_duplicate_stays_one_after_its_holder_has_ended(self) -> None:
+        await self.task.options(unique="u", dedup_id="d").send("holder")
+        await self.task.options(via=self.db, unique="u").send("same key")
+        await self.task.options(via=self.db, dedup_id="d").send("same id")
+        await self.die_at(Table, "delete")
+        self.assertEqual(await self.resume(), ["holder"])
+
+    async def test_an_old_row_does_not_replace_a_newer_job(self) -> None:
+        await self.task.options(via=self.db, unique="u", replace=True).send("old")
+        await self.die_at(Table, "delete")
+        self.node.advance(MONTH)
+        await self.task.options(unique="u", replace=True).send("new")
+        self.start()
+        await self.emptied()
+        self.assertEqual(await self.finish(), ["new"])
 
     async def test_after_the_database_has_got_another_name(self) -> None:
         self.write("q", "sent")
@@ -286,21 +332,21 @@ class Once(WithRelay):
         self.assertEqual(await self.finish(), ["x"])
 
     async def test_a_frozen_relay_sends_nothing_when_it_wakes_up(self) -> None:
-        for method, options in (("send", {}), ("place", {"unique": {"key": "u"}}), ("release", {"unique": {"key": "u"}})):
-            self.write("q", method, options)
+        for unique in (None, {"key": "u"}, {"key": "u", "replace": True, "again": True}):
+            self.write("q", "x", {"unique": unique})
             # It does not notice that its locks are gone, so only the cluster can stop it.
             with patch.object(Passage, "check"):
-                with self.stall(Passage, method) as (reached, go):
+                with self.stall(Passage, "send") as (reached, go):
                     old = self.start()
                     await asyncio.wait_for(reached.wait(), PATIENCE_S)
                 self.node.advance(MONTH)
                 self.start()
                 await self.emptied()
-                self.assertEqual(await self.finish(), [method])
+                self.assertEqual(await self.finish(), ["x"])
                 go.set()
                 await until(lambda: not old.samples["outbox_leader"])  # noqa: B023
             await self.stop()
-            self.assertEqual((await self.finish(), await self.t.queue("q").peek("Delayed")), ([], []))
+            self.assertEqual(await self.finish(), [])
 
     async def test_two_databases_have_a_relay_each(self) -> None:
         relays = [self.start(), self.start(postgres().url(postgres().new_database(trine.outbox.SCHEMA)))]

@@ -41,7 +41,9 @@ QUEUE = "orders"
 
 def options_of(number: int) -> trine.JobOptions:
     """A key belongs to one connection, so its rows commit in their order."""
-    return {"unique": f"order:{number}"} if number % 7 == 0 else {"key": f"customer:{number % (8 * CONNECTIONS)}"} if number % 3 == 0 else {}
+    if number % 7 == 0:
+        return {"unique": f"order:{number}", "again": number % 2 == 0, "replace": number % 3 == 0}
+    return {"key": f"customer:{number % (8 * CONNECTIONS)}"} if number % 3 == 0 else {}
 
 
 class Trial:

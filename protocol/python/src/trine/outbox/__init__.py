@@ -19,7 +19,6 @@ STATEMENTS = [
     options jsonb NOT NULL DEFAULT '{}',
     uuid uuid NOT NULL DEFAULT gen_random_uuid(),
     created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
-    placeholder bigint,
     error text
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000, vacuum_truncate = false)""",
     "CREATE INDEX IF NOT EXISTS trine_outbox_waiting ON trine_outbox (queue, id) WHERE error IS NULL",

@@ -7,13 +7,13 @@ from typing import Any, NamedTuple
 
 from .. import wire
 from ..errors import InvalidArgument, TooLarge
+from ..jobs.options import headers_to_wire
+from ..requests import AGAIN_HEADER
 
 # Far more than the options that a cluster accepts.
 OPTIONS_BYTES_MAX = 65_536
-# How the wire has `again` of a unique job.
-AGAIN = wire.Header("trine:again", "1")
 
-_OPTIONS = {**wire.EnqueueOptions._field_defaults, "back_off": {}, "headers": {}, "unique": {}}
+_OPTIONS = {**wire.EnqueueOptions._field_defaults, "back_off": {}, "headers": {}, "unique": {}, "keep_ms": 0}
 _UNIQUE = {"key": "", **wire.Unique._field_defaults, "again": False}
 _GROWING = {"Linear": ("step_ms", "max_ms"), "Exponential": ("first_ms", "max_ms", "jitter_percent")}
 _BACK_OFF = {"fixed_ms": 0, "linear": {}, "exponential": {}}
@@ -28,12 +28,11 @@ class Row(NamedTuple):
     queue: str
     body: str | None
     options: str | None
-    placeholder: int | None
 
 
 COLUMNS = f"""id, uuid::text, queue,
     CASE WHEN octet_length(body) <= {wire.VALUE_BYTES_MAX} THEN body END AS body,
-    CASE WHEN octet_length(options::text) <= {OPTIONS_BYTES_MAX} THEN options::text END AS options, placeholder"""
+    CASE WHEN octet_length(options::text) <= {OPTIONS_BYTES_MAX} THEN options::text END AS options"""
 
 
 def values_of(job: wire.Submit) -> tuple[str, str, str]:
@@ -46,6 +45,8 @@ def values_of(job: wire.Submit) -> tuple[str, str, str]:
         options["headers"] = dict(job.headers)
     if job.unique:
         options["unique"] = _named(job.unique)
+    if job.keep_ms:
+        options["keep_ms"] = job.keep_ms
     return job.enqueue.queue, job.enqueue.body.decode(), json.dumps(options)
 
 
@@ -63,17 +64,18 @@ def job_of(row: Row) -> wire.Submit:
         options = _members("options", json.loads(row.options), _OPTIONS)
     except (ValueError, RecursionError) as error:
         raise InvalidArgument(f"the options cannot be read: {error}") from error
-    headers, unique = options.pop("headers", {}), options.pop("unique", None)
+    headers, unique, keep_ms = options.pop("headers", {}), options.pop("unique", None), options.pop("keep_ms", 0)
     headers = _members("headers", headers, dict.fromkeys(headers, ""))
     if unique is not None:
         unique = {"key": "", **_members("unique", unique, _UNIQUE)}
-        headers.update([AGAIN] if unique.pop("again", False) else [])
+        headers.update({AGAIN_HEADER: "1"} if unique.pop("again", False) else {})
     if "back_off" in options:
         options["back_off"] = _back_off(options["back_off"])
     return wire.Submit(
         wire.Enqueue(row.queue, row.body.encode(), None, wire.EnqueueOptions(**options) if options else None),
-        [wire.Header(*header) for header in headers.items()],
+        headers_to_wire(headers),
         unique=None if unique is None else wire.Unique(**unique),
+        keep_ms=keep_ms,
     )
 
 

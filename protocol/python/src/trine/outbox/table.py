@@ -29,7 +29,7 @@ WITH RECURSIVE queues (name) AS (
     UNION ALL
     SELECT (SELECT queue FROM {TABLE} WHERE error IS NULL AND queue > name ORDER BY queue LIMIT 1) FROM queues WHERE name IS NOT NULL
 )
-SELECT id, uuid, queue, body, options, placeholder FROM (
+SELECT id, uuid, queue, body, options FROM (
     SELECT *, sum(octet_length(body)) OVER (ORDER BY place, id) AS bytes FROM queues, LATERAL (
         SELECT {COLUMNS}, row_number() OVER (ORDER BY queue, id) AS place FROM {TABLE}
         WHERE error IS NULL AND queue BETWEEN name AND name AND id NOT IN (SELECT unnest(%(sent)s::bigint[])) ORDER BY queue, id
@@ -114,15 +114,8 @@ class Table:
         return (await self._connection.execute(sql, [_array(row[0] for row in rows), [row[1] for row in rows]])).rowcount
 
     async def park(self, errors: Mapping[int, str]) -> None:
-        await self._set("error", "text", {row: error.replace("\0", "") for row, error in errors.items()})
-
-    async def note_placeholders(self, jobs: Mapping[int, int]) -> None:
-        await self._set("placeholder", "bigint", jobs)
-
-    async def _set(self, column: str, kind: str, values: Mapping[int, object]) -> None:
-        """The first value stays, so a relay that wakes up late changes nothing."""
-        sql = f"UPDATE {TABLE} SET {column} = value FROM unnest(%s::bigint[], %s::{kind}[]) AS given (row, value) WHERE id = given.row AND {column} IS NULL"
-        await self._connection.execute(sql, [_array(values), list(values.values())])
+        sql = f"UPDATE {TABLE} SET error = why FROM unnest(%s::bigint[], %s::text[]) AS given (row, why) WHERE id = given.row"
+        await self._connection.execute(sql, [_array(errors), [error.replace("\0", "") for error in errors.values()]])
 
     async def measure(self) -> tuple[float, int]:
         """The age of the oldest row that waits, and the number of parked ones."""

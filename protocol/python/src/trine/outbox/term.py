@@ -11,7 +11,7 @@ import asyncio
 import logging
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Coroutine, MutableMapping, Sequence
+from collections.abc import Coroutine, MutableMapping, Sequence
 from contextlib import suppress
 from typing import Any, NoReturn
 
@@ -40,8 +40,8 @@ REST_S = 1.0
 class Batch:
     """Rows of one queue on their way."""
 
-    def __init__(self, passage: Passage, writer: Table, generation: str) -> None:
-        self._passage, self._writer, self._generation = passage, writer, generation
+    def __init__(self, passage: Passage, generation: str) -> None:
+        self._passage, self._generation = passage, generation
         self.sent: list[int] = []
         self.refused: dict[int, str] = {}
         self.obstacle: TrineError | None = None
@@ -64,28 +64,17 @@ class Batch:
             await self._send(free)
 
     async def _send(self, wave: Sequence[tuple[Row, wire.Submit]]) -> None:
-        passage = self._passage
-        ends = await self._each([(row, job, passage.place(row, job) if job.unique else passage.send(row, job, self._generation)) for row, job in wave])
-        self.sent += [row for row, placeholder in ends.items() if not placeholder]
-        if placeholders := {row: placeholder for row, placeholder in ends.items() if placeholder}:
-            await self._writer.note_placeholders(placeholders)
-            # A parked row would leave its placeholder with the key.
-            self.sent += await self._each([(row, job, passage.release(job)) for row, job in wave if row.id in placeholders], may_park=False)
-
-    async def _each(self, steps: Sequence[tuple[Row, wire.Submit, Awaitable[Any]]], *, may_park: bool = True) -> dict[int, Any]:
-        """The results of the steps that succeed, by row."""
-        results = {}
-        for (row, job, _), end in zip(steps, await asyncio.gather(*(step for _, _, step in steps), return_exceptions=True)):
-            if not isinstance(end, BaseException):
-                results[row.id] = end
+        ends = await asyncio.gather(*(self._passage.send(row, job, self._generation) for row, job in wave), return_exceptions=True)
+        for (row, job), end in zip(wave, ends):
+            if end is None:
+                self.sent.append(row.id)
             elif not isinstance(end, TrineError) or not is_of_queue(end):
                 raise end
-            elif may_park and is_of_row(end):
+            elif is_of_row(end):
                 self.refused[row.id] = str(end)
             else:
                 self.obstacle = end
                 self._stuck.update(keys_of(job))
-        return results
 
 
 class Term:
@@ -174,7 +163,7 @@ class Term:
             self._start(self._run_batch(queue, of_queue, self._generation))
 
     async def _run_batch(self, queue: str, rows: Sequence[Row], generation: str) -> None:
-        batch = Batch(self._passage, self._writer, generation)
+        batch = Batch(self._passage, generation)
         await batch.run(rows)
         self._sent.update(dict.fromkeys(batch.sent, generation))
         self._open[generation] -= len(rows) - len(batch.sent)
