@@ -26,6 +26,8 @@ const (
 	quietTime, probeTime = 2 * time.Second, 4 * time.Second
 	// answerBytesMax is above the 2 MiB of an answer in their longest form, and bounds what a wrong server can send.
 	answerBytesMax = 32 << 20
+	// requestBytesMax is a node's limit. The node hangs up on a larger request, which looks like an outage without end.
+	requestBytesMax = 3<<20 + 64<<10
 )
 
 type node struct {
@@ -63,6 +65,10 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 	body, err := marshalRequest(call.request)
 	if err != nil {
 		return err
+	}
+	if len(body) > requestBytesMax {
+		detail := fmt.Sprintf("the request has %d bytes, and the limit is %d", len(body), requestBytesMax)
+		return &Error{Code: ErrTooLarge, Detail: detail, Outcome: Refused}
 	}
 	if !call.patient {
 		var cancel context.CancelFunc

@@ -57,7 +57,8 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 				return lock, nil
 			}
 		}
-		if o.NoWait || !errors.Is(err, ErrLost) && !errors.Is(err, Code("LockTimeout")) && !isHeld(err) {
+		// The error includes the cause of a context that has ended, which is ErrLost under a lost job or lock.
+		if o.NoWait || ctx.Err() != nil || !errors.Is(err, ErrLost) && !errors.Is(err, Code("LockTimeout")) && !isHeld(err) {
 			return nil, err
 		}
 	}

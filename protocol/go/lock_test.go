@@ -60,6 +60,15 @@ func TestALeaderThatIsCutOffEndsBeforeTheNextOneAndStandsAgain(t *testing.T) {
 	b.is(next(b, ended), context.Canceled)
 }
 
+func TestAWaitForALockEndsWithTheLossOfAnOuterOne(t *testing.T) {
+	b := setUp(t)
+	must(b.Lock(b.ctx, b.name+"inner", &LockOpts{Lease: time.Hour}))
+	outer, ended := must(b.Lock(b.ctx, b.name+"outer", &LockOpts{Lease: 3 * time.Second})), make(chan error, 1)
+	go func() { ended <- errorOf(b.Lock(outer.Context(), b.name+"inner", nil)) }()
+	b.ok(b.Do(b.ctx, "lock/force-release", fields{"lock": outer.Name}, nil))
+	b.is(next(b, ended), ErrLost)
+}
+
 func TestKindsOfLocks(t *testing.T) {
 	b := setUp(t)
 	try := func(name string, o LockOpts) (*Lock, error) {

@@ -120,9 +120,15 @@ func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts)
 	sent := Sent{JobRef: JobRef{Queue: t.queue()}}
 	err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
 	if errors.Is(err, Code("NotColocated")) && o.Key == "" && o.DedupID == "" && o.Unique == "" {
-		// The random id has chosen a partition, and only the first one is sure to be in the group of the guard.
-		// A queue without partitions is in the same group as this name, so the second request is refused too.
-		request["queue"], sent.Partition = t.queue()+"#0", new(int)
+		// The random id has chosen a partition. Only the first one is sure to be in the group of the guard, or that of
+		// a guarding job. A queue without partitions is in the same group as its "#0", which is refused too.
+		partition := 0
+		if job, ok := o.If.(Ref); ok && job.ref().Queue == t.queue() {
+			partition = orZero(job.ref().Partition)
+		}
+		request["queue"], sent.Partition = fmt.Sprintf("%s#%d", t.queue(), partition), &partition
+		// With keep_ms, a partition may refuse the id of another one. The worker stores the result anyway, as for a batch.
+		delete(request, "keep_ms")
 		err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
 	}
 	sent.Duplicate = sent.Duplicate && (o.DedupID != "" || o.Unique != "")

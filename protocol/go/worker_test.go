@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"runtime"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -53,6 +54,21 @@ func TestEachFailureLeavesItsReason(t *testing.T) {
 			b.has(dead.Traceback, "TestEachFailureLeavesItsReason")
 		}
 	}
+}
+
+func TestAResultBeyondAnyRequestRejectsItsJob(t *testing.T) {
+	b := setUp(t)
+	// A node hangs up on such a request, and a client that is still writing misses the answer.
+	b.Client = b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if r.ContentLength > 4<<20 {
+			panic(http.ErrAbortHandler)
+		}
+		node.ServeHTTP(w, r)
+	})
+	task := serve(b, Task[int, string]{}, WorkerConfig{}, func(context.Context, *Job[int]) (string, error) {
+		return strings.Repeat("x", 4<<20), nil
+	})
+	b.has(b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead).Reason, "TooLarge")
 }
 
 func TestAnUnknownTaskAndWrongArgumentsFailForARetry(t *testing.T) {
@@ -141,13 +157,37 @@ func TestManyJobsRunOnceInBatchesAlthoughAnswersAreLost(t *testing.T) {
 
 func TestAGuardedSendWorksWithPartitions(t *testing.T) {
 	b := setUp(t)
+	// After a change of their number, partitions refuse more.
+	b.declare(fields{"partitions": 2})
 	b.declare(fields{"partitions": 8})
-	task, lock := Task[int, int]{Name: "task", Queue: b.name}, must(b.Lock(b.ctx, b.name, &LockOpts{Lease: time.Hour}))
+	task := Task[int, int]{Name: "task", Queue: b.name, Keep: time.Hour}
+	lock := must(b.Lock(b.ctx, b.name, &LockOpts{Lease: time.Hour}))
 	for _, sent := range must(task.SendMany(b.ctx, b.Client, make([]int, 10), &SendOpts{If: lock})) {
 		b.equal(must(b.Status(b.ctx, sent)).State, StateWaiting)
 	}
 	b.ok(lock.Release(b.ctx))
 	b.is(errorOf(task.Send(b.ctx, b.Client, 0, &SendOpts{If: lock})), ErrLockNotHeld)
+}
+
+func TestAJobInAnyPartitionGuardsASendToItsQueue(t *testing.T) {
+	b := setUp(t)
+	b.declare(fields{"partitions": 8})
+	child := Task[bool, int]{Name: "task", Queue: b.name, MaxAttempts: 1, Keep: time.Hour}
+	task := serve(b, child, WorkerConfig{}, func(ctx context.Context, job *Job[bool]) (int, error) {
+		if !job.Args {
+			return 7, nil
+		}
+		sent, err := child.Send(ctx, b.Client, false, &SendOpts{If: job})
+		if err != nil {
+			return 0, err
+		}
+		return child.Result(ctx, b.Client, sent)
+	})
+	for _, sent := range must(task.SendMany(b.ctx, b.Client, slices.Repeat([]bool{true}, 40), nil)) {
+		result, err := task.Result(b.ctx, b.Client, sent)
+		b.ok(err)
+		b.equal(result, 7)
+	}
 }
 
 func TestAUniqueJobRunsAgainAfterOneThatHasBegun(t *testing.T) {
