@@ -1,8 +1,8 @@
 // One delivery in a worker: finds its task, runs the handler within its time, and decides the report.
 
+import { now } from "./clock.js";
 import { type Context, type Scope, scope } from "./context.js";
 import { LostError, Snooze, TimeoutError, UnrecoverableError } from "./errors.js";
-import { now } from "./http.js";
 import { Job } from "./job.js";
 import { decode, encode } from "./json.js";
 import { type Keeper, Lease } from "./keeper.js";
@@ -29,7 +29,6 @@ export class Attempt {
   readonly job: Job;
   readonly lease: Lease;
   verdict?: Verdict;
-  readonly #id: number;
   readonly #delivery: Delivery;
   readonly #scope: Scope;
   readonly #timers: NodeJS.Timeout[] = [];
@@ -43,11 +42,11 @@ export class Attempt {
     private readonly context: Context,
     private readonly keeper: Keeper,
     private readonly tasks: ReadonlyMap<string, Task<unknown, unknown>>,
+    private readonly complain: (error: Error) => void,
     { id, queue, delivery, until }: News & { is: "job" },
   ) {
-    this.#id = id;
     this.#delivery = delivery;
-    this.#scope = { headers: delivery.headers, onAbandon: new Set() };
+    this.#scope = { id, headers: delivery.headers, abandoned: { listeners: new Set() }, locks: [] };
     this.lease = new Lease(keeper, `job ${delivery.id} of '${queue}'`, until);
     this.job = new Job(context, queue, delivery, this.lease, () => this.#getSteps());
   }
@@ -126,7 +125,6 @@ export class Attempt {
     if (this.lease.reason) verdict = this.#interrupted ?? GIVEN_BACK;
     if (this.#steps) await this.#steps.close();
     this.#end(verdict);
-    if (this.#steps) this.#releaseLocks();
   }
 
   #limit(timeout: number): void {
@@ -134,15 +132,16 @@ export class Attempt {
     const verdict = this.#failure(error);
     this.lease.limit = { at: now() + timeout, end: () => this.interrupt(error, verdict) };
     this.#timers.push(setTimeout(this.lease.limit.end, timeout));
-    this.keeper.order({ is: "limit", id: this.#id, ms: timeout + 2 * NOTICE_MS, report: verdict.report });
+    this.keeper.watch();
+    this.keeper.order({ is: "limit", id: this.#scope.id, ms: timeout + 2 * NOTICE_MS, report: verdict.report });
   }
 
   #getSteps(): Steps {
     const { queue, receipt } = this.job;
-    this.#steps ??= new Steps(this.context.nodes, { queue, receipt }, this.lease, {
+    this.#steps ??= new Steps(this.context.nodes, { queue, receipt }, this.lease, this.#scope, {
       suspend: (delay_ms) => this.#abandon({ report: { route: "snooze", delay_ms } }, new Snooze(delay_ms)),
-      refuseStep: () => this.verdict && this.#releaseLocks(),
-      reject: (error) => this.#abandon(this.#failure(error, true), error as Error),
+      fail: (error, reject) => this.#abandon(this.#failure(error, reject), error as Error),
+      complain: (error) => this.complain(new TypeError(`job ${this.job.id} of '${queue}': ${error.message}`)),
     });
     return this.#steps;
   }
@@ -171,13 +170,9 @@ export class Attempt {
     if (this.verdict) return;
     this.#end(verdict);
     this.lease.abort(reason);
-    this.#releaseLocks();
-  }
-
-  /** A lock around a step that never returns would be renewed for ever. */
-  #releaseLocks(): void {
-    for (const abandon of this.#scope.onAbandon) abandon(new LostError("the lock is lost: the attempt of its job has ended"));
-    this.#scope.onAbandon.clear();
+    const { abandoned } = this.#scope;
+    abandoned.reason = new LostError("the lock is lost: the attempt of its job has ended");
+    for (const listener of abandoned.listeners) listener(abandoned.reason);
   }
 
   #end(verdict: Verdict): void {
@@ -185,7 +180,7 @@ export class Attempt {
     this.verdict = verdict;
     this.#timers.forEach(clearTimeout);
     this.lease.end();
-    this.keeper.outbox.add({ is: "report", id: this.#id, report: verdict.report });
+    this.keeper.outbox.add({ is: "report", id: this.#scope.id, report: verdict.report });
     this.#onEnd();
   }
 }

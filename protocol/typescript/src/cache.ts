@@ -1,9 +1,10 @@
 // The cache, with values as JSON.
 
 import { known, ms } from "./check.js";
+import { after, left, moment } from "./clock.js";
 import { GUARDS, type Guards, guards } from "./context.js";
 import { hasCode } from "./errors.js";
-import { type Nodes, now } from "./http.js";
+import type { Nodes } from "./http.js";
 import { decode, encode } from "./json.js";
 
 const FILL_WAIT_MS = 20_000;
@@ -81,7 +82,7 @@ export class Cache {
       const { entry, fill } = await this.nodes.call("cache/fill", { key, lease_ms: ms(lease), wait_ms: FILL_WAIT_MS }, { signal });
       if (entry) return decode(entry.value);
       if (!fill) continue;
-      const until = now() + lease;
+      const until = after(moment(), lease);
       try {
         const value = encode(await compute());
         const request = { key, value, fill, ttl_ms: ms(options.ttl), evictable: options.evictable };
@@ -90,7 +91,7 @@ export class Cache {
         return decode(value);
       } catch (error) {
         // A deletion ends the right, so that the others need not wait for the lease.
-        if (now() < until) await this.delete(key, { ifExists: false }).catch(() => {});
+        if (left(until) > 0) await this.delete(key, { ifExists: false }).catch(() => {});
         throw error;
       }
     }

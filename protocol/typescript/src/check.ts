@@ -1,6 +1,6 @@
 // Checks of settings, for callers without a type checker and for values from the environment.
 
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 
 /** A longer timer of Node.js fires at once. */
 export const TIMER_MS_MAX = 2 ** 31 - 1;
@@ -15,6 +15,11 @@ export function known(options: object, what: string, names: readonly string[]): 
 export function whole(name: string, value: number | undefined, min: number, max = Number.MAX_SAFE_INTEGER): void {
   if (value === undefined || (Number.isInteger(value) && value >= min && value <= max)) return;
   throw new RangeError(`${name} is ${inspect(value)}; give a whole number from ${min} to ${max}`);
+}
+
+export function date(name: string, value: Date | undefined): number | undefined {
+  if (value === undefined || (types.isDate(value) && !Number.isNaN(value.getTime()))) return value?.getTime();
+  throw new TypeError(`${name} is ${inspect(value)}; give a valid Date`);
 }
 
 /** Rounds a computed time, such as one with jitter. The node refuses what is no number. */

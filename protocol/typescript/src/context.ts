@@ -22,9 +22,15 @@ export interface Context {
 }
 
 export interface Scope {
+  /** Names the delivery to the thread. */
+  id: number;
   headers: Record<string, string>;
-  /** Are called if the attempt ends while a part of its handler may never go on. */
-  onAbandon: Set<(reason: Error) => void>;
+  /** Has a reason once the attempt has ended while its handler may still run. */
+  abandoned: { reason?: Error; listeners: Set<(reason: Error) => void> };
+  /** Release the locks around the calling code, within its branch. */
+  locks: ((reason: Error) => void)[];
+  /** Ends the branch of `job.all` with a wait. The handler's own flow has none. */
+  branch?: (waitMs: number) => void;
   /** The step whose function runs. */
   step?: string;
 }

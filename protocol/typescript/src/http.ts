@@ -3,6 +3,7 @@
 import * as http from "node:http";
 import * as https from "node:https";
 import { setTimeout as sleep } from "node:timers/promises";
+import { now } from "./clock.js";
 import { hasCode, TrineError } from "./errors.js";
 import { parse, stringify } from "./json.js";
 import type { Failure, Routes } from "./wire.js";
@@ -18,12 +19,6 @@ const LINGER_MS = 1_000;
 const IDLE_MS = 30_000;
 /** Requests at a time, apart from waits. More take turns, so that a burst does not run out of sockets. */
 const REQUESTS_MAX = 128;
-
-/** Milliseconds of a monotonic clock that all threads share. */
-export function now(): number {
-  const [seconds, nanoseconds] = process.hrtime();
-  return seconds * 1e3 + nanoseconds / 1e6;
-}
 
 export interface Connection {
   urls: string[];

@@ -1,14 +1,17 @@
 // Takes the jobs of one queue, keeps them, and reports their ends. Runs in the client's own thread, so a handler that blocks the
 // event loop costs no job its delivery: neither its own, nor one that arrives meanwhile.
 
+import { type Moment, moment } from "./clock.js";
 import { hasCode, TrineError } from "./errors.js";
-import { type Calling, type Nodes, now, type Request } from "./http.js";
+import type { Calling, Nodes, Request } from "./http.js";
 import type { News, Report, Taking } from "./messages.js";
 import { Renewal } from "./renewal.js";
 import type { AckResult, Delivery } from "./wire.js";
 
 const BATCH_MAX = 256;
 const WAIT_MS = 20_000;
+/** How long acknowledgements wait for those of jobs that have just arrived. Otherwise two small batches would take turns for ever. */
+const LINGER_MS = 3;
 const GIVE_BACK: Report = { route: "snooze", delay_ms: 0 };
 
 /** A job from its delivery until the main thread has ended it and the cluster has its report. */
@@ -36,7 +39,8 @@ export class Intake {
   #free: number;
   #acks: Taken[] = [];
   #reports = 0;
-  #isAcknowledging = false;
+  #batches = 0;
+  #lingering?: NodeJS.Timeout;
   #isPolling = false;
   #isStopped = false;
 
@@ -57,23 +61,26 @@ export class Intake {
     taken.delete(job.id);
     clearTimeout(job.limit);
     this.#free++;
+    this.#stopLingering();
     this.#report(job, report);
   }
 
   /** The main thread has not ended an attempt long after its timeout, so its event loop is blocked, perhaps for ever. */
-  overdue(job: Taken, report: Report): void {
+  overdue(job: Taken, report: Report, isBlocker: boolean): void {
     main.isBlocked = true;
     this.#report(job, report, "it has timed out");
+    // A job may compute for as long as it likes. If it were given back for the timeouts of others, it might never end.
+    if (!isBlocker) return;
     for (const other of taken.values()) other.intake.#report(other, GIVE_BACK, "a job that has timed out blocks the event loop");
   }
 
   /** Starts the requests that are due. */
   pump(): void {
-    // With one such request at a time, the batches stay large.
-    if (this.#acks.length && !this.#isAcknowledging) void this.#acknowledge(this.#acks.splice(0, BATCH_MAX));
+    // With one request at a time that is not full, the batches stay large.
+    while (this.#acks.length >= (this.#batches || this.#lingering ? BATCH_MAX : 1)) void this.#acknowledge(this.#acks.splice(0, BATCH_MAX));
     // Acknowledgements that wait will ask for the free places.
     if (!this.#isPolling && !this.#acks.length && this.#wanted()) void this.#poll();
-    const isIdle = this.#free === this.taking.concurrency && !this.#isAcknowledging && !this.#reports;
+    const isIdle = this.#free === this.taking.concurrency && !this.#acks.length && !this.#batches && !this.#reports;
     if (isIdle && this.#stopping.signal.aborted && !this.#isStopped) {
       this.#isStopped = true;
       this.tell({ is: "stopped", worker: this.taking.worker });
@@ -87,10 +94,10 @@ export class Intake {
   /** Sets places aside for one request, and fills them with the jobs that it brings. */
   async #receive(ask: (fields: Request<"queue/receive">, calling: Calling<unknown>) => Promise<Delivery[]>): Promise<void> {
     const count = this.#wanted();
-    let [asked, deliveries] = [0, [] as Delivery[]];
+    let [asked, deliveries] = [moment(), [] as Delivery[]];
     this.#free -= count;
     const onTry = (error?: TrineError) => {
-      asked = now();
+      asked = moment();
       if (error) this.#trouble(error, false);
     };
     try {
@@ -102,6 +109,16 @@ export class Intake {
     }
     this.#free += count - deliveries.length;
     for (const delivery of deliveries) this.#keep(delivery, asked);
+    if (!deliveries.length || !this.#acks.length || this.#lingering) return;
+    this.#lingering = setTimeout(() => {
+      this.#stopLingering();
+      this.pump();
+    }, LINGER_MS);
+  }
+
+  #stopLingering(): void {
+    clearTimeout(this.#lingering);
+    this.#lingering = undefined;
   }
 
   #fields(count_max: number): Request<"queue/receive"> {
@@ -120,7 +137,7 @@ export class Intake {
   }
 
   async #acknowledge(jobs: Taken[]): Promise<void> {
-    this.#isAcknowledging = true;
+    this.#batches++;
     let results: AckResult[] = [];
     let tries = 0;
     await this.#receive(async (fields, { onTry }) => {
@@ -142,11 +159,11 @@ export class Intake {
       if (!result || (result.error && result.error.outcome !== "refused")) void this.#send(job, { route: "ack" }, true);
       else this.#settle(job, tries === 1 ? result.error?.detail : undefined);
     }
-    this.#isAcknowledging = false;
+    this.#batches--;
     this.pump();
   }
 
-  #keep(delivery: Delivery, asked: number): void {
+  #keep(delivery: Delivery, asked: Moment): void {
     const { worker, queue } = this.taking;
     const [id, { receipt, visibility_ms = 0 }] = [++lastId, delivery];
     const renewal = new Renewal({

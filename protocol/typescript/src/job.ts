@@ -64,25 +64,40 @@ export class Job<Data = unknown> {
     return decode((await this.#steps().take("run", name, async (key) => ({ result: await run(key) }))).value);
   }
 
+  /** Runs functions with steps side by side, each until it ends or waits. Then it throws the first error, waits, or returns their values. */
+  all<const T extends readonly (() => unknown)[]>(functions: T): Promise<{ -readonly [I in keyof T]: Awaited<ReturnType<T[I]>> }> {
+    return this.#steps().unraced("job.all", this.#steps().all(functions)) as never;
+  }
+
   /** Sleeps without a worker. The handler then runs again from its start. */
-  async sleep(name: string, time: number): Promise<void> {
-    await this.#steps().take("sleep", name, () => ({ sleep_ms: ms(Math.max(time, 0)) }));
+  sleep(name: string, time: number): Promise<void> {
+    return this.#waiting(name, async (steps) => {
+      await steps.take("sleep", name, () => ({ sleep_ms: ms(Math.max(time, 0)) }));
+    });
   }
 
   /** Sleeps until `task.signal`, and returns its value. Throws a `TimeoutError` after `timeout`. */
-  async wait<T = unknown>(name: string, options: { timeout?: number } = {}): Promise<T> {
-    known(options, "wait", ["timeout"]);
-    const step = await this.#steps().take("wait", name, () => ({ wait: { timeout_ms: ms(options.timeout) } }));
-    if (step.state === "timed_out") throw new TimeoutError(`the signal '${name}' has not come in time`);
-    return decode(step.value);
+  wait<T = unknown>(name: string, options: { timeout?: number } = {}): Promise<T> {
+    return this.#waiting(name, async (steps) => {
+      known(options, "wait", ["timeout"]);
+      const step = await steps.take("wait", name, () => ({ wait: { timeout_ms: ms(options.timeout) } }));
+      if (step.state === "timed_out") throw new TimeoutError(`the signal '${name}' has not come in time`);
+      return decode<T>(step.value);
+    });
   }
 
   /** Sends another task once, and sleeps until it has a result. Throws a `JobError` if that job is dead or gone. */
-  async call<D, R>(name: string, task: Task<D, R>, data: D, options: Omit<JobOptions, "unique"> = {}): Promise<R> {
-    known(options, "call", [...MESSAGE_OPTIONS, "at"]);
-    const call = { queue: task.queue, ...task.pack(data, options), headers: traced(this.#context, options.headers) };
-    const step = await this.#steps().take("call", name, () => ({ call }));
-    if (step.state === "failed") throw new JobError("failed", `the job of '${task.name}' has failed: ${step.reason}`);
-    return decode(step.value);
+  call<D, R>(name: string, task: Task<D, R>, data: D, options: Omit<JobOptions, "unique"> = {}): Promise<R> {
+    return this.#waiting(name, async (steps) => {
+      known(options, "call", [...MESSAGE_OPTIONS, "at"]);
+      const call = { queue: task.queue, ...task.pack(data, options), headers: traced(this.#context, options.headers) };
+      const step = await steps.take("call", name, () => ({ call }));
+      if (step.state === "failed") throw new JobError("failed", `the job of '${task.name}' has failed: ${step.reason}`);
+      return decode<R>(step.value);
+    });
+  }
+
+  #waiting<T>(name: string, take: (steps: Steps) => Promise<T>): Promise<T> {
+    return this.#steps().unraced(`the step '${name}'`, take(this.#steps()));
   }
 }

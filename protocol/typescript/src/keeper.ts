@@ -1,8 +1,11 @@
 // The main thread's side of the client's own thread, and of the leases that it keeps.
 
+import { createHook } from "node:async_hooks";
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
+import { left, type Moment, now } from "./clock.js";
+import { scope } from "./context.js";
 import { LostError } from "./errors.js";
-import { type Connection, now } from "./http.js";
+import type { Connection } from "./http.js";
 import { type News, type Order, Outbox } from "./messages.js";
 import { source } from "./thread-source.js";
 
@@ -18,6 +21,9 @@ export class Keeper {
   readonly workers = new Map<number, (news: News) => void>();
   readonly #port: MessagePort;
   readonly #thread: Worker;
+  /** The id of the job whose code has the event loop, or 0. The thread reads it when that loop is blocked. */
+  readonly #active = new Int32Array(new SharedArrayBuffer(4));
+  readonly #watch = createHook({ before: () => this.#noteActive() });
   #onReady = () => {};
   #idle?: NodeJS.Timeout;
   #users = 0;
@@ -30,7 +36,7 @@ export class Keeper {
     this.ready = new Promise((resolve) => (this.#onReady = resolve));
     // The program's loaders and agents stay out of the thread. Without a listener, an error of the thread ends the process, as it must:
     // nothing renews the leases any more.
-    const workerData = { connection, port: port2 };
+    const workerData = { connection, port: port2, active: this.#active };
     this.#thread = new Worker(source, { eval: true, execArgv: [], env: {}, workerData, transferList: [port2] });
     this.#thread.unref();
     port1.on("message", (batch) => this.#hear(batch)).unref();
@@ -49,8 +55,15 @@ export class Keeper {
     return () => {
       if (--this.#users) return;
       this.#port.unref();
+      this.#watch.disable();
       this.#idle = setTimeout(() => (this.hasEnded = true) && this.#thread.terminate(), IDLE_MS).unref();
     };
+  }
+
+  /** From now on, the thread can tell which job blocks the event loop. Only a timeout needs that, and each callback pays for it. */
+  watch(): void {
+    this.#watch.enable();
+    this.#noteActive();
   }
 
   /** Sends an order before the caller can block the event loop. */
@@ -62,6 +75,10 @@ export class Keeper {
   /** Reads the news that wait behind a blocked event loop. */
   catchUp(): void {
     for (let next = receiveMessageOnPort(this.#port); next; next = receiveMessageOnPort(this.#port)) this.#hear(next.message);
+  }
+
+  #noteActive(): void {
+    this.#active[0] = scope.getStore()?.id ?? 0;
   }
 
   #hear(batch: News[]): void {
@@ -86,7 +103,7 @@ export class Lease {
   constructor(
     private readonly keeper: Keeper,
     private readonly what: string,
-    public until: number,
+    public until: Moment,
   ) {}
 
   /** Most jobs never ask for their signal, which costs more than all else in an empty one. */
@@ -105,7 +122,7 @@ export class Lease {
     if (!this.#isOver && !this.reason) {
       if (this.limit && now() >= this.limit.at) this.limit.end();
       this.keeper.catchUp();
-      if (now() >= this.until) this.#lose("no node has renewed it in time");
+      if (left(this.until) <= 0) this.#lose("no node has renewed it in time");
     }
     return this.reason !== undefined;
   }

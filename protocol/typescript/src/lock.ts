@@ -3,9 +3,10 @@
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { known, ms, whole } from "./check.js";
+import { left, type Moment, moment, now } from "./clock.js";
 import { type Context, scope } from "./context.js";
 import { hasCode, LostError, TrineError } from "./errors.js";
-import { now, type Request } from "./http.js";
+import type { Request } from "./http.js";
 import { Lease } from "./keeper.js";
 
 const WAIT_MS_MAX = 55_000;
@@ -29,7 +30,7 @@ export type Holder<T> = (token: bigint, signal: AbortSignal) => T | Promise<T>;
 
 interface Grant {
   renew: Request<"lock/renew">;
-  asked: number;
+  asked: Moment;
 }
 
 export async function withLock<T>(context: Context, lock: string, holder: Holder<T>, options: LockOptions): Promise<T> {
@@ -52,7 +53,7 @@ async function acquire({ nodes }: Context, lock: string, until: number, options:
   for (let doubted = now(); ; ) {
     // A name of its own makes each holder exclude the others of its process.
     const client = `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
-    const [asked, wait_ms] = [now(), ms(Math.min(Math.max(until - now(), 0), WAIT_MS_MAX))];
+    const [asked, wait_ms] = [moment(), ms(Math.min(Math.max(until - now(), 0), WAIT_MS_MAX))];
     const request = { lock, client, lease_ms, wait_ms, mode: shared ? ("shared" as const) : undefined, permits, note };
     try {
       const { token } = await nodes.call("lock/acquire", request, { signal, once: true });
@@ -75,44 +76,54 @@ async function acquire({ nodes }: Context, lock: string, until: number, options:
 async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, waiting?: AbortSignal): Promise<{ value: T } | undefined> {
   const keeper = context.keeper();
   const { lock, client, token } = grant.renew;
-  const [id, unuse, lease] = [keeper.newId(), keeper.use(), new Lease(keeper, `the lock '${lock}'`, 0)];
+  const [id, unuse, lease] = [keeper.newId(), keeper.use(), new Lease(keeper, `the lock '${lock}'`, grant.asked)];
   await new Promise<void>((resolve) => {
     keeper.leases.set(id, (news) => resolve(lease.hear(news)));
     keeper.order({ is: "hold", id, ...grant });
   });
 
+  const stopRenewing = () => {
+    lease.end();
+    if (!keeper.leases.delete(id)) return;
+    keeper.order({ is: "drop", id });
+    unuse();
+  };
   let released: Promise<boolean> | undefined;
   /** Resolves to false if the grant had certainly ended before. */
   const release = () => {
     if (released) return released;
-    lease.end();
-    keeper.leases.delete(id);
-    keeper.order({ is: "drop", id });
-    unuse();
+    stopRenewing();
     let tries = 0;
     // The lease ends by itself, so a cluster that does not answer must not hold up the caller for longer.
-    const calling = { signal: AbortSignal.timeout(ms(Math.max(lease.until - now(), 1_000))), onTry: () => tries++ };
+    const calling = { signal: AbortSignal.timeout(ms(Math.max(left(lease.until), 1_000))), onTry: () => tries++ };
     released = context.nodes.call("lock/release", { lock, client, token }, calling).then(
       ({ was_held }) => was_held || tries > 1,
       (error) => !(error instanceof TrineError && error.outcome === "refused"),
     );
     return released;
   };
-  // A handler that sleeps or has timed out may never leave its function.
+  // A handler that has outlived its attempt may never leave its function. It may still be at work, so the lease has to run out.
   const abandon = (reason: Error) => {
+    lease.abort(reason);
+    stopRenewing();
+  };
+  const leave = (reason: Error) => {
     lease.abort(reason);
     void release();
   };
-  const onAbandon = scope.getStore()?.onAbandon.add(abandon);
+  const outer = scope.getStore();
+  outer?.abandoned.listeners.add(abandon);
+  const run = () => holder(BigInt(token), lease.signal);
   try {
     waiting?.throwIfAborted();
+    if (outer?.abandoned.reason) throw outer.abandoned.reason;
     if (lease.isStopped()) return undefined;
-    const value = await holder(BigInt(token), lease.signal);
+    const value = await (outer ? scope.run({ ...outer, locks: [...outer.locks, leave] }, run) : run());
     lease.check();
     if (!(await release())) throw new LostError(`the lock '${lock}' is lost: its grant had ended before the release`);
     return { value };
   } finally {
-    onAbandon?.delete(abandon);
+    outer?.abandoned.listeners.delete(abandon);
     await release();
   }
 }

@@ -1,5 +1,6 @@
 // What the main thread and the client's own thread tell each other. Each `id` names one lease: a delivery or a grant.
 
+import type { Moment } from "./clock.js";
 import type { Request } from "./http.js";
 import type { Delivery } from "./wire.js";
 
@@ -20,7 +21,7 @@ export interface Taking {
 export type Order =
   | { is: "take"; taking: Taking }
   | { is: "stop"; worker: number }
-  | { is: "hold"; id: number; renew: Request<"lock/renew">; asked: number }
+  | { is: "hold"; id: number; renew: Request<"lock/renew">; asked: Moment }
   | { is: "drop"; id: number }
   /** The thread sends the report by itself if none has come within the time. */
   | { is: "limit"; id: number; ms: number; report: Report }
@@ -28,8 +29,8 @@ export type Order =
 
 export type News =
   | { is: "ready" }
-  | { is: "job"; id: number; worker: number; queue: string; delivery: Delivery; until: number }
-  | { is: "held"; id: number; until: number }
+  | { is: "job"; id: number; worker: number; queue: string; delivery: Delivery; until: Moment }
+  | { is: "held"; id: number; until: Moment }
   | { is: "lost"; id: number; why: string }
   /** `refusal` is present if the report has certainly had no effect. */
   | { is: "reported"; id: number; refusal?: string }

@@ -1,7 +1,7 @@
 // The options of jobs, and their forms on the wire. Times are milliseconds.
 
 import { inspect } from "node:util";
-import { known, ms, whole } from "./check.js";
+import { date, known, ms, whole } from "./check.js";
 import type * as wire from "./wire.js";
 
 const BACK_OFF_MS_MAX = 600_000;
@@ -64,12 +64,13 @@ export function retries({ attempts, backoff }: Retries): { max_deliveries?: numb
 
 export function message(options: JobOptions): Omit<wire.Message, "body"> & { unique?: wire.Unique } {
   const { priority, key, tenant, headers, delay, at, ttl } = options;
-  const times = { delay_ms: ms(delay), at_ms: at?.getTime(), ttl_ms: ms(ttl) };
+  const times = { delay_ms: ms(delay), at_ms: date("at", at), ttl_ms: ms(ttl) };
   return { priority, key, tenant, headers, ...times, ...retries(options), unique: unique(options.unique) };
 }
 
 function unique(given: JobOptions["unique"]): wire.Unique | undefined {
   if (typeof given !== "object") return given === undefined ? undefined : { key: given };
+  known(given, "unique", ["key", "replace", "latest", "again"]);
   const { latest, ...rest } = given;
   return { ...rest, latest_ms: ms(latest) };
 }

@@ -2,10 +2,10 @@
 
 import { randomUUID } from "node:crypto";
 import { inspect } from "node:util";
-import { known, ms, TIMER_MS_MAX, whole } from "./check.js";
+import { date, known, ms, TIMER_MS_MAX, whole } from "./check.js";
+import { now } from "./clock.js";
 import { type Context, GUARDS, type Guards, guards, traced } from "./context.js";
 import { hasCode, JobError, TimeoutError } from "./errors.js";
-import { now } from "./http.js";
 import type { Job } from "./job.js";
 import { decode, encode } from "./json.js";
 import { JOB_OPTIONS, type JobOptions, MESSAGE_OPTIONS, type MessageOptions, message, type Retries, retries } from "./options.js";
@@ -200,7 +200,7 @@ export class Task<Data = void, Result = void> {
   /** Creates or replaces a schedule, by which the cluster sends this task. A program may do so at every start. */
   async schedule(name: string, options: ScheduleOptions, data: Data): Promise<void> {
     known(options, "schedule", [...MESSAGE_OPTIONS, "cron", "timezone", "every", "start", "end", "jitter", "skipIfUnfinished", "catchUp"]);
-    const window = { start_ms: options.start?.getTime(), end_ms: options.end?.getTime(), jitter_ms: ms(options.jitter) };
+    const window = { start_ms: date("start", options.start), end_ms: date("end", options.end), jitter_ms: ms(options.jitter) };
     await this.context.nodes.call("schedule/put", {
       schedule: name,
       queue: this.queue,

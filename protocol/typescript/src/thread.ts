@@ -6,7 +6,7 @@ import { Intake, main, taken } from "./intake.js";
 import { type News, type Order, Outbox } from "./messages.js";
 import { Renewal } from "./renewal.js";
 
-const { connection, port } = workerData as { connection: Connection; port: MessagePort };
+const { connection, port, active } = workerData as { connection: Connection; port: MessagePort; active: Int32Array };
 const nodes = new Nodes(connection);
 const outbox = new Outbox<News>(port);
 const intakes = new Set<Intake>();
@@ -42,7 +42,7 @@ function obey(order: Order): void {
   } else {
     const job = taken.get(order.id);
     if (order.is === "report") job?.intake.end(job, order.report);
-    else if (job) job.limit = setTimeout(() => job.intake.overdue(job, order.report), order.ms);
+    else if (job) job.limit = setInterval(() => job.intake.overdue(job, order.report, Atomics.load(active, 0) === (job.id | 0)), order.ms);
   }
 }
 

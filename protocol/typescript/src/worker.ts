@@ -33,7 +33,7 @@ export interface WorkerOptions {
 export interface WorkerEvents {
   completed: [job: Job, result: unknown];
   failed: [job: Job, error: unknown];
-  /** A request has failed, or a job is lost. The worker goes on. */
+  /** A request has failed, a job is lost, or a step has come too late. The worker goes on. */
   error: [error: Error];
 }
 
@@ -131,7 +131,7 @@ export class Worker {
 
   #start(news: News & { is: "job" }): void {
     const { leases } = this.#keeper;
-    const attempt = new Attempt(this.context, this.#keeper, this.tasks, news);
+    const attempt = new Attempt(this.context, this.#keeper, this.tasks, (error) => this.#tell("error", error), news);
     this.#attempts.set(news.id, attempt);
     leases.set(news.id, (later) => {
       if (later.is !== "reported") return attempt.hear(later);

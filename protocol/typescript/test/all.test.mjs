@@ -3,6 +3,7 @@
 import { after } from "node:test";
 import "./installed.mjs";
 import "./client.mjs";
+import "./steps.mjs";
 import "./worker.mjs";
 
 // An idle client must not keep a process alive.

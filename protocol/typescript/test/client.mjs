@@ -10,6 +10,19 @@ import { api, ephemeral, fixture, PATIENCE_MS, program, project, run, start, unt
 
 const { Trine, LostError } = api;
 
+// Sleep moves the date and no monotonic clock. The program gives both threads such a date.
+const SLEEPER = `const threads = require("node:worker_threads");
+const slept = new Int32Array(new SharedArrayBuffer(4));
+const move = \`{ const slept = require("node:worker_threads").getEnvironmentData("slept"), real = Date.now; Date.now = () => real() + slept[0]; }\`;
+threads.setEnvironmentData("slept", slept);
+eval(move);
+threads.Worker = class extends threads.Worker { constructor(source, options) { super(move + source, options); } };
+const trine = new (require("trine").Trine)();
+const hold = (name, holder) => trine.withLock(process.argv[2] + name, holder, { lease: 600_000 }).catch((error) => console.log(error.name));
+hold("asks", (_, signal) => { slept[0] += 600_000; console.log(signal.aborted); }).then(() =>
+  hold("listens", (_, signal) => new Promise((resolve) => { signal.onabort = resolve; slept[0] += 600_000; })));
+`;
+
 describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("names a bad setting", async (t) => {
     const { trine, task } = fixture(t);
@@ -95,6 +108,27 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const { trine } = fixture(t, { urls: node.url });
     const cutOff = (_, signal) => node.child.kill("SIGSTOP") && once(signal, "abort");
     await assert.rejects(trine.withLock("a", cutOff, { lease: 2_000 }), /is lost: no node has renewed it/);
+  });
+
+  test("does not believe a lease after the machine has slept, and then lets the process end", async (t) => {
+    writeFileSync(join(project, "sleeper.cjs"), SLEEPER);
+    const printed = await run(process.execPath, ["sleeper.cjs", fixture(t).queue], { env: { TRINE_URLS: url }, timeout: PATIENCE_MS });
+    assert.equal(printed, "true\nLostError\nLostError\n");
+  });
+
+  test("fires a schedule between its start and its end, with jitter", async (t) => {
+    const { trine, queue, task } = fixture(t, { urls: (await ephemeral()).url });
+    const [HOUR_MS, began] = [3_600_000, Date.now()];
+    const [first, last] = [3, 5].map((n) => new Date((Math.floor(began / HOUR_MS) + n) * HOUR_MS));
+    const note = task("note");
+    await note.schedule(queue, { every: HOUR_MS, start: first, end: last, jitter: 50 * HOUR_MS }, "x");
+    await trine.request("clock/advance", { by_ms: 8 * HOUR_MS });
+    const { ready, delayed } = await trine.request("queue/show", { queue });
+    assert.equal(ready + delayed, 3);
+    const shown = JSON.stringify(await trine.request("schedule/show", { schedule: queue }));
+    assert.match(shown, new RegExp(`"jitter_ms":${50 * HOUR_MS}\\b`));
+    await assert.rejects(note.schedule(queue, { every: HOUR_MS, end: "2090-01-01" }, "x"), /end is '2090-01-01'; give a valid Date/);
+    await assert.rejects(note.send("x", { at: new Date("soon") }), /at is Invalid Date/);
   });
 
   test("works with an authority and the grant to take alone, and refuses a node that it cannot trust", async (t) => {

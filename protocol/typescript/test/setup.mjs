@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
+import { once } from "node:events";
 import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { createServer, request } from "node:http";
 import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
@@ -81,6 +83,19 @@ export async function ephemeral() {
 await install();
 export const api = createRequire(join(project, "index.js"))("trine");
 export const { url } = await ephemeral();
+
+/** The address of a proxy for the node. It answers by itself with each failure that `fault` returns for a path. */
+export async function standIn(fault) {
+  const server = createServer((asked, answer) => {
+    const failure = fault(asked.url);
+    if (failure) return answer.writeHead(503).end(JSON.stringify(failure));
+    const passed = request(url + asked.url, { method: asked.method, agent: false }, (got) => got.pipe(answer.writeHead(got.statusCode)));
+    answer.on("close", () => passed.destroy());
+    asked.pipe(passed.on("error", () => answer.destroy()));
+  });
+  await once(server.listen(0, "127.0.0.1").unref(), "listening");
+  return `http://127.0.0.1:${server.address().port}`;
+}
 
 /** A client, a queue of its own, and workers that end with the test. */
 export function fixture(test, options = {}) {

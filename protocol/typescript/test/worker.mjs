@@ -1,4 +1,4 @@
-// Timeouts, steps, parameters and traces.
+// Timeouts, signals, parameters and traces.
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -12,7 +12,13 @@ const never = () => new Promise(() => {});
 
 const PROGRAM = `const trine = new (require("trine").Trine)();
 const queue = process.argv[2];
-trine.task("spin", { queue, timeout: 100 }, () => { for (;;); });
+trine.task("spin", { queue, timeout: 100 }, async () => { for (await null; ; ); });
+trine.task("brief", { queue, timeout: 100 }, () => new Promise(() => {}));
+trine.task("compute", { queue, keep: 600_000 }, async (job) => {
+  console.log("started");
+  await new Promise(setImmediate);
+  while (!require("node:fs").existsSync(queue)) job.signal.throwIfAborted();
+});
 trine.task("other", { queue }, () => new Promise(() => console.log("started")));
 trine.worker({ concurrency: 3, grace: 3_600_000 });
 setInterval(() => {}, 1_000);
@@ -48,6 +54,56 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.deepEqual([`${back.id}`, back.attempt], [innocent.id, 1]);
   });
 
+  test("keeps a job that computes while another one times out", async (t) => {
+    const { queue, task } = fixture(t);
+    const [brief, compute] = [task("brief"), task("compute")];
+    const [late, long] = [await brief.send(undefined, { attempts: 1 }), await compute.send()];
+    const worker = start(process.execPath, ["program.cjs", queue], { TRINE_URLS: url });
+    t.after(() => worker.kill("SIGKILL"));
+    await assert.rejects(brief.result(late, WAIT), /TimeoutError/);
+    writeFileSync(join(project, queue), "");
+    await compute.result(long, WAIT);
+    await until(() => worker.lines.length);
+    assert.deepEqual(worker.lines, ["started"]);
+  });
+
+  test("tells a handler that outlives its attempt of its lock's end, and lets the lease run out", async (t) => {
+    const { trine, queue, task, work } = fixture(t);
+    const held = [];
+    const deaf = (lock, lease) => trine.withLock(lock, (_, signal) => new Promise((leave) => held.push({ signal, leave })), { lease });
+    let late;
+    const slow = task("slow", async () => {
+      await Promise.allSettled([deaf(queue, 600_000), deaf(`${queue}brief`, 4_000)]);
+      late = await trine.withLock(`${queue}late`, () => "held").catch((error) => error);
+    });
+    work();
+    const job = await slow.send();
+    await until(() => held.length === 2);
+    await slow.cancel(job);
+    await until(() => held.every(({ signal }) => signal.aborted));
+    await trine.withLock(`${queue}brief`, () => {}, { wait: PATIENCE_MS });
+    await assert.rejects(trine.withLock(queue, assert.fail, { wait: 0 }), { code: "LockHeld" });
+    for (const { leave } of held) leave();
+    await trine.withLock(queue, () => {}, { wait: PATIENCE_MS });
+    assert((await until(() => late)) instanceof api.LostError);
+  });
+
+  test("runs a unique job once more for the sends that come while it runs", async (t) => {
+    const { queue, task, work } = fixture(t);
+    const [unique, runs] = [{ key: queue, again: true }, []];
+    const sync = task("sync", (job) => new Promise((end) => runs.push(() => end(job.data))));
+    work();
+    const first = await sync.send(1, { unique });
+    await until(() => runs.length);
+    const follower = await sync.send(2, { unique });
+    assert.deepEqual([follower.duplicate, await sync.send(3, { unique })], [false, { id: follower.id, duplicate: true }]);
+    assert.equal((await sync.state(follower)).state, "delayed");
+    runs[0]();
+    (await until(() => runs[1]))();
+    assert.deepEqual([await sync.result(first, WAIT), await sync.result(follower, WAIT)], [1, 2]);
+    await assert.rejects(sync.send(4, { unique: { key: queue, agian: true } }), /agian/);
+  });
+
   test("gives its jobs back at a second signal, and ends a process that would stay", async (t) => {
     const { queue, task } = fixture(t);
     const worker = start(process.execPath, ["program.cjs", queue], { TRINE_URLS: url });
@@ -68,42 +124,6 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(large.result(await large.send(), WAIT), /dead: the result is refused/);
     await assert.rejects(odd.result(await odd.send(), WAIT), /dead: the result cannot be stored/);
     assert.deepEqual(events.completed, []);
-  });
-
-  test("suspends past catch and finally, stores the steps that run, and releases the handler's lock", async (t) => {
-    const { trine, queue, task, work } = fixture(t);
-    const seen = [];
-    let finish;
-    const slow = () => new Promise((resolve) => (finish = () => resolve(seen.push("step"))));
-    const flow = task("flow", async (job) => {
-      try {
-        return await trine.withLock(queue, () => Promise.all([job.step("slow", slow), job.wait("go")]));
-      } catch {
-        seen.push("catch");
-      } finally {
-        seen.push("finally");
-      }
-    });
-    work();
-    const job = await flow.send(undefined, { attempts: 1 });
-    await until(async () => finish && (await trine.request("queue/state", { queue, job: { id: Number(job.id) } })).steps?.length);
-    finish();
-    await until(async () => (await flow.state(job)).state === "delayed");
-    await trine.withLock(queue, () => {}, { wait: PATIENCE_MS });
-    await flow.signal(job, "go", "now");
-    assert.deepEqual(await flow.result(job, WAIT), [1, "now"]);
-    assert.deepEqual(seen, ["step", "finally"]);
-  });
-
-  test("counts a step's failure beside a sleep, and rejects a step that cannot be stored", async (t) => {
-    const { task, work } = fixture(t);
-    const both = task("both", (job) => Promise.all([job.sleep("day", 86_400_000), job.step("bad", () => assert.fail("down"))]));
-    const large = task("large", (job) => job.step("large", () => "x".repeat(300_000)).catch(() => "swallowed"));
-    const odd = task("odd", (job) => job.step("odd", () => new Map()).catch(() => "swallowed"));
-    work();
-    await assert.rejects(odd.result(await odd.send(), WAIT), /which JSON does not have/);
-    await assert.rejects(both.result(await both.send(undefined, { attempts: 1 }), WAIT), /down/);
-    await assert.rejects(large.result(await large.send(), WAIT), /TooLarge/);
   });
 
   test("snoozes without using an attempt, and shows progress", async (t) => {

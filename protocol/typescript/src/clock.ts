@@ -1,0 +1,26 @@
+// The clocks that both threads share.
+
+/** Milliseconds of a monotonic clock. */
+export function now(): number {
+  const [seconds, nanoseconds] = process.hrtime();
+  return seconds * 1e3 + nanoseconds / 1e6;
+}
+
+/**
+ * A time of a lease, by two clocks: the monotonic one stops while the machine sleeps, and the date may be set back. The clock that has gone
+ * further counts, so a lease may seem shorter than it is, and not longer.
+ */
+export type Moment = readonly [monotonic: number, date: number];
+
+export function moment(): Moment {
+  return [now(), Date.now()];
+}
+
+export function after([monotonic, date]: Moment, ms: number): Moment {
+  return [monotonic + ms, date + ms];
+}
+
+/** The milliseconds until a moment, which are negative after it. */
+export function left([monotonic, date]: Moment): number {
+  return Math.min(monotonic - now(), date - Date.now());
+}

@@ -1,0 +1,138 @@
+// Steps beside each other, beside failures, and beside locks.
+
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fixture, PATIENCE_MS, standIn, until, WAIT } from "./setup.mjs";
+
+const DAY_MS = 86_400_000;
+const ONCE = { attempts: 1 };
+
+describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
+  test("suspends past catch and finally, stores the steps that run, and releases the handler's lock", async (t) => {
+    const { trine, queue, task, work } = fixture(t);
+    const seen = [];
+    let finish;
+    const slow = () => new Promise((resolve) => (finish = () => resolve(seen.push("step"))));
+    const flow = task("flow", async (job) => {
+      try {
+        return await trine.withLock(queue, () => job.all([() => job.step("slow", slow), () => job.wait("go")]));
+      } catch {
+        seen.push("catch");
+      } finally {
+        seen.push("finally");
+      }
+    });
+    work();
+    const job = await flow.send(undefined, { attempts: 1 });
+    await until(async () => finish && (await trine.request("queue/state", { queue, job: { id: Number(job.id) } })).steps?.length);
+    finish();
+    await until(async () => (await flow.state(job)).state === "delayed");
+    await trine.withLock(queue, () => {}, { wait: PATIENCE_MS });
+    await flow.signal(job, "go", "now");
+    assert.deepEqual(await flow.result(job, WAIT), [1, "now"]);
+    assert.deepEqual(seen, ["step", "finally"]);
+  });
+
+  test("counts a step's failure beside a sleep, and rejects a step that cannot be stored", async (t) => {
+    const { task, work } = fixture(t);
+    const both = task("both", (job) => job.all([() => job.sleep("day", DAY_MS), () => job.step("bad", () => assert.fail("down"))]));
+    const large = task("large", (job) => job.step("large", () => "x".repeat(300_000)).catch(() => "swallowed"));
+    const odd = task("odd", (job) => job.step("odd", () => new Map()).catch(() => "swallowed"));
+    work();
+    await assert.rejects(odd.result(await odd.send(), WAIT), /which JSON does not have/);
+    await assert.rejects(both.result(await both.send(undefined, { attempts: 1 }), WAIT), /down/);
+    await assert.rejects(large.result(await large.send(), WAIT), /TooLarge/);
+  });
+
+  test("waits only when each branch has ended or waits, and a branch that waits frees its lock", async (t) => {
+    const { trine, queue, task, work } = fixture(t);
+    const flow = task("flow", (job) => {
+      const ask = async () => {
+        await until(async () => (await trine.request("queue/state", { queue, job: { id: Number(job.id) } })).steps?.length);
+        return trine.withLock(queue, () => job.step("ask", async () => (await flow.signal(job, "answer", "yes")).late));
+      };
+      return job.all([() => job.all([() => trine.withLock(queue, () => job.wait("answer"))]), ask]);
+    });
+    work();
+    assert.deepEqual(await flow.result(await flow.send(undefined, ONCE), WAIT), [["yes"], false]);
+  });
+
+  test("refuses a wait in a combinator of promises", async (t) => {
+    const { task, work } = fixture(t);
+    const flow = task("flow", (job) => {
+      const deep = async () => void (await job.wait("never"));
+      const wait = job.data === "race" ? job.wait("never") : deep();
+      return Promise[job.data]([wait, new Promise(() => {})]).catch(() => "swallowed");
+    });
+    work();
+    for (const job of await flow.sendMany(["all", "allSettled", "any", "race"], ONCE)) {
+      await assert.rejects(flow.result(job, WAIT), /the step 'never' .* use job.all/);
+    }
+  });
+
+  test("refuses a wait beside a flow that takes steps, and tells of a flow that shows only later", async (t) => {
+    const { task, work } = fixture(t);
+    const flow = task("flow", async (job) => {
+      const wait = async () => void (await job.wait("answer"));
+      const ask = async () => {
+        if (job.data !== "early") await until(async () => (await flow.state(job)).state === "delayed");
+        for (let n = 0; job.data !== "returns"; n++) await job.step(`ask ${n}`, () => sleep(200));
+      };
+      await Promise.race([wait(), ask()]);
+    });
+    const events = work();
+    await assert.rejects(flow.result(await flow.send("early", ONCE), WAIT), /the step 'ask \d+' .* use job.all/);
+    await flow.send("late", ONCE);
+    assert.match((await until(() => events.error[0]))[0].message, /the step 'ask 0' .* use job.all/);
+    await flow.send("returns", ONCE);
+    assert.match((await until(() => events.error[1]))[0].message, /the handler has ended, .* use job.all/);
+  });
+
+  test("is done when its handler returns beside a wait", async (t) => {
+    const { task, work } = fixture(t);
+    const flow = task("flow", (job) => {
+      const nap = async () => void (await job.sleep("day", DAY_MS));
+      return Promise.race([nap(), job.step("work", () => sleep(200, "won"))]);
+    });
+    work();
+    assert.equal(await flow.result(await flow.send(undefined, ONCE), WAIT), "won");
+  });
+
+  test("stores the steps that run before it fails or is rejected", async (t) => {
+    const { trine, queue, task, work } = fixture(t);
+    const bad = { throws: () => assert.fail("down"), large: () => "x".repeat(300_000) };
+    const flow = task("flow", (job) => Promise.all([job.step("slow", () => sleep(500)), job.step("bad", bad[job.data])]));
+    work();
+    for (const job of await flow.sendMany(Object.keys(bad), ONCE)) {
+      await assert.rejects(flow.result(job, WAIT), /down|TooLarge/);
+      const { steps } = await trine.request("queue/state", { queue, job: { id: Number(job.id) } });
+      assert.equal(steps?.[0]?.name, "slow");
+    }
+  });
+
+  test("refuses a wait after a caught failure, unless the step has worked since", async (t) => {
+    const { task, work } = fixture(t);
+    const flow = task("flow", async (job) => {
+      await job.step("charge", () => assert.fail("declined")).catch(() => job.data && job.step("charge", () => {}));
+      await job.sleep("nap", 300);
+      return "done";
+    });
+    work();
+    await assert.rejects(flow.result(await flow.send(false, ONCE), WAIT), /'charge' would run again .* inside the step/);
+    assert.equal(await flow.result(await flow.send(true, ONCE), WAIT), "done");
+  });
+
+  test("repeats a request and not the work while the cluster is full or away, and uses no attempt", async (t) => {
+    const full = { code: "QueueFull", outcome: "not_done", detail: "no room" };
+    const away = { code: "NoLeader", outcome: "not_done", detail: "no leader", retry_after_ms: 1_100 };
+    const faults = { "/v1/queue/steps": [full], "/v1/queue/step": [away, full] };
+    const { queue, task } = fixture(t);
+    const { trine, work } = fixture(t, { urls: await standIn((path) => faults[path]?.shift()), deadline: 1_000 });
+    let runs = 0;
+    trine.task("flow", { queue, keep: 600_000 }, (job) => job.step("count", () => ++runs));
+    work();
+    const flow = task("flow");
+    assert.equal(await flow.result(await flow.send(undefined, ONCE), WAIT), 1);
+  });
+});
