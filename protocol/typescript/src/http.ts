@@ -19,6 +19,8 @@ const LINGER_MS = 1_000;
 const IDLE_MS = 30_000;
 /** Requests at a time, apart from waits. More take turns, so that a burst does not run out of sockets. */
 const REQUESTS_MAX = 128;
+/** The limit of a node. It hangs up on a larger request, which looks like an outage without end. */
+const REQUEST_BYTES_MAX = (3 << 20) + (64 << 10);
 
 export interface Connection {
   urls: string[];
@@ -64,6 +66,9 @@ export class Nodes {
   async call<R extends keyof Routes>(route: R, request: Request<R>, calling: Calling<Answer<R>> = {}): Promise<Answer<R>> {
     const { urls, deadline } = this.connection;
     const [body, waitMs] = [stringify(request), (request as { wait_ms?: number }).wait_ms ?? 0];
+    const bytes = Buffer.byteLength(body);
+    if (bytes > REQUEST_BYTES_MAX)
+      throw new TrineError("TooLarge", "refused", `the request has ${bytes} bytes, and the limit is ${REQUEST_BYTES_MAX}`);
     let [until, doubted, untrusted] = [0, false, 0];
     let error: TrineError | undefined;
     for (let tries = 1; ; tries++) {

@@ -17,10 +17,14 @@ export function parse(text: string): unknown {
   );
 }
 
-/** Refuses the values that `JSON.stringify` would silently turn into `null` or `{}`. */
+/** Refuses the values that `JSON.stringify` would silently turn into others. */
 export function stringify(data: unknown): string {
   let marked = false;
-  const text = JSON.stringify(data ?? null, (name, value) => {
+  const text = JSON.stringify(data ?? null, function (name, value) {
+    // A Buffer has turned itself into a list of numbers by now.
+    if (typeof value === "object" && (ArrayBuffer.isView(this[name]) || value instanceof ArrayBuffer)) {
+      throw new TypeError(`${name ? `'${name}'` : "the value"} is bytes, which JSON does not have: use toString("base64")`);
+    }
     const isNumber = typeof value === "number";
     if (isNumber ? !Number.isFinite(value) : value instanceof Map || value instanceof Set || value instanceof Promise) {
       throw new TypeError(`${name ? `'${name}'` : "the value"} is ${value}, which JSON does not have`);

@@ -117,19 +117,22 @@ export class Task<Data = void, Result = void> {
       return sent(await this.context.nodes.call("queue/send", request), options);
     } catch (error) {
       if (!hasCode(error, "NotColocated") || (options.key ?? options.unique ?? options.dedupId) !== undefined) throw error;
-      // The random id has chosen a partition, and only the first is sure to be in the group of the guard.
-      const first = { ...request, queue: `${this.queue}#0`, if_declared: true };
-      const answer = await this.context.nodes.call("queue/send", first).catch((other) => {
+      // The random id has chosen a partition. Only the first is sure to be in the group of the guard, or that of a guarding job.
+      const { queue = "", receipt = "" } = options.ifDelivery ?? {};
+      const partition = queue.split("#")[0] === this.queue ? Number(/#(\d+)$/.exec(queue.includes("#") ? queue : receipt)?.[1] ?? 0) : 0;
+      // With `keep_ms`, a partition may refuse the id of another one. The worker stores the result anyway, as for a batch.
+      const placed = { ...request, queue: `${this.queue}#${partition}`, keep_ms: undefined, if_declared: true };
+      const answer = await this.context.nodes.call("queue/send", placed).catch((other) => {
         throw hasCode(other, "NoSuchQueue", "NotColocated") ? error : other;
       });
-      return sent({ ...answer, partition: 0 }, options);
+      return sent({ ...answer, partition }, options);
     }
   }
 
   /** Sends jobs in their order, in batches. Nothing is sent if one has no JSON; after an error of the cluster, some may be stored. */
   async sendMany(items: Iterable<Data>, options: SendOptions | ((data: Data) => SendOptions) = {}): Promise<Sent[]> {
-    const jobs = Array.from(items, (data) => {
-      const own = typeof options === "function" ? options(data) : options;
+    const jobs = Array.from(items, (data, place) => {
+      const own = typeof options === "function" ? options(data) : { ...options, dedupId: options.dedupId && `${options.dedupId}:${place}` };
       return { data, own, message: this.#job(data, own) };
     });
     const all: Sent[] = [];

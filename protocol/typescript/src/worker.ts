@@ -2,6 +2,7 @@
 
 import { EventEmitter } from "node:events";
 import { hostname } from "node:os";
+import { inspect } from "node:util";
 import { Attempt, NOTICE_MS } from "./attempt.js";
 import { known, TIMER_MS_MAX, whole } from "./check.js";
 import type { Context } from "./context.js";
@@ -73,19 +74,21 @@ export class Worker {
     whole("concurrency", concurrency, 1, 100_000);
     whole("grace", grace, 0, TIMER_MS_MAX);
     whole("visibility", visibility, 100, 43_200_000);
-    const handled = new Set([...tasks.values()].filter((task) => task.handler).map((task) => task.queue));
-    const queues = new Set(options.queues ?? handled);
-    if (!queues.size || [...queues].some((queue) => !handled.has(queue) && !handled.has(queue.replace(/#\d+$/, "")))) {
-      throw new TypeError(
-        `a worker needs a task with a handler in each of its queues; there are some in: ${[...handled].join(", ") || "none"}`,
-      );
-    }
+    const handled = [...tasks.values()].filter((task) => task.handler).map((task) => task.queue);
+    if (!handled.length) throw new TypeError("a worker needs a task with a handler");
+    const names = options.queues ?? handled;
+    if (!Array.isArray(names) || !names.length) throw new TypeError(`queues is ${inspect(names)}; give a list of names`);
+    const queues = new Set(names);
     const keeper = (this.#keeper = context.keeper());
     const [worker, unuse] = [keeper.newId(), keeper.use()];
     [this.#id, this.#grace, this.#queuesLeft] = [worker, grace, queues.size];
     this.closed = new Promise<void>((resolve) => (this.#finish = resolve)).then(() => {
       this.#timers.forEach(clearTimeout);
       keeper.workers.delete(worker);
+      for (const [id, { job }] of this.#attempts) {
+        keeper.leases.delete(id);
+        this.#tell("error", new LostError(`job ${job.id} of '${job.queue}' may run again: no node has taken its report in time`));
+      }
       if (signalled.delete(this) && !signalled.size) for (const signal of SIGNALS) process.off(signal, onSignal);
       unuse();
       if (this.#refusal) throw this.#refusal;

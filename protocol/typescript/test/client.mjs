@@ -32,7 +32,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.throws(() => trine.worker(), /needs a task with a handler/);
     const good = task("good", () => {});
     assert.throws(() => trine.worker({ concurrency: Number("four") }), /concurrency is NaN/);
-    assert.throws(() => trine.worker({ queues: ["typo"] }), /needs a task with a handler/);
+    assert.throws(() => trine.worker({ queues: "mail" }), /give a list of names/);
     assert.throws(() => task("good"), /defined twice/);
     assert.throws(() => task("bad", undefined, { backoff: { type: "random", delay: 1 } }), /its type is/);
     await assert.rejects(good.send(1, { jobId: "a" }), /no option 'jobId'/);
@@ -52,7 +52,8 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await trine.cache.set(queue, value);
     assert.deepEqual(await trine.cache.get(queue), value);
     assert.equal(await trine.cache.add(`${queue}n`, 2n ** 62n + 1n), 2n ** 62n + 1n);
-    for (const bad of [{ n: Number.NaN }, [new Map()], () => {}]) await assert.rejects(trine.cache.set(queue, bad), TypeError);
+    for (const bad of [{ n: Number.NaN }, [new Map()], () => {}, Buffer.of(1), { bytes: new Uint8Array(1) }])
+      await assert.rejects(trine.cache.set(queue, bad), TypeError);
     const job = await trine.task("far", { queue }).state(`${2n ** 62n + 1n}`);
     assert.equal(job.state, "gone");
   });
@@ -69,9 +70,16 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.deepEqual(seen, [...items.keys()]);
   });
 
+  test("gives each of many jobs a dedupId of its own", async (t) => {
+    const note = fixture(t).task("note");
+    const duplicates = async (items) => (await note.sendMany(items, { dedupId: "import" })).map((job) => job.duplicate);
+    assert.deepEqual([await duplicates([1, 2]), await duplicates([1, 2, 3])].flat(), [false, false, true, true, false]);
+  });
+
   test("sends under a guard to a queue with partitions", async (t) => {
     const { trine, queue, task } = fixture(t);
-    await trine.request("queue/declare", { queue, policy: { partitions: 8 } });
+    // After a change of their number, partitions refuse more.
+    for (const partitions of [2, 8]) await trine.request("queue/declare", { queue, policy: { partitions } });
     const [lock, note] = [`{${queue}}lock`, task("note")];
     const sent = await trine.withLock(lock, (token) => note.sendMany(Array(20).keys(), { ifToken: { lock, token } }));
     for (const job of sent) assert.equal((await note.state(job)).state, "waiting");

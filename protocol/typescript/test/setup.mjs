@@ -84,10 +84,11 @@ await install();
 export const api = createRequire(join(project, "index.js"))("trine");
 export const { url } = await ephemeral();
 
-/** The address of a proxy for the node. It answers by itself with each failure that `fault` returns for a path. */
+/** The address of a proxy for the node. `fault` may return a failure to answer with, or "hang up". */
 export async function standIn(fault) {
   const server = createServer((asked, answer) => {
-    const failure = fault(asked.url);
+    const failure = fault(asked.url, asked);
+    if (failure === "hang up") return answer.destroy();
     if (failure) return answer.writeHead(503).end(JSON.stringify(failure));
     const passed = request(url + asked.url, { method: asked.method, agent: false }, (got) => got.pipe(answer.writeHead(got.statusCode)));
     answer.on("close", () => passed.destroy());
@@ -105,7 +106,7 @@ export function fixture(test, options = {}) {
     const events = { completed: [], failed: [], error: [] };
     for (const [event, list] of Object.entries(events)) worker.on(event, (...values) => list.push(values));
     test.after(() => worker.close({ force: true }));
-    return events;
+    return { ...events, worker };
   }
   return { trine, queue, work, task: (name, handler, more) => trine.task(name, { queue, keep: 600_000, ...more }, handler) };
 }

@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, test } from "node:test";
-import { api, fixture, PATIENCE_MS, project, start, until, url, WAIT } from "./setup.mjs";
+import { api, fixture, PATIENCE_MS, project, standIn, start, until, url, WAIT } from "./setup.mjs";
 
 const never = () => new Promise(() => {});
 
@@ -124,6 +124,33 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(large.result(await large.send(), WAIT), /dead: the result is refused/);
     await assert.rejects(odd.result(await odd.send(), WAIT), /dead: the result cannot be stored/);
     assert.deepEqual(events.completed, []);
+  });
+
+  test("rejects a result on which a node would hang up", async (t) => {
+    const { task, work } = fixture(t, { urls: await standIn((_, { headers }) => headers["content-length"] > 4 << 20 && "hang up") });
+    const huge = task("huge", () => "x".repeat(4 << 20));
+    work();
+    await assert.rejects(huge.result(await huge.send(), WAIT), /dead: the result is refused: TooLarge/);
+  });
+
+  test("names each job whose end no node has taken before the worker closes", async (t) => {
+    const { task, work } = fixture(t, { urls: await standIn((path) => path === "/v1/queue/ack" && "hang up") });
+    let hasRun;
+    const job = await task("note", () => (hasRun = true)).send();
+    const { worker, error } = work({ grace: 0, visibility: 600_000 });
+    await until(() => hasRun);
+    await worker.close();
+    assert.match(error.join("\n"), new RegExp(`job ${job.id} of .* may run again`));
+  });
+
+  test("works in a queue that no task names, and lets a job of any partition guard a send to that queue", async (t) => {
+    const { trine, queue, task } = fixture(t);
+    await trine.request("queue/declare", { queue, policy: { partitions: 8 } });
+    const [split, other] = [task("split", undefined, { attempts: 1 }), fixture(t)];
+    other.task("split", async (job) => (job.data ? (await split.send(false, { ifDelivery: job })).id : "child"));
+    other.work({ queues: [queue] });
+    for (const job of await split.sendMany(Array(24).fill(true)))
+      assert.equal(await split.result(await split.result(job, WAIT), WAIT), "child");
   });
 
   test("snoozes without using an attempt, and shows progress", async (t) => {
