@@ -64,7 +64,7 @@ pub use schedules::{
     show_schedule,
 };
 pub use search::{Changed, Cursor, History, Searched, change, history, search};
-pub use workers::{CALLED_MS, CALLER_HEADER, Retries, call, fail, signal, step};
+pub use workers::{Retries, call, fail, result_wanted_ms, signal, step};
 
 /// Deliveries, and the name of the queue or partition that they are from.
 pub type Taken = (String, Vec<Delivery>);

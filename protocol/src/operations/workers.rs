@@ -5,17 +5,21 @@ use crate::cache::{Delete, KeyWrite, Put, WriteKeys};
 use crate::error::{Error, ErrorCode};
 use crate::placement::{Ring, partition};
 use crate::queue::{
-    BackOff, CALL_KEY_PREFIX, Header, JobPlace, JobState, MessageState, Nack, Nacked, QueueReceipt, ShowJob, Signal,
-    Signalled, StepAction, StepKind, StepLine, StepState, Submit, TakeStep, Unique, WhichJob,
+    BackOff, CALL_KEY_PREFIX, CALL_UNDER_KEY_PREFIX, Delivery, Header, JobPlace, JobState, MessageState, Nack, Nacked,
+    QueueReceipt, ShowJob, Signal, Signalled, StepAction, StepKind, StepLine, StepState, Submit, TakeStep, Unique,
+    WhichJob,
 };
 use crate::validate;
 
 /// The header of a job that a step has called. Its value is `ID@QUEUE` of the caller.
-pub const CALLER_HEADER: &str = "trine-caller";
+const CALLER_HEADER: &str = "trine-caller";
 /// How long a worker keeps the result of such a job: 30 days. The caller deletes the result when it has stored it.
-pub const CALLED_MS: u64 = 2_592_000_000;
+const CALLED_MS: u64 = 2_592_000_000;
 /// A caller whose called queue has no room tries again after this time.
 const FULL_MS: u64 = 5_000;
+/// The header of a join's member that Python has sent. It ends with `MEMBER_KEEPS` if the join wants the result.
+const MEMBER_HEADER: &str = "trine-member";
+const MEMBER_KEEPS: &str = ".keep";
 /// Bytes of a stored traceback. A longer one loses its middle.
 const TRACEBACK_BYTES_MAX: usize = 8_192;
 /// How long a traceback stays: a week.
@@ -35,6 +39,12 @@ impl Default for Retries {
         let back_off = BackOff::Exponential { first_ms: 1_000, max_ms: 600_000, jitter_percent: 20 };
         Self { max_deliveries: 10, back_off }
     }
+}
+
+/// How long a worker has to keep the result of a delivery, if a step or a join waits for it.
+pub fn result_wanted_ms(delivery: &Delivery) -> Option<u64> {
+    let of_join = delivery.header(MEMBER_HEADER).filter(|place| place.ends_with(MEMBER_KEEPS));
+    delivery.header(CALLER_HEADER).or(of_join).map(|_| CALLED_MS)
 }
 
 /// Takes one step of a delivery's job.
@@ -63,8 +73,12 @@ pub async fn call(
     let begun = ask(node, TakeStep::new(&of.queue, of.receipt, "", StepAction::Begin)).await?;
     let known = begun.steps.into_iter().find(|step| step.kind == StepKind::Call && step.name == name);
     let Some((place, line)) = known.and_then(|line| Some((line.job.clone()?, line))) else {
+        let has_order = job.enqueue.options.as_ref().is_some_and(|options| !options.key.is_empty());
+        let why = "a job that blocks a key calls no job with a key, which could wait behind it: leave that key out";
+        validate::holds(!has_order || !begun.blocks_key, why)?;
+        let prefix = if begun.blocks_key { CALL_UNDER_KEY_PREFIX } else { CALL_KEY_PREFIX };
         // The unique key covers a job that is unfinished, and the id one that has just ended.
-        let key = format!("{CALL_KEY_PREFIX}{}:{:x}", begun.key, xxhash_rust::xxh3::xxh3_128(name.as_bytes()));
+        let key = format!("{prefix}{}:{:x}", begun.key, xxhash_rust::xxh3::xxh3_128(name.as_bytes()));
         job.enqueue.options.get_or_insert_default().dedup_id.clone_from(&key);
         job.unique = Some(Unique { key, ..Unique::default() });
         job.headers.retain(|header| header.name != CALLER_HEADER);
@@ -83,7 +97,7 @@ pub async fn call(
             Err(error) => Err(error),
         };
     };
-    if line.state == StepState::Done {
+    if line.state != StepState::Waiting {
         return Ok(line);
     }
     let called = jobs::await_job(node, ring, &place.queue, &place.id.into(), &|| 0).await?;
@@ -98,7 +112,7 @@ pub async fn call(
         }
         None if called.shown.state.has_ended() && moved.is_none() => {
             let value = format!("job {} of queue '{}' has no result: {}", place.id, place.queue, called.shown.summary);
-            Ok(StepLine { state: StepState::Failed, value, left_ms: 0, ..line })
+            step(node, of, name, StepAction::CallFailed(value)).await
         }
         None => {
             let place = moved.unwrap_or(JobPlace { queue: called.queue, id: called.shown.id });

@@ -10,9 +10,12 @@ use crate::validate;
 
 /// The unique key of a job that a step has called begins like this.
 pub const CALL_KEY_PREFIX: &str = "step:";
+/// The same if [`JobSteps::blocks_key`] is set.
+pub const CALL_UNDER_KEY_PREFIX: &str = "step:under-key:";
 
 /// Reads or stores a step of the job that a delivery belongs to. The first outcome of a step is final, so the command
-/// may be repeated. The steps stay with the job while it is dead, move with it, and end with it. Needs feature level 4.
+/// may be repeated. The steps stay with the job while it is dead, move with it, and end with it. A job with
+/// steps has no time to live, and is not replaced. Needs feature level 4.
 ///
 /// If the answer is a step that waits, put the delivery off for its `left_ms` with [`super::Snooze`]. That snooze ends
 /// as soon as any step is due that this delivery has found waiting.
@@ -36,7 +39,7 @@ pub struct TakeStep {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StepAction {
-    /// Returns all steps. The job's time to live no longer counts, and no job replaces this one.
+    /// Returns all steps.
     #[default]
     Begin,
     /// Stores the result of a function.
@@ -50,6 +53,8 @@ pub enum StepAction {
     Call(JobPlace),
     /// Stores the result of the job that `Call` has named.
     Called(String),
+    /// Notes why that job has no result. The failure is final if this delivery ends with a snooze.
+    CallFailed(String),
 }
 
 /// Steps of one job. Answer to [`TakeStep`], with all steps for `Begin`, and otherwise with one.
@@ -59,6 +64,9 @@ pub struct JobSteps {
     pub key: String,
     /// In the order of their first use.
     pub steps: Vec<StepLine>,
+    /// The job or one of its callers blocks an ordering key while it waits. Such a job calls no job with a key, because
+    /// that could wait behind it for ever.
+    pub blocks_key: bool,
 }
 
 /// One step. Its kind and its name identify it.
@@ -104,14 +112,14 @@ pub enum StepState {
     Done,
     /// No signal has come in time.
     TimedOut,
-    /// The called job is dead or gone, and the value says why. The cluster never stores this state, so the step goes on
-    /// if that job is redriven.
+    /// The called job is dead or gone, and the value says why.
     Failed,
 }
 
 /// Ends a job's wait with this name, also one that the job has not reached yet. Needs feature level 4.
 ///
-/// Errors: `NoSuchJob`; `QueuePartitioned`; `Overloaded` while the job moves; `TooLarge` above
+/// Errors: `NoSuchJob`; `QueuePartitioned`; `Overloaded` while the job moves; `UniqueHeld` while it follows another;
+/// `TooLarge` above
 /// [`crate::limits::SIGNALS_BYTES_MAX`]; the limits of [`TakeStep`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -177,13 +185,14 @@ impl StepState {
 
 impl StepAction {
     fn value(&self) -> &str {
-        if let Self::Run(value) | Self::Called(value) = self { value } else { "" }
+        if let Self::Run(value) | Self::Called(value) | Self::CallFailed(value) = self { value } else { "" }
     }
 
     fn check(&self, name: &str) -> Result<(), Error> {
         match self {
             Self::Begin => return validate::holds(name.is_empty(), "Begin names no step: leave the name empty"),
             Self::Run(_) | Self::Called(_) => {}
+            Self::CallFailed(why) => validate::not_empty("the reason of a failed call", why)?,
             Self::Sleep(ms) | Self::Wait(ms) => validate::in_range("the time of a step", *ms, 0, TTL_MS_MAX)?,
             Self::Call(job) => validate::name("the called queue", &job.queue)?,
         }

@@ -74,8 +74,8 @@ answers! {
             => terms.map_or(0, |terms| terms.max_deliveries);
         back_off_ms?: NUMBER, "The wait after a failure, if the message or its queue has a back-off."
             => terms.and_then(|terms| terms.back_off_ms);
-        keep_ms?: NUMBER, "Present if another job's step waits for the result: store one for this long."
-            => delivery.header(operations::CALLER_HEADER).map(|_| operations::CALLED_MS);
+        keep_ms?: NUMBER, "Present if a step or a join waits for the result: store one for this long."
+            => operations::result_wanted_ms(delivery);
         body: BODY;
         ..ATTRIBUTES => delivery.attributes.as_deref().unwrap_or(&NO_ATTRIBUTES);
     };

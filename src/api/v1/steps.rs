@@ -35,7 +35,7 @@ answers! {
     pub(super) STEP = Step(step: StepLine) {
         name: TEXT, "With the kind, it identifies the step.";
         kind: KIND, "Its kind." => step.kind.name();
-        state: STATE, "`failed` is not stored: the called job is dead or gone." => step.state.name();
+        state: STATE, "`failed`: the called job is dead or gone. That is final once the delivery snoozes." => step.state.name();
         value?: DATA, "Its result, or the value of its signal."
             => (step.state == StepState::Done && !step.value.is_empty()).then(|| Bytes::from(step.value.clone()));
         left_ms?: NUMBER, "Present while it waits: the `delay_ms` for `/v1/queue/snooze`."

@@ -68,6 +68,18 @@ fn a_step_calls_a_job_of_any_group_once_and_stores_its_result() {
 }
 
 #[test]
+fn no_job_with_a_key_is_called_below_one_that_blocks_a_key() {
+    let api = Api::start(1);
+    api.send("q", "job", json!({ "key": "k" }));
+    let call = |more| json!({ "name": "a", "call": with(&json!({ "queue": "q", "body": { "text": "it" } }), more) });
+    for _ in 0..2 {
+        let caller = take(&api, "q");
+        api.refused("queue/step", under("q", &caller, call(json!({ "key": "k" }))), "InvalidArgument");
+        api.ok("queue/step", under("q", &caller, call(json!({}))));
+    }
+}
+
+#[test]
 fn a_step_has_one_action_and_a_value_of_json() {
     let api = Api::start(1);
     api.send("q", "job", json!({}));

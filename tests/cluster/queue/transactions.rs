@@ -8,7 +8,8 @@ use trine_protocol::client::{Client, SubscriptionConfig};
 use trine_protocol::limits::{HEADERS_BYTES_MAX, HEADERS_MAX, VALUE_BYTES_MAX};
 use trine_protocol::lock::{Fence, IfToken, Release};
 use trine_protocol::queue::{
-    CacheWrite, Delivery, Dequeue, Enqueue, Header, LockStep, MessageState, QueueReceipt, Redrive, Transact,
+    CacheWrite, Delivery, Dequeue, Enqueue, Header, LockStep, MessageState, QueueReceipt, Redrive, Submit,
+    SubmitFenced, Transact,
 };
 use trine_testkit::clients::{bodies, drain, name_where};
 use trine_testkit::cluster::Cluster;
@@ -212,4 +213,20 @@ async fn a_cluster_of_the_first_feature_level_refuses_transactions() {
         assert!(error.message.contains("needs feature level 2"), "{error}");
     }
     assert_eq!(client.get(KEY).await.unwrap().value, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_and_its_fence_take_effect_together() {
+    let (_cluster, client) = start().await;
+    let headers = vec![Header::new("a", "b"), Header::new(Header::STEPS, "forged")];
+    let job = Submit { headers, ..Submit::new(message(QUEUE)) };
+    let fenced = |job: &Submit, token| SubmitFenced::new(job.clone(), fence(token).unwrap());
+    let late =
+        Submit { if_delivery: Some(QueueReceipt { queue: QUEUE.into(), ..QueueReceipt::default() }), ..job.clone() };
+    assert_eq!(client.call(fenced(&late, 9)).await.unwrap_err().code, ErrorCode::StaleReceipt);
+    let id = trine_protocol::operations::ask(&client, fenced(&job, 7)).await.unwrap().job.id;
+    assert_eq!(client.call(fenced(&job, 6)).await.unwrap_err().code, ErrorCode::StaleToken);
+    let delivery = take(&client, LONG_MS).await;
+    assert_eq!((delivery.id, &delivery.body[..], delivery.headers()), (id, &b"body"[..], &job.headers[..1]));
+    assert_eq!(client.show_queue(QUEUE).await.unwrap().line.ready, 0);
 }

@@ -3752,10 +3752,13 @@ class JobSteps(NamedTuple):
 
     key: Names the job for as long as it lives. With a colon and a step's name, it is an idempotency key.
     steps: In the order of their first use.
+    blocks_key: The job or one of its callers blocks an ordering key while it waits. Such a job calls no job with a key,
+        because that could wait behind it for ever.
     """
 
     key: str
     steps: Sequence[StepLine]
+    blocks_key: bool
 
 
 class MovingMessage(NamedTuple):
@@ -3864,8 +3867,8 @@ class MoveByCauseStarted(NamedTuple):
 
 class TakeStep(NamedTuple):
     """Reads or stores a step of the job that a delivery belongs to. The first outcome of a step is final, so the
-    command may be repeated. The steps stay with the job while it is dead, move with it, and end with it. Needs feature
-    level 4.
+    command may be repeated. The steps stay with the job while it is dead, move with it, and end with it. A job with
+    steps has no time to live, and is not replaced. Needs feature level 4.
 
     queue: Name of the queue.
     receipt: The delivery.
@@ -5403,7 +5406,7 @@ READERS[MoveSettled] = struct(MoveSettled, integer)
 READERS[ListSources] = struct(ListSources, integer, text, text)
 READERS[Sources] = struct(Sources, listed(text), boolean)
 READERS[PeekMove] = struct(PeekMove, text, integer, integer)
-READERS[JobSteps] = struct(JobSteps, text, listed(READERS[StepLine]))
+READERS[JobSteps] = struct(JobSteps, text, listed(READERS[StepLine]), boolean)
 READERS[MovingMessage] = struct(MovingMessage, READERS[PeekedMessage], integer, optional(case), integer, text, optional(READERS[JobSteps]))
 READERS[MovePage] = struct(MovePage, listed(READERS[MovingMessage]), integer)
 READERS[MovedMessage] = struct(MovedMessage, integer, integer)

@@ -163,7 +163,7 @@ answers! {
     };
     let job = Some(JobPlace { queue: mail(), id: 44 });
     let line_of_step = StepLine { name: "ship".into(), kind: StepKind::Call, left_ms: 50, job, ..StepLine::default() };
-    let steps = JobSteps { key: "9f".into(), steps: vec![line_of_step] };
+    let steps = JobSteps { key: "9f".into(), steps: vec![line_of_step], blocks_key: false };
     let members = vec![MemberLine { place: 2, queue: mail(), id: 44, state: JobState::Done }];
     let schedule = ScheduleShown { line: Box::new(line()), definition: definition(), upcoming_ms: vec![1_800_086_400_000] };
     let ended = ScheduleLine { next_ms: 0, runs: Runs { ended: true, ..Runs::default() }, window: Some(window()), ..line() };

@@ -1,4 +1,4 @@
-//! A unique job that was sent with `again` after the holder of its key had begun: the *follower*.
+//! A unique job that was sent with `again` after the holder of its key had begun, or could not be replaced: the *follower*.
 //!
 //! The holder may have read its data already, so the follower is stored. It is delayed without an end until the holder
 //! is done, dead or gone, and then takes the key. Meanwhile it stands for the key to senders: later jobs are its
@@ -51,7 +51,10 @@ impl State {
         self.jobs.uniques.insert(key, follower);
         if !self.has_no_end(follower) {
             // Its own delay is not over.
-        } else if let Some(place) = self.place_before(slot, follower) {
+            return;
+        }
+        self.start_clocks(follower, None);
+        if let Some(place) = self.place_before(slot, follower) {
             self.jobs.places.update(&place, |place| place.next = follower);
         } else {
             // Not `end_delay`, which may expire the follower while the caller has its id in a list.

@@ -132,9 +132,10 @@ impl Handle<Snooze> for State {
         if let Some(key) = held.clone() {
             self.hold(key, snooze.delay_ms)?;
         }
+        let steps_ms = self.suspend_steps(slot, snooze.receipt);
         self.undo_delivery(slot, id).snoozed = true;
         self.counts.snoozed += 1;
-        let due_ms = at.stamp_ms.saturating_add(snooze.delay_ms).min(self.steps_due_ms(id).unwrap_or(u64::MAX));
+        let due_ms = at.stamp_ms.saturating_add(snooze.delay_ms).min(steps_ms.unwrap_or(u64::MAX));
         if due_ms <= at.stamp_ms || self.is_expired(id, at.into()) {
             self.requeue_tried(id, at.into());
         } else {

@@ -16,8 +16,8 @@
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::{SIGNALS_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX, TTL_MS_MAX};
 use trine_protocol::queue::{
-    CALL_KEY_PREFIX, Header, JobPlace, JobState, JobSteps, Receipt, Signal, Signalled, StepAction, StepKind, StepLine,
-    StepState, TakeStep,
+    Attempt, AttemptEnd, CALL_KEY_PREFIX, CALL_UNDER_KEY_PREFIX, Header, JobPlace, JobState, JobSteps, Receipt, Signal,
+    Signalled, StepAction, StepKind, StepLine, StepState, TakeStep,
 };
 use trine_protocol::{Error, ErrorCode};
 use xxhash_rust::xxh3::xxh3_128;
@@ -27,6 +27,7 @@ use super::one::no_such_job;
 use crate::ids::{At, Index};
 use crate::ledger::{Fill, Identity, Table};
 use crate::queue::state::State;
+use crate::queue::store::table::Slot;
 use crate::queue::store::timed::Row;
 use crate::queue::{Handle, Progress};
 use crate::record;
@@ -37,6 +38,8 @@ use crate::refusal::{invalid, too_large};
 pub const STEP_BYTES_MAX: usize = 1 << 30;
 /// What a job and each of its steps count beside names and values.
 const OVERHEAD_BYTES: usize = 128;
+/// Ends the failures in a job's history, so that workers no longer take the job for one that kills them.
+const WENT_ON: &str = "it has gone on to a wait";
 /// Bounds of the pause between two looks at a called job of another group.
 const LOOK_MS: (u64, u64) = (50, 60_000);
 
@@ -48,6 +51,8 @@ pub(super) struct Steps {
     bytes: usize,
     /// Who has last made them larger.
     identity: Identity,
+    /// The token of the last delivery that has added or finished a step.
+    advanced_by: u64,
 }
 
 /// Times are log time.
@@ -98,6 +103,11 @@ impl Step {
         Self { state, since_ms: self.due_ms, ..self.clone() }
     }
 
+    /// Whether it is a call whose job had no result at the last look. That is final once its caller goes on to a wait.
+    fn has_failed(&self) -> bool {
+        self.state == StepState::Waiting && !self.value.is_empty()
+    }
+
     fn finish(&mut self, value: &str, now_ms: u64) {
         (self.state, self.value, self.due_ms, self.since_ms) = (StepState::Done, value.to_owned(), now_ms, now_ms);
     }
@@ -114,34 +124,50 @@ impl Handle<TakeStep> for State {
         take.check()?;
         self.find_in_flight(&take.queue, take.receipt)?;
         let (Receipt { id, token }, now_ms) = (take.receipt, at.stamp_ms);
+        // A job that expired in a sleep would be left half done.
+        if let Some(attributes) = self.attributes.get(&id)
+            && let (Some(expires_ms), by_log) = (attributes.expires_ms, attributes.by_log)
+        {
+            self.timers.expiries(by_log).remove(&(expires_ms, id));
+            self.attributes.or_default(&id).expires_ms = None;
+        }
         let (kind, for_ms) = match &take.action {
             StepAction::Begin => return self.begin_steps(id, now_ms),
             StepAction::Run(_) => (StepKind::Run, 0),
             StepAction::Sleep(ms) => (StepKind::Sleep, *ms),
             StepAction::Wait(ms) => (StepKind::Wait, *ms),
-            StepAction::Call(_) | StepAction::Called(_) => (StepKind::Call, 0),
+            StepAction::Call(_) | StepAction::Called(_) | StepAction::CallFailed(_) => (StepKind::Call, 0),
             _ => return Err(invalid("this node does not know the step's action: upgrade it")),
         };
         let mut step = self.step_now(id, kind, &take.name, for_ms);
-        let mut called = None;
+        let is_new = !self.stored_steps(id).any(|old| old.kind == kind && old.name == take.name);
+        let (mut called, before) = (None, step.state);
         if step.state == StepState::Waiting {
             match &take.action {
                 StepAction::Run(value) | StepAction::Called(value) => step.finish(value, now_ms),
+                StepAction::CallFailed(why) => (step.value, step.awaited_by) = (why.clone(), token),
                 StepAction::Call(job) => {
+                    step.value.clear();
                     called = self.callee(step.job.insert(job.clone()), id);
-                    called.map_or(Ok(()), |called| self.check_not_behind(called, id))?;
                     let look_ms = (now_ms.saturating_sub(step.since_ms) / 4).clamp(LOOK_MS.0, LOOK_MS.1);
                     (step.due_ms, step.awaited_by) = (now_ms + called.map_or(look_ms, |_| TTL_MS_MAX), token);
                 }
                 _ => step.awaited_by = token,
             }
         }
-        let line = step.line(now_ms);
+        let mut line = step.line(now_ms);
+        if step.has_failed() {
+            (line.state, line.value) = (StepState::Failed, step.value.clone());
+        }
+        let advances = is_new || step.state != before;
         let key = self.store_steps(id, Some(step))?;
+        if advances {
+            self.jobs.steps.update(&id, |row| row.advanced_by = token);
+        }
         if let Some(called) = called {
             self.jobs.callers.insert(called, Caller(id));
         }
-        Ok(JobSteps { key, steps: vec![line] })
+        Ok(JobSteps { key, steps: vec![line], blocks_key: self.blocks_key(id) })
     }
 }
 
@@ -156,6 +182,11 @@ impl Handle<Signal> for State {
         if state == JobState::Dead && self.moves_dead(self.messages[id].slot) && !self.dies_in_place(id) {
             let why = format!("job {id} is on its way to a dead-letter queue, and its copy would lack the signal");
             return Err(Error::new(ErrorCode::Overloaded, why).retry_after(RETRY_AFTER_MS));
+        }
+        if let Some(holder) = self.followed_by(id) {
+            let why =
+                format!("job {id} follows job {holder}, and may still be replaced: signal it when that has ended");
+            return Err(Error::new(ErrorCode::UniqueHeld, why).with_hint(holder.to_string()));
         }
         let mut step = self.step_now(id, StepKind::Wait, &signal.name, TTL_MS_MAX);
         let before = step.state;
@@ -189,13 +220,6 @@ impl State {
         if !self.has_steps(id) {
             self.store_steps(id, None)?;
         }
-        // A job that expired in a sleep would be left half done.
-        if let Some(attributes) = self.attributes.get(&id)
-            && let (Some(expires_ms), by_log) = (attributes.expires_ms, attributes.by_log)
-        {
-            self.timers.expiries(by_log).remove(&(expires_ms, id));
-            self.attributes.or_default(&id).expires_ms = None;
-        }
         Ok(self.steps_of(id, now_ms).expect("they were stored"))
     }
 
@@ -228,12 +252,12 @@ impl State {
                 identity
             }
         };
-        let Steps { key, mut steps, .. } = self.remove_steps(id).unwrap_or_else(|| self.no_steps(id));
+        let Steps { key, mut steps, advanced_by, .. } = self.remove_steps(id).unwrap_or_else(|| self.no_steps(id));
         match (place, step) {
             (Some(place), Some(step)) => steps[place] = step,
             (_, step) => steps.extend(step),
         }
-        self.insert_steps(id, Steps { key: key.clone(), steps, bytes, identity });
+        self.insert_steps(id, Steps { key: key.clone(), steps, bytes, identity, advanced_by });
         Ok(key)
     }
 
@@ -245,16 +269,6 @@ impl State {
         }
         let why = "steps fill half of the limit or quota of step_bytes, and the rest is for jobs that have begun";
         Err(Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS))
-    }
-
-    /// Refuses to wait for a job that waits for its caller's key.
-    fn check_not_behind(&self, called: Index, caller: Index) -> Result<(), Error> {
-        let slot = self.messages[caller].slot;
-        let has_order = self.messages[called].slot == slot && self.queues[slot].policy().key_in_flight_max <= 1;
-        match self.key_of(caller).filter(|key| has_order && self.key_of(called).as_ref() == Some(key)) {
-            Some(key) => Err(invalid(format!("job {called} waits for its caller's key '{key}': give it another key"))),
-            None => Ok(()),
-        }
     }
 
     /// The key follows from the message alone, so a job has the same one after a restore from before its first step.
@@ -290,8 +304,35 @@ impl State {
         self.wake_if_due(id);
     }
 
+    /// Notes that a delivery in flight is snoozed. Returns when its first step is due, if it waits for any.
+    pub(super) fn suspend_steps(&mut self, slot: Slot, receipt @ Receipt { id, token }: Receipt) -> Option<u64> {
+        let now = self.jobs.now;
+        let advances = self.jobs.steps.update(&id, |row| {
+            // The job has caught the failure, so its later attempts have to meet it too.
+            for step in row.steps.iter_mut().filter(|step| step.has_failed() && step.awaited_by == token) {
+                (step.state, step.since_ms, step.awaited_by) = (StepState::Failed, now.stamp_ms, 0);
+            }
+            row.advanced_by == token
+        })?;
+        let due_ms = self.steps_due_ms(id)?;
+        let end = AttemptEnd::GivenBack(WENT_ON.to_owned());
+        if !advances {
+            // It has only looked at a called job.
+            self.refund_rate(slot, receipt);
+        } else if self.attributes.get(&id).and_then(|it| it.history.last()).is_some_and(|last| last.end != end) {
+            let consumer = self.queues[slot].deliveries[&id].consumer().to_owned();
+            self.record_attempt(id, Attempt { token, consumer, end, ended_ms: now.span_ms });
+        }
+        Some(due_ms)
+    }
+
+    /// Whether a job holds an ordering key while it waits, or one of its callers does.
+    fn blocks_key(&self, id: Index) -> bool {
+        self.key_of(id).is_some() || self.unique_key(id).starts_with(CALL_UNDER_KEY_PREFIX)
+    }
+
     /// When the first step is due that a job's last delivery has found waiting.
-    pub(super) fn steps_due_ms(&self, id: Index) -> Option<u64> {
+    fn steps_due_ms(&self, id: Index) -> Option<u64> {
         self.awaited_steps(id).map(|step| step.due_ms).min()
     }
 
@@ -307,8 +348,14 @@ impl State {
     }
 
     fn wake_if_due(&mut self, id: Index) {
-        if self.is_suspended(id) && self.steps_due_ms(id) <= Some(self.jobs.now.stamp_ms) {
-            self.end_delay(id);
+        let slot = self.messages[id].slot;
+        if self.is_suspended(id)
+            && self.steps_due_ms(id) <= Some(self.jobs.now.stamp_ms)
+            && self.queues[slot].delayed.contains(&id)
+        {
+            self.mark_dirty(id);
+            self.leave_state(slot, id);
+            self.requeue_tried(id, self.jobs.now);
         }
     }
 
@@ -335,7 +382,11 @@ impl State {
 
     pub(super) fn steps_of(&self, id: Index, now_ms: u64) -> Option<JobSteps> {
         let Steps { key, steps, .. } = self.jobs.steps.get(&id)?;
-        Some(JobSteps { key: key.clone(), steps: steps.iter().map(|step| step.line(now_ms)).collect() })
+        Some(JobSteps {
+            key: key.clone(),
+            steps: steps.iter().map(|step| step.line(now_ms)).collect(),
+            blocks_key: self.blocks_key(id),
+        })
     }
 
     pub(super) fn bytes_of_steps(&self, id: Index) -> usize {
@@ -356,7 +407,9 @@ impl State {
     /// Gives the copy of a job the steps that [`steps_header`] has packed. A move is not refused for them.
     pub(super) fn adopt_steps(&mut self, id: Index, headers: &[Header]) {
         let bytes = Header::find(headers, Header::STEPS).map(|text| Vec::from_iter(text.chars().map(|it| it as u8)));
-        let Some(JobSteps { key, steps }) = bytes.and_then(|bytes| record::decode(&[], &bytes).ok()) else { return };
+        let Some(JobSteps { key, steps, .. }) = bytes.and_then(|bytes| record::decode(&[], &bytes).ok()) else {
+            return;
+        };
         let now_ms = self.jobs.now.stamp_ms;
         let adopt = |StepLine { name, kind, state, value, left_ms, age_ms, job }| {
             let (due_ms, since_ms) = (now_ms + left_ms.min(TTL_MS_MAX), now_ms.saturating_sub(age_ms));
@@ -364,7 +417,7 @@ impl State {
         };
         let steps = Vec::from_iter(steps.into_iter().map(adopt));
         let bytes = OVERHEAD_BYTES + steps.iter().map(Step::bytes).sum::<usize>();
-        self.insert_steps(id, Steps { key, steps, bytes, identity: self.ledger.identity() });
+        self.insert_steps(id, Steps { key, steps, bytes, identity: self.ledger.identity(), advanced_by: 0 });
     }
 
     pub(super) fn steps_fill(&self) -> Fill {

@@ -98,7 +98,9 @@ impl State {
             Some(first_ms(holder).saturating_add(latest_ms(unique, enqueue)).saturating_sub(at.stamp_ms))
         };
         if let Some(id) = holder.filter(|id| !left_ms(holder).is_some_and(|left_ms| self.may_replace(*id, left_ms))) {
-            if self.old_rules || follows.is_some() || !submit.runs_again() || !self.has_begun(id) {
+            // A holder that has not begun reads its data later, but lacks the body of an edit that cannot replace it.
+            let misses_it = self.has_begun(id) || left_ms(holder).is_some();
+            if self.old_rules || follows.is_some() || !submit.runs_again() || !misses_it {
                 return Ok(Admission::Duplicate(id));
             }
             follows = holder.take();

@@ -24,6 +24,7 @@ from .settings import check_case
 OnDead: TypeAlias = Literal["fail", "count", "wait"]
 OnCancelled: TypeAlias = Literal["fail", "count"]
 
+# Its value ends with `.keep` if the member has `keep`, by which REST tells other workers to store the result.
 MEMBER_HEADER = "trine-member"
 # The same for a job that a step has called. Its worker stores a result also if the task keeps none.
 CALLER_HEADER = "trine-caller"
@@ -87,7 +88,7 @@ async def send_join(partitions: Partitions, job: wire.Submit, options: JobOption
     for place, member in enumerate(join.members):
         own = member.outgoing.job._replace(member=wire.Member(sent.queue, sent.id, place), if_delivery=job.if_delivery)
         own = own._replace(enqueue=own.enqueue._replace(if_token=job.enqueue.if_token))
-        headers = {**member.outgoing.options.get("headers", {}), MEMBER_HEADER: f"{sent.id}.{place}"}
+        headers = {**member.outgoing.options.get("headers", {}), MEMBER_HEADER: f"{sent.id}.{place}" + (".keep" if own.keep_ms else "")}
         queues.setdefault(own.enqueue.queue, []).append(Outgoing(own, {"headers": headers}))
     try:
         for name, members in queues.items():

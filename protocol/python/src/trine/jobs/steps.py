@@ -25,20 +25,23 @@ from ..placement import partition
 from ..routes import Backoff
 from ..values import Calls, Kind, encode, read, write_anyhow
 from ..values.hints import ANY
+from ..within import within
 from .claim import Claim
 from .joins import CALLER_HEADER, Prepared
 from .partitions import Partitions
-from .record import RESULT, Record
+from .record import RESULT, Dead, Record
 from .sending import send
-from .state import UNFINISHED, One, no_result
+from .state import UNFINISHED, NoResult, One, no_result
 
 Wait = Callable[[Awaitable[Any]], Any]
 
 KEY_PARAMETER = "idempotency_key"
 # A job that lacks room for its steps, or for a job that it calls, comes again after this time.
 FULL_MS = 5_000
-# How the unique key of a called job begins.
-CALL_KEY_PREFIX = "step:"
+# So long a send may wait for room in another queue.
+SEND_S = 1.0
+# How the unique key of a called job begins, by whether its caller blocks an ordering key.
+CALL_KEY_PREFIXES = {False: "step:", True: "step:under-key:"}
 BRANCH: contextvars.ContextVar[Branch | None] = contextvars.ContextVar("trine_branch", default=None)
 
 
@@ -93,7 +96,7 @@ class Branch:
 class Steps:
     def __init__(self, claim: Claim) -> None:
         self._claim = claim
-        self._key = ""
+        self._key, self._blocks_key = "", False
         self._stored: dict[tuple[wire.StepKind, str], wire.StepLine] = {}
         self._used: set[tuple[wire.StepKind, str]] = set()
         self._failed: dict[str, BaseException] = {}
@@ -142,6 +145,8 @@ class Steps:
         if called.outgoing.job.unique or called.outgoing.options.get("dedup_id"):
             raise ValueError("a called job has no unique key and no dedup_id, because the step sends it once: use options(unique='')")
         line = await self._enter("Call", name) or await self._call(name, called)
+        if line.state == "Failed":
+            raise Dead(line.value, 0, "") if " is dead" in line.value else NoResult(line.value)
         return _value(line, kind) if line.state == "Done" else self._suspend(line.left_ms)
 
     async def gather(self, branches: Sequence[Any], return_exceptions: bool) -> list[Any]:
@@ -192,7 +197,7 @@ class Steps:
             return await self._await(name, shown.moves.to)
         record = Record(caller, queue, shown.id)
         if (result := await record.read(RESULT)) is None:
-            raise no_result(queue, shown)
+            return (await self._take(name, {"CallFailed": str(no_result(queue, shown))})).steps[0]
         line = (await self._take(name, {"Called": result.decode()})).steps[0]
         caller.spawn(record.remove())
         return line
@@ -203,16 +208,19 @@ class Steps:
     async def _send(self, name: str, called: Prepared) -> wire.JobPlace:
         # The unique key covers a job that is unfinished, and the id one that has just ended.
         (job, options), claim = called.outgoing, self._claim
-        key = f"{CALL_KEY_PREFIX}{self._key}:{hashlib.sha256(name.encode()).hexdigest()[:32]}"
+        if self._blocks_key and options.get("key"):
+            raise ValueError("a job that blocks a key calls no job with a key, which could wait behind it: leave that key out")
+        key = f"{CALL_KEY_PREFIXES[self._blocks_key]}{self._key}:{hashlib.sha256(name.encode()).hexdigest()[:32]}"
         enqueue = job.enqueue._replace(options=(job.enqueue.options or wire.EnqueueOptions())._replace(dedup_id=key))
         headers = {**options.get("headers", {}), CALLER_HEADER: f"{claim.delivery.id}@{claim.queue}"}
-        try:
-            sent = await send(Partitions(claim.caller, enqueue.queue), job._replace(enqueue=enqueue, unique=wire.Unique(key)), {"headers": headers})
-        except (QueueFull, QueueDraining):
-            # Its own queue would wait for the callers in turn.
-            if partition(enqueue.queue)[0] == partition(claim.queue)[0]:
-                raise
-            self._suspend(FULL_MS)
+        sending = send(Partitions(claim.caller, enqueue.queue), job._replace(enqueue=enqueue, unique=wire.Unique(key)), {"headers": headers})
+        if partition(enqueue.queue)[0] == partition(claim.queue)[0]:
+            sent = await sending  # Its own queue would wait for the callers in turn, so a lack of room is a failure.
+        else:
+            try:
+                sent = await within(sending, SEND_S)
+            except (QueueFull, QueueDraining, asyncio.TimeoutError):
+                self._suspend(FULL_MS)
         return wire.JobPlace(sent.queue, sent.id)
 
     async def _enter(self, kind: wire.StepKind, name: str) -> wire.StepLine | None:
@@ -246,7 +254,8 @@ class Steps:
                     begun = await self._take("", "Begin")
                 except QueueFull:
                     self._suspend(FULL_MS)
-                self._key, self._stored = begun.key, {(line.kind, line.name): line for line in begun.steps}
+                self._key, self._blocks_key = begun.key, begun.blocks_key
+                self._stored = {(line.kind, line.name): line for line in begun.steps}
 
     @contextmanager
     def _inside(self, name: str, takes_key: bool) -> Iterator[dict[str, Any]]:

@@ -196,14 +196,34 @@ fn a_job_has_bounded_steps() {
 }
 
 #[test]
-fn a_call_that_waits_for_its_callers_key_is_refused() {
-    let mut group = Group::default();
-    let options = Some(Box::new(EnqueueOptions { key: "k".into(), ..EnqueueOptions::default() }));
-    let message = BatchMessage { options, ..BatchMessage::new("a") };
-    group.call(EnqueueBatch::new("q", [message.clone(), message])).unwrap();
+fn a_failed_call_is_final_once_its_caller_goes_on_to_a_wait() {
+    let (mut group, receipt) = running();
+    let call = StepAction::Call(JobPlace { queue: "elsewhere".into(), id: 1 });
+    let failed = (StepState::Failed, "dead".to_owned());
+    assert_eq!(group.step(receipt, "b", StepAction::CallFailed("dead".into())), failed);
+    group.call(Nack { queue: "q".into(), receipt, delay_ms: Some(0), ..Nack::default() }).unwrap();
     let receipt = group.take("q");
-    let call = StepAction::Call(JobPlace { queue: "q".into(), id: receipt.id + 1 });
-    assert_eq!(group.try_step(receipt, "b", call), Err(ErrorCode::InvalidArgument));
+    assert_eq!(group.step(receipt, "b", call.clone()).0, StepState::Waiting);
+    group.step(receipt, "b", StepAction::CallFailed("dead".into()));
+    group.step(receipt, "nap", StepAction::Sleep(500));
+    group.suspend(receipt);
+    let ends = group.job("q", receipt.id).message.unwrap().history.pop().map(|attempt| attempt.end);
+    assert_eq!(ends, Some(AttemptEnd::GivenBack("it has gone on to a wait".into())));
+    assert_eq!([499, 500].map(|ms| group.state_at(ms, receipt.id)), [JobState::Delayed, JobState::Waiting]);
+    let receipt = group.take("q");
+    assert_eq!(group.step(receipt, "b", call), failed);
+}
+
+#[test]
+fn a_look_at_a_called_job_costs_no_rate() {
+    let (mut group, mut receipt) = running();
+    group.call(Amend::new("q", vec![Setting::Rate(Rate { count: 1, per_ms: 3_600_000 })])).unwrap();
+    for now_ms in [60_000, 120_000, 180_000] {
+        group.step(receipt, "b", StepAction::Call(JobPlace { queue: "elsewhere".into(), id: 1 }));
+        group.suspend(receipt);
+        group.state_at(now_ms, receipt.id);
+        receipt = group.take("q");
+    }
 }
 
 #[test]

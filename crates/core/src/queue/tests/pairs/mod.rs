@@ -21,7 +21,7 @@ use run::Run;
 
 /// The options of a send, and what consumers do. [`verbs::OF_OPERATORS`] has the other verbs.
 const OF_CLIENTS: &str = "priority key tenant delay ttl dedup own_limits keep unique replace again join batch \
-    receive nack poison reject time_out extend give_back snooze late_ack old_handle dead_to";
+    receive nack poison reject time_out extend give_back snooze steps late_ack old_handle dead_to";
 
 /// A feature has an effect only with one feature of each of these sets.
 const NEEDS: &[(&str, &[&str])] = &[
@@ -46,6 +46,7 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("redrive", &["reject max_deliveries"]),
     ("run", &["reject delay"]),
     ("move_back", &["dead_to"]),
+    ("signal", &["steps"]),
 ];
 
 fn features() -> Vec<&'static str> {

@@ -39,6 +39,10 @@ pub(super) struct Job {
     /// The maximum of deliveries has changed, which counts from the end of its next delivery.
     pub has_new_max: bool,
     pub is_rejected: bool,
+    /// The steps that it has stored or waited for.
+    pub steps: usize,
+    /// A step may end its delay early.
+    pub is_suspended: bool,
     pub is_outdated: bool,
     /// How often other jobs have gone before it while nothing held it back.
     pub passed_by: BTreeMap<usize, u32>,
@@ -183,6 +187,7 @@ impl Model {
         }
         let job = &mut self.jobs[flight.job];
         (job.state, job.attempts, job.has_begun) = (Some(InFlight), job.attempts + 1, true);
+        (job.due_ms, job.is_suspended) = (job.due_ms.min(self.now_ms), false);
         self.flights.push(flight);
         self.rated.push(flight);
         self.stop_counting();
@@ -250,7 +255,8 @@ impl Model {
         }
         for (_, job) in self.in_queue() {
             if let [holder, follower, ref more @ ..] = self.with_key_of(job)[..] {
-                let waits = self.jobs[holder].has_begun && self.jobs[follower].state == Some(Delayed);
+                let replaces = self.jobs[follower].parts.unique.as_ref().is_some_and(|unique| unique.replace);
+                let waits = (self.jobs[holder].has_begun || replaces) && self.jobs[follower].state == Some(Delayed);
                 promise(waits && more.is_empty(), "one job follows a holder that has begun, and waits for its end")?;
             }
         }
@@ -307,7 +313,7 @@ impl Model {
                 self.release(number);
                 Ok(())
             }
-            Ready => promise(job.due_ms <= now_ms, "a job keeps its delay and its back-off"),
+            Ready => promise(job.due_ms <= now_ms || job.is_suspended, "a job keeps its delay and its back-off"),
             Delayed => {
                 let follows = job.unique().is_some() && self.running().any(|other| other.unique() == job.unique());
                 let follows = follows || self.with_key_of(job).first().is_some_and(|holder| *holder < number);

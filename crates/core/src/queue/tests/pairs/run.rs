@@ -183,7 +183,8 @@ impl<'a> Run<'a> {
         let holds = |other: &&Job| job.unique().is_some() && other.unique() == job.unique();
         let with_key = model.with_key_of(&job);
         let holder = with_key.last().map(|number| (*number, &model.jobs[*number]));
-        let may_follow = again && holder.is_some_and(|(_, holder)| holder.has_begun);
+        let replaces = job.parts.unique.as_ref().is_some_and(|unique| unique.replace);
+        let may_follow = again && holder.is_some_and(|(_, holder)| holder.has_begun || replaces);
         let fits = holder.is_none_or(|(_, holder)| job.bytes <= holder.bytes)
             && (model.fits(1, bytes) || (holder.is_some() && !may_follow));
         let is_futile =
@@ -200,11 +201,10 @@ impl<'a> Run<'a> {
             Err(has_reason) => return promise(has_reason, "no send is refused without a reason").map(|()| None),
         };
         promise(!is_futile, "a job that could never run is refused")?;
-        let replaces = job.parts.unique.as_ref().is_some_and(|unique| unique.replace);
         if let Some((number, holder)) = holder.filter(|_| replaced > 0 || !may_follow) {
             promise(replaces && holder.state != Some(MessageState::InFlight), "a unique key has one holder")?;
             model.jobs[number].end = Some(JobState::Replaced);
-            if model.jobs[with_key[0]].state == Some(MessageState::Delayed) {
+            if model.jobs[with_key[0]].state == Some(MessageState::Delayed) && model.jobs[with_key[0]].steps == 0 {
                 model.jobs[with_key[0]].end = Some(JobState::Replaced);
             }
         }
@@ -287,6 +287,7 @@ impl<'a> Run<'a> {
             (_, Some(end)) if job.parts.keep_ms > 0 => shown().state == end,
             _ => true,
         };
+        promise(job.state.is_none() || shown().steps().len() == job.steps, "a job keeps its steps")?;
         promise(is_true, "the id of a job tells where it is, and how it has ended")
     }
 }

@@ -15,6 +15,7 @@ pub(super) const OF_OPERATORS: &[(&str, Verb)] = &[
     ("hold", |run| run.hold()),
     ("cancel", |run| run.cancel()),
     ("run", |run| run.run_now()),
+    ("signal", |run| run.signal()),
     ("purge", |run| {
         let state = *run.random.pick(&[None, Some(MessageState::Ready), Some(MessageState::InFlight)]);
         run.purge(state)
@@ -53,6 +54,8 @@ impl Run<'_> {
                 let job = &mut self.model.jobs[number];
                 (job.due_ms, job.backs_off, job.attempts) = (now_ms + delay_ms, true, job.attempts - 1);
             }
+        } else if self.uses("steps", 500) {
+            self.suspend(number, receipt);
         } else if self.uses("give_back", 500) {
             if self.ask(GiveBack { queue, receipts: vec![receipt] }) == Ok(Response::GiveBack(GivenBack::default())) {
                 self.model.jobs[number].attempts -= 1;
@@ -64,6 +67,31 @@ impl Run<'_> {
             promise(self.acknowledge(number, receipt) != has_ended, "a delivery in flight can be acknowledged")?;
         }
         self.look()
+    }
+
+    /// Stores a step, and waits for another one.
+    fn suspend(&mut self, number: usize, receipt: Receipt) {
+        let other = self.any_job().map_or(0, |(other, _)| self.model.jobs[other].id);
+        let call = StepAction::Call(JobPlace { queue: QUEUE.into(), id: other });
+        let wait = self.random.pick(&[StepAction::Sleep(300), StepAction::Wait(600), call]).clone();
+        for action in [StepAction::Run("1".into()), wait] {
+            let name = self.model.jobs[number].steps.to_string();
+            self.model.jobs[number].steps += usize::from(self.ask(TakeStep::new(QUEUE, receipt, name, action)).is_ok());
+        }
+        if self.ask(Snooze { queue: QUEUE.into(), receipt, delay_ms: 900, hold: false }).is_ok() {
+            let job = &mut self.model.jobs[number];
+            (job.due_ms, job.backs_off, job.is_suspended) = (self.model.now_ms + 900, true, true);
+            (job.attempts, job.expires_ms) = (job.attempts - 1, None);
+        }
+    }
+
+    fn signal(&mut self) -> Kept {
+        let Some((_, job)) = self.any_job() else { return Ok(()) };
+        let shown = self.group.state.show_job(self.group.now(), QUEUE, &job).unwrap();
+        if let Some(step) = shown.steps().last().filter(|step| step.kind == StepKind::Wait) {
+            drop(self.ask(Signal::new(QUEUE, job, &step.name, "1")));
+        }
+        Ok(())
     }
 
     fn report_late(&mut self, Flight { job, receipt, .. }: Flight) {
