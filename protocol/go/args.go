@@ -31,7 +31,8 @@ func shapeOf(t reflect.Type) (reflect.Type, reflect.Kind) {
 	return t, t.Kind()
 }
 
-// pack writes a struct or a map as arguments by name, an array as arguments by position, and all else as one argument.
+// pack writes a struct as arguments by name, an array as arguments by position, and all else as one argument.
+// That includes a map: by name, an empty one would look like no argument.
 func pack[A any](task string, args A) (data, error) {
 	if task == "" {
 		return nil, invalid("the task has no Name")
@@ -41,9 +42,13 @@ func pack[A any](task string, args A) (data, error) {
 		return nil, err
 	}
 	body := envelope{task, []json.RawMessage{}, map[string]json.RawMessage{}}
-	switch _, kind := shapeOf(reflect.TypeFor[A]()); {
-	case kind != reflect.Struct && kind != reflect.Map && kind != reflect.Array:
+	switch t, kind := shapeOf(reflect.TypeFor[A]()); {
+	case kind == reflect.Map && string(text) == "null":
+		body.Args = append(body.Args, []byte("{}"))
+	case kind != reflect.Struct && kind != reflect.Array:
 		body.Args = append(body.Args, text)
+	case kind == reflect.Struct && t.NumField() > 0 && len(fieldsOf(t)) == 0:
+		err = invalid("%v has no field that JSON can send; export its fields", t)
 	case text[0] == '{':
 		err = json.Unmarshal(text, &body.Kwargs)
 	case text[0] == '[':
@@ -81,65 +86,64 @@ func unpack[A any](body envelope) (args A, err error) {
 	if err != nil {
 		return args, err
 	}
-	return decode[A](text, "an argument")
+	decoder := newDecoder(text)
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&args); err != nil {
+		return args, fmt.Errorf("trine: an argument does not fit %T: %w", args, err)
+	}
+	return args, nil
 }
 
 // byName gives the arguments by position to the fields of a struct, in their order.
 func byName(body envelope, t reflect.Type) (any, error) {
-	if len(body.Args) == 0 {
-		return body.Kwargs, nil
-	}
-	names, first := fieldsOf(t)
-	if len(body.Args) == 1 && len(body.Kwargs) == 0 && isWhole(body.Args[0], names, first) {
+	members, named := fieldsOf(t), map[string]json.RawMessage{}
+	if len(body.Args) == 1 && len(body.Kwargs) == 0 && isWhole(body.Args[0], members) {
 		return body.Args[0], nil
+	} else if len(body.Args) > len(members) {
+		return nil, fmt.Errorf("trine: %d arguments by position do not fit the %d fields of %v", len(body.Args), len(members), t)
 	}
-	named := map[string]json.RawMessage{}
 	maps.Copy(named, body.Kwargs)
-	if len(body.Args) > len(names) {
-		return nil, fmt.Errorf("trine: %d arguments by position do not fit the %d fields of %v", len(body.Args), len(names), t)
-	}
 	for i, value := range body.Args {
-		if _, ok := named[names[i]]; ok {
-			return nil, fmt.Errorf("trine: the argument %q is given by position and by name", names[i])
+		if members[i].isIn(body.Kwargs) {
+			return nil, fmt.Errorf("trine: the argument %q is given by position and by name", members[i].name)
 		}
-		named[names[i]] = value
+		named[members[i].name] = value
 	}
 	return named, nil
 }
 
 // isWhole tells whether a sole argument is the struct itself, as TypeScript sends it, and not the value of the first
-// field, as Python does. If both take an object, the names decide.
-func isWhole(argument json.RawMessage, names []string, first reflect.Kind) bool {
+// field, as Python does. If both take an object, one name of a field decides, so a newer sender's field is noticed.
+func isWhole(argument json.RawMessage, members []member) bool {
 	var object map[string]json.RawMessage
 	if json.Unmarshal(argument, &object) != nil || object == nil {
-		return len(names) == 0 && string(argument) == "null"
+		return len(members) == 0 && string(argument) == "null"
 	}
-	if first != reflect.Struct && first != reflect.Map && first != reflect.Interface {
-		return true
-	}
-	for name := range object {
-		if !slices.Contains(names, name) {
-			return false
-		}
-	}
-	return len(object) > 0
+	return len(members) == 0 || !members[0].takesObject || slices.ContainsFunc(members, func(m member) bool { return m.isIn(object) })
 }
 
-// fieldsOf returns the names that a struct has in JSON, and the kind of the first field.
-func fieldsOf(t reflect.Type) (names []string, first reflect.Kind) {
+// A member is a field of a struct in JSON.
+type member struct {
+	name        string
+	takesObject bool
+}
+
+// isIn ignores case, as encoding/json does.
+func (m member) isIn(object map[string]json.RawMessage) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Keys(object)), func(name string) bool { return strings.EqualFold(name, m.name) })
+}
+
+func fieldsOf(t reflect.Type) (members []member) {
 	for i := range t.NumField() {
 		field := t.Field(i)
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		inner, kind := shapeOf(field.Type)
-		if inner == reflect.TypeFor[json.RawMessage]() {
-			kind = reflect.Interface
-		}
 		if field.Anonymous && name == "" && kind == reflect.Struct && inner != t {
-			more, kind := fieldsOf(inner)
-			names, first = append(names, more...), cmp.Or(first, kind)
+			members = append(members, fieldsOf(inner)...)
 		} else if field.IsExported() && name != "-" {
-			names, first = append(names, cmp.Or(name, field.Name)), cmp.Or(first, kind)
+			isAny := kind == reflect.Interface || inner == reflect.TypeFor[json.RawMessage]()
+			members = append(members, member{cmp.Or(name, field.Name), isAny || kind == reflect.Struct || kind == reflect.Map})
 		}
 	}
-	return names, first
+	return members
 }

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"runtime/debug"
 	"strconv"
 	"strings"
@@ -145,15 +144,18 @@ func (a *attempt) surround(ctx context.Context, next func(context.Context) error
 	return a.in.config.Middleware(ctx, a.job, next)
 }
 
-// judge lets the steps and the end of the context override what the handler has returned.
+// judge lets the steps and the end of the context override what the handler has returned. A handler that returns no
+// error after that end has perhaps only given up.
 func (a *attempt) judge(ctx context.Context, ended outcome) outcome {
 	cause := context.Cause(ctx)
 	switch verdict := a.steps.decide(nil); {
 	case verdict != nil:
 		ended.err = verdict
-	case ended.err == nil || cause == nil || errors.As(ended.err, new(rejection)) || errors.As(ended.err, new(snooze)):
+	case cause == nil || errors.As(ended.err, new(rejection)) || errors.As(ended.err, new(snooze)):
 	case errors.Is(cause, ErrStopping):
 		ended.err = Snooze(0)
+	case ended.err == nil:
+		ended.err = cause
 	case !errors.Is(ended.err, cause):
 		ended.err = fmt.Errorf("%w: %w", cause, ended.err)
 	}
@@ -183,8 +185,7 @@ func (a *attempt) fail(err error) {
 	a.log("trine: a job has failed", err)
 	// Some libraries print the stack of an error with %+v. Unlike Error, fmt survives a nil pointer.
 	reason, traceback := fmt.Sprint(err), fmt.Sprintf("%+v", err)
-	var p *panicked
-	if errors.As(err, &p) {
+	if p := new(panicked); errors.As(err, &p) {
 		traceback += "\n\n" + p.stack
 	} else if a.handler.place != "" {
 		traceback += "\n\nin the handler " + a.handler.place
@@ -201,9 +202,8 @@ func (a *attempt) fail(err error) {
 
 // report repeats a request about the delivery through any outage. It returns an error only if the node refuses the
 // content. A void receipt means that an earlier try has worked, or that the job is somebody else's.
-func (a *attempt) report(route string, more fields) error {
-	request := a.job.delivery()
-	maps.Copy(request, more)
+func (a *attempt) report(route string, request fields) error {
+	request.with(a.job.delivery())
 	err := a.in.client.do(a.in.reporting, call{route: route, request: request, patient: true, patience: a.lease.renewal.patience}, nil)
 	if err == nil || errors.Is(err, ErrStaleReceipt) || errors.Is(err, ErrNotInFlight) {
 		return nil
@@ -217,8 +217,7 @@ func (a *attempt) report(route string, more fields) error {
 
 func (a *attempt) log(message string, err error) {
 	values := []any{"queue", a.job.Queue, "job", a.ID, "task", cut(a.job.Task, 200), "attempt", a.Attempt, "error", err}
-	var p *panicked
-	if errors.As(err, &p) {
+	if p := new(panicked); errors.As(err, &p) {
 		values = append(values, "stack", p.stack)
 	}
 	a.in.client.config.Logger.Warn(message, values...)

@@ -50,19 +50,19 @@ type call struct {
 	// patience is the time for the first try, by default answerTime. It doubles with each try, up to that default.
 	patience time.Duration
 	// retrying learns of each try that is repeated.
-	retrying func(error)
+	retrying func(*Error)
 }
 
 // noteUnknown returns a flag that tells whether a try before the last may have been executed.
 func (c *call) noteUnknown() *bool {
 	mayBeDone := false
-	c.retrying = func(err error) { mayBeDone = mayBeDone || hasOutcome(err, Unknown) }
+	c.retrying = func(err *Error) { mayBeDone = mayBeDone || err.Outcome == Unknown }
 	return &mayBeDone
 }
 
 // do asks one node after the other, until one answers or refuses, or the time is over.
 func (c *Client) do(ctx context.Context, call call, answer any) error {
-	body, err := marshalRequest(call.request)
+	body, err := marshal(call.request)
 	if err != nil {
 		return err
 	}
@@ -70,6 +70,7 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 		detail := fmt.Sprintf("the request has %d bytes, and the limit is %d", len(body), requestBytesMax)
 		return &Error{Code: ErrTooLarge, Detail: detail, Outcome: Refused}
 	}
+	caller, isWaiting := ctx, true
 	if !call.patient {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, call.wait+c.config.Timeout)
@@ -95,7 +96,7 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 			}
 			return failure
 		}
-		mayBeDone = mayBeDone || failure.Outcome == Unknown
+		mayBeDone, isWaiting = mayBeDone || failure.Outcome == Unknown, ctx.Err() != nil && failure.Outcome == Unknown
 		// A caller whose deadlines are short would otherwise never leave a silent node.
 		if !errors.Is(ctx.Err(), context.Canceled) {
 			c.current.CompareAndSwap(n, n.next)
@@ -107,9 +108,14 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 			call.retrying(failure)
 		}
 		patience, pause = min(2*patience, answerTime), min(2*pause, time.Second)
-		sleep(ctx, max(failure.retryAfter, pause/2+rand.N(pause/2)))
+		sleep(ctx, max(fromMs(failure.RetryAfterMs), pause/2+rand.N(pause/2)))
 	}
-	if mayBeDone {
+	if call.wait > 0 && isWaiting && caller.Err() != nil {
+		if cause := context.Cause(caller); cause != caller.Err() {
+			return fmt.Errorf("%w: %w", caller.Err(), cause)
+		}
+		return caller.Err()
+	} else if mayBeDone {
 		failure.Outcome = Unknown
 	}
 	if ctx.Err() != nil {
@@ -145,11 +151,11 @@ func (c *Client) try(ctx context.Context, n *node, route string, body []byte, li
 		}
 		return failure
 	}
-	var problem problem
-	if status == http.StatusOK && (answer == nil && json.Valid(text) || unmarshal(text, answer) == nil) {
+	var problem Error
+	if status == http.StatusOK && (answer == nil && json.Valid(text) || newDecoder(text).Decode(answer) == nil) {
 		return nil
 	} else if status != http.StatusOK && json.Unmarshal(text, &problem) == nil && problem.Outcome != "" {
-		return problem.toError()
+		return &problem
 	}
 	failure := &Error{Code: ErrUnreachable, Outcome: Unknown}
 	failure.Detail = fmt.Sprintf("%s/v1/%s answers with %d and %.200q, which is not the answer of a node", n.url, route, status, text)

@@ -45,9 +45,10 @@ type Error struct {
 	Outcome Outcome
 	// Hint is the holder of the lock, the newer token or the current version.
 	Hint string
+	// RetryAfterMs is the pause that the node asks for.
+	RetryAfterMs int64 `json:"retry_after_ms"`
 
-	causes     []error
-	retryAfter time.Duration
+	causes []error
 	// isMisconfigured means that the address or the certificates do not fit the node that was asked.
 	isMisconfigured bool
 }
@@ -64,11 +65,6 @@ func (e *Error) Unwrap() []error { return append([]error{e.Code}, e.causes...) }
 
 func invalid(format string, values ...any) error {
 	return &Error{Code: ErrInvalidArgument, Detail: fmt.Sprintf(format, values...), Outcome: Refused}
-}
-
-func hasOutcome(err error, outcome Outcome) bool {
-	var e *Error
-	return errors.As(err, &e) && e.Outcome == outcome
 }
 
 // The first four are causes for which a context ends: see [context.Cause].

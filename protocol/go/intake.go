@@ -60,21 +60,11 @@ func (in *intake) outlast(returned <-chan outcome) {
 	if in.stuck.Add(1) == int64(cap(in.free)) {
 		in.stop(fmt.Errorf("trine: all places of queue %q have handlers that ignore the end of their context", in.queue))
 	}
-	<-returned
-	in.stuck.Add(-1)
-}
-
-// gather takes up to limit values that are ready in a channel.
-func gather[T any](from chan T, limit int) (values []T) {
-	for len(values) < limit {
-		select {
-		case value := <-from:
-			values = append(values, value)
-		default:
-			return values
-		}
+	select {
+	case <-returned:
+		in.stuck.Add(-1)
+	case <-in.idle:
 	}
-	return values
 }
 
 func (in *intake) request(places int) fields {
@@ -90,12 +80,15 @@ func (in *intake) receive() {
 			return
 		case <-in.free:
 		}
-		places := 1 + len(gather(in.free, batchMax-1))
+		places := min(1+len(in.free), batchMax)
+		for range places - 1 {
+			<-in.free
+		}
 		ctx, cancel := context.WithCancel(in.reporting)
 		asked := now()
 		receive := call{route: "queue/receive", wait: receiveWait, patient: true}
 		receive.request = in.request(places).with(fields{"wait_ms": ms(receiveWait)})
-		receive.retrying = func(err error) {
+		receive.retrying = func(err *Error) {
 			in.client.config.Logger.Warn("trine: cannot receive jobs", "queue", in.queue, "error", err)
 			if asked = now(); in.taking.Err() != nil {
 				cancel()
@@ -131,20 +124,19 @@ func (in *intake) acknowledge() {
 	// With more batches at a time than the places need, small ones would never merge again.
 	underWay := make(chan struct{}, 1+cap(in.free)/batchMax)
 	for {
-		var jobs []*attempt
+		jobs := make([]*attempt, 1)
 		select {
-		case <-in.reporting.Done():
+		case <-in.idle:
 			return
-		case first := <-in.done:
-			jobs = append(jobs, first)
+		case jobs[0] = <-in.done:
 		}
 		underWay <- struct{}{}
-		for late := time.After(linger); late != nil && len(jobs) < batchMax && in.running.Load() > int64(len(jobs)); {
+		for late := time.After(linger); len(jobs) < batchMax && in.running.Load() > int64(len(jobs)) && (late != nil || len(in.done) > 0); {
 			select {
 			case job := <-in.done:
 				jobs = append(jobs, job)
 			case <-late:
-				jobs, late = append(jobs, gather(in.done, batchMax-len(jobs))...), nil
+				late = nil
 			}
 		}
 		in.running.Add(-int64(len(jobs)))
@@ -178,7 +170,7 @@ func (in *intake) exchange(jobs []*attempt) {
 		}
 		go func() {
 			defer job.end()
-			_ = job.report("queue/ack", nil)
+			_ = job.report("queue/ack", fields{})
 		}()
 	}
 }

@@ -74,7 +74,7 @@ func (c *Client) status(ctx context.Context, call call, ref JobRef) (Status, err
 }
 
 // Cancel removes a job in any state, and returns [ErrNoSuchJob] if the job has left its queue. The context of a running
-// job ends at its next extension.
+// job ends within about 2 s.
 func (c *Client) Cancel(ctx context.Context, job Ref) error {
 	// A repetition by the unique key could hit a later job.
 	err := c.do(ctx, call{route: "queue/cancel", request: job.ref().fields(), once: job.ref().ID == 0}, nil)
@@ -137,5 +137,5 @@ func (j *JobInfo) LoadProgress(ctx context.Context, progress any) error {
 	if err != nil || status.Progress == nil {
 		return err
 	}
-	return unmarshal(status.Progress, progress)
+	return newDecoder(status.Progress).Decode(progress)
 }

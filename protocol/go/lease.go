@@ -10,6 +10,9 @@ import (
 // tick is the longest time between two looks at the clock. Go's timers stand still while the machine sleeps.
 const tick = 100 * time.Millisecond
 
+// renewalTimeMax bounds the time between renewals, by which a holder also learns of a cancel or a forced release.
+const renewalTimeMax = 2 * time.Second
+
 // leaseMin is a lease that no renewal can keep. It finds a number that was meant as seconds.
 const leaseMin = 100 * time.Millisecond
 
@@ -71,7 +74,7 @@ func (l *lease) look() {
 	if l.check() != nil {
 		return
 	}
-	if l.since.Load().age() >= l.length/3 && l.isRenewing.CompareAndSwap(false, true) {
+	if l.since.Load().age() >= min(l.length/3, renewalTimeMax) && l.isRenewing.CompareAndSwap(false, true) {
 		go func() {
 			l.renew(l.ctx)
 			l.isRenewing.Store(false)
@@ -82,7 +85,7 @@ func (l *lease) look() {
 
 func (l *lease) renew(ctx context.Context) {
 	asked, renewal := now(), l.renewal
-	renewal.retrying = func(error) { asked = now() }
+	renewal.retrying = func(*Error) { asked = now() }
 	if err := l.client.do(ctx, renewal, nil); err != nil {
 		l.end(fmt.Errorf("%w: %w", ErrLost, err))
 		return

@@ -78,20 +78,29 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
 	if !o.NoWait {
 		request["wait_ms"], acquire.wait, acquire.patient = ms(lockWait), lockWait, true
 	}
-	var grant struct{ Token uint64 }
-	err := c.do(ctx, acquire, &grant)
-	lock.Token = grant.Token
-	if *mayBeGranted && isHeld(err) {
-		// The holder may be this very call, whose answer was lost. Without lock:look, that grant has to expire.
-		holders, _ := c.Holders(ctx, lock.Name)
-		for _, holder := range holders {
-			if holder.Client == lock.holder {
-				lock.Token = holder.Token
-				return nil
+	err := c.do(ctx, acquire, &struct{ Token *uint64 }{&lock.Token})
+	if err != nil && ctx.Err() != nil {
+		// A grant may have crossed the end of the wait.
+		go func() {
+			if ctx := context.WithoutCancel(ctx); c.findGrant(ctx, lock) {
+				_ = c.Do(ctx, "lock/release", lock.grant(), nil)
 			}
-		}
+		}()
+	} else if *mayBeGranted && isHeld(err) && c.findGrant(ctx, lock) {
+		return nil
 	}
 	return err
+}
+
+// findGrant sets the token of a grant whose answer was lost. Without lock:look, that grant has to expire.
+func (c *Client) findGrant(ctx context.Context, lock *Lock) bool {
+	holders, _ := c.Holders(ctx, lock.Name)
+	for _, holder := range holders {
+		if holder.Client == lock.holder {
+			lock.Token = holder.Token
+		}
+	}
+	return lock.Token != 0
 }
 
 // isHeld includes Deadlock: each holder has a name of its own, so the only cycle is a wait for its own earlier try.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"net/http/httptest"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -123,4 +124,20 @@ func TestAChangeEndsAWait(t *testing.T) {
 	b.ok(b.Cache.Delete(b.ctx, b.name, nil))
 	b.equal(next(b, changes).Exists(), false)
 	b.equal(must(b.Cache.Add(b.ctx, b.name+"sum", 1<<53+1, nil)), int64(1<<53+1))
+}
+
+func TestAGrantThatCrossesTheEndOfItsWaitIsReleased(t *testing.T) {
+	b := setUp(t)
+	ctx, cancel := context.WithCancel(b.ctx)
+	defer cancel()
+	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if r.URL.Path == "/v1/lock/acquire" {
+			node.ServeHTTP(httptest.NewRecorder(), r)
+			cancel()
+			panic(http.ErrAbortHandler)
+		}
+		node.ServeHTTP(w, r)
+	})
+	b.is(errorOf(client.Lock(ctx, b.name, &LockOpts{Lease: time.Hour})), context.Canceled)
+	b.until("the lock is free", func() bool { return len(must(b.Holders(b.ctx, b.name))) == 0 })
 }

@@ -46,6 +46,10 @@ type steps struct {
 func Step[T any](ctx context.Context, name string, fn func(context.Context) (T, error)) (T, error) {
 	return doStep[T](ctx, "run", name, func(key string) (fields, error) {
 		result, err := fn(context.WithValue(ctx, stepKey{}, key+":"+name))
+		if cause := context.Cause(ctx); errors.Is(cause, ErrStopping) || errors.Is(cause, ErrTimeout) || errors.Is(cause, ErrLost) {
+			// The function has perhaps only given up.
+			err = cmp.Or(err, cause)
+		}
 		if err != nil {
 			return nil, err
 		}

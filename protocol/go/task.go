@@ -18,7 +18,7 @@ const (
 
 // A Task describes a kind of job with arguments A and a result R, for its senders and its workers.
 //
-// A struct or a map is the arguments by name, an array is those by position, and any other type is one argument.
+// A struct is the arguments by name, an array is those by position, and any other type is one argument.
 // Use struct{} for no arguments or no result.
 type Task[A, R any] struct {
 	// Name is how a worker in any language finds the handler.
@@ -198,7 +198,7 @@ func (t Task[A, R]) sendBatch(ctx context.Context, c *Client, messages []fields,
 type batchAnswer struct {
 	Results []struct {
 		Sent  Sent
-		Error *problem
+		Error *Error
 	}
 	Messages []delivery
 }
@@ -244,7 +244,8 @@ func (t Task[A, R]) Schedule(ctx context.Context, c *Client, name string, args A
 	if err != nil {
 		return err
 	}
-	request := fields{"schedule": name, "queue": t.queue(), "message": message}.with(fields{
+	// A put moves the schedule of the same name and source out of any other queue.
+	request := fields{"schedule": name, "source": t.Name, "queue": t.queue(), "message": message}.with(fields{
 		"cron": o.Cron, "zone": o.Zone, "every_ms": ms(o.Every), "skip_if_unfinished": o.SkipIfUnfinished, "keep_ms": ms(t.Keep),
 		"start_ms": unixMs(o.Start), "end_ms": unixMs(o.End), "jitter_ms": ms(o.Jitter),
 	})

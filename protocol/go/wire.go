@@ -2,6 +2,7 @@ package trine
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
@@ -40,17 +41,13 @@ func (f fields) check() error {
 	return nil
 }
 
-func marshalRequest(request any) ([]byte, error) {
-	if f, ok := request.(fields); ok {
-		if err := f.check(); err != nil {
+// marshal leaves <, > and & as they are, because people read and search the bodies of jobs.
+func marshal(value any) ([]byte, error) {
+	if request, ok := value.(fields); ok {
+		if err := request.check(); err != nil {
 			return nil, err
 		}
 	}
-	return marshal(request)
-}
-
-// marshal leaves <, > and & as they are, because people read and search the bodies of jobs.
-func marshal(value any) ([]byte, error) {
 	var text bytes.Buffer
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false)
@@ -60,11 +57,11 @@ func marshal(value any) ([]byte, error) {
 	return bytes.TrimSpace(text.Bytes()), nil
 }
 
-// unmarshal reads a number into an interface as a json.Number, because a float64 would round one beyond 2^53.
-func unmarshal(text []byte, value any) error {
+// newDecoder reads a number into an interface as a json.Number, because a float64 would round one beyond 2^53.
+func newDecoder(text []byte) *json.Decoder {
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.UseNumber()
-	return decoder.Decode(value)
+	return decoder
 }
 
 // data is a body or a value.
@@ -89,7 +86,7 @@ func decode[T any](text []byte, what string) (value T, err error) {
 	if len(text) == 0 {
 		return value, nil
 	}
-	if err := unmarshal(text, &value); err != nil {
+	if err := newDecoder(text).Decode(&value); err != nil {
 		return value, fmt.Errorf("trine: %s does not fit its type: %w", what, err)
 	}
 	return value, nil
@@ -97,13 +94,7 @@ func decode[T any](text []byte, what string) (value T, err error) {
 
 // ms rounds away from 0, which mostly means "none". The node refuses a negative time.
 func ms(d time.Duration) int64 {
-	switch rest := d % time.Millisecond; {
-	case rest > 0:
-		return d.Milliseconds() + 1
-	case rest < 0:
-		return d.Milliseconds() - 1
-	}
-	return d.Milliseconds()
+	return d.Milliseconds() + int64(cmp.Compare(d%time.Millisecond, 0))
 }
 
 // unixMs is 0 only for the zero time.
@@ -115,15 +106,3 @@ func unixMs(t time.Time) int64 {
 }
 
 func fromMs(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
-
-// A problem is an error as a node writes it.
-type problem struct {
-	Code         Code
-	Detail, Hint string
-	Outcome      Outcome
-	RetryAfterMs int64 `json:"retry_after_ms"`
-}
-
-func (p *problem) toError() *Error {
-	return &Error{Code: p.Code, Detail: p.Detail, Outcome: p.Outcome, Hint: p.Hint, retryAfter: fromMs(p.RetryAfterMs)}
-}

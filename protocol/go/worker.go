@@ -56,6 +56,7 @@ func NewWorker(client *Client, config WorkerConfig) *Worker {
 //
 // An error or a panic fails the attempt; see also [Reject] and [Snooze]. The function has to return soon after its
 // context ends, which [context.Cause] explains: [ErrLost], [ErrTimeout], [ErrStopping] or [ErrSuspended].
+// The job is then not done, even without an error.
 func (t Task[A, R]) Handle(w *Worker, fn func(context.Context, *Job[A]) (R, error)) {
 	if _, taken := w.handlers[t.Name]; taken || t.Name == "" {
 		w.mistake = cmp.Or(w.mistake, invalid("task %q: each handler needs a Name of its own", t.Name))
@@ -87,6 +88,8 @@ type shift struct {
 	stop                       context.CancelCauseFunc
 	// busy counts the loops that take jobs, and the jobs that are not reported yet.
 	busy sync.WaitGroup
+	// idle closes when the worker has stopped and nothing is busy.
+	idle chan struct{}
 }
 
 // Run works until the context ends, and then drains: running jobs have the grace period to finish. After that their
@@ -99,7 +102,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s := &shift{Worker: w}
+	s := &shift{Worker: w, idle: make(chan struct{})}
 	var interrupt, abandon context.CancelCauseFunc
 	s.taking, s.stop = context.WithCancelCause(ctx)
 	s.working, interrupt = context.WithCancelCause(context.WithoutCancel(ctx))
@@ -115,13 +118,12 @@ func (w *Worker) Run(ctx context.Context) error {
 	}
 	grace := cmp.Or(w.config.Grace, 30*time.Second)
 	defer time.AfterFunc(grace, func() { interrupt(ErrStopping) }).Stop()
-	idle := make(chan struct{})
 	go func() {
 		s.busy.Wait()
-		close(idle)
+		close(s.idle)
 	}()
 	select {
-	case <-idle:
+	case <-s.idle:
 		return err
 	case <-time.After(grace + 2*stopTime):
 		return cmp.Or(err, fmt.Errorf("%w, and leaves jobs that it could not report", ErrStopping))
@@ -133,8 +135,7 @@ func (w *Worker) queues() (map[string]int, error) {
 	c := w.config
 	if c.Concurrency < 0 || c.Grace < 0 || c.Visibility != 0 && c.Visibility < leaseMin {
 		return nil, invalid("Concurrency and Grace may not be negative, nor Visibility below %v; give 0 for the default", leaseMin)
-	}
-	if len(w.handlers) == 0 {
+	} else if len(w.handlers) == 0 {
 		return nil, invalid("the worker has no task: call Handle before Run")
 	}
 	queues, usual := map[string]int{}, cmp.Or(c.Concurrency, 100)

@@ -243,3 +243,18 @@ func TestTheHooksCarryATraceIntoACall(t *testing.T) {
 	sent := must(task.Send(context.WithValue(b.ctx, spanKey{}, 1), b.Client, true, nil))
 	b.equal(must(task.Result(b.ctx, b.Client, sent)), []string{parent(2), parent(1)})
 }
+
+func TestAScheduleMovesOnlyWithItsOwnTask(t *testing.T) {
+	b := setUp(t)
+	show := func(queue string) error {
+		return b.Do(b.ctx, "schedule/show", fields{"schedule": b.name, "queue": b.name + queue}, nil)
+	}
+	for _, put := range [][2]string{{"mail", "a"}, {"report", "b"}, {"report", "c"}} {
+		task := Task[int, int]{Name: put[0], Queue: b.name + put[1]}
+		b.ok(task.Schedule(b.ctx, b.Client, b.name, 0, ScheduleOpts{Every: time.Hour}))
+	}
+	b.ok(Task[int, int]{Name: "report", Queue: b.name + "b"}.Unschedule(b.ctx, b.Client, b.name))
+	b.ok(show("a"))
+	b.is(show("b"), Code("NoSuchSchedule"))
+	b.ok(show("c"))
+}
