@@ -158,8 +158,8 @@ pub async fn fail(
         let value = match traceback.len() {
             ..=TRACEBACK_BYTES_MAX => format!("{id} {token}\n{traceback}"),
             bytes => {
-                let (head, tail) = (traceback.floor_char_boundary(half), traceback.ceil_char_boundary(bytes - half));
-                format!("{id} {token}\n{}\n[...]\n{}", &traceback[..head], &traceback[tail..])
+                let part = |range| String::from_utf8_lossy(&traceback.as_bytes()[range]);
+                format!("{id} {token}\n{}\n[...]\n{}", part(0..half), part(bytes - half..bytes))
             }
         };
         let (value, content_type) = (value.into(), "text/plain".into());

@@ -80,7 +80,7 @@ use crate::tls::Door;
 /// Size limit of a request's body; above it the answer is 413. It holds the largest value three times over, because
 /// JSON may write a character of two bytes as `\u00e9`. The value itself has its own limit.
 pub const BODY_BYTES_MAX: usize = 3 * VALUE_BYTES_MAX + 64 * 1024;
-/// Longest wait of a request for a lock or a fill. Shorter than the longest deadline, so that the answer still arrives
+/// Longest wait of a request for a fill, or for a lock on the older routes. Shorter than the longest deadline, so that the answer still arrives
 /// in time.
 pub(super) const WAIT_MS_MAX: u32 = 55_000;
 /// Connections at once, unless the options say otherwise.

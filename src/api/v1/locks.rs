@@ -12,7 +12,6 @@ use trine_protocol::operations::{answer, force_release, unfence_prefix};
 use trine_protocol::queue::{QueueReceipt, Transact};
 use trine_protocol::{Error, Request};
 
-use crate::api::http::WAIT_MS_MAX;
 use crate::api::http::reply::Effect;
 
 use super::common::{IF_DELIVERY, LOCK, NAME, TOKEN, TTL_MS};
@@ -24,6 +23,8 @@ use super::transact::guarded;
 pub(super) const IDENTITY: Form = TEXT.about("Its identity in the access file, if it has one.");
 pub(super) const RESOURCE: Form = NAME.about("Name of the resource, in the group that gave the token.");
 pub(super) const HOLDERS_TOTAL: Form = NUMBER.about("The number of holders.");
+/// The longest wait for a lock. A request that ends loses its place, so one request has to outlast a long line.
+const WAIT_MS_MAX: u32 = 86_400_000;
 pub(super) const WAITERS_TOTAL: Form = NUMBER.about("The number of clients that wait.");
 const CLIENT: Form = NAME.about("Name of the client.");
 const LEASE_MS: Form = range(1, LEASE_MS_MAX).about("Count it from before you sent the request.");
