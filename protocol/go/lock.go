@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// lockWait is close to the longest wait that a node allows. A waiter then goes to the end of the line.
-const lockWait = 50 * time.Second
+// lockWait is the longest wait that a node allows. A request that ends loses its place in line.
+const lockWait = 24 * time.Hour
 
 // LockOpts has the options of a lock. A nil pointer stands for the defaults.
 type LockOpts struct {

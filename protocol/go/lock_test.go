@@ -2,6 +2,7 @@ package trine
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"net/http"
 	"net/http/httptest"
@@ -68,6 +69,24 @@ func TestAWaitForALockEndsWithTheLossOfAnOuterOne(t *testing.T) {
 	go func() { ended <- errorOf(b.Lock(outer.Context(), b.name+"inner", nil)) }()
 	b.ok(b.Do(b.ctx, "lock/force-release", fields{"lock": outer.Name}, nil))
 	b.is(next(b, ended), ErrLost)
+}
+
+func TestAWaiterKeepsItsPlaceWithOneRequestAndOutlastsACut(t *testing.T) {
+	b := setUp(t)
+	waits := make(chan int, 1)
+	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if len(waits) == 0 {
+			var request struct {
+				WaitMs int `json:"wait_ms"`
+			}
+			_ = json.NewDecoder(r.Body).Decode(&request)
+			waits <- request.WaitMs
+			panic(http.ErrAbortHandler)
+		}
+		node.ServeHTTP(w, r)
+	})
+	must(client.Lock(b.ctx, b.name, &LockOpts{Lease: time.Hour}))
+	b.equal(next(b, waits), 86_400_000)
 }
 
 func TestKindsOfLocks(t *testing.T) {

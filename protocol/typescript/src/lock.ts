@@ -2,6 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
+import { setTimeout as sleep } from "node:timers/promises";
 import { known, ms, whole } from "./check.js";
 import { left, type Moment, moment, now } from "./clock.js";
 import { type Context, scope } from "./context.js";
@@ -9,7 +10,9 @@ import { hasCode, LostError, TrineError } from "./errors.js";
 import type { Request } from "./http.js";
 import { Lease } from "./keeper.js";
 
-const WAIT_MS_MAX = 55_000;
+/** The limit of a node. A request that ends loses its place in line. */
+const WAIT_MS_MAX = 86_400_000;
+const PAUSE_MS = 100;
 
 export interface LockOptions {
   /** How long a dead holder keeps the lock; by default 10,000 ms. */
@@ -50,24 +53,27 @@ export async function withLock<T>(context: Context, lock: string, holder: Holder
 
 async function acquire({ nodes }: Context, lock: string, until: number, options: LockOptions): Promise<Grant> {
   const { lease: lease_ms = 10_000, signal, shared, permits, note } = options;
-  for (let doubted = now(); ; ) {
+  const { deadline } = nodes.connection;
+  for (;;) {
     // A name of its own makes each holder exclude the others of its process.
     const client = `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
     const [asked, wait_ms] = [moment(), ms(Math.min(Math.max(until - now(), 0), WAIT_MS_MAX))];
     const request = { lock, client, lease_ms, wait_ms, mode: shared ? ("shared" as const) : undefined, permits, note };
     try {
-      const { token } = await nodes.call("lock/acquire", request, { signal, once: true });
+      // A late try of the same request would wait for the whole time again, so this loop makes the late ones.
+      const { token } = await nodes.call("lock/acquire", request, { signal, once: true, deadline: deadline - wait_ms });
       return { renew: { lock, client, token, lease_ms }, asked };
     } catch (error) {
-      if (error instanceof TrineError && error.outcome === "unknown") {
+      if (!(error instanceof TrineError) || error.code === "Tls") throw error;
+      if (error.outcome === "unknown") {
         // The lock may be ours. Without the grant to look, it stays so until its lease ends.
         const shown = await nodes.call("lock/explain", { lock }, { signal }).catch(() => undefined);
         const token = shown?.holders.find((held) => held.client === client)?.token;
         if (token) return { renew: { lock, client, token, lease_ms }, asked };
-        if (now() > doubted + wait_ms + nodes.connection.deadline) throw error;
-      } else if (hasCode(error, "LockTimeout", "WaitCancelled") && now() < until) doubted = now();
-      else if (hasCode(error, "LockHeld") && options.wait) throw new TrineError("LockTimeout", "refused", error.detail, error.hint);
-      else throw error;
+        if (now() > until + deadline) throw error;
+      } else if (error.code === "LockHeld" && options.wait) throw new TrineError("LockTimeout", "refused", error.detail, error.hint);
+      else if (now() >= until || (error.outcome === "refused" && !hasCode(error, "LockTimeout", "WaitCancelled"))) throw error;
+      await sleep(PAUSE_MS);
     }
   }
 }

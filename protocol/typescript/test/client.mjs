@@ -5,8 +5,9 @@ import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { json } from "node:stream/consumers";
 import { describe, test } from "node:test";
-import { api, ephemeral, fixture, PATIENCE_MS, program, project, run, start, until, url, WAIT } from "./setup.mjs";
+import { api, ephemeral, fixture, PATIENCE_MS, program, project, run, standIn, start, until, url, WAIT } from "./setup.mjs";
 
 const { Trine, LostError } = api;
 
@@ -109,6 +110,23 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
       await trine.request("lock/force-release", { lock: queue });
     });
     await assert.rejects(holding, LostError);
+  });
+
+  test("waits for a lock with one long request, and asks for the rest of its wait after a cut or a silence", async (t) => {
+    const [HOUR_MS, waits] = [3_600_000, []];
+    const failing = await standIn((path, asked) => {
+      if (path !== "/v1/lock/acquire") return undefined;
+      json(asked).then(({ wait_ms }) => waits.push(wait_ms) === 1 && asked.socket.destroy());
+      return "silence";
+    });
+    const silent = await standIn(() => "silence");
+    const { trine, queue } = fixture(t, { urls: [silent, url] });
+    const stop = new AbortController();
+    const cut = new Trine({ urls: failing, deadline: 1 }).withLock(queue, assert.fail, { wait: HOUR_MS, signal: stop.signal });
+    await until(() => waits.length > 1).finally(() => stop.abort(new Error("enough")));
+    await assert.rejects(cut, /enough/);
+    assert(HOUR_MS / 2 < waits[1] && waits[1] < waits[0], `${waits}`);
+    assert.equal(await trine.withLock(queue, () => "granted"), "granted");
   });
 
   test("tells a holder that is cut off from the cluster", async (t) => {

@@ -84,10 +84,11 @@ await install();
 export const api = createRequire(join(project, "index.js"))("trine");
 export const { url } = await ephemeral();
 
-/** The address of a proxy for the node. `fault` may return a failure to answer with, or "hang up". */
+/** The address of a proxy for the node. `fault` may return a failure to answer with, "hang up" or "silence". */
 export async function standIn(fault) {
   const server = createServer((asked, answer) => {
     const failure = fault(asked.url, asked);
+    if (failure === "silence") return undefined;
     if (failure === "hang up") return answer.destroy();
     if (failure) return answer.writeHead(503).end(JSON.stringify(failure));
     const passed = request(url + asked.url, { method: asked.method, agent: false }, (got) => got.pipe(answer.writeHead(got.statusCode)));
