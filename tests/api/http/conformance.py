@@ -29,7 +29,7 @@ import schemathesis
 
 @schemathesis.hook
 def before_call(context, case, kwargs):
-    longest = 30_000 if case.path in ("/v1/queue/receive", "/v1/queue/result") else 55_000
+    longest = {"/v1/queue/receive": 30_000, "/v1/queue/result": 30_000, "/v1/lock/acquire": 86_400_000}.get(case.path, 55_000)
     if isinstance(case.body, dict):
         wait = case.body.get("wait_ms", 10_000 if case.path in ("/v1/cache/fill", "/v1/queue/result") else 0)
         if type(wait) in (int, float) and 100 < wait <= longest and wait == int(wait):
