@@ -20,7 +20,10 @@ const EVENTS_MAX: usize = 512;
 
 /// The starts of the names of the commands that applications send to queues, locks and the cache.
 const SERVICES: [&[&str]; 3] = [
-    &["Enqueue", "Submit", "Dequeue", "Receive", "Ack", "Nack", "Extend", "HandOff", "Transact", "Snooze", "GiveBack"],
+    &[
+        "Enqueue", "Submit", "Dequeue", "Receive", "Ack", "Nack", "Extend", "HandOff", "Transact", "Snooze",
+        "GiveBack", "TakeStep", "Signal",
+    ],
     &["Acquire", "Renew", "Release", "Fence"],
     &["Get", "Put", "SetTtl", "Delete", "Add", "Multi", "WriteKeys"],
 ];

@@ -269,7 +269,7 @@ async fn again_bursts_long_back_offs_and_windows_need_the_fourth_feature_level()
         EnqueueBatch::new("q", [again.into()]).into(),
         Amend::new("q", vec![Setting::Burst(2)]).into(),
         Amend::new("q", vec![Setting::BackOff(back_off)]).into(),
-        Declare { queue: queue(), policy: Policy { back_off, ..Policy::default() }.into() }.into(),
+        Declare { queue: queue(), policy: Policy { back_off, ..Policy::default() } }.into(),
         Nack { queue: queue(), delay_ms: Some(ms), ..Nack::default() }.into(),
         slow.enqueue.clone().into(),
         Transact::enqueue(slow.enqueue.clone(), Vec::new()).into(),

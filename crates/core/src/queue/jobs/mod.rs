@@ -416,11 +416,8 @@ impl State {
             let slot = self.messages.get(*id).ok_or_else(bad)?.slot;
             if !job.unique.is_empty() && !self.queues[slot].dead.contains(id) {
                 let key = (slot, job.unique.clone());
-                if uniques.contains_key(&key) {
-                    followers.insert(key, *id)
-                } else {
-                    uniques.insert(key, *id)
-                };
+                let keys = if uniques.contains_key(&key) { &mut *followers } else { &mut *uniques };
+                keys.insert(key, *id);
             } else if job.can_be_outdated() {
                 dead_uniques.insert((slot, job.unique.clone(), *id));
             }
