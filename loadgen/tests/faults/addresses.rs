@@ -41,6 +41,9 @@ fn nothing_is_lost_or_stale_while_all_nodes_move_to_other_addresses() {
     generator.works_on();
     generator.end_load();
     println!("{}", generator.finish()["notes"]);
-    let status = sandbox.run(["status", "--endpoints", &sandbox.endpoints(&[4])]);
-    assert!(status.code == 0 && status.printed.contains(&sandbox.endpoints(&[6])), "{}", status.printed);
+    // The leaders spread again 30 s after the start, which can be now.
+    let status = wait::until_blocking("a healthy cluster", PATIENCE, || {
+        Some(sandbox.run(["status", "--endpoints", &sandbox.endpoints(&[4])])).filter(|status| status.code == 0)
+    });
+    assert!(status.printed.contains(&sandbox.endpoints(&[6])), "{}", status.printed);
 }
