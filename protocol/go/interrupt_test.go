@@ -7,7 +7,6 @@ import (
 	"runtime/pprof"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -83,13 +82,7 @@ func TestALongLeaseHidesNoCancelAndNoForcedRelease(t *testing.T) {
 
 func TestARunThatGivesUpLeavesNoGoroutineOfItsOwn(t *testing.T) {
 	b := setUp(t)
-	var isCutOff atomic.Bool
-	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if isCutOff.Load() {
-			panic(http.ErrAbortHandler)
-		}
-		node.ServeHTTP(w, r)
-	})
+	client, isCutOff := b.severable()
 	task, began := Task[int, int]{Name: "task", Queue: b.name}, make(chan struct{}, 1)
 	worker := NewWorker(client, WorkerConfig{Grace: time.Millisecond, Visibility: time.Hour})
 	task.Handle(worker, func(context.Context, *Job[int]) (int, error) { return idler(began)(t.Context()) })

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
-	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -33,13 +32,7 @@ func TestAPauseEndsTheContextAtItsFirstCheck(t *testing.T) {
 
 func TestALeaderThatIsCutOffEndsBeforeTheNextOneAndStandsAgain(t *testing.T) {
 	b := setUp(t)
-	var isCutOff atomic.Bool
-	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if isCutOff.Load() {
-			panic(http.ErrAbortHandler)
-		}
-		node.ServeHTTP(w, r)
-	})
+	client, isCutOff := b.severable()
 	terms, ended := make(chan context.Context, 100), make(chan error, 1)
 	ctx, resign := context.WithCancel(b.ctx)
 	defer resign()

@@ -17,6 +17,7 @@ import (
 	"os"
 	"os/exec"
 	"reflect"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -161,4 +162,15 @@ func serve[A, R any](b *bench, task Task[A, R], config WorkerConfig, fn func(con
 	task.Handle(worker, fn)
 	b.start(worker)
 	return task
+}
+
+// severable returns a client whose requests are cut off while the flag is set.
+func (b *bench) severable() (*Client, *atomic.Bool) {
+	var isCutOff atomic.Bool
+	return b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if isCutOff.Load() {
+			panic(http.ErrAbortHandler)
+		}
+		node.ServeHTTP(w, r)
+	}), &isCutOff
 }
