@@ -7,12 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strconv"
 	"sync"
 	"time"
 )
 
-// lockWait is the longest wait that a node allows. A request that ends loses its place in line.
-const lockWait = 24 * time.Hour
+// lockWait is the wait of one request. A proxy would cut a longer one, and behind a proxy only its end shows that a
+// node is frozen.
+const lockWait = 25 * time.Second
 
 // LockOpts has the options of a lock. A nil pointer stands for the defaults.
 type LockOpts struct {
@@ -46,11 +48,13 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 	if o.Lease = cmp.Or(o.Lease, 10*time.Second); o.Lease < leaseMin {
 		return nil, invalid("Lease is %v; give at least %v, or 0 for the default", o.Lease, leaseMin)
 	}
-	for {
+	for place := uint64(0); ; {
 		lock := &Lock{Name: name, holder: processName() + "-" + rand.Text()}
 		asked := now()
-		err := c.acquire(ctx, lock, o)
-		if err == nil {
+		err := c.acquire(ctx, lock, o, place)
+		if timeout := new(Error); errors.As(err, &timeout) && timeout.Code == "LockTimeout" {
+			place, _ = strconv.ParseUint(timeout.Hint, 10, 64)
+		} else if err == nil {
 			renewal := lock.grant().with(fields{"lease_ms": ms(o.Lease)})
 			lock.lease = c.hold(context.WithoutCancel(ctx), asked, o.Lease, "lock/renew", renewal)
 			if err = lock.lease.check(); err == nil {
@@ -65,7 +69,7 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 }
 
 // acquire asks for the lock once, and sets its token.
-func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
+func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts, place uint64) error {
 	request := fields{"lock": lock.Name, "client": lock.holder, "lease_ms": ms(o.Lease)}.with(fields{"note": o.Note})
 	if o.Shared {
 		request["mode"] = "shared"
@@ -76,7 +80,7 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
 	acquire := call{route: "lock/acquire", request: request}
 	mayBeGranted := acquire.noteUnknown()
 	if !o.NoWait {
-		request["wait_ms"], acquire.wait, acquire.patient = ms(lockWait), lockWait, true
+		request["wait_ms"], request["place"], acquire.wait, acquire.patient = ms(lockWait), place, lockWait, true
 	}
 	err := c.do(ctx, acquire, &struct{ Token *uint64 }{&lock.Token})
 	if err != nil && ctx.Err() != nil {

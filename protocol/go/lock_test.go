@@ -64,22 +64,23 @@ func TestAWaitForALockEndsWithTheLossOfAnOuterOne(t *testing.T) {
 	b.is(next(b, ended), ErrLost)
 }
 
-func TestAWaiterKeepsItsPlaceWithOneRequestAndOutlastsACut(t *testing.T) {
+func TestAWaiterAsksForItsPlaceAgainAndOutlastsACut(t *testing.T) {
 	b := setUp(t)
-	waits := make(chan int, 1)
+	places := make(chan int, 2)
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if len(waits) == 0 {
-			var request struct {
-				WaitMs int `json:"wait_ms"`
-			}
-			_ = json.NewDecoder(r.Body).Decode(&request)
-			waits <- request.WaitMs
+		if len(places) == cap(places) {
+			node.ServeHTTP(w, r)
+			return
+		}
+		var request struct{ Place int }
+		_ = json.NewDecoder(r.Body).Decode(&request)
+		if places <- request.Place; len(places) == cap(places) {
 			panic(http.ErrAbortHandler)
 		}
-		node.ServeHTTP(w, r)
+		http.Error(w, `{"code": "LockTimeout", "outcome": "refused", "hint": "7"}`, http.StatusConflict)
 	})
 	must(client.Lock(b.ctx, b.name, &LockOpts{Lease: time.Hour}))
-	b.equal(next(b, waits), 86_400_000)
+	b.equal([]int{next(b, places), next(b, places)}, []int{0, 7})
 }
 
 func TestKindsOfLocks(t *testing.T) {

@@ -362,6 +362,7 @@ commands! {
         0x030e UnfencePrefix: lock -> PrefixUnfenced, InSession, level 3;
         0x0310 HoldAtLeast: lock -> HeldAtLeast, InSession, level 4;
         0x0311 ForceReleaseSeen: lock -> SeenReleased, InSession, level 4;
+        0x0312 KeepPlace: lock -> PlaceKept, Freely, level 4;
     }
     // In the log, with a hand-written entry or answer:
     // it waits, has a body, gives its client something, or spans services.

@@ -192,6 +192,33 @@ pub struct HoldAtLeast {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldAtLeast {}
 
+/// Tells the place of a waiter, and moves the waiter up to a place that its client has had. So a client that can only
+/// make short requests keeps its place from one [`Acquire`] to the next. Needs feature level 4.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct KeepPlace {
+    /// Name of the lock.
+    pub lock: String,
+    /// The client that waits.
+    pub client: String,
+    /// The place from an earlier answer; 0 for none.
+    pub place: u64,
+}
+
+impl KeepPlace {
+    /// The command for the waiter of this acquire.
+    pub fn new(acquire: &Acquire, place: u64) -> Self {
+        Self { lock: acquire.lock.clone(), client: acquire.client.clone(), place }
+    }
+}
+
+/// Answer to [`KeepPlace`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlaceKept {
+    /// The waiter's place; 0 if the client does not wait. A smaller one comes first. No waiter moves into a deadlock.
+    pub place: u64,
+}
+
 /// Returns the holder of a lock. Linearizable without a log entry: it reflects everything acknowledged before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspect {
@@ -360,6 +387,12 @@ specs! {
             in_range("at_least_ms", *at_least_ms, 0, LEASE_MS_MAX),
         ],
         needs: [On(LockHold, lock), (LockHold, also)],
+        place: Names,
+        effect: Effect::NONE,
+    }
+    KeepPlace { lock, client, place } {
+        check: [name("lock", lock), name("client", client)],
+        needs: [On(LockHold, lock)],
         place: Names,
         effect: Effect::NONE,
     }

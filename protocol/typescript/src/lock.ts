@@ -10,8 +10,8 @@ import { hasCode, LostError, TrineError } from "./errors.js";
 import type { Request } from "./http.js";
 import { Lease } from "./keeper.js";
 
-/** The limit of a node. A request that ends loses its place in line. */
-const WAIT_MS_MAX = 86_400_000;
+/** The wait of one request. A proxy would cut a longer one, and behind a proxy only its end shows that a node is frozen. */
+const WAIT_MS_MAX = 25_000;
 const PAUSE_MS = 100;
 
 export interface LockOptions {
@@ -54,11 +54,12 @@ export async function withLock<T>(context: Context, lock: string, holder: Holder
 async function acquire({ nodes }: Context, lock: string, until: number, options: LockOptions): Promise<Grant> {
   const { lease: lease_ms = 10_000, signal, shared, permits, note } = options;
   const { deadline } = nodes.connection;
+  let place = 0;
   for (;;) {
     // A name of its own makes each holder exclude the others of its process.
     const client = `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
     const [asked, wait_ms] = [moment(), ms(Math.min(Math.max(until - now(), 0), WAIT_MS_MAX))];
-    const request = { lock, client, lease_ms, wait_ms, mode: shared ? ("shared" as const) : undefined, permits, note };
+    const request = { lock, client, lease_ms, wait_ms, place, mode: shared ? ("shared" as const) : undefined, permits, note };
     try {
       // A late try of the same request would wait for the whole time again, so this loop makes the late ones.
       const { token } = await nodes.call("lock/acquire", request, { signal, once: true, deadline: deadline - wait_ms });
@@ -73,7 +74,8 @@ async function acquire({ nodes }: Context, lock: string, until: number, options:
         if (now() > until + deadline) throw error;
       } else if (error.code === "LockHeld" && options.wait) throw new TrineError("LockTimeout", "refused", error.detail, error.hint);
       else if (now() >= until || (error.outcome === "refused" && !hasCode(error, "LockTimeout", "WaitCancelled"))) throw error;
-      await sleep(PAUSE_MS);
+      if (error.code === "LockTimeout") place = Number(error.hint) || place;
+      else await sleep(PAUSE_MS);
     }
   }
 }

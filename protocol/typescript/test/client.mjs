@@ -112,20 +112,20 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(holding, LostError);
   });
 
-  test("waits for a lock with one long request, and asks for the rest of its wait after a cut or a silence", async (t) => {
-    const [HOUR_MS, waits] = [3_600_000, []];
+  test("asks for its place in line again after the end of a request, a cut or a silence", async (t) => {
+    const [HOUR_MS, places] = [3_600_000, []];
     const failing = await standIn((path, asked) => {
       if (path !== "/v1/lock/acquire") return undefined;
-      json(asked).then(({ wait_ms }) => waits.push(wait_ms) === 1 && asked.socket.destroy());
-      return "silence";
+      json(asked).then(({ place }) => places.push(place) === 2 && asked.socket.destroy());
+      return places.length ? "silence" : { code: "LockTimeout", outcome: "refused", detail: "late", hint: "7" };
     });
     const silent = await standIn(() => "silence");
     const { trine, queue } = fixture(t, { urls: [silent, url] });
     const stop = new AbortController();
     const cut = new Trine({ urls: failing, deadline: 1 }).withLock(queue, assert.fail, { wait: HOUR_MS, signal: stop.signal });
-    await until(() => waits.length > 1).finally(() => stop.abort(new Error("enough")));
+    await until(() => places.length > 2).finally(() => stop.abort(new Error("enough")));
     await assert.rejects(cut, /enough/);
-    assert(HOUR_MS / 2 < waits[1] && waits[1] < waits[0], `${waits}`);
+    assert.deepEqual(places, [0, 7, 7]);
     assert.equal(await trine.withLock(queue, () => "granted"), "granted");
   });
 

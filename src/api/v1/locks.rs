@@ -1,16 +1,19 @@
 //! Locks, semaphores and fences.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use trine_core::node::claim::Claim;
 use trine_protocol::limits::{
     LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX,
 };
 use trine_protocol::lock::{
-    Acquire, Ending, ExplainLock, Fence, FenceFor, Granted, HoldAtLeast, HolderView, LockExplained, Mode, Previous,
-    Release, Released, Renew, SeenReleased, Unfence, Unfenced, WaiterView,
+    Acquire, Ending, ExplainLock, Fence, FenceFor, Granted, HoldAtLeast, HolderView, KeepPlace, LockExplained, Mode,
+    PlaceKept, Previous, Release, Released, Renew, SeenReleased, Unfence, Unfenced, WaiterView,
 };
 use trine_protocol::operations::{answer, force_release, unfence_prefix};
 use trine_protocol::queue::{QueueReceipt, Transact};
-use trine_protocol::{Error, Request};
+use trine_protocol::{Command, Error, ErrorCode, Request};
 
 use crate::api::http::reply::Effect;
 
@@ -23,7 +26,7 @@ use super::transact::guarded;
 pub(super) const IDENTITY: Form = TEXT.about("Its identity in the access file, if it has one.");
 pub(super) const RESOURCE: Form = NAME.about("Name of the resource, in the group that gave the token.");
 pub(super) const HOLDERS_TOTAL: Form = NUMBER.about("The number of holders.");
-/// The longest wait for a lock. A request that ends loses its place, so one request has to outlast a long line.
+/// The longest wait for a lock.
 const WAIT_MS_MAX: u32 = 86_400_000;
 pub(super) const WAITERS_TOTAL: Form = NUMBER.about("The number of clients that wait.");
 const CLIENT: Form = NAME.about("Name of the client.");
@@ -108,7 +111,7 @@ routes! {
     /// Acquires a lock, several locks at once, or permits of a semaphore.
     changes "/v1/lock/acquire" {
         example: r#"{"lock": "report", "client": "c1", "lease_ms": 10000}"#,
-        request: AcquireRequest(request: Acquire, mode: String, permits: Option<(u32, u32)>) {
+        request: AcquireRequest(request: Acquire, mode: String, permits: Option<(u32, u32)>, place: Option<u64>) {
             lock: LOCK;
             client: CLIENT;
             lease_ms: LEASE_MS;
@@ -116,6 +119,7 @@ routes! {
             *mode?: MODE;
             *permits?: PERMITS, SEMAPHORE;
             wait_ms?: range(0, WAIT_MS_MAX), "How long to wait in line; by default 0.";
+            *place?: NUMBER, "Keeps a place in line over several requests: first 0, then the `hint` of `LockTimeout`.";
             delay_ms?: range(0, LOCK_DELAY_MS_MAX), "If the lease expires, nobody gets it so long.";
             note?: NOTE;
         } where Rule::NotBoth("mode", "permits"),
@@ -126,7 +130,7 @@ routes! {
                 (None, "shared") => Mode::Shared,
                 (None, _) => Mode::Exclusive,
             };
-            acquire(caller, Acquire { mode, ..request }).await?
+            acquire(caller, Acquire { mode, ..request }, place).await?
         },
     }
 
@@ -219,13 +223,42 @@ routes! {
     }
 }
 
-async fn acquire(caller: Caller<'_>, acquire: Acquire) -> Result<Granted, Error> {
+async fn acquire(caller: Caller<'_>, acquire: Acquire, place: Option<u64>) -> Result<Granted, Error> {
     let wait_ms = acquire.wait_ms;
+    let keep = place.filter(|_| wait_ms > 0).map(|place| KeepPlace::new(&acquire, place));
     let request = Request::from(acquire);
     let claim = Claim::of(&request, None);
-    let response = caller.node.call_waiting(request, wait_ms).await?;
+    let mut waiting = pin!(caller.node.call_waiting(request, wait_ms));
+    let mut kept = place.unwrap_or(0);
+    let response = match keep {
+        None => waiting.await,
+        Some(keep) => tokio::select! {
+            biased;
+            response = &mut waiting => response,
+            () = keep_place(caller, keep, wait_ms, &mut kept) => waiting.await,
+        },
+    };
+    let response = response.map_err(|error| match error.code {
+        ErrorCode::LockTimeout if place.is_some() => error.with_hint(kept.to_string()),
+        _ => error,
+    })?;
     caller.note(Effect::Undoable(claim.and_then(|claim| claim.won(&response)).map(Box::new)));
     answer::<Acquire>(response)
+}
+
+/// Asks until the waiter is in line, which a failover can delay. A first request that is granted soon costs nothing.
+async fn keep_place(caller: Caller<'_>, keep: KeepPlace, wait_ms: u32, kept: &mut u64) {
+    let pause = Duration::from_millis((wait_ms / 4).clamp(1, 1_000).into());
+    if keep.place == 0 {
+        tokio::time::sleep(pause).await;
+    }
+    while caller.node.level() >= Command::KeepPlace.level() {
+        if let Ok(PlaceKept { place: place @ 1.. }) = caller.ask(keep.clone()).await {
+            *kept = place;
+            return;
+        }
+        tokio::time::sleep(pause).await;
+    }
 }
 
 /// Returns the highest token before.

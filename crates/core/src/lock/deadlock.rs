@@ -95,6 +95,12 @@ impl State {
         if !holds_any && self.tickets_of(&client).nth(1).is_none() {
             return None;
         }
+        self.find_cycle(ticket)
+    }
+
+    /// The same for a waiter that others may be behind.
+    pub(super) fn find_cycle(&self, ticket: u64) -> Option<Cycle> {
+        let client = self.waiters.get(ticket).client();
         let everybody = |_: &Client| true;
         let (reached, permits) = self.walk(&client, &everybody);
         if !reached.contains_key(&client) {

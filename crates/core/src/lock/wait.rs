@@ -9,14 +9,14 @@
 //!
 //! A waiter is identified by the session and sequence number of its acquire. Sending the same
 //! command again keeps it alive, so a waiter whose client and node are gone never gets the lock.
-//! Its ticket is the index of its log entry, which keeps the wait queues in log order.
+//! Its ticket is the index of its log entry, which keeps the wait queues in log order. `KeepPlace` gives it an earlier one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::WAIT_MS_FOREVER;
-use trine_protocol::lock::{Acquire, Cancel, Cancelled, Ending};
+use trine_protocol::lock::{Acquire, Cancel, Cancelled, Ending, KeepPlace, PlaceKept};
 use trine_protocol::{Error, ErrorCode};
 
 use super::Handle;
@@ -117,6 +117,32 @@ impl Handle<Cancel> for State {
         let what = format!("the wait for lock '{}' was cancelled", self.waiters.get(ticket).acquire.lock);
         self.cancel_wait(at, ticket, what);
         Ok(Cancelled { was_waiting: true, token: 0 })
+    }
+}
+
+impl Handle<KeepPlace> for State {
+    fn handle(&mut self, at: At, _: Caller, keep: &KeepPlace) -> Result<PlaceKept, Error> {
+        keep.check()?;
+        let is_meant = |ticket: &u64| {
+            let waiter = self.waiters.get(*ticket);
+            waiter.acquire.lock == keep.lock && waiter.identity == self.ledger.identity() && !self.has_lapsed(waiter)
+        };
+        let Some(ticket) = self.waiters.tickets_of_client(&keep.client).find(is_meant) else {
+            return Ok(PlaceKept { place: 0 });
+        };
+        // The client's earlier waiter may still have the place, if its node has failed.
+        let free = (keep.place..ticket).find(|place| !self.waiters.table.contains_key(place));
+        let Some(mut place) = free.filter(|_| keep.place != 0) else { return Ok(PlaceKept { place: ticket }) };
+        let mut changed = BTreeSet::new();
+        let waiter = self.remove_waiter(ticket, &mut changed);
+        self.add_waiter(place, waiter);
+        if self.find_cycle(place).is_some() {
+            let waiter = self.remove_waiter(place, &mut changed);
+            place = ticket;
+            self.add_waiter(place, waiter);
+        }
+        self.serve_waiters(at, changed);
+        Ok(PlaceKept { place })
     }
 }
 

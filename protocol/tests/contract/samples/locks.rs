@@ -6,9 +6,9 @@ use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{
     Acquire, Cancel, Cancelled, ClientExplained, ClientHold, ClientWait, Ending, ExplainClient, ExplainLock, Fence,
     FenceFor, FencePage, FenceView, Fenced, FencedFor, ForceRelease, ForceReleaseSeen, ForceReleased, Granted,
-    HeldAtLeast, HoldAtLeast, HolderView, Inspect, ListFences, ListLocks, LockExplained, LockPage, LockView, Mode,
-    Observe, Observed, PrefixUnfenced, Previous, Release, Released, Renew, SeenReleased, Unfence, UnfencePrefix,
-    Unfenced, WaiterView,
+    HeldAtLeast, HoldAtLeast, HolderView, Inspect, KeepPlace, ListFences, ListLocks, LockExplained, LockPage, LockView,
+    Mode, Observe, Observed, PlaceKept, PrefixUnfenced, Previous, Release, Released, Renew, SeenReleased, Unfence,
+    UnfencePrefix, Unfenced, WaiterView,
 };
 use trine_protocol::{Request, Response};
 
@@ -81,6 +81,7 @@ pub(super) fn requests(header: RequestHeader, read: RequestHeader) -> Vec<(&'sta
             HoldAtLeast { lock: "nightly".into(), client: "a".into(), token: 99, at_least_ms: 60_000, also: vec![] }
                 .into(),
         ),
+        ("keep place", read, KeepPlace::new(&Acquire::new("nightly", "a", 1), 99).into()),
         ("fence for", read, FenceFor { resource: "billing/disk".into(), token: 99, ttl_ms: 60_000 }.into()),
         ("unfence", header, Unfence { resource: "billing/disk".into(), token: 99 }.into()),
         ("unfence prefix", header, UnfencePrefix { group: 2, prefix: "billing/".into() }.into()),
@@ -161,6 +162,7 @@ answers! {
         ),
         ("answer to list locks", Response::ListLocks(LockPage { locks: vec![view, free], more: true })),
         ("answer to observe", Response::Observe(Observed { client: "c1".into(), token: 99, note: note() })),
+        ("answer to keep place", Response::KeepPlace(PlaceKept { place: 99 })),
         ("answer to hold at least", Response::HoldAtLeast(HeldAtLeast {})),
         ("answer to fence for", Response::FenceFor(FencedFor { before: 90 })),
         ("answer to unfence", Response::Unfence(Unfenced { token: 99 })),

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 
 use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{
-    Acquire, Cancel, Fence, FenceFor, ForceRelease, ForceReleaseSeen, HoldAtLeast, ListFences, Mode, Release, Renew,
-    Unfence, UnfencePrefix,
+    Acquire, Cancel, Fence, FenceFor, ForceRelease, ForceReleaseSeen, HoldAtLeast, KeepPlace, ListFences, Mode,
+    Release, Renew, Unfence, UnfencePrefix,
 };
 
 use super::disk::Disk;
@@ -72,6 +72,8 @@ enum Step {
     Cancel { lock: String, client: String, command: String },
     /// `back LOCK CLIENT TOKEN`: releases what a cancelled acquire had been granted.
     Back { lock: String, client: String, token: String },
+    /// `keep LOCK CLIENT PLACE`
+    Keep { lock: String, client: String, place: u64 },
     /// `force LOCK`
     Force(String),
     /// `seen LOCK TOKEN`: forces the grants up to the token.
@@ -403,6 +405,9 @@ impl goldenscript::Runner for Runner {
                     None,
                     &Command::HoldAtLeast(HoldAtLeast { lock, client, token, at_least_ms: *ms, also: vec![] }),
                 )
+            }
+            Step::Keep { lock, client, place } => {
+                self.command(None, &Command::KeepPlace(KeepPlace::new(&Acquire::new(lock, client, 1), *place)))
             }
             Step::Force(lock) => self.command(None, &Command::ForceRelease(ForceRelease { lock: expand(lock) })),
             Step::Seen { lock, token } => {
