@@ -13,6 +13,7 @@ NAMES = {
     "app": ["connect", "Trine"],
     "tasks": ["Task", "Sender"],
     "commit": ["CommitSender", "Pending"],
+    "transactions": ["NotSent", "Unsent"],
     "jobs/queue": ["Queue"],
     "jobs/table": ["Settings"],
     "jobs/partitions": ["Sent"],

@@ -50,6 +50,7 @@ from .locks import Election, Held, Leader, Lock
 from .near import Near, NearStats
 from .schedules import Schedules
 from .tasks import Task
+from .transactions import NotSent, Unsent
 from .writes import Add, Delete, Set
 
 __all__ = [
@@ -77,6 +78,7 @@ __all__ = [
     "NoResult",
     "NoSuchJob",
     "NotDone",
+    "NotSent",
     "Options",
     "Pending",
     "Prepared",
@@ -97,6 +99,7 @@ __all__ = [
     "TrineError",
     "Unknown",
     "UnknownJob",
+    "Unsent",
     "connect",
     "errors",
     "wire",

@@ -8,7 +8,6 @@ Either way the message is complete at the call, with its arguments and its trace
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
@@ -24,12 +23,11 @@ from .jobs.sending import send
 from .outbox import TABLE
 from .outbox.drivers import driver_of
 from .outbox.rows import values_of
-from .transactions import hook_of
+from .transactions import Unsent, hook_of
 
 P = ParamSpec("P")
 Call = tuple[tuple[Any, ...], Mapping[str, Any]]
 
-LOG = logging.getLogger("trine.commit")
 # Without the first cast, a driver that has a codec for JSON would encode the text once more.
 INSERT = f"INSERT INTO {TABLE} (queue, body, options) VALUES ($1, $2, CAST(CAST($3 AS text) AS jsonb))"
 INSERT_MANY = f"""INSERT INTO {TABLE} (queue, body, options)
@@ -72,19 +70,19 @@ class Binding:
         return self.put(map(arguments_of, calls))
 
     def put(self, calls: Iterable[Call]) -> list[Pending]:
-        messages = self._messages(calls)
+        messages = self._messages(calls := list(calls))
         if messages and self._driver:
             self._driver.blocking(*_insert(messages))
         elif messages and self._hook:
-            self._hook.add(partial(self._send, messages))
+            self._hook.add(partial(self._send, calls, messages))
         return list(map(_pending, messages))
 
     async def aput(self, calls: Iterable[Call]) -> list[Pending]:
-        messages = self._messages(calls)
+        messages = self._messages(calls := list(calls))
         if messages and self._driver:
             await self._driver.arun(*_insert(messages))
         elif messages and self._hook:
-            await self._hook.aadd(partial(self._send, messages))
+            await self._hook.aadd(partial(self._send, calls, messages))
         return list(map(_pending, messages))
 
     def _messages(self, calls: Iterable[Call]) -> list[Outgoing]:
@@ -93,13 +91,14 @@ class Binding:
         with tracing.sending(self._partitions.queue) if self._driver else nullcontext(tracing.headers()) as of_trace:
             return [_complete(self._message(*call), of_trace) for call in calls]
 
-    async def _send(self, messages: Sequence[Outgoing]) -> None:
-        """Raises nothing: the caller would take that for a failed commit, and the framework would skip its other hooks."""
+    async def _send(self, calls: Sequence[Call], messages: Sequence[Outgoing]) -> list[Unsent]:
+        """Raises nothing, or the framework would skip its other hooks."""
         try:
             with unguarded():
                 await (send(self._partitions, *messages[0]) if len(messages) == 1 else send_many(self._partitions, messages))
-        except Exception:
-            LOG.exception("the transaction is committed, but sending %d x %s to '%s' has failed", len(messages), self._task, self._partitions.queue)
+        except Exception as error:  # noqa: BLE001 - `NotSent` tells it
+            return [Unsent(self._task, *call, error) for call in calls]
+        return []
 
 
 def _complete(message: Outgoing, of_trace: Mapping[str, str]) -> Outgoing:

@@ -8,16 +8,49 @@ from __future__ import annotations
 
 import functools
 import importlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from .outbox.drivers import in_django_thread, is_a, is_django
 from .portal import PORTAL
 
-Work = Callable[[], Awaitable[None]]
 # libpq's PQTRANS_INERROR.
 ABORTED = 3
+
+
+class Unsent(NamedTuple):
+    """A job of `NotSent`.
+
+    task: The name of its task.
+    args: The arguments of its `send`.
+    kwargs: Those with names.
+    error: What the send has raised. After `Unknown`, or a part of `send_many`, the job may exist.
+    """
+
+    task: str
+    args: tuple[Any, ...]
+    kwargs: Mapping[str, Any]
+    error: Exception
+
+
+class NotSent(Exception):
+    """The transaction is committed, but sends `on_commit` have failed. All others are made. `jobs` lists each as `Unsent`."""
+
+    def __init__(self, jobs: list[Unsent]) -> None:
+        super().__init__(jobs)
+        self.jobs = jobs
+
+    def __str__(self) -> str:
+        return f"the transaction is committed, but {len(self.jobs)} of its jobs are not sent, first {self.jobs[0].task}: {self.jobs[0].error}"
+
+
+Work = Callable[[], Awaitable[list[Unsent]]]
+
+
+def _report(unsent: list[Unsent]) -> None:
+    if unsent:
+        raise NotSent(unsent) from unsent[0].error
 
 
 class Hook(NamedTuple):
@@ -33,7 +66,9 @@ def hook_of(owner: Any) -> Hook:
         def add(work: Work) -> None:
             if owner.vendor == "postgresql" and getattr(owner.commit, "func", None) is not _commit_unless_aborted:
                 owner.commit = functools.partial(_commit_unless_aborted, owner.commit, owner)
-            owner.on_commit(lambda: PORTAL.wait(work()))
+            if not isinstance(hooks := owner.run_and_clear_commit_hooks, _Hooks):
+                hooks = owner.run_and_clear_commit_hooks = _Hooks(hooks)
+            owner.on_commit(lambda: hooks.note(PORTAL.wait(work())))
 
         return Hook(add, in_django_thread(add))
     if is_a(owner, "sqlalchemy.orm", "scoped_session") or is_a(owner, "sqlalchemy.ext.asyncio", "async_scoped_session"):
@@ -49,6 +84,30 @@ def hook_of(owner: Any) -> Hook:
     )
 
 
+class _Hooks:
+    """Runs the hooks of a Django connection, and reports failed sends afterwards: an exception in a hook skips the others."""
+
+    def __init__(self, run: Callable[[], None]) -> None:
+        self._run = run
+        self._unsent: list[Unsent] | None = None
+
+    def __call__(self) -> None:
+        unsent: list[Unsent] = []
+        outer, self._unsent = self._unsent, unsent
+        try:
+            self._run()
+        finally:
+            self._unsent = outer
+            # A hook may commit a transaction of its own.
+            self.note(unsent)
+
+    def note(self, unsent: list[Unsent]) -> None:
+        if self._unsent is None:
+            _report(unsent)
+        else:
+            self._unsent += unsent
+
+
 def _commit_unless_aborted(commit: Callable[[], None], owner: Any) -> None:
     """Django has no hook before a commit. Its rollback drops the hooks."""
     if owner.connection is not None and owner.connection.info.transaction_status == ABORTED:
@@ -57,7 +116,7 @@ def _commit_unless_aborted(commit: Callable[[], None], owner: Any) -> None:
         commit()
 
 
-def _of_session(session: Any, wait: Callable[[Awaitable[None]], object]) -> Hook:
+def _of_session(session: Any, wait: Callable[[Awaitable[list[Unsent]]], list[Unsent]]) -> Hook:
     def add(work: Work) -> None:
         if "trine" not in session.info:
             session.info["trine"] = _Waiting(session)
@@ -78,7 +137,7 @@ class _Waiting:
     """The work of one session, by the transaction or savepoint that it depends on."""
 
     def __init__(self, session: Any) -> None:
-        self.work: dict[object, list[Callable[[], object]]] = {}
+        self.work: dict[object, list[Callable[[], list[Unsent]]]] = {}
         self._committed: Any = None
         listen = functools.partial(importlib.import_module("sqlalchemy.event").listen, session)
         listen("before_commit", self._probe)
@@ -103,5 +162,4 @@ class _Waiting:
         if transaction.nested:
             self.work.setdefault(_innermost(session), []).extend(work)
         else:
-            for call in work:
-                call()
+            _report([unsent for call in work for unsent in call()])

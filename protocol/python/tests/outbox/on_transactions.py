@@ -221,13 +221,16 @@ class OnCommit(WithDrivers):
         jobs = await self.t.queue("q").get_many(3)
         self.assertEqual([(json.loads(job.body)["args"], job.headers) for job in jobs], 2 * [([[1]], {"own": "1", "traceparent": TRACE})])
 
-    async def test_a_failed_send_is_logged_and_stops_no_other(self) -> None:
+    async def test_a_failed_send_is_raised_after_all_others(self) -> None:
         def commit() -> None:
             with transaction.atomic():
                 self.plain.options(on_commit=django.db.connection, priority=99).send("refused")
                 self.plain.options(on_commit=django.db.connection).send("sent")
 
-        with self.assertLogs("trine.commit", "ERROR") as logged:
+        with self.assertRaisesRegex(trine.NotSent, "is committed, but 1 of its jobs are not sent, first note") as raised:
             await sync_to_async(commit)()
-        self.assertRegex(logged.output[0], "(?s)is committed, but sending 1 x note to 'q' has failed.*InvalidArgument")
-        self.assertEqual(await self.finish(), ["sent"])
+        self.assertEqual([(job.args, type(job.error)) for job in raised.exception.jobs], [(("refused",), trine.errors.InvalidArgument)])
+        with self.assertRaises(trine.NotSent), Session(self.engine) as session, session.begin():
+            self.plain.options(on_commit=session, priority=99).send("refused")
+            self.plain.options(on_commit=session).send("sent")
+        self.assertEqual(await self.finish(), ["sent", "sent"])
