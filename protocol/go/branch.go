@@ -13,6 +13,7 @@ type branchKey struct{}
 
 // A branch is one flow of a handler: the handler's own, or a function of All. Only its goroutine may take steps.
 // Nothing tells when another goroutine has taken its steps, so a wait could put the job off for ever without them.
+// So such a step ends the attempt, or makes the job dead if the job is put off already.
 type branch struct {
 	attempt   *attempt
 	goroutine string
@@ -43,7 +44,12 @@ func goroutine() string {
 func enter(ctx context.Context, what string) (*branch, error) {
 	switch b, _ := ctx.Value(branchKey{}).(*branch); {
 	case b == nil || b.goroutine != goroutine():
-		return nil, invalid("%s needs the context and the goroutine of a handler; run steps side by side with trine.All", what)
+		err := invalid("%s needs the context and the goroutine of a handler; run steps side by side with trine.All", what)
+		if b != nil && b.attempt.steps.decide(err) != err {
+			late := call{route: "queue/late-step", request: b.attempt.job.delivery().with(fields{"name": cut(what, 128)}), patient: true}
+			_ = b.attempt.in.client.do(b.attempt.in.reporting, late, nil)
+		}
+		return nil, err
 	case b.isInStep:
 		return nil, invalid("%s is inside a step, which a later attempt would skip; put one after the other", what)
 	case !b.wake.IsZero():

@@ -75,14 +75,28 @@ func TestAFailureBeatsAWaitAndComesAfterTheOtherSteps(t *testing.T) {
 	b.equal(slow.Load(), int64(1))
 }
 
-func TestAnotherGoroutineTakesNoStep(t *testing.T) {
+func TestAStepOfAnotherGoroutineEndsTheJobAlsoAfterAWait(t *testing.T) {
 	b := setUp(t)
-	task := serve(b, Task[int, string]{}, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (string, error) {
-		refusal := make(chan error)
-		go func() { refusal <- Sleep(ctx, "loser", time.Hour) }()
-		return (<-refusal).Error(), nil
+	putOff := make(chan struct{})
+	task := serve(b, Task[bool, int]{MaxAttempts: 1}, WorkerConfig{}, func(ctx context.Context, job *Job[bool]) (int, error) {
+		ended := make(chan struct{})
+		go func() {
+			defer close(ended)
+			if job.Args {
+				<-putOff
+			}
+			_ = count(ctx, "ask", new(atomic.Int64))
+		}()
+		if !job.Args {
+			<-ended
+		}
+		return Wait[int](ctx, "answer", 0)
 	})
-	b.has(must(task.Result(b.ctx, b.Client, must(task.Send(b.ctx, b.Client, 0, nil)))), "trine.All")
+	b.has(b.reach(must(task.Send(b.ctx, b.Client, false, nil)), StateDead).Reason, "trine.All")
+	late := must(task.Send(b.ctx, b.Client, true, nil))
+	b.reach(late, StateDelayed)
+	close(putOff)
+	b.has(b.reach(late, StateDead).Reason, "comes beside a wait")
 }
 
 func TestAWaitAfterAnIgnoredFailureFailsUnlessTheStepWasRepeated(t *testing.T) {

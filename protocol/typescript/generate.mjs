@@ -5,7 +5,8 @@ import { fileURLToPath } from "node:url";
 
 const ROUTES = {
   queue:
-    "send send-batch receive ack ack-batch ack-and-receive nack extend snooze progress state result cancel run declare steps step signal",
+    "send send-batch receive ack ack-batch ack-and-receive nack extend snooze progress state result cancel run declare " +
+    "steps step late-step signal",
   schedule: "put run pause resume delete",
   lock: "acquire renew release explain",
   cache: "get put add delete fill",

@@ -5,9 +5,8 @@ use crate::cache::{Delete, KeyWrite, Put, WriteKeys};
 use crate::error::{Error, ErrorCode};
 use crate::placement::{Ring, partition};
 use crate::queue::{
-    BackOff, CALL_KEY_PREFIX, CALL_UNDER_KEY_PREFIX, Delivery, Header, JobPlace, JobState, MessageState, Nack, Nacked,
-    QueueReceipt, ShowJob, Signal, Signalled, StepAction, StepKind, StepLine, StepState, Submit, TakeStep, Unique,
-    WhichJob,
+    BackOff, Delivery, Header, JobPlace, JobState, MessageState, Nack, Nacked, QueueReceipt, ShowJob, Signal,
+    Signalled, StepAction, StepLine, StepState, Submit, TakeStep, Unique, WhichJob,
 };
 use crate::validate;
 
@@ -53,7 +52,11 @@ pub fn result_wanted_ms(delivery: &Delivery) -> Option<u64> {
 /// Those of `TakeStep`.
 pub async fn step(node: &dyn Call, of: &QueueReceipt, name: &str, action: StepAction) -> Result<StepLine, Error> {
     let mut taken = ask(node, TakeStep::new(&of.queue, of.receipt, name, action)).await?;
-    taken.steps.pop().ok_or_else(|| Error::new(ErrorCode::Internal, "the node answered with no step"))
+    taken.steps.pop().ok_or_else(no_step)
+}
+
+fn no_step() -> Error {
+    Error::new(ErrorCode::Internal, "the node answered with no step")
 }
 
 /// The step that sends `job` once, and stores its result. Repeat it in a later delivery while the step waits.
@@ -69,56 +72,52 @@ pub async fn call(
 ) -> Result<StepLine, Error> {
     let has_key = job.unique.is_some() || job.enqueue.options.as_ref().is_some_and(|it| !it.dedup_id.is_empty());
     validate::holds(!has_key, "a called job has no unique key and no dedup_id: the step sends it once")?;
-    TakeStep::new(&of.queue, of.receipt, name, StepAction::Sleep(0)).check()?;
-    let begun = ask(node, TakeStep::new(&of.queue, of.receipt, "", StepAction::Begin)).await?;
-    let known = begun.steps.into_iter().find(|step| step.kind == StepKind::Call && step.name == name);
-    let Some((place, line)) = known.and_then(|line| Some((line.job.clone()?, line))) else {
-        let has_order = job.enqueue.options.as_ref().is_some_and(|options| !options.key.is_empty());
-        let why = "a job that blocks a key calls no job with a key, which could wait behind it: leave that key out";
-        validate::holds(!has_order || !begun.blocks_key, why)?;
-        let prefix = if begun.blocks_key { CALL_UNDER_KEY_PREFIX } else { CALL_KEY_PREFIX };
-        // The unique key covers a job that is unfinished, and the id one that has just ended.
-        let key = format!("{prefix}{}:{:x}", begun.key, xxhash_rust::xxh3::xxh3_128(name.as_bytes()));
-        job.enqueue.options.get_or_insert_default().dedup_id.clone_from(&key);
-        job.unique = Some(Unique { key, ..Unique::default() });
-        job.headers.retain(|header| header.name != CALLER_HEADER);
-        job.headers.push(Header::new(CALLER_HEADER, format!("{}@{}", of.receipt.id, of.queue)));
-        let whole = |queue| partition(queue).map_or(queue, |(whole, _)| whole);
-        return match Queue::new(job.enqueue.queue.as_str()).submit(node, &job).await {
-            Ok(sent) => {
-                step(node, of, name, StepAction::Call(JobPlace { queue: sent.queue, id: sent.submitted.id })).await
-            }
-            // The caller's own queue would wait for the callers in turn.
-            Err(Error { code: ErrorCode::QueueFull | ErrorCode::QueueDraining, .. })
-                if whole(&job.enqueue.queue) != whole(&of.queue) =>
-            {
-                Ok(StepLine { name: name.into(), kind: StepKind::Call, left_ms: FULL_MS, ..StepLine::default() })
-            }
-            Err(error) => Err(error),
-        };
-    };
-    if line.state != StepState::Waiting {
+    let mut taken = ask(node, TakeStep::new(&of.queue, of.receipt, name, StepAction::Calling)).await?;
+    let mut line = taken.steps.pop().ok_or_else(no_step)?;
+    if let (Some(place), StepState::Waiting) = (&line.job, line.state) {
+        line = step(node, of, name, look(node, ring, place).await?).await?;
+        if let (Some(JobPlace { queue, id }), StepState::Done) = (&line.job, line.state) {
+            // The result expires if this fails.
+            let _ = ask(node, Delete { key: ring.record_key(queue, *id), through: true, ..Delete::default() }).await;
+        }
+    }
+    if line.unique.is_empty() {
         return Ok(line);
     }
-    let called = jobs::await_job(node, ring, &place.queue, &place.id.into(), &|| 0).await?;
-    let moved = called.shown.moves.and_then(|moves| moves.to).filter(|_| called.shown.state == JobState::Removed);
-    match called.result {
-        Some(result) => {
-            let stored = step(node, of, name, StepAction::Called(String::from_utf8_lossy(&result).into())).await?;
-            // The result expires if this fails.
-            let key = ring.record_key(&called.queue, called.shown.id);
-            let _ = ask(node, Delete { key, through: true, ..Delete::default() }).await;
-            Ok(stored)
+    let has_order = job.enqueue.options.as_ref().is_some_and(|options| !options.key.is_empty());
+    let why = "a job that blocks a key calls no job with a key, which could wait behind it: leave that key out";
+    validate::holds(!has_order || !taken.blocks_key, why)?;
+    // The unique key covers a job that is unfinished, and the id one that has just ended.
+    job.enqueue.options.get_or_insert_default().dedup_id.clone_from(&line.unique);
+    job.unique = Some(Unique { key: line.unique.clone(), ..Unique::default() });
+    job.headers.retain(|header| header.name != CALLER_HEADER);
+    job.headers.push(Header::new(CALLER_HEADER, format!("{}@{}", of.receipt.id, of.queue)));
+    let whole = |queue| partition(queue).map_or(queue, |(whole, _)| whole);
+    match Queue::new(job.enqueue.queue.as_str()).submit(node, &job).await {
+        Ok(sent) => step(node, of, name, StepAction::Call(JobPlace { queue: sent.queue, id: sent.submitted.id })).await,
+        // The caller's own queue would wait for the callers in turn.
+        Err(Error { code: ErrorCode::QueueFull | ErrorCode::QueueDraining, .. })
+            if whole(&job.enqueue.queue) != whole(&of.queue) =>
+        {
+            Ok(StepLine { left_ms: FULL_MS, ..line })
         }
-        None if called.shown.state.has_ended() && moved.is_none() => {
-            let value = format!("job {} of queue '{}' has no result: {}", place.id, place.queue, called.shown.summary);
-            step(node, of, name, StepAction::CallFailed(value)).await
-        }
-        None => {
-            let place = moved.unwrap_or(JobPlace { queue: called.queue, id: called.shown.id });
-            step(node, of, name, StepAction::Call(place)).await
-        }
+        Err(error) => Err(error),
     }
+}
+
+/// What the step has to note of the job that it has called.
+async fn look(node: &dyn Call, ring: &Ring, place: &JobPlace) -> Result<StepAction, Error> {
+    let jobs::Job { queue, shown, result, .. } =
+        jobs::await_job(node, ring, &place.queue, &place.id.into(), &|| 0).await?;
+    let moved = shown.moves.and_then(|moves| moves.to).filter(|_| shown.state == JobState::Removed);
+    let why = || format!("job {} of queue '{}' has no result: {}", place.id, place.queue, shown.summary);
+    Ok(match (result, moved) {
+        (Some(result), _) => StepAction::Called(String::from_utf8_lossy(&result).into()),
+        (None, Some(place)) => StepAction::Call(place),
+        (None, None) if shown.state == JobState::Dead => StepAction::CallFailed(why()),
+        (None, None) if shown.state.has_ended() => StepAction::CallLost(why()),
+        (None, None) => StepAction::Call(JobPlace { queue, id: shown.id }),
+    })
 }
 
 /// Sends a signal to a job.

@@ -8,11 +8,6 @@ use crate::limits::{STEP_NAME_BYTES_MAX, STEPS_BYTES_MAX, TTL_MS_MAX};
 use crate::spec::specs;
 use crate::validate;
 
-/// The unique key of a job that a step has called begins like this.
-pub const CALL_KEY_PREFIX: &str = "step:";
-/// The same if [`JobSteps::blocks_key`] is set.
-pub const CALL_UNDER_KEY_PREFIX: &str = "step:under-key:";
-
 /// Reads or stores a step of the job that a delivery belongs to. The first outcome of a step is final, so the command
 /// may be repeated. The steps stay with the job while it is dead, move with it, and end with it. A job with
 /// steps has no time to live, and is not replaced. Needs feature level 4.
@@ -55,6 +50,13 @@ pub enum StepAction {
     Called(String),
     /// Notes why that job has no result. The failure is final if this delivery ends with a snooze.
     CallFailed(String),
+    /// Returns the step of a call. If that has no `job`, send one with its `unique` as unique key and deduplication id.
+    Calling,
+    /// Like `CallFailed`, for a job that is gone. After a redrive of the caller, the step forgets that job instead.
+    CallLost(String),
+    /// Makes the job dead if this delivery waits for a step, also after its snooze. Send it for a step that begins
+    /// beside that wait and cannot run any more, since the wait may depend on that step. The answer has no step.
+    Late,
 }
 
 /// Steps of one job. Answer to [`TakeStep`], with all steps for `Begin`, and otherwise with one.
@@ -86,6 +88,9 @@ pub struct StepLine {
     pub age_ms: u64,
     /// The job that it has called.
     pub job: Option<JobPlace>,
+    /// The unique key of the job that a call has yet to send.
+    #[serde(default)]
+    pub unique: String,
 }
 
 /// The kind of a step.
@@ -185,14 +190,17 @@ impl StepState {
 
 impl StepAction {
     fn value(&self) -> &str {
-        if let Self::Run(value) | Self::Called(value) | Self::CallFailed(value) = self { value } else { "" }
+        match self {
+            Self::Run(value) | Self::Called(value) | Self::CallFailed(value) | Self::CallLost(value) => value,
+            _ => "",
+        }
     }
 
     fn check(&self, name: &str) -> Result<(), Error> {
         match self {
             Self::Begin => return validate::holds(name.is_empty(), "Begin names no step: leave the name empty"),
-            Self::Run(_) | Self::Called(_) => {}
-            Self::CallFailed(why) => validate::not_empty("the reason of a failed call", why)?,
+            Self::Run(_) | Self::Called(_) | Self::Calling | Self::Late => {}
+            Self::CallFailed(why) | Self::CallLost(why) => validate::not_empty("the reason of a failed call", why)?,
             Self::Sleep(ms) | Self::Wait(ms) => validate::in_range("the time of a step", *ms, 0, TTL_MS_MAX)?,
             Self::Call(job) => validate::name("the called queue", &job.queue)?,
         }

@@ -4,7 +4,7 @@
 // which might swallow it, or undo the earlier steps.
 //
 // Only `all` makes further branches that may wait. Nothing tells when any other flow has taken its steps, so a wait beside one could put
-// the job off for ever without them.
+// the job off for ever without them. If such a flow shows only afterwards, the cluster makes the job dead.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Scope, scope } from "./context.js";
@@ -18,6 +18,8 @@ import type { QueueReceipt, Step } from "./wire.js";
 const FULL_MS = 5_000;
 /** A step that has run, and lacks room, asks again after this time. */
 const ROOM_MS = 1_000;
+/** So long the report of a late step outlasts an outage. It keeps the process alive meanwhile. */
+const LATE_MS = 600_000;
 const USE_ALL = "use job.all for branches, or the timeout of job.wait";
 
 type Fields = Pick<Request<"queue/step">, "sleep_ms" | "wait" | "call"> & { result?: unknown };
@@ -27,7 +29,7 @@ type Describe = (key: string) => Fields | Promise<Fields>;
 export interface Ending {
   suspend(delay: number): void;
   fail(error: unknown, reject: boolean): void;
-  /** The mistake has shown only after the job was put off. */
+  /** A late step could not be told to the cluster. */
   complain(error: Error): void;
 }
 
@@ -112,7 +114,7 @@ export class Steps {
 
   /** The handler has ended. Starts no further step, and resolves when those that run are stored. */
   async close(): Promise<void> {
-    if (this.#state === "suspended") this.ending.complain(new TypeError(`the handler has ended, but its job waits: ${USE_ALL}`));
+    if (this.#state === "suspended") this.#tellLate("return");
     this.#state = "closed";
     await Promise.allSettled(this.#running.keys());
     if (this.#fault?.reject) this.ending.fail(this.#fault.error, true);
@@ -132,8 +134,12 @@ export class Steps {
   #refuseLate(here: Scope, name: string): Promise<never> {
     const mistake = `the step '${name}' begins beside a wait, so it would not run before that wait ends`;
     if (this.#state === "waiting" && !this.#fault) this.#refuse(mistake);
-    else if (this.#state === "suspended") this.ending.complain(new TypeError(`${mistake}: ${USE_ALL}`));
+    else if (this.#state === "suspended") this.#tellLate(name);
     return this.#wait(here, Infinity);
+  }
+
+  #tellLate(name: string): void {
+    this.nodes.call("queue/late-step", { ...this.delivery, name }, { deadline: LATE_MS }).catch(this.ending.complain);
   }
 
   #refuse(mistake: string): void {

@@ -18,6 +18,7 @@ export interface Routes {
   "queue/declare": { request: DeclareRequest; answer: Declared };
   "queue/steps": { request: StepsRequest; answer: ShownSteps };
   "queue/step": { request: StepRequest; answer: Step };
+  "queue/late-step": { request: LateStepRequest; answer: LateStep };
   "queue/signal": { request: SignalRequest; answer: Signalled };
   "schedule/put": { request: PutScheduleRequest; answer: SchedulePut };
   "schedule/run": { request: ScheduleRequest; answer: Sent };
@@ -42,7 +43,7 @@ export type AckResult = { id?: number | bigint; error?: Failure };
 export type Acked = { id: number | bigint };
 export type AckedAndReceived = { failed: number; results: AckResult[]; messages: Delivery[] };
 export type AckedBatch = { failed: number; results: AckResult[] };
-export type AcquireRequest = { lock: string; client: string; lease_ms: number; also?: string[]; mode?: LockMode; permits?: Permits; wait_ms?: number; delay_ms?: number; note?: string };
+export type AcquireRequest = { lock: string; client: string; lease_ms: number; also?: string[]; mode?: LockMode; permits?: Permits; wait_ms?: number; place?: number; delay_ms?: number; note?: string };
 export type AddRequest = { key: string; by: number | bigint; if_token?: LockToken; if_delivery?: QueueReceipt; through?: boolean; ttl_ms?: number };
 export type Added = { version: string; sum: number | bigint };
 export type Attempt = { end: string; reason?: string; consumer?: string; ended_ms: number };
@@ -79,6 +80,8 @@ export type JobResultRequest = { queue: string; job: WhichJob; partition?: numbe
 export type JobStateRequest = { queue: string; job: WhichJob; partition?: number; encoding?: Encoding };
 export type Join = { members: number; on_dead?: OnDead; on_cancelled?: OnCancelled; open_ms?: number };
 export type JoinProgress = { members: number; sent: number; unfinished: number; dead: number; done: number };
+export type LateStep = { id: number | bigint };
+export type LateStepRequest = { queue: string; receipt: string; name: string };
 export type LimitBy = "queue" | "key" | "tenant";
 export type Limits = { rate?: Rate; in_flight_max?: number; limit_by?: LimitBy; dead_ms_max?: number; burst?: number };
 export type LinearBackOff = { step_ms: number; max_ms: number };

@@ -71,7 +71,7 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     }
   });
 
-  test("refuses a wait beside a flow that takes steps, and tells of a flow that shows only later", async (t) => {
+  test("refuses a wait beside a flow that takes steps, also one that shows only later", async (t) => {
     const { task, work } = fixture(t);
     const flow = task("flow", async (job) => {
       const wait = async () => void (await job.wait("answer"));
@@ -83,10 +83,9 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     });
     const events = work();
     await assert.rejects(flow.result(await flow.send("early", ONCE), WAIT), /the step 'ask \d+' .* use job.all/);
-    await flow.send("late", ONCE);
-    assert.match((await until(() => events.error[0]))[0].message, /the step 'ask 0' .* use job.all/);
-    await flow.send("returns", ONCE);
-    assert.match((await until(() => events.error[1]))[0].message, /the handler has ended, .* use job.all/);
+    await assert.rejects(flow.result(await flow.send("late", ONCE), WAIT), /'ask 0' comes beside a wait/);
+    await assert.rejects(flow.result(await flow.send("returns", ONCE), WAIT), /'return' comes beside a wait/);
+    assert.deepEqual(events.error, []);
   });
 
   test("is done when its handler returns beside a wait", async (t) => {

@@ -74,6 +74,17 @@ routes! {
         execute: |caller| take(caller, &delivery, &name, asked).await?,
     }
 
+    /// Tells of a step that begins beside a wait and cannot run any more. A job that still waits is dead then.
+    changes "/v1/queue/late-step" {
+        example: r#"{"queue": "jobs", "receipt": "a-c", "name": "ask"}"#,
+        request: LateStepRequest(delivery: QueueReceipt, name: String) { ..DELIVERY; *name: NAME, "The step's name." },
+        answer: LateStep(id: u64) { *id: ID },
+        execute: |caller| {
+            caller.ask(TakeStep::new(delivery.queue, delivery.receipt, name, StepAction::Late)).await?;
+            delivery.receipt.id
+        },
+    }
+
     /// Ends a job's wait with this name, also one that the job has not reached yet. The first signal counts.
     changes "/v1/queue/signal" {
         example: r#"{"queue": "jobs", "job": {"id": 1}, "name": "approved", "value": {"json": true}}"#,

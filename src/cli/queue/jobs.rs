@@ -406,7 +406,7 @@ fn job_json(Job { queue, partition, shown, progress, result }: &Job) -> Value {
         json["moved_to"] = json!(to);
     }
     if !shown.steps().is_empty() {
-        let step = |StepLine { name, kind, state, value, left_ms, age_ms, job }: &StepLine| {
+        let step = |StepLine { name, kind, state, value, left_ms, age_ms, job, unique: _ }: &StepLine| {
             let (kind, state) = (kind.name(), state.name());
             json!({
                 "name": name, "kind": kind, "state": state, "value": value, "left_ms": left_ms, "age_ms": age_ms,

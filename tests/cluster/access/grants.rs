@@ -254,6 +254,7 @@ const ROUTES: &[(&str, &[&str])] = &[
     ("/v1/queue/progress", &["queue:take jobs", "cache:write {jobs}:job:*"]),
     ("/v1/queue/snooze", &["queue:take jobs"]),
     ("/v1/queue/steps", &["queue:take jobs"]),
+    ("/v1/queue/late-step", &["queue:take jobs"]),
     ("/v1/queue/step", &["queue:take jobs"]),
     ("/v1/queue/signal", &["queue:send jobs"]),
     ("/v1/queue/hold", &["queue:take jobs"]),

@@ -111,6 +111,7 @@ SPECS: dict[type, Spec] = {
     wire.ListFences: Spec("Leader", False, (), "group"),
     wire.HoldAtLeast: Spec("Log", True, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.ForceReleaseSeen: Spec("Log", True, (), names=(("lock", ("lock",)),)),
+    wire.KeepPlace: Spec("Log", True, (), names=(("lock", ("lock",)),)),
     wire.Get: Spec("Cache", False, (), names=(("key", ("key",)),)),
     wire.Put: Spec("Cache", True, (), names=(("key", ("key",)), ("lock", ("if_token", "lock")))),
     wire.Delete: Spec("Cache", True, (), names=(("key", ("key",)), ("lock", ("if_token", "lock")))),

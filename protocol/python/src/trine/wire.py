@@ -2371,6 +2371,7 @@ class StepLine(NamedTuple):
     left_ms: Milliseconds until a step that waits is due.
     age_ms: Milliseconds since it has got this state.
     job: The job that it has called.
+    unique: The unique key of the job that a call has yet to send.
     """
 
     name: str
@@ -2380,6 +2381,7 @@ class StepLine(NamedTuple):
     left_ms: int
     age_ms: int
     job: JobPlace | None
+    unique: str = ""
 
 
 class JobRun(NamedTuple):
@@ -4535,6 +4537,35 @@ class SeenReleased(NamedTuple):
     spared: int
 
 
+class KeepPlace(NamedTuple):
+    """Tells the place of a waiter, and moves the waiter up to a place that its client has had. So a client that can
+    only make short requests keeps its place from one Acquire to the next. Needs feature level 4.
+
+    lock: Name of the lock.
+    client: The client that waits.
+    place: The place from an earlier answer; 0 for none.
+    """
+
+    lock: str
+    client: str
+    place: int
+
+    def answer(self, raw: object) -> PlaceKept:
+        """Reads the answer to this command."""
+        answer: PlaceKept = READERS[PlaceKept](raw)
+        return answer
+
+
+class PlaceKept(NamedTuple):
+    """Answer to KeepPlace.
+
+    place: The waiter's place; 0 if the client does not wait. A smaller one comes first. No waiter moves into a
+        deadlock.
+    """
+
+    place: int
+
+
 class Get(NamedTuple):
     """Reads a key through the cache of the asked node. Linearizable.
 
@@ -5319,7 +5350,7 @@ READERS[ShowJob] = struct(ShowJob, text, case, integer, boolean)
 READERS[JoinLine] = struct(JoinLine, integer, integer, integer, integer, integer)
 READERS[JobPlace] = struct(JobPlace, text, integer)
 READERS[JobMoves] = struct(JobMoves, optional(READERS[JobPlace]), listed(READERS[JobPlace]))
-READERS[StepLine] = struct(StepLine, text, case, case, text, integer, integer, optional(READERS[JobPlace]))
+READERS[StepLine] = struct(StepLine, text, case, case, text, integer, integer, optional(READERS[JobPlace]), text)
 READERS[JobRun] = struct(JobRun, optional(READERS[DeliveryTerms]), listed(READERS[StepLine]))
 READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]), optional(integer), optional(READERS[JobMoves]), optional(READERS[JobRun]))
 READERS[CancelJob] = struct(CancelJob, text, case)
@@ -5457,6 +5488,8 @@ READERS[HoldAtLeast] = struct(HoldAtLeast, text, text, integer, integer, listed(
 READERS[HeldAtLeast] = struct(HeldAtLeast)
 READERS[ForceReleaseSeen] = struct(ForceReleaseSeen, text, integer)
 READERS[SeenReleased] = struct(SeenReleased, listed(text), integer, integer)
+READERS[KeepPlace] = struct(KeepPlace, text, text, integer)
+READERS[PlaceKept] = struct(PlaceKept, integer)
 READERS[Get] = struct(Get, text)
 READERS[Got] = struct(Got, optional(data), READERS[Version], case, case, text)
 READERS[Written] = struct(Written, READERS[Version])
@@ -5604,6 +5637,7 @@ COMMANDS: dict[type, Command] = {
     ListFences: Command(0x030f, "ListFences", "lock", "Freely"),
     HoldAtLeast: Command(0x0310, "HoldAtLeast", "lock", "InSession"),
     ForceReleaseSeen: Command(0x0311, "ForceReleaseSeen", "lock", "InSession"),
+    KeepPlace: Command(0x0312, "KeepPlace", "lock", "Freely"),
     Get: Command(0x0401, "Get", "cache", "Freely"),
     Put: Command(0x0402, "Put", "cache", "Never"),
     Delete: Command(0x0403, "Delete", "cache", "Never"),

@@ -375,6 +375,7 @@ impl State {
     /// Notes that a dead message lives again. Returns whether it is a join that has members to wait for.
     pub(super) fn job_revived(&mut self, slot: Slot, id: Index) -> bool {
         self.index_dead_job(id, false);
+        self.redrive_steps(id);
         let Some(Job { unique, member, stays, .. }) = self.jobs.jobs.get(&id).cloned() else { return false };
         if stays.cannot_move {
             self.jobs.jobs.update(&id, |job| job.stays.cannot_move = false);

@@ -16,8 +16,8 @@
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::{SIGNALS_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX, TTL_MS_MAX};
 use trine_protocol::queue::{
-    Attempt, AttemptEnd, CALL_KEY_PREFIX, CALL_UNDER_KEY_PREFIX, Header, JobPlace, JobState, JobSteps, Receipt, Signal,
-    Signalled, StepAction, StepKind, StepLine, StepState, TakeStep,
+    Attempt, AttemptEnd, DeadReason, Header, JobPlace, JobState, JobSteps, Nack, Receipt, Signal, Signalled,
+    StepAction, StepKind, StepLine, StepState, TakeStep,
 };
 use trine_protocol::{Error, ErrorCode};
 use xxhash_rust::xxh3::xxh3_128;
@@ -42,6 +42,10 @@ const OVERHEAD_BYTES: usize = 128;
 const WENT_ON: &str = "it has gone on to a wait";
 /// Bounds of the pause between two looks at a called job of another group.
 const LOOK_MS: (u64, u64) = (50, 60_000);
+/// The unique key of a job that a step has called begins like this.
+const CALL_KEY_PREFIX: &str = "step:";
+/// The same if its caller blocks an ordering key.
+const CALL_UNDER_KEY_PREFIX: &str = "step:under-key:";
 
 /// The steps of one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +71,12 @@ struct Step {
     job: Option<JobPlace>,
     /// The token of the last delivery that has found it waiting.
     awaited_by: u64,
+    /// The unique key of the job that a call has yet to send.
+    #[serde(default)]
+    unique: String,
+    /// The caller was redriven or moved, and has not found its called job since.
+    #[serde(default)]
+    redriven: bool,
 }
 
 /// The job whose step waits for a job of this group.
@@ -89,7 +99,8 @@ impl Row for Steps {
 
 impl Step {
     fn bytes(&self) -> usize {
-        OVERHEAD_BYTES + self.name.len() + self.value.len() + self.job.as_ref().map_or(0, |job| job.queue.len())
+        let called = self.unique.len() + self.job.as_ref().map_or(0, |job| job.queue.len());
+        OVERHEAD_BYTES + self.name.len() + self.value.len() + called
     }
 
     /// The step as it is at this time.
@@ -113,15 +124,18 @@ impl Step {
     }
 
     fn line(&self, now_ms: u64) -> StepLine {
-        let Self { name, kind, state, value, due_ms, since_ms, job, awaited_by: _ } = self.at(now_ms);
+        let Self { name, kind, state, value, due_ms, since_ms, job, unique, .. } = self.at(now_ms);
         let (left_ms, age_ms) = (due_ms.saturating_sub(now_ms), now_ms.saturating_sub(since_ms));
-        StepLine { name, kind, state, value, left_ms, age_ms, job }
+        StepLine { name, kind, state, value, left_ms, age_ms, job, unique }
     }
 }
 
 impl Handle<TakeStep> for State {
     fn handle(&mut self, at: At, take: &TakeStep, _: Progress) -> Result<JobSteps, Error> {
         take.check()?;
+        if take.action == StepAction::Late {
+            return self.refuse_late(at, take).map(|()| JobSteps::default());
+        }
         self.find_in_flight(&take.queue, take.receipt)?;
         let (Receipt { id, token }, now_ms) = (take.receipt, at.stamp_ms);
         // A job that expired in a sleep would be left half done.
@@ -136,7 +150,8 @@ impl Handle<TakeStep> for State {
             StepAction::Run(_) => (StepKind::Run, 0),
             StepAction::Sleep(ms) => (StepKind::Sleep, *ms),
             StepAction::Wait(ms) => (StepKind::Wait, *ms),
-            StepAction::Call(_) | StepAction::Called(_) | StepAction::CallFailed(_) => (StepKind::Call, 0),
+            StepAction::Calling | StepAction::Call(_) | StepAction::Called(_) => (StepKind::Call, 0),
+            StepAction::CallFailed(_) | StepAction::CallLost(_) => (StepKind::Call, 0),
             _ => return Err(invalid("this node does not know the step's action: upgrade it")),
         };
         let mut step = self.step_now(id, kind, &take.name, for_ms);
@@ -145,8 +160,19 @@ impl Handle<TakeStep> for State {
         if step.state == StepState::Waiting {
             match &take.action {
                 StepAction::Run(value) | StepAction::Called(value) => step.finish(value, now_ms),
-                StepAction::CallFailed(why) => (step.value, step.awaited_by) = (why.clone(), token),
+                StepAction::Calling if is_new => step.unique = self.call_key(id, &step),
+                StepAction::Calling => step.value.clear(),
+                StepAction::CallLost(_) if step.redriven => {
+                    let unique = self.call_key(id, &step);
+                    step = Step { name: step.name, kind, due_ms: now_ms, since_ms: now_ms, unique, ..Step::default() };
+                }
+                StepAction::CallFailed(why) | StepAction::CallLost(why) => {
+                    (step.value, step.awaited_by, step.redriven) = (why.clone(), token, false);
+                }
                 StepAction::Call(job) => {
+                    // A job that has moved may be gone from its new place.
+                    step.redriven &= step.job.as_ref().is_some_and(|known| known != job);
+                    step.unique.clear();
                     step.value.clear();
                     called = self.callee(step.job.insert(job.clone()), id);
                     let look_ms = (now_ms.saturating_sub(step.since_ms) / 4).clamp(LOOK_MS.0, LOOK_MS.1);
@@ -210,6 +236,41 @@ impl State {
         let now_ms = self.jobs.now.stamp_ms;
         let new = || Step { name: name.to_owned(), kind, due_ms: now_ms + for_ms, since_ms: now_ms, ..Step::default() };
         self.stored_steps(id).find(|it| it.kind == kind && it.name == name).map_or_else(new, Step::clone).at(now_ms)
+    }
+
+    /// The unique key for the job that a step sends, first or in place of its present one.
+    fn call_key(&self, id: Index, step: &Step) -> String {
+        let prefix = if self.blocks_key(id) { CALL_UNDER_KEY_PREFIX } else { CALL_KEY_PREFIX };
+        let key = self.jobs.steps.get(&id).map_or_else(|| self.no_steps(id).key, |row| row.key.clone());
+        format!("{prefix}{:032x}", xxh3_128(&record::encode(&(key, &step.name, &step.job))))
+    }
+
+    /// See [`StepAction::Late`]. A job whose wait is over needs nothing, because its next delivery takes the step.
+    fn refuse_late(&mut self, at: At, TakeStep { queue, receipt, name, .. }: &TakeStep) -> Result<(), Error> {
+        let (id, state) = self.find_job(queue, &receipt.id.into())?;
+        if !matches!(state, JobState::Running | JobState::Delayed)
+            || !self.awaited_steps(id).any(|step| step.awaited_by == receipt.token)
+        {
+            return Ok(());
+        }
+        let reason = format!(
+            "'{name}' comes beside a wait, which ends the attempt: await it before the wait, or make both branches of \
+            job.gather, job.all or trine.All"
+        );
+        if state == JobState::Running {
+            let nack = Nack { queue: queue.clone(), receipt: *receipt, reason, reject: true, ..Nack::default() };
+            self.handle(at, &nack, Progress::new(id))?;
+        } else if self.is_suspended(id) {
+            self.mark_dirty(id);
+            self.leave_state(self.messages[id].slot, id);
+            self.bury(id, DeadReason::Rejected, reason, at.span_ms);
+        }
+        Ok(())
+    }
+
+    /// Lets the calls of a redriven job send those jobs anew that are gone.
+    pub(super) fn redrive_steps(&mut self, id: Index) {
+        self.jobs.steps.update(&id, |row| row.steps.iter_mut().for_each(|step| step.redriven = true));
     }
 
     fn stored_steps(&self, id: Index) -> impl Iterator<Item = &Step> {
@@ -411,9 +472,9 @@ impl State {
             return;
         };
         let now_ms = self.jobs.now.stamp_ms;
-        let adopt = |StepLine { name, kind, state, value, left_ms, age_ms, job }| {
+        let adopt = |StepLine { name, kind, state, value, left_ms, age_ms, job, unique }| {
             let (due_ms, since_ms) = (now_ms + left_ms.min(TTL_MS_MAX), now_ms.saturating_sub(age_ms));
-            Step { name, kind, state, value, due_ms, since_ms, job, awaited_by: 0 }
+            Step { name, kind, state, value, due_ms, since_ms, job, awaited_by: 0, unique, redriven: true }
         };
         let steps = Vec::from_iter(steps.into_iter().map(adopt));
         let bytes = OVERHEAD_BYTES + steps.iter().map(Step::bytes).sum::<usize>();

@@ -2,6 +2,7 @@
 
 A step that has to wait ends its branch by `Suspended`. The claim remembers that, so the job is put off also if its function swallows the
 exception. Only `gather` makes further branches that may wait: nothing tells when the other tasks of asyncio have taken their steps.
+So a step of theirs that comes after the job is put off makes the job dead, which could otherwise wait for that step for ever.
 """
 
 from __future__ import annotations
@@ -9,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import functools
-import hashlib
 import inspect
 import json
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -40,8 +40,6 @@ KEY_PARAMETER = "idempotency_key"
 FULL_MS = 5_000
 # So long a send may wait for room in another queue.
 SEND_S = 1.0
-# How the unique key of a called job begins, by whether its caller blocks an ordering key.
-CALL_KEY_PREFIXES = {False: "step:", True: "step:under-key:"}
 BRANCH: contextvars.ContextVar[Branch | None] = contextvars.ContextVar("trine_branch", default=None)
 
 
@@ -81,6 +79,11 @@ def _value(line: wire.StepLine, kind: Kind) -> Any:
     return read(json.loads(line.value), kind) if line.value else None
 
 
+def _flow() -> object:
+    """The task or thread that takes a step."""
+    return THREAD.get() or asyncio.current_task()
+
+
 @dataclass
 class Branch:
     """One flow of a job's function."""
@@ -91,6 +94,7 @@ class Branch:
     inside: str = ""
     """The step whose function runs."""
     suspended_ms: int | None = None
+    suspended_by: object = None
 
 
 class Steps:
@@ -151,6 +155,7 @@ class Steps:
 
     async def gather(self, branches: Sequence[Any], return_exceptions: bool) -> list[Any]:
         self._check_may_wait("gather")
+        await self._check_in_time("gather")
         outer = self._branch
 
         async def run(branch: Any) -> tuple[Branch, Any]:
@@ -161,7 +166,7 @@ class Steps:
             except (Exception, Suspended) as error:  # noqa: BLE001 - `_join` raises it
                 return own, _Raised(error)
 
-        return self._join(await asyncio.gather(*map(run, branches)), return_exceptions)
+        return self._join(await asyncio.gather(*map(run, branches)), return_exceptions, _flow())
 
     def gather_here(self, branches: Sequence[Any], return_exceptions: bool) -> list[Any]:
         """The same in a thread: one branch after the other, each until it waits."""
@@ -175,21 +180,24 @@ class Steps:
             finally:
                 BRANCH.reset(before)
 
-        return self._join([run(branch) for branch in branches], return_exceptions)
+        ends = [run(branch) for branch in branches]
+        return self._join(ends, return_exceptions, next((own.suspended_by for own, _ in ends if own.suspended_by), None))
 
-    def _join(self, ends: Sequence[tuple[Branch, Any]], return_exceptions: bool) -> list[Any]:
+    def _join(self, ends: Sequence[tuple[Branch, Any]], return_exceptions: bool, flow: object) -> list[Any]:
         for _, end in ends:
             if isinstance(end, _Raised) and isinstance(end.error, Exception) and not return_exceptions:
                 raise end.error
         if waits := [branch.suspended_ms for branch, _ in ends if branch.suspended_ms is not None]:
-            self._suspend(min(waits))
+            self._suspend(min(waits), flow)
         return [end.error if isinstance(end, _Raised) else end for _, end in ends]
 
     async def _call(self, name: str, called: Prepared) -> wire.StepLine:
         """Follows `operations::call` of the Rust crate."""
         caller, known = self._claim.caller, self._stored.get(("Call", name))
         if not (known and known.job):
-            return await self._await(name, await self._send(name, called))
+            known = (await self._take(name, "Calling")).steps[0]
+        if not known.job:
+            return await self._send(known, called)
         queue, shown = await One(caller, known.job.queue, known.job.id).show()
         if shown.state in UNFINISHED:
             return await self._await(name, wire.JobPlace(queue, shown.id))
@@ -197,7 +205,9 @@ class Steps:
             return await self._await(name, shown.moves.to)
         record = Record(caller, queue, shown.id)
         if (result := await record.read(RESULT)) is None:
-            return (await self._take(name, {"CallFailed": str(no_result(queue, shown))})).steps[0]
+            why = str(no_result(queue, shown))
+            line = (await self._take(name, {"CallFailed": why} if shown.state == "Dead" else {"CallLost": why})).steps[0]
+            return await self._send(line, called) if line.unique else line
         line = (await self._take(name, {"Called": result.decode()})).steps[0]
         caller.spawn(record.remove())
         return line
@@ -205,15 +215,14 @@ class Steps:
     async def _await(self, name: str, job: wire.JobPlace) -> wire.StepLine:
         return (await self._take(name, {"Call": job})).steps[0]
 
-    async def _send(self, name: str, called: Prepared) -> wire.JobPlace:
+    async def _send(self, step: wire.StepLine, called: Prepared) -> wire.StepLine:
         # The unique key covers a job that is unfinished, and the id one that has just ended.
         (job, options), claim = called.outgoing, self._claim
         if self._blocks_key and options.get("key"):
             raise ValueError("a job that blocks a key calls no job with a key, which could wait behind it: leave that key out")
-        key = f"{CALL_KEY_PREFIXES[self._blocks_key]}{self._key}:{hashlib.sha256(name.encode()).hexdigest()[:32]}"
-        enqueue = job.enqueue._replace(options=(job.enqueue.options or wire.EnqueueOptions())._replace(dedup_id=key))
+        enqueue = job.enqueue._replace(options=(job.enqueue.options or wire.EnqueueOptions())._replace(dedup_id=step.unique))
         headers = {**options.get("headers", {}), CALLER_HEADER: f"{claim.delivery.id}@{claim.queue}"}
-        sending = send(Partitions(claim.caller, enqueue.queue), job._replace(enqueue=enqueue, unique=wire.Unique(key)), {"headers": headers})
+        sending = send(Partitions(claim.caller, enqueue.queue), job._replace(enqueue=enqueue, unique=wire.Unique(step.unique)), {"headers": headers})
         if partition(enqueue.queue)[0] == partition(claim.queue)[0]:
             sent = await sending  # Its own queue would wait for the callers in turn, so a lack of room is a failure.
         else:
@@ -221,7 +230,7 @@ class Steps:
                 sent = await within(sending, SEND_S)
             except (QueueFull, QueueDraining, asyncio.TimeoutError):
                 self._suspend(FULL_MS)
-        return wire.JobPlace(sent.queue, sent.id)
+        return await self._await(step.name, wire.JobPlace(sent.queue, sent.id))
 
     async def _enter(self, kind: wire.StepKind, name: str) -> wire.StepLine | None:
         """The outcome of a step, if it has one."""
@@ -233,8 +242,7 @@ class Steps:
             self._check_may_wait(f"step '{name}'")
         if not self._key:
             await self._begin()
-        if self._branch.suspended_ms is not None:
-            raise Suspended(name)
+        await self._check_in_time(name)
         if (kind, name) in self._used:
             raise ValueError(f"this job has a step '{name}' already: give each its own name, as in f'{name}:{{number}}'")
         self._used.add((kind, name))
@@ -242,6 +250,23 @@ class Steps:
             return line
         self._claim.hold.check()
         return None
+
+    async def _check_in_time(self, name: str) -> None:
+        if self._branch.suspended_by == _flow():
+            raise Suspended(name)
+        if self._root.suspended_by:
+            await self._tell_late(name)
+            raise Suspended(name)
+
+    async def _tell_late(self, name: str) -> None:
+        backoff = Backoff()
+        while True:
+            try:
+                with unguarded():
+                    await self._claim.caller.call(wire.TakeStep(self._claim.queue, self._claim.receipt, name, "Late"))
+                return
+            except (NotDone, Unknown):
+                await asyncio.sleep(backoff.next())
 
     def _check_may_wait(self, what: str) -> None:
         if self._branch.task not in (None, asyncio.current_task()) and not THREAD.get(None):
@@ -286,6 +311,8 @@ class Steps:
                 with unguarded():  # The work is done, also if a lock is lost by now. The receipt fences the request.
                     return await claim.caller.call(wire.TakeStep(claim.queue, claim.receipt, name, action))
             except (StaleReceipt, NotInFlight) as refused:
+                if self._root.suspended_by:
+                    await self._tell_late(name)
                 claim.note(refused)
                 claim.hold.lose(str(refused))
                 raise claim.hold.lost() from refused
@@ -297,12 +324,12 @@ class Steps:
                 claim.hold.check()
                 await asyncio.sleep(max(backoff.next(), error.retry_after_ms / 1000))
 
-    def _suspend(self, for_ms: int) -> NoReturn:
+    def _suspend(self, for_ms: int, flow: object = None) -> NoReturn:
         """The cluster ends the snooze when any of the steps is due."""
         branch = self._branch
         if branch is self._root:
             for name, error in self._failed.items():
                 raise RuntimeError(f"step '{name}' would run again after the wait: catch its exception inside the step") from error
             self._claim.suspended_ms = for_ms
-        branch.suspended_ms = for_ms
+        branch.suspended_ms, branch.suspended_by = for_ms, flow or _flow()
         raise Suspended

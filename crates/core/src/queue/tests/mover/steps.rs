@@ -243,3 +243,50 @@ fn half_of_a_quota_is_for_begun_jobs_and_those_that_they_call() {
     let results = [store(begun, "a", 900), store(new, "a", 1), store(called, "a", 1), store(begun, "b", 1)];
     assert_eq!(results, [Ok(()), Err(ErrorCode::QueueFull), Ok(()), Ok(())]);
 }
+
+#[test]
+fn a_job_that_is_gone_is_called_anew_only_after_a_redrive() {
+    let (mut group, mut receipt) = running();
+    let mut keys = Vec::new();
+    let take = |group: &mut Group, receipt, action| group.try_step(receipt, "b", action).unwrap().steps.remove(0);
+    for id in 1..3 {
+        let unique = take(&mut group, receipt, StepAction::Calling).unique;
+        assert!(unique.starts_with("step:") && !keys.contains(&unique), "{unique}");
+        assert_eq!(take(&mut group, receipt, StepAction::Calling).unique, unique);
+        keys.push(unique);
+        take(&mut group, receipt, StepAction::Call(JobPlace { queue: "elsewhere".into(), id }));
+        let lost = || StepAction::CallLost("gone".into());
+        assert_eq!(take(&mut group, receipt, lost()).state, StepState::Failed);
+        group.call(Nack { queue: "q".into(), receipt, reject: true, ..Nack::default() }).unwrap();
+        group.call(RunJob { queue: "q".into(), job: receipt.id.into() }).unwrap();
+        receipt = group.take("q");
+        let again = take(&mut group, receipt, lost());
+        assert_eq!((again.state, again.job), (StepState::Waiting, None));
+    }
+}
+
+#[test]
+fn a_late_step_makes_only_the_job_dead_that_still_waits_for_its_delivery() {
+    for (stage, state) in [JobState::Running, JobState::Dead, JobState::Dead, JobState::Waiting].into_iter().enumerate()
+    {
+        let (mut group, receipt) = running();
+        if stage > 0 {
+            group.step(receipt, "answer", StepAction::Wait(TTL_MS_MAX));
+        }
+        if stage > 1 {
+            group.suspend(receipt);
+        }
+        if stage > 2 {
+            group.signal(receipt.id, "answer", "");
+        }
+        group.try_step(receipt, "ask", StepAction::Late).unwrap();
+        assert_eq!(group.job("q", receipt.id).state, state, "{stage}");
+        if stage > 0 {
+            group.call(RunJob { queue: "q".into(), job: receipt.id.into() }).unwrap();
+            let next = group.take("q");
+            group.step(next, "other", StepAction::Wait(TTL_MS_MAX));
+            group.try_step(receipt, "ask", StepAction::Late).unwrap();
+            assert_eq!(group.job("q", receipt.id).state, JobState::Running);
+        }
+    }
+}
