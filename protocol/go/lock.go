@@ -16,6 +16,9 @@ import (
 // node is frozen.
 const lockWait = 25 * time.Second
 
+// placeTime is how long its place in line waits for the next request.
+const placeTime = 3 * time.Second
+
 // LockOpts has the options of a lock. A nil pointer stands for the defaults.
 type LockOpts struct {
 	// Lease is how long the lock outlasts a holder that has died, by default 10 s. It has to cover a failover.
@@ -80,7 +83,8 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts, place uint
 	acquire := call{route: "lock/acquire", request: request}
 	mayBeGranted := acquire.noteUnknown()
 	if !o.NoWait {
-		request["wait_ms"], request["place"], acquire.wait, acquire.patient = ms(lockWait), place, lockWait, true
+		request["wait_ms"], request["place"], request["keep_ms"] = ms(lockWait), place, ms(placeTime)
+		acquire.wait, acquire.patient = lockWait, true
 	}
 	err := c.do(ctx, acquire, &struct{ Token *uint64 }{&lock.Token})
 	if err != nil && ctx.Err() != nil {

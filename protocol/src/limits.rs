@@ -33,6 +33,7 @@ limits! {
     LOCKS_TOGETHER_MAX: usize = 64, "Locks in one acquire, release or renewal; above it `InvalidArgument`.";
     PERMITS_MAX: u32 = 1_000_000, "Permits of a semaphore; above it `InvalidArgument`.";
     LOCK_DELAY_MS_MAX: u32 = 60_000, "Longest delay of a lock after its holder's lease has expired, in milliseconds; above it `InvalidArgument`.";
+    PLACE_MS_MAX: u32 = 10_000, "Longest time for which a place in a lock's line stays reserved, in milliseconds; above it `InvalidArgument`.";
     NOTE_BYTES_MAX: usize = 1024, "Bytes of a holder's note; above it `TooLarge`.";
     LEFT_BYTES_MAX: usize = 1024, "Bytes that a holder leaves for the next one; above it `TooLarge`.";
     SESSION_MS_MIN: u32 = 1_000, "Shortest timeout of a session without commands in milliseconds; below it `InvalidArgument`.";

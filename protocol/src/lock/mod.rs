@@ -192,8 +192,8 @@ pub struct HoldAtLeast {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldAtLeast {}
 
-/// Tells the place of a waiter, and moves the waiter up to a place that its client has had. So a client that can only
-/// make short requests keeps its place from one [`Acquire`] to the next. Needs feature level 4.
+/// Lets a client that can only make short requests keep its place in line from one [`Acquire`] to the next. Send it
+/// while each of them waits. Needs feature level 4.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct KeepPlace {
@@ -201,14 +201,17 @@ pub struct KeepPlace {
     pub lock: String,
     /// The client that waits.
     pub client: String,
-    /// The place from an earlier answer; 0 for none.
+    /// The waiter takes this place if that is reserved for the same identity and locks; 0 for none.
     pub place: u64,
+    /// After `LockTimeout`, the waiter's place stays reserved for so many milliseconds, and holds up those behind it.
+    /// At most [`crate::limits::PLACE_MS_MAX`].
+    pub keep_ms: u32,
 }
 
 impl KeepPlace {
     /// The command for the waiter of this acquire.
-    pub fn new(acquire: &Acquire, place: u64) -> Self {
-        Self { lock: acquire.lock.clone(), client: acquire.client.clone(), place }
+    pub fn new(acquire: &Acquire, place: u64, keep_ms: u32) -> Self {
+        Self { lock: acquire.lock.clone(), client: acquire.client.clone(), place, keep_ms }
     }
 }
 
@@ -390,8 +393,8 @@ specs! {
         place: Names,
         effect: Effect::NONE,
     }
-    KeepPlace { lock, client, place } {
-        check: [name("lock", lock), name("client", client)],
+    KeepPlace { lock, client, place, keep_ms } {
+        check: [name("lock", lock), name("client", client), in_range("keep_ms", *keep_ms, 0, crate::limits::PLACE_MS_MAX)],
         needs: [On(LockHold, lock)],
         place: Names,
         effect: Effect::NONE,

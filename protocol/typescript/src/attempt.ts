@@ -116,14 +116,16 @@ export class Attempt {
     const { handler, options } = this.#task as Task<unknown, unknown>;
     if (options.timeout) this.#limit(options.timeout);
     let verdict: Verdict;
+    let hasReturned = false;
     try {
       verdict = this.#success(await handler?.(this.job));
+      hasReturned = true;
     } catch (error) {
       verdict = this.#failure(error);
     }
     // A handler that returns at its signal has not done its work.
     if (this.lease.reason) verdict = this.#interrupted ?? GIVEN_BACK;
-    if (this.#steps) await this.#steps.close();
+    if (this.#steps) await this.#steps.close(hasReturned);
     this.#end(verdict);
   }
 

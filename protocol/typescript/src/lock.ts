@@ -12,6 +12,8 @@ import { Lease } from "./keeper.js";
 
 /** The wait of one request. A proxy would cut a longer one, and behind a proxy only its end shows that a node is frozen. */
 const WAIT_MS_MAX = 25_000;
+/** So long its place in line waits for the next request. */
+const KEEP_MS = 3_000;
 const PAUSE_MS = 100;
 
 export interface LockOptions {
@@ -59,7 +61,8 @@ async function acquire({ nodes }: Context, lock: string, until: number, options:
     // A name of its own makes each holder exclude the others of its process.
     const client = `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
     const [asked, wait_ms] = [moment(), ms(Math.min(Math.max(until - now(), 0), WAIT_MS_MAX))];
-    const request = { lock, client, lease_ms, wait_ms, place, mode: shared ? ("shared" as const) : undefined, permits, note };
+    const keep_ms = wait_ms === WAIT_MS_MAX ? KEEP_MS : 0;
+    const request = { lock, client, lease_ms, wait_ms, place, keep_ms, mode: shared ? ("shared" as const) : undefined, permits, note };
     try {
       // A late try of the same request would wait for the whole time again, so this loop makes the late ones.
       const { token } = await nodes.call("lock/acquire", request, { signal, once: true, deadline: deadline - wait_ms });
@@ -74,7 +77,7 @@ async function acquire({ nodes }: Context, lock: string, until: number, options:
         if (now() > until + deadline) throw error;
       } else if (error.code === "LockHeld" && options.wait) throw new TrineError("LockTimeout", "refused", error.detail, error.hint);
       else if (now() >= until || (error.outcome === "refused" && !hasCode(error, "LockTimeout", "WaitCancelled"))) throw error;
-      if (error.code === "LockTimeout") place = Number(error.hint) || place;
+      if (error.code === "LockTimeout") place = Number(error.hint) || 0;
       else await sleep(PAUSE_MS);
     }
   }

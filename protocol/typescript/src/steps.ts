@@ -56,6 +56,7 @@ export class Steps {
   #stored?: Promise<Answer<"queue/steps">>;
   #fault?: { error: unknown; reject: boolean };
   #waitMs = Infinity;
+  #hasHeardSignal = false;
   #state: "open" | "waiting" | "suspended" | "closed" = "open";
 
   constructor(
@@ -113,8 +114,9 @@ export class Steps {
   }
 
   /** The handler has ended. Starts no further step, and resolves when those that run are stored. */
-  async close(): Promise<void> {
-    if (this.#state === "suspended") this.#tellLate("return");
+  async close(hasReturned: boolean): Promise<void> {
+    // A handler may end because of its signal, which the wait has aborted.
+    if (this.#state === "suspended" && hasReturned && this.#hasHeardSignal) this.#tellLate("return");
     this.#state = "closed";
     await Promise.allSettled(this.#running.keys());
     if (this.#fault?.reject) this.ending.fail(this.#fault.error, true);
@@ -168,6 +170,7 @@ export class Steps {
     this.#state = this.#fault ? "closed" : "suspended";
     if (this.#fault) this.ending.fail(this.#fault.error, this.#fault.reject);
     else this.ending.suspend(this.#waitMs);
+    setImmediate(() => (this.#hasHeardSignal = true));
   }
 
   /** The outcome of a step, or the time for which its branch waits. */

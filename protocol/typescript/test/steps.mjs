@@ -88,6 +88,17 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     assert.deepEqual(events.error, []);
   });
 
+  test("goes on after a wait if its handler ends at its signal", async (t) => {
+    const { task, work } = fixture(t);
+    const flow = task("flow", (job) => {
+      const nap = async () => (await job.sleep("nap", 300)) ?? "awake";
+      const limit = sleep(DAY_MS, 0, { signal: job.signal, ref: false });
+      return Promise.race([nap(), job.data ? limit : limit.catch(() => "aborted")]);
+    });
+    work();
+    for (const job of await flow.sendMany([true, false], ONCE)) assert.equal(await flow.result(job, WAIT), "awake");
+  });
+
   test("is done when its handler returns beside a wait", async (t) => {
     const { task, work } = fixture(t);
     const flow = task("flow", (job) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use trine_core::node::claim::Claim;
 use trine_protocol::limits::{
-    LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX,
+    LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX, PLACE_MS_MAX,
 };
 use trine_protocol::lock::{
     Acquire, Ending, ExplainLock, Fence, FenceFor, Granted, HoldAtLeast, HolderView, KeepPlace, LockExplained, Mode,
@@ -111,7 +111,7 @@ routes! {
     /// Acquires a lock, several locks at once, or permits of a semaphore.
     changes "/v1/lock/acquire" {
         example: r#"{"lock": "report", "client": "c1", "lease_ms": 10000}"#,
-        request: AcquireRequest(request: Acquire, mode: String, permits: Option<(u32, u32)>, place: Option<u64>) {
+        request: AcquireRequest(request: Acquire, mode: String, permits: Option<(u32, u32)>, place: u64, keep_ms: u32) {
             lock: LOCK;
             client: CLIENT;
             lease_ms: LEASE_MS;
@@ -119,7 +119,8 @@ routes! {
             *mode?: MODE;
             *permits?: PERMITS, SEMAPHORE;
             wait_ms?: range(0, WAIT_MS_MAX), "How long to wait in line; by default 0.";
-            *place?: NUMBER, "Keeps a place in line over several requests: first 0, then the `hint` of `LockTimeout`.";
+            *keep_ms?: range(0, PLACE_MS_MAX), "After `LockTimeout`, so long the place in line stays reserved.";
+            *place?: NUMBER, "The `hint` of that error, to go on waiting at that place.";
             delay_ms?: range(0, LOCK_DELAY_MS_MAX), "If the lease expires, nobody gets it so long.";
             note?: NOTE;
         } where Rule::NotBoth("mode", "permits"),
@@ -130,7 +131,7 @@ routes! {
                 (None, "shared") => Mode::Shared,
                 (None, _) => Mode::Exclusive,
             };
-            acquire(caller, Acquire { mode, ..request }, place).await?
+            acquire(caller, Acquire { mode, ..request }, place, keep_ms).await?
         },
     }
 
@@ -223,13 +224,13 @@ routes! {
     }
 }
 
-async fn acquire(caller: Caller<'_>, acquire: Acquire, place: Option<u64>) -> Result<Granted, Error> {
+async fn acquire(caller: Caller<'_>, acquire: Acquire, place: u64, keep_ms: u32) -> Result<Granted, Error> {
     let wait_ms = acquire.wait_ms;
-    let keep = place.filter(|_| wait_ms > 0).map(|place| KeepPlace::new(&acquire, place));
+    let keep = (wait_ms > 0 && (place, keep_ms) != (0, 0)).then(|| KeepPlace::new(&acquire, place, keep_ms));
     let request = Request::from(acquire);
     let claim = Claim::of(&request, None);
     let mut waiting = pin!(caller.node.call_waiting(request, wait_ms));
-    let mut kept = place.unwrap_or(0);
+    let mut kept = 0;
     let response = match keep {
         None => waiting.await,
         Some(keep) => tokio::select! {
@@ -239,7 +240,7 @@ async fn acquire(caller: Caller<'_>, acquire: Acquire, place: Option<u64>) -> Re
         },
     };
     let response = response.map_err(|error| match error.code {
-        ErrorCode::LockTimeout if place.is_some() => error.with_hint(kept.to_string()),
+        ErrorCode::LockTimeout if keep_ms > 0 => error.with_hint(kept.to_string()),
         _ => error,
     })?;
     caller.note(Effect::Undoable(claim.and_then(|claim| claim.won(&response)).map(Box::new)));

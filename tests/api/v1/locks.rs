@@ -49,10 +49,10 @@ fn several_locks_pass_to_who_waits_and_a_fence_refuses_the_old_token() {
 fn a_waiter_keeps_its_place_from_one_request_to_the_next() {
     let api = Api::start(3);
     let token = api.ok("lock/acquire", request("x", "a", json!({})))["token"].take();
-    let refused = api.ask("lock/acquire", &request("x", "b", json!({ "wait_ms": 4_000, "place": 0 }))).json();
+    let refused = api.ask("lock/acquire", &request("x", "b", json!({ "wait_ms": 4_000, "keep_ms": 10_000 }))).json();
     let place: u64 = refused["hint"].as_str().unwrap().parse().unwrap();
     let _behind = api.begin("lock/acquire", "", &request("x", "c", json!({ "wait_ms": 55_000 })));
-    api.until("lock/explain", json!({ "lock": "x" }), "waiters_total", json!(1));
+    api.until("lock/explain", json!({ "lock": "x" }), "waiters_total", json!(2));
     let again = api.begin("lock/acquire", "", &request("x", "b2", json!({ "wait_ms": 55_000, "place": place })));
     let is_first = || api.ok("lock/explain", json!({ "lock": "x" }))["waiters"][0]["client"] == "b2";
     wait::until_blocking("the waiter moves up", SOON, || is_first().then_some(()));

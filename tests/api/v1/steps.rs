@@ -96,13 +96,19 @@ fn a_redriven_caller_sends_its_cancelled_job_anew_and_a_late_step_ends_its_wait(
     let call = json!({ "name": "ship", "call": { "queue": "b", "body": { "text": "it" } } });
     let caller = take(&api, "q");
     let first = api.ok("queue/step", under("q", &caller, call.clone()))["job"].take();
+    let key_of = |called: &Value| api.ok("queue/steps", under("b", called, json!({})))["key"].take();
+    let first_key = key_of(&take(&api, "b"));
     api.ok("queue/cancel", json!({ "queue": "b", "job": { "id": first["id"] } }));
     assert_eq!(api.ok("queue/step", under("q", &caller, call.clone()))["state"], "failed");
     api.ok("queue/nack", under("q", &caller, json!({ "reject": true })));
     api.ok("queue/run", job.clone());
     let caller = take(&api, "q");
     let second = api.ok("queue/step", under("q", &caller, call));
-    assert_eq!((&second["state"], &second["job"]["id"]), (&json!("waiting"), &take(&api, "b")["id"]));
+    let called = take(&api, "b");
+    assert_eq!(
+        (&second["state"], &second["job"]["id"], key_of(&called)),
+        (&json!("waiting"), &called["id"], first_key)
+    );
     api.ok("queue/snooze", under("q", &caller, json!({ "delay_ms": second["left_ms"] })));
     api.ok("queue/late-step", under("q", &caller, json!({ "name": "ask" })));
     assert_eq!(api.ok("queue/state", job)["state"], "dead");

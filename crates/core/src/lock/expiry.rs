@@ -85,10 +85,10 @@ impl State {
         self.deadlines.first().is_some_and(|(due_ms, _)| *due_ms <= self.now_ms)
     }
 
-    /// Whether a wait is over, and only has not had its turn to be removed.
+    /// Whether a wait is over, and only has not had its turn to be removed, or is a reservation.
     pub(super) fn has_lapsed(&self, waiter: &Waiter) -> bool {
         let lapsed = waiter.due_ms() <= self.now_ms || self.ending_session == Some(waiter.session);
-        lapsed && !bugs::has(Bug::LapsedWaiterGranted)
+        lapsed && !bugs::has(Bug::LapsedWaiterGranted) || waiter.is_reservation()
     }
 
     fn end_due(&mut self, at: At, due: Due, sweep: &mut Sweep) {

@@ -9,12 +9,13 @@
 //!
 //! A waiter is identified by the session and sequence number of its acquire. Sending the same
 //! command again keeps it alive, so a waiter whose client and node are gone never gets the lock.
-//! Its ticket is the index of its log entry, which keeps the wait queues in log order. `KeepPlace` gives it an earlier one.
+//! After `KeepPlace`, a waiter that times out leaves a *reservation*: a waiter without a session, which gets no lock.
+//! A waiter's ticket is the index of its log entry, which keeps the wait queues in log order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{Acquire, Cancel, Cancelled, Ending, KeepPlace, PlaceKept};
 use trine_protocol::{Error, ErrorCode};
@@ -29,7 +30,7 @@ use crate::ids::At;
 use crate::ledger::{Identity, Table};
 
 /// An acquire that waits.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Waiter {
     /// The command that waits.
     pub(super) session: u64,
@@ -43,11 +44,39 @@ pub(super) struct Waiter {
     /// Log time at which the waiter is dropped unless its acquire is sent again.
     pub(super) silence_limit_ms: u64,
     /// The identity of its client, which pays for the wait.
-    #[serde(default, skip_serializing_if = "Identity::is_nobody")]
+    #[serde(default)]
     pub(super) identity: Identity,
+    /// How long its place stays reserved after its time limit.
+    #[serde(default)]
+    keep_ms: u32,
+}
+
+/// Leaves out the last fields while they have their defaults, so that older versions can read the record.
+impl Serialize for Waiter {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let Self {
+            session,
+            sequence,
+            acquire,
+            since_ms,
+            time_limit_ms: time,
+            silence_limit_ms: silence,
+            identity,
+            keep_ms,
+        } = self;
+        match (identity.is_nobody(), keep_ms) {
+            (true, 0) => (session, sequence, acquire, since_ms, time, silence).serialize(to),
+            (false, 0) => (session, sequence, acquire, since_ms, time, silence, identity).serialize(to),
+            _ => (session, sequence, acquire, since_ms, time, silence, identity, keep_ms).serialize(to),
+        }
+    }
 }
 
 impl Waiter {
+    pub(super) fn is_reservation(&self) -> bool {
+        self.session == 0
+    }
+
     pub(super) fn due_ms(&self) -> u64 {
         self.time_limit_ms.min(self.silence_limit_ms)
     }
@@ -127,18 +156,24 @@ impl Handle<KeepPlace> for State {
             let waiter = self.waiters.get(*ticket);
             waiter.acquire.lock == keep.lock && waiter.identity == self.ledger.identity() && !self.has_lapsed(waiter)
         };
-        let Some(ticket) = self.waiters.tickets_of_client(&keep.client).find(is_meant) else {
+        let Some(mut place) = self.waiters.tickets_of_client(&keep.client).find(is_meant) else {
             return Ok(PlaceKept { place: 0 });
         };
-        // The client's earlier waiter may still have the place, if its node has failed.
-        let free = (keep.place..ticket).find(|place| !self.waiters.table.contains_key(place));
-        let Some(mut place) = free.filter(|_| keep.place != 0) else { return Ok(PlaceKept { place: ticket }) };
         let mut changed = BTreeSet::new();
-        let waiter = self.remove_waiter(ticket, &mut changed);
-        self.add_waiter(place, waiter);
-        if self.find_cycle(place).is_some() {
-            let waiter = self.remove_waiter(place, &mut changed);
-            place = ticket;
+        let waiter = Waiter { keep_ms: keep.keep_ms, ..self.remove_waiter(place, &mut changed) };
+        let is_its_own = |it: &Waiter| {
+            it.is_reservation() && it.identity == waiter.identity && it.acquire.locks().eq(waiter.acquire.locks())
+        };
+        if self.waiters.table.get(&keep.place).is_some_and(is_its_own) {
+            let since_ms = self.remove_waiter(keep.place, &mut changed).since_ms;
+            self.add_waiter(keep.place, Waiter { since_ms, ..waiter.clone() });
+            if self.find_cycle(keep.place).is_none() {
+                place = keep.place;
+            } else {
+                self.remove_waiter(keep.place, &mut changed);
+            }
+        }
+        if !self.waiters.table.contains_key(&place) {
             self.add_waiter(place, waiter);
         }
         self.serve_waiters(at, changed);
@@ -172,6 +207,7 @@ impl State {
             time_limit_ms,
             silence_limit_ms: at.stamp_ms.saturating_add(silent_ms),
             identity: self.ledger.identity(),
+            keep_ms: 0,
         };
         let ticket = at.index;
         self.add_waiter(ticket, waiter);
@@ -234,8 +270,21 @@ impl State {
     /// Ends a wait that has reached its time limit or has been silent for too long.
     pub(super) fn expire_wait(&mut self, at: At, ticket: u64, changed: &mut BTreeSet<Arc<str>>) {
         let waiter = self.remove_waiter(ticket, changed);
+        if waiter.is_reservation() {
+            return;
+        }
         let error = if waiter.time_limit_ms <= at.stamp_ms {
             self.counts.timeouts += 1;
+            if waiter.keep_ms > 0 {
+                // Under its client's name, the reservation would be a deadlock for that client's next acquire.
+                let acquire = Acquire { client: format!("reserved place {ticket}"), ..waiter.acquire.clone() };
+                let until_ms = at.stamp_ms + u64::from(waiter.keep_ms);
+                let (session, sequence, time_limit_ms, silence_limit_ms) = (0, ticket, until_ms, until_ms);
+                self.add_waiter(
+                    ticket,
+                    Waiter { session, sequence, acquire, time_limit_ms, silence_limit_ms, ..waiter.clone() },
+                );
+            }
             let what =
                 format!("lock '{}' did not become available within {} ms", waiter.acquire.lock, waiter.acquire.wait_ms);
             Error::new(ErrorCode::LockTimeout, what)

@@ -70,19 +70,19 @@ class Binding:
         return self.put(map(arguments_of, calls))
 
     def put(self, calls: Iterable[Call]) -> list[Pending]:
-        messages = self._messages(calls := list(calls))
+        messages = self._messages(calls)
         if messages and self._driver:
             self._driver.blocking(*_insert(messages))
         elif messages and self._hook:
-            self._hook.add(partial(self._send, calls, messages))
+            self._hook.add(partial(self._send, messages))
         return list(map(_pending, messages))
 
     async def aput(self, calls: Iterable[Call]) -> list[Pending]:
-        messages = self._messages(calls := list(calls))
+        messages = self._messages(calls)
         if messages and self._driver:
             await self._driver.arun(*_insert(messages))
         elif messages and self._hook:
-            await self._hook.aadd(partial(self._send, calls, messages))
+            await self._hook.aadd(partial(self._send, messages))
         return list(map(_pending, messages))
 
     def _messages(self, calls: Iterable[Call]) -> list[Outgoing]:
@@ -91,13 +91,13 @@ class Binding:
         with tracing.sending(self._partitions.queue) if self._driver else nullcontext(tracing.headers()) as of_trace:
             return [_complete(self._message(*call), of_trace) for call in calls]
 
-    async def _send(self, calls: Sequence[Call], messages: Sequence[Outgoing]) -> list[Unsent]:
+    async def _send(self, messages: Sequence[Outgoing]) -> list[Unsent]:
         """Raises nothing, or the framework would skip its other hooks."""
         try:
             with unguarded():
                 await (send(self._partitions, *messages[0]) if len(messages) == 1 else send_many(self._partitions, messages))
         except Exception as error:  # noqa: BLE001 - `NotSent` tells it
-            return [Unsent(self._task, *call, error) for call in calls]
+            return [Unsent(self._task, [message.job for message in messages], error, partial(self._send, messages))]
         return []
 
 

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import functools
 import importlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from . import wire
 from .outbox.drivers import in_django_thread, is_a, is_django
 from .portal import PORTAL
 
@@ -20,29 +21,35 @@ ABORTED = 3
 
 
 class Unsent(NamedTuple):
-    """A job of `NotSent`.
+    """A `send` or `send_many` of `NotSent`.
 
     task: The name of its task.
-    args: The arguments of its `send`.
-    kwargs: Those with names.
-    error: What the send has raised. After `Unknown`, or a part of `send_many`, the job may exist.
+    jobs: Its messages, with the arguments and options of the call.
+    error: What the send has raised. After `Unknown`, or a part of `send_many`, jobs may exist, and `retry` doubles those without a key.
+    send: Makes the send again.
     """
 
     task: str
-    args: tuple[Any, ...]
-    kwargs: Mapping[str, Any]
+    jobs: list[wire.Submit]
     error: Exception
+    send: Work
 
 
 class NotSent(Exception):
-    """The transaction is committed, but sends `on_commit` have failed. All others are made. `jobs` lists each as `Unsent`."""
+    """The transaction is committed, but sends `on_commit` have failed. All others are made. `unsent` lists each as `Unsent`."""
 
-    def __init__(self, jobs: list[Unsent]) -> None:
-        super().__init__(jobs)
-        self.jobs = jobs
+    def __init__(self, unsent: list[Unsent]) -> None:
+        super().__init__(f"the transaction is committed, but {len(unsent)} of its sends failed, first {unsent[0].task}: {unsent[0].error}")
+        self.unsent = unsent
 
-    def __str__(self) -> str:
-        return f"the transaction is committed, but {len(self.jobs)} of its jobs are not sent, first {self.jobs[0].task}: {self.jobs[0].error}"
+    def retry(self) -> None:
+        """Makes the sends again. Raises `NotSent` for those that fail."""
+        PORTAL.wait(self.aretry())
+
+    async def aretry(self) -> None:
+        """The same in async code."""
+        self.unsent = [again for unsent in self.unsent for again in await unsent.send()]
+        _report(self.unsent)
 
 
 Work = Callable[[], Awaitable[list[Unsent]]]

@@ -56,6 +56,8 @@ LOCKS_TOGETHER_MAX = 64
 PERMITS_MAX = 1_000_000
 # Longest delay of a lock after its holder's lease has expired, in milliseconds; above it InvalidArgument.
 LOCK_DELAY_MS_MAX = 60_000
+# Longest time for which a place in a lock's line stays reserved, in milliseconds; above it InvalidArgument.
+PLACE_MS_MAX = 10_000
 # Bytes of a holder's note; above it TooLarge.
 NOTE_BYTES_MAX = 1_024
 # Bytes that a holder leaves for the next one; above it TooLarge.
@@ -4538,17 +4540,20 @@ class SeenReleased(NamedTuple):
 
 
 class KeepPlace(NamedTuple):
-    """Tells the place of a waiter, and moves the waiter up to a place that its client has had. So a client that can
-    only make short requests keeps its place from one Acquire to the next. Needs feature level 4.
+    """Lets a client that can only make short requests keep its place in line from one Acquire to the next. Send it
+    while each of them waits. Needs feature level 4.
 
     lock: Name of the lock.
     client: The client that waits.
-    place: The place from an earlier answer; 0 for none.
+    place: The waiter takes this place if that is reserved for the same identity and locks; 0 for none.
+    keep_ms: After LockTimeout, the waiter's place stays reserved for so many milliseconds, and holds up those behind
+        it. At most PLACE_MS_MAX.
     """
 
     lock: str
     client: str
     place: int
+    keep_ms: int
 
     def answer(self, raw: object) -> PlaceKept:
         """Reads the answer to this command."""
@@ -5488,7 +5493,7 @@ READERS[HoldAtLeast] = struct(HoldAtLeast, text, text, integer, integer, listed(
 READERS[HeldAtLeast] = struct(HeldAtLeast)
 READERS[ForceReleaseSeen] = struct(ForceReleaseSeen, text, integer)
 READERS[SeenReleased] = struct(SeenReleased, listed(text), integer, integer)
-READERS[KeepPlace] = struct(KeepPlace, text, text, integer)
+READERS[KeepPlace] = struct(KeepPlace, text, text, integer, integer)
 READERS[PlaceKept] = struct(PlaceKept, integer)
 READERS[Get] = struct(Get, text)
 READERS[Got] = struct(Got, optional(data), READERS[Version], case, case, text)

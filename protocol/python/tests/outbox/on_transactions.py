@@ -227,10 +227,13 @@ class OnCommit(WithDrivers):
                 self.plain.options(on_commit=django.db.connection, priority=99).send("refused")
                 self.plain.options(on_commit=django.db.connection).send("sent")
 
-        with self.assertRaisesRegex(trine.NotSent, "is committed, but 1 of its jobs are not sent, first note") as raised:
+        with self.assertRaisesRegex(trine.NotSent, "is committed, but 1 of its sends failed, first note") as raised:
             await sync_to_async(commit)()
-        self.assertEqual([(job.args, type(job.error)) for job in raised.exception.jobs], [(("refused",), trine.errors.InvalidArgument)])
-        with self.assertRaises(trine.NotSent), Session(self.engine) as session, session.begin():
-            self.plain.options(on_commit=session, priority=99).send("refused")
-            self.plain.options(on_commit=session).send("sent")
-        self.assertEqual(await self.finish(), ["sent", "sent"])
+        self.assertEqual([type(unsent.error) for unsent in raised.exception.unsent], [trine.errors.InvalidArgument])
+        await self.t.call(trine.wire.SetFlow("q", "Draining"))
+        with self.assertRaises(trine.NotSent) as raised, Session(self.engine) as session, session.begin():
+            self.plain.options(on_commit=session).send("again")
+        await self.t.call(trine.wire.SetFlow("q", "Open"))
+        for _ in range(2):
+            raised.exception.retry()
+        self.assertEqual(await self.finish(), ["sent", "again"])

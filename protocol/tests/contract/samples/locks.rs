@@ -81,7 +81,7 @@ pub(super) fn requests(header: RequestHeader, read: RequestHeader) -> Vec<(&'sta
             HoldAtLeast { lock: "nightly".into(), client: "a".into(), token: 99, at_least_ms: 60_000, also: vec![] }
                 .into(),
         ),
-        ("keep place", read, KeepPlace::new(&Acquire::new("nightly", "a", 1), 99).into()),
+        ("keep place", read, KeepPlace::new(&Acquire::new("nightly", "a", 1), 99, 2_000).into()),
         ("fence for", read, FenceFor { resource: "billing/disk".into(), token: 99, ttl_ms: 60_000 }.into()),
         ("unfence", header, Unfence { resource: "billing/disk".into(), token: 99 }.into()),
         ("unfence prefix", header, UnfencePrefix { group: 2, prefix: "billing/".into() }.into()),

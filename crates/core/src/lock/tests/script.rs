@@ -72,7 +72,7 @@ enum Step {
     Cancel { lock: String, client: String, command: String },
     /// `back LOCK CLIENT TOKEN`: releases what a cancelled acquire had been granted.
     Back { lock: String, client: String, token: String },
-    /// `keep LOCK CLIENT PLACE`
+    /// `keep LOCK CLIENT PLACE`, for 500 ms
     Keep { lock: String, client: String, place: u64 },
     /// `force LOCK`
     Force(String),
@@ -407,7 +407,7 @@ impl goldenscript::Runner for Runner {
                 )
             }
             Step::Keep { lock, client, place } => {
-                self.command(None, &Command::KeepPlace(KeepPlace::new(&Acquire::new(lock, client, 1), *place)))
+                self.command(None, &Command::KeepPlace(KeepPlace::new(&Acquire::new(lock, client, 1), *place, 500)))
             }
             Step::Force(lock) => self.command(None, &Command::ForceRelease(ForceRelease { lock: expand(lock) })),
             Step::Seen { lock, token } => {

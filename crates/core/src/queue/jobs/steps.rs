@@ -74,7 +74,7 @@ struct Step {
     /// The unique key of the job that a call has yet to send.
     #[serde(default)]
     unique: String,
-    /// The caller was redriven or moved, and has not found its called job since.
+    /// The caller was redriven, and has not found its called job since.
     #[serde(default)]
     redriven: bool,
 }
@@ -242,7 +242,8 @@ impl State {
     fn call_key(&self, id: Index, step: &Step) -> String {
         let prefix = if self.blocks_key(id) { CALL_UNDER_KEY_PREFIX } else { CALL_KEY_PREFIX };
         let key = self.jobs.steps.get(&id).map_or_else(|| self.no_steps(id).key, |row| row.key.clone());
-        format!("{prefix}{:032x}", xxh3_128(&record::encode(&(key, &step.name, &step.job))))
+        let copy = step.job.as_ref().map(|job| format!("{:x}/", xxh3_128(&record::encode(job)))).unwrap_or_default();
+        format!("{prefix}{copy}{:032x}", xxh3_128(&record::encode(&(key, &step.name))))
     }
 
     /// See [`StepAction::Late`]. A job whose wait is over needs nothing, because its next delivery takes the step.
@@ -333,7 +334,12 @@ impl State {
     }
 
     /// The key follows from the message alone, so a job has the same one after a restore from before its first step.
+    /// All jobs that one step has sent share a key, the end of their unique keys.
     fn no_steps(&self, id: Index) -> Steps {
+        let of_call = self.unique_key(id).strip_prefix(CALL_KEY_PREFIX).and_then(|key| key.rsplit([':', '/']).next());
+        if let Some(key) = of_call.filter(|key| key.len() == 32) {
+            return Steps { key: key.to_owned(), ..Steps::default() };
+        }
         let message = &self.messages[id];
         let facts = (&*self.queues[message.slot].name, id, message.enqueued_ms, message.digest.0);
         Steps { key: format!("{:032x}", xxh3_128(&record::encode(&facts))), ..Steps::default() }
@@ -474,7 +480,9 @@ impl State {
         let now_ms = self.jobs.now.stamp_ms;
         let adopt = |StepLine { name, kind, state, value, left_ms, age_ms, job, unique }| {
             let (due_ms, since_ms) = (now_ms + left_ms.min(TTL_MS_MAX), now_ms.saturating_sub(age_ms));
-            Step { name, kind, state, value, due_ms, since_ms, job, awaited_by: 0, unique, redriven: true }
+            // A caller whose call has failed is on its way to a dead-letter queue, or back.
+            let redriven = !value.is_empty();
+            Step { name, kind, state, value, due_ms, since_ms, job, awaited_by: 0, unique, redriven }
         };
         let steps = Vec::from_iter(steps.into_iter().map(adopt));
         let bytes = OVERHEAD_BYTES + steps.iter().map(Step::bytes).sum::<usize>();

@@ -41,6 +41,8 @@ FULL_MS = 5_000
 # So long a send may wait for room in another queue.
 SEND_S = 1.0
 BRANCH: contextvars.ContextVar[Branch | None] = contextvars.ContextVar("trine_branch", default=None)
+# The steps whose suspension this task knows of. A task that a `finally` block starts inherits it, and so is not late.
+UNWINDING: contextvars.ContextVar[Steps | None] = contextvars.ContextVar("trine_unwinding", default=None)
 
 
 class Suspended(BaseException):
@@ -252,7 +254,7 @@ class Steps:
         return None
 
     async def _check_in_time(self, name: str) -> None:
-        if self._branch.suspended_by == _flow():
+        if self._branch.suspended_by == _flow() or self._branch.suspended_by and UNWINDING.get() is self:
             raise Suspended(name)
         if self._root.suspended_by:
             await self._tell_late(name)
@@ -332,4 +334,5 @@ class Steps:
                 raise RuntimeError(f"step '{name}' would run again after the wait: catch its exception inside the step") from error
             self._claim.suspended_ms = for_ms
         branch.suspended_ms, branch.suspended_by = for_ms, flow or _flow()
+        UNWINDING.set(self)
         raise Suspended
