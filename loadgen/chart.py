@@ -39,6 +39,8 @@ class Figure:
 
 RATE = Figure("ours", "peer_rate", "per second, more is better", ",.0f")
 LATENCY = Figure("ours_p50_ms", "peer_p50_ms", "median ms, less is better", ".2f")
+TAIL = Figure("ours_p99_ms", "peer_p99_ms", "99th percentile in ms, less is better", ".1f")
+BUSIEST = Figure("ours_busiest_us", "peer_busiest_us", "µs of the busiest node, less is better", ",.1f")
 MEMORY = Figure("ours_bytes", "peer_bytes", "bytes a key, largest node, less is better", ",.0f")
 PROCESSOR = Figure("ours_server_us", "peer_server_us", "processor µs a key, all nodes, less is better", ",.1f")
 # The unit of the row `idle` is a second.
@@ -59,7 +61,9 @@ def figures_of(work: str) -> list[Figure]:
         return [MEMORY, PROCESSOR]
     if work == "idle":
         return [IDLE]
-    return [LATENCY if work in LATENCY_ROWS else RATE]
+    if work.endswith("-steady"):
+        return [TAIL, BUSIEST]
+    return [LATENCY if work in LATENCY_ROWS else RATE, BUSIEST]
 
 
 def panels(comparisons: list[dict[str, Any]]) -> list[Panel]:

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Runs the systems that `trine-loadgen compare` measures, at the addresses where it looks for them, until Ctrl-C.
 #
-#   loadgen/peers.sh [etcd] [nats] [nats-sync] [rabbit] [redis] [redis-aof]      without a name: all of them
+#   loadgen/peers.sh [etcd] [nats] [nats-sync] [postgres] [rabbit] [redis] [redis-aof]      without a name: all of them
 #
-# Needs etcd, nats-server (2.10 or later for nats-sync), rabbitmq-server and redis-server on the PATH. Data and logs are
-# in a new folder of $TMPDIR, which is removed at the end: choose the disk that Trine's --data-dir is on.
+# Needs etcd, nats-server (2.10 or later for nats-sync), postgres, rabbitmq-server and redis-server on the PATH. Data and
+# logs are in a new folder of $TMPDIR, which is removed at the end: choose the disk that Trine's --data-dir is on.
 set -eu
-[ $# -gt 0 ] || set -- etcd nats nats-sync rabbit redis redis-aof
+[ $# -gt 0 ] || set -- etcd nats nats-sync postgres rabbit redis redis-aof
 folder=$(mktemp -d)
 pids=()
 trap 'kill "${pids[@]}" 2>/dev/null || true; wait; rm -rf "$folder"' EXIT
@@ -57,6 +57,19 @@ rabbit_node() {
     RABBITMQ_ENABLED_PLUGINS_FILE="$home/plugins" rabbitmq-server
 }
 
+# Postgres refuses to run as root.
+postgres_server() {
+  local user=() data=$folder/postgres
+  mkdir "$data"
+  if [ "$(id -u)" = 0 ]; then
+    chmod o+x "$folder"
+    chown nobody "$data"
+    user=(setpriv --reuid nobody --regid "$(id -g nobody)" --clear-groups)
+  fi
+  (cd "$data" && "${user[@]}" initdb --username postgres --auth trust --no-sync "$data" >/dev/null)
+  start postgres 15432 "${user[@]}" postgres -D "$data" -h 127.0.0.1 -p 15432 -k "" -c shared_buffers=1GB
+}
+
 redis() {
   start "redis$1" "$1" redis-server --bind 127.0.0.1 --save "" --dir "$folder" --port "$@"
 }
@@ -66,10 +79,11 @@ for peer; do
     etcd) for node in 1 2 3; do etcd_node $node; done ;;
     nats) for node in 1 2 3; do nats_node $node 2 ""; done ;;
     nats-sync) for node in 1 2 3; do nats_node $node 3 ", sync_interval: always"; done ;;
+    postgres) postgres_server ;;
     rabbit) for node in 1 2 3; do rabbit_node $node; done ;;
     redis) redis 16379 ;;
     redis-aof) redis 16380 --appendonly yes --appendfsync always ;;
-    *) echo "peers.sh: there is no peer '$peer'; the peers are etcd, nats, nats-sync, rabbit, redis, redis-aof" >&2; exit 2 ;;
+    *) echo "peers.sh: there is no peer '$peer'; the peers are etcd, nats, nats-sync, postgres, rabbit, redis, redis-aof" >&2; exit 2 ;;
   esac
 done
 echo "Running: $*. Ctrl-C stops them."

@@ -17,6 +17,8 @@ pub(super) struct Sample {
     pub(super) p99_ms: Option<f64>,
     /// Processor time of all servers for one unit, in microseconds. None if their processes cannot be read.
     pub(super) server_us: Option<f64>,
+    /// The same for the node that has taken the most.
+    pub(super) busiest_us: Option<f64>,
     /// The same for the generator with the system's client.
     pub(super) client_us: Option<f64>,
     /// Growth of the resident memory for one unit, on the node that grew most. Only in the rows that load keys.
@@ -67,6 +69,11 @@ impl Trials {
     /// Median of the servers' processor time for one unit.
     pub(super) fn server_us(&self) -> Option<f64> {
         self.figure(|sample| sample.server_us)
+    }
+
+    /// Median of the busiest node's processor time for one unit.
+    pub(super) fn busiest_us(&self) -> Option<f64> {
+        self.figure(|sample| sample.busiest_us)
     }
 
     /// Median of the generator's processor time for one unit.
@@ -123,7 +130,7 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// How many times better Trine is, by the figure that the row is about: the rate, the median latency, the memory,
+    /// How many times better Trine is, by the figure that the row is about: the rate, a latency, the memory,
     /// or the processor time. None if a side has no figure or too many failures.
     pub(super) fn ratio(&self) -> Option<f64> {
         if self.ours.has_too_many_failures() || self.theirs.has_too_many_failures() {
@@ -132,6 +139,7 @@ impl Comparison {
         let (better, worse) = match self.row.kind {
             Kind::Load(_) => (self.theirs.bytes()?, self.ours.bytes()?),
             Kind::Idle => (self.theirs.server_us()?, self.ours.server_us()?),
+            _ if self.row.rate.is_some() => (self.theirs.p99_ms()?, self.ours.p99_ms()?),
             _ if self.row.is_latency => (self.theirs.p50_ms()?, self.ours.p50_ms()?),
             _ => (self.ours.rate()?, self.theirs.rate()?),
         };
@@ -162,6 +170,7 @@ pub(super) mod tests {
                 p50_ms: Some(*p50_ms),
                 p99_ms: Some(4.0 * *p50_ms),
                 server_us: Some((3_000.0 / *rate).round()),
+                busiest_us: Some(4.0),
                 client_us: Some(5.0),
                 bytes: Some(100.0 * *p50_ms),
                 failed_share: *failed_share,
@@ -201,6 +210,7 @@ pub(super) mod tests {
         assert_eq!(comparison("lock-own-1", fast.clone(), slow.clone()).ratio(), Some(3.0));
         assert_eq!(comparison("lock-own-1", slow.clone(), fast.clone()).ratio(), Some(1.0 / 3.0));
         assert_eq!(comparison("commit-1", fast.clone(), slow.clone()).ratio(), Some(4.0));
+        assert_eq!(comparison("queue-steady", fast.clone(), slow.clone()).ratio(), Some(4.0));
         assert_eq!(comparison("load-keys", fast.clone(), slow.clone()).ratio(), Some(4.0));
         assert_eq!(comparison("idle", fast.clone(), slow.clone()).ratio(), Some(3.0));
         assert_eq!(comparison("commit-1", slow, fast).ratio(), Some(0.25));

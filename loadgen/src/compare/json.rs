@@ -22,6 +22,8 @@ struct Object<'a> {
     peer_client_us: Option<f64>,
     ours_bytes: Option<f64>,
     peer_bytes: Option<f64>,
+    ours_busiest_us: Option<f64>,
+    peer_busiest_us: Option<f64>,
 }
 
 /// Rounds a figure to a multiple of 1 / `unit`: further digits would differ between two runs anyway.
@@ -49,6 +51,8 @@ pub(super) fn json(comparisons: &[Comparison]) -> String {
             peer_client_us: rounded(comparison.theirs.client_us(), 100.0),
             ours_bytes: rounded(comparison.ours.bytes(), 1.0),
             peer_bytes: rounded(comparison.theirs.bytes(), 1.0),
+            ours_busiest_us: rounded(comparison.ours.busiest_us(), 100.0),
+            peer_busiest_us: rounded(comparison.theirs.busiest_us(), 100.0),
         })
         .collect();
     serde_json::to_string_pretty(&objects).expect("names and finite numbers have a JSON form")
@@ -69,9 +73,9 @@ mod tests {
         let parsed: serde_json::Value = serde_json::from_str(&text).unwrap();
         let expected = serde_json::json!([
             {"work": "queue-32", "ours": 300.0, "ours_p50_ms": 2.0, "ours_p99_ms": 8.002, "peer": "etcd x3", "peer_rate": 100.0, "peer_p50_ms": 8.0, "peer_p99_ms": 32.0, "ratio": 3.0,
-             "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": 30.0, "peer_client_us": 5.0, "ours_bytes": 200.0, "peer_bytes": 800.0},
+             "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": 30.0, "peer_client_us": 5.0, "ours_bytes": 200.0, "peer_bytes": 800.0, "ours_busiest_us": 4.0, "peer_busiest_us": 4.0},
             {"work": "commit-1", "ours": 300.0, "ours_p50_ms": 2.0, "ours_p99_ms": 8.002, "peer": "etcd x3", "peer_rate": null, "peer_p50_ms": null, "peer_p99_ms": null, "ratio": null,
-             "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": null, "peer_client_us": null, "ours_bytes": 200.0, "peer_bytes": null},
+             "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": null, "peer_client_us": null, "ours_bytes": 200.0, "peer_bytes": null, "ours_busiest_us": 4.0, "peer_busiest_us": null},
         ]);
         assert_eq!(parsed, expected);
     }

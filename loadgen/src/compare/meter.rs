@@ -1,7 +1,7 @@
 //! Counts the units and failures of one run of a row within the measured seconds.
 //!
 //! ```text
-//!   first operation        measured from here            until here
+//!   first round            measured from here            until here
 //!   |------- warm-up -------|---------- seconds ----------|--- stragglers, not counted ---|
 //! ```
 //! The generator waits for every operation that has begun, and a queue's last consumer may wait for a message that
@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::failure::Failure;
 use crate::measurements::{Measurements, per_second};
-use crate::plan::{Pace, Plan};
+use crate::plan::{Arrivals, Pace, Plan};
 
 use super::figures::Sample;
 use super::processes::Processes;
@@ -51,8 +51,8 @@ pub(super) struct Meter {
     started: OnceLock<Instant>,
     has_started: Notify,
     servers: Option<Processes>,
-    /// Processor time of the servers and of the generator in the measured seconds.
-    used: OnceLock<(Option<Duration>, Duration)>,
+    /// Processor time of each node and of the generator in the measured seconds.
+    used: OnceLock<(Option<Vec<Duration>>, Duration)>,
     units: AtomicU64,
     untimed: AtomicU64,
     failed: AtomicU64,
@@ -83,12 +83,14 @@ impl Meter {
 
     /// Reads the processor times at the start and at the end of the measured seconds.
     pub(super) async fn watch_processors(&self) {
-        let servers = || self.servers.as_ref().and_then(Processes::processor_time);
+        let servers = || self.servers.as_ref().and_then(Processes::processor_times);
         self.has_started.notified().await;
         tokio::time::sleep(self.left().saturating_sub(self.seconds)).await;
         let (servers_before, own_before) = (servers(), clock::processor_time());
         tokio::time::sleep(self.left()).await;
-        let of_servers = servers().zip(servers_before).map(|(after, before)| after.saturating_sub(before));
+        let of_servers = servers().zip(servers_before).map(|(after, before)| {
+            Vec::from_iter(after.iter().zip(before).map(|(after, before)| after.saturating_sub(before)))
+        });
         self.used.get_or_init(|| (of_servers, clock::processor_time().saturating_sub(own_before)));
     }
 
@@ -97,7 +99,7 @@ impl Meter {
         Plan {
             clients: row.clients,
             in_flight: row.in_flight,
-            pace: Pace::Closed,
+            pace: row.rate.map_or(Pace::Closed, |rate| Pace::Open { rate: rate.into(), arrivals: Arrivals::Constant }),
             warm_up: WARM_UP,
             duration: self.seconds,
             seed: SEED,
@@ -107,17 +109,19 @@ impl Meter {
         }
     }
 
-    /// Time until the end of the measured seconds. The first call starts the warm-up.
+    /// Starts the warm-up. On a clock of its own, the meter would go on measuring after the generator has stopped.
+    pub(super) fn begin(&self, started: Instant) {
+        self.started.get_or_init(|| started);
+        self.has_started.notify_one();
+    }
+
+    /// Time until the end of the measured seconds.
     pub(super) fn left(&self) -> Duration {
         self.left_at(clock::now())
     }
 
     fn left_at(&self, now: Instant) -> Duration {
-        let started = self.started.get_or_init(|| {
-            self.has_started.notify_one();
-            now
-        });
-        (WARM_UP + self.seconds).saturating_sub(now - *started)
+        (WARM_UP + self.seconds).saturating_sub(now - *self.started.get().unwrap_or(&now))
     }
 
     /// Whether the measured seconds are over.
@@ -132,7 +136,18 @@ impl Meter {
         units: u64,
         operation: impl Future<Output = Result<(), Failure>>,
     ) -> bool {
-        let started = clock::now();
+        self.measure_from(None, worker, units, operation).await
+    }
+
+    /// The same, but the latency counts from when the operation was due, if it has such a time.
+    pub(super) async fn measure_from(
+        &self,
+        due: Option<Instant>,
+        worker: u64,
+        units: u64,
+        operation: impl Future<Output = Result<(), Failure>>,
+    ) -> bool {
+        let started = due.unwrap_or_else(clock::now);
         let left = self.left_at(started);
         let result = in_time(operation).await;
         let ended = clock::now();
@@ -176,8 +191,11 @@ impl Meter {
     }
 
     /// The figures of the run. Takes the latencies out of the meter.
+    ///
+    /// # Errors
+    /// If no operation has ended in the measured seconds, or failed.
     #[expect(clippy::cast_precision_loss, reason = "a share is shown to a few digits")]
-    pub(super) fn sample(&self) -> Sample {
+    pub(super) fn sample(&self) -> Result<Sample, Failure> {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let mut measurements = Measurements::default();
         for shard in &self.measurements {
@@ -190,16 +208,22 @@ impl Meter {
         let failed = load(&self.failed);
         let units = load(&self.units);
         let per_unit_us = |used: Duration| (units > 0).then(|| used.as_secs_f64() * 1e6 / units as f64);
-        Sample {
+        if units + failed == 0 {
+            let text = format!("no work has ended in the {:?} after the warm-up: raise --seconds", self.seconds);
+            return Err(Failure { name: "NothingMeasured", unknown: false, text });
+        }
+        let nodes = self.used.get().and_then(|(nodes, _)| nodes.as_ref());
+        Ok(Sample {
             rate: per_second(units, self.seconds),
-            server_us: self.used.get().and_then(|(servers, _)| per_unit_us((*servers)?)),
+            server_us: nodes.and_then(|nodes| per_unit_us(nodes.iter().sum())),
+            busiest_us: nodes.and_then(|nodes| per_unit_us(*nodes.iter().max()?)),
             client_us: self.used.get().and_then(|(_, own)| per_unit_us(*own)),
             bytes: None,
             p50_ms: latency_ms(0.5),
             p99_ms: latency_ms(0.99),
             failed_share: failed as f64 / (done + failed).max(1) as f64,
             errors: self.messages.lock().expect("nobody panics with it held").values().cloned().collect(),
-        }
+        })
     }
 }
 
@@ -217,6 +241,12 @@ mod tests {
 
     const SECONDS: Duration = Duration::from_millis(600);
 
+    fn begun() -> Meter {
+        let meter = Meter::new(SECONDS);
+        meter.begin(clock::now());
+        meter
+    }
+
     async fn failing(after: Duration) -> Result<(), Failure> {
         tokio::time::sleep(after).await;
         Err(Failure { name: "NoLeader", unknown: false, text: "none".into() })
@@ -224,18 +254,16 @@ mod tests {
 
     #[tokio::test]
     async fn warm_up_counts_nothing() {
-        let meter = Meter::new(SECONDS);
+        let meter = begun();
         assert!(meter.measure(0, 5, async { Ok(()) }).await);
         assert!(!meter.measure(0, 5, failing(Duration::ZERO)).await);
         meter.count(5);
-        let sample = meter.sample();
-        assert_eq!((sample.rate, sample.p50_ms, sample.failed_share), (0.0, None, 0.0));
-        assert!(sample.errors.is_empty(), "{sample:?}");
+        assert_eq!(meter.sample().unwrap_err().name, "NothingMeasured");
     }
 
     #[tokio::test]
     async fn units_and_latencies_cover_the_measured_seconds() {
-        let meter = Meter::new(SECONDS);
+        let meter = begun();
         tokio::time::sleep(WARM_UP.min(meter.left())).await;
         for worker in 0..3 {
             let operation = async {
@@ -245,7 +273,7 @@ mod tests {
             assert!(meter.measure(worker, 100, operation).await);
         }
         assert!(!meter.measure(3, 100, failing(Duration::ZERO)).await);
-        let sample = meter.sample();
+        let sample = meter.sample().unwrap();
         assert!((sample.rate - 300.0 / 0.6).abs() < 0.1, "{sample:?}");
         assert!(sample.p50_ms.is_some_and(|p50_ms| (20.0..200.0).contains(&p50_ms)), "{sample:?}");
         assert!((sample.failed_share - 0.25).abs() < 1e-9, "{sample:?}");
@@ -254,14 +282,17 @@ mod tests {
 
     #[tokio::test]
     async fn an_operation_that_is_stuck_beyond_the_end_has_failed() {
-        let meter = Meter::new(SECONDS);
+        let meter = begun();
         assert!(!meter.measure(0, 1, failing(WARM_UP + SECONDS + Duration::from_millis(50))).await);
         assert!(meter.is_over());
-        assert_eq!((meter.sample().failed_share, meter.sample().errors), (1.0, vec!["NoLeader: none".into()]));
+        assert_eq!(
+            (meter.sample().unwrap().failed_share, meter.sample().unwrap().errors),
+            (1.0, vec!["NoLeader: none".into()])
+        );
         // An operation that began after the end says nothing about the system.
-        let late = Meter::new(SECONDS);
+        let late = begun();
         tokio::time::sleep(late.left()).await;
         assert!(!late.measure(0, 1, failing(Duration::ZERO)).await);
-        assert!(late.sample().errors.is_empty());
+        assert!(late.sample().is_err());
     }
 }

@@ -13,7 +13,7 @@
 //! time start fresh processes for each run (`cost`).
 //!
 //! # Why a row is fair
-//! - Both sides have the same generator (`schedule`, a closed loop), the same number of clients, workers and bytes, and
+//! - Both sides have the same generator (`schedule`, a closed loop but in the steady rows), the same number of clients, workers and bytes, and
 //!   one TCP connection for each client, without Nagle's delay and spread over the nodes.
 //! - The work of a row is written once for all systems (`work`), over a few small traits (`systems`).
 //! - A peer's client is used as its documentation tells users who want it fast. The module of each peer explains
@@ -22,7 +22,7 @@
 //!
 //! # Invariants
 //! - A rate counts operations that ended within the measured seconds. Failures are shown with their text. If more than
-//!   1 % of a run fails, or nothing succeeds, there is no ratio.
+//!   1 % of a run fails there is no ratio, and a run in which nothing has ended is an error.
 //! - A peer that cannot be reached has no figures, and the exit code is 2.
 //!
 //! # Caveats
@@ -32,13 +32,13 @@
 //!   is most of what is measured, and the ratio is closer to 1 than that of the servers. A generator in C with explicit
 //!   pipelines gets more out of Redis.
 //! - Processor time is that of the processes that listen on a system's addresses, if these are on loopback and may be
-//!   read. Disk work of kernel threads is not in it, nor the child in which Redis rewrites its log.
+//!   read, and of their children. Disk work of kernel threads is not in it.
 //! - A closed loop slows down with the server. Compare rates and latencies only at the same number of clients.
 //! - Trine's client connects to the leader, a peer's stays with the node it was given, so Trine's may have an idle
 //!   connection too. RabbitMQ's client (lapin) has a thread for each connection; the others share the runtime's.
-//! - The acknowledgements of Trine, etcd and Redis are answered. Those of NATS and RabbitMQ are sent without an answer,
+//! - The acknowledgements of Trine, etcd, Postgres and Redis are answered. Those of NATS and RabbitMQ are sent without an answer,
 //!   as users do it.
-//! - Redis is one process and replicates nothing, whatever it is compared with.
+//! - Postgres and Redis are one server each and replicate nothing, whatever they are compared with.
 
 mod clusters;
 mod contenders;
@@ -74,6 +74,7 @@ enum Peer {
     Etcd,
     Nats,
     NatsSync,
+    Postgres,
     Rabbit,
     Redis,
     RedisAof,
@@ -94,7 +95,7 @@ pub(crate) struct Arguments {
     /// Compare with a cluster that demands TLS from nodes and clients, too.
     #[arg(long, requires = "trine")]
     tls: bool,
-    /// Leave out etcd, NATS, RabbitMQ and Redis.
+    /// Leave out etcd, NATS, Postgres, RabbitMQ and Redis.
     #[arg(long)]
     alone: bool,
     /// Compare only with these of the other systems, separated by commas.
@@ -130,6 +131,9 @@ pub(crate) struct Arguments {
         default_value = "127.0.0.1:14231,127.0.0.1:14232,127.0.0.1:14233"
     )]
     nats_sync: Vec<String>,
+    /// Address of a Postgres that trusts the user `postgres`.
+    #[arg(long, env = "TRINE_PEER_POSTGRES", default_value = "127.0.0.1:15432")]
+    postgres: String,
     /// AMQP addresses of RabbitMQ's nodes, separated by commas. User and password are `guest`.
     #[arg(
         long,

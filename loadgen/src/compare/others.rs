@@ -7,6 +7,7 @@ use super::contenders::{Contender, Title, load_of};
 use super::cost;
 use super::peers::etcd::Etcd;
 use super::peers::nats::{Nats, Pull};
+use super::peers::postgres::Postgres;
 use super::peers::rabbit::Rabbit;
 use super::peers::redis::{Persistence, Redis};
 use super::rows::{Kind, Load, Row};
@@ -15,6 +16,7 @@ use super::{Arguments, Peer};
 const ETCD: Title = ("etcd x3", "majority, flushed");
 const NATS: Title = ("NATS JetStream x3", "majority, not flushed");
 const NATS_SYNC: Title = ("NATS x3, sync always", "majority, flushed");
+const POSTGRES: Title = ("Postgres x1", "one server, flushed");
 const RABBIT: Title = ("RabbitMQ quorum x3", "majority, flushed");
 const REDIS: Title = ("Redis x1, in memory", "one process, not on disk");
 const REDIS_ALWAYS: Title = ("Redis x1, fsync always", "one process, flushed");
@@ -39,6 +41,7 @@ pub(super) fn of(row: &'static Row, arguments: &Arguments, clusters: &Clusters) 
         Kind::Queue { .. } | Kind::Pipeline => vec![
             (Peer::Nats, Contender::queues(NATS, nats, row)),
             (Peer::NatsSync, Contender::queues(NATS_SYNC, nats_sync, row)),
+            (Peer::Postgres, Contender::queues(POSTGRES, Postgres::new(&arguments.postgres), row)),
             (Peer::Rabbit, Contender::queues(RABBIT, Rabbit::new(&arguments.rabbit), row)),
             (Peer::Redis, Contender::queues(REDIS, redis, row)),
             (Peer::RedisAof, Contender::queues(REDIS_ALWAYS, always, row)),

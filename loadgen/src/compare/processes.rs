@@ -26,7 +26,12 @@ impl Processes {
 
     /// User and system time that they have used so far. None if one has ended.
     pub(super) fn processor_time(&self) -> Option<Duration> {
-        self.0.iter().map(|pid| used(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)).sum()
+        Some(self.processor_times()?.iter().sum())
+    }
+
+    /// The same for each with its children, in the same order every time.
+    pub(super) fn processor_times(&self) -> Option<Vec<Duration>> {
+        self.0.iter().map(|pid| used_with_children(&pid.to_string())).collect()
     }
 
     /// The resident memory of each, in the same order every time. None if one has ended.
@@ -76,10 +81,18 @@ fn listener(address: &str) -> Option<u32> {
     })
 }
 
+/// Postgres has a child for each connection, and Redis one that rewrites its log.
+fn used_with_children(pid: &str) -> Option<Duration> {
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let own = used(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)?;
+    Some(own + children.split_whitespace().filter_map(used_with_children).sum::<Duration>())
+}
+
+/// With the children that have ended.
 fn used(stat: &str) -> Option<Duration> {
     // The program's name may contain spaces and brackets.
     let mut ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).map(|field| field.parse::<u64>().ok());
-    Some(Duration::from_millis((ticks.next()?? + ticks.next()??) * TICK_MS))
+    Some(Duration::from_millis((0..4).map(|_| ticks.next()?).sum::<Option<u64>>()? * TICK_MS))
 }
 
 #[cfg(test)]
@@ -88,7 +101,7 @@ mod tests {
 
     #[test]
     fn user_and_system_time_add_up_whatever_the_program_is_called() {
-        assert_eq!(used("7 (a) b 1) S 1 7 7 0 -1 4194304 90 0 0 0 120 35 9 9 20"), Some(Duration::from_millis(1_550)));
+        assert_eq!(used("7 (a) b 1) S 1 7 7 0 -1 4194304 90 0 0 0 120 35 9 9 20"), Some(Duration::from_millis(1_730)));
         assert_eq!(used("7 (a) S 1"), None);
     }
 
@@ -108,7 +121,7 @@ mod tests {
         let mut addresses: Vec<_> = listeners.iter().map(|it| it.local_addr().unwrap().to_string()).collect();
         let found = Processes::serving(&addresses).unwrap();
         assert_eq!(found.0, [std::process::id()].into());
-        assert!(found.processor_time().unwrap() <= crate::clock::processor_time() + Duration::from_millis(TICK_MS));
+        assert_eq!(found.processor_times().unwrap().len(), 1);
         addresses.push(addresses[0].replace("127.0.0.1", "192.0.2.1"));
         assert!(Processes::serving(&addresses).is_none(), "the same port on another machine");
     }

@@ -69,17 +69,24 @@ pub(crate) struct Row {
     pub(crate) in_flight: usize,
     /// Whether the ratio compares median latencies and not rates.
     pub(crate) is_latency: bool,
+    /// Rounds a second, if every system gets the same load. The ratio then compares 99th percentiles.
+    pub(crate) rate: Option<u32>,
     /// The unit, and caveats about the figures.
     pub(crate) note: &'static str,
 }
 
 const fn row(name: &'static str, kind: Kind, clients: usize, note: &'static str) -> Row {
-    Row { name, kind, clients, in_flight: 1, is_latency: false, note }
+    Row { name, kind, clients, in_flight: 1, is_latency: false, rate: None, note }
 }
 
 /// A row of one client, whose ratio compares latencies.
 const fn latency_row(name: &'static str, kind: Kind, note: &'static str) -> Row {
     Row { is_latency: true, ..row(name, kind, 1, note) }
+}
+
+/// A row at a load that every system keeps up with.
+const fn steady_row(name: &'static str, kind: Kind, note: &'static str) -> Row {
+    Row { rate: Some(300), ..row(name, kind, 32, note) }
 }
 
 /// Every row, in the order in which they are run and shown.
@@ -107,8 +114,10 @@ pub(crate) const ROWS: &[Row] = &[
         "queue-batch-100",
         Kind::Queue { batch: 100 },
         8,
-        "messages; 8 clients; p50 is that of a batch of 100, from the first publish to the last acknowledgement; Trine: one batch of enqueues, a dequeue of up to 100, one batch of acks; Redis: one LPUSH, 100 LMOVE in a pipeline, one LTRIM",
+        "messages; 8 clients; p50 is that of a batch of 100, from the first publish to the last acknowledgement; Trine: one batch of enqueues, a dequeue of up to 100, one batch of acks; Redis: one LPUSH, 100 LMOVE in a pipeline, one LTRIM; Postgres: one statement for each of the three",
     ),
+    steady_row("lock-steady", Kind::OwnLock, "300 cycles of lock-own-32 a second, each timed from when it was due"),
+    steady_row("queue-steady", Kind::Queue { batch: 1 }, "300 cycles of queue-32 a second, timed in the same way"),
     row(
         "hit-1x50",
         Kind::Hit,

@@ -8,26 +8,28 @@ use super::rows::Kind;
 /// The table, then a note on each row, then the problems.
 pub(super) fn table(comparisons: &[Comparison]) -> String {
     let mut out = format!(
-        "{:<18} {:>11} {:>9}   {:<24} {:<26} {:>11} {:>9} {:>8} {:>15} {:>15}\n",
-        "work", "Trine /s", "p50 ms", "peer", "its answer means", "peer /s", "p50 ms", "ratio", "Trine µs", "peer µs"
+        "{:<18} {:>11} {:>9}   {:<24} {:<26} {:>11} {:>9} {:>8} {:>22} {:>22}\n",
+        "work", "Trine /s", "ms", "peer", "its answer means", "peer /s", "ms", "ratio", "Trine µs", "peer µs"
     );
     for comparison in comparisons.iter().filter(|comparison| comparison.row.kind != Kind::Idle) {
+        let latency = if comparison.row.rate.is_some() { Trials::p99_ms } else { Trials::p50_ms };
         let _ = writeln!(
             out,
-            "{:<18} {:>11} {:>9}   {:<24} {:<26} {:>11} {:>9} {:>8} {:>15} {:>15}",
+            "{:<18} {:>11} {:>9}   {:<24} {:<26} {:>11} {:>9} {:>8} {:>22} {:>22}",
             comparison.row.name,
             marked(&comparison.ours, comparison.ours.rate(), 0),
-            marked(&comparison.ours, comparison.ours.p50_ms(), 3),
+            marked(&comparison.ours, latency(&comparison.ours), 3),
             comparison.peer,
             comparison.durability,
             marked(&comparison.theirs, comparison.theirs.rate(), 0),
-            marked(&comparison.theirs, comparison.theirs.p50_ms(), 3),
+            marked(&comparison.theirs, latency(&comparison.theirs), 3),
             ratio(comparison),
             processor(&comparison.ours),
             processor(&comparison.theirs),
         );
     }
-    out += "\nµs: processor time for one unit, of all servers + of the generator\n";
+    out += "\nms: the median latency, or the 99th percentile in the steady rows\n";
+    out += "µs: processor time for one unit, of all servers (of the busiest one) + of the generator\n";
     out.extend(comparisons.iter().map(costs));
     let mut noted = "";
     for comparison in comparisons {
@@ -92,15 +94,17 @@ fn marked(trials: &Trials, figure: Option<f64>, digits: usize) -> String {
     figure.map_or_else(|| "-".into(), |figure| format!("{mark}{figure:.digits$}"))
 }
 
-/// Processor time for one unit: that of the servers, and that of the generator.
 fn processor(trials: &Trials) -> String {
-    [trials.server_us(), trials.client_us()].map(|figure| marked(trials, figure, 1)).join("+")
+    let [all, busiest, own] =
+        [trials.server_us(), trials.busiest_us(), trials.client_us()].map(|it| marked(trials, it, 1));
+    format!("{all}({busiest})+{own}")
 }
 
-/// The ratio, with `p50` in front if it is one of latencies, and `RAM` if it is one of memory.
+/// The ratio, with `p50` or `p99` in front if it is one of latencies, and `RAM` if it is one of memory.
 fn ratio(comparison: &Comparison) -> String {
     let by = match comparison.row.kind {
         Kind::Load(_) => "RAM",
+        _ if comparison.row.rate.is_some() => "p99",
         _ if comparison.row.is_latency => "p50",
         _ => "",
     };
@@ -137,10 +141,16 @@ mod tests {
             comparison("commit-1", ours(), trials(&[(100.0, 8.0, 0.0)])),
         ]);
         let lines: Vec<_> = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        assert_eq!(lines[1], "queue-32 300 2.000 etcd x3 majority, flushed 100 8.000 3.00 10.0+5.0 30.0+5.0");
-        assert_eq!(lines[2], "queue-32 300 2.000 etcd x3 majority, flushed - - - 10.0+5.0 -+-");
-        assert_eq!(lines[3], "commit-1 300 2.000 etcd x3 majority, flushed !100 !8.000 - 10.0+5.0 !30.0+!5.0");
-        assert_eq!(lines[4], "commit-1 300 2.000 etcd x3 majority, flushed 100 8.000 p50 4.00 10.0+5.0 30.0+5.0");
+        assert_eq!(lines[1], "queue-32 300 2.000 etcd x3 majority, flushed 100 8.000 3.00 10.0(4.0)+5.0 30.0(4.0)+5.0");
+        assert_eq!(lines[2], "queue-32 300 2.000 etcd x3 majority, flushed - - - 10.0(4.0)+5.0 -(-)+-");
+        assert_eq!(
+            lines[3],
+            "commit-1 300 2.000 etcd x3 majority, flushed !100 !8.000 - 10.0(4.0)+5.0 !30.0(!4.0)+!5.0"
+        );
+        assert_eq!(
+            lines[4],
+            "commit-1 300 2.000 etcd x3 majority, flushed 100 8.000 p50 4.00 10.0(4.0)+5.0 30.0(4.0)+5.0"
+        );
         let below = &lines[5..];
         let has = |line: &str| below.iter().filter(|other| other.as_str() == line).count() == 1;
         assert!(has("queue-32, etcd x3: not there: connection refused"), "{text}");

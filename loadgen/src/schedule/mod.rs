@@ -92,12 +92,22 @@ impl Window {
 /// # Errors
 /// If a client cannot connect or the preparation fails. Failures during the rounds are counted instead.
 pub(crate) async fn run<W: Workload>(workload: Arc<W>, plan: &Plan) -> Result<Outcome, Failure> {
+    run_telling(workload, plan, |_| ()).await
+}
+
+/// Like [`run`], and tells when the warm-up begins.
+pub(crate) async fn run_telling<W: Workload>(
+    workload: Arc<W>,
+    plan: &Plan,
+    begin: impl FnOnce(Instant),
+) -> Result<Outcome, Failure> {
     let mut first = Worker::new(u64::MAX, workload.connect(0).await?, plan.seed);
     workload.prepare(&mut first).await?;
     let mut workers = connect(&*workload, plan).await?;
     let progress = Progress::start(plan, workers.iter().map(|worker| worker.gauge.clone()).collect());
     let processor_before = clock::processor_time();
     let window = Arc::new(Window::new(plan));
+    begin(window.started);
     workers.iter_mut().for_each(|worker| worker.measure_from = window.measure_from);
     let interrupt = tokio::spawn(stop_on_interrupt(window.clone()));
     let (parts, lateness) = match plan.pace {

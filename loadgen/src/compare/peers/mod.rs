@@ -6,6 +6,7 @@
 //! | [`copies`] | copies in clients | as for [`trine`] |
 //! | `etcd` | locks, commit | a majority has it on disk |
 //! | `nats` | queues, commit | a majority has it; it is flushed to disk every two minutes, or at once with `sync_interval: always` |
+//! | `postgres` | queues | one server has it on disk |
 //! | `rabbit` | queues | a majority has it on disk |
 //! | `redis` | all | one process has it, in memory or on disk |
 //!
@@ -20,6 +21,8 @@ pub(super) mod copies;
 pub(super) mod etcd;
 #[cfg(feature = "peers")]
 pub(super) mod nats;
+#[cfg(feature = "peers")]
+pub(super) mod postgres;
 #[cfg(feature = "peers")]
 pub(super) mod rabbit;
 #[cfg(feature = "peers")]

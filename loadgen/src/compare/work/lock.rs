@@ -52,6 +52,6 @@ impl<S: Locks> Workload for Work<S, Cycles> {
         let lock = self.name(worker.number);
         let client = format!("worker-{}", worker.number);
         let connection = worker.connection.clone();
-        self.meter.measure(worker.number, 1, self.cycle(&connection, &lock, &client)).await
+        self.meter.measure_from(worker.due, worker.number, 1, self.cycle(&connection, &lock, &client)).await
     }
 }

@@ -74,12 +74,16 @@ where
     let plan = work.meter.plan(row);
     let watched = Arc::clone(&work);
     let mut watch = tokio::spawn(async move { watched.meter.watch_processors().await });
-    let outcome = schedule::run(Arc::clone(&work), &plan).await;
+    let outcome = schedule::run_telling(Arc::clone(&work), &plan, |started| work.meter.begin(started)).await;
     // It has nothing to wait for if the run failed or was interrupted.
     drop(tokio::time::timeout(WATCH_LATE_MAX, &mut watch).await);
     watch.abort();
     let outcome = outcome?;
-    let mut sample = work.meter.sample();
+    let mut sample = work.meter.sample()?;
+    if let Some(lateness) = outcome.lateness.filter(|lateness| lateness.never_begun > 0) {
+        sample.failed_share += lateness.never_begun as f64 / lateness.due as f64;
+        sample.errors.push("Behind: the system does not keep up with the row's rate".into());
+    }
     sample.errors.extend(outcome.findings.into_iter().flat_map(|findings| findings.evidence));
     Ok(sample)
 }

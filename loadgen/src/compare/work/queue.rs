@@ -60,7 +60,7 @@ impl<S: Queues> Workload for Work<S, Batches> {
     async fn round(&self, worker: &mut Worker<S::Connection>) -> bool {
         let connection = worker.connection.clone();
         let cycle = self.cycle(&connection, worker.number, worker.rounds);
-        self.meter.measure(worker.number, self.kind.batch as u64, cycle).await
+        self.meter.measure_from(worker.due, worker.number, self.kind.batch as u64, cycle).await
     }
 
     async fn verify(&self, worker: &mut Worker<S::Connection>) -> Findings {

@@ -49,7 +49,12 @@ impl<S: Store> Workload for Work<S, Hits> {
     type Connection = S::Connection;
 
     async fn connect(&self, number: usize) -> Result<S::Connection, Failure> {
-        self.system.connect(number).await
+        let connection = self.system.connect(number).await?;
+        // A client gets its own copies only by reading. An error shows again in the reads that are measured.
+        for key in &self.kind.keys {
+            drop(self.system.read(&connection, key).await);
+        }
+        Ok(connection)
     }
 
     async fn prepare(&self, worker: &mut Worker<S::Connection>) -> Result<(), Failure> {
@@ -61,12 +66,6 @@ impl<S: Store> Workload for Work<S, Hits> {
     }
 
     async fn round(&self, worker: &mut Worker<S::Connection>) -> bool {
-        if worker.rounds == 0 {
-            // A client gets its own copies only by reading. An error shows again in the reads that are measured.
-            for key in &self.kind.keys {
-                drop(self.system.read(&worker.connection, key).await);
-            }
-        }
         let key = &self.kind.keys[usize::try_from(worker.chance(HIT_KEYS)).unwrap_or(0)];
         // Pinned here, or each layer of the meter would copy the future.
         let hit = std::pin::pin!(self.hit(&worker.connection, key));
