@@ -157,6 +157,9 @@ pub(crate) fn headers(headers: &[Header]) -> Result<(), Error> {
 }
 
 pub(crate) fn headers_within(headers: &[Header], bytes_max: usize) -> Result<(), Error> {
+    if headers.is_empty() {
+        return Ok(());
+    }
     count("the number of headers", headers, 0, HEADERS_MAX)?;
     at_most("the list of headers", Header::bytes(headers), bytes_max)?;
     for (place, Header { name, .. }) in headers.iter().enumerate() {

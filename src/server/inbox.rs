@@ -159,7 +159,7 @@ impl Inbox {
         for _ in 0..inputs_max.div_ceil(2).min(inputs.peers.len().max(inputs.clients.len())) {
             if let Some((from, message, bytes)) = inputs.peers.pop_front() {
                 inputs.peer_bytes -= bytes;
-                taken.push(Input::Peer { from, message });
+                taken.push(Input::Peer { from, message: Box::new(message) });
             }
             taken.extend(inputs.clients.pop_front());
         }
@@ -191,13 +191,16 @@ mod tests {
             session: None,
             deadline_us: 1,
             payer: Payer::default(),
-            request: KeepAlive { group: 0 }.into(),
+            request: Box::new(KeepAlive { group: 0 }.into()),
         }
     }
 
     fn names(inputs: &[Input]) -> Vec<String> {
         let name = |input: &Input| match input {
-            Input::Peer { message: GroupMessage::Raft(message), .. } => format!("peer {}", message.term),
+            Input::Peer { message, .. } => match &**message {
+                GroupMessage::Raft(message) => format!("peer {}", message.term),
+                other => panic!("{other:?}"),
+            },
             Input::Request { id, .. } => format!("request {}", id.0),
             Input::Persisted { sequence } => format!("persisted {sequence}"),
             Input::Checkpointed { index } => format!("checkpointed {index}"),

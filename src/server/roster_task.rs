@@ -72,7 +72,7 @@ impl RosterTask {
         stored.send_replace(roster.clone());
         self.connect(&roster);
         for group in &self.groups {
-            group.inbox.put(Input::Roster(roster.clone()));
+            group.inbox.put(Input::Roster(Box::new(roster.clone())));
         }
     }
 

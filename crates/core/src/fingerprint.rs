@@ -4,9 +4,9 @@
 //! are stored, so their rules never change.
 
 use serde::Serialize;
-use trine_protocol::Command;
 use trine_protocol::queue::Enqueue;
-use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
+use trine_protocol::{Command, codec};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::record;
 
@@ -15,23 +15,7 @@ const DIGEST_BIT: u64 = 1 << 63;
 
 /// The digest of all bytes of a command.
 pub(crate) fn digest(command: &impl Serialize) -> u64 {
-    let mut hashing = Hashing(Xxh3Default::new());
-    rmp_serde::encode::write(&mut hashing, command).expect("a command has a MessagePack form");
-    hashing.0.digest() | DIGEST_BIT
-}
-
-/// Hashes the bytes as they are encoded, so that a body is not copied.
-struct Hashing(Xxh3Default);
-
-impl std::io::Write for Hashing {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
+    codec::with_encoded(command, |bytes| xxh3_64(bytes)) | DIGEST_BIT
 }
 
 pub(crate) fn is_digest(stored: u64) -> bool {

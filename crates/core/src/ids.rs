@@ -15,14 +15,32 @@ pub type Index = u64;
 pub const NODE_NAME_BYTES_MAX: usize = 16;
 
 /// A node's short name, such as `node1`: 1 to 16 of `a-z`, `0-9` and `-`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NodeId([u8; NODE_NAME_BYTES_MAX]);
+
+/// The order of the names, in one comparison of numbers.
+impl Ord for NodeId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for NodeId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl NodeId {
     /// The name as text.
     pub fn as_str(&self) -> &str {
-        let length = self.0.iter().position(|b| *b == 0).unwrap_or(NODE_NAME_BYTES_MAX);
-        std::str::from_utf8(&self.0[..length]).expect("made from ASCII only")
+        std::str::from_utf8(self.as_bytes()).expect("made from ASCII only")
+    }
+
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.0[..NODE_NAME_BYTES_MAX - u128::from_be_bytes(self.0).trailing_zeros() as usize / 8]
     }
 
     /// `node1`, `node2` and so on: the names that `trine up` and the simulator give.

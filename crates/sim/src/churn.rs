@@ -269,7 +269,7 @@ impl Cluster {
         self.note(|| format!("n{place} keeps list {}", roster.version));
         self.nodes[place].roster = roster.clone();
         for group in (0..self.swarm.groups).map(GroupId) {
-            self.handle(place, group, Input::Roster(roster.clone()))?;
+            self.handle(place, group, Input::Roster(Box::new(roster.clone())))?;
         }
         Ok(())
     }

@@ -89,7 +89,11 @@ impl Cluster {
         let node = &mut self.nodes[place];
         node.unanswered.insert(id);
         let deadline_us = node.clock.at(self.schedule.now_us()).mono_us + within_us;
-        self.handle(place, group, Input::Request { id, session: None, deadline_us, payer: Payer::default(), request })
+        self.handle(
+            place,
+            group,
+            Input::Request { id, session: None, deadline_us, payer: Payer::default(), request: Box::new(request) },
+        )
     }
 
     fn miss(&mut self, sending: Sending) -> Check {
@@ -106,7 +110,11 @@ impl Cluster {
             self.services.order.handed(place, boot, session.is_some(), number, queue);
         }
         let deadline_us = self.nodes[place].clock.at(self.schedule.now_us()).mono_us + self.swarm.deadline_us;
-        self.handle(place, group, Input::Request { id, session, deadline_us, payer: self.payer(), request })
+        self.handle(
+            place,
+            group,
+            Input::Request { id, session, deadline_us, payer: self.payer(), request: Box::new(request) },
+        )
     }
 
     /// In every third seed the clients have an identity, so that the ledgers count. It has no quotas.

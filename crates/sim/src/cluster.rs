@@ -432,7 +432,7 @@ impl Cluster {
         let numbers = [2, from as u64, to as u64, group.0.into(), xxh64(kind.as_bytes(), kinds::detail(message))];
         self.record(&numbers, || format!("n{from} → n{to} {group} {kind} {}", debug_short(message)));
         let from = self.nodes[from].id;
-        self.handle(to, group, Input::Peer { from, message: message.clone() })
+        self.handle(to, group, Input::Peer { from, message: Box::new(message.clone()) })
     }
 
     fn tick(&mut self, place: NodeIndex, boot: u64) -> Check {
@@ -530,7 +530,7 @@ impl Cluster {
         let pieces = piecework.into_iter().map(|(group, work)| StateWork::Piecework(group, work));
         self.nodes[place].disk.submit(checkpoints.chain(pieces).chain(fetch.into_iter().map(StateWork::Fetch)));
         if let Some(roster) = roster {
-            self.keep_roster(place, roster)?;
+            self.keep_roster(place, *roster)?;
         }
         self.ask_redis(place, group, main_memory);
         self.compare_states(place, group)?;

@@ -4,6 +4,9 @@
 //! type whatever comes, so a branch for every MessagePack format is compiled into every type. Here that work is done
 //! once, by functions without type parameters, and each type costs a few calls.
 //!
+//! Nearly every value is an unsigned number, a short array or a text. Each of these has a shortcut past [`Decoder::next`],
+//! which leaves anything else, and every error, to the general way.
+//!
 //! # What fits what
 //! - Integers and floats take every format whose value fits; a float takes an integer too.
 //! - Text takes `str`, or `bin` that is UTF-8. Bytes take either, or an array of numbers.
@@ -22,6 +25,12 @@ use serde::de::{
 use super::malformed::{COMPLAINT_CHARACTERS_MAX, Field, Malformed};
 use crate::limits::{BODY_DEPTH_MAX, LIST_MAX};
 
+/// First bytes of values.
+const NIL: u8 = 0xc0;
+const FALSE: u8 = 0xc2;
+const MAP_OF_ONE: u8 = 0x81;
+const SHORT_ARRAY: u8 = 0x90;
+
 /// The handling of elements after a struct's known fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UnknownFields {
@@ -35,8 +44,8 @@ pub(super) struct Decoder<'de> {
     unknown_fields: UnknownFields,
     /// How many more arrays and maps may be nested here.
     levels_left: usize,
-    /// Set while a `bin` is read as an array: each byte is a number.
-    in_bin: bool,
+    /// Set while a `bin` is read as an array: each byte is a number. Has what follows the `bin`.
+    after_bin: Option<&'de [u8]>,
     /// The most items of one list or map.
     list_max: usize,
     /// The items of all lists and maps so far.
@@ -62,13 +71,11 @@ enum Item<'de> {
 }
 
 /// An array that is being read.
-struct Array<'de> {
+struct Array {
     length: usize,
     left: usize,
     /// The struct whose fields it has, if it has those of one.
     fields: Option<Fields>,
-    /// Of a `bin` that is read as an array: what follows it.
-    after_bin: Option<&'de [u8]>,
 }
 
 #[derive(Clone, Copy)]
@@ -79,7 +86,14 @@ struct Fields {
 
 impl<'de> Decoder<'de> {
     pub(super) fn new(bytes: &'de [u8], unknown_fields: UnknownFields) -> Self {
-        Self { rest: bytes, unknown_fields, levels_left: BODY_DEPTH_MAX, in_bin: false, list_max: usize::MAX, items: 0 }
+        Self {
+            rest: bytes,
+            unknown_fields,
+            levels_left: BODY_DEPTH_MAX,
+            after_bin: None,
+            list_max: usize::MAX,
+            items: 0,
+        }
     }
 
     pub(super) fn of_request(bytes: &'de [u8]) -> Self {
@@ -93,6 +107,9 @@ impl<'de> Decoder<'de> {
     /// Reads the head of the array around all that follows, and returns its length.
     pub(super) fn enter_array(&mut self) -> Result<u32, Malformed> {
         self.levels_left -= 1;
+        if let Some(length) = self.short(SHORT_ARRAY, 15) {
+            return Ok(length as u32);
+        }
         match self.next()? {
             Item::Array(length) => Ok(length),
             other => Err(other.misfit(&"an array")),
@@ -133,9 +150,46 @@ impl<'de> Decoder<'de> {
         Ok(Item::Extension)
     }
 
+    /// The shortcut for an unsigned format.
+    fn unsigned(&mut self) -> Option<u64> {
+        fn wide<const N: usize>(bytes: &[u8]) -> Option<(u64, &[u8])> {
+            let (number, rest) = bytes.split_first_chunk::<N>()?;
+            Some((number.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)), rest))
+        }
+        let number;
+        (number, self.rest) = match self.rest.split_first()? {
+            (first @ ..=0x7f, rest) => (u64::from(*first), rest),
+            _ if self.after_bin.is_some() => return None,
+            (0xcc, rest) => wide::<1>(rest)?,
+            (0xcd, rest) => wide::<2>(rest)?,
+            (0xce, rest) => wide::<4>(rest)?,
+            (0xcf, rest) => wide::<8>(rest)?,
+            _ => return None,
+        };
+        Some(number)
+    }
+
+    /// The shortcut for a value whose first byte is `marker` plus a number up to `max`. Returns that number.
+    #[inline]
+    fn short(&mut self, marker: u8, max: u8) -> Option<usize> {
+        let (first, rest) = self.rest.split_first().filter(|_| self.after_bin.is_none())?;
+        let number = Some(first.wrapping_sub(marker)).filter(|number| *number <= max)?;
+        self.rest = rest;
+        Some(number.into())
+    }
+
+    /// The shortcut for a `str` of up to 31 bytes.
+    fn short_text(&mut self) -> Option<&'de [u8]> {
+        let (first, rest) =
+            self.rest.split_first().filter(|(first, _)| *first >> 5 == 0b101 && self.after_bin.is_none())?;
+        let text;
+        (text, self.rest) = rest.split_at_checked(usize::from(first & 0x1f))?;
+        Some(text)
+    }
+
     fn next(&mut self) -> Result<Item<'de>, Malformed> {
         let [first] = self.take_array()?;
-        if self.in_bin {
+        if self.after_bin.is_some() {
             return Ok(Item::Unsigned(first.into()));
         }
         Ok(match first {
@@ -176,20 +230,22 @@ impl<'de> Decoder<'de> {
     }
 
     /// The first byte of the next value, which is left in place. A number in a `bin` has none.
+    #[inline]
     fn peek(&self, expected: &dyn Expected) -> Result<u8, Malformed> {
         match self.rest.first() {
             None => Err(too_short()),
-            Some(number) if self.in_bin => Err(Item::Unsigned((*number).into()).misfit(expected)),
+            Some(number) if self.after_bin.is_some() => Err(Item::Unsigned((*number).into()).misfit(expected)),
             Some(first) => Ok(*first),
         }
     }
 
+    #[inline]
     fn descend(&mut self) -> Result<(), Malformed> {
-        let too_deep = || Malformed::new(format!("nested deeper than {BODY_DEPTH_MAX} levels"));
         self.levels_left = self.levels_left.checked_sub(1).ok_or_else(too_deep)?;
         Ok(())
     }
 
+    #[inline]
     fn ascend(&mut self) {
         self.levels_left += 1;
     }
@@ -226,52 +282,66 @@ impl<'de> Decoder<'de> {
         Ok(head)
     }
 
-    fn open_array(
-        &mut self,
-        head: Item<'de>,
-        fields: Option<Fields>,
-        expected: &dyn Expected,
-    ) -> Result<Array<'de>, Malformed> {
-        let (length, after_bin) = match head {
-            Item::Array(length) => (length as usize, None),
+    /// Enters an array whose head has been read, and returns its length.
+    fn open_array(&mut self, head: Item<'de>, is_struct: bool, expected: &dyn Expected) -> Result<usize, Malformed> {
+        let length = match head {
+            Item::Array(length) => length as usize,
             Item::Bin(bytes) => {
-                self.in_bin = true;
-                (bytes.len(), Some(std::mem::replace(&mut self.rest, bytes)))
+                self.after_bin = Some(std::mem::replace(&mut self.rest, bytes));
+                bytes.len()
             }
-            Item::Map(_) if fields.is_some() => return Err(head.misfit(&"an array of the fields in their order")),
+            Item::Map(_) if is_struct => return Err(head.misfit(&"an array of the fields in their order")),
             _ => return Err(head.misfit(expected)),
         };
         self.descend()?;
-        Ok(Array { length, left: length, fields, after_bin })
+        Ok(length)
     }
 
-    fn close_array(&mut self, array: &Array<'de>) -> Result<(), Malformed> {
-        if let Some(after) = array.after_bin {
-            self.rest = after;
-            self.in_bin = false;
-        } else if array.left > 0 {
-            if array.fields.is_none() || self.unknown_fields == UnknownFields::Reject {
-                return Err(too_long(array.length - array.left));
-            }
-            for _ in 0..array.left {
-                self.skip()?;
-            }
+    /// Enters a struct or a tuple, and returns its length.
+    fn open_fixed(&mut self, is_struct: bool, expected: &dyn Expected) -> Result<usize, Malformed> {
+        match self.short(SHORT_ARRAY, 15) {
+            Some(length) => self.descend().map(|()| length),
+            None => self.next().and_then(|head| self.open_array(head, is_struct, expected)),
         }
-        self.ascend();
+    }
+
+    /// The same for a list.
+    fn open_list(&mut self, expected: &dyn Expected) -> Result<usize, Malformed> {
+        match self.short(SHORT_ARRAY, 0) {
+            Some(none) => self.descend().map(|()| none),
+            None => self.next_list().and_then(|head| self.open_array(head, false, expected)),
+        }
+    }
+
+    /// Passes the rest of a `bin`, or the elements that nobody has asked for.
+    #[cold]
+    fn leave_rest(&mut self, array: &Array) -> Result<(), Malformed> {
+        if let Some(after) = self.after_bin.take() {
+            self.rest = after;
+        } else if array.fields.is_none() || self.unknown_fields == UnknownFields::Reject {
+            return Err(too_long(array.length - array.left));
+        } else {
+            (0..array.left).try_for_each(|_| self.skip())?;
+        }
         Ok(())
     }
 
-    /// Reads an array whose head has been read.
+    /// Reads an array that has been entered.
+    #[inline]
     fn array<V: Visitor<'de>>(
         &mut self,
-        head: Item<'de>,
+        length: usize,
         fields: Option<Fields>,
         visitor: V,
     ) -> Result<V::Value, Malformed> {
-        let mut array = self.open_array(head, fields, &visitor)?;
-        let value = visitor.visit_seq(Elements { decoder: self, array: &mut array })?;
-        self.close_array(&array)?;
-        Ok(value)
+        let mut array = Array { length, left: length, fields };
+        let value = visitor.visit_seq(Elements { decoder: self, array: &mut array });
+        // Not `?`, which would copy the value.
+        if value.is_ok() && (array.left > 0 || self.after_bin.is_some()) {
+            self.leave_rest(&array)?;
+        }
+        self.ascend();
+        value
     }
 
     /// Reads a map whose head has been read.
@@ -288,6 +358,9 @@ impl<'de> Decoder<'de> {
 
     /// Whether the case that comes next is one entry of a map, and so holds something. Otherwise it is a name alone.
     fn open_case(&mut self, expected: &dyn Expected) -> Result<bool, Malformed> {
+        if self.short(MAP_OF_ONE, 0).is_some() {
+            return Ok(true);
+        }
         if !matches!(self.peek(expected)?, 0x80..=0x8f | 0xde | 0xdf) {
             return Ok(false);
         }
@@ -301,6 +374,11 @@ impl<'de> Decoder<'de> {
 #[cold]
 fn too_short() -> Malformed {
     Malformed::new("the body ends too early")
+}
+
+#[cold]
+fn too_deep() -> Malformed {
+    Malformed::new(format!("nested deeper than {BODY_DEPTH_MAX} levels"))
 }
 
 #[cold]
@@ -347,7 +425,8 @@ fn not_utf8(error: std::str::Utf8Error) -> Malformed {
 /// Methods of [`Deserializer`] that hand over the items which fit, each by its own method of the visitor.
 macro_rules! take_items {
     ($($method:ident: $($item:ident $visit:ident)*;)*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
+        $(#[inline(never)]
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
             match self.next()? {
                 $(Item::$item(value) => visitor.$visit(value),)*
                 other => Err(other.misfit(&visitor)),
@@ -356,15 +435,31 @@ macro_rules! take_items {
     };
 }
 
+macro_rules! take_unsigned {
+    ($($method:ident)*) => {
+        $(#[inline]
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
+            match self.unsigned() {
+                Some(number) => visitor.visit_u64(number),
+                None => self.deserialize_i64(visitor),
+            }
+        })*
+    };
+}
+
 impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     type Error = Malformed;
 
+    take_unsigned!(deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64);
+
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
+        match self.short(FALSE, 1) {
+            Some(number) => visitor.visit_bool(number == 1),
+            None => Err(self.next()?.misfit(&visitor)),
+        }
+    }
+
     take_items! {
-        deserialize_bool: Bool visit_bool;
-        deserialize_u8: Unsigned visit_u64 Signed visit_i64;
-        deserialize_u16: Unsigned visit_u64 Signed visit_i64;
-        deserialize_u32: Unsigned visit_u64 Signed visit_i64;
-        deserialize_u64: Unsigned visit_u64 Signed visit_i64;
         deserialize_i8: Unsigned visit_u64 Signed visit_i64;
         deserialize_i16: Unsigned visit_u64 Signed visit_i64;
         deserialize_i32: Unsigned visit_u64 Signed visit_i64;
@@ -374,7 +469,8 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
-        match self.next()? {
+        match self.short_text().map_or_else(|| self.next(), |text| Ok(Item::Str(text)))? {
+            Item::Str([]) => visitor.visit_borrowed_str(""),
             Item::Str(bytes) => visit_str(bytes, visitor),
             Item::Bin(bytes) => visitor.visit_borrowed_bytes(bytes),
             other => Err(other.misfit(&visitor)),
@@ -390,12 +486,15 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
-        match self.next()? {
+        match self.short_text().map_or_else(|| self.next(), |text| Ok(Item::Str(text)))? {
             // Serde would copy the name for its error.
             Item::Str(bytes) | Item::Bin(bytes) if bytes.len() > COMPLAINT_CHARACTERS_MAX => {
                 Err(Malformed::new(format!("no case has a name of {} bytes", bytes.len())))
             }
-            Item::Str(bytes) => visit_str(bytes, visitor),
+            // A name that matches is UTF-8, so only another one needs that check.
+            Item::Str(bytes) => visitor
+                .visit_borrowed_bytes(bytes)
+                .map_err(|error| std::str::from_utf8(bytes).map_or_else(not_utf8, |_| error)),
             Item::Bin(bytes) => visitor.visit_borrowed_bytes(bytes),
             Item::Unsigned(index) => visitor.visit_u64(index),
             other => Err(other.misfit(&visitor)),
@@ -406,7 +505,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         match self.next()? {
             Item::Str(bytes) => visit_str(bytes, visitor),
             Item::Bin(bytes) => visitor.visit_borrowed_bytes(bytes),
-            head => self.array(head, None, visitor),
+            head => self.open_array(head, false, &visitor).and_then(|length| self.array(length, None, visitor)),
         }
     }
 
@@ -415,12 +514,11 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
-        const NIL: u8 = 0xc0;
-        if self.peek(&visitor)? != NIL {
-            return visitor.visit_some(self);
+        if self.short(NIL, 0).is_some() {
+            return visitor.visit_none();
         }
-        self.next()?;
-        visitor.visit_none()
+        self.peek(&visitor)?;
+        visitor.visit_some(self)
     }
 
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
@@ -443,13 +541,13 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
-        let head = self.next_list()?;
-        self.array(head, None, visitor)
+        let length = self.open_list(&visitor)?;
+        self.array(length, None, visitor)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Malformed> {
-        let head = self.next()?;
-        self.array(head, None, visitor)
+        let length = self.open_fixed(false, &visitor)?;
+        self.array(length, None, visitor)
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -467,8 +565,8 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         names: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Malformed> {
-        let head = self.next()?;
-        self.array(head, Some(Fields { owner, names }), visitor)
+        let length = self.open_fixed(true, &visitor)?;
+        self.array(length, Some(Fields { owner, names }), visitor)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
@@ -504,7 +602,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
             Item::Str(bytes) => visit_str(bytes, visitor),
             Item::Bin(bytes) => visitor.visit_borrowed_bytes(bytes),
             Item::Map(length) => self.map(length, visitor),
-            head => self.array(head, None, visitor),
+            head => self.open_array(head, false, &visitor).and_then(|length| self.array(length, None, visitor)),
         }
     }
 
@@ -513,10 +611,10 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 }
 
-/// The elements of an array. They do not say how many they are: nobody is to reserve room for a claimed length.
+/// The elements of an array. They admit to a few at most: nobody is to reserve room for a claimed length.
 struct Elements<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
-    array: &'a mut Array<'de>,
+    array: &'a mut Array,
 }
 
 impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
@@ -532,9 +630,14 @@ impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
             Err(error) => Err(self.array.locate(error)),
         }
     }
+
+    /// A vector would take room for four with its first element, and most lists have one.
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.array.left.min(4))
+    }
 }
 
-impl Array<'_> {
+impl Array {
     /// Adds the field that the last element is, if the array has fields.
     #[cold]
     fn locate(&self, error: Malformed) -> Malformed {

@@ -66,16 +66,21 @@ pub fn encode<T: Serialize>(message: &T) -> Bytes {
 #[doc(hidden)]
 pub fn encode_to_vec<T: Serialize>(message: &T) -> Vec<u8> {
     // A vector that grows while it is filled is copied several times, and ends up to twice as large as its content.
+    with_encoded(message, |bytes| if bytes.len() > SCRATCH_BYTES_MAX { std::mem::take(bytes) } else { bytes.clone() })
+}
+
+/// Shows the bytes of a message to `look`, without an allocation.
+#[doc(hidden)]
+pub fn with_encoded<T: Serialize, R>(message: &T, look: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     let mut scratch = SCRATCH.try_with(Cell::take).unwrap_or_default();
     encode_into(message, &mut scratch);
-    if scratch.len() > SCRATCH_BYTES_MAX {
-        return scratch;
+    let (is_small, seen) = (scratch.len() <= SCRATCH_BYTES_MAX, look(&mut scratch));
+    if is_small {
+        scratch.clear();
+        // This fails only while the thread ends.
+        let _ = SCRATCH.try_with(|kept| kept.set(scratch));
     }
-    let bytes = scratch.clone();
-    scratch.clear();
-    // This fails only while the thread ends.
-    let _ = SCRATCH.try_with(|kept| kept.set(scratch));
-    bytes
+    seen
 }
 
 /// Appends a message to `bytes`.
@@ -109,31 +114,31 @@ pub(crate) fn decode_request_as<T: DeserializeOwned>(
     command: Command,
     body: &[u8],
 ) -> Result<(RequestHeader, T, usize), Error> {
-    let (mut decoder, header) = decode_header(command, body)?;
+    let mut decoder = Decoder::of_request(body);
+    let header = decode_header(command, &mut decoder)?;
     let message = decode_whole(command.name(), &mut decoder)?;
     Ok((header, message, decoder.items()))
 }
 
 /// Reads the body of a request up to its message.
-fn decode_header(command: Command, body: &[u8]) -> Result<(Decoder<'_>, RequestHeader), Error> {
-    let name = command.name();
-    let mut decoder = Decoder::of_request(body);
-    let malformed = |malformed: Malformed| malformed.to_error(name);
+fn decode_header(command: Command, decoder: &mut Decoder<'_>) -> Result<RequestHeader, Error> {
+    let name = || command.name();
+    let malformed = |malformed: Malformed| malformed.to_error(name());
     match decoder.enter_array().map_err(malformed)? {
         2 => {}
         3 => {
-            let level = u32::deserialize(&mut decoder).map_err(malformed)?;
+            let level = u32::deserialize(&mut *decoder).map_err(malformed)?;
             if level > LEVEL_MAX {
                 let why = format!(
-                    "this {name} needs feature level {level}, and the node reads up to {LEVEL_MAX}: upgrade the nodes"
+                    "this {} needs feature level {level}, and the node reads up to {LEVEL_MAX}: upgrade the nodes",
+                    name()
                 );
                 return Err(Error::new(ErrorCode::InvalidArgument, why));
             }
         }
         _ => return Err(malformed(Malformed::new("a request is [header, message] or [level, header, message]"))),
     }
-    let header = RequestHeader::deserialize(&mut decoder).map_err(malformed)?;
-    Ok((decoder, header))
+    RequestHeader::deserialize(decoder).map_err(malformed)
 }
 
 fn decode_whole<T: DeserializeOwned>(what: &str, decoder: &mut Decoder<'_>) -> Result<T, Error> {

@@ -54,7 +54,7 @@ impl Latencies {
     /// Notes an input that is about to be handled.
     pub(super) fn note_input(&mut self, now_us: u64, handles: &metrics::GroupMetrics, input: &Input) {
         let Input::Peer { from, message } = input else { return };
-        match message {
+        match &**message {
             GroupMessage::Raft(Message { body: Body::Appended { round, .. }, .. }) => {
                 let Some((sent_round, sent_us)) = self.rounds.get(from).copied() else { return };
                 if *round >= sent_round {

@@ -26,7 +26,11 @@ impl Bench {
     }
 
     fn heard(&mut self, now_us: u64, message: GroupMessage) {
-        self.latencies.note_input(now_us, &self.handles, &Input::Peer { from: NodeId::numbered(PEER), message });
+        self.latencies.note_input(
+            now_us,
+            &self.handles,
+            &Input::Peer { from: NodeId::numbered(PEER), message: Box::new(message) },
+        );
     }
 
     /// How many samples the histogram has, and their sum in microseconds.

@@ -304,11 +304,13 @@ impl Router {
         let deadline_us = clock::mono_us().saturating_add(micros(options.deadline));
         let (session, payer) = (options.session, options.payer.clone());
         let inbox = &self.groups[group as usize].inbox;
-        inbox.request(Input::Request { id: reply.id(), session, deadline_us, payer, request }).map_err(|_| {
-            metrics::node().refuse(Refused::Overloaded);
-            let message = format!("the inbox of group {group} on this node is full");
-            Error::new(ErrorCode::Overloaded, message).retry_after(RETRY_AFTER_MS)
-        })?;
+        inbox
+            .request(Input::Request { id: reply.id(), session, deadline_us, payer, request: Box::new(request) })
+            .map_err(|_| {
+                metrics::node().refuse(Refused::Overloaded);
+                let message = format!("the inbox of group {group} on this node is full");
+                Error::new(ErrorCode::Overloaded, message).retry_after(RETRY_AFTER_MS)
+            })?;
         if wins {
             reply.tell(inbox);
         }

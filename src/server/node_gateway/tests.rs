@@ -137,7 +137,10 @@ fn requests_have_their_place_when_call_returns_and_keep_their_order() {
         .inputs(bench.ring.group_of_queue("q"))
         .into_iter()
         .map(|input| match input {
-            Input::Request { request: Request::Enqueue(enqueue), .. } => enqueue.body[0],
+            Input::Request { request, .. } => match *request {
+                Request::Enqueue(enqueue) => enqueue.body[0],
+                other => panic!("{other:?}"),
+            },
             other => panic!("{other:?}"),
         })
         .collect();
@@ -256,8 +259,8 @@ async fn execute(
             };
             for input in bench.inputs(group) {
                 let Input::Request { id, request, .. } = input else { panic!("{input:?}") };
-                asked.push(request.clone());
-                let outcome = match request {
+                asked.push((*request).clone());
+                let outcome = match *request {
                     Request::ListKeys(_) => Ok(Response::ListKeys(Keys { keys: vec![key_in(group)], more: false })),
                     Request::Put(put) => written(&KeyWrite::Put(put)).map(Response::Put),
                     Request::Delete(delete) => written(&KeyWrite::Delete(delete)).map(Response::Delete),
@@ -376,7 +379,7 @@ async fn a_deletion_that_runs_out_of_time_says_how_far_it_got() {
         }
         for input in (0..GROUPS).flat_map(|group| bench.inputs(group)) {
             let Input::Request { id, request, .. } = input else { panic!("{input:?}") };
-            let outcome = match request {
+            let outcome = match *request {
                 Request::EndFills(end) if end.group == 0 => Err(Error::new(ErrorCode::NoLeader, "")),
                 Request::EndFills(end) if !end.after.is_empty() => Err(Error::new(ErrorCode::DeadlineExceeded, "")),
                 Request::EndFills(end) => Ok(Response::EndFills(Keys { keys: vec![key_in(end.group)], more: true })),

@@ -350,7 +350,7 @@ impl<D: Disk> Shell<D> {
             self.received_roster.send_if_modified(|known| {
                 let newer = known.version < roster.version;
                 if newer {
-                    *known = roster;
+                    *known = *roster;
                 }
                 newer
             });

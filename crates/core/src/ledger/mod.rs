@@ -122,7 +122,13 @@ impl Ledger {
     ///
     /// # Errors
     /// Those of [`Ledger::check`].
+    #[inline]
     pub fn check_for(&self, payer: &Payer, fill: Fill, more: usize) -> Result<(), Error> {
+        let is_plain = payer.identity().is_nobody() && fill.used.saturating_add(more as u64) <= fill.max;
+        if is_plain { Ok(()) } else { self.check_quota(payer, fill, more) }
+    }
+
+    fn check_quota(&self, payer: &Payer, fill: Fill, more: usize) -> Result<(), Error> {
         let Fill { table, used, max } = fill;
         let (identity, more) = (payer.identity(), more as u64);
         let own = self.of(table, identity);

@@ -51,6 +51,10 @@ impl State {
     pub fn expire_part(&mut self, at: At, sessions: &[u64], steps_max: usize) -> usize {
         self.now_ms = at.stamp_ms;
         self.expire_fences(at);
+        if sessions.is_empty() && self.retries.is_empty() && !self.is_behind() {
+            self.ending_session = None;
+            return 0;
+        }
         // These cost no steps, because a restored replica has more of them than the others.
         let changed = std::mem::take(&mut self.retries).into_iter().map(|(_, lock)| lock).collect();
         let mut sweep = Sweep { steps_left: steps_max, changed };

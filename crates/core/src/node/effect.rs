@@ -33,16 +33,16 @@ pub struct SessionRef {
     pub acked_below: u64,
 }
 
-/// An event that a replica handles.
+/// An event that a replica handles. The large ones are boxed, because each is moved several times on its way.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Time has passed. Needed at least every 50 ms, unless the replica [rests](super::Replica::rests_until_us).
     Tick,
     /// A message from the group's replica on another node.
-    Peer { from: NodeId, message: GroupMessage },
+    Peer { from: NodeId, message: Box<GroupMessage> },
     /// A request of a client of this node. It is answered exactly once, at `deadline_us` of the monotonic clock at the
     /// latest.
-    Request { id: RequestId, session: Option<SessionRef>, deadline_us: u64, payer: Payer, request: Request },
+    Request { id: RequestId, session: Option<SessionRef>, deadline_us: u64, payer: Payer, request: Box<Request> },
     /// The client's connection has closed. The request is still answered once.
     Gone { id: RequestId },
     /// No client received this answer. The replica gives back the messages, locks or fill right in it.
@@ -58,7 +58,7 @@ pub enum Input {
     /// The records that a [`Fetch`] asked for; None for a missing one.
     Fetched { ticket: u64, records: Vec<(Vec<u8>, Option<Bytes>)> },
     /// The newest list of nodes that the node knows.
-    Roster(Roster),
+    Roster(Box<Roster>),
     /// Another node has connected, and reports its build.
     PeerBuild { node: NodeId, build: Build },
     /// Another node has a cluster that this one must not found a second time. If the objection `lasts`, it is not
@@ -107,7 +107,7 @@ pub struct Effects {
     pub main_memory: Vec<MainMemory>,
     /// A newer list of nodes. Store it next to the node's identity, and pass it to every replica of the node
     /// ([`Input::Roster`]).
-    pub roster: Option<Roster>,
+    pub roster: Option<Box<Roster>>,
     /// The replica cannot continue, for this reason. The node must stop without carrying out any of the other effects.
     pub fatal: Option<String>,
 }

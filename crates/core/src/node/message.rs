@@ -22,13 +22,13 @@ pub enum GroupMessage {
     /// The snoop bus.
     Bus(BusMessage),
     /// A client's request on its way to the leader.
-    Forward(Forward),
+    Forward(Box<Forward>),
     /// The answer to a forwarded request.
-    Answer(Answer),
+    Answer(Box<Answer>),
     /// From the leader: a command of this stream is missing, so it rejects those that follow. See [`Position`].
     OutOfOrder(u64),
     /// The list of nodes. Every node that knows it sends it to every other.
-    Roster(Roster),
+    Roster(Box<Roster>),
     /// The version of the list that the sender knows, in reply to [`GroupMessage::Roster`].
     RosterSeen(u64),
     /// To the leader of group 0: the sender is at other addresses than the list says.

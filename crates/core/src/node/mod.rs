@@ -121,6 +121,8 @@ pub struct Replica {
     leader_search: LeaderSearch,
     /// Writes to the disk that are not durable yet.
     writes: Writes,
+    /// The empty queues of the last step.
+    spare_queues: Option<Box<step::BusQueues>>,
     /// The connection to Redis, if that holds the cache's values.
     redis: redis::Link,
     /// The node's access file, for the schedules. Without one, they send on the terms of their put.
@@ -275,6 +277,7 @@ impl Replica {
             requests: ClientRequests::new(first_request),
             leader_search: LeaderSearch::default(),
             writes: Writes::default(),
+            spare_queues: None,
             draining_since_us: None,
             upkeep: Upkeep::default(),
             builds: Builds::default(),
@@ -302,7 +305,7 @@ impl Replica {
     /// early if the write would grow too large; the caller then calls again with the rest.
     pub fn handle_all(&mut self, inputs: &mut dyn Iterator<Item = (Now, Input)>) -> Effects {
         let Some((now, input)) = inputs.next() else { return Effects::default() };
-        let mut step = Step::new(now);
+        let mut step = Step::new(now, self.spare_queues.take().unwrap_or_default());
         let log_bytes = self.member.raft.log_bytes();
         self.take(&mut step, input);
         while self.fatal.is_none()
@@ -318,6 +321,7 @@ impl Replica {
         let member = &mut self.member;
         let current = member.raft.leader().is_some() && member.machine.applied().index >= member.raft.commit();
         member.caught_up |= current;
+        self.spare_queues = step.is_quiet().then_some(step.bus);
         step.effects.fatal = self.fatal.clone();
         step.effects
     }
@@ -329,9 +333,9 @@ impl Replica {
         }
         match input {
             Input::Tick => self.tick(step),
-            Input::Peer { from, message } => self.peer(step, from, message),
+            Input::Peer { from, message } => self.peer(step, from, *message),
             Input::Request { id, session, deadline_us, payer, request } => {
-                self.request(step, id, session, deadline_us, payer, request);
+                self.request(step, id, session, deadline_us, payer, *request);
             }
             Input::Gone { id } => self.client_gone(step, id),
             Input::Undelivered(won) => self.take_back(step, won),
@@ -359,7 +363,7 @@ impl Replica {
     fn tick(&mut self, step: &mut Step) {
         self.member.raft.set_in_pieces(self.roster.level() >= level::PIECES);
         let machine = &self.member.machine;
-        self.member.raft.set_state_bytes(machine.queue().totals().bytes + machine.memory().bytes() as u64);
+        self.member.raft.set_state_bytes(machine.queue().bytes() + machine.memory().bytes() as u64);
         match self.gathers(step.now) {
             true => self.member.raft.postpone_election(step.now),
             false => self.member.raft.tick(step.now),
@@ -399,14 +403,14 @@ impl Replica {
                 self.check_commit();
             }
             GroupMessage::Bus(message) => self.bus(step, from, message),
-            GroupMessage::Forward(forward) => self.handle_forward(step, forward, Some(from)),
+            GroupMessage::Forward(forward) => self.handle_forward(step, *forward, Some(from)),
             GroupMessage::Answer(answer) => self.answered(step, answer.id, answer.result),
             GroupMessage::Probe(id) => self.probed(step, id),
             GroupMessage::Room(room) => self.hear_room(step, from, room),
             GroupMessage::Uses(news) => self.hear_uses(&news),
             GroupMessage::OutOfOrder(stream) => self.out_of_order(step, stream),
             GroupMessage::Roster(roster) => {
-                self.receive_roster(step, roster);
+                self.receive_roster(step, *roster);
                 step.send(from, GroupMessage::RosterSeen(self.roster.version));
             }
             GroupMessage::RosterSeen(version) => self.roster_seen(from, version),
@@ -432,7 +436,7 @@ impl Replica {
     /// is being removed has one until it steps down, and a voter for as long as the others need it.
     fn takes_part(&self) -> bool {
         let raft = &self.member.raft;
-        raft.membership().contains(raft.replica()) || self.leads() || raft.is_still_needed()
+        self.leads() || raft.membership().contains(raft.replica()) || raft.is_still_needed()
     }
 
     /// The time by which the cache's values expire. Only a leader knows it.

@@ -17,7 +17,7 @@ use crate::ids::Now;
 use crate::node::Replica;
 use crate::node::effect::Input;
 use crate::node::leader::Leadership;
-use crate::node::message::GroupMessage;
+use crate::node::message::GroupMessage::{Bus, Raft, Room, Uses};
 
 impl Replica {
     /// The instant of the next heartbeat, if the replica needs no tick before it. Any input may end the rest.
@@ -46,8 +46,7 @@ impl Replica {
     pub(super) fn note_input(&mut self, now: Now, input: &Input) {
         match input {
             Input::Tick => self.ticked_us = Some(now.mono_us),
-            Input::Peer { message: GroupMessage::Raft(_) | GroupMessage::Bus(_), .. } => {}
-            Input::Peer { message: GroupMessage::Room(_) | GroupMessage::Uses(_), .. } => {}
+            Input::Peer { message, .. } if matches!(**message, Raft(_) | Bus(_) | Room(_) | Uses(_)) => {}
             _ => self.ticked_us = None,
         }
     }

@@ -101,6 +101,8 @@ impl Replica {
         write.sequence = self.writes.last;
         let ticket = self.writes.unflushed.back().map_or(0, |unflushed| unflushed.ticket);
         self.writes.unflushed.push_back(Unflushed { sequence: self.writes.last, raft, ticket });
+        // Room for four would be too large for the allocator's quick way.
+        step.effects.persist.reserve_exact(1);
         step.effects.persist.push(write);
     }
 
@@ -122,15 +124,14 @@ impl Replica {
         }
     }
 
-    /// Carries out raft's pending output. Returns false if there was none.
+    /// Carries out raft's pending output. Returns whether that may have led to more.
     fn raft_ready(&mut self, step: &mut Step) -> bool {
         let member = &mut self.member;
-        let ready = member.raft.ready(step.now);
-        if ready.is_empty() {
-            return false;
-        }
+        let Some(ready) = member.raft.ready_if_any(step.now) else { return false };
+        let (only_leaves, last_index) = (ready.only_leaves(), member.raft.last_index());
         member.wants_snapshot |= ready.snapshot_wanted;
         self.begin_piecework(step, ready.piece_wanted, ready.discard, ready.stage);
+        step.effects.send.reserve_exact(ready.messages.len());
         for (to, message) in ready.messages {
             step.send(to, GroupMessage::Raft(message));
         }
@@ -148,6 +149,6 @@ impl Replica {
         for ticket in ready.reads {
             self.answer_read(step, ticket);
         }
-        true
+        !only_leaves || self.member.raft.last_index() != last_index
     }
 }

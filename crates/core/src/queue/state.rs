@@ -3,6 +3,7 @@
 //! The handlers of the commands stand in files of their own, and `command` leads to them. This file has their shared
 //! part: how a message leaves its state.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -72,7 +73,8 @@ pub struct State {
 
     // Derived indexes, kept up to date so that nothing has to be searched.
     pub(super) timers: Timers,
-    pub(super) by_body: BTreeSet<BodyKey>,
+    /// Few clients acknowledge by body, so this is None until the first one does.
+    pub(super) by_body: Option<BTreeSet<BodyKey>>,
     /// The deliveries in flight that a named receive has made, by the hash of its name.
     pub(super) by_attempt: BTreeSet<(Slot, u64, Index)>,
     pub(super) gauges: Gauges,
@@ -84,8 +86,8 @@ pub struct State {
     pub(super) changes: Changes,
 
     // Output for callers.
-    /// Buckets that changed since the last [`State::take_changes`].
-    pub(super) dirty_buckets: BTreeMap<u64, DirtyBucket>,
+    /// Buckets that changed since the last [`State::take_changes`]. A search meets the newest, and busiest, first.
+    pub(super) dirty_buckets: BTreeMap<Reverse<u64>, DirtyBucket>,
     /// Messages that were removed since the last [`State::take_removed`].
     pub(super) removed: Vec<Index>,
     /// Queues that got deliverable messages since the last [`State::take_refilled`].

@@ -332,6 +332,12 @@ impl RaftCore {
         self.log.membership().all_voters().into_iter().filter(|voter| *voter != self.id).collect()
     }
 
+    /// Whether there is no other voter.
+    pub(super) fn is_alone(&self) -> bool {
+        let membership = self.log.membership();
+        membership.voters.iter().chain(&membership.outgoing).all(|voter| *voter == self.id)
+    }
+
     /// Whether this replica is a voter, which it must be to campaign. It answers vote requests in
     /// any case, because the candidate may have a newer membership. A voter that an entry removes
     /// stays one until that entry is committed: it may be the only replica that holds the entry,
@@ -367,9 +373,9 @@ impl RaftCore {
 
     pub(super) fn persisted(&mut self, now: Now, sequence: u64) {
         self.advance(now);
-        let completed = self.writes.complete(sequence);
+        let mut completed = self.writes.complete(sequence);
         self.log.mark_durable(completed.last);
-        self.outbox.extend(completed.released);
+        self.outbox.append(&mut completed.released);
         if completed.snapshot.is_some() && completed.snapshot == self.installing {
             self.installing = None;
             self.snapshot_installed();
@@ -393,29 +399,51 @@ impl RaftCore {
         }
     }
 
-    pub(super) fn ready(&mut self, now: Now) -> Ready {
+    pub(super) fn ready(&mut self, now: Now) -> Option<Ready> {
         self.advance(now);
         let snapshot_wanted = self.replicate();
         let piece_wanted = if self.in_pieces { self.send_pieces() } else { None };
         let stage = self.stage.take().filter(|_| self.receiving.is_some());
         let discard = self.take_discard();
+        let has_snapshot_work = snapshot_wanted || piece_wanted.is_some() || stage.is_some() || discard;
+        if !has_snapshot_work && !self.has_output() {
+            return None;
+        }
         let restore = self.restore.take();
         let persist = self.take_persist(restore.as_ref());
-        if persist.is_none() {
+        if persist.is_none() && self.writes.holds_any() {
             self.outbox.extend(self.writes.release_held());
         }
-        let from = self.id.incarnation;
-        let address = |(to, message): (ReplicaId, Message)| (to.node, Message { from, to: to.incarnation, ..message });
-        // An earlier incarnation of this node may still be a member. It no longer exists, so send
-        // it nothing.
-        let own = self.id.node;
-        let outbox = std::mem::take(&mut self.outbox).into_iter().filter(|(to, _)| to.node != own);
-        let messages = outbox.map(address).collect();
+        let messages = self.take_messages();
         let last = self.commit.min(self.log.durable());
-        let committed = self.log.range(self.applied + 1, last).cloned().collect();
+        let committed = self.log.copy(self.applied + 1, last);
         self.applied = last;
         let reads = self.take_reads();
-        Ready { persist, messages, restore, committed, reads, snapshot_wanted, piece_wanted, stage, discard }
+        Some(Ready { persist, messages, restore, committed, reads, snapshot_wanted, piece_wanted, stage, discard })
+    }
+
+    /// Whether there may be something to write, send, apply or answer. Most calls of `ready` find nothing.
+    fn has_output(&self) -> bool {
+        !self.outbox.is_empty()
+            || self.applied != self.commit.min(self.log.durable())
+            || self.log.has_unsubmitted()
+            || self.persistent_state() != self.writes.submitted()
+            || self.restore.is_some()
+            || self.writes.holds_any()
+            || matches!(&self.role, RoleState::Leader(leader) if leader.reads.len() > 0)
+    }
+
+    /// Empties the outbox, which keeps its memory.
+    fn take_messages(&mut self) -> Vec<(NodeId, Message)> {
+        if self.outbox.is_empty() {
+            return Vec::new();
+        }
+        let (own, mut messages) = (self.id, Vec::with_capacity(self.outbox.len()));
+        // An earlier incarnation of this node may still be a member. It no longer exists, so send it nothing.
+        for (to, message) in self.outbox.drain(..).filter(|(to, _)| to.node != own.node) {
+            messages.push((to.node, Message { from: own.incarnation, to: to.incarnation, ..message }));
+        }
+        messages
     }
 
     fn take_persist(&mut self, snapshot: Option<&Snapshot>) -> Option<Persist> {

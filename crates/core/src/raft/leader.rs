@@ -248,7 +248,7 @@ impl RaftCore {
         if leader.transfer.is_some() && !bugs::has(Bug::LeaderLeaseKeptInTransfer) {
             return None;
         }
-        if self.other_voters().is_empty() {
+        if self.is_alone() {
             return Some(u64::MAX);
         }
         let lease_us = u128::from(self.config.lease_us) * u128::from(1_000_000 - self.config.drift_ppm) / 1_000_000;

@@ -355,6 +355,11 @@ impl Raft {
 
     /// Returns the work that results from the inputs so far.
     pub fn ready(&mut self, now: Now) -> Ready {
+        self.ready_if_any(now).unwrap_or_default()
+    }
+
+    /// The same, but None in place of most empty ones.
+    pub(crate) fn ready_if_any(&mut self, now: Now) -> Option<Ready> {
         self.core.ready(now)
     }
 

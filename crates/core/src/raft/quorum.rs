@@ -11,17 +11,18 @@ pub(super) fn majority(voters: usize) -> usize {
 
 /// The highest value that a majority has reached, given one value per voter.
 pub(super) fn reached_by_majority(values: impl Iterator<Item = u64>) -> u64 {
-    let mut sorted = [0; VOTERS_MAX];
-    let mut count = 0;
+    let (mut all, mut count) = ([0; VOTERS_MAX], 0);
     for value in values {
         assert!(count < VOTERS_MAX, "more than {VOTERS_MAX} voters");
-        sorted[count] = value;
+        all[count] = value;
         count += 1;
     }
     assert!(count > 0, "a group without voters has no majority");
-    let sorted = &mut sorted[..count];
-    sorted.sort_unstable();
-    sorted[count - majority(count)]
+    if let [a, b, c] = all[..count] {
+        return a.min(b).max(a.max(b).min(c));
+    }
+    all[..count].sort_unstable();
+    all[count - majority(count)]
 }
 
 /// The state of an election.

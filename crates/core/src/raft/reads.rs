@@ -64,8 +64,8 @@ struct PendingRead {
 impl Reads {
     /// Whether to begin a round now: a read needs one, and the current round is already
     /// acknowledged.
-    pub(super) fn needs_round(&self, acknowledged: u64, current: u64) -> bool {
-        self.pending.back().is_some_and(|read| read.round > current) && acknowledged >= current
+    pub(super) fn needs_round(&self, acknowledged: impl FnOnce() -> u64, current: u64) -> bool {
+        self.pending.back().is_some_and(|read| read.round > current) && acknowledged() >= current
     }
 
     pub(super) fn len(&self) -> usize {

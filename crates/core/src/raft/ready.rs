@@ -36,7 +36,15 @@ pub struct Ready {
 impl Ready {
     /// Whether there is nothing to do.
     pub fn is_empty(&self) -> bool {
-        *self == Self::default()
+        self.persist.is_none() && self.messages.is_empty() && self.only_leaves()
+    }
+
+    /// Whether it has nothing but a write and messages, which change nothing on this node.
+    pub(crate) fn only_leaves(&self) -> bool {
+        let Self { persist: _, messages: _, restore, committed, reads, snapshot_wanted, piece_wanted, stage, discard } =
+            self;
+        (committed.is_empty() && reads.is_empty() && restore.is_none())
+            && (piece_wanted.is_none() && stage.is_none() && !snapshot_wanted && !discard)
     }
 }
 

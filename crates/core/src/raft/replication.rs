@@ -27,15 +27,13 @@ impl RaftCore {
     /// Sends each follower what it needs and can accept. Returns whether a snapshot is needed that
     /// has not been requested yet.
     pub(super) fn replicate(&mut self) -> bool {
-        let log_time_ms = match self.role {
-            RoleState::Leader(_) => self.clock.stamp(self.now),
-            _ => return false,
-        };
+        let RoleState::Leader(leader) = &self.role else { return false };
+        let needs_round = leader.reads.needs_round(|| self.acknowledged_round(), leader.round);
+        let log_time_ms = self.clock.stamp(self.now);
         let term = self.term();
         let election_us = self.config.election_us_max;
-        let acknowledged = self.acknowledged_round();
         let RoleState::Leader(leader) = &mut self.role else { return false };
-        if leader.reads.needs_round(acknowledged, leader.round) {
+        if needs_round {
             leader.begin_round(self.now.mono_us, self.config.heartbeat_us, election_us);
         }
         if self.in_pieces {

@@ -157,6 +157,10 @@ impl RaftCore {
         let (now_us, election_us) = (self.now.mono_us, self.config.election_us_max);
         let last_index = self.log.last_index();
         let RoleState::Leader(leader) = &mut self.role else { return None };
+        let needs_snapshot = |progress: &Progress| matches!(progress.state, SendState::Snapshot { .. });
+        if leader.sending.is_none() && leader.setbacks.is_empty() && !leader.followers.values().any(needs_snapshot) {
+            return None;
+        }
         if let Some(sending) = &mut leader.sending
             && let Some(progress) = leader.followers.get(&sending.to)
             && progress.is_active(now_us, election_us)
@@ -165,9 +169,10 @@ impl RaftCore {
             return None;
         }
         let is_behind = |id: &ReplicaId| {
-            leader.followers.get(id).is_some_and(|progress| {
-                matches!(progress.state, SendState::Snapshot { .. }) && progress.is_active(now_us, election_us)
-            })
+            leader
+                .followers
+                .get(id)
+                .is_some_and(|progress| needs_snapshot(progress) && progress.is_active(now_us, election_us))
         };
         let setbacks = &mut leader.setbacks;
         setbacks.retain(|id, _| is_behind(id));

@@ -102,6 +102,10 @@ impl Writes {
         }
     }
 
+    pub(super) fn holds_any(&self) -> bool {
+        !self.held.is_empty()
+    }
+
     /// Records that the log was truncated from index `from` on.
     pub(super) fn truncate(&mut self, from: Index) {
         for write in self.pending.iter_mut().filter(|write| write.last >= from) {
@@ -126,11 +130,11 @@ impl Writes {
     pub(super) fn complete(&mut self, sequence: u64) -> Completed {
         assert!(sequence <= self.last_sequence, "write {sequence} is durable, {} was the last", self.last_sequence);
         let mut completed = Completed::default();
-        let count = self.pending.partition_point(|write| write.sequence <= sequence);
-        for write in self.pending.drain(..count) {
+        while self.pending.front().is_some_and(|write| write.sequence <= sequence) {
+            let mut write = self.pending.pop_front().expect("looked at above");
             completed.last = completed.last.max(write.last);
             completed.snapshot = write.snapshot.or(completed.snapshot);
-            completed.released.extend(write.held);
+            completed.released.append(&mut write.held);
             self.durable = write.hard_state.unwrap_or(self.durable);
         }
         completed

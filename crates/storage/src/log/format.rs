@@ -67,17 +67,6 @@ pub(super) struct Owner {
     pub(super) incarnation: Incarnation,
 }
 
-impl Owner {
-    /// The CRC that a record's checksum continues from, which binds the record to its location.
-    fn seed(&self, segment: u64, offset: u64) -> u32 {
-        let mut bytes = [0; 24];
-        bytes[..8].copy_from_slice(&self.incarnation.0.to_be_bytes());
-        bytes[8..16].copy_from_slice(&segment.to_be_bytes());
-        bytes[16..].copy_from_slice(&offset.to_be_bytes());
-        crc32c::crc32c(&bytes)
-    }
-}
-
 /// The header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
@@ -238,8 +227,17 @@ pub(super) fn put_header(buffer: &mut Vec<u8>, owner: &Owner, at: Position, kind
     crc
 }
 
+/// Begins with the record's location, and so binds the record to it. `header` is without its last field, the checksum.
 fn checksum(owner: &Owner, segment: u64, offset: u64, header: &[u8], payload: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c_append(owner.seed(segment, offset), header), payload)
+    /// Bytes before the first whole word would cost an instruction each.
+    #[repr(align(8))]
+    struct Head([u8; 24 + RECORD_HEADER_BYTES - 4]);
+    let Head(head) = &mut Head([0; 52]);
+    head[..8].copy_from_slice(&owner.incarnation.0.to_be_bytes());
+    head[8..16].copy_from_slice(&segment.to_be_bytes());
+    head[16..24].copy_from_slice(&offset.to_be_bytes());
+    head[24..].copy_from_slice(header);
+    crc32c::crc32c_append(crc32c::crc32c(head), payload)
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {

@@ -21,6 +21,7 @@ const ENDING: &str = ".segment";
 const SPARE: &str = "spare";
 /// Bytes of zeros that a segment writes ahead of its records at a time.
 const ZEROS_AHEAD_BYTES: usize = 128 * 1024;
+static ZEROS: [u8; ZEROS_AHEAD_BYTES] = [0; ZEROS_AHEAD_BYTES];
 /// The largest round after which it does so. For larger ones, writing each block twice costs more than the metadata.
 const SMALL_ROUND_BYTES_MAX: u64 = 16 * 1024;
 
@@ -198,7 +199,7 @@ impl<M: Medium> Segment<M> {
         if !is_small || from > self.written + SMALL_ROUND_BYTES_MAX || to > self.bytes {
             return Ok(());
         }
-        self.file.write_at(&vec![0; ZEROS_AHEAD_BYTES], from).map_err(failed("write", &self.path))?;
+        self.file.write_at(&ZEROS, from).map_err(failed("write", &self.path))?;
         self.zeroed = to;
         Ok(())
     }

@@ -93,7 +93,7 @@ mod tests {
 
     fn forward() -> Arc<GroupMessage> {
         let request = Put { key: "k".into(), value: "v".into(), ..Put::default() }.into();
-        Arc::new(GroupMessage::Forward(Forward {
+        Arc::new(GroupMessage::Forward(Box::new(Forward {
             payer: Default::default(),
             id: 1,
             session: 2,
@@ -101,7 +101,7 @@ mod tests {
             acked_below: 1,
             request,
             at: trine_core::node::message::Position::default(),
-        }))
+        })))
     }
 
     fn read(frames: &[(Bytes, u32)]) -> Vec<(GroupId, GroupMessage)> {

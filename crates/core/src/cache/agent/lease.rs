@@ -50,7 +50,7 @@ struct Held {
 impl Agent {
     /// There is a home of this term, on some node. If it is new, the node registers with it.
     pub fn home_changed(&mut self, turn: &mut AgentTurn<'_>, term: Term) {
-        if self.lease.home.is_some_and(|known| known >= term) {
+        if self.knows_home(term) {
             return;
         }
         self.set_cause(turn, "a new home");
@@ -59,6 +59,11 @@ impl Agent {
             self.lapse(turn);
         }
         self.register(turn);
+    }
+
+    /// Whether it has heard of the home of this term, or of a later one.
+    pub(crate) fn knows_home(&self, term: Term) -> bool {
+        self.lease.home.is_some_and(|known| known >= term)
     }
 
     /// The tag of the lease, if it is valid at this instant.

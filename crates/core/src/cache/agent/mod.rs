@@ -93,6 +93,11 @@ pub struct AgentOut {
 }
 
 impl AgentOut {
+    pub(crate) fn is_empty(&self) -> bool {
+        let Self { retract, journal, publish, to_home, reply } = self;
+        retract.is_empty() && journal.is_empty() && publish.is_empty() && to_home.is_empty() && reply.is_empty()
+    }
+
     /// Retracts a line. If it was to be published earlier in this step, that must not happen afterwards.
     fn retract(&mut self, key: &str) {
         self.publish.retain(|change| !matches!(change, LineChange::Put(other, _) if **other == *key));

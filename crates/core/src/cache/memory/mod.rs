@@ -410,8 +410,8 @@ impl Memory {
 
     fn change(&mut self, key: &str, entry: Entry) {
         let new = entry.0.clone();
-        if let Some(filed) = self.set(key, entry).and_then(|old| old.parts().filed)
-            && (new.is_gone() || new.parts().filed != Some(filed))
+        if let Some(filed) = self.set(key, entry).and_then(|old| old.filed())
+            && new.filed() != Some(filed)
         {
             self.files.release(filed);
         }

@@ -73,7 +73,7 @@ impl Packed {
         bytes.push(flags);
         put_number(&mut bytes, stored.version.epoch);
         put_number(&mut bytes, stored.version.count);
-        put_bytes(&mut bytes, writer.as_str().as_bytes());
+        put_bytes(&mut bytes, writer.as_bytes());
         for text in [stored.content_type.as_str(), identity.as_str()].into_iter().filter(|text| !text.is_empty()) {
             put_bytes(&mut bytes, text.as_bytes());
         }
@@ -126,8 +126,20 @@ impl Packed {
     }
 
     pub(super) fn is_gone(&self) -> bool {
+        self.after_key() == [GONE]
+    }
+
+    pub(super) fn has_value(&self) -> bool {
+        self.after_key()[0] & VALUE != 0
+    }
+
+    pub(super) fn filed(&self) -> Option<Filed> {
+        if self.after_key()[0] & FILED == 0 { None } else { self.parts().filed }
+    }
+
+    fn after_key(&self) -> &[u8] {
         let mut rest = self.bytes();
-        take_bytes(&mut rest).is_some() && rest == [GONE]
+        take_bytes(&mut rest).map_or(&[], |_| rest)
     }
 
     /// The parts of a cell that is not gone.
@@ -221,7 +233,7 @@ impl Borrow<[u8]> for Packed {
 
 impl Ord for Packed {
     /// The order of bytes. For short keys, a call of `memcmp` costs more than the comparison.
-    #[inline]
+    #[inline(always)]
     fn cmp(&self, other: &Self) -> Ordering {
         const SHORT_BYTES_MAX: usize = 48;
         let (mut ours, mut theirs): (&[u8], &[u8]) = (self.borrow(), other.borrow());
@@ -234,7 +246,10 @@ impl Ord for Packed {
                 order => return order,
             }
         }
-        ours.iter().cmp(theirs)
+        match ours.iter().zip(theirs).find(|(our, their)| our != their) {
+            Some((our, their)) => our.cmp(their),
+            None => ours.len().cmp(&theirs.len()),
+        }
     }
 }
 
@@ -275,7 +290,12 @@ pub(super) fn put_bytes(bytes: &mut Vec<u8>, part: &[u8]) {
     bytes.extend_from_slice(part);
 }
 
+#[inline]
 fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    if let [small @ ..0x80, more @ ..] = *rest {
+        *rest = more;
+        return Some(u64::from(*small));
+    }
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = *rest.split_off_first()?;

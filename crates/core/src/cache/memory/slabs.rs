@@ -134,7 +134,7 @@ impl Memory {
             let is_loose = !is_gone && self.is_loose(&cell);
             if !is_loose {
                 writer.push(&cell);
-            } else if !cell.parts().has_value() {
+            } else if !cell.has_value() {
                 writer.push(&Packed::gone(key));
             }
             if is_loose || self.slabs.loose.contains(key) {
@@ -155,7 +155,7 @@ impl Memory {
 
     /// Whether a cell belongs into a record of its own.
     fn is_loose(&self, cell: &Packed) -> bool {
-        !self.is_packed() || !cell.parts().has_value() || self.owner(cell.key()).is_some()
+        !self.is_packed() || !cell.has_value() || (!self.cells.owners().is_empty() && self.owner(cell.key()).is_some())
     }
 
     /// Writes or removes the loose record of a key, as its cell needs.

@@ -73,7 +73,7 @@ impl Replica {
         let mut out = ClientCopiesOut::default();
         let result = act(&mut self.copies, step.now.mono_us, &mut out);
         step.effects.push.extend(out.notify.into_iter().map(|(client, gone)| (client, gone.into())));
-        step.to_home.extend(out.to_home);
+        step.bus.to_home.extend(out.to_home);
         for (caller, key, operation) in out.operations {
             self.with_agent(step, |agent, turn| agent.operation(turn, caller, &key, operation));
         }

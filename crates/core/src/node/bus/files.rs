@@ -65,7 +65,7 @@ impl Replica {
             };
             match filed {
                 Some(filed) => self.hold(step, filed, Held::Fill(node, message)),
-                None => step.to_node.push_back((node, message)),
+                None => step.bus.to_node.push_back((node, message)),
             }
         }
         let term = self.member.raft.term();
@@ -120,7 +120,7 @@ impl Replica {
             Held::Fill(node, mut message) => {
                 if let (ToNode::Filled { value, .. }, Some(read)) = (&mut message, read) {
                     value.value = Some(read);
-                    step.to_node.push_back((node, message));
+                    step.bus.to_node.push_back((node, message));
                 }
             }
             Held::Store(term, ..) if term != self.member.raft.term() => {}

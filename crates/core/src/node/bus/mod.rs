@@ -47,6 +47,12 @@ impl Replica {
         let sequences = &mut self.requests.sessions.commands;
         let mut turn = AgentTurn { now_us: step.now.mono_us, sequences, out: &mut out };
         act(&mut self.agent, &mut turn);
+        if !out.is_empty() {
+            self.collect(step, out);
+        }
+    }
+
+    fn collect(&mut self, step: &mut Step, out: AgentOut) {
         for change in &out.retract {
             // A line that an earlier part of this step wanted to publish must not be published after its retraction.
             match change {
@@ -58,10 +64,10 @@ impl Replica {
             }
         }
         out.retract.iter().chain(&out.publish).for_each(|change| self.watches.line_changed(change));
-        step.effects.retract.extend(out.retract);
-        step.effects.publish.extend(out.publish);
-        step.journal.extend(out.journal);
-        step.to_home.extend(out.to_home);
+        append(&mut step.effects.retract, out.retract);
+        append(&mut step.effects.publish, out.publish);
+        append(&mut step.journal, out.journal);
+        out.to_home.into_iter().for_each(|message| step.bus.to_home.push_back(message));
         for (caller, result) in out.reply {
             self.reply(step, caller, result);
         }
@@ -77,8 +83,8 @@ impl Replica {
             &mut leadership.home,
             &mut HomeTurn { leader, uses: &mut self.uses, memory: member.machine.memory(), out: &mut out },
         );
-        step.propose.extend(std::mem::take(&mut out.propose));
-        step.batches.extend(std::mem::take(&mut out.batches));
+        std::mem::take(&mut out.propose).into_iter().for_each(|proposal| step.bus.propose.push_back(proposal));
+        std::mem::take(&mut out.batches).into_iter().for_each(|batch| step.bus.batches.push_back(batch));
         self.send_for_home(step, out);
     }
 
@@ -149,9 +155,10 @@ impl Replica {
     /// the leader.
     pub(crate) fn follow_leader(&mut self, step: &mut Step) {
         self.update_leadership(step.now);
-        self.remember_leader(step.now);
-        if let Some((leader, term)) = self.leader() {
-            self.with_agent(step, |agent, turn| agent.home_changed(turn, term));
+        if let Some((leader, term)) = self.remember_leader(step.now) {
+            if !self.agent.knows_home(term) {
+                self.with_agent(step, |agent, turn| agent.home_changed(turn, term));
+            }
             self.dispatch_to(step, leader, term);
         } else {
             // Requests that arrive without a known leader must not be overtaken once the same leader is known again.
@@ -179,14 +186,14 @@ impl Replica {
     /// Delivers the messages between agent and home, on this node or to others.
     pub(crate) fn deliver_bus(&mut self, step: &mut Step) {
         loop {
-            if let Some(message) = step.to_home.pop_front() {
+            if let Some(message) = step.bus.to_home.pop_front() {
                 let Some(message) = self.pass_copies(step, message) else { continue };
                 match self.home_node() {
                     Some(home) if home == self.setup.node => self.hand_to_home(step, home, message),
                     Some(home) => step.send(home, GroupMessage::Bus(BusMessage::ToHome(message))),
                     None => {}
                 }
-            } else if let Some((node, message)) = step.to_node.pop_front() {
+            } else if let Some((node, message)) = step.bus.to_node.pop_front() {
                 if node == self.setup.node {
                     self.hand_to_node(step, node, message);
                 } else {
@@ -200,10 +207,10 @@ impl Replica {
 
     /// Proposes the home's commands.
     pub(crate) fn propose_for_home(&mut self, step: &mut Step) {
-        while let Some((write, batch)) = step.batches.pop_front() {
+        while let Some((write, batch)) = step.bus.batches.pop_front() {
             self.propose_batch(step, write, batch);
         }
-        while let Some(proposal) = step.propose.pop_front() {
+        while let Some(proposal) = step.bus.propose.pop_front() {
             let Some(proposal) = self.add_to_batch(step, proposal) else { continue };
             // A write that takes ownership runs in its writer's session, so that it is executed once.
             let command = match (&proposal.command, proposal.write) {
@@ -230,6 +237,11 @@ impl Replica {
     pub fn evicted_values(&self) -> u64 {
         self.member.leadership.as_ref().map_or(0, |leadership| leadership.home.evicted())
     }
+}
+
+/// Most lists of a step are filled once, so they need no copy.
+fn append<T>(list: &mut Vec<T>, mut more: Vec<T>) {
+    if list.is_empty() { *list = more } else { list.append(&mut more) }
 }
 
 /// The key and the operation of a client's request to the cache.

@@ -20,7 +20,7 @@ pub(super) mod requests;
 mod schedules;
 pub(super) mod waiting_dequeues;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::bugs::{self, Bug};
 use crate::cache::Home;
@@ -32,7 +32,7 @@ use crate::node::bus::batches::Batches;
 use crate::node::leader::lock_waits::{LockWaits, ReplyTo};
 use crate::node::leader::waiting_dequeues::WaitingDequeues;
 use crate::node::requests::stream::Incoming;
-use crate::node::{Replica, Step};
+use crate::node::{Command, Replica, Step};
 
 /// The leader's state for one term.
 #[derive(Debug)]
@@ -45,6 +45,8 @@ pub(crate) struct Leadership {
     pub(crate) waiting: BTreeMap<Index, Waiter>,
     /// The clients' commands among these: the (session, sequence) of each.
     under_way: BTreeMap<ReplyTo, (u64, u64)>,
+    /// Those commands themselves, in log order, so that this node need not decode them.
+    commands: VecDeque<(Index, Command)>,
     /// Reads that wait until a majority has confirmed the leader.
     pub(crate) reads: BTreeMap<u64, Read>,
     /// Dequeues that wait for messages.
@@ -69,6 +71,7 @@ impl Leadership {
             batches: Batches::default(),
             waiting: BTreeMap::new(),
             under_way: BTreeMap::new(),
+            commands: VecDeque::new(),
             reads: BTreeMap::new(),
             dequeues: WaitingDequeues::default(),
             lock_waits: LockWaits::default(),
@@ -95,6 +98,12 @@ impl Leadership {
     /// The requests of all nodes for this command that are in the log and not applied yet.
     pub(crate) fn requests_under_way(&self, command: (u64, u64)) -> impl Iterator<Item = ReplyTo> {
         self.under_way.iter().filter(move |(_, other)| **other == command).map(|(reply_to, _)| *reply_to)
+    }
+
+    /// The command of the entry that is applied next, if this leader has kept it.
+    pub(crate) fn take_command(&mut self, index: Index) -> Option<Command> {
+        self.commands.front().filter(|(first, _)| *first == index)?;
+        self.commands.pop_front().map(|(_, command)| command)
     }
 
     pub(crate) fn take_waiter(&mut self, index: Index) -> Option<Waiter> {

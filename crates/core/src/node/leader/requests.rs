@@ -152,6 +152,7 @@ impl Replica {
             Ok(index) => {
                 leadership.streams.take(sender, at);
                 leadership.proposed(index, (from, id), (session, sequence));
+                leadership.commands.push_back((index, command));
             }
             Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) => {
                 self.answer(step, (from, id), Err(self.not_leader()));
@@ -289,7 +290,7 @@ impl Replica {
     pub(crate) fn answer(&mut self, step: &mut Step, (to, id): ReplyTo, result: Result<Response, Error>) {
         match to {
             None => self.answered(step, id, result),
-            Some(node) => step.send(node, GroupMessage::Answer(Answer { id, result })),
+            Some(node) => step.send(node, GroupMessage::Answer(Box::new(Answer { id, result }))),
         }
     }
 }

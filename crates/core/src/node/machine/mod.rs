@@ -157,10 +157,11 @@ impl Machine {
         let at = At { index, stamp_ms, span_ms, generation: self.generation, token_floor: self.token_floor };
         self.memory.begin_entry(index, command.is_some_and(|command| command.level() >= level::PACKED_CELLS));
         self.note_level(command);
-        self.expire(at);
+        let level = self.level();
+        self.expire(at, level);
         let Some(command) = command else { return Outcome::Nothing };
         let awaits_gap = matches!(command, Command::OnceBeforeGap(..));
-        self.memory.set_counts_outages(self.level() >= level::EXACT_EXPIRY && !awaits_gap);
+        self.memory.set_counts_outages(level >= level::EXACT_EXPIRY && !awaits_gap);
         match command {
             Command::Tick => Outcome::Nothing,
             Command::OpenSession => Outcome::Session(self.sessions.open(at, at.index, 0, false)),
@@ -247,8 +248,7 @@ impl Machine {
 
     /// Expires everything that is due. The state's level decides the budget, so all replicas begin to keep it at the
     /// same entry.
-    fn expire(&mut self, at: At) {
-        let level = self.level();
+    fn expire(&mut self, at: At, level: u32) {
         let budgeted = level >= level::GRADUAL;
         self.queue.set_budgeted(budgeted);
         self.queue.set_old_rules(level < level::PROGRESS);

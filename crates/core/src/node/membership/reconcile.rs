@@ -73,7 +73,7 @@ impl Replica {
             let (known, told_us) = self.upkeep.told.get(&node).copied().unwrap_or((0, 0));
             if node != self.setup.node && known < version && now_us >= told_us {
                 self.upkeep.told.insert(node, (known, now_us + self.setup.timing.resend_us));
-                step.send(node, GroupMessage::Roster(self.roster.clone()));
+                step.send(node, GroupMessage::Roster(Box::new(self.roster.clone())));
             }
         }
     }
@@ -81,7 +81,7 @@ impl Replica {
     /// Handles a list of nodes from another node or from the log.
     pub(crate) fn receive_roster(&mut self, step: &mut Step, roster: crate::node::Roster) {
         if self.adopt_roster(&roster) {
-            step.effects.roster = Some(roster);
+            step.effects.roster = Some(Box::new(roster));
         }
     }
 

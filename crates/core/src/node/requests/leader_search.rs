@@ -35,18 +35,20 @@ impl Replica {
     }
 
     /// Remembers the leader while this node has a replica. When the replica is gone, the search for the home starts
-    /// there.
-    pub(crate) fn remember_leader(&mut self, now: Now) {
-        let raft = &self.member.raft;
-        let last = self.leader_search.followed;
+    /// there. Returns [`Replica::leader`].
+    pub(crate) fn remember_leader(&mut self, now: Now) -> Option<(NodeId, Term)> {
         if self.takes_part() {
-            self.leader_search.followed = raft.leader().map(|leader| (leader, raft.term())).or(last);
-        } else if let Some((leader, term)) = last {
-            self.leader_search.followed = None;
-            if self.leader_search.hint.is_none_or(|hint| hint.term < term) && leader != self.setup.node {
-                self.leader_search.hint = Some(Hint { leader, term, heard_us: now.mono_us });
-            }
+            let leader = self.member.raft.leader().map(|leader| (leader, self.member.raft.term()));
+            self.leader_search.followed = leader.or(self.leader_search.followed);
+            return leader;
         }
+        if let Some((leader, term)) = self.leader_search.followed.take()
+            && self.leader_search.hint.is_none_or(|hint| hint.term < term)
+            && leader != self.setup.node
+        {
+            self.leader_search.hint = Some(Hint { leader, term, heard_us: now.mono_us });
+        }
+        self.leader()
     }
 
     /// Notes a leader that a bus message named, if this node has no replica.

@@ -47,7 +47,7 @@ impl Replica {
         if leader == self.setup.node {
             self.handle_forward(step, forward, None);
         } else {
-            step.send(leader, GroupMessage::Forward(forward));
+            step.send(leader, GroupMessage::Forward(Box::new(forward)));
         }
     }
 

@@ -24,6 +24,9 @@ use crate::record;
 use crate::node::machine::body::Content;
 use crate::node::{LogState, Machine};
 
+/// In MessagePack.
+const EMPTY_LIST: u8 = 0x90;
+
 /// The batches of messages in a replica's log.
 #[derive(Debug)]
 pub(crate) struct Batches {
@@ -91,7 +94,10 @@ impl Batches {
             messages_in(entry).unwrap_or_default().iter().map(place).collect()
         });
         let (start, end) = *bodies.get((id - batch.first_id) as usize)?;
-        let headers = record::decode(&[], &entry.data[end as usize..]).ok()?;
+        let headers = match &entry.data[end as usize..] {
+            [EMPTY_LIST, ..] => Vec::new(),
+            rest => record::decode(&[], rest).ok()?,
+        };
         Some(Content { body: entry.data.slice(start as usize..end as usize), headers })
     }
 

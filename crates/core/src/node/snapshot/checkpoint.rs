@@ -104,7 +104,7 @@ impl Replica {
         member.wants_snapshot &= leads;
         member.first_piece = member.first_piece.take().filter(|_| leads);
         let whole = member.checkpoints.whole_wanted || member.wants_snapshot || member.first_piece.is_some();
-        let body_bytes = member.machine.queue().totals().bytes;
+        let body_bytes = member.machine.queue().bytes();
         let removed = member.checkpoints.body_bytes.saturating_sub(body_bytes);
         let has_waste = member.machine.memory().has_waste(timing.slabs_slack_bytes);
         if has_waste || !member.checkpoints.dead_bodies.is_empty() {

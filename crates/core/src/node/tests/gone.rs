@@ -104,7 +104,13 @@ impl Alone {
         let session = Some(SessionRef { session, sequence: 1, acked_below: 1 });
         let deadline_us = self.now.mono_us + 60_000_000;
         let request = acquire("c", LONG_MS).into();
-        self.handle(Input::Request { id: RequestId(id), session, deadline_us, payer: Default::default(), request });
+        self.handle(Input::Request {
+            id: RequestId(id),
+            session,
+            deadline_us,
+            payer: Default::default(),
+            request: Box::new(request),
+        });
         self.wait();
     }
 
@@ -160,7 +166,7 @@ fn a_grant_in_a_session_whose_answer_nobody_took_is_released() {
 /// The messages of a kind that a follower sends to its leader.
 fn sent(effects: &Effects, which: fn(&Request) -> bool) -> Vec<Forward> {
     let forward = |(_, message): &(NodeId, std::sync::Arc<GroupMessage>)| match &**message {
-        GroupMessage::Forward(forward) if which(&forward.request) => Some(forward.clone()),
+        GroupMessage::Forward(forward) if which(&forward.request) => Some((**forward).clone()),
         _ => None,
     };
     effects.send.iter().filter_map(forward).collect()
@@ -178,7 +184,13 @@ fn what_the_leader_grants_to_a_client_that_has_gone_goes_back() {
     follower.answer(open[0].id, Ok(Response::OpenSession(opened)));
     let request = dequeue(LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
-    let input = Input::Request { id: RequestId(1), session: None, deadline_us, payer: Default::default(), request };
+    let input = Input::Request {
+        id: RequestId(1),
+        session: None,
+        deadline_us,
+        payer: Default::default(),
+        request: Box::new(request),
+    };
     let first = sent(&follower.replica.handle(follower.now, input), asked);
     let left = follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     let last = sent(&left, asked);
@@ -187,13 +199,13 @@ fn what_the_leader_grants_to_a_client_that_has_gone_goes_back() {
     let delivery = Delivery { id: 7, token: 9, deliveries: 1, ..Delivery::default() };
     let dequeued = trine_protocol::queue::Dequeued { deliveries: vec![delivery] };
     let answer = Answer { id: last[0].id, result: Ok(Response::Dequeue(dequeued)) };
-    let effects = follower.receive(GroupMessage::Answer(answer));
+    let effects = follower.receive(GroupMessage::Answer(Box::new(answer)));
     assert!(effects.reply.is_empty(), "the client was answered already");
     let back = sent(&effects, returned);
     assert!(matches!(&back[0].request, Request::Nack(nack) if nack.receipt.id == 7 && nack.receipt.token == 9));
     // The request has to succeed, so a temporary refusal is retried.
     let refused = Err(Error::new(ErrorCode::Overloaded, ""));
-    follower.receive(GroupMessage::Answer(Answer { id: back[0].id, result: refused }));
+    follower.receive(GroupMessage::Answer(Box::new(Answer { id: back[0].id, result: refused })));
     follower.now.mono_us += Timing::default().resend_us;
     let again = sent(&follower.replica.handle(follower.now, Input::Tick), returned);
     assert_eq!((again[0].id, again[0].sequence), (back[0].id, back[0].sequence));
@@ -208,7 +220,13 @@ fn what_a_leader_granted_while_it_was_out_of_sight_goes_back() {
     follower.answer(open[0].id, Ok(Response::OpenSession(opened)));
     let request = dequeue(LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
-    let input = Input::Request { id: RequestId(1), session: None, deadline_us, payer: Default::default(), request };
+    let input = Input::Request {
+        id: RequestId(1),
+        session: None,
+        deadline_us,
+        payer: Default::default(),
+        request: Box::new(request),
+    };
     let first = sent(&follower.replica.handle(follower.now, input), |request| matches!(request, Request::Dequeue(_)));
     follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     follower.wait(2 * Timing::default().election_us_max);
@@ -218,7 +236,8 @@ fn what_a_leader_granted_while_it_was_out_of_sight_goes_back() {
     let delivery = Delivery { id: 7, token: 9, deliveries: 1, ..Delivery::default() };
     let dequeued = trine_protocol::queue::Dequeued { deliveries: vec![delivery] };
     let answer = Answer { id: first[0].id, result: Ok(Response::Dequeue(dequeued)) };
-    let back = sent(&follower.receive(GroupMessage::Answer(answer)), |request| matches!(request, Request::Nack(_)));
+    let back =
+        sent(&follower.receive(GroupMessage::Answer(Box::new(answer))), |request| matches!(request, Request::Nack(_)));
     assert!(matches!(&back[0].request, Request::Nack(nack) if nack.receipt.id == 7 && nack.receipt.token == 9));
 }
 
@@ -227,7 +246,7 @@ fn a_node_that_sends_no_copies_gets_no_messages() {
     let mut alone = Alone::new();
     let forward = forwarded(77);
     let other = NodeId::numbered(2);
-    let mut step = Step::new(alone.now);
+    let mut step = Step::new(alone.now, Box::default());
     alone.replica.handle_forward(&mut step, forward.clone(), Some(other));
     alone.now.mono_us += alone.replica.setup.timing.copy_overdue_us() + 1;
     alone.enqueue(1, "q", "body");
@@ -236,7 +255,7 @@ fn a_node_that_sends_no_copies_gets_no_messages() {
     (0..40).for_each(|_| alone.wait());
     assert_eq!(alone.replica.waiting_dequeues(), 0, "it is forgotten");
     // Its node was only slow, and asks again.
-    alone.replica.handle_forward(&mut Step::new(alone.now), forward, Some(other));
+    alone.replica.handle_forward(&mut Step::new(alone.now, Box::default()), forward, Some(other));
     assert_eq!(alone.replica.waiting_dequeues(), 1);
 }
 
@@ -245,11 +264,17 @@ fn a_cancellation_that_an_overloaded_leader_refuses_is_sent_again() {
     let opens = |request: &Request| matches!(request, Request::OpenSession(_));
     let acquires = |request: &Request| matches!(request, Request::Acquire(_));
     let cancels = |request: &Request| matches!(request, Request::Cancel(_));
-    let answer = |id, result| GroupMessage::Answer(Answer { id, result });
+    let answer = |id, result| GroupMessage::Answer(Box::new(Answer { id, result }));
     let mut follower = Follower::new();
     let request = acquire("impatient", LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
-    let input = Input::Request { id: RequestId(1), session: None, deadline_us, payer: Default::default(), request };
+    let input = Input::Request {
+        id: RequestId(1),
+        session: None,
+        deadline_us,
+        payer: Default::default(),
+        request: Box::new(request),
+    };
     let open = sent(&follower.replica.handle(follower.now, input), opens);
     let opened = trine_protocol::cluster::SessionOpened { session: 77, timeout_ms: 60_000 };
     let waits = sent(&follower.receive(answer(open[0].id, Ok(Response::OpenSession(opened)))), acquires);
@@ -277,9 +302,9 @@ fn forwarded(id: u64) -> Forward {
 fn a_late_copy_of_an_answered_dequeue_takes_no_messages() {
     let mut alone = Alone::new();
     let other = Some(NodeId::numbered(2));
-    alone.replica.handle_forward(&mut Step::new(alone.now), forwarded(77), other);
+    alone.replica.handle_forward(&mut Step::new(alone.now, Box::default()), forwarded(77), other);
     alone.enqueue(1, "q", "a");
-    alone.replica.handle_forward(&mut Step::new(alone.now), forwarded(77), other);
+    alone.replica.handle_forward(&mut Step::new(alone.now, Box::default()), forwarded(77), other);
     alone.enqueue(2, "q", "b");
     alone.request(3, dequeue(0));
     alone.answer_fetches();
@@ -312,7 +337,7 @@ impl Alone {
             at: Default::default(),
             payer: Default::default(),
         };
-        self.replica.handle_forward(&mut Step::new(self.now), forward, Some(other));
+        self.replica.handle_forward(&mut Step::new(self.now, Box::default()), forward, Some(other));
         self.replica.member.leadership.as_mut().expect("it leads").heard_us.insert(other, self.now.mono_us);
         self.wait();
         assert!(self.replica.member.machine.lock().is_waiting(session, 1));
@@ -362,7 +387,7 @@ impl Alone {
             at: Default::default(),
             payer: Default::default(),
         };
-        self.replica.handle_forward(&mut Step::new(self.now), forward, Some(NodeId::numbered(node)));
+        self.replica.handle_forward(&mut Step::new(self.now, Box::default()), forward, Some(NodeId::numbered(node)));
         self.wait();
     }
 
@@ -450,7 +475,7 @@ fn a_node_asks_no_leader_to_release_what_the_client_may_have_got_elsewhere() {
     let deadline_us = follower.now.mono_us + 60_000_000;
     follower.replica.handle(
         follower.now,
-        Input::Request { id: RequestId(1), session, deadline_us, payer: Default::default(), request: asks() },
+        Input::Request { id: RequestId(1), session, deadline_us, payer: Default::default(), request: Box::new(asks()) },
     );
     follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     follower.now.mono_us += 500_000;

@@ -31,7 +31,13 @@ impl Alone {
     /// Hands a request in, and lets no time pass.
     fn ask(&mut self, id: u64, payer: &Payer, request: impl Into<Request>) {
         let (deadline_us, payer, request) = (self.now.mono_us + 60_000_000, payer.clone(), request.into());
-        self.handle(Input::Request { id: RequestId(id), session: None, deadline_us, payer, request });
+        self.handle(Input::Request {
+            id: RequestId(id),
+            session: None,
+            deadline_us,
+            payer,
+            request: Box::new(request),
+        });
     }
 
     /// The errors of an answered batch.
@@ -104,7 +110,7 @@ fn no_late_duplicate_is_taken_of_a_batch_that_was_one_too_many() {
     let mut alone = Alone::new();
     let request = Request::from(batch('a', 0, 2, 1024 * 1024));
     // The log applies nothing during a step.
-    let mut step = Step::new(alone.now);
+    let mut step = Step::new(alone.now, Box::default());
     let mut forward = |number: u64| {
         let (at, request, payer) = (Position { stream: 7, position: number }, request.clone(), Payer::default());
         let forward = Forward { id: number, session: 9, sequence: number, acked_below: 1, request, at, payer };
@@ -113,7 +119,7 @@ fn no_late_duplicate_is_taken_of_a_batch_that_was_one_too_many() {
     };
     assert!((1..=32).all(|number| forward(number).is_none()));
     let refusal = forward(33).expect("an answer");
-    let is_refusal = matches!(&*refusal, GroupMessage::Answer(Answer { result: Err(error), .. }) if error.code == ErrorCode::Overloaded);
+    let is_refusal = matches!(&*refusal, GroupMessage::Answer(it) if it.result.as_ref().is_err_and(|error| error.code == ErrorCode::Overloaded));
     assert!(is_refusal, "{refusal:?}");
     assert!(matches!(*forward(33).expect("an answer"), GroupMessage::OutOfOrder(7)));
 }
@@ -121,13 +127,14 @@ fn no_late_duplicate_is_taken_of_a_batch_that_was_one_too_many() {
 #[test]
 fn a_forwarded_batch_with_more_writes_than_places_is_refused() {
     let mut alone = Alone::new();
-    let mut step = Step::new(alone.now);
+    let mut step = Step::new(alone.now, Box::default());
     let (at, request) = (Position { stream: 7, position: 1 }, batch('a', 0, 1 << 16, 0).into());
     let forward = Forward { id: 1, session: 9, sequence: 1, acked_below: 1, request, at, payer: Payer::default() };
     alone.replica.handle_forward(&mut step, forward, Some(NodeId::numbered(2)));
     let sent = step.effects.send.pop().map(|(_, message)| message);
-    let Some(GroupMessage::Answer(Answer { result: Err(error), .. })) = sent.as_deref() else { panic!("{sent:?}") };
-    assert!(error.message.contains("writes") && step.batches.is_empty(), "{error:?}");
+    let Some(GroupMessage::Answer(answer)) = sent.as_deref() else { panic!("{sent:?}") };
+    let error = answer.result.as_ref().unwrap_err();
+    assert!(error.message.contains("writes") && step.bus.batches.is_empty(), "{error:?}");
 }
 
 #[test]
@@ -170,7 +177,10 @@ fn a_late_duplicate_of_a_batch_that_came_before_its_level_is_not_executed() {
             let (at, request, payer) = (Position { stream, position: 1 }, request.clone(), Payer::default());
             let forward = Forward { id: 1, session: 9, sequence: 1, acked_below: 1, request, at, payer };
             let before = alone.entries();
-            alone.handle(Input::Peer { from: NodeId::numbered(1), message: GroupMessage::Forward(forward) });
+            alone.handle(Input::Peer {
+                from: NodeId::numbered(1),
+                message: Box::new(GroupMessage::Forward(Box::new(forward))),
+            });
             alone.entries() > before
         };
         let raised = alone.replica.roster.raised.take();
@@ -194,7 +204,7 @@ fn evictable_values_use_the_little_that_others_leave_and_bring_no_limit_nearer()
 #[test]
 fn evictable_values_give_way_to_each_bound_without_a_write_and_the_room_refuses_nothing() {
     let ample = Room { memory_bytes: u64::MAX, disk_bytes: u64::MAX };
-    let of_peer = |room| Input::Peer { from: NodeId::numbered(1), message: GroupMessage::Room(room) };
+    let of_peer = |room| Input::Peer { from: NodeId::numbered(1), message: Box::new(GroupMessage::Room(room)) };
     for (input, values) in [
         (Input::CacheBounds { bytes_max: 2_000, room: ample }, 90..=100),
         (Input::CacheBounds { bytes_max: 1 << 20, room: Room { memory_bytes: 10_000, ..ample } }, 90..=120),

@@ -73,7 +73,8 @@ impl Follower {
     }
 
     fn receive(&mut self, message: GroupMessage) -> Effects {
-        let effects = self.replica.handle(self.now, Input::Peer { from: NodeId::numbered(1), message });
+        let effects =
+            self.replica.handle(self.now, Input::Peer { from: NodeId::numbered(1), message: Box::new(message) });
         // The disk is instantaneous.
         for write in &effects.persist {
             self.replica.handle(self.now, Input::Persisted { sequence: write.sequence });
@@ -86,7 +87,13 @@ impl Follower {
         let deadline_us = self.now.mono_us + 60_000_000;
         forwards(&self.replica.handle(
             self.now,
-            Input::Request { id: RequestId(id), session, deadline_us, payer: Default::default(), request },
+            Input::Request {
+                id: RequestId(id),
+                session,
+                deadline_us,
+                payer: Default::default(),
+                request: Box::new(request),
+            },
         ))
     }
 
@@ -97,7 +104,7 @@ impl Follower {
     }
 
     fn answer(&mut self, id: u64, result: Result<Response, Error>) -> Vec<(RequestId, Result<Response, Error>)> {
-        self.receive(GroupMessage::Answer(Answer { id, result })).reply
+        self.receive(GroupMessage::Answer(Box::new(Answer { id, result }))).reply
     }
 }
 
@@ -110,7 +117,7 @@ fn heartbeat(term: u64, round: u64) -> GroupMessage {
 fn forwards(effects: &Effects) -> Vec<Forward> {
     let forward = |(_, message): &(NodeId, std::sync::Arc<GroupMessage>)| match &**message {
         GroupMessage::Forward(forward) if matches!(forward.request, trine_protocol::Request::Enqueue(_)) => {
-            Some(forward.clone())
+            Some((**forward).clone())
         }
         _ => None,
     };
@@ -124,7 +131,7 @@ fn append(index: u64, bytes: usize) -> Input {
     let prev_index = index - 1;
     let prev_term = u64::from(index > 1);
     let body = Body::Append { prev_index, prev_term, entries: vec![entry], commit: 0, round: 1, log_time_ms: 1 };
-    Input::Peer { from: NodeId::numbered(1), message: GroupMessage::Raft(Message::new(1, body)) }
+    Input::Peer { from: NodeId::numbered(1), message: Box::new(GroupMessage::Raft(Message::new(1, body))) }
 }
 
 const SESSION: SessionRef = SessionRef { session: 9, sequence: 4, acked_below: 1 };
@@ -148,8 +155,11 @@ fn a_joining_node_ignores_lists_before_the_first_that_names_it() {
     let mut receive = |version, incarnation| {
         let mut list = crate::node::Roster { version, ..roster.clone() };
         list.nodes.get_mut(&nodes[1]).expect("it is listed").incarnation = incarnation;
-        let message = GroupMessage::Roster(list);
-        replica.handle(now, Input::Peer { from: nodes[0], message }).roster.map(|taken| taken.version)
+        let message = GroupMessage::Roster(Box::new(list));
+        replica
+            .handle(now, Input::Peer { from: nodes[0], message: Box::new(message) })
+            .roster
+            .map(|taken| taken.version)
     };
     assert_eq!(receive(5, None), None, "a list from before it joined, in the part of the log that is sent first");
     assert_eq!(receive(9, Some(Incarnation(66))), None, "another life of the node");
@@ -315,7 +325,7 @@ impl Alone {
             session: None,
             deadline_us,
             payer: Default::default(),
-            request,
+            request: Box::new(request),
         });
         self.wait();
     }

@@ -34,7 +34,7 @@ fn answered(effects: &Effects) -> Vec<u64> {
 impl Alone {
     /// Another node sends its dequeue, and a moment passes. Returns the messages that it gets at once.
     fn poll_of_another_node(&mut self, id: u64) -> Vec<u64> {
-        let mut step = Step::new(self.now);
+        let mut step = Step::new(self.now, Box::default());
         self.replica.handle_forward(&mut step, forwarded(id), Some(NodeId::numbered(2)));
         self.wait();
         answered(&step.effects)
@@ -69,7 +69,7 @@ fn a_dequeue_keeps_its_turn_while_its_node_is_probed() {
 
 fn requests(effects: &Effects) -> Vec<Forward> {
     let forward = |(_, message): &(NodeId, std::sync::Arc<GroupMessage>)| match &**message {
-        GroupMessage::Forward(forward) => Some(forward.clone()),
+        GroupMessage::Forward(forward) => Some((**forward).clone()),
         _ => None,
     };
     effects.send.iter().filter_map(forward).collect()
@@ -82,7 +82,13 @@ impl Follower {
         let open = requests(&follower.replica.handle(follower.now, Input::Tick));
         follower.answer(open[0].id, Ok(Response::OpenSession(SessionOpened { session: 5, timeout_ms: 60_000 })));
         let (request, deadline_us) = (poll().into(), follower.now.mono_us + 60_000_000);
-        let input = Input::Request { id: RequestId(1), session: None, deadline_us, payer: Default::default(), request };
+        let input = Input::Request {
+            id: RequestId(1),
+            session: None,
+            deadline_us,
+            payer: Default::default(),
+            request: Box::new(request),
+        };
         let id = requests(&follower.replica.handle(follower.now, input))[0].id;
         (follower, id)
     }
@@ -108,7 +114,8 @@ impl Follower {
 
     /// Receives a message, and returns its effects with those that wait for the disk.
     fn settle(&mut self, message: GroupMessage) -> Effects {
-        let mut effects = self.replica.handle(self.now, Input::Peer { from: NodeId::numbered(1), message });
+        let mut effects =
+            self.replica.handle(self.now, Input::Peer { from: NodeId::numbered(1), message: Box::new(message) });
         for write in std::mem::take(&mut effects.persist) {
             let more = self.replica.handle(self.now, Input::Persisted { sequence: write.sequence });
             effects.reply.extend(more.reply);
@@ -137,7 +144,7 @@ fn a_client_gets_one_delivery_that_dead_leaders_made_and_the_other_goes_back() {
     let effects = follower.learn(id, 2);
     let [(RequestId(1), result)] = &effects.reply[..] else { panic!("{:?}", effects.reply) };
     assert_eq!((deliveries(result)[0].id, given_back(&effects)), (2, vec![3]));
-    let late = follower.receive(GroupMessage::Answer(Answer { id, result: result.clone() }));
+    let late = follower.receive(GroupMessage::Answer(Box::new(Answer { id, result: result.clone() })));
     assert_eq!(given_back(&late), [0; 0], "the client has it");
 }
 
@@ -170,8 +177,9 @@ fn a_node_asks_the_next_leader_what_its_gone_client_has_won() {
 fn a_second_answer_of_the_same_leader_goes_back() {
     let (mut follower, id) = Follower::polling();
     follower.receive(GroupMessage::Probe(id));
-    let answer =
-        |deliveries| GroupMessage::Answer(Answer { id, result: Ok(Response::Dequeue(Dequeued { deliveries })) });
+    let answer = |deliveries| {
+        GroupMessage::Answer(Box::new(Answer { id, result: Ok(Response::Dequeue(Dequeued { deliveries })) }))
+    };
     follower.receive(answer(Vec::new()));
     assert_eq!(given_back(&follower.receive(answer(vec![Delivery { id: 7, token: 8, ..Delivery::default() }]))), [7]);
 }
@@ -196,7 +204,7 @@ fn a_new_leader_answers_with_what_the_dead_one_delivered() {
             next.settle(GroupMessage::Raft(Message::new(3, body)));
         }
         assert!(next.replica.leads());
-        let mut ids = answered(&next.settle(GroupMessage::Forward(forwarded(70))));
+        let mut ids = answered(&next.settle(GroupMessage::Forward(Box::new(forwarded(70)))));
         let index = next.replica.member.raft.last_index();
         ids.extend(answered(&next.settle(GroupMessage::Raft(Message::new(3, Body::Appended { index, round: 0 })))));
         assert_eq!((ids, next.replica.member.machine.queue().totals().counts.delivered), (vec![2], 1));

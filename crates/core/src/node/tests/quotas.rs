@@ -10,7 +10,7 @@ fn send(follower: &mut Follower, id: u64, identity: &str, request: &Request) -> 
         session: Some(SessionRef { sequence: id, ..SESSION }),
         deadline_us: follower.now.mono_us + 60_000_000,
         payer: Payer::named(identity),
-        request: request.clone(),
+        request: Box::new(request.clone()),
     };
     let mut effects = follower.replica.handle(follower.now, input);
     if let Some((_, result)) = effects.reply.pop() {

@@ -68,7 +68,8 @@ impl Follower {
     /// that write is durable.
     fn decides(&mut self, from: usize, term: u64, body: Body) -> (raft::HardState, Vec<Body>) {
         let message = GroupMessage::Raft(Message::new(term, body));
-        let effects = self.replica.handle(self.now, Input::Peer { from: NodeId::numbered(from), message });
+        let effects =
+            self.replica.handle(self.now, Input::Peer { from: NodeId::numbered(from), message: Box::new(message) });
         assert!(answers(&effects).is_empty(), "nothing is durable: {effects:?}");
         let [write] = effects.persist.as_slice() else { panic!("{effects:?}") };
         let raft = write.raft.as_ref().expect("a decision of raft");
@@ -120,7 +121,7 @@ fn the_journal_of_the_cache_does_not_wait_for_a_snapshot() {
     let mut follower = slow_follower();
     let group = group_with(5);
     follower.receive(chunk(&group, &group.records()));
-    let mut step = Step::new(follower.now);
+    let mut step = Step::new(follower.now, Box::default());
     step.journal.push(JournalRecord::Ended { key: "k".to_owned(), version: Version { epoch: 1, count: 0 } });
     follower.replica.settle(&mut step);
     let [journal] = step.effects.persist.as_slice() else { panic!("{:?}", step.effects) };

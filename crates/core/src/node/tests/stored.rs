@@ -21,7 +21,7 @@ fn a_full_queue_stays_the_answer_to_its_sequence_and_says_so() {
             session,
             deadline_us: u64::MAX,
             payer: Default::default(),
-            request,
+            request: Box::new(request),
         });
         alone.wait();
         alone.replies.remove(&RequestId(4)).expect("an answer").err().map(|error| (error.code, error.hint))

@@ -1,5 +1,7 @@
 //! Acknowledgements, by receipt or by body. The table in the module's head says which of them remove a message.
 
+use std::collections::BTreeSet;
+
 use trine_protocol::queue::{
     Ack, AckMany, AckWhich, Acked, AckedMany, CANCELLED, JobState, QueueReceipt, Receipt, RefusedReceipt,
 };
@@ -149,9 +151,17 @@ impl State {
     }
 
     /// The message that an acknowledgement by body removes.
-    fn find_body(&self, slot: Option<Slot>, body: &[u8]) -> Result<Receipt, Error> {
+    fn find_body(&mut self, slot: Option<Slot>, body: &[u8]) -> Result<Receipt, Error> {
         let unknown = || Error::new(ErrorCode::NotInFlight, "no message with this body is being processed");
         let (first, last) = BodyKey::bounds(slot.ok_or_else(unknown)?, body);
-        self.by_body.range(first..=last).next().map(|key| Receipt { id: key.id, token: key.token }).ok_or_else(unknown)
+        let all = self.by_body.take().unwrap_or_else(|| self.body_keys());
+        let found = self.by_body.insert(all).range(first..=last).next();
+        found.map(|key| Receipt { id: key.id, token: key.token }).ok_or_else(unknown)
+    }
+
+    /// What belongs into `by_body`.
+    pub(in crate::queue) fn body_keys(&self) -> BTreeSet<BodyKey> {
+        let deliveries = self.queues.iter().flat_map(|(_, queue)| &queue.deliveries).filter(|(_, it)| !it.is_void());
+        deliveries.map(|(id, delivery)| BodyKey::new(*id, &self.messages[*id], delivery)).collect()
     }
 }

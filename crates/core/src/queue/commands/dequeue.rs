@@ -38,10 +38,12 @@ impl State {
         let (packs, moves_dead) = (packs && !self.queues[slot].limits().limit_deliveries(), self.moves_dead(slot));
         let mut delivered: Vec<DeliveredMessage> = Vec::new();
         let (mut bytes, mut died, mut parked) = (0, 0, 0);
+        // A delivery closes no queue that has no limits.
+        let is_unlimited = self.allowance(slot) == u64::MAX;
         while delivered.len() < dequeue.count_max.max(1) as usize && died + parked < self.limits.budget.changes_max {
             let in_pack = delivered.last().filter(|_| packs).and_then(|last| self.next_of_key(slot, last.id));
             let next = in_pack.or_else(|| self.next_ready(slot, at.stamp_ms, of.is_some()));
-            let Some(id) = next.filter(|_| self.allowance(slot) > 0) else { break };
+            let Some(id) = next.filter(|_| is_unlimited || self.allowance(slot) > 0) else { break };
             if moves_dead && self.deliveries_exhausted(id) {
                 self.leave_ready(slot, id);
                 self.bury(id, DeadReason::MaxDeliveries, String::new(), at.span_ms);
@@ -108,7 +110,9 @@ impl State {
     pub(crate) fn enter_flight(&mut self, slot: Slot, id: Index, mut delivery: Delivery, deadline_ms: u64) {
         let (queue, message) = (&mut self.queues[slot], &self.messages[id]);
         delivery.deadline_ms = Some(deadline_ms);
-        self.by_body.insert(BodyKey::new(id, message, &delivery));
+        if let Some(by_body) = &mut self.by_body {
+            by_body.insert(BodyKey::new(id, message, &delivery));
+        }
         self.timers.deadlines.insert((deadline_ms, id));
         queue.deliveries.insert(id, delivery);
         queue.in_flight += 1;

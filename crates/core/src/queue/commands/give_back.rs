@@ -59,8 +59,10 @@ impl State {
 
     /// Takes the message's delivery, if it has one, out of the index for acknowledgements by body.
     pub(crate) fn forget_body(&mut self, slot: Slot, id: Index) {
-        if let Some(delivery) = self.queues[slot].deliveries.get(&id).filter(|delivery| !delivery.is_void()) {
-            self.by_body.remove(&BodyKey::new(id, &self.messages[id], delivery));
+        if let Some(by_body) = &mut self.by_body
+            && let Some(delivery) = self.queues[slot].deliveries.get(&id).filter(|delivery| !delivery.is_void())
+        {
+            by_body.remove(&BodyKey::new(id, &self.messages[id], delivery));
         }
     }
 

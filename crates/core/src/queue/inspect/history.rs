@@ -147,7 +147,8 @@ impl State {
 
     /// Notes that the newest delivery of a message has failed. Call this before the message is in its next state.
     pub(in crate::queue) fn note_failure(&mut self, slot: Slot, id: Index, reason: &str) {
-        let (now_ms, duration_ms) = (self.jobs.now.span_ms, self.attempt_ms(slot, id));
+        let now_ms = self.jobs.now.span_ms;
+        let duration_ms = self.queues[slot].deliveries.get(&id).and_then(|it| it.age_ms(self.jobs.now.stamp_ms));
         let task = self.histories.tasks.get(&id).cloned();
         self.queues[slot].traffic.failed += 1;
         self.histories.with(&self.queues[slot].name, now_ms, |history| {
@@ -163,15 +164,16 @@ impl State {
             JobState::Dead => self.histories.tasks.get(&id).cloned(),
             _ => self.histories.tasks.remove(&id),
         };
-        let duration_ms = self.attempt_ms(slot, id).filter(|_| by_attempt);
         let (queue, Instants { stamp_ms, span_ms }) = (&mut self.queues[slot], self.jobs.now);
+        let delivery = queue.deliveries.get(&id);
+        let attempts = delivery.map_or(0, |delivery| delivery.count);
+        let duration_ms = delivery.filter(|_| by_attempt).and_then(|delivery| delivery.age_ms(stamp_ms));
         if outcome == JobState::Done {
             queue.traffic.acknowledged += 1;
             queue.attempts.succeed(stamp_ms, !queue.retrying.is_empty());
         } else if outcome != JobState::Dead && queue.dead.contains(&id) {
             return;
         }
-        let attempts = queue.deliveries.get(&id).map_or(0, |delivery| delivery.count);
         let age_ms = stamp_ms.saturating_sub(self.messages[id].enqueued_ms);
         let job = FinishedJob { id, task: String::new(), outcome, attempts, duration_ms, age_ms, ended_ms: span_ms };
         self.histories.with(&queue.name, span_ms, |history| {
@@ -186,12 +188,6 @@ impl State {
             }
             history.finished.push_back((job, task));
         });
-    }
-
-    /// Milliseconds since the newest delivery of a message.
-    fn attempt_ms(&self, slot: Slot, id: Index) -> Option<u32> {
-        let began_ms = self.queues[slot].deliveries.get(&id)?.began_ms?;
-        Some((self.jobs.now.stamp_ms as u32).wrapping_sub(began_ms.get()))
     }
 
     /// Answers a [`ShowHistory`]. Its times are span times.

@@ -9,7 +9,7 @@ use crate::ids::Index;
 use crate::queue::scheduling::order::{KeyMessages, tenant_of};
 use crate::queue::state::{State, Timers};
 use crate::queue::store::attributes::Clock;
-use crate::queue::store::delivery::{BodyKey, Delivery};
+use crate::queue::store::delivery::Delivery;
 use crate::queue::store::queues::{Features, Queue};
 use crate::queue::store::table::Slot;
 
@@ -29,7 +29,6 @@ impl State {
     pub fn check_invariants(&self) {
         assert!(self.messages.len() <= self.limits.messages_max, "{} messages", self.messages.len());
         let mut count = 0;
-        let mut by_body = 0;
         let mut deadlines = 0;
         let mut scheduled = 0;
         let mut sums: BTreeMap<Slot, QueueSums> = BTreeMap::new();
@@ -48,11 +47,6 @@ impl State {
             if let Some(delivery) = queue.deliveries.get(&id) {
                 let counted = delivery.count > 0 || delivery.is_void();
                 assert!(counted && delivery.token > 0, "message {id}: {delivery:?}");
-                if !delivery.is_void() {
-                    by_body += 1;
-                    let key = BodyKey::new(id, message, delivery);
-                    assert!(self.by_body.contains(&key), "message {id} is not found by its body");
-                }
                 if let Some(deadline_ms) = delivery.deadline_ms {
                     deadlines += 1;
                     assert!(self.timers.deadlines.contains(&(deadline_ms, id)), "message {id} never times out");
@@ -75,7 +69,10 @@ impl State {
         }
         assert_eq!(count, self.messages.len(), "messages");
         assert!(self.queues.each().all(|it| it.deaths.len() == it.dead.len() && it.retrying.is_subset(&it.delayed)));
-        assert_eq!(by_body, self.by_body.len(), "deliveries that are found by body");
+        assert!(
+            self.by_body.as_ref().is_none_or(|keys| *keys == self.body_keys()),
+            "deliveries that are found by body"
+        );
         assert_eq!(deadlines, self.timers.deadlines.len(), "deadlines");
         let Timers { scheduled: by_span, scheduled_by_log: by_log, dated, .. } = &self.timers;
         assert_eq!(scheduled, by_span.len() + by_log.len() + dated.len(), "schedules");

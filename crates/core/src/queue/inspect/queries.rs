@@ -170,6 +170,11 @@ impl State {
         }
     }
 
+    /// [`Totals::bytes`] alone.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.gauges.bytes
+    }
+
     /// A summary of every queue, by name.
     pub fn stats(&self) -> impl Iterator<Item = Stats<'_>> {
         self.queues.iter().map(|(_, queue)| Stats {

@@ -235,15 +235,17 @@ impl Jobs {
 
     /// The log time at which [`State::expire_jobs`] has something to do.
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
-        let due =
-            [self.endings.next_due_ms(), self.joins.next_due_ms(), self.gates.next_due_ms(), self.chores.next_due_ms()];
-        let more = [
+        let due = [
+            self.endings.next_due_ms(),
+            self.joins.next_due_ms(),
+            self.gates.next_due_ms(),
+            self.chores.next_due_ms(),
             self.places.next_due_ms(),
             self.senders.next_due_ms(),
             self.traces.next_due_ms(),
             self.moved_keys.next_due_ms(),
         ];
-        due.into_iter().chain(more).flatten().min()
+        due.iter().filter_map(|due_ms| *due_ms).min()
     }
 
     /// The limits of a queue.

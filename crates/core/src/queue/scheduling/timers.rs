@@ -158,9 +158,11 @@ impl State {
         let keeps_place = delivery.count == 1 && delivery.deadline_ms.is_some_and(|due_ms| due_ms <= now.stamp_ms);
         let token = delivery.token;
         let consumer = delivery.consumer().to_owned();
-        let in_flight = BodyKey::new(id, &message, delivery);
-        self.by_body.remove(&in_flight);
-        self.by_body.insert(BodyKey { timed_out: true, ..in_flight });
+        if let Some(by_body) = &mut self.by_body {
+            let in_flight = BodyKey::new(id, &message, delivery);
+            by_body.remove(&in_flight);
+            by_body.insert(BodyKey { timed_out: true, ..in_flight });
+        }
         self.leave_in_flight(slot, id);
         self.note_failure(slot, id, TIMED_OUT);
         self.record_attempt(id, Attempt { token, consumer, end: AttemptEnd::TimedOut, ended_ms: now.span_ms });

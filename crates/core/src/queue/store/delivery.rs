@@ -84,6 +84,11 @@ pub(crate) struct AttemptMark {
 }
 
 impl Delivery {
+    /// Milliseconds since it began, unless this replica has restored it.
+    pub(crate) fn age_ms(&self, stamp_ms: u64) -> Option<u32> {
+        Some((stamp_ms as u32).wrapping_sub(self.began_ms?.get()))
+    }
+
     /// Whether the receipt can no longer be acknowledged.
     pub(crate) fn is_void(&self) -> bool {
         self.details.as_ref().is_some_and(|details| details.void)

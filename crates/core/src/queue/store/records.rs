@@ -4,13 +4,13 @@
 //! everything else: the lanes, the keys, the timers. A restored replica therefore answers like one that applied every
 //! command.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use super::attributes::Attributes;
 use super::dedup::Remembered;
-use super::delivery::BodyKey;
 use super::queues::Features;
 use super::stored::{self, Kind, StoredBucket, StoredMessage};
 use super::table::{Digest, Message, Slot, bit_of, bucket_of, ids_of};
@@ -57,7 +57,7 @@ impl State {
     pub(crate) fn mark_dirty(&mut self, id: Index) {
         let bucket = bucket_of(id);
         let stored = || DirtyBucket { stored: self.messages.live_bits(bucket), touched: 0 };
-        self.dirty_buckets.entry(bucket).or_insert_with(stored).touched |= bit_of(id);
+        self.dirty_buckets.entry(Reverse(bucket)).or_insert_with(stored).touched |= bit_of(id);
     }
 
     /// The records that changed since the last call, in key order. A message that was added and removed in between
@@ -65,7 +65,7 @@ impl State {
     pub fn take_changes(&mut self) -> Vec<Change> {
         let mut changes = self.transitions.take_changes(|name| stored::transition_key(name), record::encode);
         let dirty = std::mem::take(&mut self.dirty_buckets);
-        let changed = dirty.into_iter().filter_map(|(bucket, DirtyBucket { stored, touched })| {
+        let changed = dirty.into_iter().rev().filter_map(|(Reverse(bucket), DirtyBucket { stored, touched })| {
             let live = self.messages.live_bits(bucket);
             let value = (live != 0).then(|| self.encode(bucket));
             (touched & (stored | live) != 0).then(|| Change { key: stored::bucket_key(bucket), value })
@@ -223,9 +223,6 @@ impl State {
             }
         }
         if let Some(delivery) = stored.delivery {
-            if !void {
-                self.by_body.insert(BodyKey::new(id, &message, &delivery));
-            }
             queue.retrying.extend(delivery.is_retrying().then_some(id));
             self.by_attempt.extend(delivery.attempt().map(|mark| (slot, mark.attempt, id)));
             queue.deliveries.insert(id, delivery);

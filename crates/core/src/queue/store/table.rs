@@ -4,7 +4,7 @@
 //! The position of a message in the vector is the number of set bits below its own. A waiting message costs its 32
 //! bytes and about two more, and one bucket becomes one record on disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -64,7 +64,7 @@ struct Bucket {
     /// Bit i is set if index `bucket * 64 + i` is live.
     live: u64,
     /// The live messages, in order.
-    messages: Vec<Message>,
+    messages: VecDeque<Message>,
 }
 
 impl Bucket {
@@ -131,7 +131,7 @@ impl Table {
             return None;
         }
         let position = bucket.position(id);
-        let message = bucket.messages.remove(position);
+        let message = bucket.messages.remove(position)?;
         bucket.live &= !bit_of(id);
         self.count -= 1;
         if bucket.live == 0 {

@@ -89,7 +89,12 @@ impl<K: Ord + Clone, V: Row> Timed<K, V> {
         V::IS_BY_IDENTITY.then(|| row.identity().clone())
     }
 
+    #[inline]
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+        if self.len() == 0 { None } else { self.remove_row(key) }
+    }
+
+    fn remove_row(&mut self, key: &K) -> Option<V> {
         let row = self.rows.remove(key)?;
         self.reindex(key, Self::owner(&row), row.due_ms(), None);
         V::TABLES.iter().for_each(|table| self.ledger.remove(*table, row.identity(), row.amount(*table)));

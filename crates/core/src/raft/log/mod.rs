@@ -186,6 +186,12 @@ impl Log {
         self.entries.range(self.offset(first).min(end)..end)
     }
 
+    /// Copies of those entries. Most calls want none.
+    #[inline]
+    pub(super) fn copy(&self, first: Index, last: Index) -> Vec<Entry> {
+        if first > last { Vec::new() } else { self.range(first, last).cloned().collect() }
+    }
+
     fn offset(&self, index: Index) -> usize {
         assert!(
             index > self.base.index && index <= self.last_index() + 1,
@@ -299,9 +305,13 @@ impl Log {
 
     /// Returns the changes for storage, which then count as submitted.
     pub(super) fn take_unsubmitted(&mut self) -> Unsubmitted {
-        let entries: Vec<Entry> = self.range(self.submitted + 1, self.last_index()).cloned().collect();
+        let entries = self.copy(self.submitted + 1, self.last_index());
         self.submitted = self.last_index();
         Unsubmitted { truncate_from: self.truncate_from.take(), entries }
+    }
+
+    pub(super) fn has_unsubmitted(&self) -> bool {
+        self.submitted != self.last_index() || self.truncate_from.is_some()
     }
 
     /// Records that a write ending at `index` is durable. The caller has lowered `index` if the log

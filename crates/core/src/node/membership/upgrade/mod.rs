@@ -165,6 +165,16 @@ impl Replica {
     /// The command in an entry. Stops the replica if a newer version wrote it, because a replica that skips an entry
     /// diverges.
     pub(crate) fn read_command(&mut self, entry: &Entry) -> Option<Option<Command>> {
+        if let Some(command) = self.member.leadership.as_mut().and_then(|it| it.take_command(entry.index))
+            && command.level() <= self.setup.build.level_max
+        {
+            debug_assert_eq!(
+                Command::read(entry, u32::MAX).ok().flatten().as_ref(),
+                Some(&command),
+                "as followers read it"
+            );
+            return Some(Some(command));
+        }
         match Command::read(entry, self.setup.build.level_max) {
             Ok(command) => Some(command),
             Err(why) => {

@@ -25,7 +25,7 @@ fn commit(replica: &mut Replica, data: &'static [u8]) -> Option<String> {
     for (round, (prev_index, prev_term, entries, commit)) in (1..).zip(appends) {
         let body = Body::Append { prev_index, prev_term, entries, commit, round, log_time_ms: 1 };
         let message = GroupMessage::Raft(Message::new(1, body));
-        let effects = replica.handle(NOW, Input::Peer { from: NodeId::numbered(1), message });
+        let effects = replica.handle(NOW, Input::Peer { from: NodeId::numbered(1), message: Box::new(message) });
         for write in &effects.persist {
             replica.handle(NOW, Input::Persisted { sequence: write.sequence });
         }
@@ -69,7 +69,7 @@ fn a_majority_completes_a_founding_of_the_first_level_that_is_in_its_log() {
     let data = crate::record::encode(&crate::node::Command::Found(replica.roster.clone())).into();
     let entries = vec![Entry { index: 1, term: 1, stamp_ms: 1, span_ms: 0, data, membership: None }];
     let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit: 0, round: 1, log_time_ms: 1 };
-    replica.handle(later, Input::Peer { from, message: GroupMessage::Raft(Message::new(1, body)) });
+    replica.handle(later, Input::Peer { from, message: Box::new(GroupMessage::Raft(Message::new(1, body))) });
     assert!(replica.roster.version == 0 && !replica.gathers(later));
 }
 
@@ -79,7 +79,13 @@ fn asked(replica: &mut Replica, to: u32) -> Result<(), String> {
     let deadline_us = NOW.mono_us + 1_000_000;
     let effects = replica.handle(
         NOW,
-        Input::Request { id: RequestId(u64::from(to)), session: None, deadline_us, payer: Default::default(), request },
+        Input::Request {
+            id: RequestId(u64::from(to)),
+            session: None,
+            deadline_us,
+            payer: Default::default(),
+            request: Box::new(request),
+        },
     );
     assert_eq!(effects.reply.is_empty(), checked.is_ok(), "what is refused is answered at once");
     checked
@@ -111,7 +117,7 @@ fn a_node_that_hears_of_a_level_above_its_own_stops() {
     let raised = Some(roster::Raised { level: 9, version: "7.0.0".into() });
     let list = Roster { version: 4, raised, ..roster::testing::of(&nodes) };
     let from = NodeId::numbered(1);
-    let effects = replica.handle(NOW, Input::Peer { from, message: GroupMessage::Roster(list) });
+    let effects = replica.handle(NOW, Input::Peer { from, message: Box::new(GroupMessage::Roster(Box::new(list))) });
     assert!(effects.fatal.expect("it stops").contains("install Trine 7.0.0 or later"));
 }
 
@@ -125,13 +131,13 @@ fn only_a_node_that_is_up_to_date_refuses_a_command_of_a_higher_level_for_good()
             session,
             deadline_us: 2 * NOW.mono_us,
             payer: Default::default(),
-            request: transact(),
+            request: Box::new(transact()),
         };
         replica.handle(NOW, input).reply.remove(0).1.unwrap_err().code
     };
     let mut replica = follower(level::this_build(false));
     assert_eq!(refusal(&mut replica), ErrorCode::NotReady, "it has no list of nodes");
-    replica.handle(NOW, Input::Roster(Roster { version: 1, ..replica.roster.clone() }));
+    replica.handle(NOW, Input::Roster(Box::new(Roster { version: 1, ..replica.roster.clone() })));
     assert_eq!(refusal(&mut replica), ErrorCode::NotReady, "it hears no leader");
     commit(&mut replica, b"\xa4Tick");
     assert_eq!(refusal(&mut replica), ErrorCode::InvalidArgument);

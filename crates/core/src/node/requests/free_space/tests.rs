@@ -34,7 +34,7 @@ fn refusal(replica: &mut Replica, request: impl Into<Request>) -> Option<Error> 
         session: None,
         deadline_us,
         payer: Default::default(),
-        request: request.into(),
+        request: Box::new(request.into()),
     };
     replica.handle(NOW, input).reply.pop().and_then(|(_, result)| result.err())
 }
