@@ -81,6 +81,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("crates/core", &["trine-protocol"]),
     ("crates/platform", &[]),
     ("crates/storage", &["trine-core", "trine-platform", "trine-protocol"]),
+    ("crates/count", &["trine-core", "trine-protocol", "trine-storage"]),
     ("crates/sim", &["trine-core", "trine-protocol", "trine-storage"]),
     ("crates/testkit", &["trine-protocol"]),
     ("crates/fuzz", &["trine", "trine-testkit"]),
