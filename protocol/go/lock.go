@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strconv"
 	"sync"
 	"time"
 )
@@ -51,12 +50,13 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 	if o.Lease = cmp.Or(o.Lease, 10*time.Second); o.Lease < leaseMin {
 		return nil, invalid("Lease is %v; give at least %v, or 0 for the default", o.Lease, leaseMin)
 	}
-	for place := uint64(0); ; {
-		lock := &Lock{Name: name, holder: processName() + "-" + rand.Text()}
+	for holder := ""; ; {
+		lock := &Lock{Name: name, holder: cmp.Or(holder, processName()+"-"+rand.Text())}
 		asked := now()
-		err := c.acquire(ctx, lock, o, place)
-		if timeout := new(Error); errors.As(err, &timeout) && timeout.Code == "LockTimeout" {
-			place, _ = strconv.ParseUint(timeout.Hint, 10, 64)
+		err := c.acquire(ctx, lock, o)
+		if holder = ""; errors.Is(err, Code("LockTimeout")) {
+			// The place in line is reserved for that name.
+			holder = lock.holder
 		} else if err == nil {
 			renewal := lock.grant().with(fields{"lease_ms": ms(o.Lease)})
 			lock.lease = c.hold(context.WithoutCancel(ctx), asked, o.Lease, "lock/renew", renewal)
@@ -72,7 +72,7 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 }
 
 // acquire asks for the lock once, and sets its token.
-func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts, place uint64) error {
+func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
 	request := fields{"lock": lock.Name, "client": lock.holder, "lease_ms": ms(o.Lease)}.with(fields{"note": o.Note})
 	if o.Shared {
 		request["mode"] = "shared"
@@ -83,7 +83,7 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts, place uint
 	acquire := call{route: "lock/acquire", request: request}
 	mayBeGranted := acquire.noteUnknown()
 	if !o.NoWait {
-		request["wait_ms"], request["place"], request["keep_ms"] = ms(lockWait), place, ms(placeTime)
+		request["wait_ms"], request["keep_ms"] = ms(lockWait), ms(placeTime)
 		acquire.wait, acquire.patient = lockWait, true
 	}
 	err := c.do(ctx, acquire, &struct{ Token *uint64 }{&lock.Token})

@@ -66,21 +66,21 @@ func TestAWaitForALockEndsWithTheLossOfAnOuterOne(t *testing.T) {
 
 func TestAWaiterAsksForItsPlaceAgainAndOutlastsACut(t *testing.T) {
 	b := setUp(t)
-	places := make(chan int, 2)
+	names := make(chan string, 2)
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if len(places) == cap(places) {
+		if len(names) == cap(names) {
 			node.ServeHTTP(w, r)
 			return
 		}
-		var request struct{ Place int }
+		var request struct{ Client string }
 		_ = json.NewDecoder(r.Body).Decode(&request)
-		if places <- request.Place; len(places) == cap(places) {
+		if names <- request.Client; len(names) == cap(names) {
 			panic(http.ErrAbortHandler)
 		}
-		http.Error(w, `{"code": "LockTimeout", "outcome": "refused", "hint": "7"}`, http.StatusConflict)
+		http.Error(w, `{"code": "LockTimeout", "outcome": "refused"}`, http.StatusConflict)
 	})
 	must(client.Lock(b.ctx, b.name, &LockOpts{Lease: time.Hour}))
-	b.equal([]int{next(b, places), next(b, places)}, []int{0, 7})
+	b.equal(next(b, names), next(b, names))
 }
 
 func TestKindsOfLocks(t *testing.T) {

@@ -182,6 +182,7 @@ impl Cluster {
         }
     }
 
+    /// The gateway's steps for a hit, without its checks of access and its metrics.
     fn hit(&self, node: usize, request: &Request) -> Option<Got> {
         let Request::Get(get) = request else { return None };
         let line = self.nodes[node].lines.find(&get.key).filter(|found| found.is_valid_at(self.now_us))?.line;

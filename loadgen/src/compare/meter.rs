@@ -152,7 +152,8 @@ impl Meter {
         let result = in_time(operation).await;
         let ended = clock::now();
         match &result {
-            Ok(()) if self.is_measured(ended) => {
+            // Else a stall across the end would take the slowest operations out of the percentiles.
+            Ok(()) if self.is_measured(due.unwrap_or(ended)) => {
                 self.units.fetch_add(units, Ordering::Relaxed);
                 let shard = &self.measurements[usize::try_from(worker).unwrap_or(0) % SHARDS];
                 shard.lock().expect("nobody panics with it held").record(MEASURED, ended - started, Ok(()));

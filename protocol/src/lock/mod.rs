@@ -201,25 +201,23 @@ pub struct KeepPlace {
     pub lock: String,
     /// The client that waits.
     pub client: String,
-    /// The waiter takes this place if that is reserved for the same identity and locks; 0 for none.
-    pub place: u64,
     /// After `LockTimeout`, the waiter's place stays reserved for so many milliseconds, and holds up those behind it.
-    /// At most [`crate::limits::PLACE_MS_MAX`].
+    /// The client's next acquire of the same locks in the same mode takes it. At most [`crate::limits::PLACE_MS_MAX`].
     pub keep_ms: u32,
 }
 
 impl KeepPlace {
     /// The command for the waiter of this acquire.
-    pub fn new(acquire: &Acquire, place: u64, keep_ms: u32) -> Self {
-        Self { lock: acquire.lock.clone(), client: acquire.client.clone(), place, keep_ms }
+    pub fn new(acquire: &Acquire, keep_ms: u32) -> Self {
+        Self { lock: acquire.lock.clone(), client: acquire.client.clone(), keep_ms }
     }
 }
 
 /// Answer to [`KeepPlace`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlaceKept {
-    /// The waiter's place; 0 if the client does not wait. A smaller one comes first. No waiter moves into a deadlock.
-    pub place: u64,
+    /// False if the client does not wait for the lock.
+    pub is_waiting: bool,
 }
 
 /// Returns the holder of a lock. Linearizable without a log entry: it reflects everything acknowledged before.
@@ -393,7 +391,7 @@ specs! {
         place: Names,
         effect: Effect::NONE,
     }
-    KeepPlace { lock, client, place, keep_ms } {
+    KeepPlace { lock, client, keep_ms } {
         check: [name("lock", lock), name("client", client), in_range("keep_ms", *keep_ms, 0, crate::limits::PLACE_MS_MAX)],
         needs: [On(LockHold, lock)],
         place: Names,

@@ -56,13 +56,12 @@ export async function withLock<T>(context: Context, lock: string, holder: Holder
 async function acquire({ nodes }: Context, lock: string, until: number, options: LockOptions): Promise<Grant> {
   const { lease: lease_ms = 10_000, signal, shared, permits, note } = options;
   const { deadline } = nodes.connection;
-  let place = 0;
-  for (;;) {
-    // A name of its own makes each holder exclude the others of its process.
-    const client = `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
+  // A name of its own makes each holder exclude the others of its process.
+  const newName = (): string => `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
+  for (let client = newName(); ; ) {
     const [asked, wait_ms] = [moment(), ms(Math.min(Math.max(until - now(), 0), WAIT_MS_MAX))];
-    const keep_ms = wait_ms === WAIT_MS_MAX ? KEEP_MS : 0;
-    const request = { lock, client, lease_ms, wait_ms, place, keep_ms, mode: shared ? ("shared" as const) : undefined, permits, note };
+    const keep_ms = until - now() > WAIT_MS_MAX ? KEEP_MS : 0;
+    const request = { lock, client, lease_ms, wait_ms, keep_ms, mode: shared ? ("shared" as const) : undefined, permits, note };
     try {
       // A late try of the same request would wait for the whole time again, so this loop makes the late ones.
       const { token } = await nodes.call("lock/acquire", request, { signal, once: true, deadline: deadline - wait_ms });
@@ -77,8 +76,10 @@ async function acquire({ nodes }: Context, lock: string, until: number, options:
         if (now() > until + deadline) throw error;
       } else if (error.code === "LockHeld" && options.wait) throw new TrineError("LockTimeout", "refused", error.detail, error.hint);
       else if (now() >= until || (error.outcome === "refused" && !hasCode(error, "LockTimeout", "WaitCancelled"))) throw error;
-      if (error.code === "LockTimeout") place = Number(error.hint) || 0;
-      else await sleep(PAUSE_MS);
+      // After a timeout, the place in line is reserved for the name.
+      if (error.code === "LockTimeout") continue;
+      client = newName();
+      await sleep(PAUSE_MS);
     }
   }
 }

@@ -112,20 +112,20 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(holding, LostError);
   });
 
-  test("asks for its place in line again after the end of a request, a cut or a silence", async (t) => {
-    const [HOUR_MS, places] = [3_600_000, []];
+  test("keeps its name after the end of a request, and asks again after a cut or a silence", async (t) => {
+    const [HOUR_MS, names] = [3_600_000, []];
     const failing = await standIn((path, asked) => {
       if (path !== "/v1/lock/acquire") return undefined;
-      json(asked).then(({ place }) => places.push(place) === 2 && asked.socket.destroy());
-      return places.length ? "silence" : { code: "LockTimeout", outcome: "refused", detail: "late", hint: "7" };
+      json(asked).then(({ client }) => names.push(client) === 2 && asked.socket.destroy());
+      return names.length ? "silence" : { code: "LockTimeout", outcome: "refused", detail: "late" };
     });
     const silent = await standIn(() => "silence");
     const { trine, queue } = fixture(t, { urls: [silent, url] });
     const stop = new AbortController();
     const cut = new Trine({ urls: failing, deadline: 1 }).withLock(queue, assert.fail, { wait: HOUR_MS, signal: stop.signal });
-    await until(() => places.length > 2).finally(() => stop.abort(new Error("enough")));
+    await until(() => names.length > 2).finally(() => stop.abort(new Error("enough")));
     await assert.rejects(cut, /enough/);
-    assert.deepEqual(places, [0, 7, 7]);
+    assert.deepEqual([names[1] === names[0], names[2] === names[0]], [true, false]);
     assert.equal(await trine.withLock(queue, () => "granted"), "granted");
   });
 

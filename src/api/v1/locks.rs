@@ -13,7 +13,7 @@ use trine_protocol::lock::{
 };
 use trine_protocol::operations::{answer, force_release, unfence_prefix};
 use trine_protocol::queue::{QueueReceipt, Transact};
-use trine_protocol::{Command, Error, ErrorCode, Request};
+use trine_protocol::{Command, Error, Request};
 
 use crate::api::http::reply::Effect;
 
@@ -111,7 +111,7 @@ routes! {
     /// Acquires a lock, several locks at once, or permits of a semaphore.
     changes "/v1/lock/acquire" {
         example: r#"{"lock": "report", "client": "c1", "lease_ms": 10000}"#,
-        request: AcquireRequest(request: Acquire, mode: String, permits: Option<(u32, u32)>, place: u64, keep_ms: u32) {
+        request: AcquireRequest(request: Acquire, mode: String, permits: Option<(u32, u32)>, keep_ms: u32) {
             lock: LOCK;
             client: CLIENT;
             lease_ms: LEASE_MS;
@@ -119,8 +119,7 @@ routes! {
             *mode?: MODE;
             *permits?: PERMITS, SEMAPHORE;
             wait_ms?: range(0, WAIT_MS_MAX), "How long to wait in line; by default 0.";
-            *keep_ms?: range(0, PLACE_MS_MAX), "After `LockTimeout`, so long the place in line stays reserved.";
-            *place?: NUMBER, "The `hint` of that error, to go on waiting at that place.";
+            *keep_ms?: range(0, PLACE_MS_MAX), "After `LockTimeout`, so long the client keeps its place in line.";
             delay_ms?: range(0, LOCK_DELAY_MS_MAX), "If the lease expires, nobody gets it so long.";
             note?: NOTE;
         } where Rule::NotBoth("mode", "permits"),
@@ -131,7 +130,7 @@ routes! {
                 (None, "shared") => Mode::Shared,
                 (None, _) => Mode::Exclusive,
             };
-            acquire(caller, Acquire { mode, ..request }, place, keep_ms).await?
+            acquire(caller, Acquire { mode, ..request }, keep_ms).await?
         },
     }
 
@@ -224,41 +223,31 @@ routes! {
     }
 }
 
-async fn acquire(caller: Caller<'_>, acquire: Acquire, place: u64, keep_ms: u32) -> Result<Granted, Error> {
+async fn acquire(caller: Caller<'_>, acquire: Acquire, keep_ms: u32) -> Result<Granted, Error> {
     let wait_ms = acquire.wait_ms;
-    let keep = (wait_ms > 0 && (place, keep_ms) != (0, 0)).then(|| KeepPlace::new(&acquire, place, keep_ms));
+    let keep = (wait_ms > 0 && keep_ms > 0).then(|| KeepPlace::new(&acquire, keep_ms));
     let request = Request::from(acquire);
     let claim = Claim::of(&request, None);
     let mut waiting = pin!(caller.node.call_waiting(request, wait_ms));
-    let mut kept = 0;
     let response = match keep {
         None => waiting.await,
         Some(keep) => tokio::select! {
             biased;
             response = &mut waiting => response,
-            () = keep_place(caller, keep, wait_ms, &mut kept) => waiting.await,
+            () = keep_place(caller, keep, wait_ms) => waiting.await,
         },
-    };
-    let response = response.map_err(|error| match error.code {
-        ErrorCode::LockTimeout if keep_ms > 0 => error.with_hint(kept.to_string()),
-        _ => error,
-    })?;
+    }?;
     caller.note(Effect::Undoable(claim.and_then(|claim| claim.won(&response)).map(Box::new)));
     answer::<Acquire>(response)
 }
 
-/// Asks until the waiter is in line, which a failover can delay. A first request that is granted soon costs nothing.
-async fn keep_place(caller: Caller<'_>, keep: KeepPlace, wait_ms: u32, kept: &mut u64) {
-    let pause = Duration::from_millis((wait_ms / 4).clamp(1, 1_000).into());
-    if keep.place == 0 {
-        tokio::time::sleep(pause).await;
-    }
+/// Asks until the waiter is in line, which a failover can delay. A request that is granted soon costs nothing.
+async fn keep_place(caller: Caller<'_>, keep: KeepPlace, wait_ms: u32) {
     while caller.node.level() >= Command::KeepPlace.level() {
-        if let Ok(PlaceKept { place: place @ 1.. }) = caller.ask(keep.clone()).await {
-            *kept = place;
+        tokio::time::sleep(Duration::from_millis((wait_ms / 4).clamp(1, 1_000).into())).await;
+        if let Ok(PlaceKept { is_waiting: true }) = caller.ask(keep.clone()).await {
             return;
         }
-        tokio::time::sleep(pause).await;
     }
 }
 

@@ -32,6 +32,9 @@ impl State {
             self.check_room(acquire)?;
             return Ok(Answer::Granted(self.grant(at, by, self.ledger.identity(), acquire)));
         };
+        if let Some(ticket) = self.reservation_for(at, acquire) {
+            return self.resume(at, by, ticket, acquire).ok_or(refusal);
+        }
         self.counts.contended += 1;
         if acquire.wait_ms == 0 {
             return Err(refusal);

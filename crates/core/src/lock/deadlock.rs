@@ -26,7 +26,7 @@
 //!   considered deadlocked even if there are permits for all three.
 //! - If clients wait for shared locks and for semaphores at once, a sharer is considered blocked by all that the
 //!   sharers ahead of it wait for. An acquire may then be refused although everybody could go on.
-//! - A waiter with a time limit is treated like one that waits forever.
+//! - A waiter with a time limit, and a reserved place, is treated like one that waits forever.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -95,12 +95,6 @@ impl State {
         if !holds_any && self.tickets_of(&client).nth(1).is_none() {
             return None;
         }
-        self.find_cycle(ticket)
-    }
-
-    /// The same for a waiter that others may be behind.
-    pub(super) fn find_cycle(&self, ticket: u64) -> Option<Cycle> {
-        let client = self.waiters.get(ticket).client();
         let everybody = |_: &Client| true;
         let (reached, permits) = self.walk(&client, &everybody);
         if !reached.contains_key(&client) {

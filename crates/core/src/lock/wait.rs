@@ -9,7 +9,8 @@
 //!
 //! A waiter is identified by the session and sequence number of its acquire. Sending the same
 //! command again keeps it alive, so a waiter whose client and node are gone never gets the lock.
-//! After `KeepPlace`, a waiter that times out leaves a *reservation*: a waiter without a session, which gets no lock.
+//! After `KeepPlace`, a waiter that times out leaves a *reservation*: a waiter without a session, which gets no lock
+//! until its client's next acquire takes it over.
 //! A waiter's ticket is the index of its log entry, which keeps the wait queues in log order.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,34 +151,15 @@ impl Handle<Cancel> for State {
 }
 
 impl Handle<KeepPlace> for State {
-    fn handle(&mut self, at: At, _: Caller, keep: &KeepPlace) -> Result<PlaceKept, Error> {
+    fn handle(&mut self, _: At, _: Caller, keep: &KeepPlace) -> Result<PlaceKept, Error> {
         keep.check()?;
-        let is_meant = |ticket: &u64| {
-            let waiter = self.waiters.get(*ticket);
-            waiter.acquire.lock == keep.lock && waiter.identity == self.ledger.identity() && !self.has_lapsed(waiter)
+        let is_meant = |waiter: &Waiter| waiter.acquire.lock == keep.lock && !self.has_lapsed(waiter);
+        let Some(ticket) = self.find_own_waiter(&keep.client, is_meant) else {
+            return Ok(PlaceKept { is_waiting: false });
         };
-        let Some(mut place) = self.waiters.tickets_of_client(&keep.client).find(is_meant) else {
-            return Ok(PlaceKept { place: 0 });
-        };
-        let mut changed = BTreeSet::new();
-        let waiter = Waiter { keep_ms: keep.keep_ms, ..self.remove_waiter(place, &mut changed) };
-        let is_its_own = |it: &Waiter| {
-            it.is_reservation() && it.identity == waiter.identity && it.acquire.locks().eq(waiter.acquire.locks())
-        };
-        if self.waiters.table.get(&keep.place).is_some_and(is_its_own) {
-            let since_ms = self.remove_waiter(keep.place, &mut changed).since_ms;
-            self.add_waiter(keep.place, Waiter { since_ms, ..waiter.clone() });
-            if self.find_cycle(keep.place).is_none() {
-                place = keep.place;
-            } else {
-                self.remove_waiter(keep.place, &mut changed);
-            }
-        }
-        if !self.waiters.table.contains_key(&place) {
-            self.add_waiter(place, waiter);
-        }
-        self.serve_waiters(at, changed);
-        Ok(PlaceKept { place })
+        self.touch(Record::Waiter(ticket));
+        self.waiters.table.entry(ticket).and_modify(|waiter| waiter.keep_ms = keep.keep_ms);
+        Ok(PlaceKept { is_waiting: true })
     }
 }
 
@@ -194,23 +176,8 @@ impl State {
             return Err(Error::new(ErrorCode::Overloaded, message).retry_after(1_000));
         }
         self.ledger.check(self.waiters_fill(), 1)?;
-        let time_limit_ms = match acquire.wait_ms {
-            WAIT_MS_FOREVER => NEVER_MS,
-            wait_ms => at.stamp_ms.saturating_add(u64::from(wait_ms)),
-        };
-        let silent_ms = if bugs::has(Bug::SilentWaiterStays) { NEVER_MS } else { silence_allowed_ms(acquire.lease_ms) };
-        let waiter = Waiter {
-            session: by.session,
-            sequence: by.sequence,
-            acquire: acquire.clone(),
-            since_ms: at.stamp_ms,
-            time_limit_ms,
-            silence_limit_ms: at.stamp_ms.saturating_add(silent_ms),
-            identity: self.ledger.identity(),
-            keep_ms: 0,
-        };
         let ticket = at.index;
-        self.add_waiter(ticket, waiter);
+        self.add_waiter(ticket, self.new_waiter(at, by, acquire));
         let cycle = if bugs::has(Bug::DeadlocksNotSearched) { None } else { self.find_deadlock(ticket) };
         if let Some(cycle) = cycle {
             self.remove_waiter(ticket, &mut BTreeSet::new());
@@ -220,6 +187,57 @@ impl State {
         self.retry_with_next_entry(at, acquire);
         self.counts.waited += 1;
         Ok(Answer::Waiting)
+    }
+
+    fn new_waiter(&self, at: At, by: Caller, acquire: &Acquire) -> Waiter {
+        let time_limit_ms = match acquire.wait_ms {
+            WAIT_MS_FOREVER => NEVER_MS,
+            // Without a wait, the acquire may still find that its reserved place has its turn.
+            wait_ms => at.stamp_ms.saturating_add(u64::from(wait_ms.max(1))),
+        };
+        let silent_ms = if bugs::has(Bug::SilentWaiterStays) { NEVER_MS } else { silence_allowed_ms(acquire.lease_ms) };
+        Waiter {
+            session: by.session,
+            sequence: by.sequence,
+            acquire: acquire.clone(),
+            since_ms: at.stamp_ms,
+            time_limit_ms,
+            silence_limit_ms: at.stamp_ms.saturating_add(silent_ms),
+            identity: self.ledger.identity(),
+            keep_ms: 0,
+        }
+    }
+
+    /// The first such waiter of the sender's client.
+    fn find_own_waiter(&self, client: &str, is_meant: impl Fn(&Waiter) -> bool) -> Option<u64> {
+        self.waiters.tickets_of_client(client).find(|ticket| {
+            let waiter = self.waiters.get(*ticket);
+            waiter.identity == *self.ledger.payer().identity() && is_meant(waiter)
+        })
+    }
+
+    /// The place that is reserved for this acquire.
+    pub(super) fn reservation_for(&self, at: At, acquire: &Acquire) -> Option<u64> {
+        self.find_own_waiter(&acquire.client, |it| {
+            let is_the_same = it.acquire.mode == acquire.mode && it.acquire.locks().eq(acquire.locks());
+            it.is_reservation() && it.due_ms() > at.stamp_ms && is_the_same
+        })
+    }
+
+    /// Lets an acquire take its reserved place. That needs no room and closes no cycle, because the reservation had both
+    /// its room and its edges. None if the acquire does not wait and has to be refused.
+    pub(super) fn resume(&mut self, at: At, by: Caller, ticket: u64, acquire: &Acquire) -> Option<Answer> {
+        let mut changed = BTreeSet::new();
+        let since_ms = self.remove_waiter(ticket, &mut changed).since_ms;
+        self.add_waiter(ticket, Waiter { since_ms, ..self.new_waiter(at, by, acquire) });
+        let has_turn = self.can_be_granted(at, ticket);
+        if !has_turn && acquire.wait_ms > 0 {
+            return Some(Answer::Waiting);
+        }
+        let identity = self.remove_waiter(ticket, &mut changed).identity;
+        let granted = has_turn.then(|| Answer::Granted(self.grant(at, by, identity, acquire)));
+        self.serve_waiters(at, changed);
+        granted
     }
 
     /// Adds a waiter to the wait queues and indexes. The caller has checked that it may wait.
@@ -276,13 +294,11 @@ impl State {
         let error = if waiter.time_limit_ms <= at.stamp_ms {
             self.counts.timeouts += 1;
             if waiter.keep_ms > 0 {
-                // Under its client's name, the reservation would be a deadlock for that client's next acquire.
-                let acquire = Acquire { client: format!("reserved place {ticket}"), ..waiter.acquire.clone() };
                 let until_ms = at.stamp_ms + u64::from(waiter.keep_ms);
                 let (session, sequence, time_limit_ms, silence_limit_ms) = (0, ticket, until_ms, until_ms);
                 self.add_waiter(
                     ticket,
-                    Waiter { session, sequence, acquire, time_limit_ms, silence_limit_ms, ..waiter.clone() },
+                    Waiter { session, sequence, time_limit_ms, silence_limit_ms, ..waiter.clone() },
                 );
             }
             let what =
@@ -341,6 +357,11 @@ impl State {
         let waiter = self.remove_waiter(ticket, &mut changed);
         self.end_wait(&waiter, Err(Error::new(ErrorCode::WaitCancelled, what)));
         self.serve_waiters(at, changed);
+    }
+
+    /// The number of commands that wait. A reservation has none.
+    pub(crate) fn waiting_commands(&self) -> usize {
+        self.waiters.table.values().filter(|waiter| !waiter.is_reservation()).count()
     }
 
     /// Whether the command is waiting.

@@ -4545,14 +4545,12 @@ class KeepPlace(NamedTuple):
 
     lock: Name of the lock.
     client: The client that waits.
-    place: The waiter takes this place if that is reserved for the same identity and locks; 0 for none.
     keep_ms: After LockTimeout, the waiter's place stays reserved for so many milliseconds, and holds up those behind
-        it. At most PLACE_MS_MAX.
+        it. The client's next acquire of the same locks in the same mode takes it. At most PLACE_MS_MAX.
     """
 
     lock: str
     client: str
-    place: int
     keep_ms: int
 
     def answer(self, raw: object) -> PlaceKept:
@@ -4564,11 +4562,10 @@ class KeepPlace(NamedTuple):
 class PlaceKept(NamedTuple):
     """Answer to KeepPlace.
 
-    place: The waiter's place; 0 if the client does not wait. A smaller one comes first. No waiter moves into a
-        deadlock.
+    is_waiting: False if the client does not wait for the lock.
     """
 
-    place: int
+    is_waiting: bool
 
 
 class Get(NamedTuple):
@@ -5493,8 +5490,8 @@ READERS[HoldAtLeast] = struct(HoldAtLeast, text, text, integer, integer, listed(
 READERS[HeldAtLeast] = struct(HeldAtLeast)
 READERS[ForceReleaseSeen] = struct(ForceReleaseSeen, text, integer)
 READERS[SeenReleased] = struct(SeenReleased, listed(text), integer, integer)
-READERS[KeepPlace] = struct(KeepPlace, text, text, integer, integer)
-READERS[PlaceKept] = struct(PlaceKept, integer)
+READERS[KeepPlace] = struct(KeepPlace, text, text, integer)
+READERS[PlaceKept] = struct(PlaceKept, boolean)
 READERS[Get] = struct(Get, text)
 READERS[Got] = struct(Got, optional(data), READERS[Version], case, case, text)
 READERS[Written] = struct(Written, READERS[Version])

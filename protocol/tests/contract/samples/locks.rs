@@ -81,7 +81,7 @@ pub(super) fn requests(header: RequestHeader, read: RequestHeader) -> Vec<(&'sta
             HoldAtLeast { lock: "nightly".into(), client: "a".into(), token: 99, at_least_ms: 60_000, also: vec![] }
                 .into(),
         ),
-        ("keep place", read, KeepPlace::new(&Acquire::new("nightly", "a", 1), 99, 2_000).into()),
+        ("keep place", read, KeepPlace::new(&Acquire::new("nightly", "a", 1), 2_000).into()),
         ("fence for", read, FenceFor { resource: "billing/disk".into(), token: 99, ttl_ms: 60_000 }.into()),
         ("unfence", header, Unfence { resource: "billing/disk".into(), token: 99 }.into()),
         ("unfence prefix", header, UnfencePrefix { group: 2, prefix: "billing/".into() }.into()),
@@ -162,7 +162,7 @@ answers! {
         ),
         ("answer to list locks", Response::ListLocks(LockPage { locks: vec![view, free], more: true })),
         ("answer to observe", Response::Observe(Observed { client: "c1".into(), token: 99, note: note() })),
-        ("answer to keep place", Response::KeepPlace(PlaceKept { place: 99 })),
+        ("answer to keep place", Response::KeepPlace(PlaceKept { is_waiting: true })),
         ("answer to hold at least", Response::HoldAtLeast(HeldAtLeast {})),
         ("answer to fence for", Response::FenceFor(FencedFor { before: 90 })),
         ("answer to unfence", Response::Unfence(Unfenced { token: 99 })),

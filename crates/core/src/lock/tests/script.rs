@@ -72,8 +72,8 @@ enum Step {
     Cancel { lock: String, client: String, command: String },
     /// `back LOCK CLIENT TOKEN`: releases what a cancelled acquire had been granted.
     Back { lock: String, client: String, token: String },
-    /// `keep LOCK CLIENT PLACE`, for 500 ms
-    Keep { lock: String, client: String, place: u64 },
+    /// `keep LOCK CLIENT`, for 500 ms
+    Keep { lock: String, client: String },
     /// `force LOCK`
     Force(String),
     /// `seen LOCK TOKEN`: forces the grants up to the token.
@@ -406,8 +406,8 @@ impl goldenscript::Runner for Runner {
                     &Command::HoldAtLeast(HoldAtLeast { lock, client, token, at_least_ms: *ms, also: vec![] }),
                 )
             }
-            Step::Keep { lock, client, place } => {
-                self.command(None, &Command::KeepPlace(KeepPlace::new(&Acquire::new(lock, client, 1), *place, 500)))
+            Step::Keep { lock, client } => {
+                self.command(None, &Command::KeepPlace(KeepPlace::new(&Acquire::new(lock, client, 1), 500)))
             }
             Step::Force(lock) => self.command(None, &Command::ForceRelease(ForceRelease { lock: expand(lock) })),
             Step::Seen { lock, token } => {

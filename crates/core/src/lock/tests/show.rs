@@ -67,7 +67,7 @@ pub(super) fn result(result: &Result<Answer, Error>) -> String {
             (true, 0) => "released".into(),
             (true, depth) => format!("left, {depth} times to go"),
         },
-        Ok(Answer::PlaceKept(kept)) => format!("has place {}", kept.place),
+        Ok(Answer::PlaceKept(kept)) => format!("waits: {}", kept.is_waiting),
         Ok(Answer::HeldAtLeast(_)) => "has a least time".into(),
         Ok(Answer::FencedFor(fenced)) => format!("passes, the highest before was {}", token(fenced.before)),
         Ok(Answer::Unfenced(unfenced)) if unfenced.token == 0 => "had no fence".into(),

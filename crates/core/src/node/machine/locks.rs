@@ -73,7 +73,7 @@ impl Machine {
         self.lock.check_invariants();
         assert_eq!(self.memory.ended_grants, self.ended_grants(), "the grants whose values have to go");
         let waiting: Vec<(u64, u64)> = self.sessions.waiting().collect();
-        assert_eq!(waiting.len() as u64, self.lock.stats().waiting, "{waiting:?} wait by the table of sessions");
+        assert_eq!(waiting.len(), self.lock.waiting_commands(), "{waiting:?} wait by the table of sessions");
         for (session, sequence) in waiting {
             assert!(
                 self.lock.is_waiting(session, sequence),

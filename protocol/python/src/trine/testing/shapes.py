@@ -70,7 +70,7 @@ SHAPES: dict[str, Any] = {
     "Join": {"fields": {"members": "u32", "on_dead": "OnDead", "on_cancelled": "OnCancelled", "open_ms": "u32"}},
     "KeepAlive": {"fields": {"group": "u32"}},
     "KeepCopies": {"fields": {"group": "u32", "copies": "u64", "number": "u64"}},
-    "KeepPlace": {"fields": {"lock": "text", "client": "text", "place": "u64", "keep_ms": "u32"}},
+    "KeepPlace": {"fields": {"lock": "text", "client": "text", "keep_ms": "u32"}},
     "KeyWrite": {"cases": {"Put": "Put", "Delete": "Delete"}},
     "LimitBy": {"cases": {"Queue": None, "Key": None, "Tenant": None}},
     "ListConsumers": {"fields": {"queue": "text"}},
