@@ -43,6 +43,7 @@ use native::lock::LockWorkload;
 use native::mixed::{MixedWorkload, Shares};
 use native::queue::QueueWorkload;
 use rest::RestWorkload;
+use tokio::signal::unix::{SignalKind, signal};
 use workload::Workload;
 
 /// The exit code of a program that Ctrl-C ended.
@@ -154,10 +155,12 @@ async fn run(command: &Command) -> Result<ExitCode, Failure> {
             drive("rest", workload, load, rest.all_users(), 1).await?
         }
         Command::Compare(arguments) => {
-            // A run that ends early has wrong figures, so Ctrl-C ends all of them.
+            // A run that ends early has wrong figures, so a signal ends all of them, and the clusters that were started.
             return tokio::select! {
                 code = compare::main(arguments) => Ok(code),
                 Ok(()) = tokio::signal::ctrl_c() => Ok(ExitCode::from(INTERRUPTED)),
+                Some(()) = received(SignalKind::terminate()) => Ok(ExitCode::from(INTERRUPTED)),
+                Some(()) = received(SignalKind::hangup()) => Ok(ExitCode::from(INTERRUPTED)),
             };
         }
         Command::Sqs(arguments) => return sqs::main(arguments, run).await.map(|()| ExitCode::SUCCESS),
@@ -165,6 +168,10 @@ async fn run(command: &Command) -> Result<ExitCode, Failure> {
         Command::Backlog(arguments) => return backlog::main(arguments).await,
     };
     Ok(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn received(kind: SignalKind) -> Option<()> {
+    signal(kind).ok()?.recv().await
 }
 
 /// Runs a workload and prints the outcome. Returns whether any operation succeeded and no check found a violation.

@@ -53,6 +53,9 @@ async fn compare_all(rows: &[&'static Row], arguments: &Arguments, clusters: &Cl
     let mut comparisons = Vec::new();
     for &row in rows {
         let (ours, peers) = contenders::of(row, arguments, clusters);
+        if peers.is_empty() {
+            eprintln!("trine-loadgen: {} has no peer among these systems, so only its runs are shown", row.name);
+        }
         match compare(row, &ours, &peers, repetitions).await {
             Ok(compared) => comparisons.extend(compared),
             Err(failure) => {

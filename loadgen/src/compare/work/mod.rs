@@ -38,6 +38,9 @@ const VALUE_BYTES: usize = 256;
 /// How long after the last round the measured seconds may end.
 const WATCH_LATE_MAX: Duration = Duration::from_millis(100);
 
+/// The time for a run's connections, preparation and removal. A frozen system takes for ever.
+const AROUND_MAX: Duration = Duration::from_secs(60);
+
 /// A body or value that no other round has.
 fn value(worker: u64, round: u64) -> Bytes {
     let mut value = vec![b'v'; VALUE_BYTES];
@@ -64,7 +67,11 @@ where
     Work<S, K>: Workload,
 {
     let meter = Meter::new(seconds).of_servers(system.addresses());
-    Box::pin(measure(Arc::new(Work { system, meter, kind }), row))
+    let limit = seconds + AROUND_MAX;
+    Box::pin(async move {
+        let ended = tokio::time::timeout(limit, measure(Arc::new(Work { system, meter, kind }), row)).await;
+        ended.map_err(|_| Failure { name: "NoAnswer", unknown: true, text: format!("the run took over {limit:?}") })?
+    })
 }
 
 async fn measure<S: System, K: Send + Sync + 'static>(work: Arc<Work<S, K>>, row: &Row) -> Result<Sample, Failure>
