@@ -20,9 +20,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from growth import Nodes, Row, running
-
 import trine.sync
+from growth import Nodes, Row, running
 from trine import wire
 
 ROUNDS, OFFSET = 300, 300
@@ -76,8 +75,15 @@ class Rounds:
         self.ask_sqs("DeleteMessageBatch", QueueUrl=self.url, Entries=entries)
 
     def all(self) -> dict[str, Callable[[], None]]:
-        singles = {"lock": self.lock, "message": partial(self.messages, 1), "hit": self.hit, "write-two-sharers": self.write}
-        return {**singles, "batch-100": partial(self.messages, 100), "keys-100": self.keys, "sqs-batch-10": self.sqs_batch}
+        return {
+            "lock": self.lock,
+            "message": partial(self.messages, 1),
+            "hit": self.hit,
+            "write-two-sharers": self.write,
+            "batch-100": partial(self.messages, 100),
+            "keys-100": self.keys,
+            "sqs-batch-10": self.sqs_batch,
+        }
 
 
 def traced(nodes: Nodes, work: Callable[[], None]) -> tuple[Counter[str], float]:

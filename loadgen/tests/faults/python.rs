@@ -120,11 +120,11 @@ fn python_processes_that_share_no_cluster_are_found_out() {
     let sandbox = Sandbox::busy(crate::trine());
     let mut processes: Vec<_> = (0..3).map(|_| load.start(&sandbox, "fake")).collect();
     load.progress(&mut processes, 1);
+    // A history ends where the judge reads it, so a message that is delayed just then is lost.
+    let kinds = ["two_holders", "token_inversions", "stale_reads", "lost"];
     wait::until_blocking("each kind of violation", PATIENCE, || {
         let (code, json) = load.judge();
         let is_found = |check: &&str| json["checks"][check].as_u64() > Some(0);
-        (code == Some(1) && ["two_holders", "token_inversions", "stale_reads"].iter().all(is_found)).then_some(())
+        (code == Some(1) && kinds.iter().all(is_found)).then_some(())
     });
-    drop(processes);
-    assert!(load.judge().1["checks"]["lost"].as_u64() > Some(0), "delayed messages die with their process");
 }

@@ -117,6 +117,8 @@ fn lasting(value: &mut Value) {
             members.values_mut().for_each(lasting);
         }
         Value::Array(items) => items.iter_mut().for_each(lasting),
+        // The first release prints an attempt as one text, which ends with its time.
+        Value::String(text) => text.truncate(text.find("ended_ms: ").unwrap_or(text.len())),
         _ => {}
     }
 }
