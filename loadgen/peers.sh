@@ -49,7 +49,8 @@ rabbit_node() {
   {
     echo "listeners.tcp.1 = 127.0.0.1:1567$1"
     echo "cluster_formation.peer_discovery_backend = classic_config"
-    for other in 1 2 3; do echo "cluster_formation.classic_config.nodes.$other = r$other@localhost"; done
+    # A node opens its port only after it has met all that it knows, or has tried for minutes.
+    for other in $(seq "$1"); do echo "cluster_formation.classic_config.nodes.$other = r$other@localhost"; done
   } >"$home.conf"
   # The nodes share a home, and so Erlang's cookie.
   start "rabbit$1" "1567$1" env HOME="$folder" RABBITMQ_NODENAME="r$1@localhost" RABBITMQ_DIST_PORT="2567$1" \
