@@ -26,7 +26,7 @@
 //!   considered deadlocked even if there are permits for all three.
 //! - If clients wait for shared locks and for semaphores at once, a sharer is considered blocked by all that the
 //!   sharers ahead of it wait for. An acquire may then be refused although everybody could go on.
-//! - A waiter with a time limit, and a reserved place, is treated like one that waits forever.
+//! - The search assumes that every waiter waits forever, also one with a time limit or a reserved place.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

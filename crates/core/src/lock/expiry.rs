@@ -89,7 +89,7 @@ impl State {
         self.deadlines.first().is_some_and(|(due_ms, _)| *due_ms <= self.now_ms)
     }
 
-    /// Whether a wait is over, and only has not had its turn to be removed, or is a reservation.
+    /// Whether a waiter gets no lock: it is a reservation, or its wait is over and only its removal is left.
     pub(super) fn has_lapsed(&self, waiter: &Waiter) -> bool {
         let lapsed = waiter.due_ms() <= self.now_ms || self.ending_session == Some(waiter.session);
         lapsed && !bugs::has(Bug::LapsedWaiterGranted) || waiter.is_reservation()

@@ -104,13 +104,7 @@ impl Alone {
         let session = Some(SessionRef { session, sequence: 1, acked_below: 1 });
         let deadline_us = self.now.mono_us + 60_000_000;
         let request = acquire("c", LONG_MS).into();
-        self.handle(Input::Request {
-            id: RequestId(id),
-            session,
-            deadline_us,
-            payer: Default::default(),
-            request: Box::new(request),
-        });
+        self.handle(request_input(id, session, deadline_us, request));
         self.wait();
     }
 
@@ -184,13 +178,7 @@ fn what_the_leader_grants_to_a_client_that_has_gone_goes_back() {
     follower.answer(open[0].id, Ok(Response::OpenSession(opened)));
     let request = dequeue(LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
-    let input = Input::Request {
-        id: RequestId(1),
-        session: None,
-        deadline_us,
-        payer: Default::default(),
-        request: Box::new(request),
-    };
+    let input = request_input(1, None, deadline_us, request);
     let first = sent(&follower.replica.handle(follower.now, input), asked);
     let left = follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     let last = sent(&left, asked);
@@ -220,13 +208,7 @@ fn what_a_leader_granted_while_it_was_out_of_sight_goes_back() {
     follower.answer(open[0].id, Ok(Response::OpenSession(opened)));
     let request = dequeue(LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
-    let input = Input::Request {
-        id: RequestId(1),
-        session: None,
-        deadline_us,
-        payer: Default::default(),
-        request: Box::new(request),
-    };
+    let input = request_input(1, None, deadline_us, request);
     let first = sent(&follower.replica.handle(follower.now, input), |request| matches!(request, Request::Dequeue(_)));
     follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     follower.wait(2 * Timing::default().election_us_max);
@@ -268,13 +250,7 @@ fn a_cancellation_that_an_overloaded_leader_refuses_is_sent_again() {
     let mut follower = Follower::new();
     let request = acquire("impatient", LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
-    let input = Input::Request {
-        id: RequestId(1),
-        session: None,
-        deadline_us,
-        payer: Default::default(),
-        request: Box::new(request),
-    };
+    let input = request_input(1, None, deadline_us, request);
     let open = sent(&follower.replica.handle(follower.now, input), opens);
     let opened = trine_protocol::cluster::SessionOpened { session: 77, timeout_ms: 60_000 };
     let waits = sent(&follower.receive(answer(open[0].id, Ok(Response::OpenSession(opened)))), acquires);
@@ -473,10 +449,7 @@ fn a_node_asks_no_leader_to_release_what_the_client_may_have_got_elsewhere() {
     let mut follower = Follower::new();
     let session = Some(SessionRef { session: 5, sequence: 1, acked_below: 1 });
     let deadline_us = follower.now.mono_us + 60_000_000;
-    follower.replica.handle(
-        follower.now,
-        Input::Request { id: RequestId(1), session, deadline_us, payer: Default::default(), request: Box::new(asks()) },
-    );
+    follower.replica.handle(follower.now, request_input(1, session, deadline_us, asks()));
     follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     follower.now.mono_us += 500_000;
     let tick = follower.replica.handle(follower.now, Input::Tick);

@@ -85,16 +85,7 @@ impl Follower {
     fn request(&mut self, id: u64, session: Option<SessionRef>) -> Vec<Forward> {
         let request = Enqueue { queue: "q".into(), body: "body".into(), ..Enqueue::default() }.into();
         let deadline_us = self.now.mono_us + 60_000_000;
-        forwards(&self.replica.handle(
-            self.now,
-            Input::Request {
-                id: RequestId(id),
-                session,
-                deadline_us,
-                payer: Default::default(),
-                request: Box::new(request),
-            },
-        ))
+        forwards(&self.replica.handle(self.now, request_input(id, session, deadline_us, request)))
     }
 
     /// Lets time pass.
@@ -122,6 +113,11 @@ fn forwards(effects: &Effects) -> Vec<Forward> {
         _ => None,
     };
     effects.send.iter().filter_map(forward).collect()
+}
+
+/// The request of a client without an identity.
+fn request_input(id: u64, session: Option<SessionRef>, deadline_us: u64, request: Request) -> Input {
+    Input::Request { id: RequestId(id), session, deadline_us, payer: Default::default(), request: Box::new(request) }
 }
 
 /// An append of one entry of this size.
@@ -320,13 +316,7 @@ impl Alone {
     fn request(&mut self, id: u64, request: impl Into<Request>) {
         let deadline_us = self.now.mono_us + 60_000_000;
         let request = request.into();
-        self.handle(Input::Request {
-            id: RequestId(id),
-            session: None,
-            deadline_us,
-            payer: Default::default(),
-            request: Box::new(request),
-        });
+        self.handle(request_input(id, None, deadline_us, request));
         self.wait();
     }
 

@@ -82,13 +82,7 @@ impl Follower {
         let open = requests(&follower.replica.handle(follower.now, Input::Tick));
         follower.answer(open[0].id, Ok(Response::OpenSession(SessionOpened { session: 5, timeout_ms: 60_000 })));
         let (request, deadline_us) = (poll().into(), follower.now.mono_us + 60_000_000);
-        let input = Input::Request {
-            id: RequestId(1),
-            session: None,
-            deadline_us,
-            payer: Default::default(),
-            request: Box::new(request),
-        };
+        let input = request_input(1, None, deadline_us, request);
         let id = requests(&follower.replica.handle(follower.now, input))[0].id;
         (follower, id)
     }

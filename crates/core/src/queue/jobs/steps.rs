@@ -269,7 +269,7 @@ impl State {
         Ok(())
     }
 
-    /// Lets the calls of a redriven job send those jobs anew that are gone.
+    /// Marks the steps of a redriven job. A marked call sends its job again if that job is gone.
     pub(super) fn redrive_steps(&mut self, id: Index) {
         self.jobs.steps.update(&id, |row| row.steps.iter_mut().for_each(|step| step.redriven = true));
     }
