@@ -4,7 +4,7 @@
 //! type whatever comes, so a branch for every MessagePack format is compiled into every type. Here that work is done
 //! once, by functions without type parameters, and each type costs a few calls.
 //!
-//! Nearly every value is an unsigned number, a short array or a text. Each of these has a shortcut past [`Decoder::next`],
+//! Nearly every value is an unsigned number, a short array, a text or bytes. Each of these has a shortcut past [`Decoder::next`],
 //! which leaves anything else, and every error, to the general way.
 //!
 //! # What fits what
@@ -30,6 +30,8 @@ const NIL: u8 = 0xc0;
 const FALSE: u8 = 0xc2;
 const MAP_OF_ONE: u8 = 0x81;
 const SHORT_ARRAY: u8 = 0x90;
+/// Few items of a long list are shorter than this.
+const ITEM_BYTES_USUAL: usize = 8;
 
 /// The handling of elements after a struct's known fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,15 +153,21 @@ impl<'de> Decoder<'de> {
     }
 
     /// The shortcut for an unsigned format.
+    #[inline]
     fn unsigned(&mut self) -> Option<u64> {
-        fn wide<const N: usize>(bytes: &[u8]) -> Option<(u64, &[u8])> {
-            let (number, rest) = bytes.split_first_chunk::<N>()?;
-            Some((number.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)), rest))
+        match self.rest.split_first()? {
+            (first @ ..=0x7f, rest) => {
+                self.rest = rest;
+                Some(u64::from(*first))
+            }
+            _ => self.wide_unsigned(),
         }
+    }
+
+    #[inline(never)]
+    fn wide_unsigned(&mut self) -> Option<u64> {
         let number;
-        (number, self.rest) = match self.rest.split_first()? {
-            (first @ ..=0x7f, rest) => (u64::from(*first), rest),
-            _ if self.after_bin.is_some() => return None,
+        (number, self.rest) = match self.rest.split_first().filter(|_| self.after_bin.is_none())? {
             (0xcc, rest) => wide::<1>(rest)?,
             (0xcd, rest) => wide::<2>(rest)?,
             (0xce, rest) => wide::<4>(rest)?,
@@ -167,6 +175,18 @@ impl<'de> Decoder<'de> {
             _ => return None,
         };
         Some(number)
+    }
+
+    /// The shortcut for a `bin` of less than 64 KiB.
+    fn short_bytes(&mut self) -> Option<&'de [u8]> {
+        let (length, rest) = match self.rest.split_first().filter(|_| self.after_bin.is_none())? {
+            (0xc4, rest) => wide::<1>(rest)?,
+            (0xc5, rest) => wide::<2>(rest)?,
+            _ => return None,
+        };
+        let bytes;
+        (bytes, self.rest) = rest.split_at_checked(length as usize)?;
+        Some(bytes)
     }
 
     /// The shortcut for a value whose first byte is `marker` plus a number up to `max`. Returns that number.
@@ -298,19 +318,32 @@ impl<'de> Decoder<'de> {
     }
 
     /// Enters a struct or a tuple, and returns its length.
+    #[inline]
     fn open_fixed(&mut self, is_struct: bool, expected: &dyn Expected) -> Result<usize, Malformed> {
         match self.short(SHORT_ARRAY, 15) {
             Some(length) => self.descend().map(|()| length),
-            None => self.next().and_then(|head| self.open_array(head, is_struct, expected)),
+            None => self.open_other(is_struct, expected),
         }
     }
 
+    #[cold]
+    #[inline(never)]
+    fn open_other(&mut self, is_struct: bool, expected: &dyn Expected) -> Result<usize, Malformed> {
+        self.next().and_then(|head| self.open_array(head, is_struct, expected))
+    }
+
     /// The same for a list.
+    #[inline]
     fn open_list(&mut self, expected: &dyn Expected) -> Result<usize, Malformed> {
         match self.short(SHORT_ARRAY, 0) {
             Some(none) => self.descend().map(|()| none),
-            None => self.next_list().and_then(|head| self.open_array(head, false, expected)),
+            None => self.open_filled_list(expected),
         }
+    }
+
+    #[inline(never)]
+    fn open_filled_list(&mut self, expected: &dyn Expected) -> Result<usize, Malformed> {
+        self.next_list().and_then(|head| self.open_array(head, false, expected))
     }
 
     /// Passes the rest of a `bin`, or the elements that nobody has asked for.
@@ -409,6 +442,14 @@ impl Item<'_> {
     }
 }
 
+/// A number of so many bytes, and what follows it.
+fn wide<const N: usize>(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (number, rest) = bytes.split_first_chunk::<N>()?;
+    let mut padded = [0; 8];
+    padded[8 - N..].copy_from_slice(number);
+    Some((u64::from_be_bytes(padded), rest))
+}
+
 /// Hands over a `str`. One that is not UTF-8 still fits bytes.
 fn visit_str<'de, V: Visitor<'de>>(bytes: &'de [u8], visitor: V) -> Result<V::Value, Malformed> {
     match std::str::from_utf8(bytes) {
@@ -478,7 +519,15 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
-        self.deserialize_str(visitor)
+        match self.short_text() {
+            Some([]) => visitor.visit_borrowed_str(""),
+            // The copy is aligned, so its check goes by words.
+            Some(bytes) => match String::from_utf8(bytes.to_vec()) {
+                Ok(text) => visitor.visit_string(text),
+                Err(_) => visit_str(bytes, visitor),
+            },
+            None => self.deserialize_str(visitor),
+        }
     }
 
     fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
@@ -502,7 +551,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
-        match self.next()? {
+        match self.short_bytes().map_or_else(|| self.next(), |bytes| Ok(Item::Bin(bytes)))? {
             Item::Str(bytes) => visit_str(bytes, visitor),
             Item::Bin(bytes) => visitor.visit_borrowed_bytes(bytes),
             head => self.open_array(head, false, &visitor).and_then(|length| self.array(length, None, visitor)),
@@ -611,7 +660,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 }
 
-/// The elements of an array. They admit to a few at most: nobody is to reserve room for a claimed length.
+/// The elements of an array.
 struct Elements<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
     array: &'a mut Array,
@@ -631,9 +680,9 @@ impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
         }
     }
 
-    /// A vector would take room for four with its first element, and most lists have one.
+    /// A vector reserves this room, so the claimed length counts only as far as the rest of the input makes it likely.
     fn size_hint(&self) -> Option<usize> {
-        Some(self.array.left.min(4))
+        Some(self.array.left.min(4 + self.decoder.rest.len() / ITEM_BYTES_USUAL))
     }
 }
 

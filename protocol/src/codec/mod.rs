@@ -15,14 +15,15 @@
 //!
 //! # Invariants
 //! - No input makes the decoder panic, recurse deeper than [`BODY_DEPTH_MAX`](crate::limits::BODY_DEPTH_MAX), or
-//!   allocate more than the input justifies: collections do not reserve memory for a claimed length.
+//!   allocate more than the input justifies: a collection reserves memory in proportion to the input, whatever length
+//!   it claims.
 //! - A list in a request with more than [`LIST_MAX`](crate::limits::LIST_MAX) items is `InvalidArgument` before its first
 //!   item is read. This holds for every command, without any code of its own.
 //! - A body ends with its message; a further byte is `MalformedBody`.
 //!
 //! # Caveats
 //! - Values are copied out of the frame. Borrowing them would save one copy of at most 1 MiB, but tie every message to
-//!   the buffer of its frame.
+//!   the buffer of its frame. On a node, the bodies of a batch share one copy.
 
 mod decoder;
 mod malformed;
@@ -36,6 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, LEVEL_MAX, Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
+use crate::queue::EnqueueBatch;
 
 use decoder::{Decoder, UnknownFields};
 use malformed::Malformed;
@@ -44,6 +46,9 @@ pub(crate) use sliced::sliced;
 
 /// The largest message after which a thread keeps its buffer.
 const SCRATCH_BYTES_MAX: usize = 128 * 1024;
+
+/// Bytes of a frame that each body of a batch may keep alive beside its own.
+const AROUND_BODY_BYTES_MAX: usize = 64;
 
 /// The first byte of a MessagePack array with so many elements.
 const ARRAY_OF_TWO: u8 = 0x92;
@@ -94,7 +99,7 @@ pub fn encode_into<T: Serialize>(message: &T, bytes: &mut Vec<u8>) {
 /// # Errors
 /// `MalformedBody`, with the field and the reason in its message.
 pub fn decode<T: DeserializeOwned>(what: &str, body: &[u8]) -> Result<T, Error> {
-    decode_whole(what, &mut Decoder::new(body, UnknownFields::Skip))
+    decode_whole(&mut Decoder::new(body, UnknownFields::Skip)).map_err(|malformed| malformed.to_error(what))
 }
 
 /// Begins the body of a request; its message follows. A level above that of the command comes first. So a node reads
@@ -116,7 +121,7 @@ pub(crate) fn decode_request_as<T: DeserializeOwned>(
 ) -> Result<(RequestHeader, T, usize), Error> {
     let mut decoder = Decoder::of_request(body);
     let header = decode_header(command, &mut decoder)?;
-    let message = decode_whole(command.name(), &mut decoder)?;
+    let message = decode_whole(&mut decoder).map_err(|malformed| malformed.to_error(command.name()))?;
     Ok((header, message, decoder.items()))
 }
 
@@ -141,11 +146,10 @@ fn decode_header(command: Command, decoder: &mut Decoder<'_>) -> Result<RequestH
     RequestHeader::deserialize(decoder).map_err(malformed)
 }
 
-fn decode_whole<T: DeserializeOwned>(what: &str, decoder: &mut Decoder<'_>) -> Result<T, Error> {
+fn decode_whole<T: DeserializeOwned>(decoder: &mut Decoder<'_>) -> Result<T, Malformed> {
     match T::deserialize(&mut *decoder) {
-        Ok(message) if decoder.is_at_end() => Ok(message),
-        Ok(_) => Err(Malformed::new("bytes follow the message").to_error(what)),
-        Err(malformed) => Err(malformed.to_error(what)),
+        Ok(_) if !decoder.is_at_end() => Err(Malformed::new("bytes follow the message")),
+        decoded => decoded,
     }
 }
 
@@ -172,8 +176,26 @@ pub fn decode_request(code: u16, body: &[u8]) -> Result<(RequestHeader, Request)
 /// # Errors
 /// As [`decode_request`].
 #[doc(hidden)]
+#[inline]
 pub fn decode_request_with_items(code: u16, body: &[u8]) -> Result<(RequestHeader, Request, usize), Error> {
-    Request::decode_with_items(known(code)?, body)
+    match known(code)? {
+        Command::EnqueueBatch => decode_batch(body),
+        command => Request::decode_with_items(command, body),
+    }
+}
+
+/// Copies the frame once, which costs less than a copy of each body.
+#[inline(never)]
+fn decode_batch(body: &[u8]) -> Result<(RequestHeader, Request, usize), Error> {
+    let frame = Bytes::copy_from_slice(body);
+    let (header, mut batch, items) =
+        sliced::slicing(&frame, |body| decode_request_as::<EnqueueBatch>(Command::EnqueueBatch, body))?;
+    let slices = batch.messages.iter().map(|message| &message.body).filter(|body| sliced::is_part(body, &frame));
+    // A node counts the bytes of a request once, and the slices would keep all other bytes a second time.
+    if frame.len() - slices.map(Bytes::len).sum::<usize>() > AROUND_BODY_BYTES_MAX * (batch.messages.len() + 8) {
+        batch.messages.iter_mut().for_each(|message| message.body = Bytes::copy_from_slice(&message.body));
+    }
+    Ok((header, batch.into(), items))
 }
 
 /// Decodes the body of an answer by the code of its command.
@@ -184,6 +206,7 @@ pub fn decode_response(code: u16, body: &[u8]) -> Result<Response, Error> {
     Response::decode(known(code)?, body)
 }
 
+#[inline]
 fn known(code: u16) -> Result<Command, Error> {
     Command::from_code(code)
         .ok_or_else(|| Error::new(ErrorCode::UnknownCommand, format!("{code:#06x} is no command of this version")))

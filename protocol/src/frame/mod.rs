@@ -188,6 +188,7 @@ impl Frame {
     ///
     /// # Errors
     /// As [`Frame::append_to`].
+    #[inline]
     pub fn append_response(buffer: &mut Vec<u8>, id: u64, response: &Response) -> Result<(), FrameError> {
         append(buffer, Kind::Response, id, response.command().code(), |buffer| response.encode_into(buffer))
     }
@@ -349,7 +350,7 @@ fn append(
 ) -> Result<(), FrameError> {
     let start = buffer.len();
     let body_start = start + LENGTH_BYTES + HEADER_BYTES;
-    buffer.resize(body_start, 0);
+    buffer.extend_from_slice(&[0; LENGTH_BYTES + HEADER_BYTES]);
     body(buffer);
     let head = head(kind, id, command, buffer.len() - body_start).inspect_err(|_| buffer.truncate(start))?;
     buffer[start..body_start].copy_from_slice(&head);
@@ -357,6 +358,7 @@ fn append(
 }
 
 /// The bytes before the body.
+#[inline]
 fn head(kind: Kind, id: u64, command: u16, body_bytes: usize) -> Result<[u8; LENGTH_BYTES + HEADER_BYTES], FrameError> {
     let length = HEADER_BYTES + body_bytes;
     if length > FRAME_BYTES_MAX {

@@ -29,6 +29,7 @@ pub struct Line {
 
 impl Line {
     /// A copy without the shared counter, which would cost every hit two atomic operations.
+    #[inline]
     fn seen(&self) -> Self {
         Self { value: self.value.clone(), visits: Visits::default(), ..*self }
     }
@@ -126,6 +127,7 @@ impl Lines {
     }
 
     /// Looks up a key's line and counts a visit. None if the line depends on an earlier lease.
+    #[inline]
     pub fn find(&self, key: &str) -> Option<Found> {
         let (line, until_us) = self.current(key)?;
         line.visits.bump();
@@ -138,6 +140,7 @@ impl Lines {
         Some(Found { line: line.seen(), until_us })
     }
 
+    #[inline]
     fn current(&self, key: &str) -> Option<(&Line, u64)> {
         let line: &Line = self.lines.get(key)?;
         let (tag, until_us) = self.lease?;

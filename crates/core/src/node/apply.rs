@@ -100,6 +100,7 @@ impl Bodiless {
                 return Response::PeekMove(MovePage { messages, stays_through });
             }
         };
+        let count = messages.len();
         let deliveries = messages.into_iter().filter_map(|message| {
             let queue::DeliveredMessage { id, token, deliveries, mut attributes, terms } = message;
             let Content { body, headers } = body(id)?;
@@ -109,6 +110,7 @@ impl Bodiless {
             Some(Delivery { id, token, deliveries, body, attributes, terms })
         });
         if let Some(list) = deliveries_of(&mut response) {
+            list.reserve_exact(count);
             list.extend(deliveries);
         }
         *response

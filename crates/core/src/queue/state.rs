@@ -3,8 +3,7 @@
 //! The handlers of the commands stand in files of their own, and `command` leads to them. This file has their shared
 //! part: how a message leaves its state.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trine_protocol::Error;
@@ -22,12 +21,13 @@ use super::scheduling::turns::TurnKey;
 use super::settings::partitions::Mark;
 use super::settings::policy::StoredQueue;
 use super::store::attributes::Attributes;
+use super::store::bitmap::{Bitmap, Deadlines};
 use super::store::dedup::Dedup;
 use super::store::delivery::BodyKey;
 use super::store::payers::Payers;
 use super::store::queues::Queues;
-use super::store::records::DirtyBucket;
-use super::store::table::{Bitmap, Slot, Table};
+use super::store::records::DirtyBuckets;
+use super::store::table::{Message, Slot, Table};
 use super::store::tracked::Tracked;
 use super::{Answer, BATCH_BYTES_MAX, Command, MESSAGES_MAX, QUEUES_MAX};
 use crate::ids::{At, Index};
@@ -44,7 +44,7 @@ pub struct State {
     pub(super) old_rules: bool,
 
     // The queues and their messages.
-    pub(super) messages: Table,
+    pub(super) messages: Table<Message>,
     pub(super) queues: Queues,
     /// Options and history of the messages that have any.
     pub(super) attributes: Tracked<Index, Attributes>,
@@ -86,8 +86,7 @@ pub struct State {
     pub(super) changes: Changes,
 
     // Output for callers.
-    /// Buckets that changed since the last [`State::take_changes`]. A search meets the newest, and busiest, first.
-    pub(super) dirty_buckets: BTreeMap<Reverse<u64>, DirtyBucket>,
+    pub(super) dirty_buckets: DirtyBuckets,
     /// Messages that were removed since the last [`State::take_removed`].
     pub(super) removed: Vec<Index>,
     /// Queues that got deliverable messages since the last [`State::take_refilled`].
@@ -102,7 +101,7 @@ pub struct State {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timers {
     /// Log time at which a visibility timeout or a back-off ends, and the message.
-    pub(super) deadlines: BTreeSet<(u64, Index)>,
+    pub(super) deadlines: Deadlines,
     /// Span time at which a scheduled message becomes ready.
     pub(super) scheduled: BTreeSet<(u64, Index)>,
     /// The same in log time.
@@ -191,12 +190,12 @@ impl State {
         self.forget_attempt(slot, id);
         let bytes = self.messages[id].bytes;
         let queue = &mut self.queues[slot];
-        let delivery = queue.deliveries.get_mut(&id).expect("a message in flight has a delivery");
+        let delivery = queue.deliveries.get_mut(id).expect("a message in flight has a delivery");
         let deadline_ms = delivery.deadline_ms.take().expect("a message in flight has a deadline");
         queue.in_flight -= 1;
         queue.in_flight_bytes -= u64::from(bytes);
         self.gauges.in_flight -= 1;
-        self.timers.deadlines.remove(&(deadline_ms, id));
+        self.timers.deadlines.remove(deadline_ms, id);
         self.release_key(slot, id);
         self.flight_ended(slot, id);
     }
@@ -206,9 +205,9 @@ impl State {
         assert!(queue.delayed.remove(&id), "message {id} is not delayed");
         queue.retrying.remove(&id);
         self.gauges.delayed -= 1;
-        let back_off_ends = queue.deliveries.get_mut(&id).and_then(|delivery| delivery.deadline_ms.take());
+        let back_off_ends = queue.deliveries.get_mut(id).and_then(|delivery| delivery.deadline_ms.take());
         if let Some(deadline_ms) = back_off_ends {
-            self.timers.deadlines.remove(&(deadline_ms, id));
+            self.timers.deadlines.remove(deadline_ms, id);
             self.release_key(slot, id);
         } else {
             let attributes = self.attributes.get_mut(&id).expect("a scheduled message has attributes");
@@ -254,7 +253,7 @@ impl State {
         self.messages.remove(id);
         self.refund_message(id, message.bytes);
         let queue = &mut self.queues[slot];
-        queue.deliveries.remove(&id);
+        queue.deliveries.remove(id);
         queue.bytes -= u64::from(message.bytes);
         self.gauges.bytes -= u64::from(message.bytes);
         self.removed.push(id);

@@ -104,6 +104,27 @@ fn claimed_lengths_are_not_believed() {
 }
 
 #[test]
+fn a_list_reserves_room_only_in_proportion_to_its_bytes() {
+    struct Room;
+    impl<'de> serde::de::Visitor<'de> for Room {
+        type Value = Option<usize>;
+        fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            formatter.write_str("a list")
+        }
+        fn visit_seq<A: serde::de::SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
+            let room = items.size_hint();
+            while items.next_element::<u64>()?.is_some() {}
+            Ok(room)
+        }
+    }
+    for (item, room) in [(0, 104), (u64::MAX, 800)] {
+        let body = encode(&vec![item; 800]);
+        let mut decoder = Decoder::new(&body, UnknownFields::Skip);
+        assert_eq!(serde::Deserializer::deserialize_seq(&mut decoder, Room).unwrap(), Some(room));
+    }
+}
+
+#[test]
 fn a_long_list_of_a_request_is_refused_before_its_first_item() {
     // The items are no MessagePack, so reading one would be `MalformedBody`.
     let keys = |head: u8, items: usize| {

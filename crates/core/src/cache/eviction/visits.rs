@@ -23,6 +23,7 @@ impl Visits {
 
     /// Counts a visit, with one load and at most one store. Two readers at once may count as one: that is cheaper than
     /// an exact count, and the decisions are as good.
+    #[inline]
     pub fn bump(&self) {
         if let Some(counter) = &self.0 {
             let visits = counter.load(Ordering::Relaxed);

@@ -79,10 +79,10 @@ impl State {
         receipt: Receipt,
         in_time: bool,
     ) -> Result<Index, Error> {
-        let was_delivered = |slot| self.queues[slot].deliveries.contains_key(&receipt.id);
+        let was_delivered = |slot| self.queues[slot].deliveries.contains(receipt.id);
         let names_any = receipt.token == Receipt::ANY_TOKEN && !self.old_rules && slot.is_some_and(was_delivered);
         let id = if names_any { receipt.id } else { self.find_receipt(queue, slot, receipt)? };
-        let is_late = in_time && !self.queues[self.messages[id].slot].deliveries[&id].is_in_flight();
+        let is_late = in_time && !self.queues[self.messages[id].slot].deliveries[id].is_in_flight();
         if is_late { Err(too_late(id)) } else { Ok(id) }
     }
 
@@ -135,7 +135,7 @@ impl State {
             false => Error::new(ErrorCode::NotInFlight, format!("message {id} has no delivery with token {token}")),
         };
         let queue = &self.queues[slot.ok_or_else(unknown)?];
-        let delivery = queue.deliveries.get(&id).ok_or_else(unknown)?;
+        let delivery = queue.deliveries.get(id).ok_or_else(unknown)?;
         if token < delivery.token && !bugs::has(Bug::StaleReceiptTaken) {
             let message = format!("the newest delivery of message {id} has token {}", delivery.token);
             return Err(Error::new(ErrorCode::StaleReceipt, message));
@@ -161,7 +161,8 @@ impl State {
 
     /// What belongs into `by_body`.
     pub(in crate::queue) fn body_keys(&self) -> BTreeSet<BodyKey> {
-        let deliveries = self.queues.iter().flat_map(|(_, queue)| &queue.deliveries).filter(|(_, it)| !it.is_void());
-        deliveries.map(|(id, delivery)| BodyKey::new(*id, &self.messages[*id], delivery)).collect()
+        let deliveries =
+            self.queues.iter().flat_map(|(_, queue)| queue.deliveries.iter()).filter(|(_, it)| !it.is_void());
+        deliveries.map(|(id, delivery)| BodyKey::new(id, &self.messages[id], delivery)).collect()
     }
 }

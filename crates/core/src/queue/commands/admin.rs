@@ -61,7 +61,7 @@ impl Handle<Purge> for State {
         let candidates: Box<dyn Iterator<Item = Index>> = match purge.state {
             None => Box::new(std::iter::successors(queue.after(from.through), |id| queue.after(*id))),
             // Not `in_state`, which would skip the deliveries that have ended without counting them.
-            Some(MessageState::InFlight) => Box::new(queue.deliveries.range(from.through + 1..).map(|(id, _)| *id)),
+            Some(MessageState::InFlight) => Box::new(queue.deliveries.ids(from.through, Index::MAX)),
             Some(state) => queue.in_state(state, from.through),
         };
         let spared = |id| bugs::has(Bug::PurgeSparesFlights) && queue.has(MessageState::InFlight, id);
@@ -156,7 +156,7 @@ impl State {
     fn retry(&mut self, at: At, slot: Slot, id: Index, wait_ms: u64, chosen: bool) -> bool {
         let queue = &self.queues[slot];
         if queue.retrying.contains(&id) {
-            match queue.deliveries[&id].deadline_ms {
+            match queue.deliveries[id].deadline_ms {
                 Some(due_ms) if wait_ms > 0 => self.move_deadline(slot, id, due_ms.min(at.stamp_ms + wait_ms)),
                 _ => self.end_delay(id),
             }
@@ -172,7 +172,7 @@ impl State {
     /// The slot of a message that is in this queue, and as it was picked.
     fn find_pick(&self, queue: &str, pick: &Pick) -> Option<Slot> {
         let slot = self.queues.find(queue).filter(|slot| self.queues[*slot].has(pick.state, pick.id))?;
-        (self.queues[slot].deliveries.get(&pick.id).map_or(0, |it| it.token) == pick.token).then_some(slot)
+        (self.queues[slot].deliveries.get(pick.id).map_or(0, |it| it.token) == pick.token).then_some(slot)
     }
 
     /// How far the last command came, if it has to be [resumed](State::resume). Its answer counts what is done so far.
@@ -219,7 +219,7 @@ impl State {
             self.messages.restart_age(id, at.stamp_ms + wait_ms);
         }
         self.forget_body(slot, id);
-        let delivery = self.queues[slot].deliveries.get_mut(&id);
+        let delivery = self.queues[slot].deliveries.get_mut(id);
         let deliveries = delivery.as_ref().map_or(0, |delivery| delivery.count);
         delivery.into_iter().for_each(Delivery::make_void);
         let attributes = self.attributes.get_mut(&id).expect("a message that was dead has attributes");

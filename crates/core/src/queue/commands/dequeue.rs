@@ -36,11 +36,13 @@ impl State {
         let visibility_ms = self.visibility_ms(slot, dequeue.visibility_ms);
         let deadline_ms = at.stamp_ms.saturating_add(u64::from(visibility_ms));
         let (packs, moves_dead) = (packs && !self.queues[slot].limits().limit_deliveries(), self.moves_dead(slot));
-        let mut delivered: Vec<DeliveredMessage> = Vec::new();
+        let count_max = dequeue.count_max.max(1) as usize;
+        let mut delivered: Vec<DeliveredMessage> =
+            Vec::with_capacity(count_max.min(self.queues[slot].deliverable() as usize));
         let (mut bytes, mut died, mut parked) = (0, 0, 0);
         // A delivery closes no queue that has no limits.
         let is_unlimited = self.allowance(slot) == u64::MAX;
-        while delivered.len() < dequeue.count_max.max(1) as usize && died + parked < self.limits.budget.changes_max {
+        while delivered.len() < count_max && died + parked < self.limits.budget.changes_max {
             let in_pack = delivered.last().filter(|_| packs).and_then(|last| self.next_of_key(slot, last.id));
             let next = in_pack.or_else(|| self.next_ready(slot, at.stamp_ms, of.is_some()));
             let Some(id) = next.filter(|_| is_unlimited || self.allowance(slot) > 0) else { break };
@@ -85,7 +87,7 @@ impl State {
         let queue = &mut self.queues[slot];
         self.counts.delivered += 1;
         let (mut count, mut reception) = (1, None);
-        if let Some(previous) = queue.deliveries.get(&id) {
+        if let Some(previous) = queue.deliveries.get(id) {
             count = previous.count.saturating_add(1);
             reception = previous.reception().filter(|_| previous.count > 0).cloned().map(Box::new);
             self.counts.redelivered += u64::from(previous.count > 0);
@@ -113,8 +115,8 @@ impl State {
         if let Some(by_body) = &mut self.by_body {
             by_body.insert(BodyKey::new(id, message, &delivery));
         }
-        self.timers.deadlines.insert((deadline_ms, id));
-        queue.deliveries.insert(id, delivery);
+        self.timers.deadlines.insert(deadline_ms, id);
+        queue.deliveries.replace(id, delivery);
         queue.in_flight += 1;
         queue.in_flight_bytes += u64::from(message.bytes);
         self.gauges.in_flight += 1;

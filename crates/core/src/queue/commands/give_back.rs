@@ -29,7 +29,7 @@ impl Handle<GiveBack> for State {
         for (place, receipt) in back.receipts.iter().enumerate() {
             // Looked up each time, because the queue may vanish with its last message.
             match self.find_in_flight(&back.queue, *receipt) {
-                Ok(slot) if only_unrepeated && may_be_seen(&self.queues[slot].deliveries[&receipt.id]) => {
+                Ok(slot) if only_unrepeated && may_be_seen(&self.queues[slot].deliveries[receipt.id]) => {
                     refused.push(RefusedReceipt { place: place as u32, code: ErrorCode::StaleReceipt });
                 }
                 Ok(slot) => {
@@ -52,7 +52,7 @@ impl State {
     pub(super) fn void_flight(&mut self, slot: Slot, id: Index) -> &mut Delivery {
         self.forget_body(slot, id);
         self.leave_in_flight(slot, id);
-        let delivery = self.queues[slot].deliveries.get_mut(&id).expect("it was delivered");
+        let delivery = self.queues[slot].deliveries.get_mut(id).expect("it was delivered");
         delivery.make_void();
         delivery
     }
@@ -60,7 +60,7 @@ impl State {
     /// Takes the message's delivery, if it has one, out of the index for acknowledgements by body.
     pub(crate) fn forget_body(&mut self, slot: Slot, id: Index) {
         if let Some(by_body) = &mut self.by_body
-            && let Some(delivery) = self.queues[slot].deliveries.get(&id).filter(|delivery| !delivery.is_void())
+            && let Some(delivery) = self.queues[slot].deliveries.get(id).filter(|delivery| !delivery.is_void())
         {
             by_body.remove(&BodyKey::new(id, &self.messages[id], delivery));
         }

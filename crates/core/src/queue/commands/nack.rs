@@ -76,10 +76,10 @@ impl State {
     /// Lets a delivery in flight time out at another log time.
     pub(crate) fn move_deadline(&mut self, slot: Slot, id: Index, deadline_ms: u64) {
         self.mark_dirty(id);
-        let delivery = self.queues[slot].deliveries.get_mut(&id).expect("it was delivered");
+        let delivery = self.queues[slot].deliveries.get_mut(id).expect("it was delivered");
         let previous_ms = delivery.deadline_ms.replace(deadline_ms).expect("it is in flight");
-        self.timers.deadlines.remove(&(previous_ms, id));
-        self.timers.deadlines.insert((deadline_ms, id));
+        self.timers.deadlines.remove(previous_ms, id);
+        self.timers.deadlines.insert(deadline_ms, id);
     }
 
     /// The slot of the queue in which this delivery is in flight.
@@ -88,7 +88,7 @@ impl State {
         let slot = self.find_unpartitioned(queue)?;
         self.find_receipt(queue, slot, receipt)?;
         let slot = slot.expect("the receipt was found in it");
-        if self.queues[slot].deliveries[&id].is_in_flight() {
+        if self.queues[slot].deliveries[id].is_in_flight() {
             return Ok(slot);
         }
         let message = format!("the time of message {id}'s delivery with token {token} is over");
@@ -102,7 +102,7 @@ impl State {
         let own = attributes.and_then(|attributes| attributes.back_off);
         let back_off = own.or(Some(policy.back_off).filter(|it| *it != BackOff::None));
         let back_off_ms = back_off.and_then(|back_off| {
-            let delivery = queue.deliveries.get(&id)?;
+            let delivery = queue.deliveries.get(id)?;
             Some(back_off.wait_ms(id, delivery.token, delivery.count.saturating_sub(forgiven)))
         });
         let max_deliveries = attributes.map_or(policy.max_deliveries, |of| of.max_deliveries(policy));
@@ -128,14 +128,14 @@ impl State {
     pub(crate) fn delay(&mut self, slot: Slot, id: Index, deadline_ms: u64) {
         let yields = !self.old_rules && self.key_of(id).is_some();
         let queue = &mut self.queues[slot];
-        let delivery = queue.deliveries.get_mut(&id).expect("it was delivered");
+        let delivery = queue.deliveries.get_mut(id).expect("it was delivered");
         delivery.deadline_ms = Some(deadline_ms);
         delivery.details.get_or_insert_default().yields = yields;
         queue.retrying.extend(delivery.is_retrying().then_some(id));
         queue.delayed.insert(id);
         self.changes.note(id);
         self.gauges.delayed += 1;
-        self.timers.deadlines.insert((deadline_ms, id));
+        self.timers.deadlines.insert(deadline_ms, id);
         self.hold_key(slot, id);
     }
 
@@ -145,7 +145,7 @@ impl State {
         let attributes = self.attributes.get(&id);
         let max = attributes.map_or(queue.policy().max_deliveries, |of| of.max_deliveries(queue.policy()));
         let forgiven = attributes.map_or(0, |attributes| attributes.forgiven);
-        let deliveries = queue.deliveries.get(&id).map_or(0, |delivery| delivery.count);
+        let deliveries = queue.deliveries.get(id).map_or(0, |delivery| delivery.count);
         max > 0 && deliveries.saturating_sub(forgiven) >= max && !bugs::has(Bug::DeliveriesNotCounted)
     }
 

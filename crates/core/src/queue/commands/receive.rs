@@ -88,7 +88,7 @@ impl State {
     fn repeat_attempt(&mut self, at: At, receive: &Receive) -> Option<Vec<DeliveredMessage>> {
         let mut ids = self.ids_of_attempt(receive);
         let slot = self.messages[*ids.first()?].slot;
-        let mark = |id: &Index| self.queues[slot].deliveries[id].attempt().expect("the index has only marks");
+        let mark = |id: &Index| self.queues[slot].deliveries[*id].attempt().expect("the index has only marks");
         let AttemptMark { count, since_ms, .. } = mark(&ids[0]);
         ids.sort_by_key(|id| mark(id).place);
         let is_whole = ids.len() == count as usize || bugs::has(Bug::ChangedAttemptRepeated);
@@ -100,7 +100,7 @@ impl State {
         let deadline_ms = at.stamp_ms.saturating_add(self.visibility_ms(slot, receive.dequeue.visibility_ms).into());
         let restart = |id| {
             self.move_deadline(slot, id, deadline_ms);
-            let delivery = &self.queues[slot].deliveries[&id];
+            let delivery = &self.queues[slot].deliveries[id];
             let (attributes, terms) = (self.wire_attributes(id), self.wire_terms(slot, id));
             DeliveredMessage { id, token: delivery.token, deliveries: delivery.count, attributes, terms }
         };
@@ -112,7 +112,7 @@ impl State {
         let message = self.messages[id];
         let first_ms = self.date_now_ms(at);
         let sent_ms = first_ms.saturating_sub(at.stamp_ms.saturating_sub(message.enqueued_ms));
-        let delivery = self.queues[message.slot].deliveries.get_mut(&id).expect("it was delivered");
+        let delivery = self.queues[message.slot].deliveries.get_mut(id).expect("it was delivered");
         let details = delivery.details.get_or_insert_default();
         let reception = details.reception.get_or_insert_with(|| Box::new(Reception { sent_ms, first_ms, mark }));
         let unrepeated = mark.is_some_and(|mark| mark.unrepeated);
@@ -127,7 +127,7 @@ impl State {
             return;
         }
         self.mark_dirty(id);
-        let details = self.queues[slot].deliveries.get_mut(&id).and_then(|delivery| delivery.details.as_mut());
+        let details = self.queues[slot].deliveries.get_mut(id).and_then(|delivery| delivery.details.as_mut());
         if let Some(mark) = details.and_then(|details| details.reception.as_mut()?.mark.take()) {
             self.by_attempt.remove(&(slot, mark.attempt, id));
         }
@@ -137,7 +137,7 @@ impl State {
         let id = self.find_receipt(name, self.find_unpartitioned(name)?, receipt)?;
         let slot = self.messages[id].slot;
         let queue = &self.queues[slot];
-        let delivery = &queue.deliveries[&id];
+        let delivery = &queue.deliveries[id];
         let deadline_ms = at.stamp_ms.saturating_add(visibility_ms.into());
         if delivery.is_in_flight() && visibility_ms == 0 {
             self.time_out(at, id);

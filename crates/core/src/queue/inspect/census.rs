@@ -107,7 +107,7 @@ impl State {
         let deadlines = &self.timers.deadlines;
         let candidates: Box<dyn Iterator<Item = Option<&Delivery>>> = match queue.deliveries.len() <= deadlines.len() {
             true => Box::new(queue.deliveries.values().rev().map(Some)),
-            false => Box::new(deadlines.iter().map(|(_, id)| queue.deliveries.get(id))),
+            false => Box::new(deadlines.ids().map(|id| queue.deliveries.get(id))),
         };
         candidates.take(MESSAGES_EXAMINED_MAX).flatten().filter(|delivery| delivery.is_in_flight())
     }

@@ -135,13 +135,13 @@ impl State {
         let message = self.peeked_message(now, slot, id, state);
         let due_in_ms = message.due_in_ms;
         match state {
-            MessageState::InFlight => vec![in_flight(now, &queue.deliveries[&id])],
+            MessageState::InFlight => vec![in_flight(now, &queue.deliveries[id])],
             MessageState::Dead => {
                 let dead = message.dead.expect("a dead message has its reason");
                 vec![Cause::Dead { reason: dead.reason, note: dead.note }]
             }
             MessageState::Delayed => {
-                let backs_off = queue.deliveries.get(&id).is_some_and(|delivery| delivery.deadline_ms.is_some());
+                let backs_off = queue.deliveries.get(id).is_some_and(|delivery| delivery.deadline_ms.is_some());
                 match backs_off {
                     true => vec![Cause::BackingOff { due_in_ms, deliveries: message.deliveries }],
                     false => vec![Cause::Delayed { due_in_ms }],
@@ -215,7 +215,7 @@ impl State {
         let has_order = features.holders_max(&attributes.key) == 1;
         let holder = key.holders.iter().find(|id| has_order || !key.yielding.contains(id));
         let Some(holder) = holder.copied().or(key.candidate).or(key.ready.oldest()) else { return behind(0) };
-        let delivery = queue.deliveries.get(&holder);
+        let delivery = queue.deliveries.get(holder);
         Cause::HeldByKey {
             key: attributes.key,
             id: holder,

@@ -112,7 +112,7 @@ impl State {
 
     fn looping(&self, now: Instants, queue: &Queue) -> Option<Looping> {
         let (id, reason) = queue.attempts.last.as_ref()?.worst.as_ref()?;
-        let runs = u32::from(queue.deliveries.get(id)?.is_in_flight());
+        let runs = u32::from(queue.deliveries.get(*id)?.is_in_flight());
         let attempts = self.endless_attempts(queue, *id).saturating_sub(runs);
         let for_ms = now.stamp_ms.saturating_sub(self.messages[*id].enqueued_ms);
         (attempts >= FAILURES_MIN).then(|| Looping { id: *id, attempts, for_ms, reason: reason.clone() })
@@ -158,5 +158,5 @@ fn mostly_fail(failed: u32, attempts: u32) -> bool {
 }
 
 fn attempts_of(queue: &Queue, id: Index) -> u32 {
-    queue.deliveries.get(&id).map_or(0, |delivery| delivery.count)
+    queue.deliveries.get(id).map_or(0, |delivery| delivery.count)
 }

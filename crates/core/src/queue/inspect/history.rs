@@ -148,7 +148,7 @@ impl State {
     /// Notes that the newest delivery of a message has failed. Call this before the message is in its next state.
     pub(in crate::queue) fn note_failure(&mut self, slot: Slot, id: Index, reason: &str) {
         let now_ms = self.jobs.now.span_ms;
-        let duration_ms = self.queues[slot].deliveries.get(&id).and_then(|it| it.age_ms(self.jobs.now.stamp_ms));
+        let duration_ms = self.queues[slot].deliveries.get(id).and_then(|it| it.age_ms(self.jobs.now.stamp_ms));
         let task = self.histories.tasks.get(&id).cloned();
         self.queues[slot].traffic.failed += 1;
         self.histories.with(&self.queues[slot].name, now_ms, |history| {
@@ -165,7 +165,7 @@ impl State {
             _ => self.histories.tasks.remove(&id),
         };
         let (queue, Instants { stamp_ms, span_ms }) = (&mut self.queues[slot], self.jobs.now);
-        let delivery = queue.deliveries.get(&id);
+        let delivery = queue.deliveries.get(id);
         let attempts = delivery.map_or(0, |delivery| delivery.count);
         let duration_ms = delivery.filter(|_| by_attempt).and_then(|delivery| delivery.age_ms(stamp_ms));
         if outcome == JobState::Done {

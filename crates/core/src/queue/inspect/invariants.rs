@@ -39,17 +39,17 @@ impl State {
             count += 1;
             of_queue.bytes += u64::from(message.bytes);
             self.check_message_state(queue, id);
-            let is_retrying = queue.deliveries.get(&id).is_some_and(Delivery::is_retrying);
+            let is_retrying = queue.deliveries.get(id).is_some_and(Delivery::is_retrying);
             assert_eq!(queue.retrying.contains(&id), is_retrying, "whether message {id} is retrying");
             if queue.dead.contains(&id) {
                 assert!(queue.deaths.contains(&(self.dead_letter(id).since_ms, id)), "the death of message {id}");
             }
-            if let Some(delivery) = queue.deliveries.get(&id) {
+            if let Some(delivery) = queue.deliveries.get(id) {
                 let counted = delivery.count > 0 || delivery.is_void();
                 assert!(counted && delivery.token > 0, "message {id}: {delivery:?}");
                 if let Some(deadline_ms) = delivery.deadline_ms {
                     deadlines += 1;
-                    assert!(self.timers.deadlines.contains(&(deadline_ms, id)), "message {id} never times out");
+                    assert!(self.timers.deadlines.contains(deadline_ms, id), "message {id} never times out");
                 }
                 if delivery.is_in_flight() {
                     of_queue.in_flight += 1;
@@ -95,7 +95,7 @@ impl State {
 
     /// A message is in exactly one state.
     fn check_message_state(&self, queue: &Queue, id: Index) {
-        let delivery = queue.deliveries.get(&id);
+        let delivery = queue.deliveries.get(id);
         let attributes = self.attributes.get(&id);
         let ready = queue.ready.contains(id);
         let delayed = queue.delayed.contains(&id);
@@ -114,7 +114,7 @@ impl State {
     fn check_attempts(&self) {
         let all = self.queues.iter().flat_map(|(slot, queue)| queue.deliveries.iter().map(move |it| (slot, it)));
         let in_flight = all.filter(|(_, (_, delivery))| delivery.is_in_flight());
-        let marks = in_flight.filter_map(|(slot, (id, delivery))| Some((slot, delivery.attempt()?.attempt, *id)));
+        let marks = in_flight.filter_map(|(slot, (id, delivery))| Some((slot, delivery.attempt()?.attempt, id)));
         assert_eq!(self.by_attempt, marks.collect(), "deliveries of named receives");
     }
 
@@ -141,7 +141,7 @@ impl State {
         let kept = QueueSums { bytes: queue.bytes, in_flight: queue.in_flight, in_flight_bytes: queue.in_flight_bytes };
         assert_eq!(kept, sums, "sums of queue {name}");
         assert_eq!(queue.ready.iter().count() as u64, queue.ready.len(), "ready messages of queue {name}");
-        let ids = queue.ready.iter().chain(queue.deliveries.keys().copied());
+        let ids = queue.ready.iter().chain(queue.deliveries.ids(0, Index::MAX));
         for id in ids.chain(queue.delayed.iter().copied()).chain(queue.dead.iter().copied()) {
             assert_eq!(self.messages.get(id).map(|message| message.slot), Some(slot), "message {id} of queue {name}");
         }
@@ -166,8 +166,8 @@ impl State {
 
     /// A plain queue skips no message: those that were never delivered come after all that were.
     fn check_plain_order(&self, queue: &Queue) {
-        let first_new = queue.ready.iter().find(|id| !queue.deliveries.contains_key(id));
-        let last_delivered = queue.deliveries.keys().next_back().copied();
+        let first_new = queue.ready.iter().find(|id| !queue.deliveries.contains(*id));
+        let last_delivered = queue.deliveries.before(Index::MAX);
         let in_order = first_new.zip(last_delivered).is_none_or(|(new, delivered)| delivered < new);
         assert!(in_order || !queue.delayed.is_empty() || !self.attributes.is_empty(), "order of queue {}", queue.name);
     }
@@ -192,8 +192,8 @@ impl State {
         }
         let holders = queue.deliveries.iter().filter(|(_, delivery)| delivery.deadline_ms.is_some());
         for (id, delivery) in holders.filter(|(id, _)| !key_of(id).is_empty()) {
-            let of_key = keys.entry(key_of(id)).or_default();
-            of_key.holders.insert(*id);
+            let of_key = keys.entry(key_of(&id)).or_default();
+            of_key.holders.insert(id);
             of_key.yielding.extend(delivery.yields().then_some(id));
         }
         for (text, key) in &mut keys {

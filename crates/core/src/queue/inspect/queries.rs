@@ -275,7 +275,7 @@ impl State {
     }
 
     pub(crate) fn peeked_message(&self, now: Instants, slot: Slot, id: Index, state: MessageState) -> PeekedMessage {
-        let delivery = self.queues[slot].deliveries.get(&id);
+        let delivery = self.queues[slot].deliveries.get(id);
         let attributes = self.attributes.get(&id);
         let deadline_ms = delivery.and_then(|delivery| delivery.deadline_ms);
         let scheduled_in_ms = attributes.and_then(|attributes| self.scheduled_in_ms(now, attributes));

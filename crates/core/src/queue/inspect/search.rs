@@ -236,7 +236,7 @@ impl State {
     fn look_at(&self, scan: &mut Scan, slot: Slot, place: SearchPlace, state: MessageState) -> usize {
         let (SearchMessages { filter, wants, as_of, .. }, id) = (&scan.request, place.id);
         let (queue, attributes) = (&self.queues[slot], self.attributes.get(&id));
-        let token = queue.deliveries.get(&id).map_or(0, |delivery| delivery.token);
+        let token = queue.deliveries.get(id).map_or(0, |delivery| delivery.token);
         let changed = self.changes.tokens.get(&id).map_or(token, |changed| token.max(*changed));
         let (retrying, failure) = (queue.retrying.contains(&id), self.failure_of(queue, id));
         // Any other message may be a dead letter, whose cause is in a header.
@@ -301,7 +301,8 @@ impl State {
                 Some(SearchState::Ready) => queue.ready.before(*from),
                 Some(SearchState::Delayed | SearchState::Scheduled) => nearest(&mut queue.delayed.range(rest)),
                 Some(SearchState::Retrying) => nearest(&mut queue.retrying.range(rest)),
-                Some(SearchState::InFlight) => nearest(&mut queue.deliveries.range(rest).map(|(id, _)| id)),
+                Some(SearchState::InFlight) if rises => queue.deliveries.after(*from),
+                Some(SearchState::InFlight) => queue.deliveries.before(*from),
                 Some(SearchState::Dead) => nearest(&mut queue.dead.range(rest)),
             }
         };

@@ -106,7 +106,7 @@ impl State {
             let sentence = format!("job {before} with its unique key was cancelled or purged, and may still run");
             return Some(cause("InFlightMax", sentence, 0));
         }
-        let delivery = self.queues[slot].deliveries.get(&id).filter(|delivery| delivery.deadline_ms.is_some())?;
+        let delivery = self.queues[slot].deliveries.get(id).filter(|delivery| delivery.deadline_ms.is_some())?;
         let sentence = self.step_sentence(id, span, due_in_ms).unwrap_or_else(|| {
             format!("its consumer has put it off without an attempt, and it is ready in {}", span(due_in_ms))
         });

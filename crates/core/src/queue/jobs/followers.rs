@@ -33,7 +33,7 @@ impl State {
     }
 
     pub(super) fn has_begun(&self, id: Index) -> bool {
-        self.queues[self.messages[id].slot].deliveries.contains_key(&id)
+        self.queues[self.messages[id].slot].deliveries.contains(id)
             || self.jobs.earlier.get(&id).is_some()
             || self.has_steps(id)
     }

@@ -296,7 +296,7 @@ impl State {
         // The gate of a whole queue cannot wait for one sender's quota, so it does not count there.
         let is_free = limits.by == LimitBy::Queue && !self.old_rules;
         let gate = self.gate(&key, if is_free { Identity::default() } else { self.sender_of(id) });
-        let token = (!self.old_rules).then(|| self.queues[slot].deliveries[&id].token);
+        let token = (!self.old_rules).then(|| self.queues[slot].deliveries[id].token);
         let earliest_us = self.jobs.now.stamp_ms.saturating_mul(1_000).saturating_sub(slack_us);
         let used_us = gate.used_us().max(earliest_us).saturating_add(interval_us);
         self.set_gate(key, Gate { token, ..gate }.used_until(used_us, lead_us(rate, limits.burst)));

@@ -93,7 +93,7 @@ impl State {
     fn place_to_keep(&self, id: Index) -> Option<Place> {
         let slot = self.messages[id].slot;
         let queue = &self.queues[slot];
-        let delivery = queue.deliveries.get(&id).filter(|delivery| delivery.is_in_flight())?;
+        let delivery = queue.deliveries.get(id).filter(|delivery| delivery.is_in_flight())?;
         let unique = self.jobs.jobs.get(&id).map(|job| job.unique.clone()).unwrap_or_default();
         if queue.limits().in_flight_max == 0 && self.key_of(id).is_none() && unique.is_empty() {
             return None;

@@ -387,7 +387,7 @@ impl State {
             // It has only looked at a called job.
             self.refund_rate(slot, receipt);
         } else if self.attributes.get(&id).and_then(|it| it.history.last()).is_some_and(|last| last.end != end) {
-            let consumer = self.queues[slot].deliveries[&id].consumer().to_owned();
+            let consumer = self.queues[slot].deliveries[id].consumer().to_owned();
             self.record_attempt(id, Attempt { token, consumer, end, ended_ms: now.span_ms });
         }
         Some(due_ms)
@@ -404,13 +404,13 @@ impl State {
     }
 
     fn awaited_steps(&self, id: Index) -> impl Iterator<Item = &Step> {
-        let token = move || self.queues[self.messages[id].slot].deliveries.get(&id).map(|delivery| delivery.token);
+        let token = move || self.queues[self.messages[id].slot].deliveries.get(id).map(|delivery| delivery.token);
         self.stored_steps(id).filter(move |step| Some(step.awaited_by) == token())
     }
 
     /// Whether a job's last delivery has ended with a wait for steps.
     fn is_suspended(&self, id: Index) -> bool {
-        let details = || self.queues[self.messages[id].slot].deliveries[&id].details.as_ref();
+        let details = || self.queues[self.messages[id].slot].deliveries[id].details.as_ref();
         self.steps_due_ms(id).is_some() && details().is_some_and(|details| details.snoozed)
     }
 

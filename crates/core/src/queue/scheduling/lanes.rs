@@ -21,7 +21,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::places::{Line, Place};
-use crate::queue::store::table::Bitmap;
+use crate::queue::store::bitmap::Bitmap;
 
 /// By how much one delivery puts a tenant of weight 1 back. Divisible by every weight up to ten, and large compared
 /// with the highest weight, 1,000.

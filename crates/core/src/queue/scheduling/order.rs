@@ -190,13 +190,13 @@ impl State {
         ready.sort_by_key(|id| self.places.get(id).copied().filter(|_| has_no_order(id)).unwrap_or(Place::of(*id)));
         let mut steps: Vec<Step> = Vec::new();
         if fair {
-            let delivered = queue.deliveries.keys();
+            let delivered = queue.deliveries.ids(0, Index::MAX);
             let all: BTreeSet<Index> =
-                ready.iter().chain(delivered).chain(&queue.delayed).chain(&queue.dead).copied().collect();
+                ready.iter().chain(&queue.delayed).chain(&queue.dead).copied().chain(delivered).collect();
             steps.extend(all.into_iter().map(Step::Count));
         }
         let holders = queue.deliveries.iter().filter(|(_, delivery)| delivery.deadline_ms.is_some());
-        steps.extend(holders.map(|(id, _)| Step::Hold(*id)));
+        steps.extend(holders.map(|(id, _)| Step::Hold(id)));
         steps.extend(ready.into_iter().map(Step::Offer));
         if !fair && pass == Pass::CatchesUp {
             self.passes.remove_queue(&self.queues[slot].name);
@@ -255,7 +255,7 @@ impl State {
             return;
         }
         let Some(key) = self.key_of(id) else { return };
-        let yields = self.queues[slot].deliveries[&id].yields();
+        let yields = self.queues[slot].deliveries[id].yields();
         let of_key = self.features(slot).keys.entry(key.clone()).or_default();
         of_key.holders.insert(id);
         of_key.yielding.extend(yields.then_some(id));

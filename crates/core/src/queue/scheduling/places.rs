@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::Index;
 use crate::queue::inspect::queries::Instants;
 use crate::queue::state::State;
-use crate::queue::store::table::Bitmap;
+use crate::queue::store::bitmap::Bitmap;
 
 /// Enough for a passing fault. Replicas must agree on it: another number needs a new feature level.
 pub(crate) const DELIVERIES_IN_PLACE_MAX: u32 = 3;
@@ -172,7 +172,7 @@ impl State {
 
     fn gives_way(&self, id: Index) -> bool {
         let queue = &self.queues[self.messages[id].slot];
-        let (delivery, attributes) = (&queue.deliveries[&id], self.attributes.get(&id));
+        let (delivery, attributes) = (&queue.deliveries[id], self.attributes.get(&id));
         let max = attributes.map_or(queue.policy().max_deliveries, |of| of.max_deliveries(queue.policy()));
         let has_key = attributes.is_some_and(|of| !of.key.is_empty());
         let is_snoozed = delivery.details.as_ref().is_some_and(|details| details.snoozed);

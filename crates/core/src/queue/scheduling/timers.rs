@@ -41,7 +41,8 @@ impl Timers {
         if !self.overfull.is_empty() {
             return Some(0);
         }
-        next_due_ms([&self.deadlines, &self.ages, &self.scheduled_by_log, &self.expiries_by_log])
+        let others = next_due_ms([&self.ages, &self.scheduled_by_log, &self.expiries_by_log]);
+        self.deadlines.first().map(|(due_ms, _)| due_ms).into_iter().chain(others).min()
     }
 
     /// When scheduled messages become ready, by this clock.
@@ -71,7 +72,7 @@ impl State {
         self.jobs.begin_entry(now);
         let mut timed_out = 0;
         for _ in 0..self.budget().changes_max {
-            let Some((_, id)) = first_due(&self.timers.deadlines, stamp_ms) else { break };
+            let Some((_, id)) = self.timers.deadlines.first().filter(|(due_ms, _)| *due_ms <= stamp_ms) else { break };
             timed_out += usize::from(self.deadline_reached(id, now));
         }
         self.counts.timed_out += timed_out as u64;
@@ -148,7 +149,7 @@ impl State {
         self.mark_dirty(id);
         let message = self.messages[id];
         let slot = message.slot;
-        let delivery = &self.queues[slot].deliveries[&id];
+        let delivery = &self.queues[slot].deliveries[id];
         if delivery.is_void() {
             self.leave_state(slot, id);
             self.requeue_tried(id, now);

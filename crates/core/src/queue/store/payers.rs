@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use trine_protocol::{Error, ErrorCode};
 
-use super::table::{Slot, bit_of, bucket_of, ids_of};
+use super::bitmap::{bit_of, bucket_of, ids_of};
+use super::table::Slot;
 use super::tracked::Tracked;
 use crate::ids::Index;
 use crate::ledger::{Fill, Identity, Ledger, Table, Usage};

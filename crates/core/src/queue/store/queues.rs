@@ -9,8 +9,9 @@ use std::sync::{Arc, LazyLock};
 
 use trine_protocol::queue::{Flow, LimitBy, MessageState, Overflow, Policy, QueueLimits, QueueTraffic, SearchState};
 
+use super::bitmap::Bitmap;
 use super::delivery::Delivery;
-use super::table::{Bitmap, Slot};
+use super::table::{Slot, Table};
 use crate::ids;
 use crate::queue::inspect::health::Attempts;
 use crate::queue::inspect::traffic::Resting;
@@ -33,7 +34,7 @@ pub(crate) struct Queue {
     /// Messages that are ready, lowest id first.
     pub(crate) ready: Bitmap,
     /// The newest delivery of every message that was ever delivered, whatever state the message is in now.
-    pub(crate) deliveries: BTreeMap<ids::Index, Delivery>,
+    pub(crate) deliveries: Table<Delivery>,
     /// Messages that are scheduled, or that back off after a nack.
     pub(crate) delayed: BTreeSet<ids::Index>,
     /// Those of them that back off after a nack.
@@ -91,23 +92,25 @@ impl Features {
 impl Queue {
     /// The oldest message, in any state.
     pub(crate) fn oldest(&self) -> Option<ids::Index> {
-        let others = [self.deliveries.keys().next(), self.delayed.first(), self.dead.first()];
-        others.into_iter().flatten().copied().chain(self.ready.first()).min()
+        self.after(0)
     }
 
     /// The message with the lowest id above this one, in any state.
     pub(crate) fn after(&self, id: ids::Index) -> Option<ids::Index> {
-        let above = (Bound::Excluded(id), Bound::Unbounded);
-        let delivered = self.deliveries.range(above).next().map(|(id, _)| id);
-        let others = [delivered, self.delayed.range(above).next(), self.dead.range(above).next()];
-        others.into_iter().flatten().copied().chain(self.ready.after(id)).min()
+        let above = |ids: &BTreeSet<_>| ids.range((Bound::Excluded(id), Bound::Unbounded)).next().copied();
+        [self.ready.after(id), self.deliveries.after(id), above(&self.delayed), above(&self.dead)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// The message with the highest id below this one, in any state.
     pub(crate) fn before(&self, id: ids::Index) -> Option<ids::Index> {
-        let delivered = self.deliveries.range(..id).next_back().map(|(id, _)| id);
-        let others = [delivered, self.delayed.range(..id).next_back(), self.dead.range(..id).next_back()];
-        others.into_iter().flatten().copied().chain(self.ready.before(id)).max()
+        let below = |ids: &BTreeSet<_>| ids.range(..id).next_back().copied();
+        [self.ready.before(id), self.deliveries.before(id), below(&self.delayed), below(&self.dead)]
+            .into_iter()
+            .flatten()
+            .max()
     }
 
     /// Whether the queue has no messages, no declaration and no transition.
@@ -126,7 +129,7 @@ impl Queue {
             MessageState::Ready => self.ready.contains(id),
             MessageState::Delayed => self.delayed.contains(&id),
             MessageState::Dead => self.dead.contains(&id),
-            MessageState::InFlight => self.deliveries.get(&id).is_some_and(Delivery::is_in_flight),
+            MessageState::InFlight => self.deliveries.get(id).is_some_and(Delivery::is_in_flight),
         }
     }
 
@@ -169,8 +172,7 @@ impl Queue {
             MessageState::Delayed => Box::new(self.delayed.range(from..).copied()),
             MessageState::Dead => Box::new(self.dead.range(from..).copied()),
             MessageState::InFlight => {
-                let deliveries = self.deliveries.range(from..);
-                Box::new(deliveries.filter(|(_, delivery)| delivery.is_in_flight()).map(|(id, _)| *id))
+                Box::new(self.deliveries.iter_from(from).filter(|(_, it)| it.is_in_flight()).map(|(id, _)| id))
             }
         }
     }
@@ -187,7 +189,7 @@ impl Queue {
         let max = features.holders_max(key);
         let first = if max > 1 { ready.first()? } else { Place::of(ready.oldest()?) };
         let has_timed_out =
-            || self.deliveries.get(&first.id).is_some_and(|it| it.reception().is_some() && !it.is_void());
+            || self.deliveries.get(first.id).is_some_and(|it| it.reception().is_some() && !it.is_void());
         let leads_a_pack = || !first.gave_way() && Some(&first.id) < holders.first() && has_timed_out();
         (!of_key.is_at(max) || leads_a_pack()).then_some(first.id)
     }

@@ -5,15 +5,16 @@
 //! command.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use super::attributes::Attributes;
+use super::bitmap::{bit_of, bucket_of, ids_of};
 use super::dedup::Remembered;
 use super::queues::Features;
 use super::stored::{self, Kind, StoredBucket, StoredMessage};
-use super::table::{Digest, Message, Slot, bit_of, bucket_of, ids_of};
+use super::table::{Digest, Message, Slot};
 use crate::ids::Index;
 use crate::ledger::Table;
 use crate::queue::commands::batch::ID_MAX;
@@ -26,11 +27,28 @@ use crate::record::{self, BadRecord, Change};
 
 /// A bucket that has changed since its record was written.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct DirtyBucket {
+struct DirtyBucket {
     /// The ids in the record, as bits.
-    pub(crate) stored: u64,
+    stored: u64,
     /// The ids that commands changed since, as bits.
-    pub(crate) touched: u64,
+    touched: u64,
+}
+
+/// The buckets that have changed since the last [`State::take_changes`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DirtyBuckets {
+    /// The one that changed last stands apart, because the next change is likely to be a neighbour's.
+    last: Option<(u64, DirtyBucket)>,
+    /// May have an outdated copy of `last`. A search meets the newest, and busiest, first.
+    others: BTreeMap<Reverse<u64>, DirtyBucket>,
+}
+
+impl DirtyBuckets {
+    fn settle(&mut self) {
+        if let Some((bucket, dirty)) = self.last.take() {
+            self.others.insert(Reverse(bucket), dirty);
+        }
+    }
 }
 
 /// How far [`State::finish_restore_part`] has come.
@@ -55,16 +73,28 @@ pub fn is_dedup(key: &[u8]) -> bool {
 impl State {
     /// Notes that a message is about to change. Call this before the change.
     pub(crate) fn mark_dirty(&mut self, id: Index) {
+        match &mut self.dirty_buckets.last {
+            Some((bucket, dirty)) if *bucket == bucket_of(id) => dirty.touched |= bit_of(id),
+            _ => self.mark_other_bucket(id),
+        }
+    }
+
+    fn mark_other_bucket(&mut self, id: Index) {
+        self.dirty_buckets.settle();
         let bucket = bucket_of(id);
-        let stored = || DirtyBucket { stored: self.messages.live_bits(bucket), touched: 0 };
-        self.dirty_buckets.entry(Reverse(bucket)).or_insert_with(stored).touched |= bit_of(id);
+        let DirtyBucket { stored, touched } = match self.dirty_buckets.others.get(&Reverse(bucket)) {
+            Some(dirty) => *dirty,
+            None => DirtyBucket { stored: self.messages.live_bits(bucket), touched: 0 },
+        };
+        self.dirty_buckets.last = Some((bucket, DirtyBucket { stored, touched: touched | bit_of(id) }));
     }
 
     /// The records that changed since the last call, in key order. A message that was added and removed in between
     /// leaves no trace.
     pub fn take_changes(&mut self) -> Vec<Change> {
         let mut changes = self.transitions.take_changes(|name| stored::transition_key(name), record::encode);
-        let dirty = std::mem::take(&mut self.dirty_buckets);
+        self.dirty_buckets.settle();
+        let dirty = std::mem::take(&mut self.dirty_buckets.others);
         let changed = dirty.into_iter().rev().filter_map(|(Reverse(bucket), DirtyBucket { stored, touched })| {
             let live = self.messages.live_bits(bucket);
             let value = (live != 0).then(|| self.encode(bucket));
@@ -123,7 +153,7 @@ impl State {
                 digest_low,
                 bytes: message.bytes,
                 enqueued_ms: message.enqueued_ms,
-                delivery: queue.deliveries.get(&id).cloned(),
+                delivery: queue.deliveries.get(id).cloned(),
             });
         }
         record::encode(&record)
@@ -206,12 +236,12 @@ impl State {
         let void = stored.delivery.as_ref().is_some_and(|delivery| delivery.is_void());
         match deadline_ms {
             Some(deadline_ms) if void => {
-                self.timers.deadlines.insert((deadline_ms, id));
+                self.timers.deadlines.insert(deadline_ms, id);
                 queue.delayed.insert(id);
                 self.gauges.delayed += 1;
             }
             Some(deadline_ms) => {
-                self.timers.deadlines.insert((deadline_ms, id));
+                self.timers.deadlines.insert(deadline_ms, id);
                 queue.in_flight += 1;
                 queue.in_flight_bytes += u64::from(bytes);
                 self.gauges.in_flight += 1;

@@ -39,9 +39,10 @@
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
+use super::bitmap::BUCKET_INDICES;
 use super::delivery::Delivery;
 use super::payers::BucketPayers;
-use super::table::{BUCKET_INDICES, Digest};
+use super::table::Digest;
 use crate::ids::Index;
 use crate::queue::commands::batch::ID_MAX;
 use crate::queue::scheduling::turns::TurnKey;

@@ -1,34 +1,16 @@
-//! The live messages of a group, packed into buckets of 64 consecutive ids.
+//! The live messages of a group, or the deliveries of a queue, packed into buckets of 64 consecutive ids.
 //!
-//! A bucket has one bit for each index, set if that message is live, and a vector of just the live messages in order.
-//! The position of a message in the vector is the number of set bits below its own. A waiting message costs its 32
-//! bytes and about two more, and one bucket becomes one record on disk.
+//! A bucket has one bit for each id, set if the id has a value, and a vector of just those values in order. The position
+//! of a value in the vector is the number of set bits below its own. A waiting message costs its 32 bytes and about two
+//! more, and one bucket of messages becomes one record on disk.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::bitmap::{bit_of, bucket_of, first_above, ids_of, last_below};
 use crate::ids::Index;
-
-/// Consecutive ids in one bucket: the bits of a word.
-pub(crate) const BUCKET_INDICES: u64 = 64;
-
-/// The bucket that an id belongs to.
-pub(crate) const fn bucket_of(id: Index) -> u64 {
-    id / BUCKET_INDICES
-}
-
-/// The bit of an id within its bucket.
-pub(crate) const fn bit_of(id: Index) -> u64 {
-    1 << (id % BUCKET_INDICES)
-}
-
-/// The ids of the set bits of a bucket, in order.
-pub(crate) fn ids_of(bucket: u64, bits: u64) -> impl Iterator<Item = Index> {
-    (0..BUCKET_INDICES)
-        .filter(move |offset| bits & (1 << offset) != 0)
-        .map(move |offset| bucket * BUCKET_INDICES + offset)
-}
 
 /// XXH3-128 of a body, high word first: enough to tell whether another body is the same.
 ///
@@ -58,199 +40,166 @@ pub(crate) struct Message {
     pub slot: Slot,
 }
 
-/// The live messages of 64 consecutive indices.
-#[derive(Clone, Debug, Default)]
-struct Bucket {
-    /// Bit i is set if index `bucket * 64 + i` is live.
+/// The values of 64 consecutive ids.
+#[derive(Clone, Debug)]
+struct Bucket<V> {
+    /// Bit i is set if id `bucket * 64 + i` has a value.
     live: u64,
-    /// The live messages, in order.
-    messages: VecDeque<Message>,
+    values: VecDeque<V>,
 }
 
-impl Bucket {
-    /// Position of an id among the live messages.
-    fn position(&self, id: Index) -> usize {
-        (self.live & (bit_of(id) - 1)).count_ones() as usize
+impl<V> Bucket<V> {
+    /// The position of an id's value; as an error, the position that it would have.
+    fn position(&self, id: Index) -> Result<usize, usize> {
+        let position = (self.live & (bit_of(id) - 1)).count_ones() as usize;
+        if self.live & bit_of(id) != 0 { Ok(position) } else { Err(position) }
     }
 }
 
-/// All live messages of a group, by id.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Table {
-    buckets: BTreeMap<u64, Bucket>,
+/// A map from the ids of messages.
+#[derive(Clone, Debug)]
+pub(crate) struct Table<V> {
+    buckets: BTreeMap<u64, Bucket<V>>,
     count: usize,
 }
 
-impl Table {
-    /// Number of live messages.
+impl<V> Default for Table<V> {
+    fn default() -> Self {
+        Self { buckets: BTreeMap::new(), count: 0 }
+    }
+}
+
+impl<V> Table<V> {
     pub(crate) fn len(&self) -> usize {
         self.count
     }
 
-    pub(crate) fn get(&self, id: Index) -> Option<&Message> {
+    pub(crate) fn contains(&self, id: Index) -> bool {
+        self.live_bits(bucket_of(id)) & bit_of(id) != 0
+    }
+
+    pub(crate) fn get(&self, id: Index) -> Option<&V> {
         let bucket = self.buckets.get(&bucket_of(id))?;
-        (bucket.live & bit_of(id) != 0).then(|| &bucket.messages[bucket.position(id)])
+        bucket.values.get(bucket.position(id).ok()?)
     }
 
-    /// Lets the age of a live message count from this log time.
-    pub(crate) fn restart_age(&mut self, id: Index, now_ms: u64) {
-        let bucket = self.buckets.get_mut(&bucket_of(id)).expect("the message is live");
-        let position = bucket.position(id);
-        bucket.messages[position].enqueued_ms = now_ms;
+    pub(crate) fn get_mut(&mut self, id: Index) -> Option<&mut V> {
+        let bucket = self.buckets.get_mut(&bucket_of(id))?;
+        bucket.values.get_mut(bucket.position(id).ok()?)
     }
 
-    /// The live ids of a bucket, as bits.
+    /// The ids of a bucket, as bits.
     pub(crate) fn live_bits(&self, bucket: u64) -> u64 {
         self.buckets.get(&bucket).map_or(0, |bucket| bucket.live)
     }
 
-    /// Adds a message.
+    /// Adds a value.
     ///
     /// # Panics
-    /// If the id is live already: each message has its own.
-    pub(crate) fn insert(&mut self, id: Index, message: Message) {
-        let number = bucket_of(id);
-        if !self.buckets.contains_key(&number) {
-            // Ids arrive in order, so the previous bucket is complete: release the spare capacity of its vector.
-            if let Some(mut last) = self.buckets.last_entry() {
-                last.get_mut().messages.shrink_to_fit();
-            }
-        }
-        let bucket = self.buckets.entry(number).or_default();
-        assert!(bucket.live & bit_of(id) == 0, "message {id} is there twice");
-        let position = bucket.position(id);
-        bucket.messages.insert(position, message);
-        bucket.live |= bit_of(id);
-        self.count += 1;
+    /// If the id has one already.
+    pub(crate) fn insert(&mut self, id: Index, value: V) {
+        assert!(self.replace(id, value).is_none(), "message {id} is there twice");
     }
 
-    pub(crate) fn remove(&mut self, id: Index) -> Option<Message> {
+    /// Sets the value of an id, and returns the old one.
+    pub(crate) fn replace(&mut self, id: Index, value: V) -> Option<V> {
         let number = bucket_of(id);
-        let bucket = self.buckets.get_mut(&number)?;
-        if bucket.live & bit_of(id) == 0 {
-            return None;
+        if let Some(bucket) = self.buckets.get_mut(&number) {
+            match bucket.position(id) {
+                Ok(position) => return Some(std::mem::replace(&mut bucket.values[position], value)),
+                Err(position) => bucket.values.insert(position, value),
+            }
+            bucket.live |= bit_of(id);
+        } else {
+            // Most ids arrive in order, so the previous bucket is complete: release the spare capacity of its vector.
+            if let Some((_, previous)) = self.buckets.range_mut(..number).next_back() {
+                previous.values.shrink_to_fit();
+            }
+            self.buckets.insert(number, Bucket { live: bit_of(id), values: [value].into() });
         }
-        let position = bucket.position(id);
-        let message = bucket.messages.remove(position)?;
+        self.count += 1;
+        None
+    }
+
+    pub(crate) fn remove(&mut self, id: Index) -> Option<V> {
+        let Entry::Occupied(mut entry) = self.buckets.entry(bucket_of(id)) else { return None };
+        let bucket = entry.get_mut();
+        let value = bucket.values.remove(bucket.position(id).ok()?)?;
         bucket.live &= !bit_of(id);
         self.count -= 1;
         if bucket.live == 0 {
-            self.buckets.remove(&number);
-        } else if bucket.messages.len() * 2 < bucket.messages.capacity() {
+            entry.remove();
+        } else if bucket.values.len() * 2 < bucket.values.capacity() {
             // One unacknowledged message must not keep the memory of its 63 neighbours.
-            bucket.messages.shrink_to_fit();
+            bucket.values.shrink_to_fit();
         }
-        Some(message)
+        Some(value)
     }
 
-    /// The buckets with live messages, in order.
+    /// The buckets with values, in order.
     pub(crate) fn buckets(&self) -> impl Iterator<Item = u64> {
         self.buckets.keys().copied()
     }
 
-    /// The live ids in (after, through], in order.
+    /// The lowest id above this one.
+    pub(crate) fn after(&self, id: Index) -> Option<Index> {
+        first_above(id, self.buckets.range(bucket_of(id)..).map(|(number, bucket)| (*number, bucket.live)))
+    }
+
+    /// The highest id below this one.
+    pub(crate) fn before(&self, id: Index) -> Option<Index> {
+        last_below(id, self.buckets.range(..=bucket_of(id)).map(|(number, bucket)| (*number, bucket.live)))
+    }
+
+    /// The ids in (after, through], in order.
     pub(crate) fn ids(&self, after: Index, through: Index) -> impl Iterator<Item = Index> {
         let buckets = (after < through).then(|| self.buckets.range(bucket_of(after)..=bucket_of(through)));
         let ids = buckets.into_iter().flatten().flat_map(|(number, bucket)| ids_of(*number, bucket.live));
         ids.filter(move |id| *id > after && *id <= through)
     }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Index, &V)> {
+        self.iter_from(0)
+    }
+
+    /// The values of this id and the higher ones.
+    pub(crate) fn iter_from(&self, first: Index) -> impl Iterator<Item = (Index, &V)> {
+        let buckets = self.buckets.range(bucket_of(first)..);
+        let all = buckets.flat_map(|(number, bucket)| ids_of(*number, bucket.live).zip(&bucket.values));
+        all.skip_while(move |(id, _)| *id < first)
+    }
+
+    pub(crate) fn values(&self) -> impl DoubleEndedIterator<Item = &V> {
+        self.buckets.values().flat_map(|bucket| &bucket.values)
+    }
 }
 
-impl std::ops::Index<Index> for Table {
-    type Output = Message;
+impl Table<Message> {
+    /// Lets the age of a live message count from this log time.
+    pub(crate) fn restart_age(&mut self, id: Index, now_ms: u64) {
+        self.get_mut(id).expect("the message is live").enqueued_ms = now_ms;
+    }
+}
+
+impl<V> std::ops::Index<Index> for Table<V> {
+    type Output = V;
 
     /// # Panics
-    /// If the message is not live.
-    fn index(&self, id: Index) -> &Message {
-        self.get(id).unwrap_or_else(|| panic!("message {id} is not live"))
-    }
-}
-
-/// A set of ids, 64 to a word, such as the ready messages of one queue. An index costs half a byte if the queue
-/// has the log to itself, and about 30 bytes if only one in 64 entries belongs to the queue.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Bitmap {
-    words: BTreeMap<u64, u64>,
-    count: u64,
-}
-
-impl Bitmap {
-    /// Number of indices.
-    pub(crate) fn len(&self) -> u64 {
-        self.count
-    }
-
-    /// The lowest index.
-    pub(crate) fn first(&self) -> Option<Index> {
-        let (bucket, word) = self.words.first_key_value()?;
-        Some(bucket * BUCKET_INDICES + u64::from(word.trailing_zeros()))
-    }
-
-    pub(crate) fn contains(&self, id: Index) -> bool {
-        self.words.get(&bucket_of(id)).is_some_and(|word| word & bit_of(id) != 0)
-    }
-
-    /// Returns whether the index is new.
-    pub(crate) fn insert(&mut self, id: Index) -> bool {
-        let word = self.words.entry(bucket_of(id)).or_default();
-        let new = *word & bit_of(id) == 0;
-        *word |= bit_of(id);
-        self.count += u64::from(new);
-        new
-    }
-
-    /// Returns whether the index was there.
-    pub(crate) fn remove(&mut self, id: Index) -> bool {
-        let Some(word) = self.words.get_mut(&bucket_of(id)) else { return false };
-        let was_in = *word & bit_of(id) != 0;
-        *word &= !bit_of(id);
-        if *word == 0 {
-            self.words.remove(&bucket_of(id));
+    /// If the id has no value.
+    fn index(&self, id: Index) -> &V {
+        #[cold]
+        fn missing(id: Index, what: &str) -> ! {
+            panic!("message {id} has no {what}")
         }
-        self.count -= u64::from(was_in);
-        was_in
-    }
-
-    /// Number of lower indices. Takes time in proportion to the words below.
-    pub(crate) fn below(&self, id: Index) -> u64 {
-        let words_below = self.words.range(..bucket_of(id)).map(|(_, word)| u64::from(word.count_ones())).sum::<u64>();
-        let own_word = self.words.get(&bucket_of(id)).map_or(0, |word| word & (bit_of(id) - 1));
-        words_below + u64::from(own_word.count_ones())
-    }
-
-    /// The lowest index above this one.
-    pub(crate) fn after(&self, id: Index) -> Option<Index> {
-        self.words.range(bucket_of(id)..).find_map(|(bucket, word)| {
-            let word = if *bucket == bucket_of(id) { word & !(bit_of(id) | (bit_of(id) - 1)) } else { *word };
-            (word != 0).then(|| bucket * BUCKET_INDICES + u64::from(word.trailing_zeros()))
-        })
-    }
-
-    /// The highest index below this one.
-    pub(crate) fn before(&self, id: Index) -> Option<Index> {
-        self.words.range(..=bucket_of(id)).rev().find_map(|(bucket, word)| {
-            let word = if *bucket == bucket_of(id) { word & (bit_of(id) - 1) } else { *word };
-            word.checked_ilog2().map(|offset| bucket * BUCKET_INDICES + u64::from(offset))
-        })
-    }
-
-    /// The indices, in order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Index> {
-        self.words.iter().flat_map(|(bucket, word)| ids_of(*bucket, *word))
+        self.get(id).unwrap_or_else(|| missing(id, std::any::type_name::<V>()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use proptest::prelude::*;
 
     use super::*;
-
-    fn message(bytes: u32) -> Message {
-        Message { digest: Digest::of(b""), enqueued_ms: 0, bytes, slot: 0 }
-    }
 
     #[test]
     fn a_message_takes_32_bytes() {
@@ -266,35 +215,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_table_and_a_bitmap_are_sets(steps in prop::collection::vec((any::<bool>(), 1..300_u64), 0..400), window in (0..310_u64, 0..310_u64)) {
-            let mut table = Table::default();
-            let mut bitmap = Bitmap::default();
-            let mut set = BTreeSet::new();
-            for (insert, id) in steps {
-                if insert {
-                    if set.insert(id) {
-                        table.insert(id, message(id as u32));
-                        prop_assert!(bitmap.insert(id));
-                    } else {
-                        prop_assert!(!bitmap.insert(id));
-                    }
-                } else {
-                    let was_in = set.remove(&id);
-                    prop_assert_eq!(table.remove(id).map(|message| message.bytes), was_in.then_some(id as u32));
-                    prop_assert_eq!(bitmap.remove(id), was_in);
+        fn a_table_is_a_map(steps in prop::collection::vec((any::<Option<u8>>(), 1..300_u64), 0..400), window in (0..310_u64, 0..310_u64)) {
+            let (mut table, mut map) = (Table::default(), BTreeMap::new());
+            for (value, id) in steps {
+                match value {
+                    Some(value) => prop_assert_eq!(table.replace(id, value), map.insert(id, value)),
+                    None => prop_assert_eq!(table.remove(id), map.remove(&id)),
                 }
-                prop_assert_eq!(table.len(), set.len());
-                prop_assert_eq!(bitmap.len(), set.len() as u64);
-                prop_assert_eq!(bitmap.first(), set.first().copied());
-                prop_assert_eq!(table.get(id).map(|message| message.bytes), set.contains(&id).then_some(id as u32));
-                prop_assert_eq!(bitmap.after(id), set.range(id + 1..).next().copied());
-                prop_assert_eq!(bitmap.before(id), set.range(..id).next_back().copied());
-                prop_assert_eq!(bitmap.contains(id), set.contains(&id));
+                prop_assert_eq!((table.len(), table.contains(id)), (map.len(), value.is_some()));
+                prop_assert_eq!((table.get(id).copied(), table.get_mut(id).copied()), (value, value));
+                prop_assert_eq!(table.after(id), map.range(id + 1..).next().map(|(id, _)| *id));
+                prop_assert_eq!(table.before(id), map.range(..id).next_back().map(|(id, _)| *id));
             }
-            prop_assert!(bitmap.iter().eq(set.iter().copied()));
+            prop_assert!(table.iter().eq(map.iter().map(|(id, value)| (*id, value))));
+            prop_assert!(table.values().rev().eq(map.values().rev()));
             let (after, through) = window;
-            let expected: Vec<Index> = set.iter().copied().filter(|id| *id > after && *id <= through).collect();
-            prop_assert_eq!(table.ids(after, through).collect::<Vec<_>>(), expected);
+            prop_assert!(table.iter_from(after).eq(map.range(after..).map(|(id, value)| (*id, value))));
+            prop_assert!(table.ids(after, through).eq(map.into_keys().filter(|id| *id > after && *id <= through)));
         }
     }
 }
