@@ -244,8 +244,15 @@ impl NodeGateway {
 
     fn groups(&self) -> Vec<GroupStatus> {
         let hangs = hangs::complaint();
+        let roster_version = self.router.node.standing.roster.borrow().version;
         let status = |group: &GroupHandle| {
-            let status = group.health.borrow().status.clone();
+            let health = group.health.borrow();
+            let mut status = health.status.clone();
+            // The node has a new list before its replicas do. A leader that is done with the old list must not look as
+            // if it were done with the new one.
+            if status.role == Role::Leader && health.roster_version < roster_version {
+                status.change = "its leader to read the new list of nodes".into();
+            }
             // A hanging disk comes before a replica's own reason, which may be out of date: the replica may wait for
             // that disk too.
             match hangs.clone() {

@@ -34,7 +34,10 @@ fn bench() -> Bench {
 
 fn bench_at(level: u32) -> Bench {
     let raised = serde_json::from_value(serde_json::json!({ "level": level, "version": "" })).unwrap();
-    let roster = Roster { raised, ..Roster::default() };
+    bench_with(Roster { raised, ..Roster::default() })
+}
+
+fn bench_with(roster: Roster) -> Bench {
     let ring = Ring::new(GROUPS).unwrap();
     let lines = Arc::new(SharedLines::new(GROUPS));
     let replies = Arc::new(ReplyTable::default());
@@ -92,6 +95,18 @@ impl Bench {
 
 fn get(key: &str) -> Request {
     Get { key: key.into() }.into()
+}
+
+#[test]
+fn a_change_is_pending_while_a_leader_has_an_older_list_than_its_node() {
+    let bench = bench_with(Roster { version: 7, ..Roster::default() });
+    for (roster_version, is_pending) in [(6, true), (7, false)] {
+        bench.health[1].send_modify(|health| {
+            health.status.role = Role::Leader;
+            health.roster_version = roster_version;
+        });
+        assert_eq!(!bench.gateway.status().groups[1].change.is_empty(), is_pending);
+    }
 }
 
 #[test]

@@ -93,6 +93,7 @@ impl Replicated for Replica {
 
     fn health(&self, now: Now) -> GroupHealth {
         GroupHealth {
+            roster_version: self.roster().version,
             drained: self.is_drained(now),
             released: self.agent().is_released(),
             lost_entries: self.lost_entries(),
@@ -138,6 +139,8 @@ pub(super) trait Disk: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct GroupHealth {
     pub(super) status: GroupStatus,
+    /// The version of the list of nodes that the replica had when it reported `status`.
+    pub(super) roster_version: u64,
     pub(super) drained: bool,
     /// Whether this node owns nothing in this group any more, so that it may leave the cluster.
     pub(super) released: bool,
@@ -160,6 +163,7 @@ impl GroupHealth {
     fn of(status: GroupStatus) -> Self {
         Self {
             status,
+            roster_version: 0,
             drained: false,
             released: false,
             lost_entries: Vec::new(),

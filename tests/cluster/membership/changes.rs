@@ -250,10 +250,16 @@ async fn a_command_that_does_not_wait_says_how_far_the_change_is() {
     let ended = operate(sandbox, &[1, 2, 3], &["add", &address, "--promote", "--wait", "0", "--json"]);
     assert_eq!(ended.code, 0, "{ended:?}");
     if !ended.printed.contains(r#""status":"promoting""#) {
-        // On a busy machine the change can be done before the command looks. Then that has to be true.
+        // On a busy machine the change can be done before the command looks. Then that has to be true. A majority
+        // commits the change, and node4 need not be a part of it, so ask the others.
         assert!(ended.printed.contains(r#""status":"promoted""#), "{ended:?}");
-        let groups = sandbox.status(4).await.expect("it answers").groups;
-        assert!(groups.iter().any(|group| group.voters.iter().any(|voter| voter == "node4")), "{groups:?}");
+        let mut voters = Vec::new();
+        for node in 1..=3 {
+            let groups = sandbox.status(node).await.expect("it answers").groups;
+            voters.extend(groups.into_iter().flat_map(|group| group.voters));
+        }
+        // The replica of a node that has joined is named with its incarnation.
+        assert!(voters.iter().any(|voter| voter.starts_with("node4")), "{voters:?}");
     }
     operate_well(sandbox, &[1, 2, 3], &["promote", "node4"]);
 

@@ -33,6 +33,8 @@ use crate::node::{Replica, Step};
 
 /// How many entries behind a learner may become a voter: a fraction of a second in a busy group.
 const LAG_MAX: u64 = 1_000;
+/// What a change waits for after the leader has proposed it.
+const WAITS_FOR_COMMIT: &str = "both majorities to commit the change";
 
 /// Retry timers, and what is reported about changes.
 #[derive(Debug, Default)]
@@ -114,18 +116,29 @@ impl Replica {
     }
 
     /// Takes the next step towards the list of nodes, if one is due.
+    ///
+    /// `trine cluster` reports a change as done once no leader waits for anything. So a leader must name what it waits
+    /// for at every moment until the members match the list.
     pub(crate) fn reconcile(&mut self, step: &mut Step) {
         self.upkeep.change_waits_for.clear();
-        if self.roster.version == 0 || !self.leads() || !self.leader_view(step.now).settled {
+        if self.roster.version == 0 || !self.leads() {
+            return;
+        }
+        if !self.leader_view(step.now).settled {
+            if !self.members_match_roster() {
+                self.upkeep.change_waits_for = "its new leader to commit an entry".into();
+            }
             return;
         }
         let raft = &self.member.raft;
         if raft.change_in_progress() && !bugs::has(Bug::ChangeDuringAChange) {
-            self.upkeep.change_waits_for = "both majorities to commit the change".into();
+            self.upkeep.change_waits_for = WAITS_FOR_COMMIT.into();
             return;
         }
         if let Err(waits_for) = self.take_reconcile_step(step) {
             self.upkeep.change_waits_for = waits_for;
+        } else if self.member.raft.change_in_progress() {
+            self.upkeep.change_waits_for = WAITS_FOR_COMMIT.into();
         }
         if let Some(ReplicaId { node, .. }) = self.lost_entries().first() {
             self.upkeep.change_waits_for = format!(
@@ -133,6 +146,15 @@ impl Replica {
             );
         }
         self.remove_from_bus(step);
+    }
+
+    /// Whether the group has committed exactly the voters and learners that the list of nodes gives it.
+    fn members_match_roster(&self) -> bool {
+        let voters = BTreeSet::from_iter(self.roster.placement(self.setup.group, false));
+        let future_voters = BTreeSet::from_iter(self.roster.placement(self.setup.group, true));
+        let learners = &future_voters - &voters;
+        let current = self.member.raft.membership();
+        current.voters == voters && current.learners == learners && !self.member.raft.change_in_progress()
     }
 
     /// The listed replicas that, as this leader knows, have lost entries which they had confirmed.

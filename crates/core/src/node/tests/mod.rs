@@ -20,6 +20,7 @@ use crate::record::Change;
 mod budget;
 mod gone;
 mod key_batches;
+mod membership;
 mod polls;
 mod quotas;
 mod rest;

@@ -82,7 +82,7 @@ found! {
 /// missing.
 #[test]
 fn every_bug_of_the_cache_is_found_and_told_of() {
-    // These need Redis, clients with copies, expiry, or conditional writes, which only the simulator has.
+    // These need Redis, clients with copies, expiry, conditional writes or watches, which only the simulator has.
     let others = [
         Bug::ClientCopiesNotWaitedFor,
         Bug::CopiesOfAnEarlierLife,
@@ -91,6 +91,8 @@ fn every_bug_of_the_cache_is_found_and_told_of() {
         Bug::ExpiryWaitsItsTurn,
         Bug::LineOutlivesValue,
         Bug::FirstRefusalCounts,
+        Bug::WatchMissesLocalWrite,
+        Bug::WatchOutlivesBusLease,
     ];
     let mut names: Vec<String> =
         Bug::CACHE.iter().filter(|bug| !others.contains(bug)).map(|bug| format!("{bug:?}")).collect();
