@@ -1,5 +1,5 @@
-//! The repository's own rules: its layout, its stable surface, and a manual that agrees with the code.
+//! What the built binary is compared with: the interface of the releases, and the manual. `trine-tidy` has the rules
+//! that need no binary.
 
 mod docs;
 mod surface;
-mod tidy;

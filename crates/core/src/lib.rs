@@ -13,22 +13,13 @@
 //!    └─ ids, ledger, level, record, refusal, sequence, marks, random, bugs: shared by them
 //! ```
 //!
-//! This crate depends only on `trine-protocol`. The workspace's tests in `tests/rules/tidy` reject code that is not pure.
+//! Only [`node`] is in this crate. The others are crates of their own, so that each builds and is tested alone. They are
+//! exported here for the storage, the simulator and the server. The tests of `trine-tidy` reject code that is not pure.
 
-pub mod bugs;
-pub mod cache;
-mod fingerprint;
-pub mod ids;
-pub mod ledger;
-pub mod level;
-pub mod lock;
-pub mod marks;
 pub mod node;
-pub mod queue;
-pub mod raft;
-pub mod random;
-pub mod record;
-mod refusal;
-pub mod sequence;
-#[cfg(test)]
-mod testing;
+
+pub use trine_base::{bugs, ids, ledger, level, marks, random, record, sequence};
+pub use trine_cache as cache;
+pub use trine_lock as lock;
+pub use trine_queue as queue;
+pub use trine_raft as raft;

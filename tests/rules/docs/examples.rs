@@ -6,8 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use trine_testkit::ports::CLIENT;
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::{process, python};
-
-use super::page::{Page, root};
+use trine_tidy::{Page, root};
 
 /// Runs a line of shell with the programs of a reader in the path. Returns what it prints.
 fn as_a_reader(line: &str) -> String {

@@ -1,4 +1,4 @@
-//! The documentation against the code: its tables, links and commands.
+//! The documentation against the code: its tables and commands. `trine-tidy` checks its links.
 //!
 //! | file | what it holds |
 //! | --- | --- |
@@ -7,68 +7,5 @@
 //! | `tables` | limits, proofs, alerts, metrics, flags and exit codes are those of the code |
 
 mod examples;
-mod page;
 mod snippets;
 mod tables;
-
-use page::{Page, quoted, root};
-
-#[test]
-fn every_link_leads_somewhere() {
-    let pages = Page::all();
-    assert!(pages.len() >= 10, "{} pages", pages.len());
-    for page in &pages {
-        let folder = root().join(&page.name).parent().expect("a folder").to_path_buf();
-        for link in page.links() {
-            if link.starts_with("http") {
-                continue;
-            }
-            let (path, anchor) = link.split_once('#').unwrap_or((&link, ""));
-            let file = if path.is_empty() { root().join(&page.name) } else { folder.join(path) };
-            let file = file.canonicalize().unwrap_or_else(|error| panic!("{}: {link}: {error}", page.name));
-            if anchor.is_empty() {
-                continue;
-            }
-            let name = file.strip_prefix(root().canonicalize().expect("the root")).expect("a file of the repository");
-            let anchors = Page::read(name.to_str().expect("UTF-8")).anchors();
-            assert!(anchors.iter().any(|known| known == anchor), "{}: {link}: only {anchors:?}", page.name);
-        }
-    }
-}
-
-/// A path may begin at the root, in the core, in the storage, or beside the path before it on the line.
-#[test]
-fn every_file_that_the_architecture_names_exists() {
-    let page = Page::read("docs/internals/architecture.md");
-    let mut count = 0;
-    for line in page.prose() {
-        let mut beside = root().to_path_buf();
-        for name in quoted(line) {
-            let is_path = name.contains('/') || name.ends_with(".rs");
-            if !is_path || name.contains([' ', '<']) || name.starts_with("target/") {
-                continue;
-            }
-            let folders =
-                [beside, root().to_path_buf(), root().join("crates/core/src"), root().join("crates/storage/src")];
-            let found = folders.iter().map(|folder| folder.join(name)).find(|path| path.exists());
-            let found = found.unwrap_or_else(|| panic!("{}: no file {name}: {line}", page.name));
-            beside = found.parent().expect("a folder").to_path_buf();
-            count += 1;
-        }
-    }
-    assert!(count >= 50, "{count} paths");
-}
-
-#[test]
-fn the_readme_leads_to_every_page_of_the_docs() {
-    let links = Page::read("README.md").links();
-    for page in Page::all().iter().filter(|page| page.name.starts_with("docs/")) {
-        assert!(links.contains(&page.name), "README.md does not link {}", page.name);
-    }
-}
-
-#[test]
-fn the_readme_fits_on_a_screen() {
-    let lines = Page::read("README.md").text.lines().count();
-    assert!(lines < 120, "{lines} lines: give the topic a page under docs/");
-}

@@ -10,8 +10,7 @@ use bytes::Bytes;
 use trine_protocol::cache::{OnlyIf, Put};
 use trine_protocol::client::{Client, ClientConfig, SubscriptionConfig};
 use trine_protocol::queue::{CacheWrite, Delivery, Enqueue, HandOff, QueueReceipt, Transact};
-
-use super::page::Page;
+use trine_tidy::Page;
 
 type Done = Result<(), Box<dyn Error>>;
 

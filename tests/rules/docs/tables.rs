@@ -7,9 +7,8 @@ use std::process::Command;
 
 use trine::metrics::TABLE;
 use trine_protocol::limits;
+use trine_tidy::{Page, quoted, root};
 use yaml_rust2::{Yaml, YamlLoader};
-
-use super::page::{Page, quoted, root};
 
 #[test]
 fn limits_are_those_of_the_code() {

@@ -14,12 +14,11 @@ use trine_protocol::{Error, ErrorCode};
 use crate::cache::{self, Applied, Batch, Committed, Proposal, WriteId};
 use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
-use crate::{level, record};
-
 use crate::node::apply::Waiter;
 use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::machine::command::{Answer, Command, Once, Operation, Outcome};
 use crate::node::{Replica, Step};
+use crate::{level, record};
 
 /// Batches at one home, and their bytes; one more gets `Overloaded`.
 const BATCHES_MAX: usize = 4_096;

@@ -6,7 +6,6 @@ use trine_protocol::cache::{
 };
 
 use crate::cache::{CacheOperation, ClientCopies, ClientCopiesOut, ToHome};
-
 use crate::node::{Replica, Step};
 
 impl Replica {

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use crate::cache::{Room, UsesNews};
 use crate::ids::NodeId;
 use crate::level;
-
 use crate::node::message::GroupMessage;
 use crate::node::{Replica, Step};
 

@@ -14,11 +14,10 @@ use bytes::Bytes;
 use crate::cache::{Filed, HomeOut, Memory, RedisAnswer, RedisCall, StoreRefusal, ToNode, Versioned};
 use crate::ids::{NodeId, Term};
 use crate::marks::{Rare, mark};
-use crate::{level, record};
-
 use crate::node::apply::FetchFor;
 use crate::node::bus::redis::MainMemory;
 use crate::node::{Replica, Step};
+use crate::{level, record};
 
 /// Bytes of the values that one replica reads at a time. A fill beyond it is dropped, and its node asks again.
 const READING_BYTES_MAX: u64 = 32 * 1024 * 1024;

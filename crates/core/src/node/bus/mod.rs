@@ -19,6 +19,7 @@ pub(super) mod files;
 pub mod redis;
 mod watches;
 
+use trine_base::refusal::invalid;
 use trine_protocol::cache::{
     Add, AddExpiring, Delete, EndFills, Evacuated, Explained, ListKeys, Put, PutEphemeral, SetTtl,
 };
@@ -32,13 +33,11 @@ use crate::cache::{
 use crate::ids::{Index, NodeId};
 use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
-use crate::refusal::invalid;
-use crate::{level, record};
-
 use crate::node::apply::Waiter;
 use crate::node::machine::command::{Command, Once, Operation};
 use crate::node::message::GroupMessage;
 use crate::node::{Replica, Step};
+use crate::{level, record};
 
 impl Replica {
     /// Runs the agent, and collects its effects.

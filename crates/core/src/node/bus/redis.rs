@@ -3,7 +3,6 @@
 
 use crate::cache::{RedisAnswer, RedisCall, RedisStatus};
 use crate::ids::Term;
-
 use crate::node::{Replica, Step};
 
 /// An operation on the connection to Redis.

@@ -6,7 +6,6 @@ use trine_protocol::cache::Get;
 use trine_protocol::{Error, Response, Rpc};
 
 use crate::cache::{CacheOperation, WatchStep};
-
 use crate::node::{Replica, Step};
 
 impl Replica {

@@ -25,14 +25,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use trine_base::refusal::invalid;
 use trine_protocol::lock::{Acquire, Cancel};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::ids::NodeId;
 use crate::ledger::{Fill, Ledger, Payer, Table, Usage};
 use crate::lock::{self, ALIVE_MS_MAX, ALIVE_MS_MIN};
-use crate::refusal::invalid;
-
 use crate::node::leader::abandoned_acquires::Asked;
 use crate::node::machine::command::{Answer, Once, Operation};
 use crate::node::{Replica, Step, claim};

@@ -5,6 +5,7 @@
 //! # Invariants
 //! - A node that does not lead answers no read. It names the leader instead.
 
+use trine_base::refusal::invalid;
 use trine_protocol::cluster::{OpenSession, Transferring};
 use trine_protocol::command::AnsweredBy;
 use trine_protocol::lock::Cancelled;
@@ -12,15 +13,11 @@ use trine_protocol::queue::EnqueueOptions;
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
 use crate::bugs::{self, Bug};
+use crate::cache::WriteId;
 use crate::ids::{NodeId, Now};
 use crate::ledger::Payer;
 use crate::level;
 use crate::marks::{Rare, mark};
-use crate::raft::{Entry, ProposeError};
-use crate::record;
-use crate::refusal::invalid;
-
-use crate::cache::WriteId;
 use crate::node::apply::{Read, Waiter};
 use crate::node::bus::batches::Asker;
 use crate::node::leader::lock_waits::ReplyTo;
@@ -29,6 +26,8 @@ use crate::node::machine::command::{Command, Once, Operation, Outcome, Sent};
 use crate::node::message::{Answer, Forward, GroupMessage, Position};
 use crate::node::requests::not_for_a_group;
 use crate::node::{Replica, Step};
+use crate::raft::{Entry, ProposeError};
+use crate::record;
 
 impl Replica {
     /// Handles a request as the leader. `from` is the node that forwarded it, None for this one.

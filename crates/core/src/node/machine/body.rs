@@ -10,12 +10,11 @@ use bytes::Bytes;
 use trine_protocol::queue::{Header, Submit};
 
 use crate::ids::Index;
+use crate::node::machine::command::{Command, Operation};
 use crate::queue;
 use crate::raft::Entry;
 use crate::record;
 pub use crate::record::body_key;
-
-use crate::node::machine::command::{Command, Operation};
 
 /// The contents of messages, by their ids.
 pub(crate) type Contents = BTreeMap<Index, Content>;

@@ -5,21 +5,20 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use serde::{Deserialize, Serialize, Serializer};
+use trine_base::fingerprint::{self, Fingerprint};
 use trine_protocol::cluster::{Reshape, Reshaping};
 use trine_protocol::lock::Acquire;
 use trine_protocol::queue::{Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, HandOff, Receive, Transact};
 use trine_protocol::spec::{Effect, Spec};
 use trine_protocol::{Command as Row, Error, Request, requests};
 
-use crate::fingerprint::{self, Fingerprint};
 use crate::ids::{Index, NodeId};
 use crate::ledger::Payer;
+use crate::node::machine::session_id;
+use crate::node::membership::roster::{Addresses, Roster};
 use crate::raft::Entry;
 use crate::record::BadRecord;
 use crate::{cache, level, lock, queue};
-
-use crate::node::machine::session_id;
-use crate::node::membership::roster::{Addresses, Roster};
 
 /// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

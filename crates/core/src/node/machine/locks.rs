@@ -7,7 +7,6 @@ use trine_protocol::{Error, ErrorCode};
 use crate::bugs::{self, Bug};
 use crate::ids::At;
 use crate::lock;
-
 use crate::node::machine::Machine;
 use crate::node::machine::command::{Answer, Stored};
 

@@ -25,6 +25,7 @@ pub(super) mod transaction;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use trine_base::refusal::invalid;
 use trine_protocol::cluster::{Reshape, Reshaping};
 use trine_protocol::lock::IfToken;
 use trine_protocol::{Error, ErrorCode};
@@ -32,16 +33,14 @@ use trine_protocol::{Error, ErrorCode};
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::ledger::{Payer, Usage};
-use crate::raft::{Entry, SnapshotMeta};
-use crate::record::{self, BadRecord, Change, prefix};
-use crate::refusal::invalid;
-use crate::{cache, level, lock, queue};
-
 use crate::node::leader::dates;
 use crate::node::machine::command::{Answer, Command, Once, Operation, Outcome, Stored};
 use crate::node::machine::session::{Admission, Sessions};
 use crate::node::membership::bootstrap::TOKEN_FLOOR_MAX;
 use crate::node::membership::roster::Roster;
+use crate::raft::{Entry, SnapshotMeta};
+use crate::record::{self, BadRecord, Change, prefix};
+use crate::{cache, level, lock, queue};
 
 /// The state of one group.
 #[derive(Clone, Debug, Default)]

@@ -12,10 +12,9 @@
 
 use crate::bugs::{self, Bug};
 use crate::level;
-use crate::record::{self, prefix};
-
 use crate::node::machine::command::Command;
 use crate::node::{Replica, Step};
+use crate::record::{self, prefix};
 
 /// Key of the rehearsal's record.
 pub const KEY: &[u8] = &[prefix::META, b'a', b'h', b'e', b'a', b'd'];

@@ -28,12 +28,11 @@ use trine_protocol::{Error, ErrorCode};
 use crate::ids::At;
 use crate::ledger::{Fill, Identity, Ledger, Table, Usage};
 use crate::marks::{Rare, mark};
-use crate::record::{self, BadRecord, Change, prefix};
-use crate::{lock, queue};
-
 use crate::node::leader::abandoned_acquires::BY_NODE;
 use crate::node::machine::command::{Answer, Stored};
 use crate::node::machine::session_id;
+use crate::record::{self, BadRecord, Change, prefix};
+use crate::{lock, queue};
 
 /// A session expires after this many milliseconds of log time without a command, unless it was opened with another
 /// timeout. Longer than any failover.

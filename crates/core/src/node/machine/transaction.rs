@@ -7,6 +7,7 @@
 //! # Caveats
 //! - The next message must fit into its queue before the acknowledged one has left.
 
+use trine_base::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::lock::Mode;
 use trine_protocol::queue::{HandOff, LockStep, Transact};
@@ -15,8 +16,6 @@ use crate::bugs::{self, Bug};
 use crate::cache::{self, Applied, Own, Steps, StepsDone, WriteDone};
 use crate::ids::At;
 use crate::lock;
-use crate::refusal::invalid;
-
 use crate::node::machine::Machine;
 use crate::node::machine::command::Answer;
 

@@ -32,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Serialize, Serializer};
+use trine_base::refusal::invalid;
 use trine_protocol::cluster::{NewNode, NodeStanding, Reshape, Reshaping};
 use trine_protocol::{Error, ErrorCode};
 
@@ -39,7 +40,6 @@ use crate::ids::{GroupId, Incarnation, Index, NodeId, ReplicaId};
 use crate::level;
 use crate::marks::{Rare, mark};
 use crate::node::membership::history::History;
-use crate::refusal::invalid;
 
 /// Nodes of a cluster. Every node is on the bus of every group, and connected to every other node.
 pub const NODES_MAX: usize = 32;

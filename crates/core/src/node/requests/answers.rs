@@ -3,12 +3,11 @@
 use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
+use super::waits;
 use crate::bugs::{self, Bug};
 use crate::marks::{Rare, mark};
 use crate::node::leader::lock_waits;
 use crate::node::{Replica, Step};
-
-use super::waits;
 
 /// The next step after an answer of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

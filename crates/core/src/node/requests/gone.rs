@@ -25,6 +25,9 @@ use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::queue::{GiveBack, Receive};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
+use super::own_sessions::SessionSlot;
+use super::table::{Entry, Kind, LeaderRequest};
+use super::{ClientRequests, waits};
 use crate::bugs::{self, Bug};
 use crate::level;
 use crate::node::effect::RequestId;
@@ -32,10 +35,6 @@ use crate::node::leader::abandoned_acquires::Acquired;
 use crate::node::requests::claim::{self, Claim, Won};
 use crate::node::{Replica, Step};
 use crate::queue::ONLY_UNREPEATED;
-
-use super::own_sessions::SessionSlot;
-use super::table::{Entry, Kind, LeaderRequest};
-use super::{ClientRequests, waits};
 
 /// If a client is gone, its node tries for this long to learn what the request has won, and to take it back. By then
 /// the cluster has dropped every waiter that is silent.

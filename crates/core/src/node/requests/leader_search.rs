@@ -3,7 +3,6 @@
 
 use crate::ids::{NodeId, Now, Term};
 use crate::marks::{Rare, mark};
-
 use crate::node::{Replica, Step};
 
 /// The state of the search on a node without a replica.

@@ -37,6 +37,9 @@ mod waits;
 
 use std::sync::Arc;
 
+use own_sessions::{OwnSessions, SessionSlot};
+use table::{CacheReply, Entry, Kind, LeaderRequest, Table};
+use trine_base::refusal::invalid;
 use trine_protocol::cluster::{Backup, BackupReplica};
 use trine_protocol::command::AnsweredBy;
 use trine_protocol::{Error, ErrorCode, Request, Response};
@@ -46,8 +49,6 @@ use crate::ids::{NodeId, Term};
 use crate::ledger::{Payer, Usage};
 use crate::level;
 use crate::marks::{Rare, mark};
-use crate::refusal::invalid;
-
 use crate::node::bus::operation_of;
 use crate::node::effect::{RequestId, SessionRef};
 use crate::node::leader::abandoned_acquires::AbandonedAcquires;
@@ -56,9 +57,6 @@ use crate::node::leader::reads::no_quorum;
 use crate::node::requests::claim::cancellation;
 use crate::node::requests::stream::Outgoing;
 use crate::node::{Replica, Step};
-
-use own_sessions::{OwnSessions, SessionSlot};
-use table::{CacheReply, Entry, Kind, LeaderRequest, Table};
 
 /// The unanswered requests of one node in one group, and their way to the leader.
 #[derive(Debug, Default)]

@@ -11,14 +11,13 @@
 use trine_protocol::Request;
 use trine_protocol::cluster::{KeepAlive, OpenSession};
 
+use super::wait_sessions::WaitSessions;
 use crate::bugs::{self, Bug};
 use crate::level;
 use crate::node::machine::session_id::{self, Owner};
 use crate::node::{Replica, Step};
 use crate::random::split_mix;
 use crate::sequence::Sequences;
-
-use super::wait_sessions::WaitSessions;
 
 #[derive(Debug, Default)]
 pub(crate) struct OwnSessions {

@@ -16,17 +16,16 @@ use std::collections::BTreeMap;
 use trine_protocol::queue::Receipt;
 use trine_protocol::{Error, Response};
 
+use super::claim::{Claim, Won};
+use super::gone::UNDO_US;
+use super::table::{Entry, Kind};
+use super::waits::dequeue_wait_ms;
 use crate::ids::NodeId;
 use crate::node::apply::{Bodiless, Taken};
 use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::machine::command::{Command, Outcome};
 use crate::node::{Replica, Step};
 use crate::queue;
-
-use super::claim::{Claim, Won};
-use super::gone::UNDO_US;
-use super::table::{Entry, Kind};
-use super::waits::dequeue_wait_ms;
 
 /// The most ended dequeues, and the most served messages, that a replica remembers. It leaves further ones out.
 const POLLS_KEPT_MAX: usize = 65_536;

@@ -2,17 +2,16 @@
 
 use trine_protocol::Request;
 
-use crate::bugs::{self, Bug};
-use crate::ids::{NodeId, Term};
-use crate::ledger::Payer;
-use crate::node::message::{Forward, GroupMessage};
-use crate::node::{Replica, Step, claim};
-
 use super::ClientRequests;
 use super::gone::UNDO_US;
 use super::own_sessions::SessionSlot;
 use super::table::{Kind, LeaderRequest};
 use super::waits::{resend_us, waits_for_lock};
+use crate::bugs::{self, Bug};
+use crate::ids::{NodeId, Term};
+use crate::ledger::Payer;
+use crate::node::message::{Forward, GroupMessage};
+use crate::node::{Replica, Step, claim};
 
 impl ClientRequests {
     /// The message that brings a request to the leader, in its session and at its position of the stream. None if one

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use trine_protocol::cache::Written;
 use trine_protocol::{Error, Request, Response};
 
+use super::own_sessions::SessionSlot;
 use crate::ledger::{self, Fill, Ledger, Payer, Usage};
 use crate::node::effect::RequestId;
 use crate::node::message::Position;
 use crate::node::requests::claim;
-
-use super::own_sessions::SessionSlot;
 
 /// The ids grow in the order of arrival.
 #[derive(Debug, Default)]

@@ -14,9 +14,8 @@
 //! - Another session is opened if the last one has no room, so an acquire never waits for another one's sequence.
 //! - A session is kept while one of its sequences is in use. The resends of its acquires serve as keepalives.
 
-use crate::sequence::Sequences;
-
 use super::own_sessions::SessionSlot;
+use crate::sequence::Sequences;
 
 /// The distance from the lowest sequence in use at which a session takes no more acquires. The cluster keeps more
 /// results than that, so there is always room for the cancellation of each.

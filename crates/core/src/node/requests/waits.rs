@@ -3,10 +3,9 @@
 use trine_protocol::queue::Receive;
 use trine_protocol::{Error, ErrorCode, Request};
 
-use crate::node::{Replica, Step};
-
 use super::claim::no_messages;
 use super::table::LeaderRequest;
+use crate::node::{Replica, Step};
 
 /// How much earlier than the request's deadline the wait of a dequeue ends.
 const MARGIN_US: u64 = 200_000;

@@ -15,19 +15,18 @@
 
 use std::collections::BTreeMap;
 
+use trine_base::refusal::invalid;
 use trine_protocol::build::Build;
 use trine_protocol::cluster::{Reshape, Reshaping};
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::ids::NodeId;
 use crate::marks::{Rare, mark};
-use crate::raft::Entry;
-use crate::refusal::invalid;
-use crate::{level, record};
-
 use crate::node::effect::SessionRef;
 use crate::node::machine::command::Command;
 use crate::node::{LogState, Replica, Roster, Step};
+use crate::raft::Entry;
+use crate::{level, record};
 
 /// The builds of the other nodes, in group 0 only.
 #[derive(Debug, Default)]

@@ -26,7 +26,6 @@ use trine_protocol::spec::{Growth, Settles};
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::ids::NodeId;
-
 use crate::node::Replica;
 
 /// Milliseconds after which a refused client may try again.

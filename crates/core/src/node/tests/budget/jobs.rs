@@ -1,11 +1,11 @@
 //! A group with as many schedules, unique keys and limited keys as the docs promise: their memory, and their entries.
 
+use trine_base::testing::{in_own_process, resident_bytes};
 use trine_protocol::queue::{
     Amend, CancelJob, DeleteQueue, LimitBy, PutSchedule, Rate, Schedule, Setting, Submit, Timing, Unique, WhichJob,
 };
 
 use super::*;
-use crate::testing::{in_own_process, resident_bytes};
 
 const SCHEDULES: u64 = 100_000;
 const UNIQUE_KEYS: u64 = 1_000_000;

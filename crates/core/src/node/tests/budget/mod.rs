@@ -13,13 +13,13 @@ mod spread;
 
 use std::time::Duration;
 
+use trine_base::testing::processor_time;
 use trine_protocol::limits::{BATCH_MAX, LOCKS_TOGETHER_MAX, SESSION_MS_MAX, WAIT_MS_FOREVER};
 use trine_protocol::lock::{Cancel, ForceRelease, Renew};
 use trine_protocol::queue::{AckMany, Declare, Extend, GiveBack, Nack, Policy, QueueReceipt, Receipt, Transact};
 
 use super::*;
 use crate::node::machine::command;
-use crate::testing::processor_time;
 use crate::{level, lock};
 
 const MESSAGES: u64 = 1_000_000;

@@ -1,0 +1,153 @@
+//! Feature levels: how nodes of different versions live in one cluster.
+//!
+//! A level stands for everything that one version writes and the version before it cannot read: log entries, records,
+//! messages between nodes. The cluster's level is part of the list of nodes (`Roster`). It rises
+//! when every node reads the next one, and never falls.
+//!
+//! ```text
+//!   level 1:  node1 0.1.0   node2 0.1.0   node3 0.1.0
+//!   level 1:  node1 0.1.1   node2 0.1.0   node3 0.1.0     each may go back to its old version
+//!   level 1:  node1 0.1.1   node2 0.1.1   node3 0.1.1     `trine cluster upgrade`, or a day later by itself
+//!   level 2:  node1 0.1.1   node2 0.1.1   node3 0.1.1     none may go back
+//! ```
+//!
+//! # To add a command, a field or a record
+//! 1. If [`HIGHEST`] is released, raise it, and name the version in `VERSIONS`.
+//! 2. Give a client's command that level in its row of the protocol's table, a field of a request in `specs!`, and
+//!    any other entry in `Command::level`. A new field comes last in its struct, has a
+//!    default, and is left out while it has that default.
+//!
+//! # To change the result of an entry
+//! All replicas of a group must begin with the new rule at the same entry. So the leader announces a new level in the
+//! commands of clients (`Sent::level`), and the state keeps it. The rule asks the state.
+//!
+//! # Invariants
+//! - Nothing of a level is written before the cluster has reached it.
+//! - A replica that cannot read an entry stops before it applies it, and never skips it.
+
+use trine_protocol::Command;
+use trine_protocol::build::Build;
+
+/// The level of the first release, which knows of no levels.
+pub const FIRST: u32 = 1;
+/// The highest level that this build reads.
+pub const HIGHEST: u32 = trine_protocol::command::LEVEL_MAX;
+/// From here on, an entry leaves work beyond its budget to the next entries: drops, purges, redrives, changes of
+/// policy, expiries.
+pub const GRADUAL: u32 = 2;
+/// The lowest level that this build reads.
+pub const LOWEST: u32 = FIRST;
+/// From here on, a delivery can be given back without being counted.
+pub const GIVES_BACK: u32 = Command::GiveBack.level();
+/// From here on, the leader takes back a grant whose client is gone.
+pub const ABANDONED_ACQUIRES: u32 = 2;
+/// From here on, the log knows the date.
+pub const DATES: u32 = 2;
+/// From here on, a session id cannot be guessed, and encodes its owner.
+pub const OWNED_SESSIONS: u32 = 2;
+/// From here on, spans that begin right after an outage of all replicas last as long as any other.
+pub const COUNTS_GAPS: u32 = 2;
+/// From here on, a snapshot is sent in pieces.
+pub const PIECES: u32 = 2;
+/// From here on, there are transactions, and with them headers and writes that depend on a delivery.
+pub const TRANSACTS: u32 = Command::Transact.level();
+/// From here on, tokens may begin above the index of the log.
+pub const TOKEN_FLOOR: u32 = 3;
+/// From here on, the list of nodes follows a node to other addresses.
+pub const MOVES: u32 = 3;
+/// From here on, there are unique jobs, joins, limits and schedules.
+pub const JOBS: u32 = Command::Submit.level();
+/// From here on, the line of a queue has its traffic.
+pub const FIGURES: u32 = Command::RankQueues.level();
+/// From here on, an entry says who pays for it, and a session compares the whole of a repeated command.
+pub const QUOTAS: u32 = 3;
+/// From here on, the cache's cells are stored in slabs, and its large values in files.
+pub const PACKED_CELLS: u32 = 3;
+/// From here on, the cache puts many keys into one entry, and nodes report their evictions and hits to the home.
+pub const CACHE_BATCHES: u32 = Command::WriteKeys.level();
+/// From here on, many messages are one entry, and so ids are ahead of log indexes.
+pub const BATCHES: u32 = Command::EnqueueBatch.level();
+/// From here on, the list of nodes has the history of the cluster.
+pub const HISTORY: u32 = 4;
+/// From here on, queues bound how often a message is passed over, limits count work that runs, and a job that moves
+/// stays the same job.
+pub const PROGRESS: u32 = 4;
+/// From here on, the leader asks a node before its waiting dequeue takes messages, and the entry names that dequeue.
+pub const PROBES: u32 = 4;
+/// From here on, a key's time to live counts outages, and a fill says how long its value lasts.
+pub const EXACT_EXPIRY: u32 = 4;
+/// From here on, the deletion of a prefix ends the fills under way.
+pub const ENDS_FILLS: u32 = Command::EndFills.level();
+/// From here on, the leader evicts for the room of every replica, and its followers know which keys are read.
+pub const SHARED_EVICTION: u32 = 4;
+/// From here on, a value can get a new time to live, or end with the grant of a lock.
+pub const LIFETIMES: u32 = Command::SetTtl.level();
+/// From here on, each acquire of permits is judged by the size that it names.
+pub const RESIZES: u32 = 4;
+/// From here on, the line of a queue has its health.
+pub const HEALTH: u32 = Command::SearchMessages.level();
+/// A delivery names its limits.
+pub const TERMS: u32 = 4;
+/// The level after the highest. Tests and the simulator rehearse an upgrade to it.
+pub const REHEARSAL: u32 = HIGHEST + 1;
+
+/// The first version that reads each level, from [`FIRST`].
+const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1", "0.2.0", "0.3.0"];
+
+/// This build. With `rehearses` it is the next one, which reads [`REHEARSAL`] too.
+pub fn this_build(rehearses: bool) -> Build {
+    let level_max = if rehearses { REHEARSAL } else { HIGHEST };
+    Build { level_min: LOWEST, level_max, version: env!("CARGO_PKG_VERSION").to_owned() }
+}
+
+/// The first version that reads a level, as far as this build knows.
+pub fn version_of(level: u32) -> &'static str {
+    let place = level.checked_sub(FIRST).and_then(|place| usize::try_from(place).ok());
+    place.and_then(|place| VERSIONS.get(place)).copied().unwrap_or("a newer version")
+}
+
+/// Checks that a build can be part of a cluster of this level.
+///
+/// # Errors
+/// One line that names the version to install.
+pub fn check(build: &Build, level: u32, needs: &str) -> Result<(), String> {
+    if level > build.level_max {
+        return Err(format!(
+            "the cluster has feature level {level}, and Trine {} reads up to level {}: install Trine {needs} or later",
+            build.version, build.level_max
+        ));
+    }
+    if level < build.level_min {
+        return Err(format!(
+            "the cluster has feature level {level}, and Trine {} reads from level {}: install Trine {} first, and raise the level with `trine cluster upgrade`",
+            build.version,
+            build.level_min,
+            version_of(build.level_min)
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_build_outside_the_clusters_level_is_told_what_to_install() {
+        let build = Build { level_min: 2, level_max: 3, version: "0.3.0".into() };
+        assert_eq!(check(&build, 2, "0.1.1"), Ok(()));
+        assert_eq!(check(&build, 3, "0.3.0"), Ok(()));
+        let too_old = check(&build, 4, "0.4.0").unwrap_err();
+        assert!(too_old.contains("Trine 0.3.0 reads up to level 3: install Trine 0.4.0 or later"), "{too_old}");
+        let too_new = check(&build, 1, "0.1.0").unwrap_err();
+        assert!(too_new.contains("install Trine 0.1.1 first"), "{too_new}");
+    }
+
+    #[test]
+    fn this_version_reads_the_highest_level() {
+        assert_eq!(version_of(FIRST), "0.1.0");
+        assert_eq!(version_of(HIGHEST), VERSIONS[VERSIONS.len() - 1]);
+        assert_eq!(version_of(REHEARSAL), "a newer version");
+        assert_eq!(version_of(0), "a newer version");
+    }
+}

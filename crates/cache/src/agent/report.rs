@@ -1,0 +1,55 @@
+//! Tells the home which lines this node has evicted, and which its readers hit. The home then forgets the copies, and
+//! keeps the values that are in use when main memory is full. A report that is lost costs only that.
+
+use super::{Agent, AgentTurn};
+use crate::message::{ToHome, fingerprint};
+
+/// Evicted keys in one report.
+const EVICTED_MAX: usize = 256;
+/// Lines that one report looks at for hits.
+const LOOKS_MAX: usize = 2_048;
+
+/// What the next report says.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Report {
+    /// Every home of the cluster reads reports.
+    is_read: bool,
+    evicted: Vec<String>,
+    /// The place in the order of eviction at which the search for hits goes on.
+    hand: usize,
+}
+
+impl Agent {
+    /// Says whether every home reads reports: from feature level 3.
+    pub fn set_reports(&mut self, are_read: bool) {
+        self.report.is_read = are_read;
+    }
+
+    /// Reports reads that no line has seen.
+    pub fn report_reads(&mut self, turn: &mut AgentTurn<'_>, keys: &[&String]) {
+        let Some(tag) = self.valid_tag(turn.now_us).filter(|_| self.report.is_read && !keys.is_empty()) else { return };
+        let (request, used) = (self.next_request(), keys.iter().map(|key| fingerprint(key)).collect());
+        turn.out.to_home.push(ToHome::Report { request, tag, evicted: Vec::new(), used });
+    }
+
+    pub(super) fn note_evicted(&mut self, turn: &mut AgentTurn<'_>, key: String) {
+        if self.report.is_read {
+            self.report.evicted.push(key);
+        }
+        if self.report.evicted.len() >= EVICTED_MAX {
+            self.send_report(turn);
+        }
+    }
+
+    pub(super) fn send_report(&mut self, turn: &mut AgentTurn<'_>) {
+        let mut evicted = std::mem::take(&mut self.report.evicted);
+        let Some(tag) = self.valid_tag(turn.now_us).filter(|_| self.report.is_read) else { return };
+        // Without a slot the node takes no copy but by a later request than this report.
+        evicted.retain(|key| !self.slots.contains_key(key.as_str()));
+        let used: Vec<u64> = self.order.take_hits(&mut self.report.hand, LOOKS_MAX).map(fingerprint).collect();
+        if !evicted.is_empty() || !used.is_empty() {
+            let request = self.next_request();
+            turn.out.to_home.push(ToHome::Report { request, tag, evicted, used });
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Writes of many keys in one entry. The home *holds* all keys of a batch, and then proposes it.
+//!
+//! ```text
+//!   take_batch ─▶ waits for space ─▶ a Hold behind the requests of each key ─▶ all are held ─▶ the log ─▶ batch_ended
+//!                                     owned: its value goes to main memory
+//!                                     shared: its copies go
+//! ```
+//!
+//! # Invariants
+//! - No node serves a copy of a held key, and none gets one. So a batch takes effect at the instant of its commit, all
+//!   keys at once, and whichever home answers it.
+//! - A batch takes its places at all its keys in one step. So no two wait for each other.
+//! - No node repeats a `Hold`, so the home never drops one.
+//! - A batch for which the home has found space keeps that space: the log does not check again, as for a single write.
+//!   The log checks the other batches, write by write.
+//!
+//! # Caveats
+//! - A node that is silent holds up all keys of a batch until its lease has expired, if it has a copy of one.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use trine_base::bugs::{self, Bug};
+use trine_base::ids::NodeId;
+use trine_base::ledger::{Identity, Payer};
+use trine_base::marks::{Rare, mark};
+use trine_protocol::cache::{KeyWrite, OnlyIf, WriteKeys};
+
+use super::directory::{BusRequest, Phase, RequestKind, Transaction};
+use super::evict::Fits;
+use super::{Home, HomeTurn, expiry};
+use crate::memory::{Batch, BatchDone, size_of};
+use crate::message::WriteId;
+
+/// The batches of a home.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Batches {
+    /// Those that have no places yet, oldest first.
+    arrived: VecDeque<(WriteId, Batch, Payer)>,
+    placed: BTreeMap<WriteId, Placed>,
+    /// What the placed ones may add, by who pays.
+    reserved: BTreeMap<Identity, Reserved>,
+}
+
+/// The most that some placed batches add to main memory.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub(super) struct Reserved {
+    pub(super) bytes: u64,
+    /// The part of them that can be evicted afterwards.
+    pub(super) evictable_bytes: u64,
+}
+
+impl Reserved {
+    fn plus(self, other: Self) -> Self {
+        Self { bytes: self.bytes + other.bytes, evictable_bytes: self.evictable_bytes + other.evictable_bytes }
+    }
+}
+
+impl Batches {
+    pub(super) fn rests(&self) -> bool {
+        self.arrived.is_empty()
+    }
+
+    pub(super) fn reserved(&self) -> Reserved {
+        self.reserved.values().copied().fold(Reserved::default(), Reserved::plus)
+    }
+
+    pub(super) fn reserved_by(&self, identity: &Identity) -> Reserved {
+        self.reserved.get(identity).copied().unwrap_or_default()
+    }
+
+    fn set_reserved(&mut self, identity: Identity, reserved: Reserved) {
+        if reserved.bytes == 0 {
+            self.reserved.remove(&identity);
+        } else {
+            self.reserved.insert(identity, reserved);
+        }
+    }
+}
+
+#[derive(Clone, Debug, Hash)]
+struct Placed {
+    keys: Vec<Arc<str>>,
+    /// The keys that are not held yet.
+    missing: usize,
+    identity: Identity,
+    reserved: Reserved,
+    /// None once it is proposed.
+    batch: Option<Batch>,
+}
+
+impl Home {
+    /// Takes a batch whose keys are distinct. It comes out in [`HomeOut::batches`](super::HomeOut) when the log may have
+    /// it. The caller passes each id once until [`Home::batch_ended`].
+    pub fn take_batch(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, from: NodeId, payer: Payer, request: WriteKeys) {
+        let bytes_max = Some(self.config.memory_bytes_max as u64);
+        let batch = Batch { request, writer: from, bytes_max, stale_fills: Vec::new() };
+        self.batches.arrived.push_back((id, batch, payer));
+        self.place_batches(turn);
+        self.tend_eviction(turn, false);
+    }
+
+    /// Gives the batches their places, as far as main memory has space for them or will not get any.
+    pub(super) fn place_batches(&mut self, turn: &mut HomeTurn<'_>) {
+        if self.batches.arrived.is_empty() || !self.is_serving(turn) {
+            return;
+        }
+        // One identity at its quota holds up no other, and no batch that needs no space.
+        let mut waiting: Vec<Payer> = Vec::new();
+        for (id, batch, payer) in std::mem::take(&mut self.batches.arrived) {
+            let growth = |write: &KeyWrite| turn.memory.growth(write.key(), size_of(write), &payer).more;
+            if waiting.contains(&payer) && batch.request.writes.iter().any(|write| growth(write) > 0) {
+                self.batches.arrived.push_back((id, batch, payer));
+                continue;
+            }
+            // The exact growth costs a search for each key, and matters only near the bound.
+            let most = batch.request.writes.iter().map(size_of).sum();
+            let has_plenty = self.has_plenty_of_space(turn.memory, &payer, most);
+            let more = if has_plenty { most } else { batch.request.writes.iter().map(growth).sum() };
+            let has_prefix = |write: &KeyWrite| turn.memory.evictable().has_prefix_of(write.key());
+            let is_evictable = batch.request.evictable || batch.request.writes.iter().any(has_prefix);
+            match self.ask_for_space(turn, &payer, more, is_evictable) {
+                Fits::Now => self.place(turn, id, Batch { bytes_max: None, ..batch }, &payer),
+                Fits::Never => self.place(turn, id, batch, &payer),
+                Fits::AfterEviction => {
+                    waiting.push(payer.clone());
+                    self.batches.arrived.push_back((id, batch, payer));
+                }
+            }
+        }
+    }
+
+    fn place(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, batch: Batch, payer: &Payer) {
+        let keys: Vec<Arc<str>> = batch.request.writes.iter().map(|write| write.key().into()).collect();
+        // The whole values count, because those that they replace may be gone by then.
+        let reserve = |write: &KeyWrite| {
+            let bytes = size_of(write) as u64;
+            let is_evictable = batch.request.evictable || turn.memory.evictable().has_prefix_of(write.key());
+            Reserved { bytes, evictable_bytes: if is_evictable { bytes } else { 0 } }
+        };
+        let reserved = batch.request.writes.iter().map(reserve).fold(Reserved::default(), Reserved::plus);
+        let identity = payer.identity().clone();
+        let sum = self.batches.reserved_by(&identity).plus(reserved);
+        self.batches.set_reserved(identity.clone(), sum);
+        let has_conditions = batch.request.writes.iter().any(|write| write.only_if() != OnlyIf::Anything);
+        // Until the end of this function, one more key than there are is missing.
+        let placed = Placed { keys: Vec::new(), missing: keys.len() + 1, identity, reserved, batch: Some(batch) };
+        self.batches.placed.insert(id, placed);
+        let request = BusRequest::of_home(self.node, RequestKind::Hold(id));
+        // No message names this transaction, so it takes an id that none has.
+        let hold = Arc::new(Transaction { id: u64::MAX, request, phase: Phase::Held, sent_us: turn.now_us() });
+        for key in &keys {
+            let has_expired = has_conditions && expiry::meets_expired(turn, key, &hold.request);
+            if has_expired || turn.memory.owner(key).is_some() || !self.directory.hold(key, &hold) {
+                mark(Rare::BatchMeetsLine);
+                self.directory.entry(key).waiting.push_back(hold.request.clone());
+                self.advance(turn, key);
+            } else {
+                self.key_is_held(turn, id);
+            }
+        }
+        self.batches.placed.get_mut(&id).expect("inserted above").keys = keys;
+        self.key_is_held(turn, id);
+    }
+
+    /// Begins to hold a key that has no owner, or whose owner is away.
+    pub(super) fn hold(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        self.invalidate(turn, key, request, None);
+        if bugs::has(Bug::BatchBeforeCopiesAreGone)
+            && let Some(transaction) = self.directory.get_mut(key).and_then(|entry| entry.transaction.as_mut())
+            && let Phase::Commit { copies, .. } = &mut transaction.phase
+        {
+            copies.clear();
+        }
+        self.finish(turn, key);
+    }
+
+    /// One more key of a batch is held. Hands the batch out if that was the last one.
+    pub(super) fn key_is_held(&mut self, turn: &mut HomeTurn<'_>, id: WriteId) {
+        let placed = self.batches.placed.get_mut(&id).expect("a batch ends after all its keys are held");
+        placed.missing -= 1;
+        let Some(mut batch) = placed.batch.take_if(|_| placed.missing == 0) else { return };
+        for (place, write) in (0..).zip(&batch.request.writes) {
+            if write.put().is_some_and(|put| self.check_fill_right(turn.leader, &put.key, put.fill).is_err()) {
+                batch.stale_fills.push(place);
+            }
+        }
+        turn.out.batches.push((id, batch));
+    }
+
+    /// The log has applied a batch with this result; None if it wrote nothing, or did not get into the log.
+    pub fn batch_ended(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, done: Option<&BatchDone>) {
+        let Some(placed) = self.batches.placed.remove(&id) else { return };
+        let mut left = self.batches.reserved_by(&placed.identity);
+        left.bytes -= placed.reserved.bytes;
+        left.evictable_bytes -= placed.reserved.evictable_bytes;
+        self.batches.set_reserved(placed.identity, left);
+        for (place, key) in placed.keys.iter().enumerate() {
+            if self.directory.release(key) {
+                continue;
+            }
+            if let Some(entry) = self.directory.get_mut(key) {
+                entry.transaction = None;
+                entry.copied = None;
+            }
+            if done.is_some_and(|done| done.has_written(place)) {
+                self.end_fill_right(turn, key);
+            }
+            self.advance(turn, key);
+        }
+        self.after_commit(turn);
+    }
+}

@@ -1,0 +1,111 @@
+//! Keys that expire. The log's clocks count their time, and their removal is a transaction like a write.
+//!
+//! # Invariants
+//! - No request sees an expired value, however far the removals are behind: the home removes the value first.
+//! - A node stops serving a line before its value expires, and asks the home again. Only the log makes a key absent, so
+//!   no two nodes disagree.
+//! - A request for a value that may have expired in an outage waits until the length of the outage is known.
+
+use trine_base::bugs::{self, Bug};
+use trine_base::marks::{Rare, mark};
+use trine_protocol::cache::Keys;
+use trine_protocol::limits::KEYS_MAX;
+use trine_protocol::{Error, ErrorCode};
+
+use super::directory::{BusRequest, RequestKind};
+use super::{Home, HomeTurn, RedisStatus};
+use crate::{Clocks, Memory};
+
+/// Keys that one tick begins to remove.
+const EXPIRIES_MAX: usize = 256;
+/// An entry with so many removals shows a backlog.
+const BACKLOG_MIN: usize = 64;
+/// Keys of a backlog whose removal is under way. Sixteen full batches bring as many with one commit.
+const BACKLOG_EXPIRIES_MAX: usize = 4_096;
+/// With so many transactions, a backlog waits for the ticks: each removal may wait for a node that is silent.
+const BUSY_MAX: usize = 32_768;
+/// Keys that one page of a list looks at: some milliseconds' worth.
+const LIST_LOOKS_MAX: usize = 131_072;
+
+/// Whether a request would see a value that has expired, at least if the wall clock is right.
+pub(super) fn meets_expired(turn: &HomeTurn<'_>, key: &str, request: &BusRequest) -> bool {
+    let looks = match &request.kind {
+        RequestKind::Read | RequestKind::FillRight { .. } => true,
+        RequestKind::Write { mutation, .. } => mutation.depends_on_value(),
+        // With Redis, a batch has no conditions.
+        RequestKind::Hold(_) => !turn.memory.is_backed_by_redis(),
+        RequestKind::WriteBack { .. } | RequestKind::Expire { .. } | RequestKind::Refresh | RequestKind::Recall => {
+            false
+        }
+    };
+    looks
+        && turn.memory.has_expired(key, turn.leader.clocks.with_outage())
+        && (turn.leader.redis == RedisStatus::Ready || turn.memory.is_authoritative(key))
+        && !bugs::has(Bug::ExpiryWaitsItsTurn)
+}
+
+impl Memory {
+    /// A page of [`Memory::keys`], without those that have expired.
+    ///
+    /// # Errors
+    /// `Overloaded` while the page begins with more expired keys than one step may look at.
+    pub fn list(&self, prefix: &str, after: &str, now: Clocks) -> Result<Keys, Error> {
+        let mut all = self.keys(prefix, after);
+        let live =
+            all.by_ref().take(LIST_LOOKS_MAX).filter(|(_, cell)| !self.is_over(cell.expires_ms, now.with_outage()));
+        let keys: Vec<String> = live.take(KEYS_MAX).map(|(key, _)| key.to_owned()).collect();
+        let more = all.next().is_some();
+        if more && keys.is_empty() {
+            let what = "the keys at this place of the list have expired, and are being removed: ask again";
+            return Err(Error::new(ErrorCode::Overloaded, what).retry_after(250));
+        }
+        Ok(Keys { keys, more })
+    }
+}
+
+impl Home {
+    /// Begins to remove the value that a key's next request must not see. If it is too early, a tick comes back.
+    pub(super) fn remove_first(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
+        self.busy.insert(key.to_owned());
+        if turn.memory.has_expired(key, turn.leader.clocks) {
+            mark(Rare::KeyExpires);
+            let kind = RequestKind::Expire { version: turn.memory.version(key), left_redis: false };
+            self.start(turn, key, BusRequest::of_home(self.node, kind));
+        }
+    }
+
+    /// Goes on after an entry with so many removals. Ticks alone remove fewer keys than batches can bring.
+    pub(super) fn remove_backlog(&mut self, turn: &mut HomeTurn<'_>, removed: usize) {
+        if removed >= BACKLOG_MIN && self.busy.len() < BUSY_MAX {
+            self.remove_oldest_expired(turn, BACKLOG_EXPIRIES_MAX);
+        }
+    }
+
+    /// Begins to remove the values that have expired.
+    pub(super) fn remove_expired(&mut self, turn: &mut HomeTurn<'_>) {
+        self.remove_oldest_expired(turn, EXPIRIES_MAX);
+    }
+
+    fn remove_oldest_expired(&mut self, turn: &mut HomeTurn<'_>, count: usize) {
+        if !self.is_serving(turn) {
+            return;
+        }
+        let now = turn.leader.clocks;
+        let mut expired: Vec<String> = turn.memory.expired(now).take(count).cloned().collect();
+        // While Redis is away, values that only Redis has are not read.
+        if turn.leader.redis == RedisStatus::Ready {
+            expired.extend(turn.memory.expired_in_redis(now).take(EXPIRIES_MAX).cloned());
+        }
+        for key in expired {
+            let kind = RequestKind::Expire { version: turn.memory.version(&key), left_redis: false };
+            let request = BusRequest::of_home(self.node, kind);
+            let entry = self.directory.entry(&key);
+            let current = entry.transaction.iter().map(|transaction| &transaction.request);
+            if !current.chain(&entry.waiting).any(|other| other.repeats(&request)) {
+                mark(Rare::KeyExpires);
+                entry.waiting.push_back(request);
+                self.advance(turn, &key);
+            }
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Bus leases: who has one, who may get one, and how a node leaves the bus.
+
+use std::collections::BTreeMap;
+
+use trine_base::bugs::{self, Bug};
+use trine_base::ids::{Incarnation, NodeId, Term};
+use trine_base::marks::{Rare, mark};
+
+use super::directory::{BusRequest, DirectoryEntry};
+use super::{Home, HomeTurn};
+use crate::memory::{Command, Memory, Owner};
+use crate::message::{LeaseTag, ToNode};
+
+/// The newest lease of each node, valid or not.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Leases {
+    by_node: BTreeMap<NodeId, NodeLease>,
+}
+
+#[derive(Clone, Copy, Debug, Hash)]
+pub(super) struct NodeLease {
+    pub(super) incarnation: Incarnation,
+    number: u64,
+    /// A node's rounds grow. An older one is a late message and must not make the home forget the node's newer lines.
+    round: u64,
+    until_us: u64,
+    /// The node has given it back, and no late duplicate of its registration revives it.
+    left: bool,
+    /// The node's newest request that was taken under this lease.
+    pub(super) newest_taken: u64,
+    /// The node's newest request that was refused under it.
+    pub(super) newest_refused: u64,
+}
+
+impl Leases {
+    pub(super) fn get(&self, node: NodeId) -> Option<&NodeLease> {
+        self.by_node.get(&node)
+    }
+
+    /// The number of the node's lease, if it is valid.
+    pub(super) fn valid(&self, node: NodeId, now_us: u64) -> Option<u64> {
+        self.get(node).filter(|lease| lease.until_us > now_us).map(|lease| lease.number)
+    }
+
+    /// Whether the node may still serve lines that depend on the lease of that number.
+    pub(super) fn may_serve(&self, node: NodeId, number: u64, now_us: u64) -> bool {
+        self.valid(node, now_us) == Some(number)
+    }
+
+    /// Whether this incarnation of the node has registered here.
+    pub(super) fn has_registered(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.get(node).is_some_and(|lease| lease.incarnation == incarnation)
+    }
+
+    /// Whether this incarnation speaks for the node: not if another one has registered here.
+    pub(super) fn is_current(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.get(node).is_none_or(|lease| lease.incarnation == incarnation)
+    }
+
+    /// Whether the owner can be asked: it has a lease, and the disk that its journal is on.
+    pub(super) fn is_present(&self, owner: &Owner, now_us: u64) -> bool {
+        (self.has_registered(owner.node, owner.incarnation) || bugs::has(Bug::OwnerByName))
+            && self.valid(owner.node, now_us).is_some()
+    }
+
+    /// Notes that a request was taken under the node's lease.
+    pub(super) fn note_taken(&mut self, node: NodeId, request: u64) {
+        if let Some(lease) = self.by_node.get_mut(&node) {
+            lease.newest_taken = lease.newest_taken.max(request);
+        }
+    }
+
+    /// Notes that a request was refused. Only the lease that it came under counts: nothing is taken under an earlier
+    /// one anyway, and a restarted process counts its requests from 1 again.
+    pub(super) fn note_refused(&mut self, request: &BusRequest) {
+        if let Some(lease) = self.by_node.get_mut(&request.node).filter(|lease| lease.number == request.tag.number) {
+            lease.newest_refused = lease.newest_refused.max(request.number);
+        }
+    }
+}
+
+impl Home {
+    /// A node asks for a lease, and names the newest home that it knows of.
+    pub(super) fn register(
+        &mut self,
+        turn: &mut HomeTurn<'_>,
+        from: NodeId,
+        incarnation: Incarnation,
+        round: u64,
+        home: Term,
+    ) {
+        if home != self.term && !bugs::has(Bug::LateRegistrationCounts) {
+            return self.redirect_registration(turn, from, home);
+        }
+        if !turn.leader.may_act() || !turn.leader.settled {
+            return;
+        }
+        let now_us = turn.now_us();
+        if self.leaving.contains(&from) || self.another_life_may_serve(turn.memory, from, incarnation, now_us) {
+            return;
+        }
+        // This comes before the `Join`: a late duplicate must not put a node back on the bus that has left it.
+        let known = self.leases.get(from).copied();
+        if known.is_some_and(|lease| self.is_late(&lease, round, now_us)) {
+            return;
+        }
+        if turn.memory.members().get(&from) != Some(&incarnation) && !bugs::has(Bug::LeaseBeforeJoin) {
+            // The node asks again until it is on the bus.
+            if self.joining.insert(from, incarnation) != Some(incarnation) {
+                turn.propose_standalone(Command::Join { node: from, incarnation });
+            }
+            return;
+        }
+        let repeated = known.filter(|lease| lease.round == round || bugs::has(Bug::LeasesNotNumbered));
+        self.last_lease += u64::from(repeated.is_none());
+        let number = repeated.map_or(self.last_lease, |lease| lease.number);
+        let lease = NodeLease {
+            incarnation,
+            number,
+            round,
+            until_us: now_us + self.config.home_lease_us(),
+            left: false,
+            newest_taken: repeated.map_or(0, |lease| lease.newest_taken),
+            newest_refused: repeated.map_or(0, |lease| lease.newest_refused),
+        };
+        self.leases.by_node.insert(from, lease);
+        turn.uses.tell_all();
+        let tag = LeaseTag { term: self.term, number };
+        turn.send(from, ToNode::Registered { tag, round });
+    }
+
+    /// Answers a registration that was meant for another home. An earlier home may have granted a lease since, so this
+    /// message says nothing about the lines that depend on that. The node learns who the home is now.
+    fn redirect_registration(&self, turn: &mut HomeTurn<'_>, from: NodeId, home: Term) {
+        mark(Rare::RegisteredElsewhere);
+        if turn.leader.may_act() && home < self.term {
+            turn.send(from, ToNode::NotHome { leader: Some(self.node), term: self.term });
+        }
+    }
+
+    /// Whether a registration is older than the one that the lease comes from. Once the lease has expired nothing
+    /// depends on it any more, and a machine that was restarted counts its rounds from the beginning.
+    fn is_late(&self, lease: &NodeLease, round: u64, now_us: u64) -> bool {
+        if lease.left {
+            return round <= lease.round && now_us < lease.until_us + self.config.home_lease_us();
+        }
+        round < lease.round && now_us < lease.until_us
+    }
+
+    /// Whether another incarnation of the node may still have a lease, from this home or the one before: it may be
+    /// running, cut off from here.
+    fn another_life_may_serve(&self, memory: &Memory, node: NodeId, incarnation: Incarnation, now_us: u64) -> bool {
+        let leased_here =
+            self.leases.get(node).is_some_and(|lease| lease.incarnation != incarnation && lease.until_us > now_us);
+        let on_the_bus = memory.members().get(&node).is_some_and(|member| *member != incarnation);
+        leased_here || (on_the_bus && now_us < self.elected_us + self.config.home_lease_us())
+    }
+
+    /// A node asks to have its lease prolonged.
+    pub(super) fn renew(&mut self, turn: &mut HomeTurn<'_>, from: NodeId, tag: LeaseTag, round: u64) {
+        if !turn.leader.may_act() {
+            return;
+        }
+        let now_us = turn.now_us();
+        let current = |lease: &&mut NodeLease| tag.number == lease.number && !lease.left;
+        let valid = |lease: &&mut NodeLease| lease.until_us > now_us || bugs::has(Bug::LapsedLeaseRenewed);
+        let lease = self.leases.by_node.get_mut(&from).filter(|_| tag.term == self.term);
+        match lease.filter(current).filter(valid) {
+            Some(lease) => {
+                lease.until_us = now_us + self.config.home_lease_us();
+                turn.send(from, ToNode::Renewed { tag, round });
+            }
+            None => turn.send(from, ToNode::Lapsed { tag }),
+        }
+    }
+
+    /// A node that is about to stop gives up its ownerships. It asks until the log says that it has none.
+    pub(super) fn release(&mut self, turn: &mut HomeTurn<'_>, from: NodeId, incarnation: Incarnation, tag: LeaseTag) {
+        if !self.is_serving(turn) {
+            return;
+        }
+        if !self.holds_lease(from, tag, turn.now_us()) || !self.leases.is_current(from, incarnation) {
+            return turn.send(from, ToNode::Lapsed { tag });
+        }
+        // A write of this node that is still in progress here would begin an ownership afterwards.
+        let wants = |entry: &DirectoryEntry| {
+            let current = entry.transaction.iter().map(|transaction| &transaction.request);
+            current.chain(&entry.waiting).any(|request| request.node == from && request.number > 0)
+        };
+        if self.busy.iter().filter_map(|key| self.directory.get(key)).any(wants) {
+            return;
+        }
+        if turn.memory.owned_by(from, incarnation).next().is_none() {
+            return turn.send(from, ToNode::Released { tag });
+        }
+        if self.releasing.insert(from) {
+            mark(Rare::OwnershipsReleased);
+            turn.propose_standalone(Command::Release { node: from, incarnation });
+        }
+    }
+
+    /// A node has dropped its lines and serves nothing until its process restarts: its lease is released, and no later
+    /// home waits for it.
+    pub(super) fn leave(&mut self, turn: &mut HomeTurn<'_>, from: NodeId, incarnation: Incarnation, tag: LeaseTag) {
+        let Some(lease) = self.leases.by_node.get_mut(&from) else { return };
+        if tag.term != self.term || lease.number != tag.number || lease.incarnation != incarnation {
+            return;
+        }
+        lease.until_us = lease.until_us.min(turn.now_us());
+        lease.left = true;
+        if self.leaving.insert(from) {
+            turn.propose_standalone(Command::Leave { node: from, incarnation });
+        }
+    }
+
+    /// Whether the node holds the lease of this tag, so that a grant under it is worth something.
+    pub(super) fn holds_lease(&self, node: NodeId, tag: LeaseTag, now_us: u64) -> bool {
+        tag.term == self.term && self.leases.may_serve(node, tag.number, now_us)
+    }
+}

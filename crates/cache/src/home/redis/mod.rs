@@ -1,0 +1,388 @@
+//! The home of a group whose values are in Redis.
+//!
+//! If the log has a value that Redis may lack, that counts; otherwise Redis' value does. So a read of a key that only
+//! Redis has waits in its transaction until Redis has answered. A write goes into the log first, as always, and then to
+//! Redis: see [`stores`].
+//!
+//! ```text
+//!   a read, or a conditional write ─▶ Fetch  ─▶ Redis' answer ─▶ as if main memory had that
+//!   unflushed in the log           ─▶ Store  ─▶ Redis has it ─▶ Flushed in the log ─▶ Fetch, if there are copies
+//!   a value in Redis expires       ─▶ Expire ─▶ Redis has deleted it, or has another one ─▶ removed from the log
+//!   somebody else wrote            ─▶ Fetch  ─▶ another value than the copies have ─▶ SnoopInv to all of them
+//!   the connection is lost         ─▶ SnoopInv to all copies of all keys that only Redis has
+//! ```
+//!
+//! Redis' notice of an outside write is only a hint: it also reports the home's own writes, and may arrive before or
+//! after the answer to a fetch. So a notice restarts a fetch that is in progress, and copies are dropped only if Redis
+//! has another value than they. While the log has the last word on a key, notices of it are ignored, and the copies
+//! that were made in that time are compared when it ends.
+//!
+//! # Versions
+//! A value from another Redis client gets a version when it is fetched first: the log's index with the number of the
+//! transaction, which no home of the group repeats. Redis keeps it beside the value, so every later read of that value
+//! gets the same version, and a compare-and-swap fails exactly if the value was replaced.
+//!
+//! # Caveats
+//! - A direct write to Redis is not linearizable with the others: a hit may return the older value until the
+//!   invalidation has arrived.
+//! - If the log has a newer value of the key, or an owner, the outside write is overwritten.
+//! - A full Redis cannot keep the version of such a value. It lasts as long as there are copies then.
+
+mod stores;
+
+pub(super) use stores::RedisTraffic;
+use trine_base::bugs::{self, Bug};
+use trine_base::ids::NodeId;
+use trine_base::marks::{Rare, mark};
+use trine_protocol::cache::Version;
+use trine_protocol::{Error, ErrorCode};
+
+use super::directory::{BusRequest, Done, Phase, RequestKind, Transaction};
+use super::{Home, HomeTurn, LeaderView};
+use crate::agent::checksum;
+use crate::memory::{Cell, Command, Memory};
+use crate::message::Versioned;
+
+/// Keys fetched from Redis at once.
+pub(super) const FETCHES_MAX: usize = 4_096;
+
+/// A call of the home to Redis.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RedisCall {
+    /// Read a key.
+    Fetch {
+        /// The transaction that waits for the answer; comes back with it.
+        ticket: u64,
+        /// The key.
+        key: String,
+        /// The version of what is there, if it has none yet.
+        version: Version,
+    },
+    /// Write a key.
+    Store {
+        /// The key.
+        key: String,
+        /// The value, or the absence.
+        value: Versioned,
+    },
+    /// Delete a key if it still has the value of that version.
+    Expire {
+        /// The transaction that waits for the answer; comes back with it.
+        ticket: u64,
+        /// The key.
+        key: String,
+        /// The version of the value that has expired.
+        version: Version,
+    },
+}
+
+/// A key's state in Redis.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fetched {
+    /// The value.
+    pub value: Versioned,
+    /// Whether Redis keeps the value's version.
+    pub has_version: bool,
+}
+
+/// Why Redis does not take a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreRefusal {
+    /// It has no memory for any value.
+    Full,
+    /// It refuses this key.
+    Key,
+}
+
+/// A message from Redis.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RedisAnswer {
+    /// Answer to a `Fetch`.
+    Fetched {
+        /// Its number.
+        ticket: u64,
+        /// The key.
+        key: String,
+        /// The key's state in Redis, or why it is unknown.
+        result: Result<Fetched, String>,
+    },
+    /// Answer to a `Store`.
+    Stored {
+        /// The key.
+        key: String,
+        /// The version of the value.
+        version: Version,
+        /// Why Redis does not have it, if it does not.
+        result: Result<(), StoreRefusal>,
+    },
+    /// Answer to an `Expire`.
+    Expired {
+        /// Its number.
+        ticket: u64,
+        /// The key.
+        key: String,
+        /// Whether Redis does not have the value any more.
+        result: Result<(), String>,
+    },
+    /// Another client, or this home, has written these keys.
+    Outside(Vec<String>),
+    /// Any key may have been written.
+    All,
+}
+
+/// Whether the home can use Redis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RedisStatus {
+    /// The node was started without Redis: main memory has everything.
+    None,
+    /// Redis cannot be reached, or its fence is not raised to this term yet.
+    Away,
+    /// It answers.
+    Ready,
+}
+
+/// The value that a key's copies have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct CopiedValue {
+    pub(super) version: Version,
+    pub(super) checksum: u64,
+}
+
+/// Stands for the checksum of a filed value, which the home never sees. No value has it: theirs are 0 or odd.
+const UNKNOWN_CHECKSUM: u64 = 2;
+
+impl CopiedValue {
+    /// The value that the home sends for a key now.
+    pub(super) fn sent(memory: &Memory, key: &str, value: &Versioned) -> Self {
+        let is_empty = value.value.as_ref().is_some_and(|value| value.is_empty());
+        match is_empty && memory.is_authoritative(key) && memory.filed(key).is_some() {
+            true => Self { version: value.version, checksum: UNKNOWN_CHECKSUM },
+            false => Self::of(value),
+        }
+    }
+
+    pub(super) fn known_checksum(&self) -> Option<u64> {
+        (self.checksum != UNKNOWN_CHECKSUM).then_some(self.checksum)
+    }
+
+    pub(super) fn is_absence(&self) -> bool {
+        self.checksum == 0
+    }
+
+    pub(super) fn of(value: &Versioned) -> Self {
+        Self { version: value.version, checksum: checksum(value) }
+    }
+}
+
+impl Home {
+    /// Whether the log and this node agree on whether values are in Redis.
+    pub(super) fn knows_where_values_are(&self, memory: &Memory, leader: LeaderView) -> bool {
+        memory.is_backed_by_redis() == (leader.redis != RedisStatus::None)
+    }
+
+    /// Tells the log that the group uses Redis, and then Redis what it lacks.
+    pub(super) fn tend_redis(&mut self, turn: &mut HomeTurn<'_>) {
+        if turn.leader.redis == RedisStatus::None || !turn.leader.may_act() || !turn.leader.settled {
+            return;
+        }
+        if turn.memory.is_backed_by_redis() {
+            return self.store_unflushed(turn);
+        }
+        if !self.redis.declaring {
+            self.redis.declaring = true;
+            turn.propose_standalone(Command::UseRedis);
+        }
+    }
+
+    /// Redis has answered, or reports a write.
+    pub fn redis_answered(&mut self, turn: &mut HomeTurn<'_>, answer: RedisAnswer) {
+        match answer {
+            RedisAnswer::Fetched { ticket, key, result } => self.fetched(turn, &key, ticket, result),
+            RedisAnswer::Stored { key, version, result } => self.stored(turn, key, version, result),
+            RedisAnswer::Expired { ticket, key, result } => self.expired_in_redis(turn, &key, ticket, result.is_ok()),
+            RedisAnswer::Outside(keys) => {
+                for key in keys {
+                    self.suspect(turn.memory, &key);
+                    self.advance(turn, &key);
+                }
+            }
+            RedisAnswer::All => self.suspect_all(turn),
+        }
+    }
+
+    /// The connection is lost, or new: calls that are under way get no answer, and any key may have been written in the
+    /// meantime.
+    pub fn redis_reconnected(&mut self, turn: &mut HomeTurn<'_>) {
+        self.redis.calls_lost();
+        self.suspect_all(turn);
+    }
+
+    /// Any key may have been written in Redis.
+    fn suspect_all(&mut self, turn: &mut HomeTurn<'_>) {
+        let keys: Vec<String> = self.directory.keys().map(str::to_owned).collect();
+        for key in keys {
+            self.restart_fetch(turn, &key);
+            self.suspect(turn.memory, &key);
+            self.advance(turn, &key);
+        }
+    }
+
+    /// A fetch may return a stale value, or get no answer: its request starts again.
+    fn restart_fetch(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
+        let Some(entry) = self.directory.get_mut(key) else { return };
+        if let Some(transaction) = entry.take_redis_transaction(None) {
+            entry.waiting.push_front(transaction.request);
+            self.advance(turn, key);
+        }
+    }
+
+    /// The key may have been written in Redis.
+    fn suspect(&mut self, memory: &Memory, key: &str) {
+        let transaction = self.directory.get_mut(key).and_then(|entry| entry.transaction.as_deref_mut());
+        if let Some(Transaction { phase: Phase::Redis { poisoned }, .. }) = transaction {
+            mark(Rare::FetchPoisoned);
+            *poisoned = true;
+        }
+        // While the log has the last word, its value goes to Redis, whatever is there. The copies are compared
+        // afterwards.
+        if !memory.is_authoritative(key) {
+            self.queue_refresh(key);
+        }
+    }
+
+    /// Has the copies of a key compared with what Redis has.
+    pub(super) fn queue_refresh(&mut self, key: &str) {
+        if self.directory.view(key).is_none_or(|entry| entry.sharers.is_empty()) {
+            return;
+        }
+        let entry = self.directory.entry(key);
+        let request = refresh(self.node);
+        if !entry.waiting.iter().any(|other| other.repeats(&request)) {
+            entry.waiting.push_back(request);
+            self.busy.insert(key.to_owned());
+        }
+    }
+
+    /// Whether a request depends on a value that only Redis has, and that was not fetched for it yet.
+    pub(super) fn needs_redis(&self, memory: &Memory, key: &str, request: &BusRequest) -> bool {
+        let reads = match &request.kind {
+            RequestKind::Read | RequestKind::FillRight { .. } | RequestKind::Refresh => true,
+            RequestKind::Write { mutation, .. } => mutation.depends_on_value(),
+            RequestKind::WriteBack { .. } | RequestKind::Expire { .. } | RequestKind::Recall | RequestKind::Hold(_) => {
+                false
+            }
+        };
+        let fetched = self.directory.get(key).is_some_and(|entry| entry.fetched.is_some());
+        reads && !fetched && !memory.is_authoritative(key)
+    }
+
+    /// Begins a transaction that fetches the key from Redis.
+    pub(super) fn fetch(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        if turn.leader.redis != RedisStatus::Ready {
+            let what = format!("only Redis has key '{key}', and it cannot be reached from here");
+            return self.fetch_failed(turn, key, request, away(what));
+        }
+        if self.redis.fetches >= FETCHES_MAX {
+            let what = format!("{FETCHES_MAX} keys are being fetched from Redis already");
+            let error = Error::new(ErrorCode::Overloaded, what).retry_after(50);
+            return self.fetch_failed(turn, key, request, error);
+        }
+        self.redis.fetches += 1;
+        let ticket = self.begin(turn, key, request, Phase::Redis { poisoned: false });
+        let count = if bugs::has(Bug::OutsideVersionRepeats) { 0 } else { ticket };
+        let version = Version { epoch: turn.memory.applied(), count };
+        turn.out.redis.push(RedisCall::Fetch { ticket, key: key.to_owned(), version });
+    }
+
+    fn fetched(&mut self, turn: &mut HomeTurn<'_>, key: &str, ticket: u64, result: Result<Fetched, String>) {
+        self.redis.fetches = self.redis.fetches.saturating_sub(1);
+        let Some(entry) = self.directory.get_mut(key) else { return };
+        let Some(Transaction { request, phase, .. }) = entry.take_redis_transaction(Some(ticket)) else { return };
+        match result {
+            // The key was written since the home asked.
+            _ if matches!(phase, Phase::Redis { poisoned: true }) => self.fetch(turn, key, request),
+            Err(why) => {
+                self.fetch_failed(turn, key, request, away(format!("Redis does not give key '{key}': {why}")));
+            }
+            Ok(fetched) => {
+                let newest = newest_of(fetched, entry.copied, turn.memory.cell(key).as_ref());
+                let is_news = !entry.sharers.is_empty() && entry.copied != Some(CopiedValue::of(&newest));
+                let reads = matches!(request.kind, RequestKind::Read | RequestKind::FillRight { .. });
+                entry.fetched = Some(newest);
+                if let RequestKind::Refresh = request.kind {
+                    self.compare_copies(turn, key, request);
+                } else if reads && is_news && !bugs::has(Bug::ReadHidesOutsideWrite) {
+                    // The home remembers one value for all copies. Beside a new copy, the old ones would pass every
+                    // later comparison.
+                    entry.waiting.push_front(request);
+                    self.compare_copies(turn, key, refresh(self.node));
+                } else {
+                    self.start(turn, key, request);
+                }
+                if let Some(entry) = self.directory.get_mut(key) {
+                    entry.fetched = None;
+                }
+            }
+        }
+        self.advance(turn, key);
+    }
+
+    /// The value in Redis is unknown: copies that were to be compared with it go, and any other request is refused.
+    fn fetch_failed(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest, error: Error) {
+        if let RequestKind::Refresh = request.kind {
+            return self.drop_copies(turn, key, request);
+        }
+        self.refuse(turn, key, &request, error);
+    }
+
+    /// Drops the copies if Redis has another value.
+    fn compare_copies(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        let Some(entry) = self.directory.get(key) else { return };
+        let Some(fetched) = &entry.fetched else { return };
+        if entry.copied != Some(CopiedValue::of(fetched)) {
+            mark(Rare::OutsideWriteSeen);
+            self.drop_copies(turn, key, request);
+        }
+    }
+
+    /// Begins a transaction that ends when every copy is dropped.
+    pub(super) fn drop_copies(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        self.invalidate(turn, key, request, None);
+        let transaction = self.directory.get_mut(key).and_then(|entry| entry.transaction.as_deref_mut());
+        if let Some(Transaction { phase: Phase::Commit { done, .. }, .. }) = transaction {
+            *done = Some(Done::Dropped);
+        }
+        self.finish(turn, key);
+    }
+
+    /// The newest value of a key without an owner: the log's, or else that of Redis.
+    pub(super) fn newest(&self, memory: &Memory, key: &str) -> Versioned {
+        let fetched = self.directory.get(key).and_then(|entry| entry.fetched.as_ref());
+        fetched.filter(|_| !memory.is_authoritative(key)).cloned().unwrap_or_else(|| memory.stored(key))
+    }
+}
+
+fn refresh(node: NodeId) -> BusRequest {
+    BusRequest::of_home(node, RequestKind::Refresh)
+}
+
+fn away(what: String) -> Error {
+    Error::new(ErrorCode::MainMemoryAway, what).retry_after(500)
+}
+
+/// The value that Redis has, as main memory would return it.
+fn newest_of(fetched: Fetched, copied: Option<CopiedValue>, cell: Option<&Cell>) -> Versioned {
+    let Fetched { mut value, has_version } = fetched;
+    if let Some(copied) = copied
+        && !has_version
+        && copied.checksum == checksum(&value)
+    {
+        value.version = copied.version;
+    }
+    if let Some(cell) = cell
+        && cell.stored.version == value.version
+    {
+        value.expires_ms = cell.stored.expires_ms;
+    }
+    value
+}

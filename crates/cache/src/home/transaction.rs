@@ -1,0 +1,423 @@
+//! The life of a bus transaction, from the arrival of a request to the end.
+//!
+//! ```text
+//!   take_request ─▶ enqueue ─▶ advance ─▶ start ─▶ … committed, snoop_answered, redis_answered … ─┬─▶ finish ───────┬─▶ advance
+//!                                 ▲                                                       │       └─▶ written_back ─┘
+//!                                 └── the command was void, or not accepted: start again ◀┘
+//! ```
+//!
+//! `written_back` ends a transaction that stores the owner's value in main memory, such as a read of an owned key.
+//!
+//! Every step may arrive late, twice or never. So each one first looks whether the key still has the transaction that
+//! it belongs to, and [`Home::repeat`] sends again what was not answered.
+
+use std::collections::BTreeMap;
+
+use trine_base::bugs::{self, Bug};
+use trine_base::marks::{Rare, mark};
+use trine_protocol::{Error, ErrorCode};
+
+use super::directory::{BusRequest, Done, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
+use super::write::was_refused;
+use super::{Committed, Home, HomeTurn, Proposal, expiry, fill_rights};
+use crate::memory::{Applied, Command, Owner, WriteDone};
+use crate::message::ToNode;
+
+/// The outcome of a transaction's command in the log.
+enum Verdict {
+    /// It was applied. The transaction ends when no copy is left.
+    Done(Done),
+    /// Main memory has the owner's value.
+    WrittenBack,
+    /// The write was done before, and another one came after it: its node gets the answer, and not the line.
+    Overwritten(WriteDone),
+    /// The request is refused. With `stored`, so is each of its duplicates.
+    Refused { error: Error, stored: bool },
+    /// The state that the command depended on had changed: the request starts again.
+    Void,
+}
+
+impl Verdict {
+    fn of(key: &str, transaction: &Transaction, committed: Committed) -> Self {
+        let (applied, repeated) = match committed {
+            Committed::Applied(applied) => (applied, false),
+            Committed::Repeated(applied) => (applied, true),
+            Committed::Refused(error) => return Self::Refused { error, stored: false },
+            Committed::RefusedBefore(error) => return Self::Refused { error, stored: true },
+        };
+        match &transaction.phase {
+            Phase::Commit { .. } => Self::of_command(key, &transaction.request, applied, repeated),
+            Phase::Refusal(error) => match applied.write() {
+                Some(write) if repeated => {
+                    mark(Rare::WriteRepeated);
+                    Self::Overwritten(write)
+                }
+                None if applied == Applied::Refused => Self::Refused { error: error.clone(), stored: false },
+                _ => Self::Void,
+            },
+            // These transactions have proposed nothing yet.
+            Phase::Owner(_) | Phase::Redis { .. } | Phase::Held => Self::Void,
+        }
+    }
+
+    fn of_command(key: &str, request: &BusRequest, applied: Applied, repeated: bool) -> Self {
+        match (applied, &request.kind) {
+            (Applied::Removed, _) if !repeated => Self::Done(Done::Removed),
+            (Applied::WrittenBack, _) if !repeated => Self::WrittenBack,
+            // An earlier duplicate was refused, when the key had another value. That stands.
+            (Applied::Refused, RequestKind::Write { mutation, .. }) if repeated => {
+                mark(Rare::RefusedComesAgain);
+                Self::Refused { error: was_refused(key, mutation), stored: false }
+            }
+            _ => {
+                let Some(write) = applied.write() else { return Self::Void };
+                if repeated {
+                    // It was done under an ownership that is over.
+                    mark(Rare::WriteRepeated);
+                }
+                Self::Done(Done::Wrote { write, owns: !repeated })
+            }
+        }
+    }
+}
+
+impl Home {
+    /// Takes a request for a key. The home may ignore it: the node repeats it until it gets an answer.
+    pub(super) fn take_request(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        if !self.is_serving(turn) {
+            return;
+        }
+        if !self.holds_lease(request.node, request.tag, turn.now_us()) {
+            return turn.send(request.node, ToNode::Lapsed { tag: request.tag });
+        }
+        self.enqueue(turn, key, request);
+        self.advance(turn, key);
+    }
+
+    /// Puts a request behind the others of its key. A duplicate replaces the request that it repeats.
+    fn enqueue(&mut self, turn: &mut HomeTurn<'_>, key: &str, mut request: BusRequest) {
+        let newest_taken = self.leases.get(request.node).map(|lease| lease.newest_taken);
+        let newest_refused = self.leases.get(request.node).map(|lease| lease.newest_refused);
+        // The home has taken this number or a higher one under this lease, so the write may be a late duplicate of an
+        // executed one.
+        if let RequestKind::Write { again, .. } = &mut request.kind
+            && newest_taken.is_some_and(|taken| request.number <= taken)
+        {
+            *again = true;
+        }
+        let entry = self.directory.entry(key);
+        if let Some(transaction) = &mut entry.transaction
+            && transaction.request.repeats(&request)
+        {
+            return transaction.request.continue_as(&request);
+        }
+        // The node was told that this request was not executed, so the home drops late duplicates. The node resends a
+        // request that was only delayed.
+        let is_fill = matches!(request.kind, RequestKind::FillRight { .. });
+        if !is_fill && newest_refused.is_some_and(|refused| request.number <= refused) {
+            mark(Rare::RefusedComesAgain);
+            return;
+        }
+        if let Some(earlier) = entry.waiting.iter_mut().find(|other| other.repeats(&request)) {
+            *earlier = request;
+        } else if entry.waiting.len() < self.config.waiting_max {
+            self.leases.note_taken(request.node, request.number);
+            entry.waiting.push_back(request);
+        } else if newest_taken.is_none_or(|taken| taken < request.number) {
+            // The home refuses only new requests: an older number may be a duplicate of a request that it has accepted.
+            let what = format!("too many requests wait for key '{key}' at its home");
+            self.refuse(turn, key, &request, Error::new(ErrorCode::Overloaded, what).retry_after(100));
+        }
+    }
+
+    /// Starts the key's next requests, until one of them begins a transaction.
+    pub(super) fn advance(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
+        loop {
+            let Some(entry) = self.directory.get_mut(key) else { return };
+            if let Some(transaction) = &entry.transaction {
+                // A held key is not busy until a request meets it.
+                if matches!(transaction.phase, Phase::Held) {
+                    self.busy.insert(key.to_owned());
+                }
+                return;
+            }
+            if entry.waiting.front().is_some_and(|next| expiry::meets_expired(turn, key, next)) {
+                return self.remove_first(turn, key);
+            }
+            let Some(request) = entry.waiting.pop_front() else {
+                self.directory.settle(key, turn.memory.is_backed_by_redis());
+                self.busy.remove(key);
+                return;
+            };
+            self.start(turn, key, request);
+        }
+    }
+
+    /// Answers a request at once, or begins its transaction.
+    pub(super) fn start(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        if !turn.leader.may_act() && !matches!(request.kind, RequestKind::Hold(_)) {
+            return;
+        }
+        match turn.memory.owner(key).copied() {
+            Some(owner) => self.start_owned(turn, key, request, owner),
+            None => self.start_unowned(turn, key, request),
+        }
+    }
+
+    fn start_owned(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest, owner: Owner) {
+        match &request.kind {
+            RequestKind::WriteBack { epoch, dirty, end } if self.is_owner(request.node, *epoch, &owner) => {
+                let dirty = dirty.clone();
+                let end = *end;
+                let copy = Some(Sharer { lease: request.tag.number, request: request.number });
+                let phase = Phase::commit(Some(EndingOwnership { owner, copy }), BTreeMap::new());
+                let id = self.begin(turn, key, request, phase);
+                self.propose_write_back(turn, key, id, &owner, dirty, end);
+            }
+            // That ownership is over, and the node has not heard of it yet.
+            RequestKind::WriteBack { epoch, .. } => {
+                turn.send(request.node, self.ownership_ended(turn.memory, key, *epoch))
+            }
+            // The write is done, and its answer was lost.
+            RequestKind::Write { write, .. } if owner.write == *write => {
+                let done = WriteDone { epoch: owner.epoch, sum: owner.sum, steps: None };
+                answer_write(turn, key, &request, done, owner.node == request.node);
+            }
+            // A key that has an owner was written, which ended the right to fill it.
+            RequestKind::Write { mutation, .. } if mutation.fill > 0 => {
+                self.refuse_write(turn, key, request, fill_rights::is_over(key));
+            }
+            // These requests are for keys without an owner. This key has one, so a later write has made them obsolete.
+            RequestKind::Expire { .. } | RequestKind::Refresh => {}
+            RequestKind::Read
+            | RequestKind::Write { .. }
+            | RequestKind::FillRight { .. }
+            | RequestKind::Hold(_)
+            | RequestKind::Recall => self.snoop_owner(turn, key, request, owner),
+        }
+    }
+
+    fn start_unowned(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        if self.needs_redis(turn.memory, key, &request) {
+            return self.fetch(turn, key, request);
+        }
+        match request.kind {
+            RequestKind::WriteBack { epoch, .. } => {
+                turn.send(request.node, self.ownership_ended(turn.memory, key, epoch))
+            }
+            RequestKind::Refresh | RequestKind::Recall => {}
+            RequestKind::Hold(_) => self.hold(turn, key, request),
+            RequestKind::Read => self.answer_read(turn, key, &request),
+            RequestKind::FillRight { lease_ms } => self.request_fill_right(turn, key, &request, lease_ms),
+            RequestKind::Write { .. } => self.write(turn, key, request),
+            RequestKind::Expire { version, left_redis: false }
+                if turn.memory.is_backed_by_redis()
+                    && turn.memory.cell(key).is_some_and(|cell| cell.flushed && cell.stored.version == version) =>
+            {
+                self.expire_in_redis(turn, key, request, version);
+            }
+            RequestKind::Expire { version, .. } => self.remove(turn, key, request, version),
+        }
+    }
+
+    /// Gives the key a transaction. Returns its number.
+    pub(super) fn begin(&mut self, turn: &HomeTurn<'_>, key: &str, request: BusRequest, phase: Phase) -> u64 {
+        self.last_transaction += 1;
+        let id = self.last_transaction;
+        self.busy.insert(key.to_owned());
+        let entry = self.directory.entry(key);
+        assert!(entry.transaction.is_none(), "key '{key}' has a transaction already");
+        entry.transaction = Some(Box::new(Transaction { id, request, phase, sent_us: turn.now_us() }));
+        id
+    }
+
+    /// A proposal was committed, with this result.
+    pub fn committed(&mut self, turn: &mut HomeTurn<'_>, proposal: &Proposal, committed: Committed) {
+        self.all_committed(turn, [(proposal, committed)]);
+    }
+
+    /// The same for the proposals of one entry, which are about different keys.
+    pub fn all_committed<'a>(
+        &mut self,
+        turn: &mut HomeTurn<'_>,
+        results: impl IntoIterator<Item = (&'a Proposal, Committed)>,
+    ) {
+        let (mut has_changed_keys, mut removed) = (false, 0);
+        for (proposal, committed) in results {
+            if self.finish_standalone(&proposal.command) {
+                continue;
+            }
+            removed += usize::from(matches!(committed, Committed::Applied(Applied::Removed)));
+            self.take_result(turn, proposal, committed);
+            has_changed_keys = true;
+        }
+        if has_changed_keys {
+            self.remove_backlog(turn, removed);
+            self.after_commit(turn);
+        }
+    }
+
+    /// Keys have changed: they may be ready for Redis, and there may be more room or less.
+    pub(super) fn after_commit(&mut self, turn: &mut HomeTurn<'_>) {
+        if turn.memory.is_backed_by_redis() {
+            self.store_unflushed(turn);
+        }
+        self.count_evicted(turn.memory);
+        self.place_batches(turn);
+        self.tend_eviction(turn, false);
+    }
+
+    /// Continues the transaction that a proposal belongs to, if it is still under way.
+    fn take_result(&mut self, turn: &mut HomeTurn<'_>, proposal: &Proposal, committed: Committed) {
+        let key = proposal.key.as_str();
+        let Some(entry) = self.directory.get_mut(key) else { return };
+        let Some(transaction) = entry.transaction.as_mut().filter(|it| it.id == proposal.transaction) else { return };
+        match Verdict::of(key, transaction, committed) {
+            Verdict::Done(result) => {
+                if let Phase::Commit { done, .. } = &mut transaction.phase {
+                    *done = Some(result);
+                }
+                let left_redis = matches!(transaction.request.kind, RequestKind::Expire { left_redis: true, .. });
+                match result {
+                    Done::Wrote { owns: true, .. } => self.tell_former_owner(turn, key),
+                    Done::Removed => self.removed(turn, key, left_redis),
+                    Done::Wrote { owns: false, .. } | Done::Dropped => {}
+                }
+                self.finish(turn, key);
+            }
+            Verdict::WrittenBack => self.written_back(turn, key),
+            Verdict::Overwritten(write) => {
+                if let Some(request) = entry.abort() {
+                    answer_write(turn, key, &request, write, false);
+                }
+            }
+            Verdict::Refused { error, stored } => {
+                if let Some(request) = entry.abort() {
+                    self.send_refusal(turn, key, &request, error, stored);
+                }
+            }
+            Verdict::Void => {
+                mark(Rare::CommandVoid);
+                if let Some(request) = entry.abort() {
+                    entry.waiting.push_front(request);
+                }
+            }
+        }
+        self.advance(turn, key);
+    }
+
+    /// A proposal did not get into the log. Its node asks again if it still wants an answer.
+    pub fn rejected(&mut self, turn: &mut HomeTurn<'_>, proposal: &Proposal) {
+        if self.finish_standalone(&proposal.command) {
+            return;
+        }
+        if let Some(entry) = self.directory.get_mut(&proposal.key)
+            && entry.transaction.as_ref().is_some_and(|transaction| transaction.id == proposal.transaction)
+        {
+            match entry.abort() {
+                // The next tick tries again.
+                Some(hold @ BusRequest { kind: RequestKind::Hold(_), .. }) => entry.waiting.push_front(hold),
+                // The next request would begin the same removal at once.
+                Some(BusRequest { kind: RequestKind::Expire { .. }, .. }) if !entry.waiting.is_empty() => {}
+                _ => self.advance(turn, &proposal.key),
+            }
+        }
+    }
+
+    /// Finishes a command that belongs to no transaction. Returns false if it belongs to one.
+    fn finish_standalone(&mut self, command: &Command) -> bool {
+        match command {
+            Command::Join { node, .. } => drop(self.joining.remove(node)),
+            Command::Release { node, .. } => drop(self.releasing.remove(node)),
+            Command::Leave { node, .. } => drop(self.leaving.remove(node)),
+            Command::UseRedis => self.redis.declaring = false,
+            Command::Flushed(flushed) => self.flushed(&flushed.key),
+            Command::Own(_) | Command::WriteBack(_) | Command::Remove(_) => return false,
+        }
+        true
+    }
+
+    /// Ends the transaction once its command is applied and no copy is left, and answers a write. Proposes a write that
+    /// waited for the copies.
+    pub(super) fn finish(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
+        let Some(entry) = self.directory.get_mut(key) else { return };
+        if let Some(Transaction { id, phase: Phase::Commit { copies, held, .. }, .. }) =
+            entry.transaction.as_deref_mut()
+            && let Some(write) = held.take_if(|_| copies.is_empty())
+        {
+            let (own, acked_below) = *write;
+            return turn.propose_write(*id, own, acked_below);
+        }
+        if let Some(Transaction { request, phase, .. }) = entry.transaction.as_deref_mut()
+            && let RequestKind::Hold(batch) = request.kind
+            && matches!(phase, Phase::Commit { ending: None, copies, .. } if copies.is_empty())
+        {
+            *phase = Phase::Held;
+            return self.key_is_held(turn, batch);
+        }
+        let Some(Transaction { request, phase: Phase::Commit { copies, done: Some(done), .. }, .. }) =
+            entry.transaction.as_deref()
+        else {
+            return;
+        };
+        if !copies.is_empty() && !bugs::has(Bug::WriteBeforeCopiesAreGone) {
+            return;
+        }
+        if let Done::Wrote { write, owns } = *done {
+            let owns = owns && turn.memory.owner(key).is_some_and(|owner| owner.epoch == write.epoch);
+            answer_write(turn, key, request, write, owns);
+        }
+        entry.transaction = None;
+        entry.copied = None;
+        self.end_fill_right(turn, key);
+        self.advance(turn, key);
+    }
+
+    /// Repeats the snoops that were not answered in time, and no longer waits for nodes whose lease has expired.
+    pub(super) fn repeat(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
+        let now_us = turn.now_us();
+        let Some(entry) = self.directory.get_mut(key) else { return };
+        let Some(transaction) = &mut entry.transaction else { return };
+        let id = transaction.id;
+        let overdue = now_us >= transaction.sent_us + self.config.retry_us;
+        if overdue {
+            transaction.sent_us = now_us;
+        }
+        match &mut transaction.phase {
+            Phase::Owner(owner) => {
+                let owner = *owner;
+                if !self.leases.is_present(&owner, now_us) {
+                    if let Some(transaction) = entry.transaction.take() {
+                        self.owner_away(turn, key, transaction.request, owner);
+                    }
+                    return;
+                }
+                if overdue {
+                    self.send_owner_snoop(turn, key, id, &owner);
+                }
+            }
+            Phase::Commit { copies, .. } => {
+                let before = copies.len();
+                copies.retain(|node, copy| self.leases.may_serve(*node, copy.lease, now_us));
+                if copies.len() < before {
+                    mark(Rare::SharerCountedOut);
+                }
+                if overdue {
+                    for node in copies.keys() {
+                        turn.send(*node, ToNode::SnoopInv { transaction: id, key: key.to_owned(), owner: None });
+                    }
+                }
+                self.finish(turn, key);
+            }
+            Phase::Redis { .. } | Phase::Refusal(_) | Phase::Held => {}
+        }
+    }
+}
+
+/// Tells a node that its write is done, and whether the node owns the key with it.
+fn answer_write(turn: &mut HomeTurn<'_>, key: &str, request: &BusRequest, done: WriteDone, owns: bool) {
+    let WriteDone { epoch, sum, steps } = done;
+    let RequestKind::Write { write, .. } = request.kind else { return };
+    let key = key.to_owned();
+    turn.send(request.node, ToNode::Owned { write, key, tag: request.tag, epoch, owns, sum, steps });
+}

@@ -1,0 +1,203 @@
+//! Writes, and whatever else ends copies: the command is on its way into the log while the copies are being dropped.
+//!
+//! The home evaluates a write in its key's transaction, so nothing else changes the key until it is through. A write
+//! that is not allowed is refused at once, unless it was sent before; then only the log can say whether it was done.
+//!
+//! # Invariants
+//! - A write's condition is checked against the newest value there is: the log's, or that of Redis if the log has none.
+//! - A transaction ends when no node may serve a copy any more and its command is applied, whichever comes later.
+//! - A write with steps enters the log only after the copies are gone. Its steps show at once, so the next holder of a
+//!   lock that it releases would otherwise read the old value.
+
+use trine_base::bugs::{self, Bug};
+use trine_base::ids::NodeId;
+use trine_base::ledger::Table;
+use trine_base::marks::{Rare, mark};
+use trine_protocol::cache::Version;
+use trine_protocol::{Error, ErrorCode};
+
+use super::directory::{BusRequest, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
+use super::evict::Fits;
+use super::{Home, HomeTurn, fill_rights};
+use crate::memory::{Command, Own, Remove};
+use crate::message::{FillAnswer, ToNode};
+use crate::mutation::{Expires, Mutation, MutationKind, NewValue};
+
+/// The error of a write that the log knows as refused. The key's state then is no longer known, but the write's
+/// condition is.
+pub(super) fn was_refused(key: &str, mutation: &Mutation) -> Error {
+    if mutation.fill > 0 {
+        return fill_rights::is_over(key);
+    }
+    let (code, what) = match mutation.kind {
+        _ if !mutation.depends_on_value() => (ErrorCode::TooLarge, "main memory had no space for the value"),
+        MutationKind::Add(_) | MutationKind::AddExpiring { .. } => {
+            (ErrorCode::NotANumber, "the value was not a number")
+        }
+        MutationKind::Put { .. }
+        | MutationKind::PutEphemeral { .. }
+        | MutationKind::Delete
+        | MutationKind::SetTtl(_) => (ErrorCode::ConditionFailed, "the write's condition did not hold"),
+    };
+    Error::new(code, format!("key '{key}': {what} when it was first checked, and that answer was lost"))
+}
+
+impl Home {
+    /// A write of a key that has no owner: main memory has the newest value.
+    pub(super) fn write(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        let RequestKind::Write { mutation, .. } = &request.kind else { return };
+        let new = self
+            .check_fill_right(turn.leader, key, mutation.fill)
+            .and_then(|()| mutation.apply_to(key, &self.newest(turn.memory, key)))
+            .map(|new| match mutation.kind {
+                // The entry needs the value only if that comes from Redis.
+                MutationKind::SetTtl(ttl_ms) if turn.memory.is_authoritative(key) => {
+                    NewValue { value: None, content_type: String::new(), expires: Expires::Anew(ttl_ms), sum: None }
+                }
+                _ => new,
+            });
+        match new {
+            Ok(new) => self.invalidate_and_own(turn, key, request, new, None),
+            Err(error) => self.refuse_write(turn, key, request, error),
+        }
+    }
+
+    /// Refuses a write that is not allowed now. If it may have been done already, the log is asked.
+    pub(super) fn refuse_write(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest, error: Error) {
+        let RequestKind::Write { write, acked_below, again, .. } = request.kind else { return };
+        if !again {
+            return self.refuse(turn, key, &request, error);
+        }
+        mark(Rare::RefusalAsksTheLog);
+        let Some(incarnation) = self.leases.get(request.node).map(|lease| lease.incarnation) else { return };
+        let refusal = Own::refusal(key.to_owned(), request.node, incarnation, write);
+        let transaction = self.begin(turn, key, request, Phase::Refusal(error));
+        turn.propose_write(transaction, refusal, acked_below);
+    }
+
+    /// Tells a node that its request was not done. From then on no late duplicate is executed either.
+    pub(super) fn refuse(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: &BusRequest, error: Error) {
+        self.send_refusal(turn, key, request, error, false);
+    }
+
+    /// `stored`: the error is the result that the log has for the request.
+    pub(super) fn send_refusal(
+        &mut self,
+        turn: &mut HomeTurn<'_>,
+        key: &str,
+        request: &BusRequest,
+        error: Error,
+        stored: bool,
+    ) {
+        let number = request.number;
+        let key = key.to_owned();
+        let message = match &request.kind {
+            RequestKind::Read => ToNode::ReadFailed { request: number, key, error },
+            RequestKind::Write { write, mutation, .. } => {
+                let stored = stored && mutation.steps.is_some();
+                ToNode::WriteFailed { request: number, write: *write, key, error, stored }
+            }
+            RequestKind::FillRight { .. } => {
+                let answer = FillAnswer::Refused(error);
+                return turn.send(request.node, ToNode::FillAnswered { request: number, key, answer });
+            }
+            // A write-back is repeated until it is done.
+            RequestKind::WriteBack { .. }
+            | RequestKind::Expire { .. }
+            | RequestKind::Refresh
+            | RequestKind::Recall
+            | RequestKind::Hold(_) => {
+                return;
+            }
+        };
+        self.leases.note_refused(request);
+        turn.send(request.node, message);
+    }
+
+    /// Removes an expired value. The copies go while the removal is on its way into the log.
+    pub(super) fn remove(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest, version: Version) {
+        if turn.memory.stored(key).version != version {
+            return;
+        }
+        let transaction = self.invalidate(turn, key, request, None);
+        turn.propose(key, transaction, Command::Remove(Remove { key: key.to_owned(), version }));
+    }
+
+    /// Does a write. The copies go while the ownership is on its way into the log.
+    pub(super) fn invalidate_and_own(
+        &mut self,
+        turn: &mut HomeTurn<'_>,
+        key: &str,
+        request: BusRequest,
+        new: NewValue,
+        ending: Option<EndingOwnership>,
+    ) {
+        let RequestKind::Write { write, acked_below, mutation, .. } = &request.kind else { return };
+        let payer = &mutation.payer;
+        let growth = turn.memory.growth(key, new.value.as_ref().map_or(0, |_| key.len() + new.bytes()), payer);
+        let fits = self.ask_for_space(turn, payer, growth.more, turn.memory.evictable().has_prefix_of(key));
+        if fits == Fits::AfterEviction {
+            // Its node sends it again.
+            return;
+        }
+        // In the last fifth of its quota, no node may let a payer's values grow unseen.
+        let own = turn.memory.ledger.of(Table::CacheBytes, payer.identity());
+        let is_nearly_full = match turn.memory.check_room(payer, growth, self.config.memory_bytes_max) {
+            Ok(fill) => {
+                payer.is_limited_in(Table::CacheBytes) && own + growth.more as u64 > payer.quota(own, fill) / 5 * 4
+            }
+            Err(_) if fits == Fits::Now => true,
+            Err(error) if error.code == ErrorCode::Overloaded => return self.refuse(turn, key, &request, error),
+            Err(error) => return self.refuse_write(turn, key, request, error),
+        };
+        let Some(incarnation) = self.leases.get(request.node).map(|lease| lease.incarnation) else { return };
+        let acked_below = *acked_below;
+        let own = Own {
+            key: key.to_owned(),
+            node: request.node,
+            incarnation,
+            write: *write,
+            value: if bugs::has(Bug::OwnershipWithoutValue) { turn.memory.stored(key).value } else { new.value },
+            replaces: ending.map(|ending| ending.owner.epoch),
+            content_type: new.content_type,
+            expires: new.expires,
+            through: mutation.is_write_through() || is_nearly_full,
+            sum: new.sum,
+            refused: false,
+            if_token: mutation.if_token.clone(),
+            steps: mutation.steps.clone(),
+            payer: mutation.payer.clone(),
+        };
+        let transaction = self.invalidate(turn, key, request, ending);
+        let waits = own.steps.is_some() && !bugs::has(Bug::StepsBeforeCopiesAreGone);
+        match self.directory.get_mut(key).and_then(|entry| entry.transaction.as_deref_mut()) {
+            Some(Transaction { phase: Phase::Commit { copies, held, .. }, .. }) if waits && !copies.is_empty() => {
+                *held = Some(Box::new((own, acked_below)));
+            }
+            _ => turn.propose_write(transaction, own, acked_below),
+        }
+    }
+
+    /// Begins a transaction that ends when no copy is left and its command is applied. Returns its number.
+    pub(super) fn invalidate(
+        &mut self,
+        turn: &mut HomeTurn<'_>,
+        key: &str,
+        request: BusRequest,
+        ending: Option<EndingOwnership>,
+    ) -> u64 {
+        let entry = self.directory.entry(key);
+        entry.exclusive = None;
+        let mut copies = std::mem::take(&mut entry.sharers);
+        // A writer dropped its copy before it asked; one that it was given for a later request must be invalidated.
+        let writes = matches!(request.kind, RequestKind::Write { .. });
+        let dropped = |node: NodeId, copy: &Sharer| writes && node == request.node && copy.request < request.number;
+        copies.retain(|node, copy| !dropped(*node, copy) && self.leases.may_serve(*node, copy.lease, turn.now_us()));
+        let nodes: Vec<NodeId> = copies.keys().copied().collect();
+        let transaction = self.begin(turn, key, request, Phase::commit(ending, copies));
+        for node in nodes {
+            turn.send(node, ToNode::SnoopInv { transaction, key: key.to_owned(), owner: None });
+        }
+        transaction
+    }
+}

@@ -1,0 +1,93 @@
+//! The sums of the evictable values. They depend on this node's settings, so no entry's result depends on them.
+
+use trine_base::ledger::{Identity, Ledger, Table, Usage};
+
+use super::packed::Parts;
+use super::{Memory, Summary, table};
+use crate::clocks::EPHEMERAL_BASE;
+
+/// How much of main memory may be evicted.
+#[derive(Clone, Debug, Default)]
+pub struct Evictable {
+    prefixes: Vec<String>,
+    /// The number of values.
+    pub count: u64,
+    /// Bytes of their keys and values.
+    pub bytes: u64,
+    /// The part of these bytes that has an owner.
+    pub owned_bytes: u64,
+    /// Their part of [`Memory::footprint`].
+    pub footprint: u64,
+    ledger: Ledger,
+}
+
+impl Evictable {
+    /// Whether an operator has made the key's values evictable.
+    pub fn has_prefix_of(&self, key: &str) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_str()))
+    }
+
+    /// Whether a cell has an evictable value. The end of an ephemeral one would say that its writer is gone.
+    pub fn has(&self, key: &str, cell: &Summary) -> bool {
+        cell.has_value && cell.expires_ms < EPHEMERAL_BASE && (cell.evictable || self.has_prefix_of(key))
+    }
+
+    /// The bytes that an identity pays for; for nobody, all of them.
+    pub fn bytes_of(&self, identity: &Identity) -> u64 {
+        if identity.is_nobody() { self.bytes } else { self.ledger.of(Table::CacheBytes, identity) }
+    }
+
+    pub(super) fn inserted(&mut self, key: &str, cell: &Parts<'_>, footprint: usize, is_owned: bool) {
+        if self.has(key, &cell.summary()) {
+            self.count += 1;
+            self.bytes += cell.size() as u64;
+            self.owned_bytes += cell.size() as u64 * u64::from(is_owned);
+            self.footprint += footprint as u64;
+            self.ledger.add(Table::CacheBytes, &cell.identity(), cell.size());
+        }
+    }
+
+    pub(super) fn removed(&mut self, key: &str, cell: &Parts<'_>, footprint: usize, is_owned: bool) {
+        if self.has(key, &cell.summary()) {
+            self.count -= 1;
+            self.bytes -= cell.size() as u64;
+            self.owned_bytes -= cell.size() as u64 * u64::from(is_owned);
+            self.footprint -= footprint as u64;
+            self.ledger.remove(Table::CacheBytes, &cell.identity(), cell.size());
+        }
+    }
+}
+
+impl Memory {
+    /// The sums of the evictable values.
+    pub fn evictable(&self) -> &Evictable {
+        &self.evictable
+    }
+
+    /// Sets the prefixes of the keys whose values are evictable. A change looks at every cell.
+    pub fn set_evictable(&mut self, prefixes: &[String]) {
+        if self.evictable.prefixes == prefixes {
+            return;
+        }
+        self.evictable = Evictable { prefixes: prefixes.to_vec(), ..Evictable::default() };
+        for packed in self.cells.from("") {
+            let (key, cell) = (packed.key(), packed.parts());
+            let is_owned = self.cells.owner(key).is_some();
+            self.evictable.inserted(key, &cell, table::footprint(key, packed, cell.expires_ms > 0, is_owned), is_owned);
+        }
+    }
+
+    /// The bytes of an identity, or of all for nobody, that give way to a write. With Redis nothing is evicted.
+    pub fn yielding_bytes(&self, identity: &Identity) -> u64 {
+        if self.is_backed_by_redis() { 0 } else { self.evictable.bytes_of(identity) }
+    }
+
+    /// How near to a refusal main memory and each identity are. Values that give way do not count.
+    pub fn usage(&self, bytes_max: usize) -> impl Iterator<Item = Usage> {
+        self.ledger.usage(Table::CacheBytes.at(self.bytes, bytes_max)).map(|mut usage| {
+            usage.own -= self.yielding_bytes(&usage.identity);
+            usage.fill.used -= self.yielding_bytes(&Identity::default());
+            usage
+        })
+    }
+}

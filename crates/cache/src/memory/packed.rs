@@ -1,0 +1,327 @@
+//! A key and its cell in one allocation.
+//!
+//! ```text
+//!   key | flags | epoch | count | writer | content type? | identity? | expiry? | value, or the number and length of its file?
+//! ```
+//! Numbers have seven bits a byte, lowest first, and texts begin with their length. The flags say which of the parts
+//! with a question mark are there. The owner is not: few keys have one.
+//!
+//! # Invariants
+//! - The bytes refer to no table, so they are also the key's form on disk. That format never changes.
+//! - A [`Packed`] is well formed, because it was either built here or checked.
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use trine_base::ids::NodeId;
+use trine_base::ledger::Identity;
+use trine_protocol::cache::Version;
+
+use super::cell::{Cell, Filed, Owner, Summary};
+use crate::message::Versioned;
+
+const VALUE: u8 = 1;
+const FILED: u8 = 1 << 1;
+const CONTENT_TYPE: u8 = 1 << 2;
+const IDENTITY: u8 = 1 << 3;
+const EXPIRES: u8 = 1 << 4;
+const FLUSHED: u8 = 1 << 5;
+const EVICTABLE: u8 = 1 << 6;
+/// The key has no cell any more, and nothing follows the flags.
+const GONE: u8 = 1 << 7;
+
+/// From this length on, a reader shares the value's allocation and gets no copy.
+const SHARED_BYTES_MIN: usize = 256;
+/// More than the numbers and the writer take.
+const HEADER_BYTES_MAX: usize = 96;
+
+/// A key with its cell, or with the news that its cell is gone. Compares by the key alone.
+#[derive(Clone, Debug)]
+pub(super) struct Packed(Arc<[u8]>);
+
+/// The parts of a cell, borrowed from its bytes.
+#[derive(Debug)]
+pub(super) struct Parts<'a> {
+    key: &'a [u8],
+    flags: u8,
+    pub(super) version: Version,
+    writer: &'a [u8],
+    content_type: &'a [u8],
+    identity: &'a [u8],
+    pub(super) expires_ms: u64,
+    pub(super) filed: Option<Filed>,
+    /// Empty if it is filed.
+    pub(super) value: &'a [u8],
+}
+
+impl Packed {
+    pub(super) fn new(key: &str, cell: &Cell) -> Self {
+        let Cell { stored, writer, owner: _, flushed, identity, evictable, filed } = cell;
+        let flag = |flag: u8, is_set: bool| if is_set { flag } else { 0 };
+        let flags = flag(VALUE, stored.value.is_some())
+            | flag(FILED, filed.is_some())
+            | flag(CONTENT_TYPE, !stored.content_type.is_empty())
+            | flag(IDENTITY, !identity.is_nobody())
+            | flag(EXPIRES, stored.expires_ms > 0)
+            | flag(FLUSHED, *flushed)
+            | flag(EVICTABLE, *evictable);
+        let mut bytes = Vec::with_capacity(HEADER_BYTES_MAX + key.len() + stored.bytes() + identity.as_str().len());
+        put_bytes(&mut bytes, key.as_bytes());
+        bytes.push(flags);
+        put_number(&mut bytes, stored.version.epoch);
+        put_number(&mut bytes, stored.version.count);
+        put_bytes(&mut bytes, writer.as_bytes());
+        for text in [stored.content_type.as_str(), identity.as_str()].into_iter().filter(|text| !text.is_empty()) {
+            put_bytes(&mut bytes, text.as_bytes());
+        }
+        if stored.expires_ms > 0 {
+            put_number(&mut bytes, stored.expires_ms);
+        }
+        match filed {
+            Some(filed) => [filed.number, filed.bytes].into_iter().for_each(|number| put_number(&mut bytes, number)),
+            None => bytes.extend_from_slice(stored.value.as_deref().unwrap_or_default()),
+        }
+        Self(bytes.into())
+    }
+
+    /// The news that a key has no cell.
+    pub(super) fn gone(key: &str) -> Self {
+        let mut bytes = Vec::with_capacity(key.len() + 3);
+        put_bytes(&mut bytes, key.as_bytes());
+        bytes.push(GONE);
+        Self(bytes.into())
+    }
+
+    /// Takes bytes from the disk or from another node; None unless they are well formed.
+    pub(super) fn checked(bytes: &[u8]) -> Option<Self> {
+        key_of(bytes)?;
+        let packed = Self(bytes.into());
+        if !packed.is_gone() {
+            let Parts { writer, content_type, identity, filed, .. } = Parts::of(bytes)?;
+            std::str::from_utf8(writer).ok()?.parse::<NodeId>().ok()?;
+            std::str::from_utf8(content_type).and(std::str::from_utf8(identity)).ok()?;
+            u32::try_from(filed.map_or(0, |filed| filed.bytes)).ok()?;
+        }
+        Some(packed)
+    }
+
+    /// How many have this allocation: tables, lists and readers, the caller included.
+    pub(super) fn holders(&self) -> usize {
+        Arc::strong_count(&self.0)
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub(super) fn key(&self) -> &str {
+        text(self.borrow())
+    }
+
+    pub(super) fn is_gone(&self) -> bool {
+        self.after_key() == [GONE]
+    }
+
+    pub(super) fn has_value(&self) -> bool {
+        self.after_key()[0] & VALUE != 0
+    }
+
+    pub(super) fn filed(&self) -> Option<Filed> {
+        if self.after_key()[0] & FILED == 0 { None } else { self.parts().filed }
+    }
+
+    fn after_key(&self) -> &[u8] {
+        let mut rest = self.bytes();
+        take_bytes(&mut rest).map_or(&[], |_| rest)
+    }
+
+    /// The parts of a cell that is not gone.
+    pub(super) fn parts(&self) -> Parts<'_> {
+        Parts::of(&self.0).expect("it is well formed, and not gone")
+    }
+
+    pub(super) fn stored(&self) -> Versioned {
+        self.versioned(&self.parts())
+    }
+
+    pub(super) fn cell(&self, owner: Option<Owner>) -> Cell {
+        let parts = self.parts();
+        Cell {
+            stored: self.versioned(&parts),
+            writer: text(parts.writer).parse().expect("it was a node's name"),
+            owner,
+            flushed: parts.is_flushed(),
+            identity: parts.identity(),
+            evictable: parts.flags & EVICTABLE != 0,
+            filed: parts.filed,
+        }
+    }
+
+    fn versioned(&self, parts: &Parts<'_>) -> Versioned {
+        let value = parts.has_value().then(|| match parts.value.len() {
+            ..SHARED_BYTES_MIN => Bytes::copy_from_slice(parts.value),
+            length => Bytes::from_owner(Arc::clone(&self.0)).slice(self.0.len() - length..),
+        });
+        let content_type = text(parts.content_type).to_owned();
+        Versioned { version: parts.version, value, content_type, expires_ms: parts.expires_ms }
+    }
+}
+
+impl<'a> Parts<'a> {
+    fn of(mut rest: &'a [u8]) -> Option<Self> {
+        let rest = &mut rest;
+        let key = take_bytes(rest)?;
+        let flags = *rest.split_off_first().filter(|flags| *flags & GONE == 0)?;
+        let version = Version { epoch: take_number(rest)?, count: take_number(rest)? };
+        let writer = take_bytes(rest)?;
+        let content_type = if flags & CONTENT_TYPE != 0 { take_bytes(rest)? } else { &[] };
+        let identity = if flags & IDENTITY != 0 { take_bytes(rest)? } else { &[] };
+        let expires_ms = if flags & EXPIRES != 0 { take_number(rest)? } else { 0 };
+        let filed = match flags & FILED {
+            0 => None,
+            _ => Some(Filed { number: take_number(rest)?, bytes: take_number(rest)? }),
+        };
+        Some(Self { key, flags, version, writer, content_type, identity, expires_ms, filed, value: rest })
+    }
+
+    pub(super) fn has_value(&self) -> bool {
+        self.flags & VALUE != 0
+    }
+
+    pub(super) fn is_flushed(&self) -> bool {
+        self.flags & FLUSHED != 0
+    }
+
+    pub(super) fn identity(&self) -> Identity {
+        if self.identity.is_empty() { Identity::default() } else { Identity::named(text(self.identity)) }
+    }
+
+    /// Bytes of key, value and content type.
+    pub(super) fn size(&self) -> usize {
+        self.key.len() + self.content_type.len() + self.filed.map_or(self.value.len(), |filed| filed.bytes as usize)
+    }
+
+    pub(super) fn summary(&self) -> Summary {
+        let evictable = self.flags & EVICTABLE != 0;
+        Summary {
+            version: self.version,
+            size: self.size(),
+            evictable,
+            has_value: self.has_value(),
+            expires_ms: self.expires_ms,
+        }
+    }
+}
+
+impl Borrow<[u8]> for Packed {
+    /// The key.
+    #[inline]
+    fn borrow(&self) -> &[u8] {
+        match self.0[0] {
+            length @ ..0x80 => &self.0[1..=usize::from(length)],
+            _ => take_bytes(&mut self.bytes()).expect("it is well formed"),
+        }
+    }
+}
+
+impl Ord for Packed {
+    /// The order of bytes. For short keys, a call of `memcmp` costs more than the comparison.
+    #[inline(always)]
+    fn cmp(&self, other: &Self) -> Ordering {
+        const SHORT_BYTES_MAX: usize = 48;
+        let (mut ours, mut theirs): (&[u8], &[u8]) = (self.borrow(), other.borrow());
+        if ours.len() > SHORT_BYTES_MAX {
+            return ours.cmp(theirs);
+        }
+        while let (Some(our), Some(their)) = (ours.split_first_chunk(), theirs.split_first_chunk()) {
+            match u64::from_be_bytes(*our.0).cmp(&u64::from_be_bytes(*their.0)) {
+                Ordering::Equal => (ours, theirs) = (our.1, their.1),
+                order => return order,
+            }
+        }
+        match ours.iter().zip(theirs).find(|(our, their)| our != their) {
+            Some((our, their)) => our.cmp(their),
+            None => ours.len().cmp(&theirs.len()),
+        }
+    }
+}
+
+impl PartialOrd for Packed {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Packed {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Packed {}
+
+/// The key in the bytes of a cell.
+pub(super) fn key_of(mut bytes: &[u8]) -> Option<&str> {
+    std::str::from_utf8(take_bytes(&mut bytes)?).ok()
+}
+
+fn text(bytes: &[u8]) -> &str {
+    std::str::from_utf8(bytes).expect("it was text")
+}
+
+fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        bytes.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    bytes.push(number as u8);
+}
+
+/// Appends a length, and so many bytes.
+pub(super) fn put_bytes(bytes: &mut Vec<u8>, part: &[u8]) {
+    put_number(bytes, part.len() as u64);
+    bytes.extend_from_slice(part);
+}
+
+#[inline]
+fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    if let [small @ ..0x80, more @ ..] = *rest {
+        *rest = more;
+        return Some(u64::from(*small));
+    }
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = *rest.split_off_first()?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+/// Takes what [`put_bytes`] appended.
+pub(super) fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(take_number(rest)?).ok()?;
+    rest.split_off(..length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cells_have_the_order_of_their_keys() {
+        let stems = (0..18).chain([127, 128]).map(|length| "k".repeat(length));
+        let keys = Vec::from_iter(stems.flat_map(|stem| ["", "\0", "az", "za", "é"].map(|end| stem.clone() + end)));
+        for (one, other) in keys.iter().flat_map(|one| keys.iter().map(move |other| (one, other))) {
+            assert_eq!(Packed::gone(one).cmp(&Packed::gone(other)), one.cmp(other), "{one:?} and {other:?}");
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The fire times of a schedule. Only a leader asks for them, and writes the answer into the log: the table of time
+//! zones is a part of the binary, so replicas of different versions could disagree.
+//!
+//! | the clock of the zone | a fixed time, such as `30 2 * * *` | with `*` or a step in the time, such as `*/15 * * * *` |
+//! | --- | --- | --- |
+//! | skips the time | runs once, at the end of the gap | does not run in the gap |
+//! | repeats the time | runs the first time only | runs both times |
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+use jiff::{Timestamp, ZonedDateTime};
+use trine_base::refusal::invalid;
+use trine_protocol::Error;
+use trine_protocol::queue::Timing;
+
+/// Fire times of a cron expression that one call of [`Calendar::count`] goes through.
+const COUNTED_MAX: usize = 100;
+/// 1 January 4960. The days of the week repeat after 28 years, and the library's search ends with the year 5000.
+const LAST_YEARS_MS: u64 = 94_355_280_000_000;
+
+/// The fields of an expression from the last to the first, and the number of values of each.
+static FIELDS: [(&str, u32); 6] =
+    [("weekday", 7), ("month", 12), ("day", 31), ("hour", 24), ("minute", 60), ("second", 60)];
+
+/// The names that the parser knows only by their first three letters.
+static NAMES: &str = "monday tuesday wednesday thursday friday saturday sunday \
+    january february march april june july august september october november december";
+
+/// A [`Timing`] that was read.
+#[derive(Clone, Debug)]
+pub enum Calendar {
+    /// The multiples of so many milliseconds.
+    Every(u64),
+    /// The matches of an expression on the clock of a zone.
+    Cron(Box<Cron>, TimeZone),
+}
+
+/// Refuses a step that is longer than its field. The parser would run `*/90 * * * *` each hour.
+fn check_steps(words: &[&str]) -> Result<(), Error> {
+    for (word, (field, values)) in words.iter().rev().zip(FIELDS) {
+        let mut steps = word.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
+        if let Some(step) = steps.find(|step| *step > values) {
+            return Err(invalid(format!(
+                "the step {step} is too long: the {field} starts over after {values}. Give an interval in place of an expression"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses six fields with a `?` that mean other times where they usually come from. Quartz counts weekdays from 1 for
+/// Sunday, and EventBridge begins with the minute.
+pub(super) fn check_dialect(cron: &str) -> Result<(), Error> {
+    let words = Vec::from_iter(cron.split_whitespace().filter(|word| !word.contains('=')));
+    let [second, minute, hour, day, month, weekday] = words[..] else { return Ok(()) };
+    if [second, minute, hour, month].contains(&"?") {
+        let why = "six fields are second, minute, hour, day, month and weekday, without a year, and only the day or the weekday may be '?'";
+        return Err(invalid(why.to_owned()));
+    }
+    let mut days = weekday.split(',').filter_map(|part| part.split(['#', '/']).next());
+    if day == "?" && days.any(|days| days.contains(|letter: char| letter.is_ascii_digit())) {
+        return Err(invalid(format!(
+            "the weekday '{weekday}' is ambiguous, because 1 is Sunday in Quartz and Monday here: write names such as MON-FRI, or '*' in place of '?'"
+        )));
+    }
+    Ok(())
+}
+
+impl Calendar {
+    /// Reads a timing. The expression may begin with its zone as in a crontab: `CRON_TZ=Asia/Jakarta 0 7 * * MON`.
+    ///
+    /// # Errors
+    /// `InvalidArgument`.
+    pub fn of(timing: &Timing) -> Result<Self, Error> {
+        if timing.every_ms > 0 {
+            return Ok(Self::Every(timing.every_ms));
+        }
+        let mut words: Vec<&str> = timing.cron.split_whitespace().collect();
+        let mut zone = timing.zone.trim();
+        if let Some(named) = words.first().and_then(|word| word.strip_prefix("CRON_TZ=").or(word.strip_prefix("TZ="))) {
+            if !zone.is_empty() && zone != named {
+                return Err(invalid(format!("the schedule names the zones '{named}' and '{zone}': leave one out")));
+            }
+            zone = named;
+            words.remove(0);
+        }
+        let zone = match zone {
+            "" => TimeZone::UTC,
+            name => TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
+                invalid(format!("'{name}' is no time zone: use an IANA name such as Europe/Berlin, or UTC"))
+            })?,
+        };
+        let expression = words.join(" ");
+        let parser = CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).sloppy_ranges(true);
+        let parser = parser.fixed_time_rule(FixedTimeRule::NoWildcard).build();
+        let parsed = match expression.to_ascii_lowercase().as_str() {
+            "@midnight" => parser.parse("@daily").map_err(|error| error.to_string()),
+            word if word.starts_with("@every") => Err("give an interval in place of an expression".to_owned()),
+            _ if !expression.is_ascii() => Err("it has a character that is not ASCII".to_owned()),
+            lower => {
+                let short = NAMES.split(' ').fold(lower.to_owned(), |text, name| text.replace(name, &name[..3]));
+                parser.parse(&short).map_err(|error| error.to_string())
+            }
+        };
+        let cron = parsed.map_err(|why| {
+            let form = if why.contains("Range out of bounds") {
+                "each range upwards and within its field, such as 22-23,0-2 for the hours around midnight"
+            } else {
+                "minute, hour, day, month and weekday, as in '0 3 * * MON-FRI', or a word such as @daily"
+            };
+            invalid(format!(
+                "cannot read the cron expression '{expression}' ({}). Write {form}",
+                why.trim_end_matches('.')
+            ))
+        })?;
+        check_steps(&words)?;
+        Ok(Self::Cron(Box::new(cron), zone))
+    }
+
+    /// The first fire time after this one, in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if there is none.
+    pub fn after(&self, after_ms: u64) -> Result<u64, Error> {
+        let next_ms = match self {
+            Self::Every(every_ms) => (after_ms / every_ms + 1).checked_mul(*every_ms),
+            Self::Cron(cron, zone) => {
+                let from = i64::try_from(after_ms / 1_000).ok().and_then(|second| Timestamp::from_second(second).ok());
+                let next = from
+                    .and_then(|from| cron.find_next_occurrence(&ZonedDateTime::new(from, zone.clone()), false).ok());
+                next.and_then(|next| u64::try_from(next.timestamp().as_millisecond()).ok())
+            }
+        };
+        let never = || invalid("the schedule names no time that will come, such as the 30th of February".to_owned());
+        next_ms.filter(|next_ms| *next_ms > after_ms).ok_or_else(never)
+    }
+
+    /// Refuses a calendar without fire times. A search from today would keep the leader busy with 3,000 years of days.
+    ///
+    /// # Errors
+    /// `InvalidArgument`.
+    pub fn check(&self) -> Result<(), Error> {
+        match self {
+            Self::Every(_) => Ok(()),
+            Self::Cron(..) => self.after(LAST_YEARS_MS).map(drop),
+        }
+    }
+
+    /// The fire times after this one.
+    pub fn fire_times(&self, after_ms: u64) -> impl Iterator<Item = u64> {
+        std::iter::successors(Some(after_ms), |ms| self.after(*ms).ok()).skip(1)
+    }
+
+    /// The number of fire times in (after, through].
+    pub(super) fn count(&self, after_ms: u64, through_ms: u64) -> u64 {
+        match self {
+            Self::Every(every_ms) => (through_ms / every_ms).saturating_sub(after_ms / every_ms),
+            Self::Cron(..) => {
+                self.fire_times(after_ms).take(COUNTED_MAX - 1).take_while(|ms| *ms <= through_ms).count() as u64
+            }
+        }
+    }
+}

@@ -1,0 +1,437 @@
+//! Moves messages to a queue of any group, by ordinary commands. The node that leads the source's group runs this.
+//!
+//! ```text
+//!   ShowQueue --> PeekMove --> (ShowQueue of their first queue) --> EnqueueBatch at the target --> RecordMove
+//! ```
+//!
+//! A task copies ready messages. So before it peeks, a `RecordMove` holds the queue's deliveries until the round's end.
+//!
+//! Below feature level 4 the cluster refuses both commands. `Peek` and `SettleMove`, which know no jobs, stand in.
+//!
+//! # Invariants
+//! - A message is removed only after the target has stored its copy. So a round may stop anywhere, and two may overlap.
+//! - Copies have a deduplication id, so the next round stores no second one within the target's window.
+//! - The copies for one target are stored in the order of their ids: all of a round, or none.
+//! - A job that has no target, is too large for it, or whose unique key is held there stays where it is, and holds up no other.
+
+use trine_base::bugs::{self, Bug};
+use trine_base::record;
+use trine_base::refusal::invalid;
+use trine_protocol::cause::has_cause;
+use trine_protocol::error::Outcome;
+use trine_protocol::limits::{BATCH_MAX, ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, REASON_BYTES_MAX};
+use trine_protocol::placement::{partition, partition_name, partition_of};
+use trine_protocol::queue::{
+    BatchJob, BatchMessage, EARLIER_MAX, EnqueueBatch, EnqueueOptions, Header, IfQueue, JobPlace, MOVED_DEDUP_PREFIX,
+    MessageState, MovePage, MoveState, MovedMessage, MovingMessage, Peek, PeekMove, PeekedMessage, Profile, QueueShown,
+    RecordMove, SettleMove, ShowQueue, Unique,
+};
+use trine_protocol::{Error, ErrorCode, Request, Response};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+/// Tells the target that a copy is of a task. A header could not, because a message may have no room for one.
+pub(super) const TASK_PREFIX: &str = "trine:moved:task:";
+/// Stands for that and for [`MOVED_DEDUP_PREFIX`] below feature level 4.
+const OLD_PREFIX: &str = "moved:";
+/// The pause after a round that has moved nothing.
+const RETRY_MS: u64 = 500;
+/// That pause doubles up to so much for each move that is due in the group, and at most to a minute. So a few moves
+/// notice the end of their trouble at once, and thousands take a small part of a core.
+const RETRY_MS_PER_MOVE: u64 = 20;
+const RETRY_MS_MAX: u64 = 60_000;
+/// The rate of a task that names none. At full speed its copies would use up the deduplication ids of their group.
+const PER_SECOND_DEFAULT: u32 = 500;
+/// Rounds in a second of a move with a rate.
+const ROUNDS_PER_SECOND: u32 = 10;
+
+/// What the caller of a [`Mover`] does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MoveStep {
+    /// Executes this request, and passes its result to [`Mover::next`].
+    Ask(Box<Request>),
+    /// The round is over. If the move is still due after so many milliseconds, begins the next one.
+    Pause(u64),
+    /// The round is over, and has moved nothing. The next one begins after [`Mover::retry_ms`].
+    Retry,
+}
+
+/// Which messages move.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Source {
+    #[default]
+    DeadLetters,
+    /// The ready messages that were there when the task began. The bound is also the task's number.
+    Task { before_id: u64 },
+}
+
+/// One round of a move.
+#[derive(Clone, Debug, Default)]
+pub struct Mover {
+    queue: String,
+    source: Source,
+    to: String,
+    /// The queue of the partition that the messages go back to, until it was asked.
+    whole: Option<String>,
+    /// The first messages up to this id go back to the same queue.
+    alike_through: u64,
+    per_second: u32,
+    /// The most messages that this round moves.
+    count_max: u32,
+    /// The cause of the dead letters that a task takes; None for all messages.
+    cause: Option<String>,
+    /// The trouble on record.
+    trouble: String,
+    /// The messages of this round by their ids, as they go to the target.
+    copies: Vec<(u64, BatchMessage)>,
+    /// Whether the current request goes to the target.
+    sends: bool,
+    /// Whether the round has held the queue's deliveries.
+    holds: bool,
+    /// The target that a task in trouble names, until its group has answered. The hold begins only then, or the source
+    /// would stand still for as long as that group is down.
+    rehearsed: Option<String>,
+    /// Whether the cluster is below feature level 4.
+    is_old: bool,
+    /// The request that stands in for the current one there.
+    old_peek: Option<Peek>,
+}
+
+fn ask(request: impl Into<Request>) -> MoveStep {
+    MoveStep::Ask(Box::new(request.into()))
+}
+
+impl Mover {
+    /// Begins a round of one of the [due moves](super::State::due_moves).
+    pub fn begin(queue: &str, task: u64) -> (Self, MoveStep) {
+        let source = if task == 0 { Source::DeadLetters } else { Source::Task { before_id: task } };
+        (Self { queue: queue.to_owned(), source, ..Self::default() }, ask(ShowQueue { queue: queue.to_owned() }))
+    }
+
+    /// The pause after so many rounds in a row have ended with [`MoveStep::Retry`], while so many moves are due.
+    pub fn retry_ms(retries: u32, due: usize) -> u64 {
+        let longest_ms = (due as u64 * RETRY_MS_PER_MOVE).clamp(RETRY_MS, RETRY_MS_MAX);
+        (RETRY_MS << retries.saturating_sub(1).min(16)).min(longest_ms)
+    }
+
+    /// Takes the result of the last request, at this date.
+    pub fn next(&mut self, result: Result<Response, Error>, date_ms: u64) -> MoveStep {
+        let was_send = std::mem::take(&mut self.sends);
+        match (self.old_peek.take(), &result) {
+            (Some(peek), Err(error)) if error.code == ErrorCode::InvalidArgument => {
+                (self.is_old, self.rehearsed) = (true, None);
+                return ask(peek);
+            }
+            (Some(peek), Ok(Response::RecordMove(_))) => {
+                self.holds = true;
+                return ask(PeekMove::new(&self.queue, self.task(), peek.count_max));
+            }
+            _ => {}
+        }
+        match result {
+            Ok(Response::ShowQueue(shown)) if self.copies.is_empty() => self.look(*shown.profile.unwrap_or_default()),
+            Ok(Response::PeekMove(MovePage { messages, stays_through: 0 })) => self.choose(messages, date_ms),
+            Ok(Response::PeekMove(page)) => self.skip(page.stays_through, self.cause.is_some()),
+            Ok(Response::Peek(peeked)) => {
+                let plain = |message| MovingMessage { message, ..MovingMessage::default() };
+                self.choose(peeked.messages.into_iter().map(plain).collect(), date_ms)
+            }
+            Ok(Response::ShowQueue(shown)) => match self.rehearsed.take() {
+                Some(to) => {
+                    (self.to, self.copies) = (to, Vec::new());
+                    self.peek(MessageState::Ready, 1)
+                }
+                None => self.confirm(shown),
+            },
+            Ok(Response::EnqueueBatch(stored)) => match stored.refused.first() {
+                None if self.is_old => self.settle(String::new(), false),
+                None => {
+                    let stored = stored.results(self.copies.len()).into_iter().flatten();
+                    let moved =
+                        self.copies.iter().zip(stored).map(|((id, _), new)| MovedMessage { id: *id, new_id: new.id });
+                    ask(RecordMove::new(&self.queue, self.task(), &self.to, moved.collect()))
+                }
+                Some(refused) => self.refused(&refused.error),
+            },
+            Ok(Response::RecordMove(_)) if self.copies.is_empty() => MoveStep::Pause(0),
+            Ok(Response::SettleMove(_) | Response::RecordMove(_)) if !self.copies.is_empty() => match self.per_second {
+                0 => MoveStep::Pause(0),
+                per_second => MoveStep::Pause((self.copies.len() as u64 * 1_000).div_ceil(per_second.into())),
+            },
+            Err(error) if was_send => self.refused(&error),
+            // The peek has failed. The report ends the hold.
+            Err(error) if self.holds && self.copies.is_empty() => self.report(&error),
+            // The source has got partitions, so its task would never end.
+            Err(error) if error.code == ErrorCode::QueuePartitioned => self.report(&error),
+            _ => MoveStep::Retry,
+        }
+    }
+
+    fn look(&mut self, profile: Profile) -> MoveStep {
+        let state = match profile
+            .running()
+            .filter(|running| self.source == Source::Task { before_id: running.task })
+            .cloned()
+        {
+            Some(task) if task.state == MoveState::Cancelling => return self.settle(String::new(), true),
+            Some(task) => {
+                (self.to, self.trouble, self.cause) = (task.to, task.trouble, task.cause);
+                self.per_second = if task.per_second == 0 { PER_SECOND_DEFAULT } else { task.per_second };
+                MessageState::Ready
+            }
+            None if self.source == Source::DeadLetters && !profile.dead_to.is_empty() => {
+                (self.to, self.trouble) = (profile.dead_to, profile.trouble);
+                MessageState::Dead
+            }
+            None => return MoveStep::Retry,
+        };
+        self.count_max = match self.per_second {
+            _ if !self.trouble.is_empty() => 1,
+            0 => BATCH_MAX,
+            per_second => (per_second / ROUNDS_PER_SECOND).clamp(1, BATCH_MAX),
+        };
+        self.rehearsed = (state == MessageState::Ready && !self.trouble.is_empty()).then(|| self.to.clone());
+        // The letters of other causes are passed in whole pages, whatever the rate.
+        self.peek(state, if self.cause.is_some() { BATCH_MAX } else { self.count_max })
+    }
+
+    fn peek(&mut self, state: MessageState, count_max: u32) -> MoveStep {
+        self.old_peek = Some(Peek { queue: self.queue.clone(), state, after: 0, count_max });
+        if self.source == Source::DeadLetters || self.rehearsed.is_some() {
+            return ask(PeekMove::new(&self.queue, self.task(), count_max));
+        }
+        let mut record = RecordMove::new(&self.queue, self.task(), "", Vec::new());
+        record.begins = true;
+        ask(record)
+    }
+
+    /// Copies the first message, and as many others for the same target as fit one batch.
+    fn choose(&mut self, mut messages: Vec<MovingMessage>, date_ms: u64) -> MoveStep {
+        if let Source::Task { before_id } = self.source {
+            messages.retain(|moving| moving.message.id < before_id);
+        }
+        if let Some(cause) = &self.cause {
+            let is_wanted = |moving: &MovingMessage| {
+                Header::find(&moving.message.attributes.headers, Header::DIED_OF).is_some_and(|it| has_cause(it, cause))
+            };
+            if let Some(last) = messages.iter().take_while(|moving| !is_wanted(moving)).last() {
+                return self.skip(last.message.id, true);
+            }
+            messages.retain(is_wanted);
+            messages.truncate(self.count_max as usize);
+        }
+        let Some(MovingMessage { message: first, .. }) = messages.first() else {
+            return if self.source == Source::DeadLetters {
+                MoveStep::Pause(0)
+            } else {
+                self.settle(String::new(), true)
+            };
+        };
+        let goes_back = self.to.is_empty();
+        if goes_back {
+            let source = died_in(first, &self.queue);
+            let is_alike = |moving: &MovingMessage| died_in(&moving.message, &self.queue) == source;
+            self.alike_through = messages.iter().take_while(|it| is_alike(it)).last().map_or(0, |it| it.message.id);
+            messages.retain(is_alike);
+            let Some(source) = source else { return self.leave_homeless() };
+            (self.whole, self.to) = (partition(&source).map(|(whole, _)| whole.to_owned()), source);
+        }
+        let mut bytes = 0;
+        for moving in messages {
+            let (id, copy) = (moving.message.id, self.copy(moving, date_ms));
+            bytes += copy.payload_bytes();
+            // An atomic batch has no unique jobs, so each goes alone.
+            let is_full =
+                |(_, first): &(u64, _)| bytes > ENQUEUE_BATCH_BYTES_MAX || is_unique(first) || is_unique(&copy);
+            if self.copies.first().is_some_and(is_full) {
+                break;
+            }
+            self.copies.push((id, copy));
+        }
+        if goes_back || self.rehearsed.is_some() { self.ask_target(self.to.clone()) } else { self.send() }
+    }
+
+    /// The same job at the target. A dead letter does not hold its unique key, and takes it again with a task.
+    fn copy(&self, moving: MovingMessage, date_ms: u64) -> BatchMessage {
+        let MovingMessage { message, max_deliveries, back_off, keep_ms, unique, steps } = moving;
+        let mut past = vec![(Header::EARLIER, self.earlier(&message, !unique.is_empty()))];
+        let of_dead = || Header::find(&message.attributes.headers, Header::UNIQUE).map(str::to_owned);
+        let unique = Some(unique).filter(|key| !key.is_empty()).or_else(of_dead).filter(|_| !self.is_old);
+        let unique = match self.source {
+            Source::DeadLetters => {
+                past.splice(..0, [(Header::DIED_IN, Some(self.queue.clone())), (Header::UNIQUE, unique)]);
+                past.extend(self.death(&message, date_ms));
+                None
+            }
+            Source::Task { .. } => unique.map(|key| Unique { key, ..Unique::default() }),
+        };
+        let PeekedMessage { id, body, token, attributes, .. } = message;
+        // The token and the body tell messages apart whose ids repeat after a restore.
+        let hash = xxh3_128(&record::encode(&(&self.queue, id, token, xxh3_64(&body))));
+        let dedup_id = match self.source {
+            _ if self.is_old => format!("{OLD_PREFIX}{hash:x}"),
+            Source::DeadLetters => format!("{MOVED_DEDUP_PREFIX}{hash:x}"),
+            Source::Task { .. } => format!("{TASK_PREFIX}{hash:x}"),
+        };
+        let (priority, key, tenant) = (attributes.priority, attributes.key, attributes.tenant);
+        let options =
+            EnqueueOptions { priority, key, tenant, dedup_id, max_deliveries, back_off, ..Default::default() };
+        let job =
+            (unique.is_some() || keep_ms > 0).then(|| Box::new(BatchJob { unique, keep_ms, ..Default::default() }));
+        let mut copy = BatchMessage { body, headers: attributes.headers, options: Some(Box::new(options)), job };
+        copy.headers.retain(|header| !header.tells_past());
+        // Also without room: the target then refuses the copy, and the job stays whole.
+        copy.headers.extend(steps.as_ref().map(super::jobs::steps_header));
+        for (name, value) in past {
+            let room = ENQUEUE_BATCH_BYTES_MAX.saturating_sub(copy.payload_bytes());
+            let value = value.filter(|value| copy.headers.len() < HEADERS_MAX && name.len() + value.len() <= room);
+            copy.headers.extend(value.map(|value| Header { name: name.to_owned(), value }));
+        }
+        copy
+    }
+
+    /// The ids under which a message may have progress or a sender who asks for it. A stay in a queue in which it was
+    /// neither delivered, nor has died, nor held a unique key adds none.
+    fn earlier(&self, message: &PeekedMessage, is_unique: bool) -> Option<String> {
+        let counts = (message.token > 0 || message.dead.is_some() || is_unique) && !self.queue.contains('\n');
+        let here = counts.then(|| JobPlace { queue: self.queue.clone(), id: message.id });
+        let places = here.into_iter().chain(JobPlace::earlier(&message.attributes.headers)).take(EARLIER_MAX);
+        let lines = Vec::from_iter(places.map(|JobPlace { queue, id }| format!("{id}@{queue}")));
+        (!lines.is_empty() && !self.is_old).then(|| lines.join("\n"))
+    }
+
+    /// The headers that tell how a dead letter has fared.
+    fn death(&self, message: &PeekedMessage, date_ms: u64) -> [(&'static str, Option<String>); 6] {
+        let PeekedMessage { id, age_ms, deliveries, attributes, dead, first_delivery_ms, .. } = message;
+        let old = |name| Header::find(&attributes.headers, name).map(str::to_owned);
+        let count = |name| old(name).and_then(|count| count.parse::<u32>().ok());
+        let earlier = count(Header::DELIVERIES).unwrap_or(0);
+        let deaths = old(Header::DIED_IN).filter(|_| !self.is_old).map(|_| count(Header::DEATHS).unwrap_or(1));
+        let first_delivery_ms = first_delivery_ms.map(|ms| ms.to_string());
+        let died_of =
+            dead.clone().map(|dead| if dead.note.is_empty() { format!("{:?}", dead.reason) } else { dead.note });
+        [
+            (Header::DEATHS, deaths.map(|deaths| deaths.saturating_add(1).to_string())),
+            (Header::FIRST_ID, old(Header::FIRST_ID).or_else(|| Some(format!("{id}@{}", self.queue)))),
+            (Header::SENT_MS, old(Header::SENT_MS).or_else(|| Some(date_ms.saturating_sub(*age_ms).to_string()))),
+            (Header::DELIVERIES, Some(earlier.saturating_add(*deliveries).to_string())),
+            (Header::FIRST_DELIVERY_MS, old(Header::FIRST_DELIVERY_MS).or(first_delivery_ms)),
+            (Header::DIED_OF, died_of),
+        ]
+    }
+
+    /// The queue in which messages have died has to confirm that: its name may be another queue's by now, and before
+    /// version 0.3.0 any sender could write the header.
+    fn confirm(&mut self, shown: QueueShown) -> MoveStep {
+        match shown.policy.map(|policy| policy.partitions) {
+            Some(count @ 2..) => self.choose_partition(count),
+            None if self.whole.is_some() => self.ask_whole(),
+            _ if shown.profile.is_some_and(|profile| profile.dead_to == self.queue) => self.send(),
+            _ => self.leave_homeless(),
+        }
+    }
+
+    fn leave_homeless(&mut self) -> MoveStep {
+        match self.is_old {
+            true => self.report(&invalid("the next message comes from no queue with this dead_to: name a target")),
+            false => self.skip(self.alike_through, false),
+        }
+    }
+
+    /// The partitions have changed since the messages died.
+    fn ask_whole(&mut self) -> MoveStep {
+        let whole = self.whole.take().unwrap_or_default();
+        self.ask_target(whole)
+    }
+
+    /// Keeps the copies that belong to the partition of the first one.
+    fn choose_partition(&mut self, count: u32) -> MoveStep {
+        let batch = EnqueueBatch::new(&self.to, []);
+        let number_of = |copy: &BatchMessage| {
+            let job = batch.single(copy.clone());
+            job.partition_key().filter(|key| !key.is_empty()).map_or(0, |key| partition_of(key, count))
+        };
+        let number = number_of(&self.copies[0].1);
+        self.copies.retain(|(_, copy)| number_of(copy) == number);
+        self.ask_target(partition_name(&self.to, number))
+    }
+
+    fn ask_target(&mut self, queue: String) -> MoveStep {
+        (self.to, self.sends) = (queue.clone(), true);
+        ask(ShowQueue { queue })
+    }
+
+    fn send(&mut self) -> MoveStep {
+        self.sends = true;
+        let batch = EnqueueBatch::new(&self.to, self.copies.iter().map(|(_, copy)| copy.clone()));
+        let atomic = !batch.messages.iter().any(is_unique);
+        ask(EnqueueBatch { atomic, if_queue: Some(IfQueue::Declared), ..batch })
+    }
+
+    fn refused(&mut self, error: &Error) -> MoveStep {
+        match error.code {
+            _ if bugs::has(Bug::RemovedWithoutCopy) => self.settle(String::new(), false),
+            ErrorCode::QueueFull | ErrorCode::TooLarge if self.copies.len() > 1 => {
+                self.copies.truncate(1);
+                self.send()
+            }
+            ErrorCode::UniqueHeld | ErrorCode::TooLarge if !self.is_old => self.skip(self.copies[0].0, false),
+            ErrorCode::QueuePartitioned if self.whole.is_some() => self.ask_whole(),
+            _ => self.report(error),
+        }
+    }
+
+    /// Lets the move go on behind this message.
+    fn skip(&mut self, through: u64, unwanted: bool) -> MoveStep {
+        self.copies.clear();
+        let mut record = RecordMove::new(&self.queue, self.task(), "", Vec::new());
+        (record.stays_through, record.unwanted) = (through, unwanted);
+        ask(record)
+    }
+
+    /// Records why nothing has moved. A refusal for good ends a task; dead messages wait for a better target.
+    fn report(&mut self, error: &Error) -> MoveStep {
+        self.copies.clear();
+        let ends = self.source != Source::DeadLetters && error.code.outcome() == Outcome::Refused;
+        let mut trouble = error.to_string();
+        while trouble.len() > REASON_BYTES_MAX {
+            trouble.pop();
+        }
+        if std::mem::take(&mut self.holds) || ends || trouble != self.trouble {
+            self.settle(trouble, ends)
+        } else {
+            MoveStep::Retry
+        }
+    }
+
+    fn settle(&self, trouble: String, ends: bool) -> MoveStep {
+        let ids = self.copies.iter().map(|(id, _)| *id).collect();
+        ask(SettleMove { queue: self.queue.clone(), task: self.task(), ids, trouble, ends })
+    }
+
+    fn task(&self) -> u64 {
+        match self.source {
+            Source::DeadLetters => 0,
+            Source::Task { before_id } => before_id,
+        }
+    }
+}
+
+/// All deduplication ids that the copy with this one can have. A move that is under way when the level rises repeats a
+/// copy under another prefix.
+pub(super) fn ids_of_copy(id: &str) -> impl Iterator<Item = String> {
+    let prefixes = [TASK_PREFIX, MOVED_DEDUP_PREFIX, OLD_PREFIX];
+    let hash = prefixes.into_iter().find_map(|prefix| id.strip_prefix(prefix));
+    hash.into_iter().flat_map(move |hash| prefixes.map(|prefix| format!("{prefix}{hash}")))
+}
+
+fn is_unique(copy: &BatchMessage) -> bool {
+    copy.job.as_ref().is_some_and(|job| job.unique.is_some())
+}
+
+/// The queue from which a message has come here. One that is on its way back along a chain has only its earlier ids.
+fn died_in(message: &PeekedMessage, here: &str) -> Option<String> {
+    let headers = &message.attributes.headers;
+    let earlier = || JobPlace::earlier(headers).map(|it| it.queue).skip_while(|it| it != here).find(|it| it != here);
+    let queue = Header::find(headers, Header::DIED_IN).map(str::to_owned).or_else(earlier);
+    queue.filter(|queue| ShowQueue { queue: queue.clone() }.check().is_ok())
+}

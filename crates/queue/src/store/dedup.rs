@@ -1,0 +1,200 @@
+//! Deduplication: which message was the first with an id that the client chose.
+//!
+//! An id is remembered in span time, for the window of its queue, counted from the first message. It outlives the
+//! message and the queue, because a client may retry after both are gone. The ids are part of the snapshot.
+//!
+//! # Caveats
+//! - An id that arrives in the first seconds after every replica was down counts in log time: the lag of span time is
+//!   not known yet. Below feature level 2 of the cluster, such ids are forgotten too early: by as much time as the
+//!   replicas were down.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use trine_base::ids::Index;
+use trine_base::ledger::{Fill, Identity, Ledger, Table};
+use trine_base::record::{self, BadRecord, Change};
+use trine_protocol::{Error, ErrorCode};
+
+use super::stored::{self, Kind};
+use super::tracked::Tracked;
+use crate::inspect::queries::Instants;
+
+/// Remembered ids of one group; a message with one more gets `Overloaded`. Each takes about 300 bytes.
+pub const DEDUP_IDS_MAX: usize = 1_000_000;
+
+/// One remembered id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Remembered {
+    pub(crate) queue: String,
+    pub(crate) id: String,
+    /// When it is forgotten: span time, or log time if `by_log` is set.
+    pub(crate) until_ms: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) by_log: bool,
+    /// Who pays for it. See [`Remembered::encode`].
+    #[serde(default, skip_serializing)]
+    pub(crate) identity: Identity,
+}
+
+impl Remembered {
+    /// A record knows its fields by their positions, so `by_log` cannot be left out if `identity` follows.
+    fn encode(&self) -> Vec<u8> {
+        let Self { queue, id, until_ms, by_log, identity } = self;
+        if identity.is_nobody() {
+            record::encode(self)
+        } else {
+            record::encode(&(queue, id, until_ms, by_log, identity))
+        }
+    }
+}
+
+/// The remembered ids of one group.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Dedup {
+    /// By the first message with the id.
+    by_message: Tracked<Index, Remembered>,
+    by_name: BTreeMap<(String, String), Index>,
+    /// When ids are forgotten, in span time.
+    due: BTreeSet<(u64, Index)>,
+    /// The same in log time.
+    due_by_log: BTreeSet<(u64, Index)>,
+}
+
+impl Dedup {
+    /// The first message with this id in this queue.
+    pub(crate) fn find(&self, queue: &str, id: &str) -> Option<Index> {
+        if id.is_empty() || self.by_name.is_empty() {
+            return None;
+        }
+        self.by_name.get(&(queue.to_owned(), id.to_owned())).copied()
+    }
+
+    pub(crate) fn fill(&self) -> Fill {
+        Table::DedupIds.at(self.by_message.len(), DEDUP_IDS_MAX)
+    }
+
+    pub(crate) fn check_room(&self, ledger: &Ledger, ids: usize) -> Result<(), Error> {
+        ledger.check_or(self.fill(), ids, || {
+            let message = format!("the group remembers {DEDUP_IDS_MAX} ids of messages, as many as it may");
+            Error::new(ErrorCode::Overloaded, message).retry_after(1_000)
+        })
+    }
+
+    pub(crate) fn remember(&mut self, ledger: &mut Ledger, message: Index, remembered: Remembered) {
+        self.index(ledger, message, &remembered);
+        self.by_message.insert(message, remembered);
+    }
+
+    fn index(&mut self, ledger: &mut Ledger, message: Index, remembered: &Remembered) {
+        ledger.add(Table::DedupIds, &remembered.identity, 1);
+        self.by_name.insert((remembered.queue.clone(), remembered.id.clone()), message);
+        self.due(remembered.by_log).insert((remembered.until_ms, message));
+    }
+
+    fn due(&mut self, by_log: bool) -> &mut BTreeSet<(u64, Index)> {
+        if by_log { &mut self.due_by_log } else { &mut self.due }
+    }
+
+    /// Forgets up to `count_max` ids of each clock whose window has ended.
+    pub(crate) fn forget(&mut self, ledger: &mut Ledger, now: Instants, count_max: usize) {
+        self.forget_by(ledger, false, now.span_ms, count_max);
+        self.forget_by(ledger, true, now.stamp_ms, count_max);
+    }
+
+    fn forget_by(&mut self, ledger: &mut Ledger, by_log: bool, now_ms: u64, count_max: usize) {
+        for _ in 0..count_max {
+            let due = self.due(by_log);
+            let Some(&(_, message)) = due.first().filter(|(until_ms, _)| *until_ms <= now_ms) else {
+                return;
+            };
+            self.remove(ledger, message);
+        }
+    }
+
+    /// Forgets up to `count_max` ids of a queue. Returns whether more may be left.
+    pub(crate) fn forget_queue(&mut self, ledger: &mut Ledger, queue: &str, count_max: usize) -> bool {
+        let ids = self.by_name.range((queue.to_owned(), String::new())..).take_while(|((name, _), _)| name == queue);
+        let messages: Vec<Index> = ids.map(|(_, message)| *message).take(count_max).collect();
+        messages.iter().for_each(|message| self.remove(ledger, *message));
+        messages.len() == count_max
+    }
+
+    fn remove(&mut self, ledger: &mut Ledger, message: Index) {
+        let Remembered { queue, id, until_ms, by_log, identity } =
+            self.by_message.remove(&message).expect("the id is remembered");
+        self.due(by_log).remove(&(until_ms, message));
+        self.by_name.remove(&(queue, id));
+        ledger.remove(Table::DedupIds, &identity, 1);
+    }
+
+    /// When the next id is forgotten, in log time or in span time.
+    pub(crate) fn next_due_ms(&self, by_log: bool) -> Option<u64> {
+        let due = if by_log { &self.due_by_log } else { &self.due };
+        due.first().map(|(until_ms, _)| *until_ms)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.by_message.len()
+    }
+
+    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+        self.by_message.take_changes(|message| stored::message_key(Kind::Dedup, *message), Remembered::encode)
+    }
+
+    pub(crate) fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        self.by_message.records(|message| stored::message_key(Kind::Dedup, *message), Remembered::encode)
+    }
+
+    pub(crate) fn restore(
+        &mut self,
+        ledger: &mut Ledger,
+        key: &[u8],
+        message: Index,
+        remembered: Remembered,
+    ) -> Result<(), BadRecord> {
+        if self.by_name.contains_key(&(remembered.queue.clone(), remembered.id.clone())) {
+            return Err(BadRecord { key: key.to_vec(), why: format!("id '{}' is there twice", remembered.id) });
+        }
+        self.index(ledger, message, &remembered);
+        self.by_message.restore(message, remembered);
+        Ok(())
+    }
+
+    /// See [`crate::State::check_invariants`].
+    pub(crate) fn check_invariants(&self) {
+        assert_eq!(self.by_name.len(), self.by_message.len(), "ids by name and by message");
+        assert_eq!(self.due.len() + self.due_by_log.len(), self.by_message.len(), "ids that are forgotten some time");
+        for (message, Remembered { queue, id, until_ms, by_log, .. }) in self.by_message.iter() {
+            assert_eq!(self.by_name.get(&(queue.clone(), id.clone())), Some(message), "id {id} of queue {queue}");
+            let due = if *by_log { &self.due_by_log } else { &self.due };
+            assert!(due.contains(&(*until_ms, *message)), "id {id} of queue {queue} is remembered for ever");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_that_is_forgotten_makes_room_for_another() {
+        let (mut dedup, mut ledger) = (Dedup::default(), Ledger::default());
+        let remembered = Remembered {
+            queue: String::new(),
+            id: String::new(),
+            until_ms: 5,
+            by_log: false,
+            identity: Identity::default(),
+        };
+        dedup.remember(&mut ledger, 0, remembered.clone());
+        // The others only take room, so they need no index.
+        for message in 1..DEDUP_IDS_MAX as u64 {
+            dedup.by_message.restore(message, remembered.clone());
+        }
+        assert_eq!(dedup.check_room(&ledger, 1).unwrap_err().code, ErrorCode::Overloaded);
+        assert_eq!(dedup.check_room(&ledger, 0), Ok(()), "a message without an id needs no room");
+        dedup.forget(&mut ledger, Instants { stamp_ms: 0, span_ms: 5 }, 1);
+        assert_eq!(dedup.check_room(&ledger, 1), Ok(()));
+    }
+}

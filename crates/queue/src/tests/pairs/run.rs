@@ -1,0 +1,293 @@
+//! One run: producers, consumers and the mover use a queue, and the model hears of each entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{Arguments, Write as _};
+
+use trine_base::random::Random;
+use trine_protocol::queue::*;
+use trine_protocol::{Error, ErrorCode, Request, Response};
+
+use super::model::{Flight, Job, Kept, Model, promise};
+use super::verbs::OF_OPERATORS;
+use super::{draw_ms, draw_setting};
+use crate::store::queues::STATES;
+use crate::tests::group::Group;
+use crate::{Demand, MoveStep, Mover};
+
+pub(super) const QUEUE: &str = "q";
+/// The target of dead letters and of moves. It has no consumer.
+pub(super) const OTHER: &str = "other";
+const STEPS: usize = 120;
+const BACKLOG: usize = 7;
+
+pub(super) struct Run<'a> {
+    pub random: Random,
+    pub features: &'a BTreeSet<&'static str>,
+    pub group: Group,
+    pub model: Model,
+    /// What has happened, for the second run of a case that fails.
+    pub story: Option<String>,
+}
+
+impl<'a> Run<'a> {
+    pub(super) fn new(random: Random, features: &'a BTreeSet<&'static str>, story: Option<String>) -> Self {
+        Self { random, features, group: Group::default(), model: Model::default(), story }
+    }
+
+    pub(super) fn run(&mut self) -> Kept {
+        self.group.call(Amend::new(OTHER, Vec::new())).unwrap();
+        let rows = SETTING_ROWS.iter().filter(|row| self.features.contains(row.name));
+        let mut settings = Vec::from_iter(rows.map(|row| draw_setting(&mut self.random, row)));
+        settings.extend(self.features.contains("dead_to").then(|| Setting::DeadTo(OTHER.into())));
+        self.amend(Vec::new())?;
+        self.amend(settings)?;
+        for _ in 0..STEPS {
+            let pause_ms = self.random.below(200);
+            self.wait(pause_ms)?;
+            self.step()?;
+        }
+        self.finish()
+    }
+
+    /// Whether the run has this feature, and uses it this time.
+    pub(super) fn uses(&mut self, feature: &str, per_mille: u64) -> bool {
+        self.features.contains(feature) && self.random.chance(per_mille)
+    }
+
+    fn step(&mut self) -> Kept {
+        for (name, verb) in OF_OPERATORS {
+            if self.uses(name, 60) {
+                verb(self)?;
+                self.look()?;
+            }
+        }
+        let backlog = self.model.in_queue().filter(|(_, job)| job.state != Some(MessageState::Dead)).count();
+        match self.random.below(40) {
+            0 => self.group.restart(),
+            1..6 => self.move_some()?,
+            6..22 if backlog < BACKLOG => self.send_some()?,
+            _ if self.random.below(4) < self.model.running().count() as u64 => self.report()?,
+            _ => self.take()?,
+        }
+        Ok(())
+    }
+
+    /// With willing consumers, every job and every move ends.
+    fn finish(&mut self) -> Kept {
+        self.set_flow(Flow::Open);
+        for round in 0..400 {
+            self.wait(if round < 40 { 600 } else { 5_000 })?;
+            self.move_some()?;
+            self.take()?;
+            self.acknowledge_all()?;
+            if self.model.in_queue().all(|(_, job)| job.state == Some(MessageState::Dead)) {
+                // Dead messages can fill the target of a move.
+                self.purge(Some(MessageState::Dead))?;
+                if self.group.state.due_moves().is_empty() {
+                    self.group.restart();
+                    return Ok(());
+                }
+            }
+        }
+        Err("every job and every move ends")
+    }
+
+    pub(super) fn tell(&mut self, what: Arguments<'_>) {
+        self.story.iter_mut().for_each(|story| writeln!(story, "{:>6} {what}", self.model.now_ms).unwrap());
+    }
+
+    pub(super) fn ask(&mut self, request: impl Into<Request>) -> Result<Response, Error> {
+        let request = request.into();
+        self.tell(format_args!("{request:?}"));
+        self.group.execute(request).inspect_err(|error| self.tell(format_args!("  {error}")))
+    }
+
+    pub(super) fn wait(&mut self, ms: u64) -> Kept {
+        self.group.now_ms += ms;
+        self.model.now_ms += ms;
+        self.group.next_entry();
+        self.look()
+    }
+
+    /// Shows the queues to the model, also after each entry that the leader would add by itself.
+    pub(super) fn look(&mut self) -> Kept {
+        for _ in 0..100 {
+            let (here, away) = (self.jobs_in(QUEUE), self.jobs_in(OTHER).into_keys().collect());
+            self.tell(format_args!("  {here:?}, away {away:?}"));
+            self.model.shown(&here, &away)?;
+            self.model.overflows = None;
+            if self.group.state.next_deadline_ms().is_none_or(|ms| ms > self.group.now_ms) {
+                return Ok(());
+            }
+            self.group.next_entry();
+        }
+        Err("the log comes to rest")
+    }
+
+    fn jobs_in(&self, queue: &str) -> BTreeMap<usize, (u64, MessageState)> {
+        let queues = &self.group.state.queues;
+        let queue = &queues[queues.find(queue).unwrap()];
+        let all = STATES.into_iter().flat_map(|state| queue.in_state(state, 0).map(move |id| (id, state)));
+        all.map(|(id, state)| (self.number_of(id), (id, state))).collect()
+    }
+
+    fn number_of(&self, id: u64) -> usize {
+        self.group.contents[&id].body[0].into()
+    }
+
+    fn send_some(&mut self) -> Kept {
+        if !self.uses("join", 300) {
+            let replace = self.uses("replace", 500);
+            let key = format!("u{}", self.random.below(3));
+            let unique = (replace || self.uses("unique", 500)).then_some(Unique { key, replace, latest_ms: 0 });
+            return self.send(BatchJob { unique, ..BatchJob::default() }).map(drop);
+        }
+        let join = Some(Join { members: 2, open_ms: 5_000, ..Join::default() });
+        let Some(id) = self.send(BatchJob { join, ..BatchJob::default() })? else { return Ok(()) };
+        let member =
+            |place| BatchJob { member: Some(Member { queue: QUEUE.into(), id, place }), ..BatchJob::default() };
+        (0..2).try_for_each(|place| self.send(member(place)).map(drop))
+    }
+
+    fn draw_options(&mut self, parts: &BatchJob) -> EnqueueOptions {
+        let once = format!("once{}", self.model.jobs.len());
+        let is_plain = *parts == BatchJob::default();
+        let mut text =
+            |feature, of: &[&str]| String::from(if self.uses(feature, 800) { *self.random.pick(of) } else { "" });
+        let (key, tenant) = (text("key", &["x", "x", "y"]), text("tenant", &["a", "b", &once, &once, &once]));
+        let dedup_id = if is_plain { text("dedup", &["d", &once]) } else { String::new() };
+        let mut ms = |feature| if self.uses(feature, 400) { draw_ms(&mut self.random) } else { 0 };
+        let (delay_ms, ttl_ms) = (if parts.join.is_none() { ms("delay") } else { 0 }, ms("ttl"));
+        let (max_deliveries, back_off) =
+            if self.uses("own_limits", 700) { (2, Some(BackOff::Fixed { ms: 250 })) } else { (0, None) };
+        let priority = self.uses("priority", 300).into();
+        EnqueueOptions { priority, key, tenant, delay_ms, at_ms: 0, ttl_ms, dedup_id, max_deliveries, back_off }
+    }
+
+    /// Returns the id of the job if it is stored.
+    fn send(&mut self, mut parts: BatchJob) -> Result<Option<u64>, &'static str> {
+        let options = self.draw_options(&parts);
+        parts.keep_ms = if self.uses("keep", 700) { 3_600_000 } else { 0 };
+        let mut body = vec![b'.'; *self.random.pick(&[2, 4, 8, 30])];
+        body[0] = self.model.jobs.len().try_into().expect("a run has fewer jobs");
+        let (bytes, now_ms) = (body.len(), self.model.now_ms);
+        let job = (parts != BatchJob::default()).then(|| Box::new(parts.clone()));
+        let again = parts.unique.is_some() && self.uses("again", 700);
+        let headers = Vec::from_iter(again.then(|| Header::new(Header::AGAIN, "1")));
+        let message =
+            BatchMessage { headers, options: Some(Box::new(options.clone())), job, ..BatchMessage::new(body) };
+        let Ok(Response::EnqueueBatch(stored)) = self.ask(EnqueueBatch::new(QUEUE, [message])) else { panic!() };
+        let (due_ms, waits) = (now_ms + options.delay_ms, parts.join.is_some());
+        let job = Job { options, parts, bytes: bytes as u64, due_ms, waits, ..Job::default() };
+        let model = &mut self.model;
+        let holds = |other: &&Job| job.unique().is_some() && other.unique() == job.unique();
+        let with_key = model.with_key_of(&job);
+        let holder = with_key.last().map(|number| (*number, &model.jobs[*number]));
+        let replaces = job.parts.unique.as_ref().is_some_and(|unique| unique.replace);
+        let may_follow = again && holder.is_some_and(|(_, holder)| holder.has_begun || replaces);
+        let fits = holder.is_none_or(|(_, holder)| job.bytes <= holder.bytes)
+            && (model.fits(1, bytes) || (holder.is_some() && !may_follow));
+        let is_futile =
+            model.policy.expired == Expired::Drop && (1..=job.options.delay_ms).contains(&model.policy.age_ms_max);
+        let stored = match stored.results(1).remove(0).map_err(|error| error.code) {
+            Ok(Submitted { id, duplicate: false, replaced, .. }) => Ok((id, replaced)),
+            Ok(_) => Err((holder.is_some() && !may_follow) || job.options.dedup_id == "d"),
+            Err(ErrorCode::QueueFull) => Err(!fits),
+            Err(ErrorCode::QueueDraining) => Err(model.flow == Flow::Draining),
+            Err(_) => Err(is_futile),
+        };
+        let (id, replaced) = match stored {
+            Ok(stored) => stored,
+            Err(has_reason) => return promise(has_reason, "no send is refused without a reason").map(|()| None),
+        };
+        promise(!is_futile, "a job that could never run is refused")?;
+        if let Some((number, holder)) = holder.filter(|_| replaced > 0 || !may_follow) {
+            promise(replaces && holder.state != Some(MessageState::InFlight), "a unique key has one holder")?;
+            model.jobs[number].end = Some(JobState::Replaced);
+            if model.jobs[with_key[0]].state == Some(MessageState::Delayed) && model.jobs[with_key[0]].steps == 0 {
+                model.jobs[with_key[0]].end = Some(JobState::Replaced);
+            }
+        }
+        model.jobs.iter_mut().for_each(|other| other.is_outdated |= replaces && holds(&&*other));
+        model.overflows = (!model.fits(1, bytes)).then(|| job.join());
+        model.jobs.push(Job { id, ..job });
+        if !waits {
+            model.release(model.jobs.len() - 1);
+        }
+        self.look().map(|()| Some(id))
+    }
+
+    fn take(&mut self) -> Kept {
+        let policy_ms = self.model.policy.visibility_ms;
+        let own_ms = if self.features.contains("time_out") { 700 } else { 9_000 };
+        let (visibility_ms, count_max) =
+            (if policy_ms > 0 { 0 } else { own_ms }, 1 + 2 * u32::from(self.uses("batch", 500)));
+        let dequeue = Dequeue { queue: QUEUE.into(), visibility_ms, count_max, ..Dequeue::default() };
+        let receive = self.uses("receive", 800).then(|| Receive { dequeue: dequeue.clone(), ..Receive::default() });
+        let (wakes, at) = (self.group.state.deliverable(QUEUE) > 0, self.group.next_entry());
+        let taken = self.group.state.receive(at, &dequeue, receive.as_ref()).unwrap().messages;
+        self.tell(format_args!("takes {taken:?}, as a receive: {}", receive.is_some()));
+        promise(wakes || taken.is_empty(), "a consumer that waits is woken")?;
+        // Jobs without a delivery left die on the way.
+        let mut before = self.jobs_in(QUEUE);
+        before.extend(taken.iter().map(|it| (self.number_of(it.id), (it.id, MessageState::Ready))));
+        self.model.shown(&before, &self.jobs_in(OTHER).into_keys().collect())?;
+        for message in &taken {
+            let (job, receipt) = (self.number_of(message.id), Receipt { id: message.id, token: message.token });
+            let until_ms = at.stamp_ms + u64::from(visibility_ms + policy_ms);
+            self.model.delivered(Flight { job, receipt, since_ms: at.stamp_ms, until_ms }, receive.is_some())?;
+        }
+        if taken.len() < count_max as usize {
+            self.model.delivered_nothing()?;
+            self.model.ready().take(2).try_for_each(|(_, job)| self.is_explained(job.id))?;
+        }
+        self.look()
+    }
+
+    fn is_explained(&self, id: u64) -> Kept {
+        let why = self.group.state.explain(self.group.now(), QUEUE, &About::Message(id), Demand::default());
+        let is_mute =
+            |cause: &Cause| matches!(cause, Cause::Next | Cause::Behind { .. }) && cause.to_string() == why.summary;
+        promise(!why.causes.iter().any(is_mute), "explain names what holds a job back")
+    }
+
+    /// One round of each move that is due. Clients come between its requests.
+    fn move_some(&mut self) -> Kept {
+        for (queue, task) in Vec::from_iter(self.group.state.due_moves().keys().cloned()) {
+            let (mut mover, mut step) = Mover::begin(&queue, task);
+            self.model.is_moving = task > 0 && *queue == *QUEUE;
+            while let MoveStep::Ask(request) = step {
+                step = mover.next(self.ask(*request), self.group.now().span_ms);
+                // A job that has come back is in both queues until the next request.
+                if *queue == *QUEUE {
+                    self.look()?;
+                    self.meddle()?;
+                }
+            }
+            self.model.is_moving = false;
+            self.look()?;
+        }
+        self.model.jobs.iter().try_for_each(|job| self.tells_the_truth(job))
+    }
+
+    fn meddle(&mut self) -> Kept {
+        if self.model.is_moving && self.uses("cancel", 300) {
+            self.cancel()?;
+        } else if self.random.chance(200) {
+            self.take()?;
+            self.acknowledge_all()?;
+        }
+        self.look()
+    }
+
+    fn tells_the_truth(&self, job: &Job) -> Kept {
+        let shown = || self.group.state.show_job(self.group.now(), QUEUE, &job.id.into()).unwrap();
+        let is_true = match (job.state, job.end) {
+            (None, None) => shown().moves.and_then(|moves| moves.to).is_some_and(|to| self.group.state.is_live(to.id)),
+            (_, Some(end)) if job.parts.keep_ms > 0 => shown().state == end,
+            _ => true,
+        };
+        promise(job.state.is_none() || shown().steps().len() == job.steps, "a job keeps its steps")?;
+        promise(is_true, "the id of a job tells where it is, and how it has ended")
+    }
+}

@@ -1,0 +1,396 @@
+//! The two times in a log: log time, by which leases and visibility timeouts expire, and span time,
+//! by which delays and times to live do.
+//!
+//! | | passes while the group has a leader | while every replica is down |
+//! | --- | --- | --- |
+//! | **log time**, `stamp_ms` | at the speed of the leader's monotonic clock | stands still: a lease may end late, and never early |
+//! | **span time**, `span_ms` | as log time | goes on, by what the wall clock says afterwards |
+//!
+//! # Log time
+//!
+//! The leader stamps each entry with the highest stamp it has seen, plus the time that its
+//! *monotonic* clock has measured since then. Stamps never decrease. A new leader continues where
+//! the previous one stopped: late by at most a message delay, and never early.
+//!
+//! A follower resets its anchor at each higher stamp, instead of keeping the highest *sum* of stamp
+//! and elapsed time. Otherwise a clock that is 1 % fast would run ahead for as long as its node
+//! follows, and leases would expire early once that node leads.
+//!
+//! On the first message from a leader of a *newer* term, a follower resets its anchor to that
+//! leader's log time even if it is lower. A deposed leader may have stamped uncommitted entries
+//! with times ahead of where its successor continued. The successor's leases count from its own
+//! stamps, and would end early under a later leader that still used the higher ones.
+//!
+//! # Span time
+//!
+//! It begins at the wall time of a group's first entry and advances with log time, so a wall clock that leaps has no
+//! say. Time is missing only after every replica was down. So a leader that has heard no other since it started
+//! compares it with its wall clock: if that is ahead and has run without a leap for a moment ([`WallClock`]), span time
+//! follows it. Until then new spans count in log time (`queue::timers`), because the wall clock may still leap.
+//!
+//! Setting a wall clock moves dates and not spans, so the two diverge. The state machine knows by how much
+//! (`node::dates`), and this clock learns it from there.
+//!
+//! # Caveats
+//! - If every replica was down for less than a second, that time does not count.
+//! - A replica that leads within 6 s of its start does not know whether others ran before. A wall clock that is more
+//!   than a second ahead of theirs then counts as time in which every replica was down.
+//! - Before the cluster has feature level 2, the difference is unknown. A wall clock that was set forward while the
+//!   group ran then counts as time in which every replica was down, once they all start again.
+
+use trine_base::bugs::{self, Bug};
+use trine_base::ids::{Now, Term};
+use trine_base::marks::{Rare, mark};
+
+use super::wall_clock::{SETTLES_US, WallClock};
+
+/// Both stamps of an entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Stamps {
+    pub(super) stamp_ms: u64,
+    pub(super) span_ms: u64,
+}
+
+/// Log time and span time as one node knows them.
+#[derive(Clone, Debug)]
+pub(super) struct LogClock {
+    /// Log time at `anchor_mono_us`, in microseconds so that frequent stamps do not lose fractions
+    /// of a millisecond.
+    anchor_stamp_us: u64,
+    anchor_mono_us: u64,
+    /// Term of the leader that the anchor comes from.
+    anchor_term: Term,
+    /// The highest stamp seen or issued since the anchor's term began.
+    highest_stamp_ms: u64,
+    /// The stamps from which a leader counts span time.
+    spans_from: Stamps,
+    wall: WallClock,
+    /// Whether uncounted time may have passed: no replica is known to have run before this one started.
+    lost_time: bool,
+    /// When this replica first heard a leader.
+    heard_us: Option<u64>,
+    /// By how many milliseconds the date is ahead of span time, as far as the log knows.
+    date_ahead_ms: i64,
+    /// Whether span time has gone on by lost time that no entry shows yet.
+    gap_is_news: bool,
+}
+
+/// A difference of two dates that people do not notice.
+const SAME_DATE_MS: i128 = 1_000;
+
+impl LogClock {
+    /// Creates a clock that continues from the stamps found on disk.
+    pub(super) fn new(now: Now, last: Stamps) -> Self {
+        Self {
+            anchor_stamp_us: last.stamp_ms.saturating_mul(1000),
+            anchor_mono_us: now.mono_us,
+            anchor_term: 0,
+            highest_stamp_ms: last.stamp_ms,
+            spans_from: last,
+            wall: WallClock::new(now),
+            lost_time: true,
+            heard_us: None,
+            date_ahead_ms: 0,
+            gap_is_news: false,
+        }
+    }
+
+    /// Looks at the wall clock. Call it with every input.
+    pub(super) fn look(&mut self, now: Now) {
+        self.wall.look(now);
+    }
+
+    /// Relies on the wall clock from now on.
+    pub(super) fn trust_wall(&mut self) {
+        self.wall.trust();
+    }
+
+    /// Moves log time, span time and the date forward together.
+    pub(super) fn skip(&mut self, ms: u64) {
+        self.anchor_stamp_us = self.anchor_stamp_us.saturating_add(ms.saturating_mul(1000));
+        self.wall.skip(ms);
+    }
+
+    /// Log time at `now`.
+    pub(super) fn now_ms(&self, now: Now) -> u64 {
+        let elapsed_us = now.mono_us.saturating_sub(self.anchor_mono_us);
+        self.highest_stamp_ms.max(self.anchor_stamp_us.saturating_add(elapsed_us) / 1000)
+    }
+
+    /// Log time at `now`, for use in an entry or message. Later stamps are never lower.
+    pub(super) fn stamp(&mut self, now: Now) -> u64 {
+        self.highest_stamp_ms = self.now_ms(now);
+        self.highest_stamp_ms
+    }
+
+    /// Span time at `now`. Only a leader knows it.
+    pub(super) fn span_ms(&self, now: Now) -> u64 {
+        let Stamps { stamp_ms, span_ms } = self.spans_from;
+        span_ms.saturating_add(self.now_ms(now).saturating_sub(stamp_ms))
+    }
+
+    /// Both stamps for an entry created at `now`.
+    pub(super) fn stamps(&mut self, now: Now) -> Stamps {
+        let stamp_ms = self.stamp(now);
+        if bugs::has(Bug::LeasesByWallClock) || bugs::has(Bug::SpansByWallClock) {
+            let span_ms = self.span_ms(now).max(now.wall_ms);
+            self.spans_from = Stamps { stamp_ms, span_ms };
+        }
+        self.gap_is_news = false;
+        Stamps { stamp_ms, span_ms: self.span_ms(now) }
+    }
+
+    /// The span time at which the wall clock will show `date_ms`, unless it is set.
+    pub(super) fn span_of_date_ms(&self, now: Now, date_ms: u64) -> u64 {
+        let from_now_ms = i128::from(date_ms) - i128::from(self.wall.now_ms(now));
+        u64::try_from(i128::from(self.span_ms(now)) + from_now_ms).unwrap_or(if from_now_ms < 0 { 0 } else { u64::MAX })
+    }
+
+    /// The wall clock's reading at that span time, unless it was set since. The log's date goes before a clock that
+    /// nearly agrees, so that the answer is always the same.
+    pub(super) fn date_of_span_ms(&self, now: Now, span_ms: u64) -> u64 {
+        let counted_ms = i128::from(self.span_ms(now)) + i128::from(self.uncounted_ms(now));
+        let ahead_ms = i128::from(self.wall.now_ms(now)) - counted_ms;
+        let known_ms = i128::from(self.date_ahead_ms);
+        let ahead_ms = if (ahead_ms - known_ms).abs() < SAME_DATE_MS { known_ms } else { ahead_ms };
+        let date_ms = i128::from(span_ms) + ahead_ms;
+        u64::try_from(date_ms).unwrap_or(if date_ms < 0 { 0 } else { u64::MAX })
+    }
+
+    /// By how many milliseconds the date is ahead of span time, once the wall clock can be relied on. Only a leader
+    /// knows it.
+    pub(super) fn date_ahead_ms(&self, now: Now) -> Option<i64> {
+        let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+        let ahead_ms = signed(self.wall.now_ms(now)).saturating_sub(signed(self.span_ms(now)));
+        (self.wall.is_settled() && !self.lost_time).then_some(ahead_ms)
+    }
+
+    /// Notes what the log says about the date.
+    pub(super) fn set_date_ahead(&mut self, ahead_ms: i64) {
+        self.date_ahead_ms = ahead_ms;
+    }
+
+    /// As leader, counts the time in which no replica ran, as soon as the wall clock can be relied on.
+    pub(super) fn count_lost_time(&mut self, now: Now) {
+        if !self.lost_time || !self.wall.is_settled() {
+            return;
+        }
+        let uncounted_ms = self.uncounted_ms(now);
+        self.lost_time = false;
+        // A node that was away while others led has a clock that is a little ahead of theirs, or behind.
+        if u128::from(uncounted_ms) >= SAME_DATE_MS.unsigned_abs() {
+            mark(Rare::LostTimeCounted);
+            let span_ms = self.span_ms(now).saturating_add(uncounted_ms);
+            self.spans_from = Stamps { stamp_ms: self.now_ms(now), span_ms };
+            self.gap_is_news = true;
+        }
+    }
+
+    /// Whether time in which no replica ran may yet have to be counted.
+    pub(super) fn awaits_gap(&self) -> bool {
+        self.lost_time
+    }
+
+    /// The uncounted time in which no replica ran, by this leader's wall clock.
+    pub(super) fn uncounted_ms(&self, now: Now) -> u64 {
+        if !self.lost_time {
+            return 0;
+        }
+        let span_ms = self.wall.now_ms(now).saturating_add_signed(self.date_ahead_ms.saturating_neg());
+        span_ms.saturating_sub(self.span_ms(now))
+    }
+
+    /// Whether the next entry goes on by time in which no replica ran.
+    pub(super) fn gap_is_news(&self) -> bool {
+        self.gap_is_news
+    }
+
+    /// Records a stamp from the leader of `term`.
+    pub(super) fn observe(&mut self, now: Now, term: Term, stamp_ms: u64) {
+        // A leader that had lost time has counted it by then, in an entry that this replica has.
+        let heard_us = *self.heard_us.get_or_insert(now.mono_us);
+        self.lost_time &= now.mono_us.saturating_sub(heard_us) < 2 * SETTLES_US;
+        self.set_anchor(now, term, stamp_ms);
+    }
+
+    fn set_anchor(&mut self, now: Now, term: Term, stamp_ms: u64) {
+        if term > self.anchor_term || stamp_ms > self.highest_stamp_ms {
+            self.anchor_term = self.anchor_term.max(term);
+            self.highest_stamp_ms = stamp_ms;
+            self.anchor_stamp_us = stamp_ms.saturating_mul(1000);
+            self.anchor_mono_us = now.mono_us;
+        }
+    }
+
+    /// Continues as leader, with a log whose last entry has these stamps.
+    pub(super) fn lead(&mut self, now: Now, term: Term, last: Stamps) {
+        self.anchor_term = term;
+        if last.stamp_ms > self.now_ms(now) {
+            self.set_anchor(now, term, last.stamp_ms);
+        }
+        self.spans_from = last;
+        if last == Stamps::default() {
+            self.spans_from = Stamps { stamp_ms: self.now_ms(now), span_ms: self.wall.now_ms(now) };
+            self.lost_time = false;
+        }
+        self.count_lost_time(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(mono_us: u64, wall_ms: u64) -> Now {
+        Now { mono_us, wall_ms }
+    }
+
+    /// The clock of a replica that starts with this log time.
+    fn starting(now: Now, stamp_ms: u64) -> LogClock {
+        LogClock::new(now, Stamps { stamp_ms, span_ms: 0 })
+    }
+
+    #[test]
+    fn stamps_follow_the_monotonic_clock_from_where_they_were() {
+        let mut clock = starting(at(7_000_000, 0), 500);
+        assert_eq!(clock.stamp(at(7_000_000, 0)), 500);
+        assert_eq!(clock.stamp(at(7_250_999, 0)), 750);
+        assert_eq!(clock.stamp(at(7_251_000, 0)), 751);
+    }
+
+    #[test]
+    fn many_stamps_within_a_millisecond_lose_no_time() {
+        let mut clock = starting(at(0, 0), 0);
+        for step in 1..=10_000 {
+            clock.stamp(at(step * 300, 0));
+        }
+        assert_eq!(clock.stamp(at(3_000_000, 0)), 3_000);
+    }
+
+    #[test]
+    fn a_monotonic_clock_that_jumps_back_does_not_lower_a_stamp() {
+        let mut clock = starting(at(1_000_000, 0), 0);
+        assert_eq!(clock.stamp(at(2_000_000, 0)), 1_000);
+        assert_eq!(clock.stamp(at(500_000, 0)), 1_000);
+    }
+
+    #[test]
+    fn a_fast_follower_does_not_run_ahead_of_its_leader() {
+        let mut clock = starting(at(0, 0), 0);
+        // This clock counts two seconds for each second of the leader's clock, for ten rounds.
+        for round in 1..=10 {
+            clock.observe(at(round * 2_000_000, 0), 1, round * 1_000);
+        }
+        assert_eq!(clock.now_ms(at(20_000_000, 0)), 10_000);
+        assert_eq!(clock.now_ms(at(20_100_000, 0)), 10_100);
+    }
+
+    #[test]
+    fn an_older_stamp_changes_nothing() {
+        let mut clock = starting(at(0, 0), 900);
+        clock.observe(at(0, 0), 1, 900);
+        clock.observe(at(100_000, 0), 1, 400);
+        assert_eq!(clock.now_ms(at(100_000, 0)), 1_000);
+    }
+
+    #[test]
+    fn a_new_leader_may_lower_log_time() {
+        let mut clock = starting(at(0, 0), 900);
+        clock.observe(at(100_000, 0), 2, 400);
+        assert_eq!(clock.now_ms(at(150_000, 0)), 450);
+        // But no new stamp is below that of the last entry in this node's log.
+        clock.lead(at(200_000, 0), 3, Stamps { stamp_ms: 700, span_ms: 0 });
+        assert_eq!(clock.stamp(at(200_000, 0)), 700);
+        assert_eq!(clock.stamp(at(300_000, 0)), 800);
+    }
+
+    /// A wall clock that is ahead by so much, after so many milliseconds.
+    fn hour(ms: u64, ahead_ms: u64) -> Now {
+        at(ms * 1_000, 5_000_000 + ms + ahead_ms)
+    }
+
+    /// The clock of a replica that leads from `now`, with a log that ends with these stamps.
+    fn leading(now: Now, stamp_ms: u64, span_ms: u64) -> LogClock {
+        let last = Stamps { stamp_ms, span_ms };
+        let mut clock = LogClock::new(now, last);
+        clock.lead(now, 1, last);
+        clock
+    }
+
+    #[test]
+    fn spans_pass_at_the_speed_of_the_monotonic_clock() {
+        let mut clock = leading(hour(0, 0), 0, 0);
+        assert_eq!(clock.stamps(hour(0, 0)), Stamps { stamp_ms: 0, span_ms: 5_000_000 });
+        for (ms, ahead_ms) in [(100, 0), (4_000, 3_600_000), (40_000, 3_600_000), (50_000, 0)] {
+            clock.look(hour(ms, ahead_ms));
+            clock.count_lost_time(hour(ms, ahead_ms));
+            assert_eq!(clock.stamps(hour(ms, ahead_ms)), Stamps { stamp_ms: ms, span_ms: 5_000_000 + ms });
+        }
+    }
+
+    #[test]
+    fn the_time_without_any_replica_counts_once_the_wall_clock_stands_still() {
+        let mut clock = leading(hour(0, 3_600_000), 700, 4_000_000);
+        for (ms, ahead_ms) in [(2_000, 3_600_000), (2_500, 0), (5_000, 0)] {
+            clock.look(hour(ms, ahead_ms));
+            clock.count_lost_time(hour(ms, ahead_ms));
+            assert_eq!(clock.stamps(hour(ms, ahead_ms)), Stamps { stamp_ms: 700 + ms, span_ms: 4_000_000 + ms });
+        }
+        clock.look(hour(5_500, 0));
+        clock.count_lost_time(hour(5_500, 0));
+        assert!(clock.gap_is_news());
+        assert_eq!(clock.stamps(hour(5_500, 0)), Stamps { stamp_ms: 6_200, span_ms: 5_005_500 });
+        assert!(!clock.gap_is_news());
+    }
+
+    #[test]
+    fn a_clock_that_is_a_little_ahead_of_that_of_the_last_leader_moves_no_span() {
+        let mut clock = leading(hour(0, 900), 700, 5_000_000);
+        for ms in (0..=4_000).step_by(500) {
+            clock.look(hour(ms, 900));
+            clock.count_lost_time(hour(ms, 900));
+        }
+        assert!(!clock.awaits_gap());
+        assert_eq!(clock.stamps(hour(4_000, 900)), Stamps { stamp_ms: 4_700, span_ms: 5_004_000 });
+    }
+
+    #[test]
+    fn a_replica_that_has_heard_a_leader_has_lost_no_time() {
+        let last = Stamps { stamp_ms: 700, span_ms: 4_000_000 };
+        let mut clock = LogClock::new(hour(0, 0), last);
+        for ms in (1_000..=8_000).step_by(100) {
+            clock.look(hour(ms, 0));
+            clock.observe(hour(ms, 0), 1, 900 + ms);
+        }
+        clock.lead(hour(8_000, 0), 2, last);
+        assert_eq!(clock.stamps(hour(8_000, 0)), Stamps { stamp_ms: 8_900, span_ms: 4_008_200 });
+    }
+
+    #[test]
+    fn dates_are_those_of_the_wall_clock() {
+        // The clock was an hour ahead when the group began.
+        let clock = leading(hour(0, 0), 0, 8_600_000);
+        assert_eq!(clock.span_ms(hour(10, 0)), 8_600_010);
+        assert_eq!(clock.span_of_date_ms(hour(10, 0), 5_000_110), 8_600_110);
+        assert_eq!(clock.date_of_span_ms(hour(10, 0), 8_600_110), 5_000_110);
+        assert_eq!(clock.span_of_date_ms(hour(10, 0), 0), 3_600_000);
+        assert_eq!(clock.span_of_date_ms(hour(10, 0), u64::MAX), u64::MAX);
+        assert_eq!(clock.date_of_span_ms(hour(10, 0), 0), 0);
+    }
+
+    #[test]
+    fn the_date_of_an_event_stays_while_nobody_has_counted_an_outage() {
+        // The log ends an hour ago.
+        let clock = leading(hour(0, 0), 700, 1_400_000);
+        assert_eq!(clock.uncounted_ms(hour(10, 0)), 3_600_000);
+        assert_eq!(clock.date_of_span_ms(hour(10, 0), 1_300_000), 1_300_000);
+        assert_eq!(clock.date_of_span_ms(hour(10, 7), 1_300_000), 1_300_000, "a clock that is corrected");
+    }
+
+    #[test]
+    fn absurd_stamps_do_not_overflow() {
+        let mut clock = starting(at(0, 0), 0);
+        clock.observe(at(5, 0), 1, u64::MAX);
+        assert_eq!(clock.stamp(at(u64::MAX, 0)), u64::MAX);
+    }
+}

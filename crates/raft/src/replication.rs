@@ -1,0 +1,159 @@
+//! The leader's messages. They are chosen once per `ready()`, so that all earlier inputs share the same messages.
+
+use trine_base::ids::ReplicaId;
+
+use super::common::{RaftCore, RoleState};
+use super::config::Config;
+use super::leader::Transfer;
+use super::log::Log;
+use super::message::{Body, Message};
+use super::progress::{Progress, SendState};
+use super::ready::Snapshot;
+
+/// The fields that the messages of one `ready()` share, and their outbox.
+struct Sender<'a> {
+    config: &'a Config,
+    log: &'a Log,
+    outbox: &'a mut Vec<(ReplicaId, Message)>,
+    snapshot: Option<&'a Snapshot>,
+    term: u64,
+    commit: u64,
+    round: u64,
+    log_time_ms: u64,
+    now_us: u64,
+}
+
+impl RaftCore {
+    /// Sends each follower what it needs and can accept. Returns whether a snapshot is needed that
+    /// has not been requested yet.
+    pub(super) fn replicate(&mut self) -> bool {
+        let RoleState::Leader(leader) = &self.role else { return false };
+        let needs_round = leader.reads.needs_round(|| self.acknowledged_round(), leader.round);
+        let log_time_ms = self.clock.stamp(self.now);
+        let term = self.term();
+        let election_us = self.config.election_us_max;
+        let RoleState::Leader(leader) = &mut self.role else { return false };
+        if needs_round {
+            leader.begin_round(self.now.mono_us, self.config.heartbeat_us, election_us);
+        }
+        if self.in_pieces {
+            leader.snapshot = None;
+            leader.snapshot_requested = false;
+        }
+        let mut sender = Sender {
+            config: &self.config,
+            log: &self.log,
+            outbox: &mut self.outbox,
+            snapshot: leader.snapshot.as_ref().filter(|snapshot| snapshot.meta.index >= self.log.base().index),
+            term,
+            commit: self.commit,
+            round: leader.round,
+            log_time_ms,
+            now_us: self.now.mono_us,
+        };
+        let mut receiving = false;
+        for (id, progress) in &mut leader.followers {
+            sender.replicate_to(*id, progress);
+            let behind = matches!(progress.state, SendState::Snapshot { .. });
+            receiving |= behind && progress.is_active(self.now.mono_us, election_us);
+        }
+        let usable = sender.snapshot.is_some();
+        if !receiving {
+            leader.snapshot = None;
+            leader.snapshot_requested = false;
+        }
+        let too_large = self.now.mono_us < leader.too_large_until_us;
+        let wanted = receiving && !usable && !leader.snapshot_requested && !too_large && !self.in_pieces;
+        leader.snapshot_requested |= wanted;
+        self.notify_transfer_target();
+        wanted
+    }
+
+    /// Tells the target of a leadership transfer to campaign, once it has the whole log.
+    fn notify_transfer_target(&mut self) {
+        let last_index = self.log.last_index();
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        let Some(Transfer { target, timeout_now_sent, .. }) = &mut leader.transfer else { return };
+        let target = *target;
+        if !*timeout_now_sent && leader.followers.get(&target).is_some_and(|progress| progress.matched == last_index) {
+            *timeout_now_sent = true;
+            self.send(target, Body::TimeoutNow);
+        }
+    }
+}
+
+impl Sender<'_> {
+    fn replicate_to(&mut self, id: ReplicaId, progress: &mut Progress) {
+        let behind = matches!(progress.state, SendState::Snapshot { .. });
+        if !behind && progress.next <= self.log.base().index {
+            progress.start_snapshot(self.log.base().index);
+        }
+        if let SendState::Snapshot { .. } = progress.state {
+            self.send_chunk(id, progress);
+            if progress.round_due {
+                self.send_heartbeat(id, progress, 0);
+            }
+            return;
+        }
+        while progress.next <= self.log.last_index() && progress.may_send(self.config.in_flight_max) {
+            let entries = self.log.batch(progress.next, self.config.append_bytes_max);
+            let last = progress.next + entries.len() as u64 - 1;
+            self.send_append(id, progress, progress.next - 1, entries);
+            progress.on_sent(last);
+        }
+        let news = progress.state == SendState::Replicate && self.commit > progress.commit_sent;
+        let commit_due = news && {
+            let since_us = *progress.commit_pending_since_us.get_or_insert(self.now_us);
+            self.now_us >= since_us + self.config.commit_notice_delay_us
+        };
+        if progress.round_due || commit_due {
+            self.send_heartbeat(id, progress, progress.next - 1);
+        }
+    }
+
+    fn send_heartbeat(&mut self, id: ReplicaId, progress: &mut Progress, prev_index: u64) {
+        self.send_append(id, progress, prev_index, Vec::new());
+    }
+
+    fn send_append(&mut self, id: ReplicaId, progress: &mut Progress, prev_index: u64, entries: Vec<super::Entry>) {
+        // Index 0 precedes every log, even a compacted one.
+        let prev_term = if prev_index == 0 { Some(0) } else { self.log.term_at(prev_index) };
+        let prev_term = prev_term.unwrap_or_else(|| panic!("entry {prev_index} before an append is gone"));
+        progress.round_due = false;
+        progress.commit_sent = self.commit;
+        progress.commit_pending_since_us = None;
+        let body = Body::Append {
+            prev_index,
+            prev_term,
+            entries,
+            commit: self.commit,
+            round: self.round,
+            log_time_ms: self.log_time_ms,
+        };
+        self.outbox.push((id, Message::new(self.term, body)));
+    }
+
+    /// Sends the next chunk unless one is in flight. After the last chunk, an empty one asks
+    /// whether the snapshot is installed.
+    fn send_chunk(&mut self, id: ReplicaId, progress: &mut Progress) {
+        let Some(snapshot) = self.snapshot else { return };
+        let index = snapshot.meta.index;
+        if !matches!(progress.state, SendState::Snapshot { snapshot, .. } if snapshot == index) {
+            progress.start_snapshot(index);
+        }
+        let SendState::Snapshot { offset, sent, .. } = &mut progress.state else { return };
+        if sent.is_some() {
+            return;
+        }
+        *sent = Some(self.round);
+        let start = usize::try_from(*offset).unwrap_or(usize::MAX).min(snapshot.data.len());
+        let end = start.saturating_add(self.config.snapshot_chunk_bytes).min(snapshot.data.len());
+        let body = Body::Snapshot {
+            meta: snapshot.meta.clone(),
+            offset: start as u64,
+            data: snapshot.data.slice(start..end),
+            last: end == snapshot.data.len(),
+        };
+        self.outbox.push((id, Message::new(self.term, body)));
+    }
+}

@@ -1,0 +1,158 @@
+//! A follower that gets a snapshot in pieces, while the leader goes on.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use trine_base::ids::{Index, NodeId};
+
+use super::cluster::{Cluster, Flight};
+use crate::Body;
+
+fn id(number: usize) -> NodeId {
+    NodeId::numbered(number)
+}
+
+fn beat(cluster: &mut Cluster) {
+    cluster.now_us += 100_000;
+    cluster.input(id(1), |raft, now| raft.tick(now));
+}
+
+fn propose(cluster: &mut Cluster) -> Index {
+    let proposed = cluster.input(id(1), |raft, now| raft.propose(now, Bytes::from_static(b"0123456789")));
+    proposed.expect("it is up").expect("it leads")
+}
+
+fn applied(cluster: &Cluster, number: usize) -> Index {
+    cluster.raft(id(number)).expect("it is up").applied()
+}
+
+/// Node 1 leads, and node 3 lacks entries that its log no longer has.
+fn with_a_follower_behind() -> Cluster {
+    with_followers_behind(3, &[3])
+}
+
+fn with_followers_behind(nodes: usize, behind: &[usize]) -> Cluster {
+    let mut cluster = Cluster::new(nodes, 1, |config| config.snapshot_chunk_bytes = 50);
+    cluster.in_pieces = true;
+    (1..=nodes).for_each(|number| cluster.start(id(number)));
+    cluster.now_us += 1_300_000;
+    beat(&mut cluster);
+    cluster.settle();
+    behind.iter().for_each(|number| cluster.crash(id(*number), 0));
+    let last = (0..40).map(|_| propose(&mut cluster)).last().expect("some");
+    cluster.settle();
+    cluster.compact(id(1), last);
+    behind.iter().for_each(|number| cluster.start(id(*number)));
+    beat(&mut cluster);
+    cluster
+}
+
+fn is_piece(flight: &Flight) -> bool {
+    matches!(flight.message.body, Body::Piece { .. })
+}
+
+#[test]
+fn the_log_is_compacted_until_the_last_piece_is_read() {
+    let mut cluster = with_a_follower_behind();
+    let mut pieces = 0;
+    while applied(&cluster, 3) < 40 {
+        pieces += cluster.flights.iter().filter(|flight| is_piece(flight)).count();
+        cluster.deliver(|_| true);
+        let is_read =
+            cluster.flights.iter().any(|flight| matches!(flight.message.body, Body::Piece { end: Some(_), .. }));
+        if pieces < 6 && !is_read {
+            let last = propose(&mut cluster);
+            cluster.deliver(|flight| !is_piece(flight));
+            cluster.deliver(|flight| !is_piece(flight));
+            let commit = cluster.raft(id(1)).expect("it is up").commit();
+            assert_eq!(commit, last);
+            assert_eq!(cluster.compact(id(1), commit).expect("it is up").index, commit);
+        }
+        beat(&mut cluster);
+    }
+    assert!(pieces > 8, "only {pieces} pieces");
+    let last = propose(&mut cluster);
+    cluster.settle();
+    assert_eq!((cluster.safety.restored_count(), cluster.raft(id(3)).expect("it is up").commit()), (1, last));
+}
+
+#[test]
+fn a_lost_piece_is_sent_again_and_a_restart_begins_again() {
+    let mut cluster = with_a_follower_behind();
+    for round in 0..200 {
+        beat(&mut cluster);
+        if round % 3 == 0 {
+            cluster.flights.retain(|flight| !is_piece(flight));
+        }
+        if round == 20 {
+            cluster.crash(id(3), 0);
+            cluster.start(id(3));
+        }
+        cluster.deliver(|_| true);
+    }
+    cluster.settle();
+    assert_eq!(applied(&cluster, 3), applied(&cluster, 1));
+}
+
+#[test]
+fn a_late_first_piece_does_not_stall_a_follower_that_has_discarded_the_others() {
+    let mut cluster = with_a_follower_behind();
+    let mut pieces = Vec::new();
+    while pieces.len() < 3 {
+        pieces.extend(cluster.flights.iter().filter(|flight| is_piece(flight)).cloned());
+        cluster.deliver(|_| true);
+        beat(&mut cluster);
+    }
+    assert!(matches!(pieces[0].message.body, Body::Piece { offset: 0, .. }));
+    assert!(matches!(pieces[2].message.body, Body::Piece { offset: 100.., end: None, .. }));
+    cluster.crash(id(3), 0);
+    cluster.start(id(3));
+    cluster.arrive(pieces.swap_remove(0));
+    for _ in 0..200 {
+        beat(&mut cluster);
+        cluster.deliver(|_| true);
+    }
+    assert_eq!(applied(&cluster, 3), applied(&cluster, 1));
+}
+
+/// Lets so many seconds pass. Returns how many snapshots have begun.
+fn pass(cluster: &mut Cluster, seconds: u64) -> usize {
+    let mut numbers = BTreeSet::new();
+    for _ in 0..10 * seconds {
+        beat(cluster);
+        while !cluster.flights.is_empty() {
+            numbers.extend(cluster.flights.iter().filter_map(|flight| match flight.message.body {
+                Body::Piece { number, .. } => Some(number),
+                _ => None,
+            }));
+            cluster.deliver(|_| true);
+        }
+    }
+    numbers.len()
+}
+
+#[test]
+fn a_follower_that_takes_no_piece_loses_its_turn_and_gets_another() {
+    for (says_so, seconds) in [(true, 1), (false, 11)] {
+        let mut cluster = with_followers_behind(5, &[4, 5]);
+        cluster.full.insert(id(4), says_so);
+        pass(&mut cluster, seconds);
+        assert!(applied(&cluster, 4) < 40 && applied(&cluster, 5) >= 40, "it says so: {says_so}");
+        cluster.full.clear();
+        pass(&mut cluster, 30);
+        assert_eq!(applied(&cluster, 4), applied(&cluster, 1));
+    }
+}
+
+#[test]
+fn a_full_follower_is_tried_ever_less_often_until_the_state_shrinks() {
+    let mut cluster = with_a_follower_behind();
+    cluster.full.insert(id(3), true);
+    cluster.input(id(1), |raft, _| raft.set_state_bytes(1_000));
+    assert_eq!(pass(&mut cluster, 30), 4, "at once, and after 1, 5 and 20 s more");
+    cluster.full.clear();
+    cluster.input(id(1), |raft, _| raft.set_state_bytes(900));
+    assert_eq!(pass(&mut cluster, 1), 0);
+    cluster.input(id(1), |raft, _| raft.set_state_bytes(400));
+    assert_eq!((pass(&mut cluster, 1), applied(&cluster, 3)), (1, applied(&cluster, 1)));
+}

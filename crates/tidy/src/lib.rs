@@ -1,0 +1,124 @@
+//! Reads the Markdown pages of the repository, for the tests of this crate and for those that compare the manual with
+//! the server.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The root of the repository.
+pub fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the workspace")
+}
+
+/// One page.
+#[derive(Debug)]
+pub struct Page {
+    /// Its path from the root.
+    pub name: String,
+    pub text: String,
+}
+
+/// A fenced block of code.
+#[derive(Debug)]
+pub struct Block<'a> {
+    pub language: &'a str,
+    pub lines: Vec<&'a str>,
+    /// Where it begins: a page and a line.
+    pub place: String,
+}
+
+impl Page {
+    pub fn read(name: &str) -> Self {
+        let text = fs::read_to_string(root().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
+        Self { name: name.to_owned(), text }
+    }
+
+    /// Every page of the repository.
+    pub fn all() -> Vec<Self> {
+        let mut names = Vec::new();
+        let mut folders = vec![PathBuf::new()];
+        while let Some(folder) = folders.pop() {
+            for entry in fs::read_dir(root().join(&folder)).expect("a folder") {
+                let entry = entry.expect("an entry");
+                let path = folder.join(entry.file_name());
+                let name = path.to_str().expect("UTF-8").to_owned();
+                if entry.path().is_dir() && !name.starts_with('.') && !["target", "trine-data"].contains(&name.as_str())
+                {
+                    folders.push(path);
+                } else if path.extension().is_some_and(|extension| extension == "md") {
+                    names.push(name);
+                }
+            }
+        }
+        names.sort();
+        names.iter().map(|name| Self::read(name)).collect()
+    }
+
+    /// The lines outside blocks of code, and the blocks.
+    fn parts(&self) -> (Vec<&str>, Vec<Block<'_>>) {
+        let (mut prose, mut blocks) = (Vec::<&str>::new(), Vec::new());
+        let mut lines = self.text.lines().enumerate();
+        while let Some((number, line)) = lines.next() {
+            let Some(language) = line.strip_prefix("```") else {
+                prose.push(line);
+                continue;
+            };
+            blocks.push(Block {
+                language,
+                lines: lines.by_ref().map(|(_, line)| line).take_while(|line| *line != "```").collect(),
+                place: format!("{}:{}", self.name, number + 1),
+            });
+        }
+        (prose, blocks)
+    }
+
+    /// The lines outside blocks of code.
+    pub fn prose(&self) -> Vec<&str> {
+        self.parts().0
+    }
+
+    pub fn blocks(&self) -> Vec<Block<'_>> {
+        self.parts().1
+    }
+
+    /// The targets of its links.
+    pub fn links(&self) -> Vec<String> {
+        let prose = without_code(&self.prose().join("\n"));
+        prose.split("](").skip(1).filter_map(|rest| rest.split(')').next()).map(str::to_owned).collect()
+    }
+
+    /// The targets of a link's `#`: each heading as GitHub writes it.
+    pub fn anchors(&self) -> Vec<String> {
+        let mut seen = BTreeMap::<String, usize>::new();
+        let headings = self.prose().into_iter().filter(|line| line.starts_with('#'));
+        let anchor = |heading: &str| {
+            let heading = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+            let anchor: String = heading.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect();
+            let count = seen.entry(anchor.clone()).or_default();
+            *count += 1;
+            if *count == 1 { anchor } else { format!("{anchor}-{}", *count - 1) }
+        };
+        headings.map(anchor).collect()
+    }
+
+    /// The rows of the first table below a heading, as cells.
+    pub fn table(&self, heading: &str) -> Vec<Vec<&str>> {
+        let (_, section) = self
+            .text
+            .split_once(&format!("\n## {heading}\n"))
+            .unwrap_or_else(|| panic!("{} has no heading '{heading}'", self.name));
+        let section = section.split("\n## ").next().unwrap_or_default();
+        let rows = section.lines().filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |"));
+        rows.skip(1).filter(|row| !row.starts_with("---")).map(|row| row.split(" | ").collect()).collect()
+    }
+}
+
+/// The spans in backquotes.
+pub fn quoted(text: &str) -> Vec<&str> {
+    text.split('`').skip(1).step_by(2).collect()
+}
+
+/// The text without what stands in backquotes.
+fn without_code(text: &str) -> String {
+    text.split('`').step_by(2).collect()
+}

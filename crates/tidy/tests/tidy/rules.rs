@@ -1,0 +1,458 @@
+//! The rules, each a function from a path and its text to complaints.
+
+use super::layout;
+use super::source::{blank, block_end, is_test_file, line_of, module_of, without_tests, words};
+
+/// Lines of a file above which it is named in the test's output: more than a person reads at one sitting.
+const FILE_LINES_WARNED: usize = 600;
+/// Lines of a file above which the test fails. Judge by what a file is about, and never pack lines to fit.
+const FILE_LINES_MAX: usize = 900;
+/// Lines of a function from its `fn` to its closing brace. The aim is 70; the rest is for one long `match`.
+const FUNCTION_LINES_MAX: usize = 90;
+/// Lines of the essay that opens a module.
+const ESSAY_LINES_MIN: usize = 5;
+
+/// The allowed `crate::` paths of one package's modules.
+pub(super) struct Layers {
+    /// The folder of the package's sources.
+    pub(super) folder: &'static str,
+    /// Each module, with what it may name beside itself.
+    pub(super) modules: &'static [(&'static str, &'static [&'static str])],
+}
+
+/// Cargo keeps the walls between packages; these are the ones inside of two of them. A module that is missing here is a complaint.
+pub(super) const LAYERS: &[Layers] = &[
+    Layers {
+        folder: "crates/base/src/",
+        modules: &[
+            ("bugs", &[]),
+            ("fingerprint", &["record"]),
+            ("ids", &[]),
+            ("ledger", &[]),
+            ("level", &[]),
+            ("marks", &[]),
+            ("random", &[]),
+            ("record", &[]),
+            ("refusal", &[]),
+            ("sequence", &[]),
+            ("testing", &[]),
+        ],
+    },
+    Layers {
+        folder: "src/",
+        modules: &[
+            ("text", &[]),
+            ("metrics", &[]),
+            ("clock", &[]),
+            ("mutex", &[]),
+            ("config", &[]),
+            ("paging", &[]),
+            ("log_lines", &["text"]),
+            ("findings", &["gateway", "text", "paging"]),
+            ("tls", &["config", "metrics", "mutex", "clock"]),
+            ("gateway", &["clock", "tls", "metrics", "mutex"]),
+            ("access", &["gateway", "metrics", "mutex", "clock", "config", "tls", "text", "paging"]),
+            ("api", &["findings", "gateway", "tls", "metrics", "mutex", "clock", "text"]),
+            (
+                "server",
+                &["access", "api", "findings", "gateway", "tls", "metrics", "mutex", "clock", "config", "log_lines"],
+            ),
+            ("fuzz", &["access", "api"]),
+            ("terminal", &["access", "clock", "config", "log_lines", "text"]),
+            (
+                "admin",
+                &[
+                    "access",
+                    "api",
+                    "clock",
+                    "config",
+                    "findings",
+                    "log_lines",
+                    "server",
+                    "terminal",
+                    "text",
+                    "paging",
+                    "tls",
+                ],
+            ),
+            (
+                "cli",
+                &[
+                    "access",
+                    "admin",
+                    "api",
+                    "clock",
+                    "config",
+                    "findings",
+                    "log_lines",
+                    "server",
+                    "terminal",
+                    "text",
+                    "paging",
+                ],
+            ),
+        ],
+    },
+];
+
+/// Packages without clock, randomness, socket, disk, or an iteration order that differs from run to run.
+const PURE: &[&str] = &[
+    "crates/base/src/",
+    "crates/cache/src/",
+    "crates/core/src/",
+    "crates/lock/src/",
+    "crates/queue/src/",
+    "crates/raft/src/",
+    "crates/sim/src/",
+];
+
+/// Names forbidden in a pure module, with their replacements.
+const IMPURE: &[(&str, &str)] = &[
+    ("HashMap", "a BTreeMap: iteration must be the same in every run"),
+    ("HashSet", "a BTreeSet: iteration must be the same in every run"),
+    ("RandomState", "an ordered map"),
+    ("Instant", "`ids::Now`: time is an input"),
+    ("SystemTime", "`ids::Now`: time is an input"),
+    ("getrandom", "a seed: randomness is an input"),
+    ("rand::", "a seed: randomness is an input"),
+    ("tokio::", "an effect: the shell does I/O"),
+    ("std::net", "an effect: the shell does I/O"),
+    ("std::fs", "an effect: the shell does I/O"),
+    ("std::thread", "an effect: the shell schedules"),
+    ("std::env", "an argument: the shell reads the environment"),
+];
+
+/// One rule broken at one place.
+pub(super) type Complaint = String;
+
+fn file_length(path: &str, text: &str) -> Vec<Complaint> {
+    let lines = text.lines().count();
+    if !path.ends_with(".rs") || lines <= FILE_LINES_WARNED {
+        return Vec::new();
+    }
+    if lines <= FILE_LINES_MAX {
+        println!("{path}: {lines} lines, over {FILE_LINES_WARNED}: is it about one thing?");
+        return Vec::new();
+    }
+    vec![format!("{path}: {lines} lines, over {FILE_LINES_MAX}: split it by what it is about")]
+}
+
+fn function_length(path: &str, text: &str) -> Vec<Complaint> {
+    if !path.ends_with(".rs") {
+        return Vec::new();
+    }
+    let code = blank(text);
+    let mut complaints = Vec::new();
+    for at in words(&code, "fn") {
+        // `fn(u8)` is a type.
+        if code[at + 2..].starts_with('(') {
+            continue;
+        }
+        // A body may follow; a declaration in a trait ends with a semicolon, outside of any `[u8; 4]`.
+        let mut brackets = 0;
+        let open = code[at..].char_indices().find(|(_, c)| {
+            match c {
+                '[' | '(' => brackets += 1,
+                ']' | ')' => brackets -= 1,
+                _ => {}
+            }
+            brackets < 0 || brackets == 0 && matches!(c, '{' | ';')
+        });
+        let Some((offset, '{')) = open else { continue };
+        let end = block_end(&code, at + offset);
+        let lines = line_of(&code, end) - line_of(&code, at) + 1;
+        if lines > FUNCTION_LINES_MAX {
+            let name = text[at + 2..].trim_start().split(['(', '<']).next().unwrap_or_default();
+            complaints
+                .push(format!("{path}:{}: fn {name} has {lines} lines, over {FUNCTION_LINES_MAX}", line_of(&code, at)));
+        }
+    }
+    complaints
+}
+
+fn leftovers(path: &str, text: &str) -> Vec<Complaint> {
+    let mut complaints = Vec::new();
+    for marker in [concat!("TO", "DO"), concat!("FIX", "ME")] {
+        for at in words(text, marker) {
+            complaints.push(format!("{path}:{}: {marker} left behind", line_of(text, at)));
+        }
+    }
+    if path.ends_with(".rs") {
+        let code = blank(text);
+        for macro_name in ["todo!", "unimplemented!", "dbg!", "#[ignore]"] {
+            for (at, _) in code.match_indices(macro_name) {
+                complaints.push(format!("{path}:{}: `{macro_name}` left behind", line_of(&code, at)));
+            }
+        }
+    }
+    complaints
+}
+
+fn purity(path: &str, text: &str) -> Vec<Complaint> {
+    let pure = PURE.iter().any(|folder| path.starts_with(folder)) && !path.ends_with("/main.rs");
+    if !pure || is_test_file(path) {
+        return Vec::new();
+    }
+    let code = without_tests(&blank(text));
+    let mut complaints = Vec::new();
+    for (name, instead) in IMPURE {
+        for at in words(&code, name) {
+            complaints.push(format!("{path}:{}: `{name}` in a pure module; use {instead}", line_of(&code, at)));
+        }
+    }
+    complaints
+}
+
+/// Two files write to the standard streams, and escape what a terminal would obey.
+fn streams(path: &str, text: &str) -> Vec<Complaint> {
+    if !path.starts_with("src/") || is_test_file(path) || ["src/terminal/output.rs", "src/log_lines.rs"].contains(&path)
+    {
+        return Vec::new();
+    }
+    let code = without_tests(&blank(text));
+    let writes = ["print!(", "println!(", "stdout().lock", "stdout().write", "stderr().lock", "stderr().write"];
+    let writes = writes.into_iter().chain(["stdout(),", "stderr(),"]);
+    let places = writes.flat_map(|write| code.match_indices(write).map(|(at, _)| line_of(&code, at)));
+    places
+        .map(|line| format!("{path}:{line}: writes to a stream; use `terminal::print` or `log_lines::print`"))
+        .collect()
+}
+
+/// Only `crates/platform` knows the operating system. The client is published without it, and chooses its own clock.
+fn platform(path: &str, text: &str) -> Vec<Complaint> {
+    let is_product = ["src/", "crates/storage/src/", "protocol/src/"].iter().chain(PURE).any(|it| path.starts_with(it));
+    if !is_product || !path.ends_with(".rs") || is_test_file(path) || path == "protocol/src/client/clock.rs" {
+        return Vec::new();
+    }
+    let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let marks = ["\"/proc", "\"/sys", "\"/dev/shm", "target_os", "target_vendor", "os::linux", "libc::", "Boottime"];
+    let places = marks.iter().flat_map(|mark| product.match_indices(mark));
+    places.map(|(at, mark)| format!("{path}:{}: `{mark}` belongs in crates/platform", line_of(text, at))).collect()
+}
+
+fn layers(path: &str, text: &str) -> Vec<Complaint> {
+    let Some((layers, module)) = LAYERS.iter().find_map(|layers| Some((layers, module_of(layers.folder, path)?)))
+    else {
+        return Vec::new();
+    };
+    if matches!(module, "lib" | "main") {
+        return Vec::new();
+    }
+    let Some((_, allowed)) = layers.modules.iter().find(|(name, _)| *name == module) else {
+        return vec![format!("{path}: module `{module}` has no line in the table of layers")];
+    };
+    if is_test_file(path) {
+        return Vec::new();
+    }
+    let code = without_tests(&blank(text));
+    let mut complaints = Vec::new();
+    for at in words(&code, "crate::") {
+        for used in names_after(&code[at + "crate::".len()..]) {
+            if used != module && !allowed.contains(&used) {
+                complaints.push(format!("{path}:{}: `{module}` may not use `{used}`", line_of(&code, at)));
+            }
+        }
+    }
+    complaints
+}
+
+/// The first names of a path, or of each path of a `{a::b, c}` list.
+fn names_after(path: &str) -> Vec<&str> {
+    let name = |path: &'_ str| path.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(path.len());
+    if !path.starts_with('{') {
+        return vec![&path[..name(path)]];
+    }
+    let mut names = Vec::new();
+    let (mut depth, mut expects) = (0, false);
+    for (at, c) in path.char_indices() {
+        match c {
+            '{' => (depth, expects) = (depth + 1, depth == 0),
+            '}' if depth == 1 => break,
+            '}' => depth -= 1,
+            ',' => expects = depth == 1,
+            c if expects && !c.is_whitespace() => {
+                names.push(&path[at..at + name(&path[at..])]);
+                expects = false;
+            }
+            _ => {}
+        }
+    }
+    names
+}
+
+fn essays(path: &str, text: &str) -> Vec<Complaint> {
+    let is_state_machine =
+        ["cache", "lock", "queue", "raft"].iter().any(|name| path == format!("crates/{name}/src/lib.rs"));
+    if !(path.ends_with("/mod.rs") || is_state_machine) || path.contains("/tests/") || path.starts_with("tests/") {
+        return Vec::new();
+    }
+    let lines = text.lines().take_while(|line| line.starts_with("//!")).filter(|line| line.len() > 4).count();
+    if lines >= ESSAY_LINES_MIN {
+        return Vec::new();
+    }
+    vec![format!(
+        "{path}: opens with {lines} lines of `//!`, fewer than {ESSAY_LINES_MIN}: what it does, invariants, caveats"
+    )]
+}
+
+/// Finds text about the place where a file was written and not about Trine.
+fn whereabouts(path: &str, text: &str) -> Vec<Complaint> {
+    let mut complaints = Vec::new();
+    for place in [concat!("/wo", "rk"), concat!("/tmp/", "trine"), concat!("/ho", "me/"), concat!("/ro", "ot/")] {
+        for (at, _) in text.match_indices(place) {
+            let before = text[..at].chars().next_back().is_some_and(|c| c.is_alphanumeric() || "._-~$}{".contains(c));
+            let after = text[at + place.len()..].chars().next().is_some_and(|c| c.is_alphanumeric() || c == '_');
+            if !before && (place.ends_with('/') || !after) {
+                complaints.push(format!("{path}:{}: names a place of one machine, `{place}`", line_of(text, at)));
+            }
+        }
+    }
+    for (at, _) in text.match_indices('#') {
+        let rest = &text[at + 1..];
+        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+        // A dash follows in a link to a numbered heading.
+        let after = rest[digits..].chars().next().is_some_and(|c| c.is_alphanumeric() || c == '-');
+        // Part of a name, as a queue's partitions have, or of something that is quoted.
+        let before = text[..at].chars().next_back().is_some_and(|c| c.is_alphanumeric() || "`\"}".contains(c));
+        if (1..=5).contains(&digits) && !after && !before {
+            complaints.push(format!("{path}:{}: a number of some tracker, `#{}`", line_of(text, at), &rest[..digits]));
+        }
+    }
+    complaints
+}
+
+/// A rule, by its name.
+pub(super) type Rule = (&'static str, fn(&str, &str) -> Vec<Complaint>);
+
+pub(super) const RULES: &[Rule] = &[
+    ("file length", file_length),
+    ("function length", function_length),
+    ("leftovers", leftovers),
+    ("purity", purity),
+    ("streams", streams),
+    ("platform", platform),
+    ("layers", layers),
+    ("essays", essays),
+    ("whereabouts", whereabouts),
+    ("modules", layout::modules),
+    ("unit tests", layout::unit_tests),
+    ("stages", layout::stages),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_two_files_write_to_the_standard_streams() {
+        for sample in ["fn a() { eprintln!(); }", "fn a() { writeln!(std::io::stdout(), \"a\"); }"] {
+            assert_eq!(
+                (streams("src/cli/cache.rs", sample).len(), streams("src/terminal/output.rs", sample).len()),
+                (1, 0)
+            );
+        }
+    }
+
+    #[test]
+    fn only_one_crate_knows_the_operating_system() {
+        for sample in ["read(\"/proc/meminfo\")", "#[cfg(target_os = \"linux\")]"] {
+            assert_eq!(["src/a.rs", "crates/platform/src/a.rs"].map(|path| platform(path, sample).len()), [1, 0]);
+        }
+    }
+
+    #[test]
+    fn a_long_file_is_found() {
+        assert_eq!(file_length("src/a.rs", &"\n".repeat(900)).len(), 0);
+        assert_eq!(file_length("src/a.rs", &"\n".repeat(901)).len(), 1);
+        assert_eq!(file_length("notes.md", &"\n".repeat(901)).len(), 0);
+    }
+
+    #[test]
+    fn a_long_function_is_found_and_counted_from_fn_to_brace() {
+        let function = |lines: usize| {
+            format!("impl A {{\n    pub fn long(a: [u8; 4]) -> B {{\n{}    }}\n}}\n", "    x;\n".repeat(lines - 2))
+        };
+        assert_eq!(function_length("a.rs", &function(90)), [""; 0]);
+        assert_eq!(function_length("a.rs", &function(91)), ["a.rs:2: fn long has 91 lines, over 90"]);
+        let declared = format!("trait A {{ fn short(); }}\nstruct B {{\n{}}}\n", "a: u8,\n".repeat(200));
+        assert_eq!(function_length("a.rs", &declared), [""; 0]);
+    }
+
+    #[test]
+    fn leftovers_are_found_in_code_and_in_prose() {
+        let bad =
+            [concat!("// TO", "DO later"), concat!("FIX", "ME"), "todo!()", "unimplemented!()", "dbg!(x)", "#[ignore]"];
+        for sample in bad {
+            assert_eq!(leftovers("a.rs", sample).len(), 1, "{sample}");
+        }
+        assert_eq!(leftovers("a.rs", "let a = \"dbg!\"; // todo! in passing\n#[ignore = \"takes an hour\"]"), [""; 0]);
+    }
+
+    #[test]
+    fn clocks_chance_and_unordered_maps_are_found_in_pure_modules_only() {
+        for (name, _) in IMPURE {
+            let sample = format!("use std::{name};");
+            assert_eq!(purity("crates/raft/src/log/mod.rs", &sample).len(), 1, "{name}");
+            assert_eq!(purity("src/server/mod.rs", &sample).len(), 0, "{name}");
+        }
+        assert_eq!(
+            purity("crates/lock/src/state.rs", "// no HashMap\n#[cfg(test)]\nmod tests { use std::fs; }\n"),
+            [""; 0]
+        );
+        assert_eq!(purity("crates/lock/src/state.rs", "struct InstantOf; fn brand() {}"), [""; 0]);
+    }
+
+    #[test]
+    fn a_wrong_import_is_found() {
+        let bad = [
+            ("crates/base/src/ledger/mod.rs", "use crate::record::Change;"),
+            ("src/tls/listed.rs", "use crate::{clock::now, api::{http, v1}};"),
+            ("src/api/mod.rs", "fn f() { crate::server::start() }"),
+            ("src/metrics/mod.rs", "use crate::clock::now;"),
+            ("crates/base/src/novelty.rs", ""),
+        ];
+        for (path, sample) in bad {
+            assert_eq!(layers(path, sample).len(), 1, "{path}");
+        }
+        let good = [
+            ("src/api/http/mod.rs", "use crate::clock::now; // see crate::server\nuse crate::api::v1;"),
+            ("src/server/mod.rs", "use crate::{clock::now, api::{http, v1}};"),
+            ("src/api/http/mod.rs", "#[cfg(test)]\nmod tests { use crate::server::Node; }"),
+            ("src/main.rs", "use trine::server;"),
+        ];
+        for (path, sample) in good {
+            assert_eq!(layers(path, sample), [""; 0], "{path}");
+        }
+    }
+
+    #[test]
+    fn a_missing_essay_is_found() {
+        assert_eq!(essays("src/raft/mod.rs", "//! One line.\n//!\n//! Two.\n\nuse a;\n").len(), 1);
+        assert_eq!(essays("src/raft/mod.rs", &"//! A line.\n".repeat(5)), [""; 0]);
+        assert_eq!(essays("crates/raft/src/log.rs", "use a;\n"), [""; 0]);
+    }
+
+    #[test]
+    fn places_and_tracker_numbers_are_found() {
+        for bad in [
+            concat!("see /wo", "rk/x"),
+            concat!("`/tmp/", "trine`"),
+            concat!("in /ho", "me/me"),
+            concat!("closes #", "12."),
+        ] {
+            assert_eq!(whereabouts("a.md", bad).len(), 1, "{bad}");
+        }
+        for good in [
+            "a/workload",
+            "target/work",
+            "color: #123456",
+            "r#\"1\"#",
+            "{:#018x}",
+            "/tmp/other",
+            "# 1. Title",
+            "[a](#1-title)",
+        ] {
+            assert_eq!(whereabouts("a.md", good), [""; 0], "{good}");
+        }
+    }
+}
