@@ -14,6 +14,7 @@ mod delivery;
 mod explain;
 mod generate;
 mod health;
+mod help;
 mod hints;
 mod lock;
 mod queue;
@@ -26,6 +27,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitCode;
 
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::runtime::Builder;
@@ -71,7 +73,7 @@ enum Command {
     /// Reads and writes cache keys.
     #[command(subcommand)]
     Cache(cache::CacheCommand),
-    /// Sends and receives messages, and manages queues.
+    /// Sends, receives and inspects messages and background jobs, and manages queues.
     #[command(subcommand)]
     Queue(queue::QueueCommand),
     /// Sends messages at recurring times.
@@ -125,7 +127,8 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         return args.map_or_else(|error| usage(&error), |args| finish(in_one_thread(Box::pin(ephemeral::run(args)))));
     }
     // To clap, a width of 0 is no limit.
-    let mut command = Arguments::command().term_width(output::help_columns().unwrap_or(0));
+    let columns = output::help_columns().unwrap_or(0);
+    let mut command = Arguments::command().term_width(columns);
     let tidied = variables::tidied(&command, &|name| std::env::var(name).ok());
     if !tidied.is_empty() {
         // Returns only on failure. clap then reports the invalid variable.
@@ -141,6 +144,13 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
     let parsed = command.try_get_matches_from_mut(&arguments);
     let arguments = match parsed.and_then(|matches| Arguments::read(&matches)) {
         Ok(arguments) => arguments,
+        Err(error)
+            if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) =>
+        {
+            // The groups are rendered only now, so that other calls do not pay for them.
+            let grouped = help::grouped(Arguments::command().term_width(columns), columns);
+            return usage(&grouped.try_get_matches_from(&arguments).err().unwrap_or(error));
+        }
         Err(mut error) => {
             hints::add(&command, &arguments, &mut error);
             return usage(&error);

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use clap::builder::{PossibleValuesParser, TypedValueParser, ValueParser};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser, ValueParser};
 use futures_util::future::join_all;
-use rustix::process::{getpgrp, getpid};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use trine_protocol::client::{Client, ClientConfig};
@@ -21,6 +20,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::config::Secret;
 use crate::text::printable::escaped;
 
+use super::prompt::is_typed;
 use super::{Exit, Failure, duration, print_answer, print_data};
 
 /// The addresses that `trine up` uses, so that no argument is needed with it.
@@ -176,11 +176,6 @@ impl ClientArgs {
     }
 }
 
-/// Whether a person typed this command. A shell with a prompt gives each command a process group, and a script does not.
-fn is_typed() -> bool {
-    std::io::stderr().is_terminal() && getpgrp() == getpid()
-}
-
 /// Whether every endpoint refuses connections.
 async fn nothing_listens(endpoints: &[String]) -> bool {
     let tried = tokio::time::timeout(PROBE, join_all(endpoints.iter().map(TcpStream::connect))).await;
@@ -230,10 +225,16 @@ pub(crate) fn merged(mut object: Value, more: Value) -> Value {
     object
 }
 
-/// The parser of an option that takes one of these words.
+/// The parser of an option that takes one of these words. It also accepts them as tables and JSON spell them, such as
+/// `in flight` and `in_flight` for `in-flight`.
 pub(crate) fn one_of<T: Copy + Send + Sync + 'static>(choices: &[(&'static str, T)]) -> ValueParser {
-    let (words, choices) = (PossibleValuesParser::new(choices.iter().map(|(word, _)| *word)), choices.to_vec());
-    let find =
-        move |given: String| choices.iter().find(|(word, _)| *word == given).map(|(_, value)| *value).ok_or("unknown");
+    let spellings =
+        |word: &'static str| PossibleValue::new(word).aliases([word.replace('-', "_"), word.replace('-', " ")]);
+    let words = PossibleValuesParser::new(choices.iter().map(|(word, _)| spellings(word)));
+    let choices = choices.to_vec();
+    let find = move |given: String| {
+        let choice = choices.iter().find(|(word, _)| spellings(word).matches(&given, false));
+        choice.map(|(_, value)| *value).ok_or("unknown")
+    };
     words.try_map(find).into()
 }

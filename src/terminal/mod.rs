@@ -11,6 +11,7 @@ pub(crate) mod duration;
 pub(crate) mod human;
 pub(crate) mod layout;
 pub(crate) mod output;
+pub(crate) mod prompt;
 pub(crate) mod signals;
 pub(crate) mod variables;
 
@@ -83,7 +84,8 @@ impl From<Error> for Failure {
             (_, Outcome::NotDone) => Exit::NotDone,
             (_, Outcome::Unknown) => Exit::Unknown,
         };
-        let hint = if error.hint.is_empty() { String::new() } else { format!(" ({})", error.hint) };
+        let repeats_message = error.message.contains(&format!("'{}'", error.hint));
+        let hint = if error.hint.is_empty() || repeats_message { String::new() } else { format!(" ({})", error.hint) };
         Self::new(exit, format!("{error}{hint}"))
     }
 }

@@ -44,13 +44,7 @@ async fn every_command_has_a_man_page() {
         pages += 1;
         // The commands below this one, as `--help` lists them.
         let help = trine("", &format!("{} --help", command.trim_start_matches("trine")), b"").await;
-        let listed =
-            help.text().split("\nCommands:\n").nth(1).unwrap_or_default().split("\n\n").next().unwrap_or_default();
-        let names = listed
-            .lines()
-            .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
-            .filter(|name| !name.is_empty());
-        unread.extend(names.filter(|name| *name != "help").map(|name| format!("{command} {name}")));
+        unread.extend(crate::support::help::subcommands(help.text()).iter().map(|name| format!("{command} {name}")));
     }
     assert!(pages > 40, "{pages}");
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), pages);

@@ -25,7 +25,7 @@ impl Real {
     }
 
     /// The output of a command that succeeds.
-    async fn ok(&self, line: &str) -> String {
+    pub(super) async fn ok(&self, line: &str) -> String {
         let ended = self.trine(line).await;
         assert_eq!(ended.code, DONE, "{line}: {ended:?}");
         ended.text().trim_end().to_owned()
@@ -167,7 +167,7 @@ async fn limits_are_declared_changed_and_explained_and_go_with_their_queue() {
     }
     node.ok("queue rm mial").await;
     node.trine("queue rm mial").await.fails(NOTHING, &["did you mean 'mail'"]);
-    assert_eq!(node.ok("queue rm mail").await, "deleted mail with 1 messages");
+    assert_eq!(node.ok("queue rm mail").await, "deleted mail with 1 message");
     assert_eq!(node.trine("queue push mail m --key ada --dedup-id a --json").await.json()["status"], "enqueued");
     node.ok("queue pull mail --ack").await;
 
@@ -271,4 +271,22 @@ async fn a_removal_names_its_number_first_and_then_takes_no_more() {
     assert_eq!(node.trine("queue finished q --json").await.json()["tasks"][0]["dead"], 4);
     assert!(node.ok("queue traffic q").await.contains("ago"));
     assert!(node.ok("cluster timeline").await.contains("node1 has started"));
+}
+
+#[tokio::test]
+async fn a_state_that_one_command_prints_is_accepted_by_the_others() {
+    let node = Node::start().await;
+    let running = node.ok("queue send mail first").await;
+    let waiting = node.ok("queue send mail second").await;
+    node.ok("queue receive mail").await;
+    assert_eq!(node.ok("queue count mail --state in_flight").await, "1");
+    for (id, body) in [(running, "first"), (waiting, "second")] {
+        let job = node.trine(&format!("queue state mail {id} --json")).await.json();
+        let state = job["state"].as_str().unwrap();
+        for command in ["search", "peek"] {
+            let found = node.ok(&format!("queue {command} mail --state {state}")).await;
+            assert!(found.contains(body), "{command} {state}: {found}");
+        }
+        assert_eq!(node.ok(&format!("queue purge mail --state {state} --accept-loss")).await, "purged 1");
+    }
 }

@@ -1,4 +1,4 @@
-//! `trine status`, `trine health`, and what `trine serve` tells systemd.
+//! `trine status`, `trine health`, the ports of `trine up`, and what `trine serve` tells systemd.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::PermissionsExt;
@@ -10,7 +10,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::process::Command;
-use trine_testkit::ports::{CLIENT, ClosedPort, LOCK_HTTP, PEER, PortOffset};
+use trine_testkit::ports::{CACHE_HTTP, CLIENT, ClosedPort, LOCK_HTTP, PEER, PortOffset, QUEUE_HTTP};
+use trine_testkit::sandbox::Sandbox;
+use trine_testkit::wait;
 
 use super::{DONE, NOT_DONE, Node, trine};
 
@@ -117,4 +119,19 @@ async fn systemd_is_told_when_a_node_listens_and_when_it_stops() {
         assert_eq!(heard(&socket).await, "STOPPING=1");
         assert!(node.wait().await.unwrap().success());
     }
+}
+
+#[test]
+fn up_can_leave_the_compat_ports_to_other_programs() {
+    let sandbox = Sandbox::new(crate::TRINE);
+    let _others =
+        [QUEUE_HTTP, CACHE_HTTP].map(|family| std::net::TcpListener::bind(sandbox.address(family, 1)).unwrap());
+    let mut refused = sandbox.up(&["--nodes", "1"]);
+    assert!(!refused.exit_within(wait::PATIENCE).success());
+    assert!(refused.printed().contains("add --no-compat-ports"), "{}", refused.printed());
+
+    let up = sandbox.up(&["--nodes", "1", "--no-compat-ports"]);
+    wait::until_blocking("the node", wait::PATIENCE, || up.printed().contains("Ctrl-C").then_some(()));
+    assert!(!up.printed().contains("also on"), "{}", up.printed());
+    assert_eq!(sandbox.run(["queue", "push", "mail", "hello", "--endpoints", &sandbox.endpoints(&[1])]).code, DONE);
 }

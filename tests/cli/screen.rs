@@ -1,7 +1,7 @@
 //! What the commands print on a terminal of 80 columns.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{Read, Write};
 
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
@@ -9,19 +9,33 @@ use trine_testkit::cluster::Cluster;
 use trine_testkit::ports::ClosedPort;
 use trine_testkit::process;
 
-use super::{DONE, NOT_DONE, USAGE};
+use super::{DONE, NOT_DONE, NOTHING, Node, REFUSED, USAGE};
 use crate::TRINE;
+use crate::support::help;
 
 const COLUMNS: u16 = 80;
 
-/// Runs a command as a shell with a prompt does. Returns its exit code and both its streams, whose lines have to fit.
-#[track_caller]
-fn typed(endpoints: &str, line: &str) -> (i32, String) {
+/// Returns the master side of a new terminal, and the path of its other side.
+fn open_terminal() -> (File, String) {
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&master).unwrap();
     unlockpt(&master).unwrap();
     tcsetwinsize(&master, Winsize { ws_row: 24, ws_col: COLUMNS, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
     let path = ptsname(&master, Vec::new()).unwrap().into_string().unwrap();
+    (File::from(master), path)
+}
+
+fn read_screen(mut master: File) -> String {
+    let mut bytes = Vec::new();
+    // A terminal that nobody writes to any more ends with an error.
+    drop(master.read_to_end(&mut bytes));
+    String::from_utf8(bytes).unwrap().replace('\r', "")
+}
+
+/// Runs a command as a shell with a prompt does. Returns its exit code and both its streams, whose lines have to fit.
+#[track_caller]
+fn typed(endpoints: &str, line: &str) -> (i32, String) {
+    let (master, path) = open_terminal();
     let screen = || File::options().write(true).open(&path).unwrap();
     let mut child = process::command_in_own_group(TRINE)
         .args(line.split_whitespace().map(|word| word.replace('~', " ")))
@@ -30,10 +44,7 @@ fn typed(endpoints: &str, line: &str) -> (i32, String) {
         .stderr(screen())
         .spawn()
         .unwrap();
-    let mut bytes = Vec::new();
-    // A terminal that nobody writes to any more ends with an error.
-    drop(File::from(master).read_to_end(&mut bytes));
-    let shown = String::from_utf8(bytes).unwrap().replace('\r', "");
+    let shown = read_screen(master);
     for row in shown.lines() {
         assert!(row.chars().count() <= COLUMNS.into(), "trine {line}: too wide: {row}\n{shown}");
     }
@@ -55,9 +66,8 @@ fn every_help_page_fits_and_wraps_at_words() {
             piped.args(line.split_whitespace()).env("TRINE_ENDPOINTS", "a:1").env_remove("COLUMNS");
             let piped = String::from_utf8(piped.output().unwrap().stdout).unwrap();
             assert_eq!(words(&typed("a:1", &line).1), words(&piped), "trine {line}");
-            if let Some((_, listed)) = piped.split_once("Commands:\n").filter(|_| flag == "-h") {
-                let names = listed.lines().map_while(|line| line.split_whitespace().next());
-                commands.extend(names.filter(|name| *name != "help").map(|name| format!("{command} {name}")));
+            if flag == "-h" {
+                commands.extend(help::subcommands(&piped).iter().map(|name| format!("{command} {name}")));
             }
         }
         count += 1;
@@ -139,4 +149,43 @@ async fn tables_and_explanations_fit_and_are_for_people() {
     cluster.node(3).kill();
     let (code, shown) = typed(&endpoints, "status");
     assert!(code == NOT_DONE && words(&shown).contains("no answer"), "{shown}");
+}
+
+/// Runs a script on a terminal where `answer` is typed. `$0` is `trine`. After `set -m`, Bash starts commands as it does
+/// at a prompt.
+fn in_bash(node: &Node, script: &str, answer: &str) -> (i32, String) {
+    let (mut master, path) = open_terminal();
+    let terminal = || File::options().read(true).write(true).open(&path).unwrap();
+    let mut child = process::command("setsid")
+        .args(["--ctty", "--wait", "bash", "-c", &format!("{script}; exit $?"), TRINE])
+        .env("TRINE_ENDPOINTS", node.address.to_string())
+        .stdin(terminal())
+        .stdout(terminal())
+        .stderr(terminal())
+        .spawn()
+        .unwrap();
+    writeln!(master, "{answer}").unwrap();
+    let shown = read_screen(master);
+    (child.wait().unwrap().code().unwrap(), shown)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rm_asks_a_person_before_it_deletes_messages_and_never_asks_a_script() {
+    for (script, answer, asks, deletes) in [
+        (r#"set -m; "$0" queue rm mail"#, "", true, false),
+        (r#"set -m; "$0" queue rm mail"#, "no", true, false),
+        (r#"set -m; "$0" queue rm mail"#, "Y", true, true),
+        (r#"set -m; "$0" queue rm mail --accept-loss"#, "no", false, true),
+        (r#"set -m; "$0" queue rm mail </dev/null"#, "no", false, true),
+        (r#"set -m; "$0" queue rm mail & wait $!"#, "no", false, true),
+        (r#""$0" queue rm mail"#, "no", false, true),
+        (r#"exec "$0" queue rm mail"#, "no", false, true),
+    ] {
+        let node = Node::start().await;
+        node.ok("queue push mail hello").await;
+        let (code, shown) = in_bash(&node, script, answer);
+        assert_eq!(shown.contains("Delete the queue 'mail' and its 1 message? [y/N]"), asks, "{script}: {shown}");
+        assert_eq!(code, if deletes { DONE } else { REFUSED }, "{script}: {shown}");
+        assert_eq!(node.trine("queue pull mail").await.code, if deletes { NOTHING } else { DONE }, "{script}");
+    }
 }

@@ -125,6 +125,9 @@ pub(crate) struct UpArgs {
     /// Do not serve SQS, and leave its ports to other programs.
     #[arg(long)]
     pub(crate) no_sqs: bool,
+    /// Serve HTTP only on the ports from 9000, and leave those from 8000 and 7000 to other programs, such as Django.
+    #[arg(long)]
+    pub(crate) no_compat_ports: bool,
     /// Redis that keeps the values of the cache, such as redis://127.0.0.1:6379/0; by default, the nodes keep them.
     #[arg(long, env = "TRINE_MAIN_MEMORY", hide_env_values = true, value_name = "URL", group = "redis")]
     pub(crate) main_memory: Option<Secret>,
@@ -177,8 +180,8 @@ pub(crate) async fn run(mut args: UpArgs) -> Result<Exit, Failure> {
     }
     let directory = Directory::check(&args.data_dir, u32::from(args.nodes), args.groups, args.fresh)?;
     wait_for_orphaned_nodes(&args.data_dir).await;
-    directory_lock::wait_for_ports(|| ports::are_free(args.nodes, args.port_offset)).await;
-    ports::check(args.nodes, args.port_offset)?;
+    directory_lock::wait_for_ports(|| ports::are_free(&args)).await;
+    ports::check(&args)?;
     let mut signals = StopSignals::new()?;
     let directory = directory.take()?;
     let mut plan = Plan::new(&args, directory.cluster_id);

@@ -11,8 +11,17 @@ use crate::server;
 use super::UpArgs;
 
 /// The use of each port, and its number minus the number of the node: node 1 listens for clients on 4101.
-pub(super) const PORTS: [(&str, u16); 5] =
-    [("clients", 4_100), ("peers", 4_200), ("queue HTTP", 7_999), ("lock HTTP", 8_999), ("cache HTTP", 6_999)];
+pub(super) const PORTS: [(&str, u16); 5] = [
+    ("clients", 4_100),
+    ("peers", 4_200),
+    ("queue HTTP", QUEUE_HTTP),
+    ("lock HTTP", 8_999),
+    ("cache HTTP", CACHE_HTTP),
+];
+const QUEUE_HTTP: u16 = 7_999;
+const CACHE_HTTP: u16 = 6_999;
+/// Those of [`PORTS`] that only clients of the older REST routes expect. Every HTTP port serves every route.
+pub(super) const COMPAT_PORTS: [u16; 2] = [QUEUE_HTTP, CACHE_HTTP];
 
 /// The port of a node for one of [`PORTS`]. Nodes count from 1. The limit of `--port-offset` prevents an overflow.
 pub(super) fn port(base: u16, number: u8, offset: u16) -> u16 {
@@ -118,6 +127,7 @@ pub(super) struct Plan {
     pub(super) data_dir: PathBuf,
     port_offset: u16,
     all_interfaces: bool,
+    no_compat_ports: bool,
     secure: bool,
     sqs_scheme: &'static str,
     /// The certificates of a client, once they are made.
@@ -132,9 +142,19 @@ impl Plan {
             node.arguments = arguments(node, &members, args, cluster_id);
         }
         let data_dir = args.data_dir.clone();
-        let UpArgs { port_offset, all_interfaces, secure, .. } = *args;
+        let UpArgs { port_offset, all_interfaces, no_compat_ports, secure, .. } = *args;
         let sqs_scheme = if secure || args.sqs.sqs_certificate.is_some() { "https" } else { "http" };
-        Self { nodes, cluster_id, data_dir, port_offset, all_interfaces, secure, sqs_scheme, tls: None }
+        Self {
+            nodes,
+            cluster_id,
+            data_dir,
+            port_offset,
+            all_interfaces,
+            no_compat_ports,
+            secure,
+            sqs_scheme,
+            tls: None,
+        }
     }
 
     /// The text for when the cluster is ready: all addresses, and three commands to try. The first HTTP address of a
@@ -147,8 +167,10 @@ impl Plan {
         let mut out =
             format!("Trine {}: {nodes}, cluster {id:016x}, data in {data_dir}\n\n", env!("CARGO_PKG_VERSION"));
         let scheme = if self.secure { "https" } else { "http" };
-        let row =
-            |[name, http, also, client, peer]: [&str; 5]| format!("  {name:7}{http:25}{also:14}{client:17}{peer}\n");
+        let row = |[name, http, also, client, peer]: [&str; 5]| {
+            let also = if self.no_compat_ports { String::new() } else { format!("{also:14}") };
+            format!("  {name:7}{http:25}{also}{client:17}{peer}\n")
+        };
         out += &row(["", "http", "also on", "clients", "peers"]);
         for node in &self.nodes {
             let also = [&node.queue_http, &node.cache_http].map(|at| at.trim_start_matches(LOOPBACK)).join(" ");
@@ -197,7 +219,12 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
     let open = |at: &str| if args.all_interfaces { at.replace(LOOPBACK, ALL_INTERFACES) } else { at.to_owned() };
     flag("--listen-client", &open(&node.client));
     flag("--listen-peer", &node.peer);
-    for at in [&node.queue_http, &node.lock_http, &node.cache_http] {
+    let http = if args.no_compat_ports {
+        vec![&node.lock_http]
+    } else {
+        vec![&node.queue_http, &node.lock_http, &node.cache_http]
+    };
+    for at in http {
         flag("--listen-http", &open(at));
     }
     flag("--cluster-id", &format!("{cluster_id:016x}"));

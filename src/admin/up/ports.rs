@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 
-use super::plan::{PORTS, Plan, port};
-use super::{NODES_MAX, PORT_OFFSET_MAX};
+use super::plan::{COMPAT_PORTS, PORTS, Plan, port};
+use super::{NODES_MAX, PORT_OFFSET_MAX, UpArgs};
 use crate::admin::directory_lock;
 use crate::terminal::{Failure, print_error};
 
@@ -15,6 +15,8 @@ const SUGGESTIONS_MAX: u16 = 500;
 struct Taken {
     port: u16,
     use_for: String,
+    /// Whether `--no-compat-ports` does without it.
+    is_compat: bool,
     why: std::io::Error,
 }
 
@@ -22,8 +24,9 @@ struct Taken {
 ///
 /// # Errors
 /// One line with the first port that is taken, how many more are, and an offset at which all are free.
-pub(super) fn check(nodes: u8, offset: u16) -> Result<(), Failure> {
-    let taken = taken(nodes, offset);
+pub(super) fn check(args: &UpArgs) -> Result<(), Failure> {
+    let offset = args.port_offset;
+    let taken = taken(args, offset);
     let Some(first) = taken.first() else { return Ok(()) };
     let more = if taken.len() > 1 { format!(" (and {} more)", taken.len() - 1) } else { String::new() };
     let why = match first.why.kind() {
@@ -31,12 +34,14 @@ pub(super) fn check(nodes: u8, offset: u16) -> Result<(), Failure> {
         _ => format!("cannot be used: {}", first.why),
     };
     // A cluster without an offset may start later, and one with this offset may have stopped some of its nodes.
-    let suits = |other: &u16| !collide(*other, 0) && !collide(*other, offset) && is_free(nodes, *other);
+    let suits = |other: &u16| !collide(*other, 0) && !collide(*other, offset) && is_free(args, *other);
     let advice = match (1..=SUGGESTIONS_MAX).map(|step| step * 10).find(suits) {
         Some(step) => format!("stop the program that uses it, or try --port-offset {step}"),
         None => "stop the program that uses it, or choose another --port-offset".to_owned(),
     };
-    let line = format!("port {} for {} {why}{more}: {advice}", first.port, first.use_for);
+    let only_compat_ports = taken.iter().all(|taken| taken.is_compat);
+    let flag = if only_compat_ports { "add --no-compat-ports, " } else { "" };
+    let line = format!("port {} for {} {why}{more}: {flag}{advice}", first.port, first.use_for);
     Err(Failure::failed(line))
 }
 
@@ -55,8 +60,8 @@ pub(super) async fn leave_out_taken_sqs(plan: &mut Plan) {
 }
 
 /// Whether no port is in use.
-pub(super) fn are_free(nodes: u8, offset: u16) -> bool {
-    taken(nodes, offset).iter().all(|taken| taken.why.kind() != ErrorKind::AddrInUse)
+pub(super) fn are_free(args: &UpArgs) -> bool {
+    taken(args, args.port_offset).iter().all(|taken| taken.why.kind() != ErrorKind::AddrInUse)
 }
 
 /// Whether two clusters with these offsets may need the same port: at a distance of 100, one listens for clients where
@@ -66,21 +71,25 @@ fn collide(one: u16, other: u16) -> bool {
     firsts(one).iter().any(|first| firsts(other).iter().any(|second| first.abs_diff(*second) < NODES_MAX.into()))
 }
 
-fn is_free(nodes: u8, offset: u16) -> bool {
-    offset <= PORT_OFFSET_MAX && taken(nodes, offset).is_empty()
+fn is_free(args: &UpArgs, offset: u16) -> bool {
+    offset <= PORT_OFFSET_MAX && taken(args, offset).is_empty()
 }
 
 /// All ports that cannot be used. The others stay bound until all are checked, so that a port with two uses
 /// counts as taken.
-fn taken(nodes: u8, offset: u16) -> Vec<Taken> {
+fn taken(args: &UpArgs, offset: u16) -> Vec<Taken> {
     let mut held = Vec::new();
     let mut taken = Vec::new();
-    for number in 1..=nodes {
+    for number in 1..=args.nodes {
         for (purpose, base) in PORTS {
+            let is_compat = COMPAT_PORTS.contains(&base);
+            if is_compat && args.no_compat_ports {
+                continue;
+            }
             let port = port(base, number, offset);
             match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                 Ok(listener) => held.push(listener),
-                Err(why) => taken.push(Taken { port, use_for: format!("{purpose} of node{number}"), why }),
+                Err(why) => taken.push(Taken { port, use_for: format!("{purpose} of node{number}"), is_compat, why }),
             }
         }
     }

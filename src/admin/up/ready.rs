@@ -41,7 +41,7 @@ pub(super) async fn wait(plan: &Plan, terminal: &Terminal) {
 /// # Errors
 /// The reason why the node is not ready.
 async fn ask(node: &Node, tls: Option<&Tls>) -> Result<(), String> {
-    match tokio::time::timeout(Duration::from_millis(ANSWER_MS_MAX), answer(&node.queue_http, tls)).await {
+    match tokio::time::timeout(Duration::from_millis(ANSWER_MS_MAX), answer(&node.lock_http, tls)).await {
         Ok(Ok(text)) if text.starts_with("HTTP/1.1 200 ") => Ok(()),
         Ok(Ok(text)) => Err(text.lines().last().unwrap_or("an empty answer").to_owned()),
         Ok(Err(error)) => Err(error.to_string()),

@@ -6,10 +6,12 @@ use trine_protocol::client::Client;
 use trine_protocol::limits::REDRIVE_MAX;
 use trine_protocol::operations::{self, Deleted};
 use trine_protocol::queue::{DeadReason, Flow, MessageState, Redrive, RedriveFilter};
+use trine_protocol::words::counted;
 
 use crate::terminal::client::{ClientArgs, one_of};
-use crate::terminal::{Exit, Failure, print_error};
+use crate::terminal::{Exit, Failure, print_error, prompt};
 use crate::text::missing;
+use crate::text::printable::escaped;
 
 /// The failure for a queue that does not exist.
 pub(super) async fn no_queue(connected: &Client, queue: &str) -> Failure {
@@ -24,8 +26,30 @@ pub(super) async fn warn_if_missing(connected: &Client, queue: &str) {
     }
 }
 
-pub(super) async fn remove(client: &ClientArgs, queue: &str) -> Result<Exit, Failure> {
+/// Asks whether the messages of a queue may be deleted, unless it has none.
+async fn confirm_removal(connected: &Client, queue: &str) -> Result<(), Failure> {
+    let messages = match operations::show(connected, queue).await {
+        Ok(shown) => {
+            let count = shown.line.ready + shown.line.delayed + shown.line.in_flight + shown.line.dead;
+            if count == 0 {
+                return Ok(());
+            }
+            counted(count, "message", "messages")
+        }
+        // An identity may have the permission to delete a queue, but not to inspect it.
+        Err(_) => "messages".to_owned(),
+    };
+    if prompt::confirm(&format!("Delete the queue '{}' and its {messages}?", escaped(queue))).await {
+        return Ok(());
+    }
+    Err(Failure::refused("nothing was deleted"))
+}
+
+pub(super) async fn remove(client: &ClientArgs, queue: &str, accept_loss: bool) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
+    if !accept_loss && prompt::can_ask() {
+        confirm_removal(&connected, queue).await?;
+    }
     let Deleted { existed, progress } = connected.delete_queue(queue).await?;
     if !existed {
         return Err(no_queue(&connected, queue).await);
@@ -43,7 +67,7 @@ pub(super) async fn remove(client: &ClientArgs, queue: &str) -> Result<Exit, Fai
         print_error(&format!("the schedule '{}' still sends to this queue", line.schedule));
     }
     let json = json!({ "status": "deleted", "queue": queue, "messages": messages });
-    client.answer(format!("deleted {queue} with {messages} messages"), &json)
+    client.answer(format!("deleted {queue} with {}", counted(messages, "message", "messages")), &json)
 }
 
 pub(super) async fn undeclare(client: &ClientArgs, queue: &str) -> Result<Exit, Failure> {

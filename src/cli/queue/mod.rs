@@ -25,7 +25,7 @@ use trine_protocol::limits::{BATCH_MAX, PRIORITY_MAX, TTL_MS_MAX, WAIT_MS_MAX};
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{Queue, RESULT_MS_DEFAULT};
 use trine_protocol::queue::{
-    AckWhich, Dequeue, Enqueue, EnqueueOptions, Flow, Header, MessageState, QueueReceipt, Receipt, Submit,
+    AckWhich, Dequeue, Enqueue, EnqueueOptions, Flow, Header, JobState, MessageState, QueueReceipt, Receipt, Submit,
 };
 
 use super::delivery::{self, IfDelivery};
@@ -38,8 +38,10 @@ use messages::read_receipt;
 #[derive(Debug, Subcommand)]
 pub(super) enum QueueCommand {
     /// Sends a message to a queue and prints the id of the message.
+    #[command(alias = "send")]
     Push(Box<PushArgs>),
     /// Receives messages and prints the receipt and the text of each; exit code 3 if none is ready.
+    #[command(alias = "receive")]
     Pull {
         queue: String,
         /// Most messages to receive.
@@ -96,6 +98,7 @@ pub(super) enum QueueCommand {
     #[command(flatten)]
     Job(jobs::JobCommand),
     /// Lists all queues.
+    #[command(alias = "list")]
     Ls {
         #[command(flatten)]
         client: ClientArgs,
@@ -151,8 +154,13 @@ pub(super) enum QueueCommand {
         client: ClientArgs,
     },
     /// Deletes a queue for good: its messages, policy, partitions and deduplication ids. Its schedules stay.
+    ///
+    /// If you type the command on a terminal and the queue has messages, it asks first. In a script it never asks.
     Rm {
         queue: String,
+        /// Do not ask before deleting the messages.
+        #[arg(long)]
+        accept_loss: bool,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -297,9 +305,13 @@ impl PushOptions {
     }
 }
 
-fn states() -> [(&'static str, MessageState); 4] {
+/// The words for the state of a message. `trine queue state` prints the last two for a job.
+fn states() -> Vec<(&'static str, MessageState)> {
     let all = [MessageState::Ready, MessageState::Delayed, MessageState::InFlight, MessageState::Dead];
-    all.map(|state| (queries::state_name(state), state))
+    let mut words = all.map(|state| (queries::state_name(state), state)).to_vec();
+    words.push((JobState::Waiting.name(), MessageState::Ready));
+    words.push((JobState::Running.name(), MessageState::InFlight));
+    words
 }
 
 impl QueueCommand {
@@ -337,7 +349,7 @@ impl QueueCommand {
             Self::Job(command) => command.run().await,
             Self::Search(command) => command.run().await,
             Self::History(command) => command.run().await,
-            Self::Rm { queue, client } => admin::remove(&client, &queue).await,
+            Self::Rm { queue, accept_loss, client } => admin::remove(&client, &queue, accept_loss).await,
             Self::Ls { client } => queries::list(&client).await,
             Self::Show { queue, client } => queries::show(&client, &queue).await,
             Self::Peek { queue, state, count, after, client } => {

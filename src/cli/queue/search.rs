@@ -4,7 +4,7 @@ use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use clap::{Args, Subcommand};
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::operations::{self, Cursor, Searched};
-use trine_protocol::queue::{CauseGroup, FoundMessage, MessageFilter, SearchMessages, SearchState, Wanted};
+use trine_protocol::queue::{CauseGroup, FoundMessage, JobState, MessageFilter, SearchMessages, SearchState, Wanted};
 use trine_protocol::words::counted;
 
 use super::admin::warn_if_missing;
@@ -16,13 +16,15 @@ use crate::terminal::client::{ClientArgs, one_of};
 use crate::terminal::human::span;
 use crate::terminal::{Exit, Failure, duration, layout, print_error};
 
-const STATES: [(&str, SearchState); 6] = [
+const STATES: [(&str, SearchState); 8] = [
     ("ready", SearchState::Ready),
     ("delayed", SearchState::Delayed),
     ("scheduled", SearchState::Scheduled),
     ("retrying", SearchState::Retrying),
     ("in-flight", SearchState::InFlight),
     ("dead", SearchState::Dead),
+    (JobState::Waiting.name(), SearchState::Ready),
+    (JobState::Running.name(), SearchState::InFlight),
 ];
 
 #[derive(Debug, Subcommand)]
@@ -73,7 +75,8 @@ pub(in crate::cli) enum SearchCommand {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Chosen {
     queue: String,
-    /// Only messages in this state. `delayed` is `scheduled` and `retrying` together.
+    /// Only messages in this state. `delayed` is `scheduled` and `retrying` together. `waiting` means `ready`, and
+    /// `running` means `in-flight`.
     #[arg(long, value_parser = one_of(&STATES))]
     state: Option<SearchState>,
     /// Only the message with this id, such as 21, or 21#1 in a partition; may be repeated.

@@ -5,6 +5,7 @@ use std::path::Path;
 use trine_testkit::process;
 
 use super::Facts;
+use crate::support::help::subcommands;
 
 /// The facts of the whole command line.
 pub(crate) fn facts(trine: &Path) -> Facts {
@@ -18,16 +19,44 @@ pub(crate) fn facts(trine: &Path) -> Facts {
         if takes > 0 {
             facts.insert(format!("command: {name} takes {takes} arguments"));
         }
-        for subcommand in section(&help, "Commands:").filter_map(|line| line.split_whitespace().next()) {
-            if subcommand != "help" {
-                commands.push([command.clone(), vec![subcommand.to_owned()]].concat());
-            }
+        for subcommand in subcommands(&help) {
+            commands.push([command.clone(), vec![subcommand.to_owned()]].concat());
         }
-        for option in options(&help) {
+        let options = match command.as_slice() {
+            [] => root_options(trine),
+            // A page with groups of commands does not list the option that has printed it.
+            _ if !help.contains("Options:") => accepted(
+                trine,
+                &command,
+                options(
+                    "Options:
+-h, --help",
+                ),
+            ),
+            _ => options(&help),
+        };
+        for option in options {
             facts.extend(option.into_iter().map(|fact| format!("command: {name} {fact}")));
         }
     }
     facts
+}
+
+/// `trine` alone takes the options of `trine up`, and its help only says so.
+fn root_options(trine: &Path) -> Vec<Vec<String>> {
+    let mut expected = options(&help(trine, &["up".to_owned()]));
+    expected.extend(options("Options:\n-V, --version"));
+    accepted(trine, &[], expected)
+}
+
+/// Keeps the options that a command knows. The `--help` after each keeps the command from running.
+fn accepted(trine: &Path, command: &[String], mut options: Vec<Vec<String>>) -> Vec<Vec<String>> {
+    options.retain(|facts| {
+        let flag = facts[0].trim_end_matches(" VALUE");
+        let output = process::command(trine).args(command).args([flag, "--help"]).output().expect("the binary starts");
+        !String::from_utf8_lossy(&output.stderr).contains("unexpected argument")
+    });
+    options
 }
 
 fn help(trine: &Path, command: &[String]) -> String {
