@@ -14,6 +14,7 @@
 //! | [`http`] | sends one request and reads the answer |
 //! | [`redis`] | a `redis-server` on a socket of its own |
 //! | [`disk`] | a small file system that can fill up |
+//! | [`paths`] | finds the repository, and a `trine` that is already built |
 //! | [`python`] | finds a Python with the modules that a test needs |
 //!
 //! The crate does not depend on the server's library, so a change in the server does not rebuild it. Cargo tells the path
@@ -26,6 +27,7 @@ pub mod clients;
 pub mod cluster;
 pub mod disk;
 pub mod http;
+pub mod paths;
 pub mod ports;
 pub mod process;
 pub mod python;

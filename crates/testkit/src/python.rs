@@ -2,12 +2,10 @@
 //!
 //! `.ci/python` installs all of them into `target/python`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the workspace")
-}
+use crate::paths::root;
 
 /// The folder of the package `trine`.
 pub fn package() -> PathBuf {

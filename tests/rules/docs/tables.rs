@@ -43,7 +43,8 @@ fn limits_are_those_of_the_code() {
 #[test]
 fn every_test_named_as_proof_exists() {
     let mut tests = String::new();
-    let mut paths = vec![root().join("tests/cluster"), root().join("tests/torture")];
+    let mut paths =
+        vec![root().join("tests/cluster"), root().join("tests/torture"), root().join("crates/suites/tests")];
     while let Some(path) = paths.pop() {
         if let Ok(entries) = fs::read_dir(&path) {
             paths.extend(entries.map(|entry| entry.expect("an entry").path()));

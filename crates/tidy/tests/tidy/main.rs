@@ -84,6 +84,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("crates/lock", &["trine-base", "trine-protocol"]),
     ("crates/cache", &["trine-base", "trine-protocol"]),
     ("crates/core", &["trine-base", "trine-cache", "trine-lock", "trine-protocol", "trine-queue", "trine-raft"]),
+    ("crates/suites", &[]),
     ("crates/tidy", &[]),
     ("crates/platform", &[]),
     ("crates/storage", &["trine-core", "trine-platform", "trine-protocol"]),

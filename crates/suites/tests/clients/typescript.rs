@@ -1,18 +1,15 @@
 //! The package in `protocol/typescript`, whose tests start nodes of their own.
 
-use std::path::Path;
-
+use trine_testkit::paths::{root, trine};
 use trine_testkit::process;
-
-use crate::TRINE;
 
 #[test]
 #[ignore = "needs Node.js, and the compiler that `.ci/run typescript` installs"]
 fn the_typescript_package_passes_its_tests() {
     let ended = process::command_with_default_signals("node")
         .args(["--test", "--test-reporter=tap", "test/all.test.mjs"])
-        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("protocol/typescript"))
-        .env("TRINE_BIN", TRINE)
+        .current_dir(root().join("protocol/typescript"))
+        .env("TRINE_BIN", trine())
         .output()
         .expect("node starts");
     let printed = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));

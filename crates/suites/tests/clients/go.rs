@@ -1,16 +1,13 @@
 //! The module in `protocol/go`, whose tests start their own nodes and run the examples of its page.
 
-use std::path::Path;
-
+use trine_testkit::paths::{root, trine};
 use trine_testkit::process;
 use trine_testkit::sandbox::Sandbox;
-
-use crate::TRINE;
 
 #[test]
 #[ignore = "needs Go 1.24 and a C compiler, which .ci/run installs"]
 fn the_go_module_passes_its_tests_under_the_race_detector() {
-    let (root, sandbox) = (Path::new(env!("CARGO_MANIFEST_DIR")), Sandbox::busy(TRINE));
+    let (root, sandbox) = (root(), Sandbox::busy(trine()));
     let path = format!("{}:{}", root.join("target/go/bin").display(), std::env::var("PATH").expect("a path"));
     let ended = process::command_with_default_signals("go")
         .args(["test", "-race", "-count=1", "-parallel=8", "-v", "."])
@@ -19,7 +16,7 @@ fn the_go_module_passes_its_tests_under_the_race_detector() {
         .env("CGO_ENABLED", "1")
         .env("CC", "cc")
         .env("TMPDIR", sandbox.folder())
-        .env("TRINE_BIN", TRINE)
+        .env("TRINE_BIN", trine())
         .output()
         .expect("env starts");
     let printed = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));

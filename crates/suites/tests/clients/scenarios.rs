@@ -1,20 +1,17 @@
 //! The programs of `protocol/scenarios`, which start their own nodes and build the driver of each language.
 
-use std::path::Path;
-
+use trine_testkit::paths::{root, trine};
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::{process, python};
 
-use crate::TRINE;
-
 /// Runs a program, and checks that it succeeds and that each language has taken part.
 fn passes(program: &str, arguments: &[&str]) {
-    let sandbox = Sandbox::busy(TRINE);
+    let sandbox = Sandbox::busy(trine());
     let ended = process::command_with_default_signals(python::with(&["msgpack"]))
         .arg("-B")
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("protocol/scenarios").join(program))
+        .arg(root().join("protocol/scenarios").join(program))
         .args(arguments)
-        .env("TRINE_BIN", TRINE)
+        .env("TRINE_BIN", trine())
         .env("TMPDIR", sandbox.folder())
         .output()
         .expect("python3 starts");

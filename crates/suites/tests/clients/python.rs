@@ -7,16 +7,15 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use trine_testkit::cluster::Cluster;
+use trine_testkit::paths::{root, trine};
 use trine_testkit::ports::{CLIENT, QUEUE_HTTP};
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::{process, python, wait};
 
-use crate::TRINE;
-
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 fn script() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("protocol/examples/client.py")
+    root().join("protocol/examples/client.py")
 }
 
 /// Runs the script against the node at this address. Returns its exit code and what it prints.
@@ -32,7 +31,7 @@ fn run(python: &Path, address: &str) -> (Option<i32>, String) {
 #[ignore = "needs Python with msgpack"]
 async fn a_client_written_from_the_contract_alone_works() {
     let python = python::with(&["msgpack"]);
-    let mut cluster = Cluster::start(TRINE).await;
+    let mut cluster = Cluster::start(trine()).await;
     for node in 1..=3 {
         let (code, printed) = run(&python, &cluster.sandbox.address(CLIENT, node).to_string());
         assert_eq!(code, Some(0), "{printed}");
@@ -67,7 +66,7 @@ fn test_package(python: &Path, endpoints: &str, certificates: Option<&Path>, tes
         .args(tests)
         .current_dir(&package)
         .env("PYTHONPATH", package.join("src"))
-        .env("TRINE", TRINE)
+        .env("TRINE", trine())
         .env("TRINE_ADDRESSES", endpoints)
         .envs(certificates.map(|file| ("TRINE_TLS_DIR", file)))
         .output()
@@ -81,7 +80,7 @@ fn test_package(python: &Path, endpoints: &str, certificates: Option<&Path>, tes
 #[ignore = "needs Python with msgpack"]
 async fn the_python_package_passes_its_tests_on_a_cluster() {
     let python = python::with(&["msgpack"]);
-    let mut cluster = Cluster::start_in(Sandbox::busy(TRINE), &[]).await;
+    let mut cluster = Cluster::start_in(Sandbox::busy(trine()), &[]).await;
     test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &["discover", "-t", ".", "-s", "tests"]);
 
     // The first node is the one whose cache is used, so it stays. Of the others, one is gone for good.
@@ -93,7 +92,7 @@ async fn the_python_package_passes_its_tests_on_a_cluster() {
 #[ignore = "needs Python with msgpack"]
 async fn the_python_package_passes_its_tests_over_tls() {
     let python = python::with(&["msgpack"]);
-    let sandbox = Sandbox::busy(TRINE);
+    let sandbox = Sandbox::busy(trine());
     let up = sandbox.up(&["--secure"]);
     wait::until("the addresses", READY_WITHIN, async || up.printed().contains("TRINE_TLS_DIR").then_some(())).await;
     let certificates = sandbox.folder().join("trine-data/tls/client.pem");
@@ -125,7 +124,7 @@ async fn the_python_package_works_in_its_frameworks() {
         "uvicorn",
     ];
     let python = python::with(&modules);
-    let cluster = Cluster::start_in(Sandbox::busy(TRINE), &[]).await;
+    let cluster = Cluster::start_in(Sandbox::busy(trine()), &[]).await;
     let tests = ["discover", "-t", ".", "-s", "tests", "-p", "with_*.py"];
     test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &tests);
 }
@@ -134,7 +133,7 @@ async fn the_python_package_works_in_its_frameworks() {
 #[ignore = "needs Postgres, and the frameworks that .ci/python installs"]
 fn the_pytest_fixture_passes_its_tests_and_those_of_the_example() {
     let python = python::with(&["msgpack", "fastapi", "httpx2", "psycopg", "pytest_asyncio", "pytest_django", "xdist"]);
-    let (package, sandbox) = (python::package(), Sandbox::busy(TRINE));
+    let (package, sandbox) = (python::package(), Sandbox::busy(trine()));
     let ended = process::command_with_default_signals(python)
         .args(["-m", "tests.outbox.postgres"])
         .args(["pytest", "-p", "pytest_trine", "-p", "no:cacheprovider", "-n", "2", "tests/fixture", "examples"])
@@ -143,7 +142,7 @@ fn the_pytest_fixture_passes_its_tests_and_those_of_the_example() {
         // The tests start pytest a dozen times, and compiling it takes longer than they do.
         .env_remove("PYTHONDONTWRITEBYTECODE")
         .env("PYTHONPYCACHEPREFIX", sandbox.folder())
-        .env("TRINE_BINARY", TRINE)
+        .env("TRINE_BINARY", trine())
         .output()
         .expect("python3 starts");
     let printed = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
@@ -157,13 +156,13 @@ fn with_postgres(arguments: &[&str]) {
 
 /// Runs a module that starts its own nodes.
 fn with_own_nodes(python: &Path, arguments: &[&str]) {
-    let (package, sandbox) = (python::package(), Sandbox::busy(TRINE));
+    let (package, sandbox) = (python::package(), Sandbox::busy(trine()));
     let ended = process::command_with_default_signals(python)
         .args(["-B", "-m"])
         .args(arguments)
         .current_dir(&package)
         .env("PYTHONPATH", package.join("src"))
-        .env("TRINE", TRINE)
+        .env("TRINE", trine())
         .env("TRINE_PORT_OFFSET", (sandbox.address(CLIENT, 1).port() - CLIENT).to_string())
         .output()
         .expect("python3 starts");
@@ -205,7 +204,7 @@ fn two_thousand_orders_end_and_no_stored_step_runs_again() {
 #[test]
 #[ignore = "needs Python with msgpack"]
 fn a_python_worker_puts_the_schedule_of_a_removed_identity_again() {
-    let (python, sandbox) = (python::with(&["msgpack"]), Sandbox::busy(TRINE));
+    let (python, sandbox) = (python::with(&["msgpack"]), Sandbox::busy(trine()));
     let path = sandbox.folder().join("access.toml");
     let allow = |identities: &[&str]| {
         let row = |name: &&str| {
