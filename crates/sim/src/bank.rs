@@ -1,14 +1,15 @@
 //! The bank of bugs: each [`Bug`] with a precedent from the field and a seed that finds it.
 //!
 //! A simulator that reports nothing may be blind. So each bug is planted once, and a run with it has to fail.
-//! `tests/seeds.rs` asserts that each seed of [`BANK`] finds its bug and passes without it. `trine-sim --bugs` searches
+//! `tests/seeds.rs` asserts that a seed finds each bug of [`BANK`] and passes without it. `trine-sim --bugs` searches
 //! for all bugs from seed 0, and counts the seeds that it needs.
 //!
 //! # Caveats
 //! - A bug counts as found by whichever check fails first: a broken promise, an invariant of the replicas, or an
 //!   assertion in their code.
 //! - Some bugs need a world that seeds rarely draw. [`Case::adjust`] creates that world and changes nothing else.
-//! - Any change of what a run does may change which seeds find which bugs. Find new seeds with `trine-sim --bugs`.
+//! - Any change of what a run does may change which seeds find which bugs. The test then searches on from the stale
+//!   seed, and prints the one to enter here.
 
 use super::swarm::WALL_ERROR_MS_KEPT;
 use super::{DiskFaults, Hazards, LongFault, Mistakes, Options, ProcessFaults, RedisFaults, Report, Silence, Swarm};

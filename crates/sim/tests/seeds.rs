@@ -4,21 +4,24 @@
 //! - `TRINE_FIRST_SEED=n` begins with another seed than 0.
 //! - `TRINE_SEED=n` runs one seed and prints its trace (with `-- --nocapture`).
 //!
-//! Each bug of [`BANK`] must be found by the seed that stands there.
+//! Each bug of [`BANK`] must be found by its seed, or by one of the next.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use trine_core::bugs::Bug;
 use trine_core::marks::Rare;
-use trine_sim::{BANK, MODELLED, Options, Report, fault_names};
+use trine_sim::{BANK, Case, MODELLED, Options, Report, fault_names};
 
 /// How many rare branches a run of hundreds of seeds may miss.
 const MARKS_MISSED_MAX: usize = 12;
 /// One seed in so many runs twice, and both runs must leave the same trace.
 const RERUN_EVERY: u64 = 100;
+/// How many seeds are tried for a planted bug. The rarest bugs take a few thousand.
+const SEARCHED_SEEDS_MAX: u64 = 10_000;
 
 fn from_environment(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
@@ -179,20 +182,35 @@ fn replay(seed: u64) {
     assert_eq!(report.violation, None);
 }
 
-/// Each seed of the bank finds its bug, and passes in the same world without it.
+/// The first seed, from that of the case on, whose run fails with the bug planted.
+///
+/// Almost any change of the replicas changes what a seed does. That says nothing against the simulator, so a stale seed
+/// costs a search and not a failure.
+fn find(case: &Case) -> Option<u64> {
+    let options = case.options();
+    (case.seed..case.seed + SEARCHED_SEEDS_MAX).find(|seed| case.run(*seed, &options).violation.is_some())
+}
+
+/// A seed finds each bug, and passes in the same world without it.
 #[test]
-fn every_bug_of_the_bank_is_found_by_its_seed() {
-    let mut complaints = Vec::new();
-    for bug in BANK {
-        let options = bug.options();
-        if bug.run(bug.seed, &options).violation.is_none() {
-            complaints.push(format!("{}: seed {} does not find it any more", bug.name, bug.seed));
+fn every_bug_of_the_bank_is_found() {
+    for case in BANK {
+        let name = case.name;
+        let seed = find(case).unwrap_or_else(|| panic!("none of {SEARCHED_SEEDS_MAX} seeds finds {name}"));
+        if seed != case.seed {
+            // Not `eprintln!`, whose output is hidden if the test passes.
+            writeln!(std::io::stderr(), "to save this search, give {name} the seed {seed} in bank.rs").unwrap();
         }
-        if let Some(violation) = trine_sim::run(bug.seed, &options).violation {
-            complaints.push(format!("{}: seed {} fails without the bug: {}", bug.name, bug.seed, violation.what));
-        }
+        let without_bug = trine_sim::run(seed, &case.options());
+        assert_eq!(without_bug.violation, None, "replay: trine-sim --world-of {name} --seed {seed} --trace");
     }
-    assert!(complaints.is_empty(), "look for new seeds with `trine-sim --bugs`:\n{}", complaints.join("\n"));
+}
+
+#[test]
+fn a_bug_with_a_stale_seed_is_still_found() {
+    let case = BANK.iter().find(|case| case.bug == Bug::VoteWithoutLogCheck).unwrap();
+    let stale = (0..100).find(|seed| case.run(*seed, &case.options()).violation.is_none()).unwrap();
+    assert!(find(&Case { seed: stale, ..*case }) > Some(stale));
 }
 
 /// Every bug that can be planted is in [`BANK`] or [`MODELLED`]. A bug that no test looks for proves nothing.
