@@ -30,7 +30,7 @@ use super::format::{
     decode_write,
 };
 use super::medium::Medium;
-use super::segment::Directory;
+use super::segment::{Directory, end_of_data};
 
 /// The state of a recovered log, and where writing continues.
 #[derive(Debug, Default)]
@@ -162,7 +162,9 @@ impl Recovery {
         // No higher sequence fits into the segment. A position with one outside this range holds no record, so its
         // checksum need not be computed.
         let sequences = self.next_sequence..self.next_sequence + data.len() as u64;
-        for offset in from + 1..data.len() {
+        // The kind of a record is never zero, so none begins among the zeros at the end.
+        let end = end_of_data(data);
+        for offset in from + 1..end {
             if Record::peek_sequence(data, offset).is_some_and(|sequence| sequences.contains(&sequence))
                 && let Some(record) = Record::read(&directory.owner, self.last, data, offset)
             {
@@ -173,7 +175,7 @@ impl Recovery {
                 mark(Rare::WholeRecordCut);
             }
         }
-        if data[from..].iter().any(|byte| *byte != 0) {
+        if end > from {
             mark(Rare::TailCut);
         }
         Ok(())

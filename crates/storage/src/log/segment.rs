@@ -22,6 +22,15 @@ const SPARE: &str = "spare";
 /// Bytes of zeros that a segment writes ahead of its records at a time.
 const ZEROS_AHEAD_BYTES: usize = 128 * 1024;
 static ZEROS: [u8; ZEROS_AHEAD_BYTES] = [0; ZEROS_AHEAD_BYTES];
+
+/// The offset after the last byte that is not zero.
+pub(super) fn end_of_data(segment: &[u8]) -> usize {
+    // Most of the last segment is usually zeros, and comparing whole pages is much faster than testing each byte.
+    let empty_pages = segment.rchunks(4_096).take_while(|page| **page == ZEROS[..page.len()]);
+    let empty_bytes: usize = empty_pages.map(<[u8]>::len).sum();
+    let rest = &segment[..segment.len() - empty_bytes];
+    rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+}
 /// The largest round after which it does so. For larger ones, writing each block twice costs more than the metadata.
 const SMALL_ROUND_BYTES_MAX: u64 = 16 * 1024;
 
@@ -105,7 +114,7 @@ impl<M: Medium> Directory<M> {
         let mut data = self.read(number)?;
         let bytes = (data.len() as u64).max(bytes_min).max(written);
         let used = usize::try_from(written).unwrap_or(usize::MAX).min(data.len());
-        let end = data.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1).max(used);
+        let end = end_of_data(&data).max(used);
         data[used..].fill(0);
         file.write_at(&data[..end], 0).map_err(failed("rewrite", &path))?;
         file.sync_length(bytes).map_err(failed("sync", &path))?;

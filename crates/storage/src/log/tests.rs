@@ -452,3 +452,14 @@ fn zeros_ahead_cost_no_record_in_a_power_cut() {
         }
     }
 }
+
+#[test]
+fn the_end_of_the_data_is_found_at_every_offset() {
+    let mut segment = vec![0; 9_000];
+    assert_eq!(super::segment::end_of_data(&segment), 0);
+    for offset in 0..segment.len() {
+        segment[offset] = 1;
+        assert_eq!(super::segment::end_of_data(&segment), offset + 1);
+        segment[offset] = 0;
+    }
+}
