@@ -22,7 +22,7 @@ use trine_protocol::{Error, Response};
 use super::LineChange;
 
 /// For so long a look may fail before its watchers hear of it. A failover takes less.
-pub(crate) const LOOK_US_MAX: u64 = 3_000_000;
+pub const LOOK_US_MAX: u64 = 3_000_000;
 /// The longest time between two looks that find nothing new.
 const PAUSE_US_MAX: u64 = 250_000;
 
@@ -32,7 +32,7 @@ type Answers = Vec<(u64, Result<Response, Error>)>;
 
 /// The watches of one group on one node. Callers and looks have numbers from one rising sequence.
 #[derive(Debug, Default)]
-pub(crate) struct Watches {
+pub struct Watches {
     keys: BTreeMap<Arc<str>, Watched>,
     watchers: BTreeMap<u64, Watcher>,
     /// The end of each wait, and its caller.
@@ -66,7 +66,7 @@ struct Watched {
 
 /// What the node has to do for a key.
 #[derive(Debug)]
-pub(crate) enum WatchStep {
+pub enum WatchStep {
     /// Read the key, and tell [`Watches::looked`].
     Look(Arc<str>),
     /// Answer, and [remove](Watches::remove) these callers.
@@ -91,7 +91,7 @@ impl Watched {
 }
 
 impl Watches {
-    pub(crate) fn add(&mut self, caller: u64, key: &str, seen: Seen, end_us: u64) {
+    pub fn add(&mut self, caller: u64, key: &str, seen: Seen, end_us: u64) {
         let key: Arc<str> = self.keys.get_key_value(key).map_or_else(|| key.into(), |(key, _)| Arc::clone(key));
         self.keys.entry(Arc::clone(&key)).or_default().callers.insert((seen, caller));
         self.ends.insert((end_us, caller));
@@ -100,7 +100,7 @@ impl Watches {
     }
 
     /// Forgets a caller that has its answer, or is gone.
-    pub(crate) fn remove(&mut self, caller: u64) {
+    pub fn remove(&mut self, caller: u64) {
         let Some(Watcher { key, seen, end_us }) = self.watchers.remove(&caller) else { return };
         self.ends.remove(&(end_us, caller));
         let watched = self.keys.get_mut(&key).expect("a watcher has its key");
@@ -111,23 +111,23 @@ impl Watches {
         }
     }
 
-    pub(crate) fn callers(&self) -> Vec<u64> {
+    pub fn callers(&self) -> Vec<u64> {
         self.watchers.keys().copied().collect()
     }
 
     /// How many callers watch a key.
-    pub(crate) fn count(&self, key: &str) -> usize {
+    pub fn count(&self, key: &str) -> usize {
         self.keys.get(key).map_or(0, |watched| watched.callers.len())
     }
 
     /// Whether nothing is due until this instant.
-    pub(crate) fn rests(&self, until_us: u64) -> bool {
+    pub fn rests(&self, until_us: u64) -> bool {
         self.ends.first().is_none_or(|(end_us, _)| *end_us > until_us)
             && self.due.first().is_none_or(|(due_us, _)| *due_us > until_us)
     }
 
     /// Notes a change of the node's lines.
-    pub(crate) fn line_changed(&mut self, change: &LineChange) {
+    pub fn line_changed(&mut self, change: &LineChange) {
         match change {
             LineChange::Put(..) if bugs::has(Bug::WatchMissesLocalWrite) => {}
             LineChange::DropAll if bugs::has(Bug::WatchOutlivesBusLease) => {}
@@ -145,7 +145,7 @@ impl Watches {
     }
 
     /// The next step that is due. `look` is the number that a look would get.
-    pub(crate) fn next(&mut self, now_us: u64, has_lease: bool, look: u64) -> Option<WatchStep> {
+    pub fn next(&mut self, now_us: u64, has_lease: bool, look: u64) -> Option<WatchStep> {
         while let Some((_, caller)) = self.ends.first().copied().filter(|(end_us, _)| *end_us <= now_us) {
             self.ends.pop_first();
             let key = Arc::clone(&self.watchers[&caller].key);
@@ -172,7 +172,7 @@ impl Watches {
     }
 
     /// A look has ended. `until_us` is there if the node now has a line with what the look has read.
-    pub(crate) fn looked(
+    pub fn looked(
         &mut self,
         now_us: u64,
         (key, look): (&Arc<str>, u64),

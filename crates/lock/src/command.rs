@@ -43,21 +43,21 @@ macro_rules! commands {
 
         impl Command {
             /// The command for a request in the table's section `Lock`.
-            pub(crate) fn of(request: Request) -> Option<Self> {
+            pub fn of(request: Request) -> Option<Self> {
                 $(if let Request::$name(it) = request { return Some(Self::$name(it)); })*
                 None
             }
 
             /// Its row in the table.
-            pub(crate) fn row(&self) -> Row {
+            pub fn row(&self) -> Row {
                 match self { Self::Acquire(_) => Row::Acquire, Self::Renew(_) => Row::Renew, $(Self::$name(_) => Row::$name,)* }
             }
 
-            pub(crate) fn spec(&self) -> &dyn Spec {
+            pub fn spec(&self) -> &dyn Spec {
                 match self { Self::Acquire(it) => it, Self::Renew(it) => it, $(Self::$name(it) => it,)* }
             }
 
-            pub(crate) fn fingerprint(&self) -> Fingerprint {
+            pub fn fingerprint(&self) -> Fingerprint {
                 let print = Fingerprint::of(self.row());
                 match self {
                     Self::Acquire(it) => print.text(&it.lock).text(&it.client),
@@ -78,7 +78,7 @@ macro_rules! commands {
 
         impl Answer {
             /// The answer for the client. None while the client waits.
-            pub(crate) fn into_response(self) -> Option<Response> {
+            pub fn into_response(self) -> Option<Response> {
                 match self {
                     Self::Granted(it) => Some(Response::Acquire(it)),
                     Self::Waiting => None,

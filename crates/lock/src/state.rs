@@ -60,7 +60,7 @@ pub struct State {
     pub(super) least_times: BTreeMap<Arc<str>, u64>,
     pub(super) has_fixed_sizes: bool,
     /// An identity pays for a lock once for each of its grants, waits and delays.
-    pub(crate) ledger: Ledger,
+    pub ledger: Ledger,
     /// The token of the current entry, and the locks with a grant under that token that has already
     /// ended. The next grant of such a lock needs a different token.
     used_token: (u64, BTreeSet<Arc<str>>),

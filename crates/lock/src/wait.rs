@@ -332,7 +332,7 @@ impl State {
     }
 
     /// Gives every wait so much more time.
-    pub(crate) fn postpone_waits(&mut self, ms: u64) {
+    pub fn postpone_waits(&mut self, ms: u64) {
         for ticket in Vec::from_iter(self.waiters.table.keys().copied()) {
             self.touch(Record::Waiter(ticket));
             let Some(waiter) = self.waiters.table.get_mut(&ticket) else { continue };
@@ -360,7 +360,7 @@ impl State {
     }
 
     /// The number of commands that wait. A reservation has none.
-    pub(crate) fn waiting_commands(&self) -> usize {
+    pub fn waiting_commands(&self) -> usize {
         self.waiters.table.values().filter(|waiter| !waiter.is_reservation()).count()
     }
 

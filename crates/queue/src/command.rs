@@ -60,13 +60,13 @@ macro_rules! commands {
 
         impl Command {
             /// The command for a request in the table's section `Queue`.
-            pub(crate) fn of(request: Request) -> Option<Self> {
+            pub fn of(request: Request) -> Option<Self> {
                 $(if let Request::$name(it) = request { return Some(Self::$name(it)); })*
                 None
             }
 
             /// Its row in the table.
-            pub(crate) fn row(&self) -> Row {
+            pub fn row(&self) -> Row {
                 match self {
                     Self::Enqueue(_) => Row::Enqueue,
                     Self::Dequeue(_) => Row::Dequeue,
@@ -77,7 +77,7 @@ macro_rules! commands {
                 }
             }
 
-            pub(crate) fn spec(&self) -> &dyn Spec {
+            pub fn spec(&self) -> &dyn Spec {
                 match self {
                     Self::Enqueue(it) => it,
                     Self::Dequeue(it) => it,
@@ -88,7 +88,7 @@ macro_rules! commands {
                 }
             }
 
-            pub(crate) fn fingerprint(&self) -> Fingerprint {
+            pub fn fingerprint(&self) -> Fingerprint {
                 let print = Fingerprint::of(self.row());
                 match self {
                     Self::Enqueue(it) => print.enqueue(it),
@@ -113,7 +113,7 @@ macro_rules! commands {
             }
 
             /// The answer for the client. None if the replica has to add something: durability, or bodies.
-            pub(crate) fn into_response(self) -> Option<Response> {
+            pub fn into_response(self) -> Option<Response> {
                 match self {
                     Self::Enqueued { .. } | Self::Delivered(_) | Self::AckedAndDelivered(..) | Self::Received(_) => None,
                     $(Self::$answer(it) => Some(Response::$name(it)),)*

@@ -356,7 +356,7 @@ impl Raft {
     }
 
     /// The same, but None in place of most empty ones.
-    pub(crate) fn ready_if_any(&mut self, now: Now) -> Option<Ready> {
+    pub fn ready_if_any(&mut self, now: Now) -> Option<Ready> {
         self.core.ready(now)
     }
 
@@ -463,12 +463,12 @@ impl Raft {
     }
 
     /// Relies on the wall clock without watching it first.
-    pub(crate) fn trust_wall_clock(&mut self) {
+    pub fn trust_wall_clock(&mut self) {
         self.core.clock.trust_wall();
     }
 
     /// Moves log time, span time and the date forward. Only for the leader of a group of one.
-    pub(crate) fn skip_time(&mut self, ms: u64) {
+    pub fn skip_time(&mut self, ms: u64) {
         self.core.clock.skip(ms);
     }
 

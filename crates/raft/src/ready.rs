@@ -39,7 +39,7 @@ impl Ready {
     }
 
     /// Whether it has nothing but a write and messages, which change nothing on this node.
-    pub(crate) fn only_leaves(&self) -> bool {
+    pub fn only_leaves(&self) -> bool {
         let Self { persist: _, messages: _, restore, committed, reads, snapshot_wanted, piece_wanted, stage, discard } =
             self;
         (committed.is_empty() && reads.is_empty() && restore.is_none())

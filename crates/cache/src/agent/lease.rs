@@ -61,7 +61,7 @@ impl Agent {
     }
 
     /// Whether it has heard of the home of this term, or of a later one.
-    pub(crate) fn knows_home(&self, term: Term) -> bool {
+    pub fn knows_home(&self, term: Term) -> bool {
         self.lease.home.is_some_and(|known| known >= term)
     }
 
@@ -278,7 +278,7 @@ impl Agent {
         self.set(key, next);
     }
 
-    pub(crate) fn no_lease(&self) -> Error {
+    pub fn no_lease(&self) -> Error {
         let what = format!(
             "{} has no valid bus lease of {}: its home is away or changing. Try again, or ask another node",
             self.node, self.group

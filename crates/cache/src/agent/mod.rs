@@ -91,7 +91,7 @@ pub struct AgentOut {
 }
 
 impl AgentOut {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         let Self { retract, journal, publish, to_home, reply } = self;
         retract.is_empty() && journal.is_empty() && publish.is_empty() && to_home.is_empty() && reply.is_empty()
     }

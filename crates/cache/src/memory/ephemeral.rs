@@ -37,7 +37,7 @@ impl Memory {
     }
 
     /// The grants that have values and are not among these.
-    pub(crate) fn ended_among<'a>(&self, grants: impl Iterator<Item = (&'a str, u64)>) -> BTreeSet<u64> {
+    pub fn ended_among<'a>(&self, grants: impl Iterator<Item = (&'a str, u64)>) -> BTreeSet<u64> {
         let values = self.indexes().into_iter().flat_map(|index| index.range((EPHEMERAL_BASE, String::new())..));
         let mut ended: BTreeSet<u64> = values.map(|(expiry, _)| *expiry).collect();
         if !ended.is_empty() {

@@ -260,7 +260,7 @@ pub struct Memory {
     /// The values that expire, by time, without those that Redis has.
     expiring: BTreeSet<(u64, String)>,
     /// The expiries of the ephemeral values whose grant has ended.
-    pub(crate) ended_grants: BTreeSet<u64>,
+    pub ended_grants: BTreeSet<u64>,
     /// Whether a time to live in the current entry counts in span time.
     counts_outages: bool,
     evictable: Evictable,
@@ -268,7 +268,7 @@ pub struct Memory {
     files: Files,
     changed_members: BTreeSet<NodeId>,
     redis: RedisBacking,
-    pub(crate) ledger: Ledger,
+    pub ledger: Ledger,
 }
 
 /// Compares the state, and not how much of it is on disk or in which form.

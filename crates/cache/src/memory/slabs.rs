@@ -221,23 +221,23 @@ impl Memory {
     }
 
     /// Whether a checkpoint is worth writing even if nothing changes, because space comes back with it.
-    pub(crate) fn has_waste(&self, slack_bytes: usize) -> bool {
+    pub fn has_waste(&self, slack_bytes: usize) -> bool {
         let moves = !self.slabs.cleaned.is_empty() || (self.is_packed() && !self.slabs.unmoved.is_empty());
         moves || self.files.dead_bytes() > 0 || self.excess_bytes(slack_bytes) > 0
     }
 
     /// Bytes that the next checkpoint frees on disk or takes in memory, which the size of the entries does not tell.
-    pub(crate) fn turnover_bytes(&self) -> usize {
+    pub fn turnover_bytes(&self) -> usize {
         self.files.dead_bytes().max(self.files.pending_bytes() + self.slabs.carried_bytes)
     }
 
     /// Bytes of the cells that the next checkpoint writes again.
-    pub(crate) fn carried_bytes(&self) -> usize {
+    pub fn carried_bytes(&self) -> usize {
         self.slabs.carried_bytes
     }
 
     /// The keys of the slabs to read back now, for [`Memory::clean`].
-    pub(crate) fn slabs_to_clean(&self, slack_bytes: usize) -> Vec<Vec<u8>> {
+    pub fn slabs_to_clean(&self, slack_bytes: usize) -> Vec<Vec<u8>> {
         let mut left = self.excess_bytes(slack_bytes).min(CLEANED_BYTES_MAX);
         let is_needed = |(_, length): &(&u64, &usize)| {
             let before = left;
@@ -249,7 +249,7 @@ impl Memory {
     }
 
     /// Takes the oldest slab, as the state store has it. The next checkpoint replaces it with its current cells.
-    pub(crate) fn clean(&mut self, slab: &[u8]) -> Result<(), BadRecord> {
+    pub fn clean(&mut self, slab: &[u8]) -> Result<(), BadRecord> {
         let Some((number, length)) = self.slabs.lengths.pop_first() else { return Ok(()) };
         if slab.len() != length {
             return Err(bad_slab(number));

@@ -45,7 +45,7 @@ impl Handle<AckMany> for State {
 
 impl State {
     /// Removes a message whose receipt or body was checked.
-    pub(crate) fn acknowledge(&mut self, Receipt { id, token }: Receipt) -> Index {
+    pub fn acknowledge(&mut self, Receipt { id, token }: Receipt) -> Index {
         match token {
             // Another worker may have the newest delivery.
             Receipt::ANY_TOKEN => self.take_away(id, JobState::Done),

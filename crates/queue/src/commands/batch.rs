@@ -144,7 +144,7 @@ impl State {
     }
 
     /// Refuses a batch before it gets into the log if its ids could exceed [`ID_MAX`].
-    pub(crate) fn check_ids_left(&self, request: &Request) -> Result<(), Error> {
+    pub fn check_ids_left(&self, request: &Request) -> Result<(), Error> {
         if matches!(request, Request::EnqueueBatch(_)) && self.id_skew() >= SKEW_MAX {
             return Err(invalid("the group has no ids left for batches: send single messages"));
         }

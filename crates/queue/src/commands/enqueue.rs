@@ -30,7 +30,7 @@ pub(crate) enum New<'a> {
 
 impl State {
     /// Stores the only message of an entry. Returns its id, and whether it is a duplicate.
-    pub(crate) fn enqueue_one(&mut self, at: At, enqueue: &Enqueue) -> Result<(Index, bool), Error> {
+    pub fn enqueue_one(&mut self, at: At, enqueue: &Enqueue) -> Result<(Index, bool), Error> {
         let stored = self.enqueue(at, self.first_id(at), New::Message(enqueue))?;
         Ok((stored.id, stored.duplicate))
     }

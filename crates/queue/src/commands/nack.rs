@@ -83,7 +83,7 @@ impl State {
     }
 
     /// The slot of the queue in which this delivery is in flight.
-    pub(crate) fn find_in_flight(&self, queue: &str, receipt: Receipt) -> Result<Slot, Error> {
+    pub fn find_in_flight(&self, queue: &str, receipt: Receipt) -> Result<Slot, Error> {
         let Receipt { id, token } = receipt;
         let slot = self.find_unpartitioned(queue)?;
         self.find_receipt(queue, slot, receipt)?;

@@ -171,7 +171,7 @@ impl State {
     }
 
     /// [`Totals::bytes`] alone.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.gauges.bytes
     }
 

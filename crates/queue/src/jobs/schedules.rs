@@ -286,7 +286,7 @@ impl State {
     }
 
     /// The date at which the next schedule is due.
-    pub(crate) fn next_schedule_ms(&self) -> Option<u64> {
+    pub fn next_schedule_ms(&self) -> Option<u64> {
         self.jobs.schedules.next_due_ms()
     }
 
