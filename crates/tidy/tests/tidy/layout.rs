@@ -3,8 +3,8 @@
 use super::rules::Complaint;
 use super::source::{blank, is_test_file, line_of};
 
-/// Beginnings of the reasons of ignored tests that the stage `test` runs.
-const OF_STAGE_TEST: [&str; 2] = ["slow: ", "needs "];
+/// Beginnings of the reasons of ignored tests that the stage `ignored` runs.
+const OF_STAGE_IGNORED: [&str; 2] = ["slow: ", "needs "];
 
 /// The stages that run the tests whose reason begins with their name.
 fn stages_with_own_tests() -> Vec<String> {
@@ -22,7 +22,7 @@ pub(super) fn stages(path: &str, text: &str) -> Vec<Complaint> {
     for (at, mark) in blank(text).match_indices("#[ignore = ") {
         let mut lines = text[at + mark.len()..].lines();
         let reason = lines.next().unwrap_or_default().trim_start_matches('"');
-        if OF_STAGE_TEST.iter().any(|start| reason.starts_with(start)) {
+        if OF_STAGE_IGNORED.iter().any(|start| reason.starts_with(start)) {
             continue;
         }
         let place = format!("{path}:{}", line_of(text, at));
@@ -30,7 +30,7 @@ pub(super) fn stages(path: &str, text: &str) -> Vec<Complaint> {
         let next = lines.next().unwrap_or_default().trim_start().trim_start_matches("async ");
         if !stages.iter().any(|stage| reason.starts_with(&format!("{stage}: "))) {
             complaints
-                .push(format!("{place}: begin the reason with one of {OF_STAGE_TEST:?}, or a stage of {stages:?}"));
+                .push(format!("{place}: begin the reason with one of {OF_STAGE_IGNORED:?}, or a stage of {stages:?}"));
         } else if !next.starts_with("fn ") || next.starts_with("fn $") {
             complaints.push(format!("{place}: .ci/run reads the name of the test from the next line"));
         }
