@@ -130,8 +130,8 @@ pub struct ServeArgs {
     #[allow(rustdoc::bare_urls, reason = "the command line's help has no links")]
     #[arg(long = "http-origin", env = "TRINE_HTTP_ORIGIN", value_delimiter = ' ', value_name = "ORIGIN", value_parser = parse_origin)]
     pub http_origins: Vec<String>,
-    /// Name of this machine under which its own programs reach the node over HTTP, such as the public name that a proxy
-    /// on it passes on; may be repeated. The members' hosts, localhost and addresses need none.
+    /// Host header to accept from programs on this machine, such as the public name that a local proxy forwards; may be
+    /// repeated. The members' hosts, localhost and IP addresses are always accepted.
     #[arg(long = "http-host", env = "TRINE_HTTP_HOST", value_delimiter = ' ', value_name = "HOST", value_parser = parse_host)]
     pub http_hosts: Vec<String>,
     /// Redis that keeps the values of the cache, such as redis://:PASSWORD@HOST:6379/0, the same on every node; by
@@ -199,7 +199,7 @@ pub struct ServeArgs {
     /// needs a certificate where TLS is demanded.
     #[arg(long, env = "TRINE_ACCESS", value_name = "FILE")]
     pub access: Option<PathBuf>,
-    /// Do not warn that other machines can reach this node without TLS: it is meant.
+    /// Do not warn that other machines can reach this node without TLS.
     #[arg(long, env = "TRINE_INSECURE")]
     pub insecure: bool,
     /// Log filter, in the syntax of RUST_LOG.

@@ -12,7 +12,7 @@ const QUEUES_MAX: i64 = 10_000;
 /// Which queues have metrics with their name. The default is none.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct QueueMetricsArgs {
-    /// Queue that gets metrics with its name, or the start of such names and `*`; may be repeated.
+    /// Export per-queue metrics for this queue, or for a prefix such as `mail*`; may be repeated.
     #[arg(
         long = "queue-metrics",
         env = "TRINE_QUEUE_METRICS",
@@ -21,7 +21,7 @@ pub struct QueueMetricsArgs {
         value_parser = prefix::pattern
     )]
     pub queue_patterns: Vec<String>,
-    /// Most such queues in each group, up to 10,000; those with the most messages come first.
+    /// Maximum number of queues with per-queue metrics in each group, up to 10,000; the fullest queues are chosen.
     #[arg(
         long,
         env = "TRINE_QUEUE_METRICS_MAX",

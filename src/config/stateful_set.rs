@@ -13,7 +13,7 @@ pub struct StatefulSetArgs {
     /// and --member names only the founders.
     #[arg(long, env = "TRINE_STATEFUL_SET", value_name = "NAME", requires = "member_pattern")]
     pub stateful_set: Option<String>,
-    /// Each pod of that set as in --member, with {} in place of its ordinal.
+    /// The --member value for the pods of the StatefulSet, with {} in place of the pod's ordinal.
     #[arg(long, env = "TRINE_MEMBER_PATTERN", value_name = "PATTERN", requires = "stateful_set", value_parser = parse_pods)]
     pub member_pattern: Option<Pods>,
     /// Folder with the token, the authority and the namespace of the pod's service account.

@@ -110,7 +110,7 @@ pub(crate) struct UpArgs {
     /// Site whose web pages may send requests over HTTP, such as https://queues.example; may be repeated.
     #[arg(long = "http-origin", env = "TRINE_HTTP_ORIGIN", value_delimiter = ' ', value_name = "ORIGIN", value_parser = parse_origin)]
     pub(crate) http_origins: Vec<String>,
-    /// Name of this machine that a proxy on it passes on with HTTP requests, such as queues.example; may be repeated.
+    /// Host header to accept from a proxy on this machine, such as queues.example; may be repeated.
     #[arg(long = "http-host", env = "TRINE_HTTP_HOST", value_delimiter = ' ', value_name = "HOST", value_parser = parse_host)]
     pub(crate) http_hosts: Vec<String>,
     /// File that says who may do what, see docs/operate/grants.md; without one, every client may do everything.
