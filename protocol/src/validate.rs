@@ -37,7 +37,7 @@ pub(crate) fn in_range<N: Copy + Ord + Display>(field: &str, value: N, min: N, m
 
 /// Checks the length of a list.
 pub(crate) fn count<T>(field: &str, list: &[T], min: usize, max: usize) -> Result<(), Error> {
-    debug_assert!(max <= LIST_MAX, "the decoder refuses {field} above {LIST_MAX} items, before its limit of {max}");
+    assert!(max <= LIST_MAX, "the decoder refuses {field} above {LIST_MAX} items, before its limit of {max}");
     in_range(field, list.len(), min, max)
 }
 

@@ -325,6 +325,10 @@ bugs! {
 /// Whether this build has the switches.
 pub const CAN_BE_PLANTED: bool = cfg!(any(test, feature = "bugs"));
 
+/// Whether to run the checks that a release leaves out. Use it in place of `debug_assert!`, which the tests are built
+/// without: see the profile `test`.
+pub const EXTRA_CHECKS: bool = CAN_BE_PLANTED || cfg!(debug_assertions);
+
 /// Runs `act` with no bug planted.
 ///
 /// # Panics

@@ -64,7 +64,7 @@ impl Schemas {
     }
 
     fn named(&mut self, name: &str, schema: Value) -> Value {
-        debug_assert!(self.0.get(name).is_none_or(|known| *known == schema), "two schemas have the name {name}");
+        assert!(self.0.get(name).is_none_or(|known| *known == schema), "two schemas have the name {name}");
         self.0[name] = schema;
         json!({ "$ref": format!("#/components/schemas/{name}") })
     }

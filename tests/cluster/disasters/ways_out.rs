@@ -71,7 +71,7 @@ pub(crate) async fn restored(sandbox: &Sandbox, file: &str) -> (Process, Client)
 /// Flips a bit of the first `text` in each file below a folder. Returns those files.
 pub(crate) fn flip(folder: &Path, text: &str) -> Vec<PathBuf> {
     let flip = |(path, bytes): (PathBuf, Vec<u8>)| {
-        let at = bytes.windows(text.len()).position(|window| window == text.as_bytes())?;
+        let at = memchr::memmem::Finder::new(text).find(&bytes)?;
         let file = fs::File::options().write(true).open(&path).expect("a file");
         file.write_all_at(&[bytes[at] ^ 1], at as u64).expect("a write");
         Some(path)

@@ -64,7 +64,7 @@ impl<W: Cut> Writer<W> {
         let mut writer = Self { out, format, at: Mark { bytes: 0, number: 0, digest: Sha256::new() } };
         writer.put(MAGIC)?;
         writer.put(&format.to_be_bytes())?;
-        debug_assert_eq!(writer.at.bytes, PREAMBLE_BYTES);
+        assert_eq!(writer.at.bytes, PREAMBLE_BYTES);
         writer.block(Kind::Header, &record::encode(header))?;
         Ok(writer)
     }

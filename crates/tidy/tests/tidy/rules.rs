@@ -184,6 +184,12 @@ fn leftovers(path: &str, text: &str) -> Vec<Complaint> {
                 complaints.push(format!("{path}:{}: `{macro_name}` left behind", line_of(&code, at)));
             }
         }
+        for name in ["debug_assert!", "debug_assert_eq!", "debug_assert_ne!"] {
+            for at in words(&code, name) {
+                let line = line_of(&code, at);
+                complaints.push(format!("{path}:{line}: the tests do not run `{name}`; use `bugs::EXTRA_CHECKS`"));
+            }
+        }
     }
     complaints
 }
@@ -380,8 +386,15 @@ mod tests {
 
     #[test]
     fn leftovers_are_found_in_code_and_in_prose() {
-        let bad =
-            [concat!("// TO", "DO later"), concat!("FIX", "ME"), "todo!()", "unimplemented!()", "dbg!(x)", "#[ignore]"];
+        let bad = [
+            concat!("// TO", "DO later"),
+            concat!("FIX", "ME"),
+            "todo!()",
+            "unimplemented!()",
+            "dbg!(x)",
+            "#[ignore]",
+            "debug_assert!(x)",
+        ];
         for sample in bad {
             assert_eq!(leftovers("a.rs", sample).len(), 1, "{sample}");
         }

@@ -107,7 +107,9 @@ impl Replica {
     /// Sends a command on behalf of this node itself. A cancellation belongs to the session of its acquire: see
     /// [`Self::cancel_wait`].
     pub(super) fn ask_for_itself(&mut self, step: &mut Step, request: Request) {
-        debug_assert!(!matches!(request, Request::Cancel(_)), "in this session, it would cancel another command");
+        if bugs::EXTRA_CHECKS {
+            assert!(!matches!(request, Request::Cancel(_)), "in this session, it would cancel another command");
+        }
         let slot = self.requests.sessions.take(false, step.now.mono_us);
         let id = self.insert_own(step, request, slot);
         self.dispatch(step, id);

@@ -167,11 +167,10 @@ impl Replica {
         if let Some(command) = self.member.leadership.as_mut().and_then(|it| it.take_command(entry.index))
             && command.level() <= self.setup.build.level_max
         {
-            debug_assert_eq!(
-                Command::read(entry, u32::MAX).ok().flatten().as_ref(),
-                Some(&command),
-                "as followers read it"
-            );
+            if crate::bugs::EXTRA_CHECKS {
+                let decoded = Command::read(entry, u32::MAX).ok().flatten();
+                assert_eq!(decoded.as_ref(), Some(&command), "as followers read it");
+            }
             return Some(Some(command));
         }
         match Command::read(entry, self.setup.build.level_max) {

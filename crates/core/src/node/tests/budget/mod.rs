@@ -27,8 +27,7 @@ const LOCKS: u64 = 100_000;
 /// One more has room in the line.
 const WAITERS: u64 = lock::WAITERS_PER_LOCK_MAX as u64 - 1;
 const RUNS: u64 = 15;
-/// The budget is that of a release build. A build for tests is less optimised and checks more.
-const LONGEST: Duration = Duration::from_millis(if cfg!(debug_assertions) { 15 } else { 5 });
+const LONGEST: Duration = Duration::from_millis(5);
 const LEASE_MS: u32 = 60_000;
 
 /// A session, and the number of its last command.
