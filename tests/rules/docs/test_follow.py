@@ -1,9 +1,11 @@
 """`follow.py` finds a wrong page. The variable PORT_OFFSET names free ports."""
 
 import os
+import tempfile
 import unittest
+from pathlib import Path
 
-from follow import differences, is_as_shown, words
+from follow import Reader, differences, is_as_shown, moved, words
 
 
 class Follow(unittest.TestCase):
@@ -33,3 +35,32 @@ acknowledged 10
 ```"""
         found = differences(page, int(os.environ["PORT_OFFSET"]))
         self.assertEqual([difference.splitlines()[0] for difference in found], ["$ trine queue ack orders a-c"])
+
+    def test_a_wrong_count_is_found_on_a_page_with_exact_numbers(self) -> None:
+        page = """<!-- numbers: exact -->
+<!-- file: shop/runs -->
+```text
+ran 2 times at localhost:9000
+```
+```console
+$ grep localhost:9000 shop/runs
+ran 2 times at ...
+$ cat shop/runs
+ran 1 times at ...
+```"""
+        found = differences(page, int(os.environ["PORT_OFFSET"]))
+        self.assertEqual([difference.splitlines()[0] for difference in found], ["$ cat shop/runs"])
+
+    def test_the_servers_of_a_page_get_ports_that_the_test_owns(self) -> None:
+        text = "serve --port 8080 --count 8080 localhost:4100 localhost:9001 localhost:5432"
+        shifted = "serve --port 18003 --count 8080 localhost:14104 localhost:19001 localhost:5432"
+        self.assertEqual(moved(text, 0, 10_000), shifted)
+        self.assertEqual(moved(shifted, 10_000, 0), text)
+        self.assertEqual(moved(text, 0, 0), text)
+
+    def test_a_background_job_has_ended_before_the_next_page_begins(self) -> None:
+        slow_to_stop = "trap 'sleep 0.3; touch ended; exit' TERM; echo > ready; while true; do sleep 0.05; done"
+        with tempfile.TemporaryDirectory() as folder:
+            with Reader(Path(folder), 0).running("bash", "-c", f"mkfifo ready; ({slow_to_stop}) & read < ready") as (shell, _):
+                shell.wait()
+            self.assertTrue(Path(folder, "ended").exists())
