@@ -101,15 +101,23 @@ impl Page {
         headings.map(anchor).collect()
     }
 
-    /// The rows of the first table below a heading, as cells.
+    /// The rows of all tables below a heading, as cells, without their headers.
     pub fn table(&self, heading: &str) -> Vec<Vec<&str>> {
         let (_, section) = self
             .text
             .split_once(&format!("\n## {heading}\n"))
             .unwrap_or_else(|| panic!("{} has no heading '{heading}'", self.name));
         let section = section.split("\n## ").next().unwrap_or_default();
-        let rows = section.lines().filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |"));
-        rows.skip(1).filter(|row| !row.starts_with("---")).map(|row| row.split(" | ").collect()).collect()
+        let tables = section
+            .split(
+                "
+
+",
+            )
+            .filter(|block| block.trim_start().starts_with('|'));
+        // The first two lines of a table are its header and the dashes.
+        let rows = tables.flat_map(|table| table.trim_start().lines().skip(2));
+        rows.map(|row| row.trim_start_matches("| ").trim_end_matches(" |").split(" | ").collect()).collect()
     }
 }
 

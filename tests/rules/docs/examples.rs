@@ -8,9 +8,10 @@ use trine_testkit::sandbox::Sandbox;
 use trine_testkit::{process, python};
 use trine_tidy::{Page, root};
 
-/// Runs a line of shell with the programs of a reader in the path. Returns what it prints.
-fn as_a_reader(line: &str) -> String {
-    let (python, sandbox) = (python::with(&["msgpack"]), Sandbox::new(env!("CARGO_BIN_EXE_trine")));
+/// Runs a line of shell with the programs of a reader in the path, and a Python with these modules. Returns
+/// what it prints.
+fn as_a_reader(modules: &[&str], line: &str) -> String {
+    let (python, sandbox) = (python::with(modules), Sandbox::new(env!("CARGO_BIN_EXE_trine")));
     let path = std::env::var("PATH").expect("a path");
     for (name, arguments) in [("python3", ""), ("trine-worker", "-m trine.worker")] {
         let file = sandbox.folder().join(name);
@@ -33,17 +34,33 @@ fn as_a_reader(line: &str) -> String {
     printed
 }
 
+/// Runs the examples of the pages whose names are `chosen`.
+fn follow(modules: &[&str], chosen: fn(&str) -> bool) {
+    let pages = Vec::from_iter(Page::all().into_iter().map(|page| page.name).filter(|name| chosen(name))).join(" ");
+    let printed =
+        as_a_reader(modules, &format!("python3 tests/rules/docs/follow.py --port-offset $PORT_OFFSET {pages}"));
+    let commands = printed.split(' ').next().and_then(|count| count.parse::<u32>().ok());
+    assert!(commands >= Some(100), "{printed}");
+}
+
+fn is_recipe(page: &str) -> bool {
+    page.starts_with("docs/recipes/")
+}
+
 #[test]
 #[ignore = "needs curl, jq, and Python with msgpack"]
 fn examples_print_what_the_pages_show() {
-    let pages = Vec::from_iter(Page::all().into_iter().map(|page| page.name)).join(" ");
-    let printed = as_a_reader(&format!("python3 tests/rules/docs/follow.py --port-offset $PORT_OFFSET {pages}"));
-    let commands = printed.split(' ').next().and_then(|count| count.parse::<u32>().ok());
-    assert!(commands >= Some(100), "{printed}");
+    follow(&["msgpack"], |page| !is_recipe(page));
+}
+
+#[test]
+#[ignore = "needs HAProxy, Postgres, and the frameworks that .ci/python installs"]
+fn recipes_print_what_their_pages_show() {
+    follow(&["msgpack", "django", "fastapi", "httpx2", "psycopg", "uvicorn"], is_recipe);
 }
 
 #[test]
 #[ignore = "needs Python with msgpack"]
 fn a_wrong_example_is_found() {
-    as_a_reader("cd tests/rules/docs && python3 -m unittest test_follow.Follow");
+    as_a_reader(&["msgpack"], "cd tests/rules/docs && python3 -m unittest test_follow.Follow");
 }

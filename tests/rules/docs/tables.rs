@@ -10,6 +10,25 @@ use trine_protocol::limits;
 use trine_tidy::{Page, quoted, root};
 use yaml_rust2::{Yaml, YamlLoader};
 
+/// A limit such as "64 KiB" or "45 days", in the unit that the name of its constant has.
+fn in_base_units(name: &str, cell: &str) -> u64 {
+    let (number, unit) = cell.split_once(' ').unwrap_or((cell, ""));
+    let (is_bytes, is_ms) = (name.contains("BYTES"), name.contains("_MS"));
+    let factor = match unit {
+        "" if !is_bytes && !is_ms => 1,
+        "bytes" if is_bytes => 1,
+        "KiB" if is_bytes => 1 << 10,
+        "MiB" if is_bytes => 1 << 20,
+        "ms" if is_ms => 1,
+        "second" | "seconds" if is_ms => 1_000,
+        "minute" | "minutes" if is_ms => 60_000,
+        "hour" | "hours" if is_ms => 3_600_000,
+        "day" | "days" if is_ms => 86_400_000,
+        _ => panic!("{name}: '{cell}' does not have a unit that fits"),
+    };
+    number.replace(',', "").parse::<u64>().expect("a number") * factor
+}
+
 #[test]
 fn limits_are_those_of_the_code() {
     let page = Page::read("docs/reference/limits.md");
@@ -36,7 +55,7 @@ fn limits_are_those_of_the_code() {
             limits::ALL.iter().find(|(known, _, _)| *known == name).map(|(_, value, _)| value.to_string());
         let of_a_node = of_the_nodes.iter().find(|(known, _)| *known == name).map(|(_, value)| value.to_string());
         let value = of_the_wire.or(of_a_node).unwrap_or_else(|| panic!("no limit {name}"));
-        assert_eq!(row[1].replace(',', ""), value, "{name}");
+        assert_eq!(in_base_units(name, row[1]).to_string(), value, "{name}");
     }
 }
 

@@ -49,10 +49,14 @@ fn every_file_that_the_architecture_names_exists() {
 }
 
 #[test]
-fn the_readme_leads_to_every_page_of_the_docs() {
-    let links = Page::read("README.md").links();
+fn the_readme_leads_to_every_page_through_an_index() {
+    let mut listed = Vec::new();
+    for folder in ["", "docs/", "docs/recipes/"] {
+        let links = Page::read(&format!("{folder}README.md")).links();
+        listed.extend(links.iter().map(|link| format!("{folder}{link}")));
+    }
     for page in Page::all().iter().filter(|page| page.name.starts_with("docs/")) {
-        assert!(links.contains(&page.name), "README.md does not link {}", page.name);
+        assert!(listed.contains(&page.name), "no README.md lists {}", page.name);
     }
 }
 
