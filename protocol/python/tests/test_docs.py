@@ -1,4 +1,4 @@
-"""The examples of the pages on Python run in their order, without a server."""
+"""The examples of the pages on Python run in their order, without a server. Every Python example of the manual has a test."""
 
 from __future__ import annotations
 
@@ -20,14 +20,42 @@ from trine.worker.metrics import FAMILIES, PREFIX
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs/clients/python.md"
+BLOCK = re.compile(r"^(?: *<!-- (not run|file): [^\n]+ -->\n)? *```py\w*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
+# The pages whose examples run as one program, and a pattern for what it prints.
+PRINTED = {
+    "docs/clients/python.md": r'\{"order":18\}\norder 17\n',
+    "docs/clients/python-jobs.md": r"(?s)cancelled\n.*key 'example.org' is held.*\ndigest:7 search True 0\n$",
+    "docs/concepts/cache.md": r"^$",
+    "docs/concepts/transactions.md": r"^b'1'\n$",
+    "docs/start/from-celery.md": r"^5\n\d+ no such customer\n$",
+}
+# The first runs below and in frameworks/with_sentry.py, the second in fixture/test_projects.py.
+ALL_BLOCKS_RUN = {"docs/clients/python-worker.md", "docs/clients/testing.md", *PRINTED}
+# In outbox/on_command.py and fixture/test_steps.py.
+FIRST_BLOCK_RUNS = {"docs/clients/outbox.md", "docs/concepts/steps.md"}
+
+
+def examples(page: str) -> list[str]:
+    return [block for mark, block in BLOCK.findall(page) if mark != "not run"]
+
+
+def untested(name: str, page: str) -> list[str]:
+    """The Python blocks that have neither a test nor a reason to lack one."""
+    if name in ALL_BLOCKS_RUN:
+        return []
+    # tests/rules/docs/follow.py saves a page's files only if it has commands to run.
+    has_commands = re.search(r"^(?!<!-- not run).*\n```console\n", page, re.MULTILINE)
+    accepted = {"not run", "file"} if has_commands else {"not run"}
+    blocks = BLOCK.findall(page)[1 if name in FIRST_BLOCK_RUNS else 0 :]
+    return [block for mark, block in blocks if mark not in accepted]
 
 
 @unittest.skipUnless(PAGE.exists(), "this is the package without its repository")
 class Examples(unittest.IsolatedAsyncioTestCase):
     async def run_page(self, page: Path) -> str:
         """Returns what the examples print."""
-        blocks = re.findall(r"^```python\n(.*?)^```", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
-        self.assertGreater(len(blocks), 5)
+        blocks = examples(page.read_text(encoding="utf-8"))
+        self.assertTrue(blocks)
         names: dict[str, object] = {"__name__": "app"}
         printed = io.StringIO()
         in_memory = patch("trine.connect", trine.testing.connect), patch("trine.sync.connect", lambda: trine.sync.Trine(trine.testing.connect()))
@@ -41,14 +69,25 @@ class Examples(unittest.IsolatedAsyncioTestCase):
                         await ended
         return printed.getvalue()
 
-    async def test_those_of_the_introduction_run(self) -> None:
-        self.assertIn('{"order":18}\norder 17\n', await self.run_page(PAGE))
+    async def test_they_run_in_memory(self) -> None:
+        for name, printed in PRINTED.items():
+            with self.subTest(name):
+                self.assertRegex(await self.run_page(ROOT / name), printed)
 
-    async def test_those_for_users_of_celery_run(self) -> None:
-        self.assertRegex(await self.run_page(ROOT / "docs/start/from-celery.md"), r"^5\n\d+ no such customer\n$")
+    def test_each_has_a_test_or_a_reason(self) -> None:
+        for path in [ROOT / "README.md", *ROOT.glob("docs/**/*.md")]:
+            if not (name := path.relative_to(ROOT).as_posix()).startswith("docs/internals/"):
+                with self.subTest(name):
+                    advice = "add the page to PRINTED, run the block as a `<!-- file: NAME -->`, or mark it `<!-- not run: REASON -->`"
+                    self.assertEqual(untested(name, path.read_text(encoding="utf-8")), [], advice)
 
-    async def test_those_on_jobs_run(self) -> None:
-        self.assertRegex(await self.run_page(PAGE.with_name("python-jobs.md")), r"(?s)cancelled\n.*key 'example.org' is held.*\ndigest:7 search True 0\n$")
+    def test_one_without_a_test_is_found(self) -> None:
+        block, command = "```python\npass\n```\n", "```console\n$ python3 a.py\n```\n"
+        file, skip = "<!-- file: a.py -->\n" + block, "<!-- not run: needs Redis -->\n"
+        for page in (block, block + command, file, file + skip + command, "<!-- not run: -->\n" + block):
+            self.assertEqual(untested("docs/new.md", page), ["pass\n"], page)
+        self.assertEqual(untested("docs/concepts/steps.md", block + block), ["pass\n"])
+        self.assertEqual(untested("docs/new.md", skip + block + file + command), [])
 
     def test_the_reference_is_that_of_the_docstrings(self) -> None:
         reference = runpy.run_path(str(ROOT / "protocol/python/reference.py"))
@@ -60,7 +99,7 @@ class Examples(unittest.IsolatedAsyncioTestCase):
 
     def test_the_page_has_each_flag_and_metric_of_the_worker(self) -> None:
         page = PAGE.with_name("python-worker.md").read_text(encoding="utf-8")
-        for block in re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
+        for block in examples(page):
             if "sentry_sdk" not in block:  # `with_sentry` runs that one.
                 exec(block, {})  # noqa: S102
         names = [*re.findall(r"--[a-z-]+", make_parser().format_usage()), *(PREFIX + family for family in FAMILIES)]

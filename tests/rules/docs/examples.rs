@@ -43,8 +43,9 @@ fn follow(modules: &[&str], chosen: fn(&str) -> bool) {
     assert!(commands >= Some(100), "{printed}");
 }
 
+/// The page on frameworks counts as a recipe, because it needs their modules.
 fn is_recipe(page: &str) -> bool {
-    page.starts_with("docs/recipes/")
+    page.starts_with("docs/recipes/") || page == "docs/clients/python-frameworks.md"
 }
 
 #[test]
@@ -56,7 +57,7 @@ fn examples_print_what_the_pages_show() {
 #[test]
 #[ignore = "needs HAProxy, Postgres, and the frameworks that .ci/python installs"]
 fn recipes_print_what_their_pages_show() {
-    follow(&["msgpack", "django", "fastapi", "httpx2", "psycopg", "uvicorn"], is_recipe);
+    follow(&["msgpack", "django", "fastapi", "httpx2", "psycopg", "taskiq", "uvicorn"], is_recipe);
 }
 
 #[test]
