@@ -6,21 +6,21 @@ use trine_testkit::sandbox::Sandbox;
 
 use super::{DONE, Ended, NOT_DONE, NOTHING, REFUSED, USAGE, trine};
 
-struct Real {
+pub(super) struct Real {
     // Dropped first: the node ends before its folder is removed.
     _up: Process,
-    sandbox: Sandbox,
+    pub(super) sandbox: Sandbox,
 }
 
 impl Real {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
         let sandbox = Sandbox::new(crate::TRINE);
         let up = sandbox.up(&["--nodes", "1"]);
         sandbox.ready(&[1]).await;
         Self { _up: up, sandbox }
     }
 
-    async fn trine(&self, line: &str) -> Ended {
+    pub(super) async fn trine(&self, line: &str) -> Ended {
         trine(&self.sandbox.endpoints(&[1]), line, b"").await
     }
 
@@ -275,7 +275,7 @@ async fn a_removal_names_its_number_first_and_then_takes_no_more() {
 
 #[tokio::test]
 async fn a_state_that_one_command_prints_is_accepted_by_the_others() {
-    let node = Node::start().await;
+    let node = Real::start().await;
     let running = node.ok("queue send mail first").await;
     let waiting = node.ok("queue send mail second").await;
     node.ok("queue receive mail").await;

@@ -9,7 +9,8 @@ use trine_testkit::cluster::Cluster;
 use trine_testkit::ports::ClosedPort;
 use trine_testkit::process;
 
-use super::{DONE, NOT_DONE, NOTHING, Node, REFUSED, USAGE};
+use super::jobs::Real;
+use super::{DONE, NOT_DONE, NOTHING, REFUSED, USAGE};
 use crate::TRINE;
 use crate::support::help;
 
@@ -153,12 +154,12 @@ async fn tables_and_explanations_fit_and_are_for_people() {
 
 /// Runs a script on a terminal where `answer` is typed. `$0` is `trine`. After `set -m`, Bash starts commands as it does
 /// at a prompt.
-fn in_bash(node: &Node, script: &str, answer: &str) -> (i32, String) {
+fn in_bash(node: &Real, script: &str, answer: &str) -> (i32, String) {
     let (mut master, path) = open_terminal();
     let terminal = || File::options().read(true).write(true).open(&path).unwrap();
     let mut child = process::command("setsid")
         .args(["--ctty", "--wait", "bash", "-c", &format!("{script}; exit $?"), TRINE])
-        .env("TRINE_ENDPOINTS", node.address.to_string())
+        .env("TRINE_ENDPOINTS", node.sandbox.endpoints(&[1]))
         .stdin(terminal())
         .stdout(terminal())
         .stderr(terminal())
@@ -171,6 +172,7 @@ fn in_bash(node: &Node, script: &str, answer: &str) -> (i32, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rm_asks_a_person_before_it_deletes_messages_and_never_asks_a_script() {
+    let node = Real::start().await;
     for (script, answer, asks, deletes) in [
         (r#"set -m; "$0" queue rm mail"#, "", true, false),
         (r#"set -m; "$0" queue rm mail"#, "no", true, false),
@@ -181,11 +183,10 @@ async fn rm_asks_a_person_before_it_deletes_messages_and_never_asks_a_script() {
         (r#""$0" queue rm mail"#, "no", false, true),
         (r#"exec "$0" queue rm mail"#, "no", false, true),
     ] {
-        let node = Node::start().await;
         node.ok("queue push mail hello").await;
         let (code, shown) = in_bash(&node, script, answer);
         assert_eq!(shown.contains("Delete the queue 'mail' and its 1 message? [y/N]"), asks, "{script}: {shown}");
         assert_eq!(code, if deletes { DONE } else { REFUSED }, "{script}: {shown}");
-        assert_eq!(node.trine("queue pull mail").await.code, if deletes { NOTHING } else { DONE }, "{script}");
+        assert_eq!(node.trine("queue pull mail --ack").await.code, if deletes { NOTHING } else { DONE }, "{script}");
     }
 }
