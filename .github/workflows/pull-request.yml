@@ -17,4 +17,5 @@ jobs:
   stages:
     uses: ./.github/workflows/stages.yml
     with:
+      list: pull-request
       minutes: 45

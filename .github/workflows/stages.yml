@@ -5,9 +5,9 @@ on:
   workflow_call:
     inputs:
       list:
-        description: Empty for the stages that every change must pass, or `rest`.
+        description: The name of the list, `pull-request` or `rest`.
         type: string
-        default: ""
+        required: true
       minutes:
         description: The time limit of each stage.
         type: number
@@ -36,7 +36,7 @@ jobs:
         env:
           LIST: ${{ inputs.list }}
         run: |
-          stages=$(.ci/run --list ${LIST:+"$LIST"} | jq --raw-input --null-input --compact-output '[inputs]')
+          stages=$(.ci/run --list "$LIST" | jq --raw-input --null-input --compact-output '[inputs]')
           echo "stages=$stages" >>"$GITHUB_OUTPUT"
 
   stage:

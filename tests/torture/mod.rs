@@ -59,12 +59,11 @@ fn number(variable: &str, default: u64) -> u64 {
 /// The random numbers of a run.
 fn seed() -> Random {
     let seed = number("TRINE_TORTURE_SEED", 1);
-    println!("TRINE_TORTURE_SEED={seed}, {}", node::binary().display());
+    println!("TRINE_TORTURE_SEED={seed}, {}", trine_testkit::paths::trine().display());
     Random::new(seed)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: starts a node many times"]
 async fn a_killed_node_has_all_that_it_acknowledged() {
     let _turn = Turn::busy();
     let kills = number("TRINE_KILLS", KILLS);

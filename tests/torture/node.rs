@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use trine_protocol::client::{Client, ClientConfig};
 use trine_testkit::ports::{CLIENT, LOCK_HTTP, PEER, PortOffset};
-use trine_testkit::process;
+use trine_testkit::{paths, process};
 
 /// Longest time from the start of the process until it listens or ends.
 const LISTENS_WITHIN: Duration = Duration::from_secs(120);
@@ -28,11 +28,6 @@ const HIT: &str = "the aim is hit";
 /// Short times for a single node, so that a cycle takes a tenth of a second. They are safe: the only voter cannot lose an election.
 const TIMING: [&str; 8] =
     ["--heartbeat-ms", "5", "--leader-lease-ms", "10", "--election-ms", "15", "--bus-lease-ms", "40"];
-
-/// The binary under test: the one that was built with the tests, or the one that `TRINE_BIN` names.
-pub(crate) fn binary() -> PathBuf {
-    std::env::var_os("TRINE_BIN").map_or_else(|| env!("CARGO_BIN_EXE_trine").into(), PathBuf::from)
-}
 
 /// The nodes of a cluster, numbered from 0, and where they listen.
 #[derive(Debug)]
@@ -149,7 +144,7 @@ impl From<Ended> for String {
 impl Node {
     /// Starts the process with these variables in its environment.
     pub(crate) fn start(arguments: &[impl AsRef<OsStr>], environment: &[(&str, OsString)]) -> Self {
-        let mut command = Command::from(process::command(binary()));
+        let mut command = Command::from(process::command(paths::trine()));
         command.args(arguments).envs(environment.iter().cloned());
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().expect("the binary starts");

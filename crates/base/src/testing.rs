@@ -9,6 +9,14 @@ use rustix::time::{ClockId, clock_gettime};
 /// Tells a child process that it is to measure.
 const PROBE: &str = "TRINE_TEST_PROBE";
 
+/// Chooses the size of a test that mostly computes, such as its number of random runs.
+///
+/// `cargo test` is not optimised, and takes the `short` form. `.ci/run simulation` sets `TRINE_FULL_TESTS` on an
+/// optimised build.
+pub fn short_or_full<T>(short: T, full: T) -> T {
+    if std::env::var_os("TRINE_FULL_TESTS").is_some() { full } else { short }
+}
+
 /// The time that this thread has had on a processor.
 pub fn processor_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().expect("it is not negative")

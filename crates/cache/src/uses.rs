@@ -198,6 +198,8 @@ impl Uses {
 
 #[cfg(test)]
 mod tests {
+    use trine_base::testing::short_or_full;
+
     use super::*;
 
     fn key(mut number: u64) -> u64 {
@@ -211,15 +213,17 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_knows_the_hot_keys_among_ten_million_also_after_its_restart() {
-        const KEYS: u64 = 10_000_000;
+    fn a_follower_knows_the_hot_keys_among_many_also_after_its_restart() {
+        let keys: u64 = short_or_full(200_000, 10_000_000);
         let (mut leader, mut follower, mut restarted) = <(Uses, Uses, Uses)>::default();
-        (0..KEYS).for_each(|number| leader.note(key(number), number % 10 == 0, number as usize));
+        (0..keys).for_each(|number| leader.note(key(number), number % 10 == 0, number as usize));
         tell(&mut leader, &mut follower);
         leader.tell_all();
         tell(&mut leader, &mut restarted);
         for uses in [&leader, &follower, &restarted] {
-            let read = |first| (first..KEYS).step_by(1_000).filter(|number| uses.count(key(*number)) > UNREAD).count();
+            let read = |first| {
+                (first..keys).step_by(keys as usize / 10_000).filter(|number| uses.count(key(*number)) > UNREAD).count()
+            };
             assert!(read(0) > 9_990 && read(1) < 20, "{} hot keys and {} others of 10,000", read(0), read(1));
         }
     }

@@ -1,6 +1,6 @@
 //! Runs whole clusters under many seeds and checks every promise in each.
 //!
-//! - `cargo test -p trine-sim --test seeds` runs 50 seeds, or with `TRINE_SEEDS=n` that many. Ignored tests run 400 and 1,000.
+//! - `cargo test -p trine-sim --test seeds` runs 24 seeds, or with `TRINE_SEEDS=n` that many. The full form runs 1,000.
 //! - `TRINE_FIRST_SEED=n` begins with another seed than 0.
 //! - `TRINE_SEED=n` runs one seed and prints its trace (with `-- --nocapture`).
 //!
@@ -12,6 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use trine_base::testing::short_or_full;
 use trine_core::bugs::Bug;
 use trine_core::marks::Rare;
 use trine_sim::{BANK, Case, MODELLED, Options, Report, fault_names};
@@ -105,20 +106,8 @@ fn fail(report: &Report, options: &Options) -> ! {
 fn every_seed_keeps_every_promise() {
     match from_environment("TRINE_SEED") {
         Some(seed) => replay(seed),
-        None => check(from_environment("TRINE_SEEDS").unwrap_or(50)),
+        None => check(from_environment("TRINE_SEEDS").unwrap_or(short_or_full(24, 1_000))),
     }
-}
-
-#[test]
-#[ignore = "slow: runs 400 seeds"]
-fn four_hundred_seeds_keep_every_promise_and_meet_every_fault() {
-    check(400);
-}
-
-#[test]
-#[ignore = "long: runs 1,000 seeds"]
-fn a_thousand_seeds_keep_every_promise() {
-    check(1_000);
 }
 
 fn check(seeds: u64) {
@@ -191,10 +180,10 @@ fn find(case: &Case) -> Option<u64> {
     (case.seed..case.seed + SEARCHED_SEEDS_MAX).find(|seed| case.run(*seed, &options).violation.is_some())
 }
 
-/// A seed finds each bug, and passes in the same world without it.
+/// A seed finds each bug, and passes in the same world without it. The short form tries every twentieth bug.
 #[test]
 fn every_bug_of_the_bank_is_found() {
-    for case in BANK {
+    for case in BANK.iter().step_by(short_or_full(20, 1)) {
         let name = case.name;
         let seed = find(case).unwrap_or_else(|| panic!("none of {SEARCHED_SEEDS_MAX} seeds finds {name}"));
         if seed != case.seed {
@@ -233,17 +222,36 @@ fn a_node_that_goes_back_while_the_level_rises_stops_and_the_cluster_recovers() 
         assert_eq!(report.violation, None, "seed {seed}");
         report.trace.iter().any(|line| line.contains("is too old") && line.contains("cannot read entry"))
     };
-    assert_eq!((0..50).filter(has_a_stop).take(5).count(), 5, "too few seeds stop a node at a newer entry");
+    let stops = short_or_full(1, 5);
+    assert_eq!((0..50).filter(has_a_stop).take(stops).count(), stops, "too few seeds stop a node at a newer entry");
 }
 
 #[test]
+#[ignore = "simulation: runs until it has tested every rule"]
 fn receives_and_moves_keep_every_promise() {
     check_worlds(&[(Bug::RemovedWithoutCopy, 24), (Bug::PackOutOfOrder, 3)], 8);
 }
 
 #[test]
+#[ignore = "simulation: runs until it has tested every rule"]
 fn every_job_gets_its_turn_and_every_move_ends() {
     check_worlds(&[(Bug::MoveDropsLimits, 6), (Bug::NewTenantsGoFirst, 4)], 8);
+}
+
+/// The short form of the two tests above.
+#[test]
+fn a_seed_with_moves_and_one_with_tenants_keep_every_promise() {
+    for bug in [Bug::RemovedWithoutCopy, Bug::MoveDropsLimits] {
+        assert!(!run_in_world_of(bug, 0).rules.is_empty(), "no rule was tested in the world of {bug:?}");
+    }
+}
+
+/// Runs a seed in the world of a bug, without that bug, and checks that it passes.
+fn run_in_world_of(bug: Bug, seed: u64) -> Report {
+    let world = BANK.iter().find(|case| case.bug == bug).expect("it is in the bank");
+    let report = trine_sim::run(seed, &world.options());
+    assert_eq!(report.violation, None, "replay: trine-sim --world-of {} --seed {seed} --trace", world.name);
+    report
 }
 
 /// Runs so many seeds in the world of each bug, without the bug, and again with the next seeds until so many rules
@@ -252,10 +260,8 @@ fn check_worlds(worlds: &[(Bug, u64)], rules: usize) {
     let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
     for round in 0..10 {
         for &(bug, seeds) in worlds {
-            let world = BANK.iter().find(|case| case.bug == bug).expect("it is in the bank");
             for seed in round * seeds..(round + 1) * seeds {
-                let report = trine_sim::run(seed, &world.options());
-                assert_eq!(report.violation, None, "replay: trine-sim --world-of {} --seed {seed} --trace", world.name);
+                let report = run_in_world_of(bug, seed);
                 report.rules.into_iter().for_each(|(rule, count)| *reached.entry(rule).or_default() += count);
             }
         }

@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use server::{Server, Stall};
 use trine_testkit::turn::Turn;
+use trine_testkit::wait;
 
 /// Longest time for one run of the generator.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -38,10 +39,16 @@ fn found(json: &Value) -> Vec<&str> {
 
 /// The generator finds this lie with exactly one check.
 async fn finds(lie: Lie, name: &str, arguments: &[&str]) {
-    let _turn = Turn::quiet();
+    let turn = Turn::quiet();
     let server = Server::start(Some(lie), None).await;
-    let (output, json) = run(&server, &[arguments, &["--verify"]].concat()).await;
-    assert!(server.has_lied(), "the server had no occasion for {lie:?}: {json}");
+    let arguments = [arguments, &["--verify"]].concat();
+    // After the lie, the generator may only wait for a visibility timeout, which need not hold up other tests.
+    let lied = async {
+        wait::until(&format!("an occasion for {lie:?}"), wait::PATIENCE, async || server.has_lied().then_some(()))
+            .await;
+        drop(turn);
+    };
+    let ((output, json), ()) = tokio::join!(run(&server, &arguments), lied);
     assert_eq!(found(&json), [name], "{lie:?}: {json}");
     assert_eq!(output.status.code(), Some(1), "{lie:?}");
     assert!(json["evidence"][0].as_str().is_some_and(|evidence| evidence.starts_with(name)), "{json}");

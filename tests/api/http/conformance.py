@@ -2,8 +2,6 @@
 """Compares three new nodes with their `/openapi.json`. Needs `pip install schemathesis`, and takes some minutes.
 
     tests/api/http/conformance.py target/debug/trine [OPTIONS OF `schemathesis run`]
-
-Prefer a debug build: it also fails a request of which a handler ignores a field.
 """
 
 import json

@@ -1,7 +1,6 @@
 //! Messages between the replicas of one group on different nodes: raft, the snoop bus, forwarded requests, the list of
 //! nodes.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trine_protocol::{Error, Request, Response};
 
@@ -77,9 +76,4 @@ pub struct Answer {
 pub struct PeerBatch {
     /// Each with its group.
     pub messages: Vec<(GroupId, GroupMessage)>,
-}
-
-/// Encodes a frame as MessagePack, so that `transport` need not know the messages.
-pub fn encode(batch: &PeerBatch) -> Bytes {
-    Bytes::from(crate::record::encode(batch))
 }

@@ -1,18 +1,17 @@
 //! Measures the memory that a lock takes, as reported by the operating system.
 
 use trine_base::ids::At;
-use trine_base::testing::{in_own_process, resident_bytes};
+use trine_base::testing::{in_own_process, resident_bytes, short_or_full};
 use trine_protocol::lock::Acquire;
 
 use crate::{Caller, Command, State};
 
-const LOCKS: u64 = 200_000;
-
-/// Acquires `LOCKS` locks and returns the bytes for each.
+/// Acquires many locks and returns the bytes for each.
 fn probe() -> u64 {
+    let locks: u64 = short_or_full(50_000, 200_000);
     let empty = resident_bytes();
     let mut state = State::default();
-    for index in 1..=LOCKS {
+    for index in 1..=locks {
         // An odd factor, so that the names are in no particular order.
         let lock = format!("locks/{:010}", index.wrapping_mul(2_654_435_761) % 10_000_000_000);
         let acquire = Acquire { lock, client: format!("client-{index:09}"), lease_ms: 10_000, ..Acquire::default() };
@@ -22,8 +21,8 @@ fn probe() -> u64 {
             state.take_changes();
         }
     }
-    assert_eq!(state.stats().held, LOCKS);
-    (resident_bytes() - empty) / LOCKS
+    assert_eq!(state.stats().held, locks);
+    (resident_bytes() - empty) / locks
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use trine_base::ids::At;
+use trine_base::testing::short_or_full;
 use trine_protocol::lock::{Acquire, Cancel, ForceRelease, Mode, Release, Renew};
 
 use super::disk::Disk;
@@ -205,7 +206,7 @@ impl Bench {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 900, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: short_or_full(100, 900), ..ProptestConfig::default() })]
 
     #[test]
     fn random_histories_keep_invariants_and_never_overtake_a_waiter(

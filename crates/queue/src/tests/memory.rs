@@ -5,12 +5,11 @@ use std::process::Command as Process;
 
 use bytes::Bytes;
 use trine_base::ids::At;
-use trine_base::testing::resident_bytes;
+use trine_base::testing::{resident_bytes, short_or_full};
 use trine_protocol::queue::{Dequeue, Enqueue};
 
 use crate::{Command, State};
 
-const MESSAGES: u64 = 500_000;
 /// Environment variable that makes this process a probe, with this number of queues.
 const PROBE: &str = "TRINE_TEST_QUEUE_MEMORY";
 
@@ -23,9 +22,10 @@ fn at(index: u64) -> At {
 
 /// Fills this many queues in turn, and prints the bytes for each waiting message and for each in flight.
 fn probe(queues: u64) {
+    let messages: u64 = short_or_full(200_000, 500_000);
     let empty = resident_bytes();
     let mut state = State::default();
-    for index in 1..=MESSAGES {
+    for index in 1..=messages {
         let queue = format!("queue-{:09}", index % queues);
         let body =
             if queues == WITH_TASKS { r#"{"task":"t"}"#.into() } else { Bytes::copy_from_slice(&index.to_be_bytes()) };
@@ -38,10 +38,10 @@ fn probe(queues: u64) {
     }
     state.take_changes();
     let waiting = resident_bytes() - empty;
-    for round in 0..MESSAGES {
+    for round in 0..messages {
         let queue = format!("queue-{:09}", round % queues);
         let dequeue = Dequeue { queue, ..Dequeue::default() };
-        state.apply(at(MESSAGES + 1 + round), &Command::Dequeue(dequeue)).unwrap();
+        state.apply(at(messages + 1 + round), &Command::Dequeue(dequeue)).unwrap();
         if round % 10_000 == 0 {
             state.take_changes();
             state.take_refilled(false);
@@ -49,8 +49,8 @@ fn probe(queues: u64) {
     }
     state.take_changes();
     let in_flight = resident_bytes() - empty;
-    println!("bytes: {} {} ", waiting / MESSAGES, in_flight / MESSAGES);
-    assert_eq!(state.len() as u64, MESSAGES);
+    println!("bytes: {} {} ", waiting / messages, in_flight / messages);
+    assert_eq!(state.len() as u64, messages);
 }
 
 /// Bytes of a waiting message and of one in flight, with this many queues. Runs this test again in another process.
@@ -69,7 +69,8 @@ fn memory_of_a_waiting_message() {
         return probe(queues.parse().unwrap());
     }
     // A debug build takes more with many queues, because its allocations leave other gaps.
-    for (queues, waiting_max, in_flight_max) in [(1, 80, 300), (WITH_TASKS, 120, 350), (1_000, 100, 300)] {
+    let cases = [(1, 80, 300), (WITH_TASKS, 120, 350), (1_000, 100, 300)];
+    for &(queues, waiting_max, in_flight_max) in short_or_full(&cases[..1], &cases) {
         let (waiting, in_flight) = measure(queues);
         println!("{queues} queues: {waiting} bytes waiting, {in_flight} bytes in flight");
         assert!(waiting <= waiting_max, "{queues} queues: {waiting} bytes waiting");

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use trine_base::ids::{At, Index};
+use trine_base::testing::short_or_full;
 use trine_protocol::queue::{Ack, AckWhich, Acked, Dequeue, Enqueue};
 use trine_protocol::{Error, ErrorCode};
 
@@ -300,7 +301,7 @@ impl Bench {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: short_or_full(100, 400), ..ProptestConfig::default() })]
 
     #[test]
     fn the_machine_and_the_model_give_the_same_answers(ops in prop::collection::vec(op(), 1..150)) {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trine_base::ids::{At, Index};
 use trine_base::random::Random;
+use trine_base::testing::short_or_full;
 use trine_protocol::queue::{
     AckMany, Declare, Dequeue, Enqueue, EnqueueOptions, Hold, LimitBy, Nack, Policy, Receipt, Snooze, TenantWeight,
 };
@@ -167,7 +168,7 @@ fn run(seed: u64, fair: bool, fails: bool, old_rules: bool) -> Result<(), String
 
 #[test]
 fn no_message_is_passed_over_beyond_the_bound() {
-    for seed in 0..40 {
+    for seed in 0..short_or_full(10, 40) {
         assert_eq!(run(seed, seed % 4 > 0, seed % 5 > 0, false), Ok(()), "seed {seed}");
     }
 }

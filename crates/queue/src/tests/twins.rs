@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use trine_base::ids::At;
+use trine_base::testing::short_or_full;
 use trine_protocol::queue::{
     AckMany, BackOff, Declare, Dequeue, Enqueue, EnqueueOptions, Expired, Extend, Flow, GiveBack, MessageState, Nack,
     Overflow, Policy, Purge, Receipt, Redrive, RedriveFilter, SetFlow, TenantWeight, Undeclare,
@@ -228,7 +229,7 @@ impl Twins {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 3_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: short_or_full(100, 3_000), ..ProptestConfig::default() })]
 
     #[test]
     fn a_replica_that_restarts_is_as_one_that_never_does(

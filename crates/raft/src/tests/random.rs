@@ -13,6 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{NodeId, ReplicaId};
+use trine_base::testing::short_or_full;
 
 use super::cluster::{Cluster, Flight};
 use crate::Role;
@@ -304,7 +305,8 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
 #[test]
 fn random_runs_are_safe_and_settle() {
     let mut all = Reached::default();
-    for seed in seeds(300) {
+    let runs = short_or_full(20, 300);
+    for seed in seeds(runs) {
         let result = catch_unwind(|| run(seed));
         let reached = result.unwrap_or_else(|_| panic!("repeat with RAFT_SEED={seed} RAFT_SEEDS=1"));
         all.applied += reached.applied;
@@ -316,15 +318,23 @@ fn random_runs_are_safe_and_settle() {
         all.reads += reached.reads;
     }
     if std::env::var("RAFT_SEEDS").is_err() {
-        let rich = all.applied > 50_000 && all.elections > 1_000 && all.crashes > 1_000 && all.restored > 100;
-        let rich = rich && all.changes > 500 && all.reads > 5_000;
-        assert!(rich && all.transfers > 100, "the runs reach too little: {all:?}");
+        for (reached, least_in_300_runs) in [
+            (all.applied as u64, 50_000),
+            (all.elections as u64, 1_000),
+            (all.crashes, 1_000),
+            (all.restored, 100),
+            (all.changes, 500),
+            (all.reads, 5_000),
+            (all.transfers, 100),
+        ] {
+            assert!(reached * 300 > least_in_300_runs * runs, "the runs reach too little: {all:?}");
+        }
     }
 }
 
 #[test]
 fn equal_seeds_give_equal_runs() {
-    for seed in 0..5 {
+    for seed in 0..short_or_full(1, 5) {
         assert_eq!(run(seed), run(seed));
     }
 }

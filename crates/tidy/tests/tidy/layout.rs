@@ -10,7 +10,7 @@ const OF_STAGE_IGNORED: [&str; 2] = ["slow: ", "needs "];
 fn stages_with_own_tests() -> Vec<String> {
     let script = std::fs::read_to_string(trine_tidy::root().join(".ci/run")).expect(".ci/run");
     let list = script.lines().find_map(|line| line.strip_prefix("OWN_TESTS=(")?.strip_suffix(')')).expect("OWN_TESTS");
-    let runs = |stage: &&str| script.contains(&format!("run_tests_of {stage}"));
+    let runs = |stage: &&str| script.contains(&format!("stage_{stage}()"));
     list.split(' ').filter(runs).map(str::to_owned).collect()
 }
 

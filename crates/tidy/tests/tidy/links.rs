@@ -27,8 +27,12 @@ fn every_link_leads_somewhere() {
 
 /// A path may begin at the root, in the core, in the storage, or beside the path before it on the line.
 #[test]
-fn every_file_that_the_architecture_names_exists() {
-    let page = Page::read("docs/internals/architecture.md");
+fn every_file_that_the_guides_to_the_code_name_exists() {
+    assert_files_exist(&Page::read("docs/internals/architecture.md"), 50);
+    assert_files_exist(&Page::read("CONTRIBUTING.md"), 10);
+}
+
+fn assert_files_exist(page: &Page, count_min: usize) {
     let mut count = 0;
     for line in page.prose() {
         let mut beside = root().to_path_buf();
@@ -45,7 +49,7 @@ fn every_file_that_the_architecture_names_exists() {
             count += 1;
         }
     }
-    assert!(count >= 50, "{count} paths");
+    assert!(count >= count_min, "{count} paths");
 }
 
 #[test]

@@ -134,10 +134,7 @@ mod tests {
         let expected: Vec<_> = messages.iter().map(|(group, message)| (*group, (**message).clone())).collect();
         assert_eq!(read(&frames), expected);
         // Apart from the length of one header it is the plain encoding of a batch.
-        assert_eq!(
-            decode(&trine_core::node::message::encode(&PeerBatch { messages: expected.clone() })).unwrap().messages,
-            expected
-        );
+        assert_eq!(decode(&codec::encode(&PeerBatch { messages: expected.clone() })).unwrap().messages, expected);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use trine_base::ledger::Payer;
 use trine_base::random::{Random, split_mix};
+use trine_base::testing::short_or_full;
 use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
 
 use super::*;
@@ -85,8 +86,16 @@ impl Scene {
     }
 }
 
+/// The short form of the next test.
+#[test]
+fn the_hit_ratio_beats_that_of_lru() {
+    let ratio = Scene::of_traces().zipf(0, |_, _| ());
+    assert!(ratio > 0.65, "{ratio:.3}");
+}
+
 /// An exact LRU hits 0.60, and 0.56 with scans.
 #[test]
+#[ignore = "simulation: replays over a million reads"]
 fn the_hit_ratio_outlasts_scans_a_change_of_leader_and_a_change_of_the_popular_keys() {
     let mut scene = Scene::of_traces();
     let (plain, shifted) = (scene.zipf(0, |_, _| ()), scene.zipf(1 << 20, |_, _| ()));
@@ -108,7 +117,7 @@ fn a_scan_pushes_out_nothing_that_is_read_under_any_leader() {
     let sessions = || (0..HELD * 3 / 4).map(|number| format!("-{number:015}"));
     scene.visit(sessions());
     scene.visit(sessions());
-    for round in 0..8 {
+    for round in 0..short_or_full(2, 8) {
         assert_eq!(scene.visit(sessions()), HELD * 3 / 4, "round {round}");
         scene.change_leader();
         scene.scan(round << 20, 2 * HELD);

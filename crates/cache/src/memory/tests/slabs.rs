@@ -1,6 +1,7 @@
 //! Slabs and filed values say what the state says, within a bound of space.
 
 use trine_base::random::Random;
+use trine_base::testing::short_or_full;
 
 use super::super::files::FILING_ENTRIES;
 use super::*;
@@ -91,7 +92,7 @@ impl Stored {
 
 #[test]
 fn the_state_store_has_the_values_through_an_upgrade_restarts_and_cleaning() {
-    for seed in 0..40 {
+    for seed in (0..40).step_by(short_or_full(4, 1)) {
         let (mut random, mut stored) = (Random::new(seed), Stored::default());
         for step in 0..1_500 {
             if step >= seed * 10 {

@@ -238,7 +238,7 @@ walks! {
 /// Depth first, because the widest level of a breadth-first walk would not fit in memory. `TRINE_MODEL_STEPS=1000000`
 /// sets the steps per start.
 #[test]
-#[ignore = "long: takes some minutes of a core"]
+#[ignore = "simulation: takes some minutes of a core"]
 fn five_million_states() {
     let steps = std::env::var("TRINE_MODEL_STEPS").ok().and_then(|steps| steps.parse().ok()).unwrap_or(2_000_000);
     let states = ALL.iter().map(|start| {

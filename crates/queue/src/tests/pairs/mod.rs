@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use run::Run;
 use trine_base::bugs::{self, Bug};
 use trine_base::random::Random;
+use trine_base::testing::short_or_full;
 use trine_protocol::queue::{BackOff, Rate, SETTING_ROWS, Setting, TenantWeight};
 use trine_protocol::table::{Kind, Row, Unit, Value};
 
@@ -104,7 +105,7 @@ fn failures(seeds: u64) -> impl Iterator<Item = (&'static str, String)> {
 
 #[test]
 fn every_pair_keeps_every_promise() {
-    let seeds = std::env::var("TRINE_PAIR_SEEDS").map_or(3, |seeds| seeds.parse().expect("a number"));
+    let seeds = std::env::var("TRINE_PAIR_SEEDS").map_or(short_or_full(1, 3), |seeds| seeds.parse().expect("a number"));
     let mut broken: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     failures(seeds).for_each(|(promise, story)| broken.entry(promise).or_default().push(story));
     for (promise, stories) in &broken {
@@ -118,7 +119,7 @@ fn every_pair_keeps_every_promise() {
 fn some_pair_finds_each_planted_bug() {
     let of_progress = [Bug::NewTenantsGoFirst, Bug::GiveBackCostsRate, Bug::MoveDropsLimits, Bug::RateOpensLate];
     let of_safety = [Bug::RateSavedUp, Bug::PausedDelivers, Bug::DeliveriesNotCounted, Bug::PriorityIgnored];
-    for bug in of_progress.into_iter().chain(of_safety) {
+    for bug in of_progress.into_iter().chain(of_safety).take(short_or_full(1, usize::MAX)) {
         assert!(bugs::with(bug, || failures(3).next()).is_some(), "{bug:?}");
     }
 }

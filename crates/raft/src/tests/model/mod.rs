@@ -196,7 +196,7 @@ walks! {
 /// Searches each start for `TRINE_MODEL_STEPS` steps, two million by default. Depth first, because
 /// the widest level of a breadth-first search would not fit into memory.
 #[test]
-#[ignore = "long: takes two minutes of a core"]
+#[ignore = "simulation: takes two minutes of a core"]
 fn a_million_states() {
     let steps = std::env::var("TRINE_MODEL_STEPS").ok().and_then(|steps| steps.parse().ok()).unwrap_or(2_000_000);
     let states = ALL.iter().map(|start| {

@@ -96,7 +96,7 @@ fn probe() -> u64 {
 }
 
 #[test]
-#[ignore = "long: fills a group with jobs"]
+#[ignore = "simulation: fills a group with jobs"]
 fn no_job_holds_up_a_full_group() {
     assert!(Duration::from_micros(in_own_process(probe)) < LONGEST);
 }

@@ -217,7 +217,7 @@ impl Full {
 }
 
 #[test]
-#[ignore = "long: fills a group to its limits"]
+#[ignore = "simulation: fills a group to its limits"]
 fn no_command_holds_up_a_full_group() {
     let mut full = Full::new();
     for run in 0..RUNS {
