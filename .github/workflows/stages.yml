@@ -67,6 +67,8 @@ jobs:
       - name: Run the stage as root
         shell: bash
         env:
+          # Each night tries other cases. To repeat a failure, set this variable to the number of that run.
+          PROPTEST_RNG_SEED: ${{ inputs.list == 'rest' && github.run_number || 1 }}
           STAGE: ${{ matrix.stage }}
         run: |
           git config --global --add safe.directory '*'

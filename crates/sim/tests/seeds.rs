@@ -1,6 +1,6 @@
 //! Runs whole clusters under many seeds and checks every promise in each.
 //!
-//! - `cargo test -p trine-sim --test seeds` runs 24 seeds, or with `TRINE_SEEDS=n` that many. The full form runs 1,000.
+//! - `cargo test -p trine-sim --test seeds` runs 16 seeds, or with `TRINE_SEEDS=n` that many. The full form runs 1,000.
 //! - `TRINE_FIRST_SEED=n` begins with another seed than 0.
 //! - `TRINE_SEED=n` runs one seed and prints its trace (with `-- --nocapture`).
 //!
@@ -106,7 +106,7 @@ fn fail(report: &Report, options: &Options) -> ! {
 fn every_seed_keeps_every_promise() {
     match from_environment("TRINE_SEED") {
         Some(seed) => replay(seed),
-        None => check(from_environment("TRINE_SEEDS").unwrap_or(short_or_full(24, 1_000))),
+        None => check(from_environment("TRINE_SEEDS").unwrap_or(short_or_full(16, 1_000))),
     }
 }
 
@@ -177,18 +177,31 @@ fn replay(seed: u64) {
 /// costs a search and not a failure.
 fn find(case: &Case) -> Option<u64> {
     let options = case.options();
-    (case.seed..case.seed + SEARCHED_SEEDS_MAX).find(|seed| case.run(*seed, &options).violation.is_some())
+    for tried in 0..SEARCHED_SEEDS_MAX {
+        let seed = case.seed + tried;
+        if case.run(seed, &options).violation.is_some() {
+            return Some(seed);
+        }
+        if tried % 100 == 99 {
+            tell(&format!("still searching for a seed that finds {}, now at {seed}", case.name));
+        }
+    }
+    None
 }
 
-/// A seed finds each bug, and passes in the same world without it. The short form tries every twentieth bug.
+/// Unlike `eprintln!`, this is shown at once, and also if the test passes.
+fn tell(line: &str) {
+    writeln!(std::io::stderr(), "{line}").unwrap();
+}
+
+/// A seed finds each bug, and passes in the same world without it. The short form tries every thirtieth bug.
 #[test]
 fn every_bug_of_the_bank_is_found() {
-    for case in BANK.iter().step_by(short_or_full(20, 1)) {
+    for case in BANK.iter().step_by(short_or_full(30, 1)) {
         let name = case.name;
         let seed = find(case).unwrap_or_else(|| panic!("none of {SEARCHED_SEEDS_MAX} seeds finds {name}"));
         if seed != case.seed {
-            // Not `eprintln!`, whose output is hidden if the test passes.
-            writeln!(std::io::stderr(), "to save this search, give {name} the seed {seed} in bank.rs").unwrap();
+            tell(&format!("to save this search, give {name} the seed {seed} in bank.rs"));
         }
         let without_bug = trine_sim::run(seed, &case.options());
         assert_eq!(without_bug.violation, None, "replay: trine-sim --world-of {name} --seed {seed} --trace");
@@ -198,8 +211,9 @@ fn every_bug_of_the_bank_is_found() {
 #[test]
 fn a_bug_with_a_stale_seed_is_still_found() {
     let case = BANK.iter().find(|case| case.bug == Bug::VoteWithoutLogCheck).unwrap();
+    let case = Case { seconds: 3, ..*case };
     let stale = (0..100).find(|seed| case.run(*seed, &case.options()).violation.is_none()).unwrap();
-    assert!(find(&Case { seed: stale, ..*case }) > Some(stale));
+    assert!(find(&Case { seed: stale, ..case }) > Some(stale));
 }
 
 /// Every bug that can be planted is in [`BANK`] or [`MODELLED`]. A bug that no test looks for proves nothing.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, GroupId, Incarnation, NodeId};
 use trine_base::sequence::Sequences;
+use trine_base::testing::short_or_full;
 use trine_protocol::cache::{LineState, Version};
 use trine_protocol::{Error, ErrorCode, Response};
 
@@ -465,7 +466,7 @@ fn what_was_refused_is_not_done_by_a_late_copy() {
 fn a_node_that_goes_gives_back_what_it_does_not_know_to_own() {
     let (place, mut forgotten) = (2, 0);
     let (node, life) = (NodeId::numbered(place + 1), Incarnation(place as u64 + 1));
-    for seed in 0..20 {
+    for seed in 0..short_or_full(8, 20) {
         let mut bus = Bus::new(seed);
         bus.steps(10_000);
         bus.restart(place);
@@ -488,7 +489,7 @@ fn a_node_that_goes_gives_back_what_it_does_not_know_to_own() {
 #[test]
 fn no_read_is_stale_whatever_the_bus_does() {
     let (mut hits, mut answered) = (0, BTreeMap::<&str, u64>::new());
-    for seed in 0..12 {
+    for seed in 0..short_or_full(4, 12) {
         let bus = run(seed);
         hits += bus.hits;
         for (how, count) in bus.answered {

@@ -301,7 +301,7 @@ impl Bench {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: short_or_full(100, 400), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: short_or_full(40, 400), ..ProptestConfig::default() })]
 
     #[test]
     fn the_machine_and_the_model_give_the_same_answers(ops in prop::collection::vec(op(), 1..150)) {

@@ -6,6 +6,7 @@ use super::*;
 use crate::simulated::files::SimFiles;
 use crate::simulated::state::SimState;
 use crate::testing::{Random, meta};
+use trine_base::testing::short_or_full;
 use trine_core::node::body_key;
 
 const G: GroupId = GroupId(1);
@@ -178,7 +179,8 @@ type State = BTreeMap<Index, Vec<u8>>;
 #[test]
 fn state_has_all_its_bodies_after_any_power_cut() {
     let mut carried = 0;
-    for seed in 0..60 {
+    let seeds = short_or_full(12, 60);
+    for seed in 0..seeds {
         let mut random = Random(seed);
         let (mut layer, files) = fresh();
         let mut states = BTreeMap::from([(0, State::new())]);
@@ -224,5 +226,5 @@ fn state_has_all_its_bodies_after_any_power_cut() {
             }
         }
     }
-    assert!(carried > 20, "{carried} files were carried and removed");
+    assert!(carried > seeds / 3, "{carried} files were carried and removed");
 }

@@ -8,6 +8,7 @@ use super::format::Record;
 use super::*;
 use crate::simulated::files::SimFiles;
 use crate::testing::*;
+use trine_base::testing::short_or_full;
 use trine_core::raft::Persist;
 
 const SMALL: LogOptions = LogOptions { segment_bytes: 4096 };
@@ -430,7 +431,7 @@ fn zeros_are_written_ahead_of_small_rounds_only() {
 
 #[test]
 fn zeros_ahead_cost_no_record_in_a_power_cut() {
-    for seed in 0..8 {
+    for seed in 0..short_or_full(2, 8) {
         let (files, mut below) = (SimFiles::new(Path::new("log")), draws(seed));
         let mut synced = 0;
         for life in 0..8 {

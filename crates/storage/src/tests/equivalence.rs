@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use super::suite::{BytesDisk, Disk, RealDisk};
 use crate::testing::*;
 use crate::*;
+use trine_base::testing::short_or_full;
 use trine_core::cache::JournalRecord;
 use trine_core::node::body_key;
 use trine_core::node::effect::Write;
@@ -242,10 +243,10 @@ fn random_work(seeds: u64, real: impl Fn() -> Box<dyn Disk>) {
 
 #[test]
 fn random_work_gives_the_same_result_on_the_real_disk() {
-    random_work(4, || Box::new(RealDisk::with_segments_of(1024)));
+    random_work(short_or_full(1, 4), || Box::new(RealDisk::with_segments_of(1024)));
 }
 
 #[test]
 fn random_work_gives_the_same_result_on_the_byte_disk() {
-    random_work(40, || Box::new(BytesDisk::with_segments_of(1024)));
+    random_work(short_or_full(8, 40), || Box::new(BytesDisk::with_segments_of(1024)));
 }

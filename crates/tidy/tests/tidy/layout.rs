@@ -6,9 +6,13 @@ use super::source::{blank, is_test_file, line_of};
 /// Beginnings of the reasons of ignored tests that the stage `ignored` runs.
 const OF_STAGE_IGNORED: [&str; 2] = ["slow: ", "needs "];
 
+fn ci_script() -> String {
+    std::fs::read_to_string(trine_tidy::root().join(".ci/run")).expect(".ci/run")
+}
+
 /// The stages that run the tests whose reason begins with their name.
 fn stages_with_own_tests() -> Vec<String> {
-    let script = std::fs::read_to_string(trine_tidy::root().join(".ci/run")).expect(".ci/run");
+    let script = ci_script();
     let list = script.lines().find_map(|line| line.strip_prefix("OWN_TESTS=(")?.strip_suffix(')')).expect("OWN_TESTS");
     let runs = |stage: &&str| script.contains(&format!("stage_{stage}()"));
     list.split(' ').filter(runs).map(str::to_owned).collect()
@@ -36,6 +40,21 @@ pub(super) fn stages(path: &str, text: &str) -> Vec<Complaint> {
         }
     }
     complaints
+}
+
+/// The stage `simulation` tests only some packages. In another one, a full form would never run.
+pub(super) fn full_forms(path: &str, text: &str) -> Vec<Complaint> {
+    let has_full_form = text.contains("short_or_full(") || text.contains("#[ignore = \"simulation: ");
+    if !has_full_form || !path.ends_with(".rs") || path.starts_with("crates/tidy/") {
+        return Vec::new();
+    }
+    let script = ci_script();
+    let packages = script.split("--package=trine-{").nth(1).and_then(|rest| rest.split('}').next()).expect("packages");
+    let package = path.trim_start_matches("crates/").split('/').next().unwrap_or_default();
+    if packages.split(',').any(|tested| tested == package) {
+        return Vec::new();
+    }
+    vec![format!("{path}: the stage `simulation` of .ci/run does not test this package")]
 }
 
 /// The modules that a file declares and that have a file of their own.
@@ -89,6 +108,12 @@ mod tests {
         assert_eq!(found("long: takes an hour", "async fn a() {}"), 0);
         assert_eq!(found("slow: a model check", "fn $test() {}"), 0);
         assert_eq!(found("needs curl", "fn a() {}"), 0);
+    }
+
+    #[test]
+    fn a_full_form_that_no_stage_runs_is_found() {
+        let found = |path| full_forms(path, "short_or_full(1, 100)").len();
+        assert_eq!(["src/a.rs", "crates/raft/src/a.rs", "protocol/src/a.rs"].map(found), [1, 0, 0]);
     }
 
     #[test]

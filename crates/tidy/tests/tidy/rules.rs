@@ -343,6 +343,7 @@ pub(super) const RULES: &[Rule] = &[
     ("modules", layout::modules),
     ("unit tests", layout::unit_tests),
     ("stages", layout::stages),
+    ("full forms", layout::full_forms),
 ];
 
 #[cfg(test)]

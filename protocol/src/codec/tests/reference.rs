@@ -12,6 +12,7 @@ use proptest::sample::Index;
 use proptest::test_runner::RngSeed;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use trine_base::testing::short_or_full;
 
 use super::super::malformed::COMPLAINT_CHARACTERS_MAX;
 use super::super::*;
@@ -235,7 +236,7 @@ fn seeded(cases: u32) -> ProptestConfig {
 }
 
 proptest! {
-    #![proptest_config(seeded(100_000))]
+    #![proptest_config(seeded(short_or_full(5_000, 100_000)))]
 
     #[test]
     fn damaged_bodies_are_read_alike(

@@ -235,6 +235,13 @@ walks! {
     an_eviction_is_reported: Reported at_least 100;
 }
 
+/// The short form of the walks above.
+#[test]
+fn the_first_steps_of_an_invalidation_are_safe() {
+    let search = Bus::new(Start::Sharers, None).checker().target_state_count(500);
+    assert!(judge(&search.spawn_bfs().join(), 500, &mut Vec::new()).states > 100);
+}
+
 /// Depth first, because the widest level of a breadth-first walk would not fit in memory. `TRINE_MODEL_STEPS=1000000`
 /// sets the steps per start.
 #[test]

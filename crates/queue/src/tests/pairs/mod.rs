@@ -86,12 +86,12 @@ fn draw_features(random: &mut Random, mut wanted: Vec<&'static str>) -> BTreeSet
 }
 
 /// The broken promises, each with the story of its run.
-fn failures(seeds: u64) -> impl Iterator<Item = (&'static str, String)> {
+fn failures(seeds: u64, stride: usize) -> impl Iterator<Item = (&'static str, String)> {
     let all = features();
     let count = all.len();
     let pairs = (0..count).flat_map(move |one| (one + 1..count).map(move |other| (one, other)));
     let cases = (0..seeds).flat_map(move |seed| pairs.clone().map(move |pair| (seed, pair)));
-    (0..).zip(cases).filter_map(move |(case, (seed, (one, other)))| {
+    (0..).zip(cases).step_by(stride).filter_map(move |(case, (seed, (one, other)))| {
         let mut random = Random::new(case);
         let others = (0..(seed * 2).min(6)).map(|_| *random.pick(&all));
         let wanted = others.chain([all[one], all[other]]).collect();
@@ -105,9 +105,9 @@ fn failures(seeds: u64) -> impl Iterator<Item = (&'static str, String)> {
 
 #[test]
 fn every_pair_keeps_every_promise() {
-    let seeds = std::env::var("TRINE_PAIR_SEEDS").map_or(short_or_full(1, 3), |seeds| seeds.parse().expect("a number"));
+    let seeds = std::env::var("TRINE_PAIR_SEEDS").map_or(3, |seeds| seeds.parse().expect("a number"));
     let mut broken: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    failures(seeds).for_each(|(promise, story)| broken.entry(promise).or_default().push(story));
+    failures(seeds, short_or_full(23, 1)).for_each(|(promise, story)| broken.entry(promise).or_default().push(story));
     for (promise, stories) in &broken {
         let shortest = stories.iter().min_by_key(|story| story.len()).unwrap();
         println!("broken {} times: {promise}\n{shortest}", stories.len());
@@ -120,6 +120,6 @@ fn some_pair_finds_each_planted_bug() {
     let of_progress = [Bug::NewTenantsGoFirst, Bug::GiveBackCostsRate, Bug::MoveDropsLimits, Bug::RateOpensLate];
     let of_safety = [Bug::RateSavedUp, Bug::PausedDelivers, Bug::DeliveriesNotCounted, Bug::PriorityIgnored];
     for bug in of_progress.into_iter().chain(of_safety).take(short_or_full(1, usize::MAX)) {
-        assert!(bugs::with(bug, || failures(3).next()).is_some(), "{bug:?}");
+        assert!(bugs::with(bug, || failures(3, 1).next()).is_some(), "{bug:?}");
     }
 }

@@ -193,6 +193,13 @@ walks! {
     leadership_is_handed_over: Transfer at_least 60_000;
 }
 
+/// The short form of the searches above.
+#[test]
+fn the_first_steps_of_an_election_are_safe() {
+    let search = Group::new(Start::Fresh, None).checker().target_state_count(2_000);
+    assert!(judge(Start::Fresh, search.spawn_bfs().join(), 2_000, false).states > 500);
+}
+
 /// Searches each start for `TRINE_MODEL_STEPS` steps, two million by default. Depth first, because
 /// the widest level of a breadth-first search would not fit into memory.
 #[test]
