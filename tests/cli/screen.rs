@@ -178,6 +178,7 @@ async fn rm_asks_a_person_before_it_deletes_messages_and_never_asks_a_script() {
         (r#"set -m; "$0" queue rm mail"#, "no", true, false),
         (r#"set -m; "$0" queue rm mail"#, "Y", true, true),
         (r#"set -m; "$0" queue rm mail --accept-loss"#, "no", false, true),
+        (r#"set -m; "$0" queue rm mail --json"#, "no", false, true),
         (r#"set -m; "$0" queue rm mail </dev/null"#, "no", false, true),
         (r#"set -m; "$0" queue rm mail & wait $!"#, "no", false, true),
         (r#""$0" queue rm mail"#, "no", false, true),

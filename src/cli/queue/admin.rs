@@ -47,7 +47,7 @@ async fn confirm_removal(connected: &Client, queue: &str) -> Result<(), Failure>
 
 pub(super) async fn remove(client: &ClientArgs, queue: &str, accept_loss: bool) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
-    if !accept_loss && prompt::can_ask() {
+    if !accept_loss && !client.json && prompt::can_ask() {
         confirm_removal(&connected, queue).await?;
     }
     let Deleted { existed, progress } = connected.delete_queue(queue).await?;

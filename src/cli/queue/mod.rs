@@ -155,7 +155,8 @@ pub(super) enum QueueCommand {
     },
     /// Deletes a queue for good: its messages, policy, partitions and deduplication ids. Its schedules stay.
     ///
-    /// If you type the command on a terminal and the queue has messages, it asks first. In a script it never asks.
+    /// If you type the command on a terminal and the queue has messages, it asks first. It does not ask in a script
+    /// or with --json.
     Rm {
         queue: String,
         /// Do not ask before deleting the messages.
