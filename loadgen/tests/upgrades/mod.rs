@@ -19,7 +19,7 @@ use trine_testkit::{http, wait};
 
 use crate::PATIENCE;
 use crate::generator::{Generator, UNTIL_ENDED};
-use release::{FIRST, LEVEL, Release, SECOND, THIRD};
+use release::{FIRST, FOURTH, LEVEL, Release, SECOND, THIRD};
 
 /// Three nodes that may run different versions.
 pub(crate) struct Nodes {
@@ -92,6 +92,10 @@ fn go_forth_and_back_under_load(release: &Release) {
 
     nodes.processes[0].kill();
     nodes.processes[0] = Nodes::serve(&nodes.sandbox, &old, 1, &[]);
+    if release.level == LEVEL {
+        // The level has not risen, so the way back stays open.
+        return nodes.wait_until_ready();
+    }
     assert!(!nodes.processes[0].exit_within(PATIENCE).success());
     let printed = nodes.processes[0].printed();
     let why = if release.level == FIRST.level { "this program reads format 1" } else { "install Trine 0.3.0 or later" };
@@ -114,6 +118,12 @@ fn nodes_of_the_second_release_go_to_the_new_version_and_back_under_load_and_the
 #[ignore = "upgrades: needs the released binaries"]
 fn nodes_of_the_third_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
     go_forth_and_back_under_load(&THIRD);
+}
+
+#[test]
+#[ignore = "upgrades: needs the released binaries"]
+fn nodes_of_the_fourth_release_go_to_the_new_version_and_back_under_load() {
+    go_forth_and_back_under_load(&FOURTH);
 }
 
 #[test]
@@ -193,7 +203,7 @@ fn what_the_next_version_adds_is_written_once_every_node_reads_it() {
 #[test]
 #[ignore = "upgrades: needs the released binaries"]
 fn the_old_command_line_and_load_generator_work_with_new_nodes_and_the_new_ones_with_old_nodes() {
-    [FIRST, SECOND, THIRD].iter().for_each(clients_and_nodes_mix);
+    [FIRST, SECOND, THIRD, FOURTH].iter().for_each(clients_and_nodes_mix);
 }
 
 fn clients_and_nodes_mix(release: &Release) {

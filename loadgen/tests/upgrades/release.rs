@@ -1,6 +1,6 @@
 //! The released versions. `.ci/released` puts their programs where the tests look for them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// A released version.
 pub(crate) struct Release {
@@ -15,14 +15,15 @@ pub(crate) const FIRST: Release = Release { commit: "23f64be", level: 1 };
 pub(crate) const SECOND: Release = Release { commit: "a4a4de4", level: 2 };
 /// Trine 0.2.0.
 pub(crate) const THIRD: Release = Release { commit: "1ea15b4", level: 3 };
+/// Trine 0.3.0.
+pub(crate) const FOURTH: Release = Release { commit: "df4bc02", level: 4 };
 /// The highest feature level that this version reads.
 pub(crate) const LEVEL: u32 = 4;
 
 impl Release {
     /// One of its programs, or its Python package.
     pub(crate) fn file(&self, name: &str) -> PathBuf {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
-        let path = root.join("target/released").join(self.commit).join(name);
+        let path = trine_testkit::paths::root().join("target/released").join(self.commit).join(name);
         assert!(path.exists(), "no {}: run .ci/released", path.display());
         path
     }

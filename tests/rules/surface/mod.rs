@@ -1,7 +1,7 @@
 //! The stable interface: commands, flags and exit codes, fields of `--json`, routes, metrics, services of compose, values of
 //! the chart.
 //!
-//! `released.txt` lists the surface of 0.2.0, with all of the earlier releases in it, one fact a line. Each line must stay true in every
+//! `released.txt` lists the surface of 0.3.0, with all of the earlier releases in it, one fact a line. Each line must stay true in every
 //! later version.
 //! `TRINE_LIST_SURFACE=/path/to/trine cargo test --test all surface::` writes the listing of a binary to `list.txt`. Some facts depend
 //! on the moment: a release lists what several runs have in common.
