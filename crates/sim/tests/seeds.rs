@@ -190,6 +190,7 @@ fn find(case: &Case) -> Option<u64> {
 }
 
 /// Unlike `eprintln!`, this is shown at once, and also if the test passes.
+#[expect(clippy::explicit_write, reason = "the test harness captures the macros")]
 fn tell(line: &str) {
     writeln!(std::io::stderr(), "{line}").unwrap();
 }
