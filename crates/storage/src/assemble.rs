@@ -102,13 +102,19 @@ pub struct Stores {
 impl Stores {
     /// Reads both, and compares them. Creates the state store of a directory that is not ready.
     pub(super) fn read(path: &Path, identity: &Identity, options: &StorageOptions) -> Result<Self, StorageError> {
+        // sled allocates 20 MiB of zeroed counters that it never uses. In fresh pages they take no memory, but they do
+        // if they reuse the buffers in which the log was read. So sled comes first; its error waits for that of the log.
+        let examined =
+            identity.ready.then(|| StateDisk::examine_at(&path.join("state"), identity.groups, &options.state));
         let (log, logs) = FoundLog::read(&path.join("log"), identity, &options.log)?;
-        let state = match identity.ready {
-            true => StateDisk::examine_at(&path.join("state"), identity.groups, &options.state)?,
-            false => StateDisk::open_at(&path.join("state"), true, identity.groups, &options.state)?,
+        let state = match examined {
+            Some(examined) => examined?,
+            None => StateDisk::open_at(&path.join("state"), true, identity.groups, &options.state)?,
         };
         let (recovered, repairs) =
             compare(identity.groups, logs, state.records()).map_err(|error| state.blamed(error))?;
+        // The buffers in which the segments were read would otherwise add to the state, which is loaded next.
+        trine_platform::release_free_memory();
         Ok(Self { state, recovered, log, repairs })
     }
 }
@@ -138,7 +144,9 @@ impl Examined {
     pub fn take_over(self) -> Result<Opened, StorageError> {
         let Self { mut directory, stores: Stores { state, recovered, log, repairs }, options } = self;
         state_disk::free_space_to_start(&directory.state_path(), &options.state)?;
+        // Resuming reads the last segment into a buffer. Give it back afterwards.
         let mut log = log.resume(options.log)?;
+        trine_platform::release_free_memory();
         let state = state.take_over(&directory.state_path())?;
         repair(&mut log, &repairs)?;
         directory.mark_ready()?;
