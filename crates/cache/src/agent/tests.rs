@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use trine_base::testing::{in_own_process, processor_time, resident_bytes, short_or_full};
+use trine_base::testing::{in_own_process, processor_time, resident_bytes};
 use trine_protocol::cache::Version;
 
 use super::testing::Scene;
@@ -53,16 +53,16 @@ fn a_line_keeps_no_room_for_operations_that_are_answered() {
 
 #[test]
 fn memory_of_small_lines_stays_within_their_limit() {
-    let (limit, copies): (u64, _) = short_or_full((16 << 20, 100_000), (32 << 20, 200_000));
+    const LIMIT: u64 = 32 * 1024 * 1024;
     let bytes = in_own_process(|| {
         let config =
-            Config { lines_bytes_max: limit as usize, line_overhead_bytes: LINE_OVERHEAD_BYTES, ..Config::default() };
+            Config { lines_bytes_max: LIMIT as usize, line_overhead_bytes: LINE_OVERHEAD_BYTES, ..Config::default() };
         let empty = resident_bytes();
-        let (mut scene, lines) = with_copies(config, copies);
+        let (mut scene, lines) = with_copies(config, 200_000);
         let content = lines.len() * "key000000000value".len();
         scene.act(|agent, _| assert_eq!(agent.stats().bytes, content as u64, "the metric counts keys and values"));
         resident_bytes() - empty
     });
-    println!("{bytes} bytes for lines that may take {limit}");
-    assert!((limit - limit / 8..=limit + limit / 8).contains(&bytes), "{bytes} bytes for lines that may take {limit}");
+    println!("{bytes} bytes for lines that may take {LIMIT}");
+    assert!((LIMIT - LIMIT / 8..=LIMIT + LIMIT / 8).contains(&bytes), "{bytes} bytes for lines that may take {LIMIT}");
 }
