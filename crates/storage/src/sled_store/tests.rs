@@ -338,8 +338,10 @@ fn a_flipped_bit_gives_an_error_or_an_earlier_checkpoint_and_changes_no_file() {
     for index in 1..=100 {
         let pairs = Vec::from_iter((0..4).map(|number| (format!("q{index:03}-{number}"), value.clone())));
         store.checkpoint(&put(&pairs, index)).unwrap();
+        // sled tells damage from a torn end only if a later segment says that the damaged one was on disk. Without
+        // these syncs, that would depend on the speed of its threads.
+        store.sync().unwrap();
     }
-    store.sync().unwrap();
     let (path, bytes) = (store.file(), store.bytes_on_disk());
     drop(store);
     assert!(bytes > 2 * SLED_SEGMENT_BYTES as u64, "{bytes} bytes");
