@@ -203,7 +203,11 @@ fn what_the_next_version_adds_is_written_once_every_node_reads_it() {
 #[test]
 #[ignore = "upgrades: needs the released binaries"]
 fn the_old_command_line_and_load_generator_work_with_new_nodes_and_the_new_ones_with_old_nodes() {
-    [FIRST, SECOND, THIRD, FOURTH].iter().for_each(clients_and_nodes_mix);
+    std::thread::scope(|scope| {
+        for release in [FIRST, SECOND, THIRD, FOURTH] {
+            scope.spawn(move || clients_and_nodes_mix(&release));
+        }
+    });
 }
 
 fn clients_and_nodes_mix(release: &Release) {

@@ -183,14 +183,27 @@ async fn every_command_at_its_largest_and_beyond_leaves_a_node_within_its_memory
 }
 
 #[tokio::test]
-#[ignore = "slow: gigabytes of requests"]
+#[ignore = "long: gigabytes of JSON"]
 async fn every_route_at_its_largest_and_beyond_leaves_a_node_within_its_memory() {
+    send_the_largest_requests_to(|_| true).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: hundreds of megabytes of JSON"]
+async fn a_route_of_each_service_at_its_largest_leaves_a_node_within_its_memory() {
+    send_the_largest_requests_to(|path| {
+        ["/v1/queue/send", "/v1/lock/acquire", "/v1/cache/put", "/enqueue"].contains(&path)
+    })
+    .await;
+}
+
+async fn send_the_largest_requests_to(is_chosen: fn(&str) -> bool) {
     let node = Node::start("json").await;
     let api = routes::Api(http::get(node.sandbox.address(LOCK_HTTP, 1), "/openapi.json").expect("an answer").json());
     let mut faults = Vec::new();
     for token in [STRANGER, ADMIN] {
         let (mut sent, mut done, mut grown) = (0, 0, 0);
-        for (method, path, route) in api.routes() {
+        for (method, path, route) in api.routes().filter(|(_, path, _)| is_chosen(path)) {
             for case in api.cases(route) {
                 let what = format!("{path} {}", case.what);
                 // The longest wait is as long as it says. The client leaves instead.

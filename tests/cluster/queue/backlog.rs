@@ -11,6 +11,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 use trine_protocol::client::Client;
+use trine_protocol::queue::Delivery;
 use trine_testkit::process::{Process, anonymous_bytes};
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::wait;
@@ -91,12 +92,13 @@ async fn drain(client: &Client) -> (BTreeSet<u64>, u64) {
                 if taken.is_empty() {
                     return seen;
                 }
-                for delivery in taken {
+                for delivery in &taken {
                     let number = u64::from_be_bytes(delivery.body[..8].try_into().expect("eight bytes"));
                     assert_eq!(delivery.body, body(number), "the body of message {number}");
-                    client.ack(QUEUE, &delivery).await.expect("an acknowledgement");
                     seen.push(number);
                 }
+                let receipts = Vec::from_iter(taken.iter().map(Delivery::receipt));
+                assert_eq!(client.ack_many(QUEUE, receipts).await.expect("an acknowledgement").refused, []);
             }
         });
     }

@@ -2,7 +2,10 @@
 //! threshold.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::process::Command;
+
+use yaml_rust2::{Yaml, YamlEmitter, YamlLoader};
 
 use super::complaints;
 use super::grafana::{path, read};
@@ -66,15 +69,48 @@ fn every_alert_has_a_case_on_each_side_of_its_threshold() {
 #[test]
 #[ignore = "needs promtool"]
 fn promtool_agrees_with_every_case() {
-    let checks = [
-        ["check", "config", "prometheus.yml"],
-        ["test", "rules", "alerts_test.yml"],
-        ["test", "rules", "outbox_alerts_test.yml"],
-    ];
-    for arguments in checks {
-        let output =
-            Command::new("promtool").args(arguments).current_dir(path("grafana")).output().expect("promtool starts");
-        let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        assert!(output.status.success(), "{arguments:?}\n{}{}", said(&output.stdout), said(&output.stderr));
+    promtool(&path("grafana"), &["check", "config", "prometheus.yml"]);
+    promtool(&path("grafana"), &["test", "rules", "outbox_alerts_test.yml"]);
+
+    // promtool evaluates every rule in every case, which takes minutes. So it gets one rule at a time, with its cases.
+    let load = |file| YamlLoader::load_from_str(&read(file)).expect("YAML").remove(0);
+    let (rules, tests) = (load("grafana/alerts.yml"), load("grafana/alerts_test.yml"));
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut untested: Vec<Yaml> = tests["tests"].clone().into_vec().expect("cases");
+    for group in rules["groups"].clone() {
+        for rule in group["rules"].clone() {
+            let is_about_rule = |case: &mut Yaml| {
+                case["alert_rule_test"]
+                    .as_vec()
+                    .expect("checks")
+                    .iter()
+                    .all(|check| check["alertname"] == rule["alert"])
+            };
+            let cases = untested.extract_if(.., is_about_rule).collect();
+            let group = with_list(&group, "rules", vec![rule]);
+            save(&folder.path().join("alerts.yml"), &with_list(&rules, "groups", vec![group]));
+            save(&folder.path().join("test.yml"), &with_list(&tests, "tests", cases));
+            promtool(folder.path(), &["test", "rules", "test.yml"]);
+        }
     }
+    assert_eq!(untested, [], "each case has to check exactly one rule");
+}
+
+/// A copy of a mapping in which `key` has this list.
+fn with_list(mapping: &Yaml, key: &str, list: Vec<Yaml>) -> Yaml {
+    let mut copy = mapping.clone();
+    copy[key] = Yaml::Array(list);
+    copy
+}
+
+fn save(path: &Path, yaml: &Yaml) {
+    let mut text = String::new();
+    YamlEmitter::new(&mut text).dump(yaml).expect("YAML");
+    std::fs::write(path, text).expect("a file");
+}
+
+fn promtool(folder: &Path, arguments: &[&str]) {
+    let output = Command::new("promtool").args(arguments).current_dir(folder).output().expect("promtool starts");
+    let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    assert!(output.status.success(), "{arguments:?}\n{}{}", said(&output.stdout), said(&output.stderr));
 }
