@@ -40,7 +40,7 @@ pub(super) fn add(root: &Command, arguments: &[OsString], error: &mut clap::Erro
     let before = arguments.iter().skip(1).take_while(|argument| *argument != word.as_str());
     let parent = before.fold(root, |parent, name| parent.find_subcommand(name).unwrap_or(parent));
     let mut found = meant(parent, word);
-    if found.is_empty() && error.get(ContextKind::SuggestedSubcommand).is_none() {
+    if found.is_empty() {
         // As in `trine push`, which lacks its service.
         for child in parent.get_subcommands() {
             found.extend(meant(child, word).iter().map(|rest| format!("{} {rest}", child.get_name())));

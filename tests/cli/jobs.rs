@@ -290,3 +290,19 @@ async fn a_state_that_one_command_prints_is_accepted_by_the_others() {
         assert_eq!(node.ok(&format!("queue purge mail --state {state} --accept-loss")).await, "purged 1");
     }
 }
+
+#[tokio::test]
+async fn peek_and_purge_tell_scheduled_messages_from_retrying_ones() {
+    let node = Real::start().await;
+    node.ok("queue push mail first").await;
+    node.ok(&format!("queue nack mail {} --delay 1h", node.pull("mail").await)).await;
+    node.ok("queue push mail second --delay 1h").await;
+    node.ok("queue push mail third").await;
+    for (state, body, left) in [("retrying", "first", "2"), ("scheduled", "second", "1")] {
+        let found = node.ok(&format!("queue peek mail --state {state}")).await;
+        assert!(found.contains(body) && found.lines().count() == 2, "{state}: {found}");
+        node.trine(&format!("queue purge mail --state {state}")).await.fails(USAGE, &["--accept-loss"]);
+        node.ok(&format!("queue purge mail --state {state} --accept-loss")).await;
+        assert_eq!(node.ok("queue count mail").await, left);
+    }
+}

@@ -84,6 +84,7 @@ fn the_word_of_another_product_leads_to_the_subcommand() {
         ("cache set k v", "'put'"),
         ("lock list", "'ls'"),
         ("push mail x", "'queue push'"),
+        ("send mail x", "'queue send'"),
         ("queue pusj mail x", "'push'"),
         ("queue set mail", "--max-deliveries"),
     ] {
@@ -178,6 +179,7 @@ async fn rm_asks_a_person_before_it_deletes_messages_and_never_asks_a_script() {
         (r#"set -m; "$0" queue rm mail"#, "no", true, false),
         (r#"set -m; "$0" queue rm mail"#, "Y", true, true),
         (r#"set -m; "$0" queue rm mail --accept-loss"#, "no", false, true),
+        (r#"set -m; "$0" queue rm mail --force"#, "no", false, true),
         (r#"set -m; "$0" queue rm mail --json"#, "no", false, true),
         (r#"set -m; "$0" queue rm mail </dev/null"#, "no", false, true),
         (r#"set -m; "$0" queue rm mail & wait $!"#, "no", false, true),

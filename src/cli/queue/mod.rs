@@ -23,9 +23,9 @@ use clap::Subcommand;
 use serde_json::json;
 use trine_protocol::limits::{BATCH_MAX, PRIORITY_MAX, TTL_MS_MAX, WAIT_MS_MAX};
 use trine_protocol::lock::IfToken;
-use trine_protocol::operations::{Queue, RESULT_MS_DEFAULT};
+use trine_protocol::operations::{Cursor, Queue, RESULT_MS_DEFAULT};
 use trine_protocol::queue::{
-    AckWhich, Dequeue, Enqueue, EnqueueOptions, Flow, Header, JobState, MessageState, QueueReceipt, Receipt, Submit,
+    AckWhich, Dequeue, Enqueue, EnqueueOptions, Flow, Header, MessageState, QueueReceipt, Receipt, SearchState, Submit,
 };
 
 use super::delivery::{self, IfDelivery};
@@ -34,14 +34,18 @@ use crate::terminal::{Exit, Failure, duration};
 pub(super) use history::ago;
 pub(super) use jobs::{sent_id, sent_json};
 use messages::read_receipt;
+use search::Chosen;
+
+/// How long a `peek` may take if it has to search.
+const PEEK_WITHIN_MS: u64 = 10_000;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum QueueCommand {
     /// Sends a message to a queue and prints the id of the message.
-    #[command(alias = "send")]
+    #[command(visible_alias = "send")]
     Push(Box<PushArgs>),
     /// Receives messages and prints the receipt and the text of each; exit code 3 if none is ready.
-    #[command(alias = "receive")]
+    #[command(visible_alias = "receive")]
     Pull {
         queue: String,
         /// Most messages to receive.
@@ -98,7 +102,7 @@ pub(super) enum QueueCommand {
     #[command(flatten)]
     Job(jobs::JobCommand),
     /// Lists all queues.
-    #[command(alias = "list")]
+    #[command(visible_alias = "list")]
     Ls {
         #[command(flatten)]
         client: ClientArgs,
@@ -112,9 +116,9 @@ pub(super) enum QueueCommand {
     /// Shows messages without receiving them.
     Peek {
         queue: String,
-        /// State of the messages to show.
-        #[arg(long, value_parser = one_of(&states()), default_value = "ready")]
-        state: MessageState,
+        /// State of the messages to show. With `scheduled` or `retrying`, the output is that of `search`.
+        #[arg(long, value_parser = one_of(&search::STATES), default_value = "ready")]
+        state: SearchState,
         /// Most messages to show.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=i64::from(BATCH_MAX)))]
         count: u32,
@@ -160,7 +164,7 @@ pub(super) enum QueueCommand {
     Rm {
         queue: String,
         /// Do not ask before deleting the messages.
-        #[arg(long)]
+        #[arg(long, aliases = ["force", "yes"], short = 'y')]
         accept_loss: bool,
         #[command(flatten)]
         client: ClientArgs,
@@ -192,9 +196,9 @@ pub(super) enum QueueCommand {
     /// Deletes the messages of a queue.
     Purge {
         queue: String,
-        /// Delete only messages in this state.
-        #[arg(long, value_parser = one_of(&states()))]
-        state: Option<MessageState>,
+        /// Delete only messages in this state. With `scheduled` or `retrying`, this is the same as `remove`.
+        #[arg(long, value_parser = one_of(&search::STATES))]
+        state: Option<SearchState>,
         /// Confirm that the messages are lost.
         #[arg(long)]
         accept_loss: bool,
@@ -306,13 +310,15 @@ impl PushOptions {
     }
 }
 
-/// The words for the state of a message. `trine queue state` prints the last two for a job.
-fn states() -> Vec<(&'static str, MessageState)> {
-    let all = [MessageState::Ready, MessageState::Delayed, MessageState::InFlight, MessageState::Dead];
-    let mut words = all.map(|state| (queries::state_name(state), state)).to_vec();
-    words.push((JobState::Waiting.name(), MessageState::Ready));
-    words.push((JobState::Running.name(), MessageState::InFlight));
-    words
+/// The state as `peek` and `purge` send it. Only a search can tell the two kinds of delayed messages apart.
+fn message_state(state: SearchState) -> Option<MessageState> {
+    match state {
+        SearchState::Ready => Some(MessageState::Ready),
+        SearchState::Delayed => Some(MessageState::Delayed),
+        SearchState::InFlight => Some(MessageState::InFlight),
+        SearchState::Dead => Some(MessageState::Dead),
+        SearchState::Scheduled | SearchState::Retrying => None,
+    }
 }
 
 impl QueueCommand {
@@ -353,9 +359,11 @@ impl QueueCommand {
             Self::Rm { queue, accept_loss, client } => admin::remove(&client, &queue, accept_loss).await,
             Self::Ls { client } => queries::list(&client).await,
             Self::Show { queue, client } => queries::show(&client, &queue).await,
-            Self::Peek { queue, state, count, after, client } => {
-                queries::peek(&client, &queue, state, after, count).await
-            }
+            Self::Peek { queue, state, count, after, client } => match message_state(state) {
+                Some(state) => queries::peek(&client, &queue, state, after, count).await,
+                None if after > 0 => Err(Failure::usage("to page through this state, use `trine queue search`")),
+                None => Chosen::in_state(queue, state, client).list(count, Cursor::default(), PEEK_WITHIN_MS).await,
+            },
             Self::Explain { queue, message, consumer, client } => {
                 queries::explain(&client, &queue, message, consumer).await
             }
@@ -369,8 +377,11 @@ impl QueueCommand {
             Self::Drain { queue, client, .. } => admin::set_flow(&client, &queue, Flow::Draining).await,
             Self::Redrive(redrive) => redrive.run().await,
             Self::Move(moving) => moving.run().await,
+            Self::Purge { queue, state: Some(state), accept_loss: true, client } if message_state(state).is_none() => {
+                Chosen::in_state(queue, state, client).change(None, None).await
+            }
             Self::Purge { queue, state, accept_loss, client } => {
-                admin::purge(&client, &queue, state, accept_loss).await
+                admin::purge(&client, &queue, state.and_then(message_state), accept_loss).await
             }
             Self::Ack { queue, receipt, message, result, keep, client } => {
                 let delivery = receipt.map(|receipt| read_receipt(&queue, &receipt)).transpose()?;

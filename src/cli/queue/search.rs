@@ -16,7 +16,8 @@ use crate::terminal::client::{ClientArgs, one_of};
 use crate::terminal::human::span;
 use crate::terminal::{Exit, Failure, duration, layout, print_error};
 
-const STATES: [(&str, SearchState); 8] = [
+/// The words for the state of a message. `trine queue state` prints the last two for a job.
+pub(super) const STATES: [(&str, SearchState); 8] = [
     ("ready", SearchState::Ready),
     ("delayed", SearchState::Delayed),
     ("scheduled", SearchState::Scheduled),
@@ -132,6 +133,22 @@ impl SearchCommand {
 }
 
 impl Chosen {
+    /// All messages of a queue that are in this state.
+    pub(super) fn in_state(queue: String, state: SearchState, client: ClientArgs) -> Self {
+        Self {
+            queue,
+            state: Some(state),
+            ids: Vec::new(),
+            unique: None,
+            task: None,
+            key: None,
+            tenant: None,
+            text: None,
+            cause: None,
+            client,
+        }
+    }
+
     fn of_dead(self) -> Self {
         Self { state: self.state.or(Some(SearchState::Dead)), ..self }
     }
@@ -170,7 +187,7 @@ impl Chosen {
             .await
     }
 
-    async fn list(&self, count: u32, after: Cursor, within_ms: u64) -> Result<Exit, Failure> {
+    pub(super) async fn list(&self, count: u32, after: Cursor, within_ms: u64) -> Result<Exit, Failure> {
         let mut search = SearchMessages::new(self.place()?, self.filter(), Wanted::Messages);
         search.count_max = count;
         let searched = self.search(&search, after, within_ms).await?;
@@ -210,7 +227,7 @@ impl Chosen {
             .answer_lines(Vec::from_iter(searched.causes.iter().map(lines)).join("\n"), &objects::causes(&searched))
     }
 
-    async fn change(&self, per_second: Option<u32>, as_of: Option<Cursor>) -> Result<Exit, Failure> {
+    pub(super) async fn change(&self, per_second: Option<u32>, as_of: Option<Cursor>) -> Result<Exit, Failure> {
         let (connected, cursor) = (self.client.connect().await?, as_of.unwrap_or_default());
         let changed =
             operations::change(&connected, &self.place()?, self.filter(), per_second, cursor, &|| true).await?;
