@@ -100,7 +100,8 @@ async fn trine(endpoints: &str, line: &str, input: &[u8]) -> Ended {
     drop(stdin);
     let output = child.wait_with_output().await.unwrap();
     let errors = String::from_utf8(output.stderr).unwrap();
-    Ended { code: output.status.code().expect("an exit code"), out: output.stdout, errors }
+    let code = output.status.code().unwrap_or_else(|| panic!("`trine {line}` ended with {}: {errors}", output.status));
+    Ended { code, out: output.stdout, errors }
 }
 
 impl Node {

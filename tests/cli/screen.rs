@@ -193,3 +193,13 @@ async fn rm_asks_a_person_before_it_deletes_messages_and_never_asks_a_script() {
         assert_eq!(node.trine("queue pull mail --ack").await.code, if deletes { NOTHING } else { DONE }, "{script}");
     }
 }
+
+/// The leaders of the command's process group and session are outside, so their ids are 0.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "privileged: makes a PID namespace"]
+async fn rm_works_in_a_pid_namespace() {
+    let node = Real::start().await;
+    node.ok("queue push mail hello").await;
+    let (code, shown) = in_bash(&node, r#"unshare --pid --fork "$0" queue rm mail"#, "no");
+    assert!(code == DONE && shown.contains("deleted mail with 1 message"), "{code}: {shown}");
+}

@@ -53,5 +53,17 @@ pub fn release_free_memory() {
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
+/// Whether this process is the leader of its process group.
+#[expect(unsafe_code, reason = "the calls take no pointer")]
+pub fn leads_process_group() -> bool {
+    unsafe { libc::getpgrp() == libc::getpid() }
+}
+
+/// Whether this process is the leader of its session.
+#[expect(unsafe_code, reason = "the calls take no pointer")]
+pub fn leads_session() -> bool {
+    unsafe { libc::getsid(0) == libc::getpid() }
+}
+
 #[cfg(test)]
 mod tests;
