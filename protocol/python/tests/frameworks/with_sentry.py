@@ -17,6 +17,14 @@ from ..cluster import ADDRESSES, needs_nodes, until
 from ..test_docs import PAGE
 from ..test_processes import WithWorkers
 
+# By default, `init` imports every installed framework that Sentry knows. Here those are a thousand modules without cached bytecode, and
+# on a busy machine a worker would take longer to start than the test waits for it.
+WITHOUT_FRAMEWORKS = """
+import functools, sentry_sdk
+
+sentry_sdk.init = functools.partial(sentry_sdk.init, auto_enabling_integrations=False)
+"""
+
 TASKS = """
 import asyncio, os, threading
 
@@ -71,7 +79,7 @@ class Sentry(WithWorkers):
         (example,) = (block for block in blocks if "sentry_sdk" in block)
         folder, (dsn, events) = tempfile.TemporaryDirectory(), self.ingest()
         self.addCleanup(folder.cleanup)
-        Path(folder.name, "app.py").write_text(example + TASKS, encoding="utf-8")
+        Path(folder.name, "app.py").write_text(WITHOUT_FRAMEWORKS + example + TASKS, encoding="utf-8")
 
         async def send(task: str, user: str = "") -> None:
             await self.t.queue(self.queue).send({"task": task, "args": [user], "kwargs": {}})
