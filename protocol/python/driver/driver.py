@@ -18,7 +18,7 @@ from trine.jobs.partitions import sent_to
 HOUR = 3600
 Fields = dict[str, Any]
 
-t = trine.connect(credentials=os.environ.get("TRINE_TOKEN", ""), deadline=60, cache_any=True)
+t = trine.connect(credentials=os.environ.get("TRINE_TOKEN", ""), deadline=60)
 
 
 def say(**fields: object) -> None:

@@ -27,7 +27,7 @@ from pydantic import BaseModel, NonNegativeInt, PositiveInt
 import trine
 import trine.outbox
 
-t = trine.connect(cache_any=True)
+t = trine.connect()
 
 
 def create_tables() -> None:

@@ -13,7 +13,7 @@ from pydantic import BaseModel, NonNegativeInt, PositiveInt
 
 import trine
 
-t = trine.connect(cache_any=True)
+t = trine.connect()
 
 
 @asynccontextmanager

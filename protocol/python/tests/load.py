@@ -148,7 +148,7 @@ async def insist(call: Callable[..., Awaitable[Any]], *arguments: object, **name
 
 
 async def main(role: str, number: str, endpoints: str) -> None:
-    async with trine.testing.connect() if role == "fake" else trine.connect(endpoints, cache_any=True) as t:
+    async with trine.testing.connect() if role == "fake" else trine.connect(endpoints) as t:
         load = Load(t, int(number))
         await (load.finish(endpoints.split(",")) if role == "last" else load.load())
 

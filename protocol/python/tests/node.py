@@ -41,6 +41,7 @@ class Node:
         self.hellos: list[wire.Hello] = []
         self.pongs: list[int] = []
         self.is_silent = False
+        self.statuses = 0
         self.status = wire.NodeStatus("fake", 77, 1, "0", 1, (), ())
         self._writers: list[asyncio.StreamWriter] = []
         self._tasks: list[asyncio.Task[None] | None] = []
@@ -90,6 +91,7 @@ class Node:
 
     def _reply(self, writer: asyncio.StreamWriter, identity: int, code: int, asked: Asked) -> None:
         if isinstance(asked.message, wire.Status):
+            self.statuses += 1
             writer.write(pack(wire.RESPONSE, identity, code, self.status))
             return
         self.asked.append(asked)

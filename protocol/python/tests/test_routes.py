@@ -32,7 +32,7 @@ def lists(node: Node, leader: str, **nodes: tuple[str, int]) -> None:
     node.status = node.status._replace(nodes=listed, groups=groups)
 
 
-class Routes(unittest.IsolatedAsyncioTestCase):
+class WithNodes(unittest.IsolatedAsyncioTestCase):
     async def node(self, name: str, incarnation: int, answer: Answer = done, refuse: errors.TrineError | None = None) -> Node:
         node = await Node(answer, refuse).start()
         node.status = node.status._replace(node=name, incarnation=incarnation)
@@ -45,6 +45,8 @@ class Routes(unittest.IsolatedAsyncioTestCase):
         await client.start()
         return client
 
+
+class Routes(WithNodes):
     async def test_a_watch_leaves_its_only_endpoint_for_a_node_that_it_has_heard_of(self) -> None:
         def cut_off(_: Asked) -> object:
             raise errors.BusLeaseLapsed("not now")
@@ -139,7 +141,7 @@ class Routes(unittest.IsolatedAsyncioTestCase):
         first, second = await self.node("node1", 1, lambda _: got), await self.node("node2", 2, lambda _: got)
         for node in (first, second):
             lists(node, "node1", node1=(first.address, 1), node2=(second.address, 2))
-        client = await self.client(first, second, cache_any=True)
+        client = await self.client(first, second)
         first.is_silent = True
         with patch("trine.routes.RETURN_S", 600):
             with patch("trine.connection.SILENCE_S", 0.2):
@@ -152,7 +154,7 @@ class Routes(unittest.IsolatedAsyncioTestCase):
         first.is_silent = False
         with patch("trine.routes.RETURN_S", 0):
             await client.call(wire.Get("k"))
-            await until(lambda: not client.cache.is_gone)
+            await until(lambda: not client.cache.is_avoided)
         await client.call(wire.Get("back"))
         self.assertEqual(first.asked[-1].message, wire.Get("back"))
 

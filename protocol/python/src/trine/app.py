@@ -90,7 +90,7 @@ class Trine:
 
     @property
     def cache(self) -> Cache:
-        """The cache of the first node."""
+        """The cache, through the first endpoint whose node is healthy."""
         return Cache(self.caller)
 
     @property
@@ -360,7 +360,7 @@ def connect(
     """A cluster. It connects when it is first used, so this needs no event loop.
 
     endpoints: `HOST:PORT` of the nodes, as a list or with commas; the port may be left out. Otherwise the variable TRINE_ENDPOINTS, or those of
-        `trine up`. The cache is that of the first.
+        `trine up`. Cache requests go to the first, and to another one while that fails.
     credentials: A token, or the secret that the nodes require; otherwise the variable TRINE_CREDENTIALS.
     credentials_file: A file with them; otherwise the variable TRINE_CREDENTIALS_FILE.
     tls_dir: Connects with TLS. File or directory with this client's certificate and the cluster's authority, or with the authority alone; otherwise
@@ -368,7 +368,7 @@ def connect(
     name: A name for logs and metrics of the nodes.
     deadline: The longest time for a call, with all its retries.
     session_timeout: The cluster forgets a client that has died after this time.
-    cache_any: Whether a cache request may go to another node if the first does not answer.
+    cache_any: Lets cache requests leave a single endpoint that is down for the nodes that it has listed. With several, they always fail over.
     near_bytes: The most memory for near copies; 0 to keep none.
     program: Tells the schedules of this program's `cron` from those of others; by default the top-level package of each task.
     """

@@ -18,6 +18,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
@@ -40,13 +41,17 @@ from .errors import (
     SessionExpired,
     ShuttingDown,
     StillWaiting,
+    TooLarge,
+    TooManyConnections,
     TooManyInFlight,
     TrineError,
     Unknown,
     UnknownCommand,
+    Unreachable,
     WaitCancelled,
 )
 from .order import Place
+from .placement import Ring
 from .requests import group_of, wait_ms_of, writes_of
 from .routes import Backoff, Endpoint
 from .session import Session
@@ -56,9 +61,12 @@ from .within import within
 if TYPE_CHECKING:
     from .client import Client
 
-# These concern the cache or the connection of one node, or a backup, which is read where it was begun.
-STAY_AT_NODE = {kind for kind, spec in SPECS.items() if spec.answered_by in ("Cache", "Connection")}
-STAY_AT_NODE |= {wire.WriteKeys, wire.Backup, wire.BackupReplica, wire.BackupRead}
+# Another node's answer to these would mean something else. They concern one node's cache or connection, or a backup on its disk.
+ABOUT_ONE_NODE = {kind for kind, spec in SPECS.items() if spec.answered_by == "Connection"}
+ABOUT_ONE_NODE |= {wire.WriteBack, wire.WriteBackAll, wire.Explain, wire.Backup, wire.BackupReplica, wire.BackupRead}
+ABOUT_ONE_NODE |= {wire.GetCopy, wire.KeepCopies, wire.DropCopies, wire.ReportCopies}
+# These go to the first endpoint, and not to a leader.
+FOR_CHOSEN_NODE = {kind for kind, spec in SPECS.items() if spec.answered_by == "Cache"} | {wire.WriteKeys} | ABOUT_ONE_NODE
 # How long to try to cancel a wait. After that, the cluster has given up the waiter by itself.
 CANCEL_S = 20.0
 # One request waits no longer than this. It is how long a node of version 0.1.0 may keep what nobody waits for.
@@ -100,8 +108,13 @@ def may_be_done(failure: Failure) -> bool:
 def is_of_endpoint(failure: Failure) -> bool:
     """Whether the failure concerns the endpoint and not the request."""
     if failure.how == "answered":
-        return isinstance(failure.error, (NotLeader, NoLeader, NotReady, ShuttingDown))
-    return not isinstance(failure.error, TooManyInFlight)
+        return isinstance(failure.error, (NotLeader, NoLeader, NotReady, BusLeaseLapsed, ShuttingDown, OutcomeUnknown, DeadlineExceeded))
+    return not isinstance(failure.error, (TooManyInFlight, TooLarge))
+
+
+def may_be_of_another_node(failure: Failure) -> bool:
+    """Whether the node would answer so if its leader had failed."""
+    return failure.how == "answered" and isinstance(failure.error, (NotLeader, NoLeader, NotReady, BusLeaseLapsed, OutcomeUnknown))
 
 
 class Call:
@@ -110,10 +123,10 @@ class Call:
     def __init__(self, client: Client, request: Request[Any], late: Callable[[Any], None] | None = None) -> None:
         self.client, self.request, self.late = client, request, late
         self.repeat = wire.COMMANDS[type(request)].repeat
-        self.cache = client.cache if type(request) in STAY_AT_NODE else None
+        self.cache = client.cache if type(request) in FOR_CHOSEN_NODE else None
         if type(request) is wire.Transact and request.write:
             self.repeat, self.cache = "Never", client.cache
-        self.roams = client.settings.cache_any
+        self.roams = client.roams and type(request) not in ABOUT_ONE_NODE
         self.waits = type(request) is wire.Acquire and request.wait_ms > 0
         # A dequeue that waits has no session. It may be repeated: messages in a lost answer return by themselves.
         self.is_poll = (wait_ms_of(request) > 0 and type(request) not in (wire.ShowJob, wire.WatchKey)) or type(request) is wire.GetOrFill
@@ -128,16 +141,18 @@ class Call:
         self.place: Place | None = None
 
     async def run(self, within_s: float, anywhere: bool) -> Any:
+        self.until = time.monotonic() + within_s
         ring = self.client.ring or await self.client.start()
         if anywhere:
             self.cache = None
         # A request that stays at its node needs no group, and hashing a new key takes longer than the rest of the call.
         if self.cache is None:
             self.group = group_of(ring, self.request)
-        elif self.cache.is_gone:
+            if self.group in self.client.routes.successors:
+                self.follow_successor(ring)
+        elif self.cache.is_avoided:
             routes = self.client.routes
             self.cache = routes.serving(self.cache) if self.roams else routes.for_cache(self.cache)
-        self.until = time.monotonic() + within_s
         request = self.request
         enqueue = request.enqueue if type(request) is wire.Submit else request
         place = self.place = Place(self.client.lines, enqueue.queue) if isinstance(enqueue, (wire.Enqueue, wire.EnqueueBatch)) else None
@@ -145,15 +160,13 @@ class Call:
             while True:
                 if place and place.must_wait:
                     await place.turn(self.until)
-                    within_s = max(self.until - time.monotonic(), 0.001)
                 target = self.target()
                 try:
-                    return await self.attempt(target, within_s)
+                    return await self.attempt(target)
                 except Failure as failure:
                     verdict = judge(self.repeat, self.session is not None, self.maybe_done, failure)
                     self.maybe_done = self.maybe_done or may_be_done(failure)
                     await self.prepare(verdict, target, failure)
-                within_s = max(self.until - time.monotonic(), 0.001)
         except TrineError as error:
             if place:
                 place.may_be_in = isinstance(error, Unknown)
@@ -167,6 +180,15 @@ class Call:
                     if type(write) is wire.Put and write.fill:
                         self.client.routes.end_fill(write.key, write.fill)
 
+    def follow_successor(self, ring: Ring) -> None:
+        """Changes to the group's new leader, unless an enqueue on its way through the old one could be overtaken."""
+        routes = self.client.routes
+        if all(ring.group("queue", queue) != self.group for queue in self.client.lines):
+            routes.leaders[self.group] = routes.successors.pop(self.group)
+
+    def remaining_s(self) -> float:
+        return max(self.until - time.monotonic(), 0.001)
+
     async def prepare(self, verdict: Verdict, target: Endpoint, failure: Failure) -> None:
         """Waits until the next attempt, or raises the error for the caller."""
         error = failure.error
@@ -176,25 +198,28 @@ class Call:
             self.maybe_done, failure = False, Failure("answered", type(error)(error.message, error.retry_after_ms))
             if self.place:
                 self.place.refused(failure.error)
+        if self.cache and self.roams and may_be_of_another_node(failure):
+            await self.client.routes.check_others(target, self.remaining_s())
+        # Also if this call ends here, the next one should go elsewhere.
+        wait_s = self.reroute(target, failure)
         if verdict == "give up":
             raise self.last_word(failure) from None
         if verdict == "in a new session" and self.session and self.group is not None:
             self.client.leave(self.group, self.waits, self.session, ended=True)
             self.free()
-        wait_s = self.reroute(target, failure)
         if time.monotonic() + wait_s >= self.until:
             raise self.last_word(failure) from None
         if wait_s:
             await asyncio.sleep(wait_s)
 
     def target(self) -> Endpoint:
-        known = self.cache or self.client.routes.leaders.get(self.group)
+        known = self.cache or self.client.routes.leader(self.group)
         if known:
             return known
         self.client.refresh(self.group)
         return self.client.routes.preferred
 
-    async def attempt(self, target: Endpoint, within_s: float, grace_s: float = GRACE_S) -> Any:
+    async def attempt(self, target: Endpoint, slice_s: float = math.inf, grace_s: float = GRACE_S) -> Any:
         endpoint = self.client.routes.for_waits(target) if self.is_poll else target
         if type(self.request) is wire.ShowJob and self.request.wait_ms:
             endpoint = self.client.routes.for_waits(target, "jobs")
@@ -203,16 +228,18 @@ class Call:
         connection = endpoint.latest
         if connection is None or connection.lost:
             try:
-                connection = await endpoint.connection(within_s)
+                connection = await endpoint.connection(min(slice_s, self.client.routes.share(target, self.remaining_s())))
             except TrineError as error:
+                if endpoint is not target and isinstance(error, Unreachable):
+                    self.client.routes.fell_silent(target, error)
                 raise Failure("not sent", error) from error
         if self.repeat == "InSession" and self.group is not None and self.session is None:
             session = self.client.sessions.get((self.group, self.waits))
             if session and session.has_room():
                 self.sequence, self.session = session.take(), session
             else:
-                await self.begin(connection, within_s)
-        remaining_ms = min(int(within_s * 1000), wire.DEADLINE_MS_MAX) or 1
+                await self.begin(connection)
+        remaining_ms = min(int(min(slice_s, self.remaining_s()) * 1000), wire.DEADLINE_MS_MAX) or 1
         session, sent = self.session, lease_time()
         header = session.header(self.sequence, remaining_ms) if session else (remaining_ms, 0, 0, 0)
         try:
@@ -227,18 +254,18 @@ class Call:
             session.renew(sent)
         return answer
 
-    async def begin(self, connection: Connection, within_s: float) -> None:
+    async def begin(self, connection: Connection) -> None:
         """Takes a sequence for the command, which every attempt has until one gets a stored error."""
         assert self.group is not None
         while self.session is None:
-            session = await self.client.session(self.group, self.waits, connection, min(within_s, self.client.deadline_s))
+            session = await self.client.session(self.group, self.waits, connection, min(self.remaining_s(), self.client.deadline_s))
             if self.waits and not session.has_room():
                 # An acquire that waits for long fills the window, so the others go on in another session.
                 self.client.leave(self.group, self.waits, session, ended=False)
                 continue
             while not session.has_room():
                 try:
-                    await within(session.room(), within_s)
+                    await within(session.room(), self.remaining_s())
                 except asyncio.TimeoutError:
                     raise Failure("not sent", TooManyInFlight("the session's window is full")) from None
             self.sequence, self.session = session.take(), session
@@ -253,29 +280,36 @@ class Call:
         routes, error = self.client.routes, failure.error
         if isinstance(error, (NoLeader, NotReady, BusLeaseLapsed)):
             routes.retire(target)
-        if is_of_endpoint(failure) or (isinstance(error, BusLeaseLapsed) and (self.roams or not self.cache)):
-            routes.forget(self.group, target)
-            self.client.refresh_members()
-            if type(self.request) is wire.WatchKey:
-                # A watch has no deadline that would end its stay at a node that is cut off.
-                self.cache, self.roams = routes.next_node(target), True
-            elif self.cache:
-                moved = routes.moved(target) if target is self.client.cache else None
-                # With `cache_any`, a node that is only down must not keep the request from the next endpoint.
-                if moved and not (self.roams and moved.is_gone):
-                    self.cache = moved
-                elif self.roams:
-                    self.cache = routes.after(self.cache)
-                elif failure.how == "not sent":
-                    self.cache = self.client.cache
-            elif isinstance(error, NotLeader) and error.hint and self.group is not None:
-                routes.learn(self.group, error.hint)
-        if self.target() is not target and self.hops < len(routes.configured):
-            self.hops += 1
-            return 0.0
+        if is_of_endpoint(failure):
+            self.leave(target, failure)
+            if self.target() is not target and self.hops < len(routes.configured):
+                self.hops += 1
+                return 0.0
         self.hops = 0
         self.backoff = self.backoff or Backoff()
+        if is_of_endpoint(failure) and not isinstance(error, TooManyConnections):
+            # A node can only guess when a failover ends, and speaks for no other node.
+            return self.backoff.next_in_outage()
         return max(self.backoff.next(), error.retry_after_ms / 1000)
+
+    def leave(self, target: Endpoint, failure: Failure) -> None:
+        """Counts a failure against its endpoint."""
+        routes, error = self.client.routes, failure.error
+        # A node that refuses a cache request may still be the best one for queues and locks.
+        if not self.cache or failure.how != "answered":
+            routes.forget(self.group, target)
+        if type(self.request) is wire.WatchKey:
+            # A watch has no deadline that would end its stay at a node that is cut off.
+            self.cache = routes.next_node(target)
+        elif self.cache and self.roams:
+            target.avoid()
+            self.cache = routes.serving(self.client.cache)
+        elif self.cache:
+            moved = routes.moved(target) if target is self.client.cache else None
+            self.cache = moved or (self.client.cache if failure.how == "not sent" else target)
+        elif isinstance(error, NotLeader) and error.hint and self.group is not None:
+            routes.learn(self.group, error.hint)
+        self.client.refresh_members()
 
     def last_word(self, failure: Failure) -> TrineError:
         """The error for the caller. If an earlier attempt may have been executed, the failure of the last one does not settle the outcome."""
@@ -293,15 +327,17 @@ class Call:
     # Waiting for a lock.
 
     async def run_waiting(self, slice_s: float, total_s: float) -> Waited:
-        assert self.client.ring
-        self.group, self.until = group_of(self.client.ring, self.request), time.monotonic() + total_s
+        self.until = time.monotonic() + total_s
+        ring = await self.client.start()
+        self.group = group_of(ring, self.request)
+        if self.group in self.client.routes.successors:
+            self.follow_successor(ring)
         after = lease_time()
         try:
             while True:
                 target, sent = self.target(), lease_time()
-                within_s = min(slice_s, max(self.until - time.monotonic(), 0.001))
                 try:
-                    answer = await self.attempt(target, within_s, grace_s=1.0)
+                    answer = await self.attempt(target, slice_s, grace_s=1.0)
                     session = self.session
                     if session:
                         session.renew(after)

@@ -8,7 +8,7 @@ import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, ClassVar, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
 from . import wire
 from .call import WAIT_S_MAX, Call, Waited
@@ -18,11 +18,15 @@ from .errors import Refused, SessionExpired, TrineError, Unknown, Unreachable
 from .guards import before_write, unguarded
 from .near.link import Link, Linker
 from .order import Line
+from .permits import Permits
 from .placement import Ring
 from .routes import Backoff, Endpoint, Routes
 from .session import Session
 from .specs import SPECS
 from .tls import Tls
+
+if TYPE_CHECKING:
+    from .locks import Grant
 
 A = TypeVar("A")
 
@@ -49,16 +53,20 @@ class Settings(NamedTuple):
 class Caller(ABC):
     """The part of a client that the everyday objects need. `trine.testing` has one without a server."""
 
+    has_several_endpoints = False
+
     def __init__(self, name: str, deadline_s: float) -> None:
         self.name, self.deadline_s = name, deadline_s
         self.refused: dict[tuple[str, str], tuple[float, TrineError]] = {}
         """The memory of `trine.jobs.offers`."""
+        self.unreleased: dict[tuple[str, str], list[Grant]] = {}
+        """The grants that the cluster may still have, by holder and lock. See `trine.locks`."""
         self._background: set[asyncio.Task[Any]] = set()
 
     def call(
         self, request: Request[A], wait_s: float = 0, late: Callable[[A], None] | None = None, anywhere: bool = False
     ) -> Coroutine[Any, Any, A]:
-        """Sends any command, but no write for the body of a lost lock or job. `wait_s` is the time that the request asks the node to wait.
+        """Sends any command, but no write for the body of a lost lock or job. `wait_s` adds to the deadline, as for a request that waits.
 
         Raises the error of the node; `Unreachable` if no node could be reached; `OutcomeUnknown` or `DeadlineExceeded` if it may have been
         executed. `late` gets an answer that comes after the caller was cancelled. With `anywhere`, a cache request goes where a queue's would.
@@ -101,17 +109,19 @@ class Client(Caller):
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings.name, settings.deadline_s)
-        self.settings = settings
+        self.settings, self.has_several_endpoints = settings, len(settings.endpoints) > 1
         self.ring: Ring | None = None
         self.cluster_id = self._groups = 0
         self.routes = Routes(settings.endpoints, self._open)
         self.cache = self.routes.configured[0]
-        self._linker = Linker(self._open_link, settings.near_bytes)
+        self.roams = settings.cache_any or self.has_several_endpoints
+        """Whether cache requests fail over."""
+        self._linker = Linker(self.routes, settings.deadline_s, settings.near_bytes)
         self._following: asyncio.TimerHandle | None = None
         self._starting = asyncio.Lock()
         self.sessions: dict[tuple[int, bool], Session] = {}
         self.lines: dict[str, Line] = {}
-        self._opening: dict[tuple[int, bool], asyncio.Lock] = {}
+        self._opening: dict[tuple[int, bool], Permits] = {}
 
     # Connections.
 
@@ -129,13 +139,14 @@ class Client(Caller):
         """Connects to the first endpoint whose node takes part, or else to the first that accepts the client, and learns who leads."""
         if self.ring:
             return self.ring
+        # Those who get the lock earlier have earlier deadlines.
+        until, backoff = time.monotonic() + self.deadline_s, Backoff()
         async with self._starting:
-            until, backoff = time.monotonic() + self.deadline_s, Backoff()
             while self.ring is None:
                 errors, outsiders = [], []
                 for endpoint in self.routes.configured:
                     try:
-                        status = await self._meet(endpoint)
+                        status = await self._meet(endpoint, until)
                         if not (status and status.outside):
                             break
                         outsiders.append((status, endpoint))
@@ -145,7 +156,7 @@ class Client(Caller):
                 else:
                     if not outsiders:
                         refused = next((error for error in errors if isinstance(error, Refused)), None)
-                        wait_s = backoff.next()
+                        wait_s = backoff.next_in_outage()
                         if refused or time.monotonic() + wait_s >= until:
                             messages = dict.fromkeys(error.message for error in errors)
                             raise type(refused or errors[0])("; ".join(messages)) from errors[0]
@@ -165,27 +176,22 @@ class Client(Caller):
         await self.start()
         return await self._linker.link()
 
-    async def _open_link(self) -> Connection:
-        """Copies are as good from any node."""
-        endpoint = self.routes.serving(self.cache)
-        await endpoint.connection(self.deadline_s)  # notes a node that is gone
-        return await self.routes.open(endpoint.address, self.deadline_s)
-
-    async def _meet(self, endpoint: Endpoint) -> wire.NodeStatus | None:
+    async def _meet(self, endpoint: Endpoint, until: float) -> wire.NodeStatus | None:
         """Asks at an endpoint for the status. If its node takes no part and has another address, a load balancer may have a better node."""
-        status = await self._learn(endpoint, self.deadline_s)
+        status = await self._learn(endpoint, until)
         for _ in range(1, BALANCER_ATTEMPTS_MAX):
             if not (status and status.outside) or any(listed.client == endpoint.address for listed in status.nodes):
                 break
             try:
-                status = await self._learn(endpoint, self.deadline_s)
+                status = await self._learn(endpoint, until)
             except TrineError:
                 break
         return status
 
-    async def _learn(self, endpoint: Endpoint, within_s: float) -> wire.NodeStatus | None:
+    async def _learn(self, endpoint: Endpoint, until: float) -> wire.NodeStatus | None:
         """Returns the node's status, if it gives one. Without the leaders, requests take one more hop: any node forwards them."""
-        connection = await endpoint.connection(within_s)
+        connection = await endpoint.connection(self.routes.share(endpoint, until - time.monotonic()))
+        within_s = self.routes.share(endpoint, until - time.monotonic())
         try:
             status: wire.NodeStatus = await connection.request(wire.RequestHeader(), wire.Status(), within_s)
         except Failure:
@@ -208,22 +214,24 @@ class Client(Caller):
         self._follow_later()
 
     def refresh_members(self) -> None:
-        """Asks in the background where the nodes are, at most once a second."""
+        """Asks in the background where the nodes are and which are back, at most once a second."""
+        self.routes.try_again()
         if len(self.routes.members) > 1 and self.routes.may_refresh():
             self.spawn(self._ask_for_leaders())
 
     def refresh(self, group: int | None) -> None:
         """Asks for the leaders in the background if that of the group is unknown."""
         if self.routes.wants_refresh(group):
+            self.routes.try_again()
             self.spawn(self._ask_for_leaders())
 
     async def _ask_for_leaders(self) -> None:
         """Goes from node to node until one answers that takes part."""
         routes, until = self.routes, time.monotonic() + self.deadline_s
         for _ in range(len(routes.configured) + 2 * len(routes.members)):
-            endpoint, within_s = routes.preferred, until - time.monotonic()
+            endpoint = routes.preferred
             with suppress(TrineError):
-                if within_s <= 0 or ((status := await self._learn(endpoint, within_s)) and not status.outside):
+                if time.monotonic() >= until or ((status := await self._learn(endpoint, until)) and not status.outside):
                     return
             routes.forget(None, endpoint)
 
@@ -231,13 +239,16 @@ class Client(Caller):
 
     async def session(self, group: int, waits: bool, connection: Connection, within_s: float) -> Session:
         """The session for a group's commands, opened if necessary. Acquires that may wait have one of their own."""
-        async with self._opening.setdefault((group, waits), asyncio.Lock()):
+        opening, until = self._opening.setdefault((group, waits), Permits()), time.monotonic() + within_s
+        if not await opening.acquire(within_s):
+            raise Failure("not sent", Unreachable(f"no session could be opened in group {group} in time"))
+        try:
             session = self.sessions.get((group, waits))
             if session is None:
                 sent = lease_time()
                 request = wire.OpenSession(group, round(self.settings.session_timeout_s * 1000))
                 try:
-                    opened = await connection.request(wire.RequestHeader(), request, within_s)
+                    opened = await connection.request(wire.RequestHeader(), request, until - time.monotonic())
                 except Failure as failure:
                     if failure.how == "answered" and not isinstance(failure.error, Unknown):
                         raise
@@ -246,6 +257,8 @@ class Client(Caller):
                 session = self.sessions[group, waits] = Session(opened.session, sent, opened.timeout_ms)
                 session.keeping = asyncio.get_running_loop().create_task(self._keep_alive(session, group, waits))
             return session
+        finally:
+            opening.release()
 
     def leave(self, group: int, waits: bool, session: Session, *, ended: bool) -> None:
         """Takes no new commands into a session that has expired or whose window is full."""
@@ -283,7 +296,6 @@ class Client(Caller):
 
     async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited:
         """Repeats a command that may wait for long, in slices and under the same sequence, until it is answered."""
-        await self.start()
         return await Call(self, request).run_waiting(slice_s, total_s or FOREVER_S)
 
     async def close(self) -> None:
@@ -310,7 +322,7 @@ class PerLoop(Caller):
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings.name, settings.deadline_s)
-        self.settings = settings
+        self.settings, self.has_several_endpoints = settings, len(settings.endpoints) > 1
         self._clients: dict[asyncio.AbstractEventLoop, Client] = {}
 
     def _current(self) -> Client:

@@ -25,11 +25,13 @@ from .errors import (
     OutcomeUnknown,
     ShuttingDown,
     TooLarge,
+    TooManyInFlight,
     TrineError,
     Unauthenticated,
     Unreachable,
     error_of,
 )
+from .permits import Permits
 from .requests import level_of
 from .tls import DOMAIN, Tls, judge
 from .within import within
@@ -106,9 +108,8 @@ class Connection(asyncio.BufferedProtocol):
         self._timer_at = math.inf
         self._frame_bytes_max = wire.HANDSHAKE_BYTES_MAX
         self._unsent: list[bytes] = []
-        self._room = asyncio.Semaphore(1)
-        self._writable = asyncio.Event()
-        self._writable.set()
+        # Paused while the node does not read.
+        self._room = Permits()
         self._watch: asyncio.TimerHandle | None = None
         self._silences = 0
         self._is_half_closed = False
@@ -118,11 +119,11 @@ class Connection(asyncio.BufferedProtocol):
     async def open(cls, address: str, name: str, cluster_id: int, credentials: bytes, within_s: float, tls: Tls | None = None) -> Connection:
         """Says hello. Raises `Unreachable`, or the error of a node that rejects the client or that the client rejects."""
         hello = wire.Hello("TRNE", 1, 1, "Client", name, 0, cluster_id, credentials)
-        connection = cls(address)
+        connection, until = cls(address), time.monotonic() + within_s
         try:
             await within(connection._connect(tls), within_s)
             connection._write(pack(wire.HELLO, 0, 0, hello))
-            welcome = await within(connection.welcome, within_s)
+            welcome = await within(connection.welcome, until - time.monotonic())
         except (OSError, ValueError, asyncio.TimeoutError) as error:
             connection.close()
             raise Unreachable(f"no connection to {address}: {str(error) or 'no answer'}") from error
@@ -135,7 +136,7 @@ class Connection(asyncio.BufferedProtocol):
             connection.close()
             raise
         connection._frame_bytes_max = welcome.limits.frame_bytes_max
-        connection._room = asyncio.Semaphore(welcome.limits.in_flight_max)
+        connection._room = Permits(welcome.limits.in_flight_max)
         return connection
 
     async def _connect(self, tls: Tls | None) -> None:
@@ -161,10 +162,10 @@ class Connection(asyncio.BufferedProtocol):
     ) -> A:
         """Sends a request and returns its answer. `late` gets the answer if the caller is cancelled meanwhile. Raises `Failure`."""
         command = wire.COMMANDS[type(request)]
-        await self._room.acquire()
+        until = time.monotonic() + within_s
+        if not await self._room.acquire(within_s):
+            raise Failure("not sent", TooManyInFlight(f"the connection to {self.address} had no room for the request in time"))
         try:
-            if not self._writable.is_set():
-                await self._writable.wait()
             if self.lost:
                 raise Failure("not sent", Unreachable(self.lost.message))
             identity, self._next = self._next, self._next + 1
@@ -179,7 +180,6 @@ class Connection(asyncio.BufferedProtocol):
             else:
                 self._send(frame)
             answer: asyncio.Future[A] = self._loop.create_future()
-            until = time.monotonic() + within_s
             self._pending[identity] = _Pending(request, answer, late, until)
             self._watch = self._watch or self._loop.call_later(SILENCE_S, self._look)
             if until < self._timer_at:
@@ -200,7 +200,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def tell(self, request: Request[Any]) -> None:
         """Sends a request whose answer nobody needs, unless the node does not read."""
-        if self._writable.is_set():
+        if not self._room.is_paused:
             identity, self._next = self._next, self._next + 1
             self._write(pack(wire.REQUEST, identity, wire.COMMANDS[type(request)].code, (wire.RequestHeader(), request)))
 
@@ -234,7 +234,7 @@ class Connection(asyncio.BufferedProtocol):
     def _look(self) -> None:
         """Counts turns and not time, as the program may have blocked the event loop meanwhile."""
         self._watch = None
-        if self.lost or not self._pending or self._is_half_closed:
+        if self.lost or not (self._pending or self._room.is_paused) or self._is_half_closed:
             self._silences = 0
             return
         self._silences += 1
@@ -258,10 +258,10 @@ class Connection(asyncio.BufferedProtocol):
         self._end(str(error or "the node closed it"))
 
     def pause_writing(self) -> None:
-        self._writable.clear()
+        self._room.pause()
 
     def resume_writing(self) -> None:
-        self._writable.set()
+        self._room.resume()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._buffer
@@ -342,7 +342,7 @@ class Connection(asyncio.BufferedProtocol):
                 # It was sent: nobody knows what became of it.
                 pending.answer.set_exception(Failure("cut off", self.lost))
         self._pending = {key: pending for key, pending in self._pending.items() if not pending.answer.cancelled()}
-        self._writable.set()
+        self._room.resume()
         self.ended.set()
         self._set_timer(math.inf)
         if self.on_end:

@@ -7,6 +7,8 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from types import TracebackType
@@ -15,22 +17,45 @@ from typing import Any, NamedTuple
 from . import wire
 from .bodies import to_bytes
 from .client import Caller
-from .errors import LockHeldByOther, LockNotHeld, Lost, Refused, StaleToken, TrineError, Unknown
+from .errors import LockHeldByOther, LockNotHeld, Lost, NotDone, Refused, StaleToken, TrineError, Unknown
 from .guards import Guard
 from .hold import Duration, Hold, ms, owner
+from .routes import FAILOVER_WAIT_S_MAX
 
 # How long one request for the next leader waits.
 OBSERVE_S = 10.0
 SEEN_NOTHING = 2**64 - 1
+# A client remembers its grants of this many locks, because the holder of a lost one may never come back for it.
+UNRELEASED_MAX = 4096
+
+
+def _keys(acquire: wire.Acquire) -> list[tuple[str, str]]:
+    return [(acquire.client, lock) for lock in (acquire.lock, *acquire.also)]
 
 
 class Grant:
     """The state of a lock that this program holds, which its `Held` shares with the rest of the package."""
 
-    def __init__(self, acquire: wire.Acquire, granted: wire.Granted, hold: Hold) -> None:
+    def __init__(self, caller: Caller, acquire: wire.Acquire, granted: wire.Granted, hold: Hold) -> None:
         self.acquire, self.granted, self.hold = acquire, granted, hold
         self.guard: Guard | None = None
-        self.is_over = self.is_released = False
+        self.is_over = self.is_releasing = self.is_released = False
+        self._unreleased = unreleased = caller.unreleased
+        for key in _keys(acquire):
+            unreleased.setdefault(key, []).append(self)
+        if len(unreleased) > UNRELEASED_MAX:
+            for key in list(unreleased)[: UNRELEASED_MAX // 2]:
+                unreleased.pop(key, None)
+
+    def forget(self) -> None:
+        """The cluster does not have this grant any more."""
+        for key in _keys(self.acquire):
+            if others := [grant for grant in self._unreleased.pop(key, ()) if grant is not self]:
+                self._unreleased[key] = others
+
+    def note_release(self) -> None:
+        self.is_released = True
+        self.forget()
 
     def release(self, left: bytes = b"") -> wire.Release:
         return wire.Release(self.acquire.lock, self.acquire.client, self.granted.token, left, self.acquire.also)
@@ -88,17 +113,20 @@ class Held:
         if self.grant.is_released:
             return True
         self.grant.stop()
+        self.grant.is_releasing = True
         try:
             was_held = (await self._caller.call(self.grant.release(to_bytes(left)))).was_held
         except (LockNotHeld, LockHeldByOther, StaleToken):
-            self.grant.is_released = True
+            self.grant.note_release()
             if not self._may_be_released:
                 raise
             was_held = False
         except (Unknown, asyncio.CancelledError):
             self._may_be_released = True
             raise
-        self.grant.is_released = True
+        finally:
+            self.grant.is_releasing = False
+        self.grant.note_release()
         # If the lock is gone, an earlier attempt has released it.
         return was_held or self._may_be_released
 
@@ -118,6 +146,28 @@ class Lock:
         """Acquires the lock, and renews it until it is released or lost. Nothing is cancelled when it is lost: ask `is_lost` or `check`."""
         return await self._take(None)
 
+    async def _release_lost(self, acquire: wire.Acquire, until: float) -> None:
+        """Leases stand still during an outage, so the cluster may still have a grant that this holder has lost or could not release. The
+        holder would then wait for itself. No grant is released before that is needed, because an expiry warns the next holder.
+        """
+        grants = dict.fromkeys(grant for key in _keys(acquire) for grant in self._caller.unreleased.get(key, ()))
+        for grant in grants:
+            if (grant.is_over or grant.hold.why_lost) and not (grant.is_releasing or grant.is_released):
+                with suppress(Refused):  # It has expired after all.
+                    await self._repeat(grant.release(), until)
+                grant.forget()
+
+    async def _repeat(self, release: wire.Release, until: float) -> None:
+        """Outlasts an outage for as long as the acquire would."""
+        while True:
+            try:
+                await self._caller.call(release, min(until - time.monotonic() - self._caller.deadline_s, 0))
+                return
+            except (NotDone, Unknown):
+                if time.monotonic() + FAILOVER_WAIT_S_MAX >= until:
+                    raise
+            await asyncio.sleep(FAILOVER_WAIT_S_MAX)
+
     async def _take(self, body: asyncio.Task[Any] | None) -> Held:
         acquire = self._acquire
         if not acquire.client:
@@ -125,14 +175,16 @@ class Lock:
         lease_s = acquire.lease_ms / 1000
         # The call lasts longer than the wait itself, to allow for a failover.
         total_s = None if acquire.wait_ms == wire.WAIT_MS_FOREVER else acquire.wait_ms / 1000 + self._caller.deadline_s
-        waited = await self._caller.wait(acquire, min(max(lease_s / 4, 0.02), 5.0), total_s)
+        until = time.monotonic() + (total_s or math.inf)
+        await self._release_lost(acquire, until)
+        waited = await self._caller.wait(acquire, min(max(lease_s / 4, 0.02), 5.0), total_s and max(until - time.monotonic(), 0.001))
         granted: wire.Granted = waited.answer
 
         async def renew() -> None:
             await self._caller.call(wire.Renew(acquire.lock, acquire.client, granted.token, acquire.lease_ms, acquire.also))
 
         hold = Hold(f"lock '{acquire.lock}', token {granted.token},", renew, waited.after, granted.lease_ms)
-        held = Held(self._caller, Grant(acquire, granted, hold))
+        held = Held(self._caller, Grant(self._caller, acquire, granted, hold))
         if self._prepare:
             hold.start(None)
             try:

@@ -1,10 +1,10 @@
 """Chooses the node for a request.
 
-- A cache request goes to the node that the program chose, as each node serves its own cache. It goes to another one only if the program
-  allows it. Then it passes over a node that has died or fallen silent, until a connection to that node opens again in the background.
+- A cache request goes to the first endpoint, because a node's cache is fast for the keys that it has seen. If that node fails a request, it is
+  avoided until its status says that it is ready. While all are avoided, as during an election, they take turns.
 - A queue or lock request goes to the leader of its group, if known, and otherwise to the node that worked last: any node forwards it.
 
-The client learns the leaders from a node's status, and from the hints of `NotLeader`.
+The client learns the leaders from a node's status, and from the hints of `NotLeader`. Neither leads to a node that is gone.
 
 The program's endpoints say which cluster is meant. The addresses in a status only save a hop, and may lead elsewhere from this machine: behind
 a forwarded port, `127.0.0.1:4101` is a node of the client's own. So the node that gave the status is reached as before, and every other one has
@@ -25,14 +25,19 @@ from contextlib import suppress
 from . import wire
 from .connection import Connection, Failure, host_and_port
 from .errors import Refused, TrineError, Unreachable, WrongCluster
+from .permits import Permits
 
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.01, 1.0
+# A failover takes a second or two, and a long wait would add to it. So the waits stay short for about 5 s of an outage.
+FAILOVER_WAIT_S_MAX, FAILOVER_WAITS = 0.1, 64
 # How long leaders at an address are ignored after a failure. Perhaps only nodes can reach that address.
 AVOID_S = 30.0
 # How long a connection is kept at least, so that a cluster without a leader does not get a new one with each request.
 KEPT_S = 1.0
-# Time between two attempts to return to a cache node that is passed over.
+# Time between two looks at the status of a node that is avoided.
 RETURN_S = 1.0
+# The longest wait for another node to show that it is alive.
+DOUBT_S = 1.0
 
 
 class Backoff:
@@ -40,11 +45,19 @@ class Backoff:
 
     def __init__(self) -> None:
         self._step = BACKOFF_S_MIN
+        self._outage_waits = 0
 
     def next(self) -> float:
         wait = self._step * random.uniform(0.5, 1)
         self._step = min(2 * self._step, BACKOFF_S_MAX)
         return wait
+
+    def next_in_outage(self) -> float:
+        """The wait for a node or a leader to come back."""
+        self._outage_waits += 1
+        if self._outage_waits <= FAILOVER_WAITS:
+            self._step = min(self._step, FAILOVER_WAIT_S_MAX)
+        return self.next()
 
 
 class Endpoint:
@@ -55,12 +68,26 @@ class Endpoint:
         self.address = address
         self._open = opening
         self.latest: Connection | None = None
-        self._connecting = asyncio.Lock()
+        self._connecting = Permits()
         self._backoff = Backoff()
         self._failed: tuple[float, float, TrineError] | None = None
         self._opened = 0.0
         self._retired: list[Connection] = []
         self._returning: asyncio.Task[None] | None = None
+        self._looked_at = 0.0
+        self.is_in_doubt = False
+        self.avoided_at = 0.0
+        """When it last failed, or 0 if its status has said since that it is ready."""
+
+    @property
+    def is_avoided(self) -> bool:
+        return self.avoided_at > 0
+
+    def avoid(self) -> None:
+        now = time.monotonic()
+        if not self.is_avoided:
+            self._looked_at = now
+        self.avoided_at = now
 
     @property
     def is_gone(self) -> bool:
@@ -75,35 +102,58 @@ class Endpoint:
         """The connection, opened if necessary. After a failure its error is repeated for a moment, so that callers go on elsewhere."""
         if self.latest and not self.latest.lost:
             return self.latest
-        async with self._connecting:
-            if self.latest and not self.latest.lost:
-                return self.latest
-            if self._failed and time.monotonic() < self._failed[1]:
-                raise self._failed[2].with_traceback(None)
-            try:
-                self.latest = await self._open(self.address, within_s)
-            except TrineError as error:
-                now = time.monotonic()
-                self._failed = (now, now + self._backoff.next(), error)
-                raise
-            self._failed, self._backoff, self._opened = None, Backoff(), time.monotonic()
-            return self.latest
+        until = time.monotonic() + within_s
+        if not await self._connecting.acquire(within_s):
+            raise Unreachable(f"no connection to {self.address}: no answer")
+        try:
+            return self.latest if self.latest and not self.latest.lost else await self._connect(until - time.monotonic())
+        finally:
+            self._connecting.release()
+
+    async def _connect(self, within_s: float) -> Connection:
+        if self._failed and time.monotonic() < self._failed[1]:
+            raise self._failed[2].with_traceback(None)
+        try:
+            self.latest = await self._open(self.address, within_s)
+        except TrineError as error:
+            now = time.monotonic()
+            self._failed = (now, now + self._backoff.next_in_outage(), error)
+            self.avoid()
+            raise
+        self._failed, self._backoff, self._opened = None, Backoff(), time.monotonic()
+        return self.latest
 
     def fell_silent(self, error: TrineError) -> None:
         """The next request would wait as long on another connection to the node."""
         now = time.monotonic()
         self._failed = (now, now, error)
+        self.avoid()
         self.retire(at_once=True)
 
     def try_again(self) -> None:
-        """Finds out in the background whether the node is back."""
+        """Finds out in the background whether a node that is avoided is ready again."""
+        if self.is_avoided and time.monotonic() >= self._looked_at + RETURN_S and (self._returning is None or self._returning.done()):
+            self._looked_at = time.monotonic()
+            self._returning = asyncio.get_running_loop().create_task(self._look())
 
-        async def connect() -> None:
-            with suppress(TrineError):
-                await self.connection(wire.HANDSHAKE_MS_MAX / 1000)
+    def doubt(self) -> asyncio.Task[None]:
+        """Keeps cache requests away until the node has answered, or is found gone."""
+        if self._returning is None or self._returning.done():
+            self._returning = asyncio.get_running_loop().create_task(self._look())
+        self.is_in_doubt = True
+        self._returning.add_done_callback(self._end_doubt)
+        return self._returning
 
-        if self._failed and time.monotonic() >= self._failed[0] + RETURN_S and (self._returning is None or self._returning.done()):
-            self._returning = asyncio.get_running_loop().create_task(connect())
+    def _end_doubt(self, _: object) -> None:
+        self.is_in_doubt = False
+
+    async def _look(self) -> None:
+        within_s = wire.HANDSHAKE_MS_MAX / 1000
+        with suppress(TrineError, Failure):
+            connection = await self.connection(within_s)
+            status = await connection.request(wire.RequestHeader(), wire.Status(), within_s)
+            if not status.outside and all(group.ready for group in status.groups):
+                self.avoided_at = 0.0
 
     def retire(self, at_once: bool = False) -> None:
         """Lets the next request open a new connection, which a load balancer may give to another node. Requests in flight keep the old one."""
@@ -161,6 +211,9 @@ class Routes:
         self._all = {endpoint.address: endpoint for endpoint in self.configured}
         self._waits: dict[tuple[str, str], Endpoint] = {}
         self.leaders: dict[int | None, Endpoint] = {}
+        self.successors: dict[int | None, Endpoint] = {}
+        """Leaders of a higher term than those in `leaders`, which still forward requests. See `Call.follow_successor`."""
+        self._terms: dict[int, int] = {}
         self._preferred = 0
         self._asked = 0.0
         # The nodes of the newest status, by their names and by their advertised addresses, and the way to each.
@@ -178,11 +231,10 @@ class Routes:
 
     async def open(self, address: str, within_s: float) -> Connection:
         """A new connection. Only the program's endpoints can refuse the client for good: another address may lead to another program."""
-        is_given = address in self._given
+        is_given, until = address in self._given, time.monotonic() + within_s
         self._foreign.discard(address)
         try:
-            # An advertised address may swallow packets, and has to leave time for the program's endpoints.
-            connection = await self._opening(address, within_s if is_given else within_s / 2)
+            connection = await self._opening(address, within_s)
         except WrongCluster as error:
             # A client never changes its cluster: the program would go on with grants and versions that the new one does not know.
             self._foreign.add(address)
@@ -200,15 +252,24 @@ class Routes:
             raise Unreachable(f"from this machine, {address} does not lead to {expected.node} of this cluster")
         if is_given and self._listed and (address in self._had_outsider or self._listed.isdisjoint((0, welcome.incarnation))):
             try:
-                await _refuse_outsider(connection, address, within_s)
+                await _refuse_outsider(connection, address, until - time.monotonic())
             except BaseException:
                 connection.close()
                 raise
         self._nodes[address] = welcome.node
-        connection.on_silence = lambda error: self._fell_silent(self.endpoint(address), error)
+        connection.on_silence = lambda error: self.fell_silent(self.endpoint(address), error)
         return connection
 
-    def _fell_silent(self, endpoint: Endpoint, error: TrineError) -> None:
+    def share(self, endpoint: Endpoint, within_s: float) -> float:
+        """The time for connecting to an endpoint. It may swallow packets, and has to leave time for the others."""
+        has_others = endpoint.address not in self._given or any(other is not endpoint and not other.is_gone for other in self.configured)
+        return within_s / 2 if has_others else within_s
+
+    def try_again(self) -> None:
+        for endpoint in self.configured:
+            endpoint.try_again()
+
+    def fell_silent(self, endpoint: Endpoint, error: TrineError) -> None:
         """One wait for a silent node is enough, for all groups and all connections."""
         endpoint.fell_silent(error)
         self._retire_waits(endpoint, at_once=True)
@@ -231,14 +292,24 @@ class Routes:
         moved = self.moved(chosen)
         return moved if moved and not moved.is_gone else chosen
 
+    async def check_others(self, refusing: Endpoint, within_s: float) -> None:
+        """A healthy node refuses too if its leader has frozen, and a write that went on to that leader would end as unknown. So the other
+        nodes have to answer before they get a cache request. Waits for the first of them.
+        """
+        if refusing.is_avoided:
+            return
+        refusing.avoid()
+        if looks := [other.doubt() for other in self.configured if not other.is_avoided]:
+            await asyncio.wait(looks, timeout=min(within_s / 2, DOUBT_S), return_when=asyncio.FIRST_COMPLETED)
+
     def serving(self, chosen: Endpoint) -> Endpoint:
-        """The chosen node or, while that is gone, the first one that is not."""
-        node = self.for_cache(chosen)
-        if not node.is_gone:
-            return node
-        for endpoint in self.configured:
-            endpoint.try_again()
-        return next((other for other in (*self.configured, *self.members.values()) if not other.is_gone), node)
+        """The chosen node or, while that is avoided, the one whose last failure is longest ago."""
+        if not chosen.is_avoided:
+            return chosen
+        self.try_again()
+        named = [node for node in (self.for_cache(chosen), *self.configured) if not node.is_gone]
+        nodes = named or [node for node in self.members.values() if not node.is_gone] or self.configured
+        return min(nodes, key=lambda node: (node.is_in_doubt, node.avoided_at))
 
     def retire(self, endpoint: Endpoint) -> None:
         """The node behind an endpoint cannot serve. If that is no node's own address, a load balancer may have another node."""
@@ -275,16 +346,33 @@ class Routes:
 
     @property
     def preferred(self) -> Endpoint:
-        configured = self.configured[self._preferred % len(self.configured)]
+        configured = self.configured[self._preferred_place()]
         return self._stand_in if self._stand_in and configured.is_gone else configured
 
+    def _preferred_place(self) -> int:
+        """Moves the preference past the endpoints that are gone, unless all are."""
+        count = len(self.configured)
+        places = ((self._preferred + step) % count for step in range(count))
+        self._preferred = next((place for place in places if not self.configured[place].is_gone), self._preferred % count)
+        return self._preferred
+
+    def leader(self, group: int | None) -> Endpoint | None:
+        """The known leader, unless a request for another group has found it gone."""
+        while (leader := self.leaders.get(group)) and leader.failed_recently:
+            self.forget(group, leader)
+        return leader
+
     def leader_or_preferred(self, group: int | None) -> Endpoint:
-        return self.leaders.get(group, self.preferred)
+        return self.leader(group) or self.preferred
 
     def forget(self, group: int | None, failed: Endpoint) -> None:
         """An endpoint failed for a group: it counts as its leader no longer, nor as the preferred one."""
+        if self.successors.get(group) is failed:
+            del self.successors[group]
         if group is not None and self.leaders.get(group) is failed:
             del self.leaders[group]
+            if group in self.successors:
+                self.leaders[group] = self.successors.pop(group)
         if self.configured[self._preferred % len(self.configured)] is failed:
             self._preferred += 1
         if self._stand_in is failed:
@@ -297,9 +385,10 @@ class Routes:
     def learn(self, group: int, address: str) -> None:
         with suppress(ValueError):  # The hint may be no address.
             self.leaders[group] = self._advertised.get(address) or self.endpoint(address)
+            self.successors.pop(group, None)
 
     def learn_all(self, status: wire.NodeStatus, asked: Endpoint) -> None:
-        """Notes the nodes in the status that `asked` gave, and the leaders of all groups without a known one."""
+        """Notes the nodes in the status that `asked` gave, and each leader that is of a higher term or of a group without a known one."""
         if not status.outside:
             self._listed = {listed.incarnation for listed in status.nodes}
         self.members, self._advertised = {}, {}
@@ -310,9 +399,14 @@ class Routes:
             way = asked if listed.node == status.node else self.endpoint(listed.client)
             self.members[listed.node] = self._advertised[listed.client] = way
         for group in status.groups:
-            leader = self.members.get(group.leader or "")
-            if leader and not leader.failed_recently:
-                self.leaders.setdefault(group.group, leader)
+            leader, known_term = self.members.get(group.leader or ""), self._terms.get(group.group, 0)
+            if not leader or leader.failed_recently or group.term < known_term:
+                continue
+            self._terms[group.group] = group.term
+            if self.leaders.setdefault(group.group, leader) is leader:
+                self.successors.pop(group.group, None)
+            elif group.term > known_term:
+                self.successors[group.group] = leader
 
     def wants_refresh(self, group: int | None) -> bool:
         """Whether to ask a node for the leaders now: this group's is unknown, and nobody has asked for a second."""
@@ -331,9 +425,3 @@ class Routes:
         nodes = list(dict.fromkeys((*self.configured, *self.members.values())))
         at = nodes.index(endpoint) + 1 if endpoint in nodes else 0
         return next((other for other in nodes[at:] + nodes[:at] if not other.is_gone), endpoint)
-
-    def after(self, endpoint: Endpoint) -> Endpoint:
-        """The next of the configured endpoints that is not gone. If all are, another node of the cluster, or each in its turn."""
-        at = self.configured.index(endpoint) + 1 if endpoint in self.configured else 0
-        turns = self.configured[at:] + self.configured[:at]
-        return next((other for other in (*turns, *self.members.values()) if not other.is_gone), turns[0])

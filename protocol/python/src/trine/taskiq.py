@@ -1,6 +1,6 @@
 """A broker and a result backend for taskiq.
 
-    t = trine.connect(cache_any=True)
+    t = trine.connect()
     broker = TrineBroker(t).with_result_backend(TrineResultBackend(t))
 
 A message is hidden from other workers until taskiq acknowledges it, however long its task takes. taskiq has no way to give a message back:

@@ -310,7 +310,7 @@ class Job:
             self.claim.end()
             if release:
                 release.grant.stop()
-                release.grant.is_released = True
+                release.grant.note_release()
         return enqueued
 
     async def _transact(self, transact: wire.Transact) -> wire.Transacted:

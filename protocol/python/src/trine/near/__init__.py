@@ -7,6 +7,7 @@ that is suspended, or blocks its event loop, delays a writer by up to one lease,
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import TYPE_CHECKING, NamedTuple
 
 from .. import wire
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 
 # A hit awaits nothing. After this many the event loop gets a turn, so that a loop of reads does not hold up notices and renewals.
 HITS_PER_TURN = 256
+# The part of the deadline for getting a copy. The rest is for an ordinary read at another node.
+FETCH_SHARE = 2 / 3
 
 
 class NearStats(NamedTuple):
@@ -54,12 +57,15 @@ class Reader:
 
     async def fetch(self, key: str) -> wire.Got:
         self.misses += 1
+        begun = time.monotonic()
         if link := await self._caller.link():
             self.kept = link.kept
-            if got := await link.fetch(key, self._caller.deadline_s):
+            within_s = (begun + self._caller.deadline_s - time.monotonic()) * FETCH_SHARE
+            if got := await link.fetch(key, within_s):
                 return got
         # An ordinary read recovers from whatever went wrong, or reports it. It must not depend on the node that has just failed.
-        return await self._caller.call(wire.Get(key), anywhere=True)
+        spent_s = time.monotonic() - begun
+        return await self._caller.call(wire.Get(key), -spent_s, anywhere=not self._caller.has_several_endpoints)
 
 
 class Near:

@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from .. import wire
+from ..call import is_of_endpoint, may_be_of_another_node
 from ..clock import lease_time
 from ..codec import unpack
 from ..connection import Connection, Failure
-from ..errors import DeadlineExceeded, Forbidden, TrineError
-from ..routes import Backoff
+from ..errors import DeadlineExceeded, Forbidden, TrineError, Unreachable
+from ..routes import Backoff, Endpoint, Routes
 from .kept import Kept, Lease
 
 # A lease survives the loss of one renewal.
@@ -28,8 +28,8 @@ READS_MAX = 16
 class Link:
     """A connection and its copies."""
 
-    def __init__(self, connection: Connection, bytes_max: int) -> None:
-        self.connection, self.kept = connection, Kept(bytes_max)
+    def __init__(self, routes: Routes, endpoint: Endpoint, connection: Connection, bytes_max: int) -> None:
+        self._routes, self.endpoint, self.connection, self.kept = routes, endpoint, connection, Kept(bytes_max)
         self._identity = secrets.randbits(64) | 1
         self._forbidden: set[str] = set()
         self._reports_at = 0.0
@@ -44,7 +44,11 @@ class Link:
         try:
             answer = await self.connection.request(wire.RequestHeader(), wire.GetCopy(key, self._identity), within_s)
         except Failure as failure:
-            if isinstance(failure.error, Forbidden):
+            if may_be_of_another_node(failure):
+                await self._routes.check_others(self.endpoint, within_s / 2)
+            if is_of_endpoint(failure):
+                self.endpoint.avoid()
+            elif isinstance(failure.error, Forbidden):
                 if len(self._forbidden) >= FORBIDDEN_MAX:
                     self._forbidden.clear()
                 self._forbidden.add(key)
@@ -102,14 +106,17 @@ class Link:
 class Linker:
     """Opens the link on demand. After a failed attempt, reads do not wait for the next one."""
 
-    def __init__(self, opening: Callable[[], Awaitable[Connection]], bytes_max: int) -> None:
-        self._open, self._bytes_max = opening, bytes_max
+    def __init__(self, routes: Routes, deadline_s: float, bytes_max: int) -> None:
+        self._routes, self._deadline_s, self._bytes_max = routes, deadline_s, bytes_max
         self._link: Link | None = None
         self._opening: asyncio.Task[None] | None = None
         self._retry_at = 0.0
         self._backoff = Backoff()
 
     async def link(self) -> Link | None:
+        # A move costs all copies, so the link leaves only a node that has failed, and only for one that has not.
+        if self._link and self._link.endpoint.is_avoided and not self._best().is_avoided:
+            self._link.connection.close()
         if self._link and not self._link.connection.lost:
             return self._link
         self._link = None
@@ -119,9 +126,23 @@ class Linker:
             await asyncio.wait([self._opening])
         return self._link
 
+    def _best(self) -> Endpoint:
+        """Copies are as good from any node."""
+        return self._routes.serving(self._routes.configured[0])
+
+    async def _open(self) -> Link:
+        # An ordinary read follows a failure, and needs some of the deadline.
+        endpoint, until = self._best(), time.monotonic() + self._deadline_s / 2
+        await endpoint.connection(self._deadline_s / 2)  # notes a node that is gone, or back
+        try:
+            return Link(self._routes, endpoint, await self._routes.open(endpoint.address, until - time.monotonic()), self._bytes_max)
+        except Unreachable as error:
+            self._routes.fell_silent(endpoint, error)
+            raise
+
     async def _attempt(self) -> None:
         try:
-            self._link = Link(await self._open(), self._bytes_max)
+            self._link = await self._open()
         except TrineError:
             self._retry_at = time.monotonic() + self._backoff.next()
         else:
