@@ -25,6 +25,7 @@ func TestABadSettingGetsAClearError(t *testing.T) {
 		err := errorOf(b.connect(Config{URLs: []string{wrong}}).Cache.Get(b.ctx, b.name))
 		b.equal(hasOutcome(err, Refused), true)
 	}
+	b.equal(hasOutcome(b.Do(b.ctx, "queue/misspelled", fields{}, nil), Refused), true)
 	b.is(errorOf(b.Cache.Get(b.ctx, "\xff")), ErrInvalidArgument)
 	b.is(errorOf(b.Cache.Put(b.ctx, b.name, nil, &WriteOpts{TTL: -1})), ErrInvalidArgument)
 	b.is(errorOf(b.Lock(b.ctx, b.name, &LockOpts{Lease: 10})), ErrInvalidArgument)
@@ -47,9 +48,7 @@ func TestABadSettingGetsAClearError(t *testing.T) {
 
 func TestALongWaitLeavesASilentNode(t *testing.T) {
 	b := setUp(t)
-	silent := must(net.Listen("tcp", "127.0.0.1:0"))
-	defer silent.Close()
-	client := b.connect(Config{URLs: []string{"http://" + silent.Addr().String(), nodeURL}})
+	client := b.connect(Config{URLs: []string{b.frozen(), nodeURL}})
 	// Only the probe can end this try within the test's patience.
 	b.ok(client.do(b.ctx, call{route: "cache/get", request: fields{"key": b.name}, wait: time.Hour}, nil))
 }

@@ -49,8 +49,19 @@ type Error struct {
 	RetryAfterMs int64 `json:"retry_after_ms"`
 
 	causes []error
-	// isMisconfigured means that the address or the certificates do not fit the node that was asked.
-	isMisconfigured bool
+	// isTLSFault means that the scheme or the certificates do not fit the node that was asked.
+	isTLSFault bool
+}
+
+func (e *Error) isFinal() bool { return e.Outcome == Refused || e.Code == ErrQueueFull }
+
+// isOfNode tells whether another node may serve the request right now. Other errors ask the client to slow down.
+func (e *Error) isOfNode() bool {
+	switch e.Code {
+	case ErrUnreachable, "NoLeader", "NotLeader", "NotReady", "BusLeaseLapsed", "ShuttingDown", "OutcomeUnknown", "DeadlineExceeded":
+		return true
+	}
+	return false
 }
 
 func (e *Error) Error() string {

@@ -85,12 +85,11 @@ func (in *intake) receive() {
 			<-in.free
 		}
 		ctx, cancel := context.WithCancel(in.reporting)
-		asked := now()
-		receive := call{route: "queue/receive", wait: receiveWait, patient: true}
+		var asked instant
+		receive := call{route: "queue/receive", wait: receiveWait, patient: true, asked: &asked}
 		receive.request = in.request(places).with(fields{"wait_ms": ms(receiveWait)})
-		receive.retrying = func(err *Error) {
-			in.client.config.Logger.Warn("trine: cannot receive jobs", "queue", in.queue, "error", err)
-			if asked = now(); in.taking.Err() != nil {
+		receive.retrying = func(Outcome) {
+			if in.taking.Err() != nil {
 				cancel()
 			}
 		}

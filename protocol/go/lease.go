@@ -47,7 +47,7 @@ type lease struct {
 // hold renews it first. The lease may be lost by the time that hold returns.
 func (c *Client) hold(parent context.Context, since instant, length time.Duration, route string, request fields) *lease {
 	// A silent node must leave time to ask the others.
-	l := &lease{client: c, length: length, renewal: call{route: route, request: request, patient: true, patience: length / 8}}
+	l := &lease{client: c, length: length, renewal: call{route: route, request: request, patient: true, patience: length / 12}}
 	l.ctx, l.end = context.WithCancelCause(parent)
 	l.since.Store(&since)
 	if since.age() >= length/3 {
@@ -85,7 +85,7 @@ func (l *lease) look() {
 
 func (l *lease) renew(ctx context.Context) {
 	asked, renewal := now(), l.renewal
-	renewal.retrying = func(*Error) { asked = now() }
+	renewal.asked = &asked
 	if err := l.client.do(ctx, renewal, nil); err != nil {
 		l.end(fmt.Errorf("%w: %w", ErrLost, err))
 		return

@@ -11,8 +11,7 @@ import (
 	"time"
 )
 
-// lockWait is the wait of one request. A proxy would cut a longer one, and behind a proxy only its end shows that a
-// node is frozen.
+// lockWait is the wait of one request. A proxy would cut a longer one.
 const lockWait = 25 * time.Second
 
 // placeTime is how long its place in line waits for the next request.
@@ -50,7 +49,16 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 	if o.Lease = cmp.Or(o.Lease, 10*time.Second); o.Lease < leaseMin {
 		return nil, invalid("Lease is %v; give at least %v, or 0 for the default", o.Lease, leaseMin)
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if o.NoWait {
+		ctx, cancel = context.WithTimeout(ctx, c.config.Timeout)
+		defer cancel()
+	}
 	for holder := ""; ; {
+		if err := c.releaseEarlier(ctx, name); err != nil {
+			return nil, err
+		}
 		lock := &Lock{Name: name, holder: cmp.Or(holder, processName()+"-"+rand.Text())}
 		asked := now()
 		err := c.acquire(ctx, lock, o)
@@ -63,10 +71,15 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 			if err = lock.lease.check(); err == nil {
 				return lock, nil
 			}
+			c.unreleased.add(lock)
 		}
 		// The error includes the cause of a context that has ended, which is ErrLost under a lost job or lock.
-		if o.NoWait || ctx.Err() != nil || !errors.Is(err, ErrLost) && !errors.Is(err, Code("LockTimeout")) && !isHeld(err) {
+		mayAskAgain := errors.Is(err, ErrLost) || errors.Is(err, Code("LockTimeout")) || errors.Is(err, Code("WaitCancelled")) || isHeld(err)
+		if o.NoWait || ctx.Err() != nil || !mayAskAgain {
 			return nil, err
+		}
+		if isHeld(err) {
+			go c.sweep(ctx, lock)
 		}
 	}
 }
@@ -83,8 +96,12 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
 	acquire := call{route: "lock/acquire", request: request}
 	mayBeGranted := acquire.noteUnknown()
 	if !o.NoWait {
-		request["wait_ms"], request["keep_ms"] = ms(lockWait), ms(placeTime)
 		acquire.wait, acquire.patient = lockWait, true
+		if len(c.nodes) == 1 {
+			// The address may be a balancer.
+			acquire.wait = longPoll
+		}
+		request["wait_ms"], request["keep_ms"] = ms(acquire.wait), ms(placeTime)
 	}
 	err := c.do(ctx, acquire, &struct{ Token *uint64 }{&lock.Token})
 	if err != nil && ctx.Err() != nil {
@@ -118,7 +135,8 @@ func isHeld(err error) bool { return errors.Is(err, ErrLockHeld) || errors.Is(er
 func (l *Lock) Context() context.Context { return leased{l.lease.ctx, l.lease} }
 
 // Release frees the lock, also if the context has ended. It returns [ErrLost] if the lock was lost before. After any
-// other error, the lock is free when its lease ends. A second call returns the same.
+// other error, the lock is free when its lease ends, or when this client next asks for it. A second call returns
+// the same.
 func (l *Lock) Release(ctx context.Context) error {
 	l.once.Do(func() { l.released = l.release(ctx) })
 	return l.released
@@ -135,6 +153,9 @@ func (l *Lock) release(ctx context.Context) error {
 	release := call{route: "lock/release", request: l.grant(), patience: l.lease.renewal.patience}
 	mayBeFreed := release.noteUnknown()
 	err := l.lease.client.do(ctx, release, &answer)
+	if isUnanswered(err) {
+		l.lease.client.unreleased.add(l)
+	}
 	wasGone := err == nil && !answer.WasHeld || errors.Is(err, Code("LockHeldByOther")) || errors.Is(err, ErrStaleToken)
 	switch {
 	case lost != nil || !wasGone:

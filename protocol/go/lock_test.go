@@ -68,7 +68,7 @@ func TestAWaiterAsksForItsPlaceAgainAndOutlastsACut(t *testing.T) {
 	b := setUp(t)
 	names := make(chan string, 2)
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if len(names) == cap(names) {
+		if r.URL.Path != "/v1/lock/acquire" || len(names) == cap(names) {
 			node.ServeHTTP(w, r)
 			return
 		}

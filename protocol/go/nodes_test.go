@@ -72,12 +72,17 @@ func (b *bench) connect(config Config) *Client {
 
 // through returns a client whose requests go to a function, which may pass them on to the node.
 func (b *bench) through(serve func(w http.ResponseWriter, r *http.Request, node http.Handler)) *Client {
+	return b.connect(Config{URLs: []string{b.standIn(serve)}})
+}
+
+// standIn returns the address of such a function.
+func (b *bench) standIn(serve func(w http.ResponseWriter, r *http.Request, node http.Handler)) string {
 	target, _ := url.Parse(nodeURL)
 	node := httputil.NewSingleHostReverseProxy(target)
 	node.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, 0)
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { serve(w, r, node) }))
 	b.Cleanup(proxy.Close)
-	return b.connect(Config{URLs: []string{proxy.URL}})
+	return proxy.URL
 }
 
 // start runs a worker until the end of the test, and returns what Run returns.

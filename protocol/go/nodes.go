@@ -1,0 +1,174 @@
+package trine
+
+import (
+	"context"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// A slow node and a frozen one look the same to a request, but only the slow one answers /healthz. So the client
+// probes a node that keeps quiet while requests are outstanding. It counts ticks and not time, so that a pause of this
+// process is not held against the node.
+const (
+	watchTick = 200 * time.Millisecond
+	// probeTicks is the silence between two probes.
+	probeTicks = 3
+	// After compareTicks, the other nodes are probed too. If one of them answers first, although it was asked a second
+	// later, the fault is the node's, and not that of a slow network or a busy machine.
+	compareTicks = 8
+	// silentTicks ends the requests even if no other node answers, because a new connection may fare better.
+	silentTicks = 30
+
+	probeTime = 4 * time.Second
+	// freshTime is how long an answer shows that its node runs.
+	freshTime = 500 * time.Millisecond
+	// headStart is how long a search waits for one node before it also probes the next.
+	headStart = 100 * time.Millisecond
+)
+
+// A node is one address, which may be that of a load balancer.
+type node struct {
+	url  string
+	next *node
+	// heard is the time of the last answer, whatever its status.
+	heard atomic.Pointer[instant]
+
+	mutex sync.Mutex
+	// outstanding has the function that ends each request. It is nil unless a goroutine watches the node.
+	outstanding map[*context.CancelFunc]struct{}
+	lastProbe   *probe
+}
+
+type probe struct {
+	sent       instant
+	done       <-chan struct{}
+	isAnswered atomic.Bool
+}
+
+func (n *node) isFresh() bool {
+	heard := n.heard.Load()
+	return heard != nil && heard.age() < freshTime
+}
+
+// probe asks whether a node runs. Callers that ask at about the same time share one request.
+func (c *Client) probe(n *node) *probe {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	if n.lastProbe != nil && n.lastProbe.sent.age() < watchTick {
+		return n.lastProbe
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), probeTime)
+	p := &probe{sent: now(), done: ctx.Done()}
+	n.lastProbe = p
+	go func() {
+		defer cancel()
+		status, _, err := c.exchange(ctx, n, http.MethodGet, "/healthz", c.header(), nil)
+		p.isAnswered.Store(err == nil && status < http.StatusInternalServerError)
+	}()
+	return p
+}
+
+// findRunning returns the first node to show that it runs, or else the one that it starts with.
+func (c *Client) findRunning(ctx context.Context, first *node) *node {
+	if len(c.nodes) == 1 || first.isFresh() {
+		return first
+	}
+	limit := share(ctx, probeTime)
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	// A probe that fails sends nil.
+	answered := make(chan *node, len(c.nodes))
+	for n, asked, failed := first, 0, 0; failed < len(c.nodes); n = n.next {
+		var askNext <-chan time.Time
+		if asked < len(c.nodes) {
+			if asked++; n.isFresh() {
+				return n
+			}
+			askNext = time.After(min(headStart, limit/time.Duration(len(c.nodes))))
+			go func(p *probe) {
+				if <-p.done; p.isAnswered.Load() {
+					answered <- n
+				} else {
+					answered <- nil
+				}
+			}(c.probe(n))
+		}
+		select {
+		case running := <-answered:
+			if running != nil {
+				return running
+			}
+			failed++
+		case <-askNext:
+		case <-ctx.Done():
+			return first
+		}
+	}
+	return first
+}
+
+// untilSilent returns the context for a request, which ends if the node falls silent.
+func (c *Client) untilSilent(ctx context.Context, n *node) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	if n.outstanding == nil {
+		n.outstanding = map[*context.CancelFunc]struct{}{}
+		go c.watch(n)
+	}
+	n.outstanding[&cancel] = struct{}{}
+	return ctx, func() {
+		cancel()
+		n.mutex.Lock()
+		defer n.mutex.Unlock()
+		delete(n.outstanding, &cancel)
+	}
+}
+
+// watch runs while a node has requests.
+func (c *Client) watch(n *node) {
+	var others []*probe
+	for heard, quiet := n.heard.Load(), 1; ; quiet++ {
+		time.Sleep(watchTick)
+		if last := n.heard.Load(); last != heard {
+			heard, quiet, others = last, 0, nil
+		}
+		isSilent := quiet >= silentTicks
+		for _, other := range others {
+			isSilent = isSilent || other.isAnswered.Load()
+		}
+		if n.endWatch(isSilent) {
+			return
+		}
+		if quiet > 0 && quiet%probeTicks == 0 {
+			c.probe(n)
+		}
+		for other := n.next; quiet == compareTicks && other != n; other = other.next {
+			others = append(others, c.probe(other))
+		}
+	}
+}
+
+// endWatch ends the requests of a silent node, and tells whether none is left.
+func (n *node) endWatch(isSilent bool) bool {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	if !isSilent && len(n.outstanding) > 0 {
+		return false
+	}
+	for cancel := range n.outstanding {
+		(*cancel)()
+	}
+	n.outstanding = nil
+	return true
+}
+
+// share cuts a time to a third of what a context has left, so that one node cannot use up the deadline.
+func share(ctx context.Context, most time.Duration) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		return min(most, time.Until(deadline)/3)
+	}
+	return most
+}

@@ -1,0 +1,39 @@
+package trine
+
+// routes has what the client knows about the routes that it calls.
+var routes = map[string]struct {
+	// member is in each answer of a node. It exposes another program that answers with status 200.
+	member string
+	// mayOverlap means that two tries at a time do no harm, whichever is executed last. That excludes a request that
+	// wins something, such as a job, and one that could overwrite a later write.
+	mayOverlap bool
+}{
+	"queue/send":            {"id", true},
+	"queue/send-batch":      {"results", true},
+	"queue/receive":         {"messages", false},
+	"queue/ack":             {"id", true},
+	"queue/ack-batch":       {"results", true},
+	"queue/ack-and-receive": {"messages", false},
+	"queue/nack":            {"state", true},
+	"queue/extend":          {"id", true},
+	"queue/snooze":          {"id", true},
+	"queue/progress":        {"id", false},
+	"queue/state":           {"state", true},
+	"queue/result":          {"state", true},
+	"queue/cancel":          {"id", true},
+	"queue/steps":           {"steps", true},
+	"queue/step":            {"state", true},
+	"queue/signal":          {"late", true},
+	"schedule/put":          {"made", false},
+	"schedule/delete":       {"queue", false},
+	"lock/acquire":          {"token", false},
+	"lock/renew":            {"token", true},
+	"lock/release":          {"was_held", true},
+	"lock/explain":          {"holders", true},
+	"cache/get":             {"", true},
+	"cache/watch":           {"changed", true},
+	"cache/put":             {"version", false},
+	"cache/delete":          {"version", false},
+	"cache/add":             {"sum", false},
+	"cache/fill":            {"status", false},
+}

@@ -1,0 +1,78 @@
+package trine
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+)
+
+// A fault can leave a grant that nobody uses. It would keep everybody waiting until its lease ends.
+const (
+	// unreleasedMax bounds the failed releases that a client remembers. The grants of older ones have to expire.
+	unreleasedMax = 1024
+	// sweepTick is the time between two looks for the grant of an abandoned request.
+	sweepTick = 250 * time.Millisecond
+)
+
+// unreleased has the grants whose release has reached no node. Leases stand still while the cluster is down, so such a
+// grant outlasts the outage.
+type unreleased struct {
+	mutex sync.Mutex
+	locks []*Lock
+}
+
+func (u *unreleased) add(lock *Lock) {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	u.locks = append(u.locks[max(len(u.locks)+1-unreleasedMax, 0):], lock)
+}
+
+func (u *unreleased) remove(lock *Lock) {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	u.locks = slices.DeleteFunc(u.locks, func(other *Lock) bool { return other == lock })
+}
+
+func (u *unreleased) find(name string) *Lock {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	if i := slices.IndexFunc(u.locks, func(lock *Lock) bool { return lock.Name == name }); i >= 0 {
+		return u.locks[i]
+	}
+	return nil
+}
+
+// releaseEarlier repeats the failed releases of a lock.
+func (c *Client) releaseEarlier(ctx context.Context, name string) error {
+	for lock := c.unreleased.find(name); lock != nil; lock = c.unreleased.find(name) {
+		if err := c.do(ctx, call{route: "lock/release", request: lock.grant(), patient: true}, nil); isUnanswered(err) {
+			return err
+		}
+		c.unreleased.remove(lock)
+	}
+	return nil
+}
+
+func isUnanswered(err error) bool {
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
+}
+
+// sweep watches a request that still waits in line although its node has failed, and releases the grant that it gets.
+func (c *Client) sweep(ctx context.Context, abandoned *Lock) {
+	isOurs := func(h Holder) bool { return h.Client == abandoned.holder }
+	for ; ; sleep(ctx, sweepTick) {
+		var shown struct{ Holders, Waiters []Holder }
+		if c.do(ctx, call{route: "lock/explain", request: fields{"lock": abandoned.Name}, patient: true}, &shown) != nil {
+			return
+		}
+		if i := slices.IndexFunc(shown.Holders, isOurs); i >= 0 {
+			abandoned.Token = shown.Holders[i].Token
+			_ = c.do(ctx, call{route: "lock/release", request: abandoned.grant()}, nil)
+		}
+		if !slices.ContainsFunc(shown.Waiters, isOurs) {
+			return
+		}
+	}
+}

@@ -1,0 +1,133 @@
+package trine
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// answerBytesMax is above the 2 MiB of an answer in their longest form, and bounds what a wrong server can send.
+const answerBytesMax = 32 << 20
+
+// statusClientClosed is what some proxies answer for a request that they have passed on and then cancelled.
+const statusClientClosed = 499
+
+// noSuchPath is a node's answer to an unknown path. It has no code, and other servers say the same, so it counts as a
+// refusal only where the caller may have got the path wrong.
+const noSuchPath = `{"detail":"Not Found"}`
+
+// A reply is the end of one try.
+type reply struct {
+	node   *node
+	asked  instant
+	status int
+	text   []byte
+	// broken is set if there is no answer.
+	broken      *Error
+	isCancelled bool
+}
+
+// try sends the request to one node.
+func (f *flight) try(callCtx context.Context, n *node) reply {
+	// A fixed limit has a fixed number of probes, so a balancer that takes turns could give each try to the same node.
+	ctx, cancel := context.WithTimeout(callCtx, f.wait+answerTime-time.Second+rand.N(2*time.Second))
+	defer cancel()
+	ctx, unwatch := f.client.untilSilent(ctx, n)
+	defer unwatch()
+
+	// Go asks for a second connection only if it has written nothing to the first.
+	var isConnected atomic.Bool
+	asked := now()
+	status, text, err := f.client.exchange(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GetConn: func(string) { isConnected.Store(false) },
+		GotConn: func(httptrace.GotConnInfo) { isConnected.Store(true) },
+	}), n, http.MethodPost, "/v1/"+f.route, f.header, f.body)
+	if err == nil {
+		return reply{node: n, asked: asked, status: status, text: text}
+	}
+	failure := &Error{Code: ErrUnreachable, Detail: err.Error(), Outcome: NotDone, isTLSFault: isTLSFault(err)}
+	if ctx.Err() != nil {
+		failure.Detail = "no answer from " + n.url
+	} else {
+		failure.causes = []error{err}
+	}
+	if isConnected.Load() && !failure.isTLSFault {
+		failure.Outcome = Unknown
+	}
+	return reply{node: n, broken: failure, isCancelled: callCtx.Err() == context.Canceled}
+}
+
+// read decodes a reply into the answer. Only a node can refuse: a proxy that restarts may answer with any status.
+func (r reply) read(route string, answer any) *Error {
+	if r.broken != nil {
+		return r.broken
+	}
+	var problem Error
+	if r.status == http.StatusOK {
+		member := routes[route].member
+		hasMember := member == "" || bytes.Contains(r.text, []byte(`"`+member+`"`))
+		if hasMember && (answer == nil && json.Valid(r.text) || newDecoder(r.text).Decode(answer) == nil) {
+			return nil
+		}
+	} else if json.Unmarshal(r.text, &problem) == nil && problem.Code != "" && problem.Outcome != "" {
+		if problem.Outcome != Refused && problem.Outcome != NotDone {
+			problem.Outcome = Unknown
+		}
+		return &problem
+	}
+	detail := fmt.Sprintf("%s/v1/%s answers with %d and %.200q, which is not the answer of a node", r.node.url, route, r.status, r.text)
+	_, isOwnRoute := routes[route]
+	switch {
+	case string(bytes.TrimSpace(r.text)) == noSuchPath && (!isOwnRoute || strings.HasSuffix(r.node.url, "/v1")):
+		detail = fmt.Sprintf("%s/v1/%s does not exist; check the route, and give the address without /v1", r.node.url, route)
+		return &Error{Code: ErrUnreachable, Outcome: Refused, Detail: detail}
+	case r.status == http.StatusRequestEntityTooLarge:
+		return &Error{Code: ErrTooLarge, Outcome: Refused, Detail: detail + "; raise the proxy's limit on request bodies"}
+	case r.status >= 300 && r.status < 500 && r.status != http.StatusRequestTimeout && r.status != statusClientClosed:
+		return &Error{Code: ErrUnreachable, Outcome: NotDone, Detail: detail + "; check the address"}
+	}
+	return &Error{Code: ErrUnreachable, Outcome: Unknown, Detail: detail}
+}
+
+func (c *Client) header() http.Header {
+	header := http.Header{"Content-Type": {"application/json"}}
+	if c.config.Token != "" {
+		header.Set("Authorization", "Bearer "+c.config.Token)
+	}
+	return header
+}
+
+func (c *Client) exchange(ctx context.Context, n *node, method, path string, header http.Header, body []byte) (status int, text []byte, err error) {
+	request, err := http.NewRequestWithContext(ctx, method, n.url+path, bytes.NewReader(body))
+	if err != nil {
+		return 0, nil, err
+	}
+	request.Header = header
+	response, err := c.http.Do(request)
+	if err != nil {
+		return 0, nil, err
+	}
+	defer response.Body.Close()
+	heard := now()
+	n.heard.Store(&heard)
+	text, err = io.ReadAll(io.LimitReader(response.Body, answerBytesMax))
+	return response.StatusCode, text, err
+}
+
+// isTLSFault tells whether one side has refused the other's TLS.
+func isTLSFault(err error) bool {
+	var alert *net.OpError
+	return errors.As(err, new(*tls.CertificateVerificationError)) || errors.As(err, new(tls.RecordHeaderError)) ||
+		errors.Is(err, http.ErrSchemeMismatch) || errors.As(err, &alert) && alert.Op == "remote error"
+}
