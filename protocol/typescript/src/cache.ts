@@ -4,12 +4,15 @@ import { known, ms } from "./check.js";
 import { after, left, moment } from "./clock.js";
 import { GUARDS, type Guards, guards } from "./context.js";
 import { hasCode } from "./errors.js";
-import type { Nodes } from "./http.js";
+import type { Abortable, Nodes } from "./http.js";
 import { decode, encode } from "./json.js";
 
-const FILL_WAIT_MS = 20_000;
+/** Behind a balancer, only the end of a wait shows that it has gone to a frozen node. */
+const FILL_WAIT_MS = 5_000;
+/** How long a fill that has failed holds up its error to pass the right on. */
+const PASS_ON_MS = 1_000;
 
-export interface Conditions extends Guards {
+export interface Conditions extends Guards, Abortable {
   /** Only if the key has this version. */
   ifVersion?: string;
   /** Only if the key exists, or only if it does not. */
@@ -28,11 +31,11 @@ export interface Keeping {
 export interface FillOptions extends Keeping {
   /** After this time another caller computes the value; by default 30,000 ms. */
   lease?: number;
-  /** Ends the wait for another caller's value. */
+  /** Ends the wait for another caller's value, and for the cluster. */
   signal?: AbortSignal;
 }
 
-const CONDITIONS = [...GUARDS, "ifVersion", "ifExists", "through"];
+const CONDITIONS = [...GUARDS, "ifVersion", "ifExists", "through", "signal"];
 
 function conditions(options: Conditions) {
   return { ...guards(options), if_version: options.ifVersion, if_exists: options.ifExists, through: options.through };
@@ -43,13 +46,13 @@ export class Cache {
   /** @internal */
   constructor(private readonly nodes: Nodes) {}
 
-  async get<T = unknown>(key: string): Promise<T | undefined> {
-    return (await this.entry<T>(key))?.value;
+  async get<T = unknown>(key: string, options?: Abortable): Promise<T | undefined> {
+    return (await this.entry<T>(key, options))?.value;
   }
 
   /** The value with its version, for `ifVersion`. */
-  async entry<T = unknown>(key: string): Promise<{ value: T; version: string } | undefined> {
-    const { entry } = await this.nodes.call("cache/get", { key });
+  async entry<T = unknown>(key: string, options?: Abortable): Promise<{ value: T; version: string } | undefined> {
+    const { entry } = await this.nodes.call("cache/get", { key }, { signal: options?.signal });
     return entry && { value: decode<T>(entry.value), version: entry.version };
   }
 
@@ -57,20 +60,21 @@ export class Cache {
   async set(key: string, value: unknown, options: Conditions & Keeping = {}): Promise<string> {
     known(options, "cache.set", [...CONDITIONS, "ttl", "evictable"]);
     const request = { key, value: encode(value), ttl_ms: ms(options.ttl), evictable: options.evictable, ...conditions(options) };
-    return (await this.nodes.call("cache/put", request, { once: true })).version;
+    return (await this.nodes.call("cache/put", request, { once: true, signal: options.signal })).version;
   }
 
   async delete(key: string, options: Conditions = {}): Promise<void> {
     known(options, "cache.delete", CONDITIONS);
-    await this.nodes.call("cache/delete", { key, ...conditions(options) }, { once: true });
+    await this.nodes.call("cache/delete", { key, ...conditions(options) }, { once: true, signal: options.signal });
   }
 
   /** Adds to a counter, and returns the sum. The first addition starts `ttl`. */
-  add(key: string, by?: number, options?: Guards & { ttl?: number }): Promise<number>;
-  add(key: string, by: bigint, options?: Guards & { ttl?: number }): Promise<bigint>;
-  async add(key: string, by: number | bigint = 1, options: Guards & { ttl?: number } = {}): Promise<number | bigint> {
-    known(options, "cache.add", [...GUARDS, "ttl"]);
-    const { sum } = await this.nodes.call("cache/add", { key, by, ttl_ms: ms(options.ttl), ...guards(options) }, { once: true });
+  add(key: string, by?: number, options?: Guards & Abortable & { ttl?: number }): Promise<number>;
+  add(key: string, by: bigint, options?: Guards & Abortable & { ttl?: number }): Promise<bigint>;
+  async add(key: string, by: number | bigint = 1, options: Guards & Abortable & { ttl?: number } = {}): Promise<number | bigint> {
+    known(options, "cache.add", [...GUARDS, "ttl", "signal"]);
+    const request = { key, by, ttl_ms: ms(options.ttl), ...guards(options) };
+    const { sum } = await this.nodes.call("cache/add", request, { once: true, signal: options.signal });
     return typeof by === "bigint" ? BigInt(sum) : Number(sum);
   }
 
@@ -87,11 +91,12 @@ export class Cache {
         const value = encode(await compute());
         const request = { key, value, fill, ttl_ms: ms(options.ttl), evictable: options.evictable };
         // After a write or a deletion of the key, the value is still right for this caller, who asked before.
-        await this.nodes.call("cache/put", request).catch((error) => hasCode(error, "StaleFill") || Promise.reject(error));
+        await this.nodes.call("cache/put", request, { signal }).catch((error) => hasCode(error, "StaleFill") || Promise.reject(error));
         return decode(value);
       } catch (error) {
         // A deletion ends the right, so that the others need not wait for the lease.
-        if (left(until) > 0) await this.delete(key, { ifExists: false }).catch(() => {});
+        const deadline = Math.min(left(until), PASS_ON_MS);
+        if (deadline > 0) await this.nodes.call("cache/delete", { key, if_exists: false }, { once: true, deadline }).catch(() => {});
         throw error;
       }
     }

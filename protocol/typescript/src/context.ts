@@ -1,7 +1,7 @@
 // What the parts of one client share, and the job in which the calling code runs.
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import type { Nodes } from "./http.js";
+import type { Nodes, Request } from "./http.js";
 import type { Job } from "./job.js";
 import type { Keeper } from "./keeper.js";
 import type { LockToken, QueueReceipt } from "./wire.js";
@@ -19,6 +19,8 @@ export interface Context {
   tracing: Tracing;
   /** Starts the thread unless it runs. */
   keeper(): Keeper;
+  /** The releases that have reached no node. Leases stand still while the cluster is down, so their grants outlast the outage. */
+  unreleased: Set<Request<"lock/release">>;
 }
 
 export interface Scope {

@@ -1,6 +1,7 @@
 export type { Cache, Conditions, FillOptions, Keeping } from "./cache.js";
 export type { Guards, Tracing } from "./context.js";
 export { JobError, LostError, type Outcome, Snooze, TimeoutError, TrineError, UnrecoverableError } from "./errors.js";
+export type { Abortable } from "./http.js";
 export type { Job } from "./job.js";
 export type { LockOptions } from "./lock.js";
 export type { Backoff, JobOptions } from "./options.js";

@@ -1,7 +1,7 @@
 // Takes the jobs of one queue, keeps them, and reports their ends. Runs in the client's own thread, so a handler that blocks the
 // event loop costs no job its delivery: neither its own, nor one that arrives meanwhile.
 
-import { type Moment, moment } from "./clock.js";
+import { type Moment, moment, now } from "./clock.js";
 import { hasCode, TrineError } from "./errors.js";
 import type { Calling, Nodes, Request } from "./http.js";
 import type { News, Report, Taking } from "./messages.js";
@@ -9,7 +9,10 @@ import { Renewal } from "./renewal.js";
 import type { AckResult, Delivery } from "./wire.js";
 
 const BATCH_MAX = 256;
-const WAIT_MS = 20_000;
+/** Behind a balancer, only the end of a poll shows that it has gone to a frozen node. */
+const WAIT_MS = 2_000;
+/** The time between two reports of an outage. */
+const COMPLAINT_MS = 4_000;
 /** How long acknowledgements wait for those of jobs that have just arrived. Otherwise two small batches would take turns for ever. */
 const LINGER_MS = 3;
 const GIVE_BACK: Report = { route: "snooze", delay_ms: 0 };
@@ -41,6 +44,7 @@ export class Intake {
   #reports = 0;
   #batches = 0;
   #lingering?: NodeJS.Timeout;
+  #complainedAt = -Infinity;
   #isPolling = false;
   #isStopped = false;
 
@@ -96,12 +100,13 @@ export class Intake {
     const count = this.#wanted();
     let [asked, deliveries] = [moment(), [] as Delivery[]];
     this.#free -= count;
-    const onTry = (error?: TrineError) => {
-      asked = moment();
-      if (error) this.#trouble(error, false);
+    const onOutage = (error: TrineError) => {
+      if (now() - this.#complainedAt < COMPLAINT_MS) return;
+      this.#complainedAt = now();
+      this.#trouble(error, false);
     };
     try {
-      deliveries = await ask(this.#fields(count), { deadline: Infinity, onTry });
+      deliveries = await ask(this.#fields(count), { deadline: Infinity, onOutage, onAnswer: (time) => (asked = time) });
     } catch (error) {
       if (error instanceof TrineError) this.#trouble(error, true);
       else if (!this.#stopping.signal.aborted) throw error;
@@ -140,9 +145,9 @@ export class Intake {
     this.#batches++;
     let results: AckResult[] = [];
     let tries = 0;
-    await this.#receive(async (fields, { onTry }) => {
+    await this.#receive(async (fields, receiving) => {
       const receipts = jobs.map((job) => job.receipt);
-      const calling = { deadline: Infinity, onTry: (error?: TrineError) => ++tries && onTry?.(error) };
+      const calling = { ...receiving, onTry: () => tries++ };
       try {
         const answer = fields.count_max
           ? await this.nodes.call("queue/ack-and-receive", { ...fields, receipts }, calling)

@@ -3,6 +3,7 @@
 import { known, ms } from "./check.js";
 import { type Context, traced } from "./context.js";
 import { JobError, TimeoutError } from "./errors.js";
+import type { Abortable } from "./http.js";
 import { decode, encode } from "./json.js";
 import type { Lease } from "./keeper.js";
 import { type JobOptions, MESSAGE_OPTIONS } from "./options.js";
@@ -55,8 +56,9 @@ export class Job<Data = unknown> {
   }
 
   /** Saves a value that `task.state` shows. */
-  async updateProgress(progress: unknown): Promise<void> {
-    await this.#context.nodes.call("queue/progress", { queue: this.queue, receipt: this.receipt, progress: encode(progress) });
+  async updateProgress(progress: unknown, options?: Abortable): Promise<void> {
+    const request = { queue: this.queue, receipt: this.receipt, progress: encode(progress) };
+    await this.#context.nodes.call("queue/progress", request, { signal: options?.signal });
   }
 
   /** Runs a function unless an earlier attempt has stored its result, and returns that result as JSON gives it back. */

@@ -70,10 +70,10 @@ export class Renewal {
     this.#end = at(until ?? after(moment(), leaseMs), () => this.lose(TOO_LATE));
     this.#asking = new AbortController();
     // A silent node must leave time for another.
-    const tryMs = Math.min(Math.max(leaseMs / 4, 250), 6_000);
+    const overlapMs = leaseMs / 12;
     let asked = moment();
     try {
-      await this.of.renew({ deadline: Infinity, tryMs, signal: this.#asking.signal, onTry: () => (asked = moment()) });
+      await this.of.renew({ deadline: Infinity, overlapMs, signal: this.#asking.signal, onAnswer: (time) => (asked = time) });
       if (!this.#isOver) this.#held(asked);
     } catch (error) {
       this.lose(error instanceof TrineError ? error.message : String(error));

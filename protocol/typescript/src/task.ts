@@ -6,6 +6,7 @@ import { date, known, ms, TIMER_MS_MAX, whole } from "./check.js";
 import { now } from "./clock.js";
 import { type Context, GUARDS, type Guards, guards, traced } from "./context.js";
 import { hasCode, JobError, TimeoutError } from "./errors.js";
+import type { Abortable } from "./http.js";
 import type { Job } from "./job.js";
 import { decode, encode } from "./json.js";
 import { JOB_OPTIONS, type JobOptions, MESSAGE_OPTIONS, type MessageOptions, message, type Retries, retries } from "./options.js";
@@ -14,7 +15,9 @@ import type * as wire from "./wire.js";
 const BATCH_MAX = 256;
 /** With every character escaped, a batch still fits into a request. */
 const BATCH_BYTES_MAX = 1 << 20;
-const RESULT_WAIT_MS = 20_000;
+/** Behind a balancer, only the end of a wait shows that it has gone to a frozen node. */
+const RESULT_WAIT_MS = 5_000;
+const SCHEDULE_OPTIONS = ["cron", "timezone", "every", "start", "end", "jitter", "skipIfUnfinished", "catchUp"];
 
 export type Handler<Data, Result> = (job: Job<Data>) => Result | Promise<Result>;
 
@@ -29,12 +32,12 @@ export interface TaskOptions<Data> extends Retries {
   params?: readonly (keyof Data & string)[];
 }
 
-export interface SendOptions extends JobOptions, Guards {
+export interface SendOptions extends JobOptions, Guards, Abortable {
   /** A second job with this id is not stored within the queue's window. By default a random one, which makes retries safe. */
   dedupId?: string;
 }
 
-export interface ScheduleOptions extends MessageOptions {
+export interface ScheduleOptions extends MessageOptions, Abortable {
   /** A crontab's five fields, six with the second first, or a word such as `@daily`. */
   cron?: string;
   timezone?: string;
@@ -114,7 +117,7 @@ export class Task<Data = void, Result = void> {
   async send(data: Data, options: SendOptions = {}): Promise<Sent> {
     const request = { queue: this.queue, ...this.#job(data, options), keep_ms: this.options.keep, ...guards(options) };
     try {
-      return sent(await this.context.nodes.call("queue/send", request), options);
+      return sent(await this.context.nodes.call("queue/send", request, { signal: options.signal }), options);
     } catch (error) {
       if (!hasCode(error, "NotColocated") || (options.key ?? options.unique ?? options.dedupId) !== undefined) throw error;
       // The random id has chosen a partition. Only the first is sure to be in the group of the guard, or that of a guarding job.
@@ -122,7 +125,7 @@ export class Task<Data = void, Result = void> {
       const partition = queue.split("#")[0] === this.queue ? Number(/#(\d+)$/.exec(queue.includes("#") ? queue : receipt)?.[1] ?? 0) : 0;
       // With `keep_ms`, a partition may refuse the id of another one. The worker stores the result anyway, as for a batch.
       const placed = { ...request, queue: `${this.queue}#${partition}`, keep_ms: undefined, if_declared: true };
-      const answer = await this.context.nodes.call("queue/send", placed).catch((other) => {
+      const answer = await this.context.nodes.call("queue/send", placed, { signal: options.signal }).catch((other) => {
         throw hasCode(other, "NoSuchQueue", "NotColocated") ? error : other;
       });
       return sent({ ...answer, partition }, options);
@@ -143,6 +146,7 @@ export class Task<Data = void, Result = void> {
         bytes += Buffer.byteLength(job.message.body.text + JSON.stringify(job.message.headers ?? {}));
         // A batch has no unique keys, and its guards could not follow its messages into other partitions.
         if (bytes > BATCH_BYTES_MAX || job.own.unique !== undefined || job.own.ifToken || job.own.ifDelivery) break;
+        if (batch.length && job.own.signal !== batch[0]?.own.signal) break;
         batch.push(job);
       }
       const next = jobs[all.length];
@@ -150,7 +154,7 @@ export class Task<Data = void, Result = void> {
       else {
         const request = { queue: this.queue, messages: batch.map((job) => job.message) };
         const failure = ({ results }: wire.SentBatch) => results.find((result) => result.error)?.error;
-        const { results } = await this.context.nodes.call("queue/send-batch", request, { failure });
+        const { results } = await this.context.nodes.call("queue/send-batch", request, { failure, signal: next?.own.signal });
         all.push(...batch.map((job, place) => sent(results[place]?.sent as wire.Sent, job.own)));
       }
     }
@@ -161,10 +165,12 @@ export class Task<Data = void, Result = void> {
   async result(job: JobRef, options: { timeout?: number; signal?: AbortSignal } = {}): Promise<Result> {
     known(options, "result", ["timeout", "signal"]);
     if (!this.options.keep) throw new TypeError(`the task '${this.name}' keeps no results: give it a time, as in { keep: 3_600_000 }`);
-    const until = now() + (options.timeout ?? 30_000);
+    const [{ nodes }, timeout] = [this.context, options.timeout ?? 30_000];
+    const [until, end] = [now() + timeout, now() + nodes.limitFor(timeout)];
     for (let named = which(job); ; ) {
       const wait_ms = ms(Math.min(Math.max(until - now(), 0), RESULT_WAIT_MS));
-      const shown = await this.context.nodes.call("queue/result", { queue: this.queue, ...named, wait_ms }, { signal: options.signal });
+      const deadline = Math.min(end - now() - wait_ms, nodes.connection.deadline);
+      const shown = await nodes.call("queue/result", { queue: this.queue, ...named, wait_ms }, { deadline, signal: options.signal });
       const { state, summary, result, reason, traceback } = this.#status(shown);
       if (state === "done" && shown.result) return result as Result;
       const text = `the job of '${this.name}' is ${state}: ${reason ?? summary}`;
@@ -175,36 +181,34 @@ export class Task<Data = void, Result = void> {
     }
   }
 
-  async state(job: JobRef): Promise<JobStatus<Result>> {
-    return this.#status(await this.context.nodes.call("queue/state", { queue: this.queue, ...which(job) }));
+  async state(job: JobRef, options?: Abortable): Promise<JobStatus<Result>> {
+    return this.#status(await this.context.nodes.call("queue/state", { queue: this.queue, ...which(job) }, { signal: options?.signal }));
   }
 
   /** Removes a job in any state, and aborts its handler's signal. Returns false if the job has ended before. */
-  cancel(job: JobRef): Promise<boolean> {
-    return this.#change("queue/cancel", job);
+  cancel(job: JobRef, options?: Abortable): Promise<boolean> {
+    return this.#change("queue/cancel", job, options?.signal);
   }
 
   /** Makes a delayed or dead job ready. Returns false if the job has ended before. */
-  runNow(job: JobRef): Promise<boolean> {
-    return this.#change("queue/run", job);
+  runNow(job: JobRef, options?: Abortable): Promise<boolean> {
+    return this.#change("queue/run", job, options?.signal);
   }
 
   /** Ends the job's `wait` of this name, now or when the job gets there. The first signal wins. `late`: the wait had timed out. */
-  async signal(job: JobRef, name: string, value?: unknown): Promise<{ duplicate: boolean; late: boolean }> {
-    const { duplicate, late } = await this.context.nodes.call("queue/signal", {
-      queue: this.queue,
-      ...which(job),
-      name,
-      value: encode(value),
-    });
+  async signal(job: JobRef, name: string, value?: unknown, options?: Abortable): Promise<{ duplicate: boolean; late: boolean }> {
+    const request = { queue: this.queue, ...which(job), name, value: encode(value) };
+    // By the time of a repetition, another job may hold the unique key.
+    const calling = { once: request.job.id === undefined, signal: options?.signal };
+    const { duplicate, late } = await this.context.nodes.call("queue/signal", request, calling);
     return { duplicate, late };
   }
 
   /** Creates or replaces a schedule, by which the cluster sends this task. A program may do so at every start. */
   async schedule(name: string, options: ScheduleOptions, data: Data): Promise<void> {
-    known(options, "schedule", [...MESSAGE_OPTIONS, "cron", "timezone", "every", "start", "end", "jitter", "skipIfUnfinished", "catchUp"]);
+    known(options, "schedule", [...MESSAGE_OPTIONS, ...SCHEDULE_OPTIONS, "signal"]);
     const window = { start_ms: date("start", options.start), end_ms: date("end", options.end), jitter_ms: ms(options.jitter) };
-    await this.context.nodes.call("schedule/put", {
+    const request = {
       schedule: name,
       queue: this.queue,
       // A put moves a schedule of the same name and source out of another queue, which must not be another task's.
@@ -217,7 +221,8 @@ export class Task<Data = void, Result = void> {
       catch_up: options.catchUp,
       keep_ms: this.options.keep,
       message: this.pack(data, options),
-    });
+    };
+    await this.context.nodes.call("schedule/put", request, { signal: options.signal });
   }
 
   /** @internal */
@@ -242,7 +247,7 @@ export class Task<Data = void, Result = void> {
   }
 
   #job(data: Data, options: SendOptions) {
-    known(options, "send", [...JOB_OPTIONS, ...GUARDS, "dedupId"]);
+    known(options, "send", [...JOB_OPTIONS, ...GUARDS, "dedupId", "signal"]);
     return { ...this.pack(data, options), headers: traced(this.context, options.headers), dedup_id: options.dedupId ?? randomUUID() };
   }
 
@@ -251,11 +256,11 @@ export class Task<Data = void, Result = void> {
     return { state, summary, progress: decode(progress), result: decode<Result>(result), reason, traceback };
   }
 
-  async #change(route: "queue/cancel" | "queue/run", job: JobRef): Promise<boolean> {
+  async #change(route: "queue/cancel" | "queue/run", job: JobRef, signal?: AbortSignal): Promise<boolean> {
     const named = which(job);
     try {
       // By the time of a repetition, another job may hold the unique key.
-      await this.context.nodes.call(route, { queue: this.queue, ...named }, { once: named.job.id === undefined });
+      await this.context.nodes.call(route, { queue: this.queue, ...named }, { once: named.job.id === undefined, signal });
       return true;
     } catch (error) {
       if (!hasCode(error, "NoSuchJob")) throw error;

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { Cache } from "./cache.js";
 import { known, whole } from "./check.js";
 import type { Context, Tracing } from "./context.js";
-import { type Answer, type Connection, Nodes, type Request } from "./http.js";
+import { type Abortable, type Answer, type Connection, Nodes, type Request } from "./http.js";
 import { Keeper } from "./keeper.js";
 import { type Holder, type LockOptions, withLock } from "./lock.js";
 import { type Handler, Task, type TaskOptions } from "./task.js";
@@ -23,7 +23,7 @@ export interface TrineOptions {
   token?: string;
   /** PEM texts, or the path of a file of `trine cert` or of a folder with `tls.crt`, `tls.key` and `ca.crt`; by default `TRINE_TLS_DIR`. */
   tls?: string | { ca?: string | Buffer; cert?: string | Buffer; key?: string | Buffer };
-  /** How long a request is repeated while no node serves it; by default 30,000 ms. */
+  /** The time limit of a call, with all its tries; by default 30,000 ms. */
   deadline?: number;
   tracing?: Tracing;
 }
@@ -70,7 +70,7 @@ export class Trine {
     const nodes = new Nodes(connection(options));
     let running: Keeper | undefined;
     const keeper = () => (running = running && !running.hasEnded ? running : new Keeper(nodes.connection));
-    this.#context = { nodes, tracing: options.tracing ?? {}, keeper };
+    this.#context = { nodes, tracing: options.tracing ?? {}, keeper, unreleased: new Set() };
     this.cache = new Cache(nodes);
   }
 
@@ -94,9 +94,9 @@ export class Trine {
   }
 
   /** Calls any route below `/v1`. A request whose outcome is unknown is not repeated. */
-  request<R extends keyof Routes>(route: R, request: Request<R>): Promise<Answer<R>>;
-  request<R extends string>(route: Exclude<R, keyof Routes>, request: object): Promise<unknown>;
-  request(route: string, request: object): Promise<unknown> {
-    return this.#context.nodes.call(route as keyof Routes, request as never, { once: true });
+  request<R extends keyof Routes>(route: R, request: Request<R>, options?: Abortable): Promise<Answer<R>>;
+  request<R extends string>(route: Exclude<R, keyof Routes>, request: object, options?: Abortable): Promise<unknown>;
+  request(route: string, request: object, options?: Abortable): Promise<unknown> {
+    return this.#context.nodes.call(route as keyof Routes, request as never, { once: true, signal: options?.signal });
   }
 }

@@ -3,6 +3,7 @@
 import { after } from "node:test";
 import "./installed.mjs";
 import "./client.mjs";
+import "./failover.mjs";
 import "./steps.mjs";
 import "./worker.mjs";
 

@@ -40,6 +40,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(good.send(1, { priority: 99 }), { code: "InvalidArgument", outcome: "refused" });
     await assert.rejects(good.state("digest:7"), /names no job/);
     await assert.rejects(new Trine({ urls: `${url}/v1` }).cache.get("a"), { outcome: "refused", message: /\/v1\/v1\/cache\/get/ });
+    await assert.rejects(trine.request("queue/misspelled", {}), { code: "UnknownCommand", outcome: "refused" });
     assert.equal(await new Trine({ urls: ` ${url}/, ${url}//,` }).cache.get("missing"), undefined);
   });
 

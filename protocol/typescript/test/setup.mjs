@@ -84,12 +84,13 @@ await install();
 export const api = createRequire(join(project, "index.js"))("trine");
 export const { url } = await ephemeral();
 
-/** The address of a proxy for the node. `fault` may return a failure to answer with, "hang up" or "silence". */
+/** The address of a proxy for the node. `fault` may resolve to a node's failure, a status of the proxy's own, "hang up" or "silence". */
 export async function standIn(fault) {
-  const server = createServer((asked, answer) => {
-    const failure = fault(asked.url, asked);
+  const server = createServer(async (asked, answer) => {
+    const failure = await fault(asked.url, asked);
     if (failure === "silence") return undefined;
     if (failure === "hang up") return answer.destroy();
+    if (typeof failure === "number") return answer.writeHead(failure).end('{"from": "proxy"}');
     if (failure) return answer.writeHead(503).end(JSON.stringify(failure));
     const passed = request(url + asked.url, { method: asked.method, agent: false }, (got) => got.pipe(answer.writeHead(got.statusCode)));
     answer.on("close", () => passed.destroy());

@@ -1,0 +1,141 @@
+// The connections to each address, and whether its node runs.
+//
+// A slow node and a frozen one look the same to a request, but only the slow one answers /healthz. So the client probes a node that keeps
+// quiet while requests are outstanding. It counts ticks and not time, so that a blocked event loop is not held against the node.
+
+import * as http from "node:http";
+import * as https from "node:https";
+import { after, left, type Moment, moment, now } from "./clock.js";
+import { afterReading } from "./exchange.js";
+import type { Connection } from "./http.js";
+
+const TICK_MS = 200;
+/** The silence between two probes. */
+const PROBE_TICKS = 3;
+/** Now the other nodes are probed too. If one answers first, although it was asked a second later, the network is not to blame. */
+const COMPARE_TICKS = 8;
+/** Ends the requests even if no other node answers, because a new connection may fare better. */
+const SILENT_TICKS = 30;
+const PROBE_MS = 4_000;
+/** So long an answer shows that its node runs. */
+const FRESH_MS = 500;
+/** How long a search waits for one node before it also probes the next. */
+const HEAD_START_MS = 100;
+/** Below the 75 s after which a node closes a connection. */
+const IDLE_MS = 30_000;
+
+/** That of a node, or of a load balancer. */
+export class Address {
+  /** `node` once a node has answered here, and until then `wrong` if another program has. */
+  seems?: "node" | "wrong";
+  readonly #module: typeof http | typeof https;
+  readonly #agent: http.Agent;
+  readonly #headers: http.OutgoingHttpHeaders;
+  /** Ends each request that is outstanding. */
+  readonly #outstanding = new Set<() => void>();
+  #isWatched = false;
+  /** Any answer deletes this. */
+  #silence?: { ticks: number; isAlone: boolean };
+  #heard?: Moment;
+  #used = moment();
+  #lastProbe?: { sent: number; isAnswered: Promise<boolean> };
+
+  constructor(
+    readonly url: string,
+    { tls, token }: Connection,
+    private readonly all: readonly Address[],
+  ) {
+    this.#module = url.startsWith("https:") ? https : http;
+    this.#agent = new this.#module.Agent({ keepAlive: true, timeout: IDLE_MS, ...tls });
+    this.#headers = { "content-type": "application/json", ...(token && { authorization: `Bearer ${token}` }) };
+  }
+
+  get next(): Address {
+    return this.all[(this.all.indexOf(this) + 1) % this.all.length] as Address;
+  }
+
+  get isFresh(): boolean {
+    return this.#heard !== undefined && left(after(this.#heard, FRESH_MS)) > 0;
+  }
+
+  open(method: string, path: string): http.ClientRequest {
+    // The agent's own timeout is a timer, which does not run while the process is blocked or frozen.
+    if (left(after(this.#used, IDLE_MS)) <= 0) this.closeIdle();
+    this.#used = moment();
+    return this.#module.request(this.url + path, { method, headers: this.#headers, agent: this.#agent }).on("response", () => {
+      this.#heard = moment();
+      this.#silence = undefined;
+    });
+  }
+
+  closeIdle(): void {
+    for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
+  }
+
+  /** Calls `onSilent` if the node falls silent before the returned function is called. */
+  watch(onSilent: () => void): () => void {
+    this.#outstanding.add(onSilent);
+    if (!this.#isWatched) this.#tick();
+    return () => this.#outstanding.delete(onSilent);
+  }
+
+  /** The first address from here on to show that its node runs, or else this one. */
+  async findRunning(limitMs: number): Promise<Address> {
+    // After a blocked event loop, it takes these turns to learn which connections the other side has closed meanwhile.
+    for (let turn = 0; turn < 3; turn++) await new Promise(setImmediate);
+    const { length } = this.all;
+    if (length === 1) return this;
+    const timers: NodeJS.Timeout[] = [];
+    let [candidate, asked, failed]: [Address, number, number] = [this, 0, 0];
+    const found = await new Promise<Address>((resolve) => {
+      const askNext = async () => {
+        if (asked++ >= length) return;
+        const address = candidate;
+        candidate = address.next;
+        timers.push(afterReading(Math.min(HEAD_START_MS, limitMs / length), askNext));
+        if (address.isFresh || (await address.#probe())) resolve(address);
+        else if (++failed === length) resolve(this);
+        else void askNext();
+      };
+      timers.push(afterReading(Math.min(limitMs, PROBE_MS), () => resolve(this)).unref());
+      void askNext();
+    });
+    asked = length;
+    timers.forEach(clearTimeout);
+    return found;
+  }
+
+  #tick(): void {
+    const silence = (this.#silence ??= { ticks: 0, isAlone: false });
+    if (silence.isAlone || silence.ticks >= SILENT_TICKS) {
+      for (const onSilent of this.#outstanding) onSilent();
+      this.#outstanding.clear();
+    }
+    this.#isWatched = this.#outstanding.size > 0;
+    if (!this.#isWatched) {
+      this.#silence = undefined;
+      return;
+    }
+    if (silence.ticks && silence.ticks % PROBE_TICKS === 0) void this.#probe();
+    if (silence.ticks === COMPARE_TICKS) {
+      for (const other of this.all) if (other !== this) void other.#probe().then((isAnswered) => (silence.isAlone ||= isAnswered));
+    }
+    silence.ticks++;
+    afterReading(TICK_MS, () => this.#tick()).unref();
+  }
+
+  /** Callers that ask at about the same time share one request. */
+  #probe(): Promise<boolean> {
+    if (this.#lastProbe && now() - this.#lastProbe.sent < TICK_MS) return this.#lastProbe.isAnswered;
+    const isAnswered = new Promise<boolean>((resolve, reject) => {
+      const request = this.open("GET", "/healthz").end();
+      const limit = afterReading(PROBE_MS, () => request.destroy()).unref();
+      request.on("socket", (socket) => socket.unref()).on("error", reject);
+      request.on("close", () => clearTimeout(limit));
+      // By the time of `close`, the connection is free for the request that has waited for the probe.
+      request.on("response", (response) => response.resume().on("close", () => resolve((response.statusCode ?? 0) < 500)));
+    }).catch(() => false);
+    this.#lastProbe = { sent: now(), isAnswered };
+    return isAnswered;
+  }
+}

@@ -1,0 +1,94 @@
+// One request to one address, and the meaning of its answer.
+
+import type { Address } from "./addresses.js";
+import { TrineError } from "./errors.js";
+import { parse } from "./json.js";
+import { ROUTES } from "./routes.js";
+import type { Failure } from "./wire.js";
+
+const CONNECT_MS = 3_000;
+/** A proxy may answer with these after it has passed the request on. With any other 3xx or 4xx, it has not. */
+const INTERRUPTED = [408, 499];
+/** A node's answer to an unknown path. It has no code, and other servers say the same, so it refuses only a path that may be wrong. */
+const NO_SUCH_PATH = '{"detail":"Not Found"}';
+
+/** After a blocked event loop, timers fire before the answers are read that have come meanwhile. This one lets them be read. */
+export function afterReading(ms: number, call: () => void): NodeJS.Timeout {
+  return setTimeout(() => setImmediate(call), ms);
+}
+
+export interface Exchange {
+  address: Address;
+  isSent: boolean;
+  answered: Promise<[status: number, text: string]>;
+  giveUp(why: string): void;
+  /** Tells the node that nobody waits any more, and still reads an answer that is under way. */
+  hangUp(): void;
+}
+
+export function post(address: Address, route: string, body: string, limitMs: number): Exchange {
+  const request = address.open("POST", `/v1/${route}`);
+  let isOver = false;
+  const giveUp = (why: string) => void (isOver || request.destroy(new Error(why)));
+  const timers = [afterReading(limitMs, () => giveUp(`no answer in ${limitMs} ms`))];
+  const unwatch = address.watch(() => giveUp("the node is silent"));
+  request.on("socket", (socket) => {
+    if (request.reusedSocket || !socket.connecting) exchange.isSent = true;
+    else {
+      timers.push(afterReading(CONNECT_MS, () => socket.connecting && giveUp("no connection")));
+      socket.once(address.url.startsWith("https:") ? "secureConnect" : "connect", () => (exchange.isSent = true));
+    }
+  });
+  const answered = new Promise<[number, string]>((resolve, reject) => {
+    const fail = (error: NodeJS.ErrnoException) => reject(broken(address.url, error, exchange.isSent));
+    request.on("error", fail).end(body);
+    request.on("response", (response) => {
+      let text = "";
+      response.setEncoding("utf8").on("error", fail);
+      response.on("data", (chunk) => (text += chunk)).on("end", () => resolve([response.statusCode ?? 0, text]));
+    });
+  }).finally(() => {
+    isOver = true;
+    timers.forEach(clearTimeout);
+    unwatch();
+  });
+  const exchange: Exchange = { address, isSent: false, answered, giveUp, hangUp: () => request.socket?.end() };
+  return exchange;
+}
+
+function broken(url: string, { code = "", message }: NodeJS.ErrnoException, isSent: boolean): TrineError {
+  const detail = `${url}: ${message.trim() || code}`;
+  // In TLS 1.3, a node refuses a client's certificate after the client has sent its request.
+  if (isSent ? /ALERT_.*(CERT|UNKNOWN_CA)/.test(code) : /CERT|SSL|TLS|SIGNATURE|EPROTO/.test(code)) {
+    return new TrineError("Tls", "not_done", detail);
+  }
+  return isSent ? new TrineError("NoAnswer", "unknown", detail) : new TrineError("Unreachable", "not_done", detail);
+}
+
+export function errorOf({ code, outcome, detail, hint, retry_after_ms }: Failure): TrineError {
+  return new TrineError(code, outcome === "refused" || outcome === "not_done" ? outcome : "unknown", detail, hint, retry_after_ms);
+}
+
+/** Only a node can refuse: a proxy that restarts may answer with any status. */
+export function read(address: Address, route: string, status: number, text: string, member?: string): unknown {
+  let answer: Partial<Failure> | undefined;
+  try {
+    answer = parse(text) as Partial<Failure>;
+  } catch {
+    // A proxy or another program has answered.
+  }
+  const isSuccess = status === 200 && answer && typeof answer === "object" && (!member || member in answer);
+  if (isSuccess || (typeof answer?.code === "string" && typeof answer.outcome === "string")) {
+    address.seems = "node";
+    if (isSuccess) return answer;
+    throw errorOf(answer as Failure);
+  }
+  const detail = `${address.url}/v1/${route} answers ${status}: ${answer?.detail ?? text.slice(0, 200)}`;
+  if (text.trim() === NO_SUCH_PATH && (!(route in ROUTES) || address.url.endsWith("/v1")))
+    throw new TrineError("UnknownCommand", "refused", `${detail}; check the route, and give the address without /v1`);
+  if (status === 413) throw new TrineError("TooLarge", "refused", `${detail}; raise the proxy's limit on request bodies`);
+  if (status >= 500 || INTERRUPTED.includes(status)) throw new TrineError("NoAnswer", "unknown", detail);
+  address.seems ??= "wrong";
+  const advice = `${detail}; check that this is the HTTP address of a node of Trine 0.3 or newer`;
+  throw status < 300 ? new TrineError("NoAnswer", "unknown", advice) : new TrineError("Unreachable", "not_done", advice);
+}

@@ -1,0 +1,43 @@
+// What the client knows about the routes that it calls.
+
+import type { Routes } from "./wire.js";
+
+export interface Traits<Member = string> {
+  /** Is in each answer of a node. It exposes another program that answers with status 200. */
+  member?: Member;
+  /** Two tries at a time do no harm, whichever is executed last. */
+  mayOverlap?: boolean;
+  /** The answer hands out a job, a lock or a right, which is stuck if nobody reads it. */
+  wins?: boolean;
+}
+
+export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> } = {
+  "queue/send": { member: "id", mayOverlap: true },
+  "queue/send-batch": { member: "results", mayOverlap: true },
+  "queue/receive": { member: "messages", wins: true },
+  "queue/ack": { member: "id", mayOverlap: true },
+  "queue/ack-batch": { member: "results", mayOverlap: true },
+  "queue/ack-and-receive": { member: "messages", wins: true },
+  "queue/nack": { member: "state", mayOverlap: true },
+  "queue/extend": { member: "id", mayOverlap: true },
+  "queue/snooze": { member: "id", mayOverlap: true },
+  "queue/progress": { member: "id" },
+  "queue/state": { member: "state", mayOverlap: true },
+  "queue/result": { member: "state", mayOverlap: true },
+  "queue/cancel": { member: "id", mayOverlap: true },
+  "queue/run": { member: "id" },
+  "queue/steps": { member: "steps", mayOverlap: true },
+  "queue/step": { member: "state", mayOverlap: true },
+  "queue/signal": { member: "late", mayOverlap: true },
+  "schedule/put": { member: "made" },
+  "schedule/delete": { member: "queue" },
+  "lock/acquire": { member: "token", wins: true },
+  "lock/renew": { member: "token", mayOverlap: true },
+  "lock/release": { member: "was_held", mayOverlap: true },
+  "lock/explain": { member: "holders", mayOverlap: true },
+  "cache/get": { mayOverlap: true },
+  "cache/put": { member: "version" },
+  "cache/delete": { member: "version" },
+  "cache/add": { member: "sum" },
+  "cache/fill": { member: "status", wins: true },
+};

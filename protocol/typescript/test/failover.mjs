@@ -1,0 +1,180 @@
+// Bad nodes, proxies, deadlines and signals.
+
+import assert from "node:assert/strict";
+import { json } from "node:stream/consumers";
+import { describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fixture, PATIENCE_MS, run, standIn, until, url, WAIT } from "./setup.mjs";
+
+const HOUR_MS = 3_600_000;
+const frozen = () => standIn(() => "silence");
+const turnAway = (code) => ({ code, outcome: "not_done", detail: "ask another", retry_after_ms: HOUR_MS });
+/** A proxy that has these faults for the first requests of a route. */
+const failing = (route, ...faults) => standIn((path) => path === `/v1/${route}` && faults.shift());
+
+// While the event loop is blocked, a child process has the proxy close the connection.
+const PAUSER = `const { cache } = new (require("trine").Trine)();
+const close = "fetch(process.env.TRINE_URLS + '/close').then(() => setTimeout(process.exit, 600))";
+cache.get("pause").then(async () => {
+  await new Promise(setImmediate);
+  require("node:child_process").execFileSync(process.execPath, ["-e", close]);
+  await cache.set("pause", 1);
+});`;
+
+describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
+  test("sends and works through answers that are not of a node", async (t) => {
+    const statuses = [200, 404, 301, 401, 403, 502];
+    const faults = { "/v1/queue/send": [...statuses], "/v1/queue/receive": [...statuses] };
+    const { task, work } = fixture(t, { urls: await standIn((path) => faults[path]?.shift()) });
+    const seven = task("seven", () => 7);
+    const sent = await seven.send();
+    assert.match(sent.id, /^\d+$/);
+    work();
+    assert.equal(await seven.result(sent, WAIT), 7);
+  });
+
+  test("reads from the status of a proxy whether to repeat a write", async (t) => {
+    const add = async (status) => {
+      const { trine, queue } = fixture(t, { urls: await failing("cache/add", status) });
+      return trine.cache.add(queue);
+    };
+    await assert.rejects(add(413), { code: "TooLarge", outcome: "refused" });
+    assert.equal(await add(404), 1);
+    for (const status of [200, 408, 502, 503]) await assert.rejects(add(status), { outcome: "unknown" });
+  });
+
+  test("says what has answered at a wrong address", async (t) => {
+    const { trine } = fixture(t, { urls: await standIn(() => 404), deadline: 200 });
+    await until(() => trine.cache.get("a").catch(({ message }) => /answers 404.*address of a node/.test(message)));
+    await until(() => trine.withLock("a", assert.fail).catch(({ message }) => /answers 404/.test(message)));
+  });
+
+  test("does not repeat a signal for a unique key, which another job may hold by then", async (t) => {
+    const note = fixture(t, { urls: await failing("queue/signal", "hang up") }).task("note");
+    await note.send(1, { unique: "u" });
+    await assert.rejects(note.signal({ unique: "u" }, "go"), { outcome: "unknown" });
+  });
+
+  test("sends no write to a frozen node", async (t) => {
+    const { trine, queue } = fixture(t, { urls: [await frozen(), await standIn(() => turnAway("NoLeader")), await frozen(), url] });
+    assert.equal(await trine.cache.add(queue), 1);
+  });
+
+  test("leaves a node that freezes during a long wait", async (t) => {
+    let isFrozen = false;
+    const freezing = await standIn((path) => ((isFrozen ||= path !== "/healthz") ? "silence" : 200));
+    const { trine, queue } = fixture(t, { urls: [freezing, await standIn(() => (isFrozen ? 200 : "hang up"))] });
+    await assert.rejects(trine.request("lock/acquire", { lock: queue, client: "a", lease_ms: 1, wait_ms: HOUR_MS }), /silent/);
+  });
+
+  test("leaves an unhealthy node whatever pause it asks for", async (t) => {
+    for (const code of ["NoLeader", "NotReady", "BusLeaseLapsed", "ShuttingDown"]) {
+      // A balancer of TCP ties the first connection to the unhealthy node.
+      let first;
+      const { trine, queue } = fixture(t, { urls: await standIn((_, { socket }) => (first ??= socket) === socket && turnAway(code)) });
+      assert.equal(await trine.cache.get(queue), undefined);
+    }
+  });
+
+  test("takes the late answer of a send that it has repeated", async (t) => {
+    // Each try is answered only once the next one has arrived.
+    let pass;
+    const overtaken = (resolve) => {
+      pass?.();
+      pass = resolve;
+    };
+    const { trine, queue, task } = fixture(t, { urls: await standIn((path) => path === "/v1/queue/send" && new Promise(overtaken)) });
+    await task("note").send();
+    assert.equal((await trine.request("queue/show", { queue })).ready, 1);
+  });
+
+  test("gives a slow cluster a write once", async (t) => {
+    const slow = () => standIn((path) => (path === "/healthz" ? 200 : sleep(2_500)));
+    const { trine, queue } = fixture(t, { urls: [await slow(), await slow()] });
+    assert.equal(await trine.cache.add(queue), 1);
+  });
+
+  test("counts the wait for a slot towards the deadline", async (t) => {
+    const note = fixture(t, { urls: await frozen(), deadline: 200 }).task("note");
+    let failed = 0;
+    for (let n = 0; n < 300; n++) note.send(n).catch(() => failed++);
+    // Timers fire in their order, however slow the machine is.
+    await sleep(300);
+    await sleep(1);
+    await new Promise(setImmediate);
+    assert.equal(failed, 300);
+  });
+
+  test("ends a wait for a lock or a result near its own limit", async (t) => {
+    const { trine, task } = fixture(t, { urls: await frozen(), deadline: 240_000 });
+    const signal = AbortSignal.timeout(PATIENCE_MS);
+    const waits = [trine.withLock("a", assert.fail, { wait: 1, signal }), task("note").result("1", { timeout: 1, signal })];
+    await Promise.all(waits.map((wait) => assert.rejects(wait, { name: "TrineError" })));
+  });
+
+  test("ends each call at its signal", async (t) => {
+    let requests = 0;
+    const { trine, task } = fixture(t, { urls: await standIn(() => ++requests && "silence") });
+    const [note, { cache }, stop] = [task("note"), trine, new AbortController()];
+    const options = { signal: stop.signal };
+    const begin = () => [
+      ...["send", "sendMany", "result", "state", "cancel", "runNow"].map((method) => note[method]("1", options)),
+      ...["get", "entry", "delete"].map((method) => cache[method]("a", options)),
+      ...["set", "add"].map((method) => cache[method]("a", 1, options)),
+      note.sendMany([1, 2], () => options),
+      note.signal("1", "go", 1, options),
+      note.schedule("a", { every: HOUR_MS, ...options }),
+      cache.getOrFill("a", assert.fail, options),
+      trine.request("queue/list", {}, options),
+    ];
+    const underWay = Promise.allSettled(begin());
+    await until(() => requests);
+    stop.abort(new Error("enough"));
+    for (const { reason } of [...(await underWay), ...(await Promise.allSettled(begin()))]) assert.equal(reason, stop.signal.reason);
+  });
+
+  test("writes after a pause in which its connection was closed", async () => {
+    const sockets = [];
+    const urls = await standIn((path, { socket }) => {
+      if (path === "/close") for (const idle of sockets) idle.destroy();
+      else sockets.push(socket);
+    });
+    await run(process.execPath, ["-e", PAUSER], { env: { TRINE_URLS: urls } });
+  });
+
+  test("releases a grant that an outage has left before it acquires again", async (t) => {
+    let isCutOff = false;
+    const passed = [];
+    const { trine, queue } = fixture(t, { urls: await standIn((path) => (isCutOff ? "hang up" : void passed.push(path))) });
+    const cutOff = (_, signal) => (isCutOff = true) && until(() => signal.aborted);
+    await assert.rejects(trine.withLock(queue, cutOff, { lease: 2_000 }), /is lost/);
+    [isCutOff, passed.length] = [false, 0];
+    await trine.withLock(queue, () => {});
+    assert(passed.indexOf("/v1/lock/release") < passed.indexOf("/v1/lock/acquire"), `${passed}`);
+  });
+
+  test("releases a grant that goes to its abandoned request", async (t) => {
+    const { trine, queue } = fixture(t);
+    const hasWaiters = (count) => until(async () => (await trine.request("lock/explain", { lock: queue })).waiters_total >= count);
+    let abandoned;
+    const urls = await standIn(async (path, asked) => {
+      if (path !== "/v1/lock/acquire" || abandoned) return undefined;
+      // The request goes on waiting, as that of a node that has died.
+      abandoned = trine.request("lock/acquire", { ...(await json(asked)), wait_ms: PATIENCE_MS });
+      await hasWaiters(1);
+      return "hang up";
+    });
+    let waiting;
+    await trine.withLock(queue, () => {
+      waiting = fixture(t, { urls }).trine.withLock(queue, () => "granted", { lease: HOUR_MS, wait: PATIENCE_MS });
+      return hasWaiters(2);
+    });
+    assert.equal(await waiting, "granted");
+  });
+
+  test("does not take its own earlier wait for a deadlock", async (t) => {
+    const deadlock = { code: "Deadlock", outcome: "refused", detail: "it waits already" };
+    const { trine, queue } = fixture(t, { urls: await failing("lock/acquire", turnAway("ShuttingDown"), deadlock) });
+    assert.equal(await trine.withLock(queue, () => "granted"), "granted");
+  });
+});
