@@ -65,6 +65,7 @@ class Cluster:
         self._headers: dict[str, str] = {}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._down: set[str] = set()
+        self._library: Path | None = None
         self._flags = ["--cluster-id", "5ce", "--groups", str(groups), "--memory-mb", "64", "--memory-reserve", "0"]
         for host, name in self.names.items():
             # A native client goes to the address that the members have, so that address is the proxy's.
@@ -87,12 +88,21 @@ class Cluster:
         self._tls = ssl.create_default_context(cafile=self.folder / "admin.pem")
         self._tls.load_cert_chain(self.folder / "admin.pem")
 
+    async def make_fragile(self) -> None:
+        """Prepares for `isolate` and `stall`."""
+        self._library = self.folder / "faults.so"
+        command = ["cc", "-shared", "-fPIC", f"-DPEER_PORT={PEER}", "-o", str(self._library), str(Path(__file__).with_name("faults.c"))]
+        await asyncio.to_thread(subprocess.check_call, command)
+
     def start(self, host: str) -> None:
         name = self.names[host]
         own = ["--node", name, "--data-dir", name, "--listen-client", f"{host}:{NATIVE}", *(["--tls-dir", f"{name}.pem"] if self._tls else [])]
+        environment = plain_environment()
+        if self._library:
+            environment |= {"LD_PRELOAD": str(self._library), "HANG_IF": f"{name}.stalled", "ISOLATE_IF": f"{name}.isolated"}
         with open(self.folder / f"{name}.log", "ab") as log:
             command = [str(self._program), "serve", *own, *self._flags, "--until-stdin-closes"]
-            self._processes[host] = subprocess.Popen(command, cwd=self.folder, env=plain_environment(), stdin=subprocess.PIPE, stdout=log, stderr=log)
+            self._processes[host] = subprocess.Popen(command, cwd=self.folder, env=environment, stdin=subprocess.PIPE, stdout=log, stderr=log)
         self._down.discard(host)
 
     def kill(self, host: str) -> None:
@@ -103,6 +113,22 @@ class Cluster:
     def freeze(self, host: str) -> None:
         self._down.add(host)
         self._processes[host].send_signal(signal.SIGSTOP)
+
+    def terminate(self, host: str) -> None:
+        self._down.add(host)
+        self._processes[host].terminate()
+
+    def isolate(self, host: str) -> None:
+        """Drops all that passes between the node and its peers. Clients still reach it."""
+        assert self._library, "only fragile nodes can be isolated"
+        self._down.add(host)
+        (self.folder / f"{self.names[host]}.isolated").touch()
+
+    def stall(self, host: str) -> None:
+        """Makes the node's disk hang."""
+        assert self._library, "only fragile nodes can be stalled"
+        self._down.add(host)
+        (self.folder / f"{self.names[host]}.stalled").touch()
 
     def close(self) -> None:
         for host in list(self._processes):
@@ -154,10 +180,14 @@ class Cluster:
 
 
 @asynccontextmanager
-async def cluster(folder: Path, *, size: int = 3, groups: int = 1, is_proxied: bool = False, access: bool = False, tls: bool = False) -> AsyncIterator[Cluster]:
+async def cluster(
+    folder: Path, *, size: int = 3, groups: int = 1, is_proxied: bool = False, is_fragile: bool = False, access: bool = False, tls: bool = False
+) -> AsyncIterator[Cluster]:
     folder.mkdir()
     nodes = Cluster(folder, size, groups, is_proxied)
     try:
+        if is_fragile:
+            await nodes.make_fragile()
         if access:
             nodes.demand_grants()
         if tls:

@@ -15,6 +15,7 @@ from typing import Any
 
 sys.path.append(str(Path(__file__).absolute().parents[1] / "python/src"))
 
+from balancers import balancer
 from drivers import BUILDS, Driver, Drivers, build, drivers, in_a_folder
 from nodes import Cluster, body_of, cluster, until
 from proxy import Proxy, proxy
@@ -31,6 +32,7 @@ class Play:
         self._stack, self._nodes, self._proxy, self._cast, self._variables = stack, nodes, faults, cast, variables
         self._queue: str = variables["q"]
         self._drivers: dict[str, Driver] = {}
+        self._balanced: dict[str, str] = {}
 
     async def perform(self, text: str) -> None:
         line = Line(text, self._variables)
@@ -83,7 +85,7 @@ class Play:
     async def _start(
         self, role: str, name: str, language: str = "", queue: str = "", concurrency: int = 4, grace_ms: int = 600_000, **identity: str
     ) -> None:
-        environment = self._nodes.environment()
+        environment = self._nodes.environment() | self._balanced
         if token := identity.pop("token", ""):
             environment["TRINE_TOKEN"] = token
         if certificate := identity.pop("certificate", ""):
@@ -97,7 +99,7 @@ class Play:
 
     async def _direct(self, verb: str, what: Any) -> Any:
         match verb, what:
-            case "let" | "except", _:
+            case "let" | "except" | "stage", _:
                 return what
             case "await", _:
                 return await what
@@ -106,8 +108,15 @@ class Play:
             case "nodes", "own" | "guarded" | "secure":
                 started = cluster(Path(self._variables["dir"]) / "nodes", size=3 if what == "own" else 1, access=what != "own", tls=what == "secure")
                 self._nodes = await self._stack.enter_async_context(started)
-            case "kill" | "freeze", "node":
-                (self._nodes.kill if verb == "kill" else self._nodes.freeze)(self._nodes.first)
+            case "nodes", "fragile":
+                self._nodes = await self._stack.enter_async_context(cluster(Path(self._variables["dir"]) / "nodes", is_fragile=True))
+            case "first", "leader" | "follower":
+                leader = await self._nodes.leader()
+                self._nodes.first = next(host for host in self._nodes.hosts if (host == leader) == (what == "leader"))
+            case "behind", _:
+                self._balanced["TRINE_URLS"] = await self._stack.enter_async_context(balancer(what, self._nodes))
+            case "kill" | "freeze" | "terminate" | "isolate" | "stall", "node":
+                getattr(self._nodes, verb)(self._nodes.first)
             case "lose", _:
                 self._proxy.to_lose.append((what, self._queue))
             case "shift", "tokens":
@@ -148,7 +157,7 @@ async def main(asked: argparse.Namespace, folder: Path) -> bool:
     runs: list[tuple[Scenario, str, str]] = []
     for scenario in scenarios:
         for language in asked.language or BUILDS:
-            if scenario.mentions(f"except {language}"):
+            if scenario.is_long != asked.long or scenario.mentions(f"except {language}"):
                 continue
             others = asked.other or [other for other in BUILDS if other != language]
             runs += [(scenario, language, other) for other in (others if scenario.mentions("$other") else [language])]
@@ -171,5 +180,6 @@ if __name__ == "__main__":
     parser.add_argument("words", nargs="?", default="", help="only the scenarios with this text in their name")
     parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
     parser.add_argument("--other", action="append", choices=BUILDS, help="its partner in scenarios of two languages; by default each other one")
+    parser.add_argument("--long", action="store_true", help="the long scenarios, in place of the others")
     parser.add_argument("--jobs", type=int, default=6, help="scenarios at a time")
     in_a_folder(partial(main, parser.parse_args()))

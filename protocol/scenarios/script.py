@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 from collections.abc import Callable, Mapping
@@ -22,6 +23,21 @@ class Scenario:
     def mentions(self, text: str) -> bool:
         return any(text in line for _, line in self.lines)
 
+    @property
+    def is_long(self) -> bool:
+        return any(line == "stage long" for _, line in self.lines)
+
+    def variants(self) -> list[Scenario]:
+        """One scenario for each combination of the words in its lines `each NAME WORD...`."""
+        choices = {words[1]: words[2:] for _, line in self.lines if (words := line.split())[0] == "each"}
+        variants = []
+        for chosen in itertools.product(*choices.values()):
+            lines = [(number, line) for number, line in self.lines if not line.startswith("each ")]
+            for name, word in zip(choices, chosen):
+                lines = [(number, line.replace(f"${name}", word)) for number, line in lines]
+            variants.append(Scenario(f"{self.name} ({', '.join(chosen)})" if chosen else self.name, lines))
+        return variants
+
 
 def read(file: Path) -> list[Scenario]:
     scenarios: list[Scenario] = []
@@ -35,7 +51,7 @@ def read(file: Path) -> list[Scenario]:
             scenarios[-1].lines.append((number, line.strip()))
         else:
             scenarios.append(Scenario(line))
-    return scenarios
+    return [variant for scenario in scenarios for variant in scenario.variants()]
 
 
 @dataclass

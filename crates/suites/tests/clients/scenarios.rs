@@ -30,6 +30,12 @@ fn every_client_passes_the_scenarios() {
 }
 
 #[test]
+#[ignore = "long: 50 clusters with a bad node, some behind HAProxy or nginx"]
+fn every_client_outlasts_each_fault_of_one_node() {
+    passes("run.py", &["--long", "--jobs", "4"]);
+}
+
+#[test]
 #[ignore = "needs Python with msgpack, node, tsc and go"]
 fn jobs_cross_languages_while_nodes_and_workers_die() {
     passes("trial.py", &["--jobs", "700", "--rounds", "1"]);
