@@ -17,28 +17,34 @@ use crate::TRINE;
 /// Far longer than anything here takes on an idle machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A library that lets the syncs of a file wait for as long as its path contains the text of the file `stall`.
+/// A library that lets the syncs of a file wait for as long as its path contains the text of the file `stall`, and
+/// fail if it contains that of the file `fail`.
 const STALL: &str = r#"
+#include <errno.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/syscall.h>
 #include <unistd.h>
-static int stalls(int fd) {
+static int is_named(int fd, const char *in) {
     char link[64], path[4096] = "", part[256];
-    FILE *file = fopen("stall", "r");
+    FILE *file = fopen(in, "r");
     if (!file) return 0;
     char *read = fgets(part, sizeof part, file);
     fclose(file);
     sprintf(link, "/proc/self/fd/%d", fd);
     return read && readlink(link, path, sizeof path - 1) > 0 && strstr(path, part);
 }
-int fdatasync(int fd) { while (stalls(fd)) usleep(20000); return syscall(SYS_fdatasync, fd); }
-int fsync(int fd) { while (stalls(fd)) usleep(20000); return syscall(SYS_fsync, fd); }
+static int sync_by(long call, int fd) {
+    while (is_named(fd, "stall")) usleep(20000);
+    if (is_named(fd, "fail")) { errno = EIO; return -1; }
+    return syscall(call, fd);
+}
+int fdatasync(int fd) { return sync_by(SYS_fdatasync, fd); }
+int fsync(int fd) { return sync_by(SYS_fsync, fd); }
 "#;
 
-/// Lets the syncs of the first node's files with this in their paths hang, while a client sends messages of so many bytes.
-async fn hang(part: &str, message_bytes: Option<usize>, work: &str, named: &str) {
-    let sandbox = Sandbox::new(TRINE);
+/// Starts three nodes, the first of them with [`STALL`].
+async fn start_with_faulty_disk(sandbox: &Sandbox) -> [Process; 3] {
     let folder = sandbox.folder();
     fs::write(folder.join("stall.c"), STALL).expect("a file");
     let built = command("cc").args(["-shared", "-fPIC", "-o", "stall.so", "stall.c"]).current_dir(folder).status();
@@ -48,6 +54,29 @@ async fn hang(part: &str, message_bytes: Option<usize>, work: &str, named: &str)
     first.args(sandbox.serve_arguments(1)).args(small).env("LD_PRELOAD", folder.join("stall.so"));
     let nodes = [Process::spawn(&mut first, folder, "node1"), sandbox.serve(2, &small), sandbox.serve(3, &small)];
     sandbox.ready(&[1, 2, 3]).await;
+    nodes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_sync_of_the_state_store_ends_the_process() {
+    let sandbox = Sandbox::new(TRINE);
+    let mut nodes = start_with_faulty_disk(&sandbox).await;
+    let client = sandbox.patient_client(&[2, 3]).await;
+    fs::write(sandbox.folder().join("fail"), "/state/sled-").expect("a file");
+    let status = wait::until("the end of the node", PATIENCE, async || {
+        client.enqueue("q", vec![7; 500_000]).await.expect("two nodes are a majority");
+        nodes[0].exit_status()
+    })
+    .await;
+    assert_eq!(status.code(), Some(1));
+    assert!(nodes[0].printed().contains("Input/output error"));
+}
+
+/// Lets the syncs of the first node's files with this in their paths hang, while a client sends messages of so many bytes.
+async fn hang(part: &str, message_bytes: Option<usize>, work: &str, named: &str) {
+    let sandbox = Sandbox::new(TRINE);
+    let folder = sandbox.folder();
+    let nodes = start_with_faulty_disk(&sandbox).await;
     let client = sandbox.patient_client(&[2, 3]).await;
     fs::write(folder.join("stall"), part).expect("a file");
     if let Some(bytes) = message_bytes {

@@ -9,7 +9,11 @@
 //! sled would not reach `cargo install`, which ignores `[patch]`.
 
 use std::ffi::{c_int, c_uint};
+use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
 
 static WAS_CALLED: AtomicBool = AtomicBool::new(false);
 
@@ -22,7 +26,24 @@ unsafe extern "C" {
 #[unsafe(no_mangle)]
 extern "C" fn sync_file_range(descriptor: c_int, _offset: i64, _bytes: i64, _flags: c_uint) -> c_int {
     WAS_CALLED.store(true, Ordering::Relaxed);
-    if crate::sync::are_skipped() { 0 } else { fdatasync(descriptor) }
+    while !crate::sync::are_skipped() && fdatasync(descriptor) != 0 {
+        let error = io::Error::last_os_error();
+        if error.kind() != io::ErrorKind::Interrupted {
+            exit_after(&error);
+        }
+    }
+    0
+}
+
+/// After a failed sync, sled wakes none of the threads that wait for it, so the store would hang for good. Nor can the
+/// sync be repeated: the kernel may have dropped the pages. A restart recovers them from the log.
+fn exit_after(error: &io::Error) -> ! {
+    let line = format!("trine: a sync of the state store failed, so this process stops: {error}\n");
+    // Standard error may be a full pipe, which must not keep the process alive.
+    let (written, is_written) = mpsc::channel();
+    drop(thread::Builder::new().spawn(move || written.send(io::stderr().write_all(line.as_bytes()))));
+    drop(is_written.recv_timeout(Duration::from_secs(1)));
+    std::process::exit(1)
 }
 
 /// Whether sled's syncs are real in this program. The answer is known once sled has flushed anything.
