@@ -1,4 +1,4 @@
-//! Advice for a group that has no leader because a majority of its voters is away.
+//! Whether a group can spare a node, and advice for one that has no leader because a majority of its voters is away.
 //!
 //! A node that does not answer may come back with its data. A node that answers without its data cannot vote, and only
 //! a leader can readmit it. So `trine cluster replace` does not help here, although such a node advises it. The
@@ -6,7 +6,7 @@
 
 use trine_protocol::cluster::{GroupStatus, NodeStatus, Role};
 
-use super::{Answers, is_too_old};
+use super::{Answers, is_too_old, views};
 
 /// The way out, if a group lacks its majority. A node that runs and cannot be asked may be a part of one.
 pub(crate) fn advice(answers: &Answers) -> Option<String> {
@@ -15,6 +15,43 @@ pub(crate) fn advice(answers: &Answers) -> Option<String> {
     }
     let groups = answers.values().flatten().map(|status| status.groups.len()).max()?;
     (0..groups).find_map(|group| of_group(answers, group))
+}
+
+/// Why a group would lose its healthy majority if this node stopped now; None if no group would.
+pub(crate) fn why_needed(answers: &Answers, node: &str) -> Option<String> {
+    let groups = answers.values().flatten().map(|status| status.groups.len() as u32).max()?;
+    (0..groups).find_map(|group| why_needed_by(answers, node, group))
+}
+
+fn why_needed_by(answers: &Answers, node: &str, group: u32) -> Option<String> {
+    let replicas = || views(answers, group).filter(|view| !view.voters.is_empty());
+    let Some(newest) = replicas().max_by_key(|view| (view.term, view.role == Role::Leader)) else {
+        return Some(format!("no replica of group {group} answers"));
+    };
+    let (own, others): (Vec<&str>, Vec<&str>) =
+        newest.voters.iter().map(|voter| node_of(voter)).partition(|voter| *voter == node);
+    if own.is_empty() {
+        return None;
+    }
+    if !newest.change.is_empty() {
+        return Some(format!("group {group} is changing its members, and waits for {}", newest.change));
+    }
+    let complaint = |voter: &&str| match answers.get(*voter) {
+        Some(Ok(status)) if !status.outside.is_empty() => Some(format!("{voter} takes no part")),
+        Some(Ok(status)) => {
+            let view = status.groups.get(group as usize).filter(|view| !view.ready)?;
+            Some(format!("{voter} is not ready ({})", view.why_not_ready))
+        }
+        _ => Some(format!("{voter} does not answer")),
+    };
+    let complaints: Vec<String> = others.iter().filter_map(complaint).collect();
+    let (healthy, voters) = (others.len() - complaints.len(), newest.voters.len());
+    if healthy * 2 > voters {
+        return None;
+    }
+    let why =
+        if complaints.is_empty() { "it has fewer than three voters".to_owned() } else { complaints.join(", and ") };
+    Some(format!("group {group} would have no healthy majority, because {why}"))
 }
 
 /// Whether a node asks to be replaced, which needs a leader.

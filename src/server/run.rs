@@ -250,6 +250,7 @@ impl Node {
         node.peer_tasks.spawn(hangs::report(config.flags.data_dir.clone(), close()));
         node.peer_tasks.spawn(tls.clone().watch(close()));
         node.peer_tasks.spawn(update_metrics(node.gateway.clone(), close()));
+        node.peer_tasks.spawn(node.gateway.clone().watch_groups(close()));
         node.peer_tasks.spawn(take_samples(node.gateway.clone(), close()));
 
         let space = node.watch_free_space(config, inboxes.clone());

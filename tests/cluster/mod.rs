@@ -9,6 +9,7 @@ pub(crate) mod access;
 pub(crate) mod cache;
 pub(crate) mod clients;
 pub(crate) mod disasters;
+mod health;
 mod locks;
 pub(crate) mod membership;
 pub(crate) mod queue;

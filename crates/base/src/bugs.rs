@@ -320,6 +320,22 @@ bugs! {
         /// A cluster that is bootstrapped without one of its founders counts its tokens from 1.
         TokensBeginAgain,
     }
+
+    /// Bugs that lose nothing, but stop or slow the clients of a cluster with a healthy majority.
+    AVAILABILITY {
+        /// A replica compares what it has applied with its own commit index, and so is ready while it lacks entries.
+        ReadyWhileBehind,
+        /// An unhealthy replica keeps requests until their deadline.
+        UnhealthyReplicaHoldsClients,
+        /// A leader keeps the lead although its disk is much slower than those of its followers.
+        SlowLeaderStays,
+        /// A leader steps down because of a slow write, although no other disk is faster.
+        ResignsAmongSlowDisks,
+        /// Every election gets the same time, which is too short for slow disks.
+        ElectionsDoNotBackOff,
+        /// A node that stops hands over the lead while it is still on the bus, so the next home waits for its lease.
+        HandsOverBeforeLeavingBus,
+    }
 }
 
 /// Whether this build has the switches.

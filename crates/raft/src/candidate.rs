@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::ids::ReplicaId;
+use trine_base::ids::{Index, ReplicaId, Term};
 use trine_base::marks::{Rare, mark};
 
 use super::common::{RaftCore, RoleState};
@@ -87,7 +87,7 @@ impl RaftCore {
         self.hard_state = HardState { term, vote: Some(self.id) };
         self.role = RoleState::Candidate(Ballot::default());
         self.stats.elections += 1;
-        self.restart_election_timer();
+        self.await_election();
         let last_index = self.log.last_index();
         let last_term = self.log.last_term();
         for voter in self.other_voters() {
@@ -101,6 +101,15 @@ impl RaftCore {
     pub(super) fn count_own_vote(&mut self) {
         if self.installing.is_none() && self.persistent_state() == self.writes.durable() {
             self.on_vote_reply(self.id, true);
+        }
+    }
+
+    /// Ends this replica's own round of pre-votes if `rival`, whose log ends with `last`, is the better candidate. Two
+    /// replicas that time out together would otherwise grant each other's pre-vote, and then both vote for themselves.
+    pub(super) fn yield_to(&mut self, rival: ReplicaId, last: (Term, Index)) {
+        let is_better = last > (self.log.last_term(), self.log.last_index()) || rival < self.id;
+        if is_better && matches!(self.role, RoleState::PreCandidate(_)) && self.log.membership().is_voter(rival) {
+            self.become_follower(self.term());
         }
     }
 

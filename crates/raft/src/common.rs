@@ -25,6 +25,9 @@ use super::stats::Stats;
 use super::writes::Writes;
 use super::{InitialState, Role};
 
+/// How often the election timeout doubles. Four times the timeout is enough for disks that take two seconds per sync.
+const BACKOFF_DOUBLINGS_MAX: u32 = 2;
+
 /// The role with its own state, which a change of role discards.
 #[derive(Clone, Debug)]
 #[cfg_attr(test, derive(Hash))]
@@ -59,6 +62,8 @@ pub(super) struct RaftCore {
     pub(super) leader: Option<ReplicaId>,
     pub(super) log: Log,
     pub(super) commit: Index,
+    /// The highest commit index that a leader has sent.
+    pub(super) announced_commit: Index,
     pub(super) applied: Index,
     pub(super) clock: LogClock,
     pub(super) random: Random,
@@ -66,6 +71,8 @@ pub(super) struct RaftCore {
     pub(super) extra_peers: Vec<ReplicaId>,
     /// When this replica campaigns unless it hears from a leader.
     pub(super) election_deadline_us: u64,
+    /// The number of terms that this replica has entered since it last knew a leader.
+    pub(super) leaderless_terms: u32,
     /// Until this time the replica refuses to vote: it heard a leader, or may have forgotten that
     /// it did.
     pub(super) refuse_votes_until_us: u64,
@@ -120,11 +127,13 @@ impl RaftCore {
             leader: None,
             log,
             commit: applied,
+            announced_commit: 0,
             applied,
             clock,
             random: Random::new(seed),
             extra_peers: Vec::new(),
             election_deadline_us: now.mono_us,
+            leaderless_terms: 0,
             refuse_votes_until_us: now.mono_us.saturating_add(config.election_us_min),
             writes: Writes::new(hard_state),
             outbox: Vec::new(),
@@ -233,6 +242,7 @@ impl RaftCore {
             Body::Append { prev_index, prev_term, entries, commit, round, log_time_ms } => {
                 if self.follow_leader(from) {
                     self.clock.observe(self.now, self.hard_state.term, log_time_ms);
+                    self.announced_commit = self.announced_commit.max(commit);
                     self.on_append(from, (prev_index, prev_term), entries, commit, round);
                 }
             }
@@ -277,6 +287,10 @@ impl RaftCore {
         }
         if message.term > own {
             self.become_follower(message.term);
+            if matches!(message.body, Body::PreVoteReply { .. }) {
+                // The sender is in an election of its own, which another pre-vote would only disturb.
+                self.await_election();
+            }
         } else if message.term < own
             && !(bugs::has(Bug::DeposedLeaderFollowed) && matches!(message.body, Body::Append { .. }))
         {
@@ -305,6 +319,7 @@ impl RaftCore {
         assert!(term >= self.term(), "term {} after {}", term, self.term());
         if term > self.term() {
             self.hard_state = HardState { term, vote: None };
+            self.leaderless_terms = self.leaderless_terms.saturating_add(1);
             self.writes.drop_held();
             self.assembly = None;
             self.receiving = None;
@@ -326,6 +341,20 @@ impl RaftCore {
     pub(super) fn restart_election_timer(&mut self) {
         let timeout_us = self.random.between(self.config.election_us_min, self.config.election_us_max);
         self.election_deadline_us = self.now.mono_us.saturating_add(timeout_us);
+    }
+
+    /// Gives the election of the current term time to finish. An election takes two syncs in a row, so
+    /// with slow disks a fixed timeout would end every one of them. The time doubles after each that has failed.
+    pub(super) fn await_election(&mut self) {
+        let timeout_us = self.random.between(self.config.election_us_min, self.config.election_us_max);
+        self.election_deadline_us = self.now.mono_us.saturating_add(timeout_us << self.backoff_doublings());
+    }
+
+    fn backoff_doublings(&self) -> u32 {
+        if bugs::has(Bug::ElectionsDoNotBackOff) {
+            return 0;
+        }
+        self.leaderless_terms.saturating_sub(1).min(BACKOFF_DOUBLINGS_MAX)
     }
 
     pub(super) fn other_voters(&self) -> Vec<ReplicaId> {
@@ -373,17 +402,29 @@ impl RaftCore {
 
     pub(super) fn persisted(&mut self, now: Now, sequence: u64) {
         self.advance(now);
+        let was_voting =
+            self.leader.is_none() && self.hard_state.vote.is_some() && self.hard_state != self.writes.durable();
+        let write_us = self.writes.waiting_us(self.now.mono_us).min(self.config.election_us_max.saturating_mul(2));
         let mut completed = self.writes.complete(sequence);
+        if was_voting && !bugs::has(Bug::ElectionsDoNotBackOff) {
+            // The others hear of the vote only now. If their disks are like this one, they need up to two writes to answer.
+            let patience_us = (self.config.election_us_min << self.backoff_doublings()) + 2 * write_us;
+            let answered_us = self.now.mono_us.saturating_add(patience_us);
+            self.election_deadline_us = self.election_deadline_us.max(answered_us);
+        }
         self.log.mark_durable(completed.last);
         self.outbox.append(&mut completed.released);
         if completed.snapshot.is_some() && completed.snapshot == self.installing {
             self.installing = None;
             self.snapshot_installed();
         }
-        match self.role {
+        match &mut self.role {
             RoleState::Follower(_) => self.acknowledge_durable(),
             RoleState::Candidate(_) => self.count_own_vote(),
-            RoleState::Leader(_) => self.advance_commit(),
+            RoleState::Leader(leader) => {
+                leader.ack_times.on_acknowledged(self.log.durable(), self.now.mono_us);
+                self.advance_commit();
+            }
             RoleState::PreCandidate(_) => {}
         }
     }

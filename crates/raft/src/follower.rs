@@ -56,6 +56,7 @@ impl RaftCore {
             self.become_follower(self.term());
         }
         self.leader = Some(from);
+        self.leaderless_terms = 0;
         self.stats.saw_leader(self.hard_state.term);
         self.refuse_votes_until_us = self.now.mono_us.saturating_add(self.config.election_us_min);
         self.restart_election_timer();
@@ -218,6 +219,7 @@ impl RaftCore {
             // The answer carries the proposed term, which this replica does not enter.
             let body = Body::PreVoteReply { granted };
             self.outbox.push((from, super::Message::new(asked, body)));
+            self.yield_to(from, last);
         } else {
             self.send(from, Body::PreVoteReply { granted });
         }
@@ -231,7 +233,7 @@ impl RaftCore {
             return;
         }
         self.hard_state.vote = Some(from);
-        self.restart_election_timer();
+        self.await_election();
         if bugs::has(Bug::VoteNotPersisted) {
             self.send(from, Body::VoteReply { granted });
         } else {

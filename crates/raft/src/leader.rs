@@ -13,6 +13,10 @@
 //! campaign, it never holds a lease in this term again, because that message may be delayed for any
 //! length of time. If the transfer fails, the leader runs for a new term, in which the delayed
 //! message is void.
+//!
+//! **A stalled disk.** A leader applies only what its own disk has, so it answers no client while that disk stalls. If
+//! the followers have long committed what it is still writing, it transfers leadership, and steps down if that fails. If
+//! they are as slow, it stays: an election would only add more slow writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,11 +27,12 @@ use trine_base::ids::{Index, NodeId, Now, ReplicaId, Term};
 use trine_base::marks::{Rare, mark};
 
 use super::ProposeError;
+use super::ack_times::AckTimes;
 use super::common::{RaftCore, RoleState};
 use super::log::entry_bytes;
 use super::log_clock::Stamps;
 use super::membership::Membership;
-use super::message::{Entry, SnapshotMeta};
+use super::message::{Body, Entry, SnapshotMeta};
 use super::progress::{Progress, SendState};
 use super::reads::Reads;
 use super::ready::Snapshot;
@@ -39,6 +44,10 @@ const ROUNDS_MAX: usize = 64;
 
 /// How long a leader waits before it asks again for a snapshot of a state that was too large for one.
 const TOO_LARGE_AGAIN_US: u64 = 60_000_000;
+
+/// A leader whose write takes this long steps down even if the followers commit nothing without it. One of them may
+/// need a snapshot, which this disk cannot deliver.
+const WRITE_US_MAX: u64 = 10_000_000;
 
 /// The state of a leader during its term.
 #[derive(Clone, Debug)]
@@ -67,6 +76,10 @@ pub(super) struct Leader {
     pub(super) snapshots_sent: u64,
     /// The followers that have not taken such a snapshot.
     pub(super) setbacks: Setbacks,
+    /// The times of this leader's own disk.
+    pub(super) ack_times: AckTimes,
+    /// Whether the next entry is timed.
+    times_next_entry: bool,
 }
 
 /// A leadership transfer in progress.
@@ -81,6 +94,7 @@ pub(super) struct Transfer {
 impl Leader {
     pub(super) fn begin_round(&mut self, now_us: u64, heartbeat_us: u64, election_us: u64) {
         self.round += 1;
+        self.times_next_entry = true;
         if self.sent_us.len() == ROUNDS_MAX {
             self.sent_us.pop_front();
         }
@@ -132,11 +146,14 @@ impl RaftCore {
             sending: None,
             snapshots_sent: 0,
             setbacks: Setbacks::new(),
+            ack_times: AckTimes::default(),
+            times_next_entry: false,
         };
         leader.begin_round(now_us, self.config.heartbeat_us, self.config.election_us_max);
         self.role = RoleState::Leader(Box::new(leader));
         self.track_members();
         self.leader = Some(self.id);
+        self.leaderless_terms = 0;
         self.stats.saw_leader(self.hard_state.term);
         self.clock.lead(self.now, self.hard_state.term, self.log.last_stamps());
         // The no-op: entries of earlier terms can only be committed together with one of this term.
@@ -173,6 +190,12 @@ impl RaftCore {
         let entry = Entry { index, term: self.term(), stamp_ms, span_ms, data, membership };
         if let RoleState::Leader(leader) = &mut self.role {
             leader.uncommitted_bytes += entry_bytes(&entry);
+            if std::mem::take(&mut leader.times_next_entry) {
+                leader.ack_times.on_appended(index, self.now.mono_us);
+                for progress in leader.followers.values_mut() {
+                    progress.ack_times.on_appended(index, self.now.mono_us);
+                }
+            }
         }
         self.log.push(entry);
         self.advance_commit();
@@ -202,15 +225,36 @@ impl RaftCore {
             self.commit = reached;
             self.on_commit_advanced();
         }
+        if self.commit > self.log.durable() {
+            self.writes.note_overtaken(self.now.mono_us);
+        }
+    }
+
+    pub(super) fn majority_silent_us(&self) -> Option<u64> {
+        let RoleState::Leader(leader) = &self.role else { return None };
+        let now_us = self.now.mono_us;
+        let heard_us = self.reached_by_majority(now_us, |id| leader.followers.get(&id).map_or(0, |it| it.heard_us));
+        Some(now_us.saturating_sub(heard_us))
+    }
+
+    /// Whether the followers have committed this leader's oldest write long ago. With equal disks the leader takes at
+    /// most twice as long as they do, because a write may have to wait for the sync before it.
+    fn is_outpaced(&self) -> bool {
+        let Some(commit_us) = self.writes.commit_time_us() else { return false };
+        let waiting_us = self.writes.waiting_us(self.now.mono_us);
+        waiting_us > self.config.election_us_min * 3 / 2 && waiting_us > 3 * commit_us
     }
 
     pub(super) fn tick_leader(&mut self) {
         let now_us = self.now.mono_us;
-        let stalled = self.writes.waiting_us(now_us) > self.config.election_us_min.saturating_mul(2);
-        let RoleState::Leader(leader) = &self.role else { return };
-        let quorum_heard_us =
-            self.reached_by_majority(now_us, |id| leader.followers.get(&id).map_or(0, |it| it.heard_us));
-        let silent = now_us.saturating_sub(quorum_heard_us) > self.config.election_us_max;
+        let waiting_us = self.writes.waiting_us(now_us);
+        let is_outpaced = self.is_outpaced();
+        let patience_us = match is_outpaced || bugs::has(Bug::ResignsAmongSlowDisks) {
+            true => self.config.election_us_min.saturating_mul(2),
+            false => WRITE_US_MAX,
+        };
+        let stalled = waiting_us > patience_us;
+        let silent = self.majority_silent_us() > Some(self.config.election_us_max);
         // A leader that is cut off or whose disk stalls cannot commit anything, and its heartbeats
         // would keep others from taking over.
         if silent || stalled {
@@ -218,9 +262,13 @@ impl RaftCore {
                 mark(Rare::LeaderStalled);
             } else {
                 mark(Rare::LeaderSilent);
+                self.wake_silent_follower();
             }
             self.become_follower(self.term());
             return;
+        }
+        if is_outpaced {
+            self.transfer(self.now);
         }
         self.drop_removed_followers();
         self.clock.count_lost_time(self.now);
@@ -239,6 +287,19 @@ impl RaftCore {
                 self.on_commit_advanced();
             }
             _ => {}
+        }
+    }
+
+    /// Tells a silent follower to campaign, as this leader steps down with its lease long expired. If only the answers
+    /// were lost, the followers have had heartbeats until now, and would wait for another election timeout.
+    fn wake_silent_follower(&mut self) {
+        let RoleState::Leader(leader) = &self.role else { return };
+        let silent = leader.followers.iter().filter(|(id, progress)| {
+            self.log.membership().is_voter(**id) && self.now.mono_us - progress.heard_us > self.config.election_us_max
+        });
+        let is_lease_over = self.lease_until_us().is_none_or(|until_us| until_us <= self.now.mono_us);
+        if let Some((id, _)) = silent.max_by_key(|(_, progress)| progress.heard_us).filter(|_| is_lease_over) {
+            self.send(*id, Body::TimeoutNow);
         }
     }
 
@@ -319,6 +380,7 @@ impl RaftCore {
         let Some(progress) = leader.followers.get_mut(&from) else { return };
         if index <= self.log.last_index() && progress.on_acknowledged(index) {
             progress.on_confirmed(leader.round);
+            progress.ack_times.on_acknowledged(index, self.now.mono_us);
             self.advance_commit();
         }
     }
@@ -420,6 +482,8 @@ impl std::hash::Hash for Leader {
             sending,
             snapshots_sent,
             setbacks: _,
+            ack_times: _,
+            times_next_entry: _,
         } = self;
         let transfer = transfer.map(|Transfer { target, deadline_us: _, timeout_now_sent }| (target, timeout_now_sent));
         (followers, round, lease_from_us.is_some(), reads).hash(hasher);

@@ -67,7 +67,7 @@
 //! | --- | --- |
 //! | `common` | state and code that all roles share; the only place that reacts to a message's term |
 //! | `follower`, `candidate`, `leader` | the roles |
-//! | `replication`, `progress` | what a leader sends, and what it knows of each follower |
+//! | `replication`, `progress`, `ack_times` | what a leader sends, and what it knows of each follower |
 //! | `membership`, `change` | who takes part, and how that changes |
 //! | `reads` | linearizable reads without a log entry |
 //! | `sending`, `receiving` | snapshots in pieces |
@@ -89,6 +89,7 @@
 //! - Messages are neither signed nor encrypted. [`Raft::step`] tolerates any message from any
 //!   sender, but a voter that lies can break the guarantees: Raft assumes crashes, not malice.
 
+mod ack_times;
 mod candidate;
 mod change;
 mod common;
@@ -167,6 +168,8 @@ pub struct FollowerStatus {
     pub lost: bool,
     /// Whether it has replied within the longest election timeout.
     pub active: bool,
+    /// How long it takes to acknowledge an entry, in microseconds. None until it has acknowledged a few.
+    pub ack_us: Option<u64>,
 }
 
 /// Why a proposal was rejected. A rejected proposal is never committed.
@@ -410,6 +413,23 @@ impl Raft {
     /// The last entry that this replica knows to be committed.
     pub fn commit(&self) -> Index {
         self.core.commit
+    }
+
+    /// The last entry that a leader has announced as committed. It is beyond [`Raft::commit`] while this replica lacks
+    /// entries.
+    pub fn leader_commit(&self) -> Index {
+        self.core.announced_commit.max(self.core.commit)
+    }
+
+    /// How long ago this leader last heard from a majority, in microseconds. None if this replica does not lead.
+    pub fn majority_silent_us(&self) -> Option<u64> {
+        self.core.majority_silent_us()
+    }
+
+    /// [`FollowerStatus::ack_us`] of this leader's own disk.
+    pub fn own_ack_us(&self) -> Option<u64> {
+        let RoleState::Leader(leader) = &self.core.role else { return None };
+        leader.ack_times.estimate_us(self.core.now.mono_us)
     }
 
     /// The last entry that [`Ready::committed`] or [`Ready::restore`] has handed out.

@@ -22,6 +22,8 @@ use std::collections::VecDeque;
 use trine_base::ids::Index;
 use trine_base::marks::{Rare, mark};
 
+use super::ack_times::AckTimes;
+
 /// How the leader sends to a follower.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum SendState {
@@ -59,6 +61,7 @@ pub(super) struct Progress {
     pub(super) commit_pending_since_us: Option<u64>,
     /// Whether the current round has yet to be sent to the follower.
     pub(super) round_due: bool,
+    pub(super) ack_times: AckTimes,
 }
 
 impl Progress {
@@ -76,6 +79,7 @@ impl Progress {
             commit_sent: 0,
             commit_pending_since_us: None,
             round_due: true,
+            ack_times: AckTimes::default(),
         }
     }
 
@@ -239,6 +243,7 @@ impl std::hash::Hash for Progress {
             commit_sent,
             commit_pending_since_us: _,
             round_due,
+            ack_times: _,
         } = self;
         (matched, lost, next, state, in_flight, acknowledged_round, commit_sent, round_due).hash(hasher);
     }

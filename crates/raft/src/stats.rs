@@ -52,6 +52,7 @@ impl RaftCore {
             matched: progress.matched,
             lost: progress.lost,
             active: progress.is_active(now_us, election_us),
+            ack_us: progress.ack_times.estimate_us(now_us),
         };
         leader.followers.iter().map(of).collect()
     }

@@ -26,6 +26,8 @@ use super::message::{HardState, Message};
 struct Write {
     sequence: u64,
     submitted_us: u64,
+    /// When the followers of this leader committed the write's first entry without it.
+    committed_us: Option<u64>,
     /// The last entry that the write carries and that is still in the log, or 0 if there is none.
     last: Index,
     hard_state: Option<HardState>,
@@ -85,7 +87,15 @@ impl Writes {
         self.last_sequence += 1;
         let held = std::mem::take(&mut self.held);
         let sequence = self.last_sequence;
-        self.pending.push_back(Write { sequence, submitted_us: now_us, last, hard_state, snapshot, held });
+        self.pending.push_back(Write {
+            sequence,
+            submitted_us: now_us,
+            committed_us: None,
+            last,
+            hard_state,
+            snapshot,
+            held,
+        });
         sequence
     }
 
@@ -153,6 +163,19 @@ impl Writes {
         writes.flat_map(|write| std::mem::take(&mut write.held)).collect()
     }
 
+    /// Records that entries are committed which the oldest write has yet to make durable.
+    pub(super) fn note_overtaken(&mut self, now_us: u64) {
+        if let Some(oldest) = self.pending.front_mut() {
+            oldest.committed_us.get_or_insert(now_us);
+        }
+    }
+
+    /// How long the followers took to commit the oldest write, if they have.
+    pub(super) fn commit_time_us(&self) -> Option<u64> {
+        let oldest = self.pending.front()?;
+        Some(oldest.committed_us? - oldest.submitted_us)
+    }
+
     /// How long the oldest write has been in flight.
     pub(super) fn waiting_us(&self, now_us: u64) -> u64 {
         self.pending.front().map_or(0, |write| now_us.saturating_sub(write.submitted_us))
@@ -166,7 +189,7 @@ impl std::hash::Hash for Writes {
     fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {
         let Self { last_sequence: _, pending, held, durable } = self;
         pending.len().hash(hasher);
-        for Write { sequence: _, submitted_us: _, last, hard_state, snapshot, held } in pending {
+        for Write { sequence: _, submitted_us: _, committed_us: _, last, hard_state, snapshot, held } in pending {
             (last, hard_state, snapshot, held).hash(hasher);
         }
         (held, durable).hash(hasher);

@@ -12,7 +12,9 @@
 //!   seed, and prints the one to enter here.
 
 use super::swarm::WALL_ERROR_MS_KEPT;
-use super::{DiskFaults, Hazards, LongFault, Mistakes, Options, ProcessFaults, RedisFaults, Report, Silence, Swarm};
+use super::{
+    DiskFaults, Hazards, LongFault, Mistakes, Options, Outage, ProcessFaults, RedisFaults, Report, Silence, Swarm,
+};
 use trine_core::bugs::{self, Bug};
 
 /// A bug that the simulator has to find.
@@ -184,6 +186,12 @@ bank! {
     FoundersFromFlags 1 10 other_flags "puppet-confluent 84: nodes without their list of servers each serve alone";
     BootstrapsNotCompared 1 10 lost_disks "bootkube 357: etcd comes back with empty volumes";
     TokensBeginAgain 1 10 lost_disks "Trine 0.1.1: two empty nodes of three give token 7 after token 26";
+    ReadyWhileBehind 0 10 slow_catch_up "Trine 0.3.0: a restarted node is ready with entry 0 of 93";
+    UnhealthyReplicaHoldsClients 0 10 lasting_partition "Trine 0.3.0: a leader that is cut off holds its clients for 15 s";
+    SlowLeaderStays 0 10 one_slow_disk "Trine 0.3.0: one slow disk makes enqueues 15 times slower";
+    ResignsAmongSlowDisks 0 10 all_disks_slow "Trine 0.3.0: syncs of 700 ms leave no leader";
+    ElectionsDoNotBackOff 0 10 crash_among_slow_disks "Raft, section 5.6: an election must take less than its timeout";
+    HandsOverBeforeLeavingBus 0 10 planned_stop "Trine 0.3.0: each stop of a leader pauses the cache for 1 s";
 }
 
 /// Bugs that hardly any seed finds, or none. Random runs of Raft alone find the first two, the model of the cache the
@@ -199,6 +207,31 @@ pub const MODELLED: &[(Bug, &str)] = &[
 ];
 
 fn as_drawn(_: &mut Swarm) {}
+
+fn slow_catch_up(swarm: &mut Swarm) {
+    swarm.make_outage(Outage::SlowCatchUp);
+}
+
+fn lasting_partition(swarm: &mut Swarm) {
+    swarm.make_outage(Outage::Partition);
+}
+
+fn one_slow_disk(swarm: &mut Swarm) {
+    swarm.make_outage(Outage::SlowDisk);
+}
+
+fn all_disks_slow(swarm: &mut Swarm) {
+    swarm.make_outage(Outage::SlowDisks);
+}
+
+fn crash_among_slow_disks(swarm: &mut Swarm) {
+    swarm.make_outage(Outage::CrashAmongSlowDisks);
+}
+
+fn planned_stop(swarm: &mut Swarm) {
+    swarm.make_outage(Outage::PlannedStop);
+    swarm.leaders_first = 10;
+}
 
 /// An operator who often restarts nodes with other flags.
 fn other_flags(swarm: &mut Swarm) {

@@ -190,7 +190,7 @@ impl Cluster {
 
     /// An answer arrives at its client.
     pub(crate) fn replied(&mut self, id: RequestId, result: Result<Response, Error>) -> Check {
-        if self.near_replied(id, &result) {
+        if self.caller_replied(id, &result) || self.near_replied(id, &result) {
             return Ok(());
         }
         let Some(client) = self.flights.client(id) else { return Ok(()) };

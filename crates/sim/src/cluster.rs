@@ -11,6 +11,7 @@ use xxhash_rust::xxh64::xxh64;
 
 use super::Report;
 use super::audit::Audit;
+use super::availability::{Availability, CallerEvent, Outage};
 use super::checker::load::LoadChecker;
 use super::checker::raft::{COMPARED_EVERY, RaftChecker, hash_of};
 use super::checker::{Check, Services};
@@ -90,6 +91,12 @@ pub(crate) enum Event {
     Fault(Fault),
     /// The long fault of the seed strikes.
     LongFault(LongFault),
+    /// The outage of the seed begins.
+    Outage(Outage),
+    /// A client that measures availability takes a step.
+    Caller(CallerEvent),
+    /// Checks that clients are served despite the outage.
+    CheckAvailability(Outage),
     /// A node is restarted to install another version.
     OtherVersion,
     /// The operator continues its current task.
@@ -172,6 +179,7 @@ pub(crate) struct Cluster {
     pub(crate) hang_ups: HangUps,
     pub(crate) outsider: Outsider,
     pub(crate) load: LoadChecker,
+    pub(crate) availability: Availability,
     pub(crate) seed: u64,
 }
 
@@ -186,9 +194,11 @@ impl Cluster {
                 swarm.choose_features(seed);
                 swarm.choose_hazards(seed);
                 swarm.choose_mistakes(seed);
+                swarm.choose_outage(seed, options.outage);
             }
         }
-        let versions = Versions::new(seed, &swarm, options.adjust.is_none() && !swarm.hazards.steady);
+        let may_restart_nodes = !swarm.hazards.steady && swarm.hazards.outage.is_none();
+        let versions = Versions::new(seed, &swarm, options.adjust.is_none() && may_restart_nodes);
         let node = |place: usize, random: &mut Random| {
             let rate_ppm = swarm.rates_ppm.get(place).copied().unwrap_or(0);
             let clock = Clock::new(random, rate_ppm, swarm.wall_error_ms);
@@ -226,6 +236,7 @@ impl Cluster {
             hazard_random: Random::new(seed ^ hazards::STRIKE_STREAM),
             hang_ups: HangUps::default(),
             outsider: Outsider::default(),
+            availability: Availability::default(),
             seed,
         }
     }
@@ -318,6 +329,9 @@ impl Cluster {
             Event::Redis(event) => self.redis(event),
             Event::Fault(fault) => self.inject_fault(fault)?,
             Event::LongFault(fault) => self.inject_long_fault(fault),
+            Event::Outage(outage) => self.begin_outage(outage)?,
+            Event::Caller(event) => self.caller(event)?,
+            Event::CheckAvailability(outage) => self.check_availability(outage)?,
             Event::OtherVersion => self.restart_for_a_version(),
             Event::Operator => self.operate()?,
             Event::Mistake => self.make_mistake(),
@@ -549,8 +563,9 @@ impl Cluster {
         {
             self.consensus.voted(group, from, raft.term, to)?;
         }
-        let now_us = self.schedule.now_us();
-        for passage in self.network.send(&mut self.random, now_us, from, to).into_iter().flatten() {
+        let sent_us =
+            self.network.transmit(self.schedule.now_us(), from, to, || trine_core::record::encode(&**message).len());
+        for passage in self.network.send(&mut self.random, sent_us, from, to).into_iter().flatten() {
             let message = Arc::clone(message);
             self.schedule.at(passage.at_us, Event::Deliver { from, to, group, message, passage });
         }

@@ -156,6 +156,11 @@ impl NodeDisk {
         self.stalled_until_us = self.stalled_until_us.max(until_us);
     }
 
+    /// Lets every sync take about this long, until the disk heals.
+    pub(crate) fn slow_down(&mut self, sync_us: u64) {
+        self.faults.sync_us = (sync_us, sync_us + sync_us / 20);
+    }
+
     /// Queues a write for the next round.
     pub(crate) fn write(&mut self, write: Write) {
         let snapshot = write.raft.as_ref().and_then(|raft| raft.snapshot.clone());

@@ -7,7 +7,7 @@ use super::cluster::{Cluster, Event, Phase, Repair};
 use super::network::NodeIndex;
 use super::node::{Halted, leader};
 use super::partitions::{SHAPES, Shape};
-use super::{churn, hazards, long_faults, mistakes};
+use super::{availability, churn, hazards, long_faults, mistakes};
 use trine_core::cache::LineChange;
 use trine_core::ids::{GroupId, NodeId};
 use trine_core::node::Replica;
@@ -67,8 +67,18 @@ const FAULTS: [(Fault, &str); 15] = [
 pub fn fault_names() -> Vec<&'static str> {
     let faults = FAULTS.map(|(_, name)| name);
     let shapes = SHAPES.map(|(_, name, _)| name);
-    [&faults[..], &shapes, &[NEW_LEADER_DIES], &churn::TASKS, &mistakes::NAMES, &hazards::NAMES, &long_faults::NAMES]
-        .concat()
+    let outages = availability::OUTAGES.map(|(_, name)| name);
+    [
+        &faults[..],
+        &shapes,
+        &outages,
+        &[NEW_LEADER_DIES],
+        &churn::TASKS,
+        &mistakes::NAMES,
+        &hazards::NAMES,
+        &long_faults::NAMES,
+    ]
+    .concat()
 }
 
 impl Cluster {
@@ -106,6 +116,7 @@ impl Cluster {
     pub(crate) fn schedule_faults(&mut self) {
         FAULTS.into_iter().for_each(|(fault, _)| self.schedule_fault(fault));
         self.schedule_long_fault();
+        self.schedule_outage();
     }
 
     fn schedule_fault(&mut self, fault: Fault) {
@@ -328,7 +339,7 @@ impl Cluster {
         self.schedule.after(delay_us, Event::Repair(Repair::EndStarvation { place, boot, group }));
     }
 
-    fn drain(&mut self, place: NodeIndex) -> Check {
+    pub(crate) fn drain(&mut self, place: NodeIndex) -> Check {
         if std::mem::replace(&mut self.nodes[place].draining, true) {
             return Ok(());
         }

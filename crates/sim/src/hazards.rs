@@ -5,6 +5,7 @@
 
 use trine_core::random::Random;
 
+use super::availability::Outage;
 use super::long_faults::LongFault;
 use super::redis::RedisFaults;
 use super::swarm::{DiskFaults, NetworkFaults, ProcessFaults, Swarm};
@@ -64,6 +65,8 @@ pub struct Hazards {
     pub watches: bool,
     /// A pause or a cut that outlasts the time constants.
     pub long_fault: Option<LongFault>,
+    /// The only fault of a seed in which availability is checked.
+    pub outage: Option<Outage>,
 }
 
 impl Swarm {

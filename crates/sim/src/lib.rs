@@ -55,6 +55,8 @@
 //! - In one seed of thirteen a process or a machine pauses, or links are cut, for up to 90 s (`long_faults`).
 //! - A few seeds have nodes that are 170 ms of round trip apart, and a few have no fault of a node, link or disk.
 //!
+//! One seed in ten has a single lasting fault instead, such as a slow disk or narrow links (`availability`).
+//!
 //! A phase with faults is followed by a healthy one, in which every group must have a leader and every client must get
 //! its answer.
 //!
@@ -82,6 +84,7 @@
 //!   moves stays the same job, no partition strands a message, and every move ends after the faults.
 //! - For load: no step is busy with the state for an election timeout, no command is proposed while it is under way,
 //!   and no wait holds back the results of short commands.
+//! - For availability, in the seeds with a single fault: while a majority is healthy, each client is served within 3 s.
 //! - At the end: every node reads what Redis has, a new key can be cached, and, in seeds without faults, no lock is
 //!   left with a client that hung up.
 //!
@@ -110,11 +113,12 @@
 //! - The libraries for Redis and sled, and our code that calls them. `DroppedNoticeSwallowed` and
 //!   `CheckpointErrorSwallowed` are planted in their models: they show that the checks notice a swallowed error, not
 //!   that the real code has none.
-//! - Size. No run has gigabytes of state or thousands of waiters, memory and bandwidth are free, and every entry costs
+//! - Size. No run has gigabytes of state or thousands of waiters, memory is free, and every entry costs
 //!   the same. So limits in bytes and the budgets of an entry are not reached.
 //! - A message that a process sent before it died and that arrives after its restart.
 
 mod audit;
+mod availability;
 mod bank;
 pub(crate) mod checker;
 mod churn;
@@ -151,6 +155,7 @@ mod workload;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+pub use availability::Outage;
 pub use bank::{BANK, Case, MODELLED};
 use cluster::Cluster;
 pub use faults::fault_names;

@@ -78,6 +78,7 @@ impl Swarm {
     /// By how much the phase with faults is longer.
     pub(crate) fn long_fault_us(&self) -> u64 {
         self.hazards.long_fault.map_or(0, |fault| fault.length_us)
+            + self.hazards.outage.map_or(0, super::Outage::extra_us)
     }
 }
 

@@ -3,6 +3,7 @@
 //! ```text
 //!   trine-sim --seeds 50000 --start 0      checks every promise in each seed; exits with 1 at the first broken one
 //!   trine-sim --seeds 50000 --keep-going   goes on past failing seeds, and lists them
+//!   trine-sim --seeds 10000 --outages      gives each seed one lasting fault, and checks availability too
 //!   trine-sim --seed 4711 --trace          runs one seed, one line per event
 //!   trine-sim --bugs                       plants each known bug and counts the seeds until one finds it
 //! ```
@@ -63,6 +64,9 @@ struct Arguments {
     /// Plant no bug, but run in the worlds in which the one of this name is looked for.
     #[arg(long, conflicts_with_all = ["bugs", "bug"])]
     world_of: Option<String>,
+    /// Give every seed a single lasting fault, and check that clients are served. Otherwise one seed in ten has one.
+    #[arg(long, conflicts_with_all = ["bugs", "bug", "world_of"])]
+    outages: bool,
     /// Go on past failing seeds: print a line for each, and list them at the end.
     #[arg(long, conflicts_with_all = ["seed", "bugs", "bug"])]
     keep_going: bool,
@@ -236,6 +240,7 @@ fn check(arguments: &Arguments, options: &Options) -> ExitCode {
     if let Some((report, what)) = failed {
         let again = trine_sim::run(report.seed, &Options { trace: true, ..options.clone() });
         let world = arguments.world_of.as_ref().map(|name| format!(" --world-of {name}"));
+        let world = world.or(arguments.outages.then(|| " --outages".to_owned()));
         explain(&again, &what, &world.unwrap_or_default());
         println!("{}, then this one failed", sum.line(took));
         return ExitCode::FAILURE;
@@ -311,7 +316,8 @@ fn main() -> ExitCode {
         eprintln!("trine-sim: there is no bug of that name; known are {}", known.join(", "));
         return ExitCode::FAILURE;
     }
-    let options = name.map_or_else(Options::default, |_| bugs[0].options());
+    let options =
+        name.map_or_else(|| Options { outage: arguments.outages, ..Options::default() }, |_| bugs[0].options());
     match arguments.seed {
         Some(seed) => replay(&arguments, &options, seed, arguments.bug.as_ref().map(|_| bugs[0])),
         None if arguments.bugs || arguments.bug.is_some() => find(&arguments, &bugs),

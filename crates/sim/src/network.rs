@@ -8,8 +8,8 @@
 //! A link holds a limited number of messages that its receiver has not taken. If a node stands still, further messages
 //! are dropped, as by the bounded inboxes of the server.
 //!
-//! **Caveats.** Bandwidth is unlimited: a snapshot takes as long as a heartbeat. A blocked link loses or delays
-//! messages, but applies no back pressure.
+//! **Caveats.** Bandwidth is unlimited, except on a narrow link. A blocked link loses or delays messages, but applies no
+//! back pressure.
 
 use std::collections::BTreeMap;
 
@@ -38,6 +38,10 @@ struct Link {
     arrival_us: u64,
     /// Messages that were sent and that the receiver has not taken.
     under_way: usize,
+    /// The bandwidth, if it is limited.
+    bytes_per_second: Option<u64>,
+    /// When a narrow link has transmitted all messages so far.
+    busy_until_us: u64,
 }
 
 /// All links of a cluster.
@@ -54,6 +58,27 @@ impl Network {
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
         let links = pairs.filter(|(from, to)| from != to).map(|pair| (pair, Link::default())).collect();
         Self { faults, links, partitions: BTreeMap::new(), partitions_made: 0 }
+    }
+
+    /// Limits the bandwidth of all links from and to a node.
+    pub(crate) fn narrow(&mut self, node: NodeIndex, bytes_per_second: u64) {
+        for (_, link) in self.links.iter_mut().filter(|((from, to), _)| *from == node || *to == node) {
+            link.bytes_per_second = Some(bytes_per_second);
+        }
+    }
+
+    /// When the last byte of a message leaves its sender. On a narrow link it waits for the messages before it.
+    pub(crate) fn transmit(
+        &mut self,
+        now_us: u64,
+        from: NodeIndex,
+        to: NodeIndex,
+        bytes: impl FnOnce() -> usize,
+    ) -> u64 {
+        let link = self.links.get_mut(&(from, to)).expect("a direction of this network");
+        let Some(bytes_per_second) = link.bytes_per_second else { return now_us };
+        link.busy_until_us = link.busy_until_us.max(now_us) + bytes() as u64 * 1_000_000 / bytes_per_second;
+        link.busy_until_us
     }
 
     /// Sends one message and returns its copies, none to two.
@@ -144,6 +169,7 @@ impl Network {
         for partition in self.partitions.keys().copied().collect::<Vec<_>>() {
             self.heal(partition);
         }
+        self.links.values_mut().for_each(|link| link.bytes_per_second = None);
         self.faults = NetworkFaults::none(if distant { self.faults.delay_us } else { (50, 2_000) });
     }
 }

@@ -11,6 +11,7 @@ impl Cluster {
     /// Applies a change to a node's cache lines, and checks the keys that it touches.
     pub(crate) fn change_lines(&mut self, place: NodeIndex, group: GroupId, change: LineChange) -> Check {
         let touched = match &change {
+            LineChange::Put(key, _) if key.starts_with(crate::availability::NAME_PREFIX) => Vec::new(),
             LineChange::Put(key, line) => {
                 self.services.cache.shown(group, key, line.value.version, line.value.value.as_ref())?;
                 vec![key.clone()]

@@ -43,11 +43,13 @@ pub struct Options {
     pub trace: bool,
     /// Changes what the seed drew, before the run begins.
     pub adjust: Option<fn(&mut Swarm)>,
+    /// Whether the seed gets an [`Outage`](super::Outage) in any case.
+    pub outage: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { faulty_us: 10_000_000, healing_us_max: 30_000_000, trace: false, adjust: None }
+        Self { faulty_us: 10_000_000, healing_us_max: 30_000_000, trace: false, adjust: None, outage: false }
     }
 }
 

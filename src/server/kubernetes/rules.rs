@@ -108,7 +108,8 @@ impl Look<'_> {
                 let answer = self.voter(voter, view.group);
                 away += usize::from(answer.is_none());
                 // Under load, no follower has the very last entry. So those that were committed earlier count.
-                if !matches!(answer, Some((PodState::Running, other)) if other.last_index >= earlier.commit_index) {
+                if !matches!(answer, Some((PodState::Running, other)) if other.ready && other.last_index >= earlier.commit_index)
+                {
                     unfit.push(node_of(voter));
                 }
             }

@@ -23,7 +23,7 @@ fn healthy(set: &StatefulSet, nodes: usize) -> Look<'_> {
         let Some(place) = placed.iter().position(|it| it.node == node) else { return outside };
         let role = if place == 0 { Role::Leader } else { Role::Follower };
         let voters = placed.iter().map(ToString::to_string).collect();
-        GroupStatus { role, voters, last_index: 9, commit_index: 9, ..outside }
+        GroupStatus { role, voters, last_index: 9, commit_index: 9, ready: true, ..outside }
     };
     let report = |node: NodeId| {
         let groups = [0, 1, 2].map(|group| view(node, GroupId(group)));

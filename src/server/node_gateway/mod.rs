@@ -60,6 +60,7 @@ mod declare;
 mod delete_prefix;
 mod hit_ratio;
 mod multi;
+mod readiness;
 mod writes;
 
 /// How long the gateway waits past a request's deadline. The replica answers at the deadline itself, but checks only
@@ -94,6 +95,8 @@ struct Router {
     move_holds: Arc<MoveHolds>,
     quotas: QuotaMetrics,
     shutting_down: AtomicBool,
+    /// The groups that no node can serve, as of the last survey.
+    down_everywhere: crate::mutex::Mutex<Vec<u32>>,
 }
 
 /// The gateway of a running node. Clones lead to the same node.
@@ -160,6 +163,7 @@ impl NodeGateway {
             backups,
             quotas: QuotaMetrics::default(),
             shutting_down: AtomicBool::new(false),
+            down_everywhere: Default::default(),
         };
         Self { router: Arc::new(router) }
     }
@@ -561,10 +565,7 @@ impl Gateway for NodeGateway {
         if !outside.is_empty() {
             return Err(outside);
         }
-        let mut complaints: Vec<String> =
-            self.groups().into_iter().filter(|group| !group.ready).map(|group| group.why_not_ready).collect();
-        complaints.dedup();
-        if complaints.is_empty() { Ok(()) } else { Err(complaints.join("; ")) }
+        self.readiness_of_groups()
     }
 
     fn metrics(&self) -> String {

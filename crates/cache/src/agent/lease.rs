@@ -79,16 +79,10 @@ impl Agent {
     pub fn tick(&mut self, turn: &mut AgentTurn<'_>) {
         self.set_cause(turn, "time has passed");
         self.check_lapse(turn);
-        let since_us = turn.now_us.saturating_sub(self.lease.round_us);
         match self.lease.held {
             Some(_) => self.renew_if_due(turn, turn.now_us),
             None if turn.now_us.saturating_sub(self.lease.sent_us) >= self.config.retry_us => {
-                if since_us >= self.config.lease_us / 2 || bugs::has(Bug::RegistrationRenumbered) {
-                    self.register(turn);
-                } else {
-                    self.lease.sent_us = turn.now_us;
-                    self.send_registration(turn);
-                }
+                self.repeat_registration(turn);
             }
             None => {}
         }
@@ -110,6 +104,20 @@ impl Agent {
         self.tend_full_write_backs(turn);
         self.repeat_fill_requests(turn);
         self.tend_audit(turn);
+    }
+
+    /// Asks for a lease again, unless the node has one.
+    pub fn repeat_registration(&mut self, turn: &mut AgentTurn<'_>) {
+        if self.lease.held.is_some() {
+            return;
+        }
+        let since_us = turn.now_us.saturating_sub(self.lease.round_us);
+        if since_us >= self.config.lease_us / 2 || bugs::has(Bug::RegistrationRenumbered) {
+            self.register(turn);
+        } else {
+            self.lease.sent_us = turn.now_us;
+            self.send_registration(turn);
+        }
     }
 
     /// Renews the lease now if the renewal is due by `by_us`.

@@ -1,6 +1,7 @@
-//! Draining before a shutdown: the node writes its dirty lines back, hands over the groups that it leads, and accepts
-//! no new requests.
+//! Draining before a shutdown: the node accepts no new requests, writes its dirty lines back, leaves the bus, and then
+//! hands over the groups that it leads.
 
+use crate::bugs::{self, Bug};
 use crate::ids::Now;
 
 use crate::node::{Replica, Step};
@@ -16,20 +17,31 @@ impl Replica {
     /// After [`Timing::drain_us`](crate::node::Timing) the writes may stay in its journal, and after twice that time
     /// the node may stop in any case.
     pub fn is_drained(&self, now: Now) -> bool {
-        let patient =
-            self.draining_since_us.is_some_and(|since_us| now.mono_us < since_us + self.setup.timing.drain_us);
-        let leads = self.leads();
-        let alone = self.member.raft.membership().all_voters().len() == 1;
-        let late =
-            self.draining_since_us.is_some_and(|since_us| now.mono_us >= since_us + 2 * self.setup.timing.drain_us);
-        late || ((self.agent.is_drained() || !patient) && (!leads || alone) && self.requests.are_settled())
+        let Some(since_us) = self.draining_since_us else { return false };
+        let draining_us = now.mono_us.saturating_sub(since_us);
+        let is_alone = self.member.raft.membership().all_voters().len() == 1;
+        let has_handed_over = !self.leads() || is_alone;
+        let is_done = self.is_cache_drained(draining_us) && has_handed_over && self.requests.are_settled();
+        is_done || draining_us >= 2 * self.setup.timing.drain_us
     }
 
-    /// Hands over the lead once the dirty lines are written back, or after [`Timing::drain_us`](crate::node::Timing).
+    /// Whether the cache no longer needs this node, or waiting for that is of no more use.
+    fn is_cache_drained(&self, draining_us: u64) -> bool {
+        let timing = &self.setup.timing;
+        // The other nodes would wait for the bus lease of a node that is gone without having left.
+        let is_on_bus = match self.machine() {
+            Some(machine) => machine.memory().members().contains_key(&self.setup.node),
+            None => !self.agent.is_released(),
+        };
+        let can_leave = self.leader().is_some() && draining_us < timing.cache.lease_us;
+        let is_leaving = is_on_bus && can_leave && !bugs::has(Bug::HandsOverBeforeLeavingBus);
+        (self.agent.is_drained() && !is_leaving) || draining_us >= timing.drain_us
+    }
+
+    /// Hands over the lead once the cache is drained.
     pub(crate) fn tick_drain(&mut self, step: &Step) {
         let Some(since_us) = self.draining_since_us else { return };
-        let patient = step.now.mono_us < since_us + self.setup.timing.drain_us;
-        if (self.agent.is_drained() || !patient) && self.leads() {
+        if self.leads() && self.is_cache_drained(step.now.mono_us.saturating_sub(since_us)) {
             self.member.raft.transfer(step.now);
         }
     }

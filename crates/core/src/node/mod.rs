@@ -43,6 +43,7 @@ mod bus;
 mod drain;
 pub mod effect;
 mod ephemeral;
+mod health;
 mod leader;
 pub mod machine;
 mod membership;
@@ -121,6 +122,8 @@ pub struct Replica {
     leader_search: LeaderSearch,
     /// Writes to the disk that are not durable yet.
     writes: Writes,
+    /// Whether clients should use this replica.
+    health: health::Health,
     /// The empty queues of the last step.
     spare_queues: Option<Box<step::BusQueues>>,
     /// The connection to Redis, if that holds the cache's values.
@@ -185,8 +188,6 @@ struct LogState {
     first_piece: Option<PieceWanted>,
     /// The last applied entry when a snapshot did not fit on the disk.
     no_space_at: Option<Index>,
-    /// Set once the replica knows a leader and has applied all committed entries. Restoring a snapshot clears it.
-    caught_up: bool,
 }
 
 impl LogState {
@@ -231,7 +232,6 @@ impl LogState {
             wants_snapshot: false,
             first_piece: None,
             no_space_at: None,
-            caught_up: false,
         })
     }
 
@@ -277,6 +277,7 @@ impl Replica {
             requests: ClientRequests::new(first_request),
             leader_search: LeaderSearch::default(),
             writes: Writes::default(),
+            health: health::Health::default(),
             spare_queues: None,
             draining_since_us: None,
             upkeep: Upkeep::default(),
@@ -318,9 +319,6 @@ impl Replica {
         }
         self.settle(&mut step);
         self.continue_advance(&mut step);
-        let member = &mut self.member;
-        let current = member.raft.leader().is_some() && member.machine.applied().index >= member.raft.commit();
-        member.caught_up |= current;
         self.spare_queues = step.is_quiet().then_some(step.bus);
         step.effects.fatal = self.fatal.clone();
         step.effects
@@ -372,6 +370,7 @@ impl Replica {
         self.follow_leader(step);
         self.tick_bus(step);
         self.tick_copies(step);
+        self.tick_health(step);
         self.tick_requests(step);
         self.tick_abandoned_acquires(step);
         self.tick_dequeues(step);
@@ -385,7 +384,7 @@ impl Replica {
         self.tick_schedules(step);
         self.tick_job_waits(step);
         self.reconcile(step);
-        self.return_leadership(step);
+        self.tick_handover(step);
         self.tick_drain(step);
     }
 
@@ -404,7 +403,12 @@ impl Replica {
             }
             GroupMessage::Bus(message) => self.bus(step, from, message),
             GroupMessage::Forward(forward) => self.handle_forward(step, *forward, Some(from)),
-            GroupMessage::Answer(answer) => self.answered(step, answer.id, answer.result),
+            GroupMessage::Answer(answer) => {
+                if answer.result.is_ok() {
+                    self.health.leader_answered();
+                }
+                self.answered(step, answer.id, answer.result);
+            }
             GroupMessage::Probe(id) => self.probed(step, id),
             GroupMessage::Room(room) => self.hear_room(step, from, room),
             GroupMessage::Uses(news) => self.hear_uses(&news),

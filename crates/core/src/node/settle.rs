@@ -23,6 +23,8 @@ struct Unflushed {
     sequence: u64,
     raft: Option<Durable>,
     ticket: u64,
+    /// When it was handed out, if it has records of the cache's journal.
+    journal_since_us: Option<u64>,
 }
 
 /// The writes of a replica, numbered from 1.
@@ -37,12 +39,20 @@ impl Writes {
     pub(crate) fn are_durable(&self) -> bool {
         self.unflushed.is_empty()
     }
+
+    /// The sequence of the oldest write with records of the cache's journal that is not durable yet.
+    pub(crate) fn oldest_of_journal(&self) -> Option<u64> {
+        self.unflushed.iter().find(|write| write.journal_since_us.is_some()).map(|write| write.sequence)
+    }
 }
 
 impl Replica {
     pub(crate) fn persisted(&mut self, step: &mut Step, sequence: u64) {
         while self.writes.unflushed.front().is_some_and(|write| write.sequence <= sequence) {
             let write = self.writes.unflushed.pop_front().expect("looked at above");
+            if let Some(since_us) = write.journal_since_us {
+                self.health.journal_written(write.sequence, step.now.mono_us.saturating_sub(since_us));
+            }
             match write.raft {
                 Some(Durable::Writes(raft)) => self.member.raft.persisted(step.now, raft),
                 Some(Durable::Votes(raft)) => self.member.raft.votes_persisted(step.now, raft),
@@ -73,6 +83,7 @@ impl Replica {
             && write.sequence == unflushed.sequence
         {
             unflushed.ticket = self.agent.ticket();
+            unflushed.journal_since_us = (!write.journal.is_empty()).then_some(step.now.mono_us);
         }
         self.checkpoint_if_due(step);
     }
@@ -100,7 +111,7 @@ impl Replica {
         self.writes.last += 1;
         write.sequence = self.writes.last;
         let ticket = self.writes.unflushed.back().map_or(0, |unflushed| unflushed.ticket);
-        self.writes.unflushed.push_back(Unflushed { sequence: self.writes.last, raft, ticket });
+        self.writes.unflushed.push_back(Unflushed { sequence: self.writes.last, raft, ticket, journal_since_us: None });
         // Room for four would be too large for the allocator's quick way.
         step.effects.persist.reserve_exact(1);
         step.effects.persist.push(write);
@@ -142,8 +153,12 @@ impl Replica {
         if let Some(persist) = ready.persist {
             self.write_raft(step, persist);
         }
+        let applied_term = self.member.machine.applied().term;
         for entry in ready.committed {
             self.apply(step, &entry);
+        }
+        if self.member.machine.applied().term != applied_term {
+            self.join_new_home(step);
         }
         self.wake_dequeues(step);
         for ticket in ready.reads {

@@ -65,8 +65,8 @@ pub struct Timing {
     pub keep_alive_us: u64,
     /// Whether the first voter of a group should win its first election.
     pub first_leads: bool,
-    /// A leader that is not the group's first voter hands over to that voter after this much calm, so that leaders stay
-    /// spread.
+    /// A leader that is not the group's first voter hands over to that voter once that voter has been up for this long, so
+    /// that leaders stay spread.
     pub calm_us: u64,
     /// A draining node tries this long to write its dirty lines back. Then they stay in its journal.
     pub drain_us: u64,

@@ -106,19 +106,14 @@ impl Replica {
                 self.gathering.waits_for
             ));
         }
-        if self.takes_part() {
-            let member = &self.member;
-            let applied = member.machine.applied().index;
-            let commit = member.raft.commit();
-            if !member.caught_up {
-                return Some(format!("group {group} has applied {applied} of {commit} entries"));
-            }
-            if let Some(leadership) = &member.leadership
-                && let Err(why) = leadership.home.readiness(member.machine.memory(), self.leader_view(now))
-            {
-                let why = self.redis.refusal.clone().unwrap_or(why);
-                return Some(format!("group {group}: {why}"));
-            }
+        if let Some(why) = self.why_unhealthy() {
+            return Some(why);
+        }
+        if let Some(leadership) = &self.member.leadership
+            && let Err(why) = leadership.home.readiness(self.member.machine.memory(), self.leader_view(now))
+        {
+            let why = self.redis.refusal.clone().unwrap_or(why);
+            return Some(format!("group {group}: {why}"));
         }
         if self.agent.valid_tag(now.mono_us).is_none() {
             return Some(format!("group {group} has given this node no bus lease"));

@@ -119,7 +119,12 @@ impl Replica {
     pub(crate) fn bus(&mut self, step: &mut Step, from: NodeId, message: BusMessage) {
         match message {
             BusMessage::ToHome(message) => self.hand_to_home(step, from, message),
-            BusMessage::ToNode(message) => self.hand_to_node(step, from, message),
+            BusMessage::ToNode(message) => {
+                if matches!(message, ToNode::Registered { .. } | ToNode::Renewed { .. } | ToNode::Lapsed { .. }) {
+                    self.health.leader_answered();
+                }
+                self.hand_to_node(step, from, message);
+            }
         }
     }
 
@@ -162,6 +167,20 @@ impl Replica {
         } else {
             // Requests that arrive without a known leader must not be overtaken once the same leader is known again.
             self.requests.lost_leader();
+        }
+    }
+
+    /// Lets all nodes register with a new home, which accepts that only once the first entry of its term is committed.
+    /// The nodes without a replica get no heartbeats, so the home tells them.
+    pub(crate) fn join_new_home(&mut self, step: &mut Step) {
+        self.with_agent(step, |agent, turn| agent.repeat_registration(turn));
+        if self.leads() {
+            let (own, raft) = (self.setup.node, &self.member.raft);
+            for outsider in
+                self.roster.replicas().into_iter().filter(|it| it.node != own && !raft.membership().contains(*it))
+            {
+                step.bus.to_node.push_back((outsider.node, ToNode::NotHome { leader: Some(own), term: raft.term() }));
+            }
         }
     }
 

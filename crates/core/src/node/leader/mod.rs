@@ -10,9 +10,11 @@
 //! | `schedules` | proposes the messages of schedules |
 //! | `abandoned_acquires` | cancels the acquires of clients that have disconnected |
 //! | `dates` | writes the date to the log |
+//! | `handover` | passes the lead to a faster voter, or back to the first one |
 
 pub(super) mod abandoned_acquires;
 pub(super) mod dates;
+mod handover;
 pub(super) mod job_waits;
 pub(super) mod lock_waits;
 pub(super) mod reads;
@@ -32,7 +34,7 @@ use crate::node::bus::batches::Batches;
 use crate::node::leader::lock_waits::{LockWaits, ReplyTo};
 use crate::node::leader::waiting_dequeues::WaitingDequeues;
 use crate::node::requests::stream::Incoming;
-use crate::node::{Command, Replica, Step};
+use crate::node::{Command, Replica};
 
 /// The leader's state for one term.
 #[derive(Debug)]
@@ -56,6 +58,7 @@ pub(crate) struct Leadership {
     /// Requests that wait for a job to end.
     pub(crate) job_waits: job_waits::JobWaits,
     firings: schedules::Firings,
+    handover: handover::Handover,
     /// How far this leader has accepted the commands of each node.
     pub(crate) streams: Incoming,
     /// When the last message of each other node arrived.
@@ -77,6 +80,7 @@ impl Leadership {
             lock_waits: LockWaits::default(),
             job_waits: job_waits::JobWaits::default(),
             firings: schedules::Firings::default(),
+            handover: handover::Handover::default(),
             streams: Incoming::default(),
             heard_us: BTreeMap::new(),
             tick_index: None,
@@ -132,23 +136,6 @@ impl Replica {
             member.leadership =
                 Some(Leadership::new(Home::new(self.setup.node, term, self.setup.cache(), now.mono_us)));
             self.begin_term(now);
-        }
-    }
-
-    /// Hands the lead back to the group's first voter once the group has been calm for a while. The order of the voters
-    /// spreads the leaders over the nodes, and a failure moves them.
-    pub(crate) fn return_leadership(&mut self, step: &Step) {
-        let calm_since_us = self.member.leadership.as_ref().map(|leadership| leadership.home.elected_us());
-        let calm = calm_since_us.is_some_and(|since_us| step.now.mono_us >= since_us + self.setup.timing.calm_us);
-        if !calm {
-            return;
-        }
-        let first = match self.roster.version {
-            0 => self.setup.founders.first().copied(),
-            _ => self.roster.placement(self.setup.group, false).first().map(|replica| replica.node),
-        };
-        if let Some(first) = first.filter(|first| *first != self.setup.node) {
-            self.member.raft.transfer_to(step.now, first);
         }
     }
 }

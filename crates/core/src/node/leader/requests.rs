@@ -264,6 +264,9 @@ impl Replica {
         let group = self.setup.group;
         let raft = &mut self.member.raft;
         if node == self.setup.node.as_str() {
+            if let Some(leadership) = &mut self.member.leadership {
+                leadership.handover.is_chosen = true;
+            }
             return Ok(Response::Transfer(Transferring {}));
         }
         let Some(target) = raft.membership().voters.iter().find(|id| id.node.as_str() == node).copied() else {
@@ -274,6 +277,7 @@ impl Replica {
             return Err(invalid(format!("{node} does not answer the leader of {group}")));
         }
         raft.transfer_to(step.now, target.node);
+        self.upkeep.chosen_leader = Some((target.node, raft.term()));
         Ok(Response::Transfer(Transferring {}))
     }
 

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bugs::{self, Bug};
 use crate::cache;
-use crate::ids::{NodeId, ReplicaId};
+use crate::ids::{NodeId, ReplicaId, Term};
 use crate::raft::FollowerStatus;
 use crate::record;
 
@@ -51,6 +51,8 @@ pub(crate) struct Upkeep {
     pub(crate) moved_us: u64,
     /// When to propose again that a node leaves the bus.
     leaving_us: u64,
+    /// The node to which an operator has asked this one to transfer the lead, and in which term.
+    pub(crate) chosen_leader: Option<(NodeId, Term)>,
     /// The reason why a membership change waits; empty if there is no change.
     pub(crate) change_waits_for: String,
 }

@@ -44,7 +44,7 @@ use trine_protocol::cluster::{Backup, BackupReplica};
 use trine_protocol::command::AnsweredBy;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use crate::cache::LOOK_US_MAX;
+use crate::cache::{CacheOperation, LOOK_US_MAX};
 use crate::ids::{NodeId, Term};
 use crate::ledger::{Payer, Usage};
 use crate::level;
@@ -109,6 +109,11 @@ impl ClientRequests {
         self.table.next_id()
     }
 
+    /// Whether the request with this id still waits for the leader.
+    pub(crate) fn contains(&self, id: u64) -> bool {
+        self.table.for_leader(id).is_some()
+    }
+
     /// Adds the node's own read of a watched key.
     pub(crate) fn insert_look(&mut self, key: Arc<str>, now_us: u64) -> u64 {
         self.table.insert(None, Payer::default(), now_us + LOOK_US_MAX, Kind::Cache(CacheReply::Look(key)))
@@ -156,6 +161,13 @@ impl Replica {
             Request::BackupReplica(BackupReplica { group, .. }) => request = Backup { group }.into(),
             Request::Backup(_) if !self.leads() => return step.effects.reply.push((client, Err(self.not_leader()))),
             _ => {}
+        }
+        if let Err(error) = self.check_health(&request) {
+            let explains = matches!(request, Request::ExplainQueue(_));
+            return step
+                .effects
+                .reply
+                .push((client, if explains { Ok(no_quorum(self.setup.group)) } else { Err(error) }));
         }
         waits::cap(&mut request, deadline_us.saturating_sub(step.now.mono_us));
         let asked = match request.answered_by() {
@@ -211,7 +223,10 @@ impl Replica {
                 return Ok(());
             }
             _ => {
-                let (key, operation) = operation_of(&request, self.to_send(&payer)).ok_or_else(not_for_a_group)?;
+                let (key, mut operation) = operation_of(&request, self.to_send(&payer)).ok_or_else(not_for_a_group)?;
+                if let CacheOperation::Write(mutation) = &mut operation {
+                    mutation.through |= self.health.is_journal_slow();
+                }
                 let reply = CacheReply::to(request);
                 let caller = self.requests.table.insert(Some(client), payer, deadline_us, Kind::Cache(reply));
                 self.begin_operation(step, caller, &key, operation);
@@ -274,7 +289,12 @@ impl Replica {
             Kind::Cache(CacheReply::Look(key)) => return self.looked(step, id, key, result),
             _ => {}
         }
-        let Some(client) = entry.client else { return self.settle_own(step, entry, result) };
+        let Some(client) = entry.client else {
+            if result.is_ok() {
+                self.health.own_command_committed(id);
+            }
+            return self.settle_own(step, entry, result);
+        };
         self.note_grant(client, &entry, &result);
         let result = match (result, &entry.kind) {
             (Ok(Response::Put(written)), Kind::Cache(CacheReply::Written(answer))) => Ok(answer(written)),
@@ -292,28 +312,63 @@ impl Replica {
 
     /// Answers a request whose deadline has passed.
     fn time_out(&mut self, step: &mut Step, id: u64) {
-        if self.requests.outlasts_outage(id, step.now.mono_us) {
-            return;
+        if !self.requests.outlasts_outage(id, step.now.mono_us) {
+            let what = "no answer within the request's time; it may still be executed";
+            self.give_up(step, id, Error::new(ErrorCode::DeadlineExceeded, what));
         }
+    }
+
+    /// Ends the requests of all clients, so that they can go to another node.
+    pub(crate) fn interrupt_requests(&mut self, step: &mut Step, why: &str) {
+        for id in self.requests.table.of_clients() {
+            self.interrupt(step, id, why);
+        }
+    }
+
+    /// The same for the requests that this node's cache answers.
+    pub(crate) fn interrupt_cache_requests(&mut self, step: &mut Step, why: &str) {
+        for id in self.requests.table.of_clients() {
+            if self.requests.table.for_leader(id).is_none() {
+                self.interrupt(step, id, why);
+            }
+        }
+    }
+
+    fn interrupt(&mut self, step: &mut Step, id: u64, why: &str) {
+        match self.requests.table.for_leader(id) {
+            // This node gives back what the dequeue still wins, so the client need not deal with an unknown outcome.
+            Some(sent) if waits::dequeue_wait_ms(&sent.request) > 0 => {
+                self.abandon(step, id, Ok(claim::no_messages(&sent.request)))
+            }
+            _ => self.give_up(
+                step,
+                id,
+                Error::new(ErrorCode::OutcomeUnknown, format!("{why}; the request may still be executed")),
+            ),
+        }
+    }
+
+    /// Stops waiting for the answer to a request. `unknown` is the error for one that may have been executed.
+    fn give_up(&mut self, step: &mut Step, id: u64, unknown: Error) {
         if self.requests.outlives_client(id) {
-            return self.abandon(step, id, Err(deadline_exceeded()));
+            return self.abandon(step, id, Err(unknown));
         }
         let Some(entry) = self.requests.remove(id) else { return };
         let result = match &entry.kind {
             Kind::Cache(CacheReply::Watch) => {
                 self.watches.remove(id);
-                Err(deadline_exceeded())
+                Err(unknown)
             }
             Kind::Cache(reply) => {
                 if !self.copies.abandon(id) {
                     self.with_agent(step, |agent, turn| agent.abandon(turn, id));
                 }
                 if let CacheReply::Look(key) = reply {
-                    self.looked(step, id, key, Err(deadline_exceeded()));
+                    self.looked(step, id, key, Err(unknown.clone()));
                 }
-                Err(deadline_exceeded())
+                Err(unknown)
             }
-            Kind::Leader(sent) => self.time_out_at_leader(step, sent, entry.client.is_some()),
+            Kind::Leader(sent) => self.give_up_at_leader(step, sent, entry.client.is_some(), unknown),
         };
         self.requests.release_slot(&entry);
         self.requests.polls.ended(id, &entry, &result, step.now.mono_us);
@@ -323,11 +378,12 @@ impl Replica {
     }
 
     /// The answer to a request that the leader has not answered in time.
-    fn time_out_at_leader(
+    fn give_up_at_leader(
         &mut self,
         step: &mut Step,
         sent: &LeaderRequest,
         of_client: bool,
+        unknown: Error,
     ) -> Result<Response, Error> {
         let request = &sent.request;
         if of_client && matches!(request, Request::ExplainQueue(_)) {
@@ -346,12 +402,8 @@ impl Replica {
         {
             self.cancel_wait(step, slot.session, cancellation(acquire, slot.sequence).into());
         }
-        Err(deadline_exceeded())
+        Err(unknown)
     }
-}
-
-fn deadline_exceeded() -> Error {
-    Error::new(ErrorCode::DeadlineExceeded, "no answer within the request's time; it may still be executed")
 }
 
 pub(super) fn not_for_a_group() -> Error {

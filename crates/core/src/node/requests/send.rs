@@ -55,6 +55,8 @@ impl Replica {
         let is_new = self.requests.leader.replace((leader, term)) != Some((leader, term));
         let interrupted = std::mem::take(&mut self.requests.interrupted);
         if is_new {
+            // A new leader needs a commit before it answers.
+            self.health.leader_answered();
             self.forget_abandoned_dequeues(step);
         }
         if is_new || interrupted {
@@ -106,7 +108,7 @@ impl Replica {
 
     /// Sends a command on behalf of this node itself. A cancellation belongs to the session of its acquire: see
     /// [`Self::cancel_wait`].
-    pub(super) fn ask_for_itself(&mut self, step: &mut Step, request: Request) {
+    pub(crate) fn ask_for_itself(&mut self, step: &mut Step, request: Request) {
         if bugs::EXTRA_CHECKS {
             assert!(!matches!(request, Request::Cancel(_)), "in this session, it would cancel another command");
         }

@@ -229,6 +229,11 @@ impl Table {
         self.entries.get(&id).is_some_and(|entry| entry.client.is_some())
     }
 
+    /// The requests for whose answer a client waits, in the order of arrival.
+    pub(super) fn of_clients(&self) -> Vec<u64> {
+        self.entries.iter().filter(|(_, entry)| entry.client.is_some()).map(|(id, _)| *id).collect()
+    }
+
     /// The request of this client, if it can win something.
     pub(super) fn of_client(&self, client: RequestId) -> Option<u64> {
         self.by_client.get(&client).copied()

@@ -162,7 +162,6 @@ impl Replica {
             Err(error) => return self.cannot_restore(&error),
         }
         member.checkpoints = Checkpoints::new(snapshot.meta.index, snapshot.meta.index);
-        member.caught_up = false;
         member.fetches.clear();
         member.reading = Reading::default();
         // Only a follower receives a snapshot, so nothing can still wait for entries here.

@@ -25,6 +25,7 @@ impl Alone {
     }
 
     fn delivered(&mut self, id: u64) -> Vec<Delivery> {
+        self.answer_fetches();
         match self.replies.remove(&RequestId(id)) {
             Some(Ok(Response::Dequeue(dequeued))) => dequeued.deliveries,
             other => panic!("{other:?}"),

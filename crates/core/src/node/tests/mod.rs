@@ -19,6 +19,7 @@ use crate::record::Change;
 #[cfg(target_os = "linux")]
 mod budget;
 mod gone;
+mod health;
 mod key_batches;
 mod membership;
 mod polls;
@@ -422,6 +423,11 @@ fn a_body_compacted_while_others_are_read_is_still_delivered() {
     let mut alone = Alone::new();
     alone.enqueue(1, "q", "old");
     (2..10).for_each(|id| alone.enqueue(id, "other", "x"));
+    // Right after a compaction, the next two entries stay in the log.
+    let base = alone.replica.member.raft.base().index;
+    while alone.replica.member.raft.base().index == base {
+        alone.enqueue(9, "other", "x");
+    }
     alone.enqueue(10, "q", "new");
     alone.request(11, Dequeue { queue: "q".into(), visibility_ms: 60_000, count_max: 2, ..Dequeue::default() });
     assert_eq!(alone.fetches.len(), 1, "only the older message is no longer in the log");

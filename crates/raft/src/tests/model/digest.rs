@@ -45,11 +45,13 @@ fn hash_core(core: &RaftCore, now_us: u64, hasher: &mut DefaultHasher) {
         leader,
         log,
         commit,
+        announced_commit: _,
         applied,
         clock: _,
         random: _,
         extra_peers,
         election_deadline_us: _,
+        leaderless_terms: _,
         refuse_votes_until_us,
         writes,
         outbox,
@@ -72,5 +74,5 @@ fn hash_core(core: &RaftCore, now_us: u64, hasher: &mut DefaultHasher) {
     let refuses = !matches!(role, RoleState::Leader(_)) && now_us < *refuse_votes_until_us;
     // How long a write has been in flight decides whether a leader considers its disk stalled.
     let waiting_us = writes.waiting_us(now_us).min(2 * config.election_us_min + 1);
-    (refuses, waiting_us).hash(hasher);
+    (refuses, waiting_us, writes.commit_time_us()).hash(hasher);
 }

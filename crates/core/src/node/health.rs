@@ -1,0 +1,256 @@
+//! Decides whether a replica is healthy, for its status and for the requests of its clients.
+//!
+//! A replica is healthy if its leader answers it, it has applied what the leader had committed a second ago, and its
+//! disk answers. An unhealthy one refuses requests at once, because a client that waits here could be served by another
+//! node.
+//!
+//! | [`Fault`] | evidence | requests in flight |
+//! | --- | --- | --- |
+//! | `CutOff` | no answer from a leader, or for a leader from a majority | all end |
+//! | `DiskHangs` | the group commits much faster than this disk writes | those of the cache end |
+//! | `Behind` | entries that were committed a second ago are not applied | go on: the leader answers them |
+//!
+//! A node whose disk is only slow refuses nothing. It hands over the lead (`leader::handover`) and lets the cache write
+//! through, and then no request waits for that disk.
+//!
+//! # Invariants
+//! - A replica is never unhealthy for being slow alone. Both `DiskHangs` and `Behind` need a commit that a majority made
+//!   without this replica, so if all disks are slow, the cluster is slow but serves.
+//! - Only time in which the replica runs counts. After a pause of the process, its peers get time to answer.
+
+use std::collections::VecDeque;
+
+use trine_protocol::cluster::KeepAlive;
+use trine_protocol::command::AnsweredBy;
+use trine_protocol::{Error, ErrorCode, Request};
+
+use crate::bugs::{self, Bug};
+use crate::ids::Index;
+use crate::node::{Replica, Step};
+
+/// A replica is cut off after this long without an answer. That is longer than a failover, so a client that cannot go
+/// elsewhere gets through an election without an error.
+const CUT_OFF_US: u64 = 2_000_000;
+/// A healthy replica has what was committed this long ago, and no write of it is older.
+const LAG_US_MAX: u64 = 1_000_000;
+/// After a write to the cache's journal has waited this long, the replica times a commit to compare it with.
+const PROBE_AFTER_US: u64 = 300_000;
+/// A write hangs if it takes this many times as long as a commit. With equal disks it may take twice as long.
+const HANGS_FACTOR: u64 = 3;
+/// A write to the journal that takes this long is slow.
+const SLOW_WRITE_US: u64 = 100_000;
+/// After so many slow writes in a row, the cache writes through for [`WRITE_THROUGH_US`]. Then one more is enough.
+const SLOW_WRITES_MAX: u32 = 8;
+const WRITE_THROUGH_US: u64 = 30_000_000;
+/// When a refused client should ask this node again.
+const RETRY_AFTER_MS: u32 = 100;
+
+/// Why a replica is unhealthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fault {
+    CutOff,
+    DiskHangs,
+    Behind,
+}
+
+/// The evidence of a replica's health. All instants are values of `running_us`.
+#[derive(Debug, Default)]
+pub(crate) struct Health {
+    /// The verdict of the last tick.
+    fault: Option<Fault>,
+    /// How long the replica has run.
+    running_us: u64,
+    /// The monotonic clock at the last tick.
+    ticked_us: Option<u64>,
+    /// When the leader last answered.
+    answered_us: u64,
+    /// The leader's commit indexes of the last second that are not applied yet, each with the time it was seen.
+    unapplied: VecDeque<(Index, u64)>,
+    /// The newest instant whose commit index is applied. None until the replica has first caught up.
+    current_us: Option<u64>,
+    /// The last instant without a leader, or without a log. A replica does not fall behind at such times.
+    leaderless_us: u64,
+    /// The last instant without a bus lease. Until then, the leader's messages may have been on their way for long.
+    leaseless_us: u64,
+    journal_write: Option<JournalWrite>,
+    /// The number of slow writes to the journal since the last fast one.
+    slow_writes: u32,
+    write_through_until_us: u64,
+}
+
+/// The oldest write to the cache's journal that is not durable. No other node sees it, so it never makes a replica
+/// fall behind.
+#[derive(Debug)]
+struct JournalWrite {
+    sequence: u64,
+    since_us: u64,
+    /// The id of the keepalive that times a commit, and when it was sent.
+    probe: Option<(u64, u64)>,
+    /// How long that commit took.
+    commit_us: Option<u64>,
+}
+
+impl Health {
+    /// Notes that the leader has answered. Heartbeats would not do: they also reach a node that cannot send.
+    pub(crate) fn leader_answered(&mut self) {
+        self.answered_us = self.running_us;
+        self.fault.take_if(|fault| *fault == Fault::CutOff);
+    }
+
+    /// Notes that a command of the node itself is committed.
+    pub(crate) fn own_command_committed(&mut self, id: u64) {
+        if let Some(write) = &mut self.journal_write
+            && let Some((_, sent_us)) = write.probe.filter(|(probe, _)| *probe == id)
+        {
+            write.commit_us = Some(self.running_us - sent_us);
+        }
+    }
+
+    /// Notes how long a write to the cache's journal has taken.
+    pub(crate) fn journal_written(&mut self, sequence: u64, took_us: u64) {
+        if took_us < SLOW_WRITE_US {
+            self.slow_writes = 0;
+        } else if self.journal_write.as_ref().is_some_and(|watched| watched.sequence == sequence) {
+            // Only the oldest write counts, because one slow sync delays many.
+            self.slow_writes = self.slow_writes.saturating_add(1);
+            if self.slow_writes >= SLOW_WRITES_MAX {
+                self.write_through_until_us = self.running_us + WRITE_THROUGH_US;
+            }
+        }
+    }
+
+    /// Whether writes to the cache should go to a majority instead of this node's journal.
+    pub(crate) fn is_journal_slow(&self) -> bool {
+        self.running_us < self.write_through_until_us
+    }
+
+    /// Whether the replica has applied what was committed a second ago.
+    pub(crate) fn is_current(&self) -> bool {
+        self.current_us.is_some_and(|current_us| self.running_us - current_us <= LAG_US_MAX)
+    }
+
+    fn note_progress(&mut self, applied: Index, leader_commit: Index) {
+        self.unapplied.push_back((leader_commit, self.running_us));
+        while let Some(&(commit, seen_us)) = self.unapplied.front() {
+            if commit <= applied {
+                self.current_us = Some(seen_us);
+            } else if self.running_us - seen_us <= LAG_US_MAX {
+                break;
+            }
+            self.unapplied.pop_front();
+        }
+    }
+
+    fn diagnose(&self) -> Option<Fault> {
+        let disk_hangs = self.journal_write.as_ref().is_some_and(|write| {
+            let waiting_us = self.running_us - write.since_us;
+            write.commit_us.is_some_and(|commit_us| waiting_us > LAG_US_MAX.max(HANGS_FACTOR * commit_us))
+        });
+        if self.running_us - self.answered_us >= CUT_OFF_US {
+            Some(Fault::CutOff)
+        } else if disk_hangs {
+            Some(Fault::DiskHangs)
+        } else if !self.is_current() && self.running_us - self.leaderless_us > LAG_US_MAX {
+            Some(Fault::Behind)
+        } else {
+            None
+        }
+    }
+}
+
+impl Replica {
+    /// Updates the replica's health, and ends the requests that it cannot serve any more.
+    pub(crate) fn tick_health(&mut self, step: &mut Step) {
+        let has_leader = self.takes_part() && self.leader().is_some();
+        let (health, raft) = (&mut self.health, &self.member.raft);
+        let now_us = step.now.mono_us;
+        let elapsed_us = now_us.saturating_sub(health.ticked_us.replace(now_us).unwrap_or(now_us));
+        health.running_us += elapsed_us.min(2 * self.setup.timing.heartbeat_us);
+        if let Some(silent_us) = raft.majority_silent_us() {
+            health.answered_us = health.answered_us.max(health.running_us.saturating_sub(silent_us));
+        }
+        if self.agent.valid_tag(now_us).is_none() {
+            health.leaseless_us = health.running_us;
+        }
+        if has_leader {
+            let commit = if bugs::has(Bug::ReadyWhileBehind) { raft.commit() } else { raft.leader_commit() };
+            health.note_progress(self.member.machine.applied().index, commit);
+        } else {
+            health.leaderless_us = health.running_us;
+        }
+        self.watch_journal(step);
+        let fault = self.health.diagnose().filter(|_| !bugs::has(Bug::UnhealthyReplicaHoldsClients));
+        if std::mem::replace(&mut self.health.fault, fault) != fault {
+            match fault {
+                Some(Fault::CutOff) => self.interrupt_requests(step, &self.describe(Fault::CutOff)),
+                Some(Fault::DiskHangs) => self.interrupt_cache_requests(step, &self.describe(Fault::DiskHangs)),
+                Some(Fault::Behind) | None => {}
+            }
+        }
+    }
+
+    fn watch_journal(&mut self, step: &mut Step) {
+        let oldest = self.writes.oldest_of_journal();
+        let now_us = self.health.running_us;
+        let watched = &mut self.health.journal_write;
+        if watched.as_ref().map(|write| write.sequence) != oldest {
+            *watched = oldest.map(|sequence| JournalWrite { sequence, since_us: now_us, probe: None, commit_us: None });
+        }
+        let Some(write) = watched else { return };
+        // A probe that met a failover says too little, so it is repeated until the disk is found to hang.
+        let is_due = match write.probe {
+            None => now_us - write.since_us >= PROBE_AFTER_US,
+            Some((id, sent_us)) => !self.requests.contains(id) && now_us - sent_us >= PROBE_AFTER_US,
+        };
+        if is_due && self.health.fault != Some(Fault::DiskHangs) {
+            write.probe = Some((self.requests.next_id(), now_us));
+            self.ask_for_itself(step, KeepAlive { group: self.setup.group.0 }.into());
+        }
+    }
+
+    /// Why the replica is unhealthy, in a sentence that begins with the group.
+    pub(crate) fn why_unhealthy(&self) -> Option<String> {
+        let is_proven = self.health.is_current() && self.health.current_us >= Some(self.health.leaseless_us);
+        let is_catching_up = self.takes_part() && !is_proven;
+        let fault = self.health.fault.or(is_catching_up.then_some(Fault::Behind))?;
+        Some(self.describe(fault))
+    }
+
+    fn describe(&self, fault: Fault) -> String {
+        let (group, node) = (self.setup.group.0, self.setup.node);
+        match fault {
+            Fault::CutOff => format!("group {group} has no leader that answers {node}"),
+            Fault::DiskHangs => format!("group {group} waits for the disk of {node}, which does not answer"),
+            Fault::Behind => {
+                let (applied, commit) = (self.member.machine.applied().index, self.member.raft.leader_commit());
+                format!("group {group} has applied {applied} of {commit} entries on {node}")
+            }
+        }
+    }
+
+    /// Refuses a request that a healthier node should serve.
+    pub(crate) fn check_health(&self, request: &Request) -> Result<(), Error> {
+        let Some(fault) = self.health.fault.filter(|_| !is_answered_locally(request)) else { return Ok(()) };
+        let code = match fault {
+            Fault::CutOff if request.answered_by() == AnsweredBy::Cache => return Err(self.agent.no_lease()),
+            Fault::CutOff => ErrorCode::NoLeader,
+            // A leader hands over instead. A node without space stays behind until clients consume or purge messages.
+            Fault::Behind if self.leads() || self.lacks_space() => return Ok(()),
+            _ if is_for_repairs(request) => return Ok(()),
+            Fault::Behind | Fault::DiskHangs => ErrorCode::NotReady,
+        };
+        let what = format!("{}. Try again, or ask another node", self.describe(fault));
+        Err(Error::new(code, what).retry_after(RETRY_AFTER_MS))
+    }
+}
+
+/// Whether the request is about this node, and needs neither its leader nor its disk.
+fn is_answered_locally(request: &Request) -> bool {
+    matches!(request, Request::Explain(_) | Request::DropCopies(_) | Request::ReportCopies(_))
+}
+
+/// Whether an operator may need the request to diagnose or replace this very node.
+fn is_for_repairs(request: &Request) -> bool {
+    use Request::{Backup, Evacuate, ExplainQueue, OpenSession, Reshape, Transfer};
+    matches!(request, Backup(_) | Evacuate(_) | ExplainQueue(_) | OpenSession(_) | Reshape(_) | Transfer(_))
+}

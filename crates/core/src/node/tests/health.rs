@@ -1,0 +1,90 @@
+//! An unhealthy replica says so and lets its clients go. The simulator checks the pauses of whole clusters.
+
+use trine_protocol::cache::Put;
+use trine_protocol::queue::ExplainQueue;
+
+use super::*;
+
+type Replies = Vec<(RequestId, Result<Response, Error>)>;
+
+impl Follower {
+    /// Runs for so many heartbeats, which announce this commit index. The leader answers nothing.
+    fn run(&mut self, heartbeats: u64, commit: u64) -> Replies {
+        let mut replies = Vec::new();
+        for _ in 0..heartbeats {
+            self.now.mono_us += Timing::default().heartbeat_us;
+            let body =
+                Body::Append { prev_index: 0, prev_term: 0, entries: Vec::new(), commit, round: 1, log_time_ms: 1 };
+            self.receive(GroupMessage::Raft(Message::new(1, body)));
+            replies.extend(self.replica.handle(self.now, Input::Tick).reply);
+        }
+        replies
+    }
+
+    /// The replies that a request gets at once.
+    fn try_request(&mut self, id: u64, request: impl Into<Request>) -> Replies {
+        self.replica.handle(self.now, request_input(id, None, u64::MAX / 2, request.into())).reply
+    }
+}
+
+fn enqueue() -> Enqueue {
+    Enqueue { queue: "q".into(), ..Enqueue::default() }
+}
+
+#[test]
+fn a_replica_that_gets_no_answer_ends_its_requests_and_refuses_new_ones() {
+    let mut follower = Follower::new();
+    follower.request(1, Some(SESSION));
+    // This one is never sent, because the node has no session.
+    follower.request(2, None);
+    assert_eq!(follower.run(15, 0), [], "an election takes this long");
+    let ended = follower.run(10, 0);
+    assert_eq!([code(&ended), code(&ended[1..])], [ErrorCode::OutcomeUnknown, ErrorCode::NoLeader]);
+    assert_eq!(code(&follower.try_request(3, enqueue())), ErrorCode::NoLeader);
+    let explained = follower.try_request(4, ExplainQueue { queue: "q".into(), ..ExplainQueue::default() });
+    assert!(explained[0].1.is_ok(), "{explained:?}");
+
+    follower.receive(heartbeat(2, 1));
+    assert_eq!(follower.request(5, Some(SESSION)).len(), 1, "a new leader gets its chance");
+}
+
+#[test]
+fn a_pause_of_the_process_ends_no_request() {
+    let mut follower = Follower::new();
+    follower.run(1, 0);
+    follower.request(1, Some(SESSION));
+    follower.now.mono_us += 10_000_000;
+    assert_eq!(follower.run(5, 0), []);
+}
+
+#[test]
+fn a_replica_that_falls_behind_is_not_ready_and_refuses_new_requests() {
+    let mut follower = Follower::new();
+    follower.run(2, 0);
+    follower.request(1, Some(SESSION));
+    follower.run(9, 93);
+    assert_eq!(follower.replica.check_health(&enqueue().into()), Ok(()));
+    assert_eq!(follower.run(3, 93), [], "the leader still answers what is in flight");
+    let status = follower.replica.status(follower.now);
+    assert!(!status.ready && status.why_not_ready.contains("0 of 93"), "{status:?}");
+    assert_eq!(code(&follower.try_request(2, enqueue())), ErrorCode::NotReady);
+}
+
+#[test]
+fn the_cache_writes_through_while_its_journal_is_slow() {
+    let mut alone = Alone::new();
+    // Writes a key with syncs that take so many ticks, and returns whether the node owns it then.
+    let put = |alone: &mut Alone, key: &str, ticks: u32| {
+        alone.hanging = Some(Vec::new());
+        alone.request(1, Put { key: key.into(), value: "v".into(), ..Put::default() });
+        (1..ticks).for_each(|_| alone.wait());
+        alone.hanging.take().unwrap().into_iter().for_each(|persisted| alone.handle(persisted));
+        assert!(alone.replies.remove(&RequestId(1)).unwrap().is_ok());
+        alone.replica.agent().state_name(key) == "M"
+    };
+    assert!((0..20).all(|_| put(&mut alone, "fast", 1)));
+    assert!((0..20).any(|_| !put(&mut alone, "slow", 3)));
+    assert!(!put(&mut alone, "other", 1));
+    (0..620).for_each(|_| alone.wait());
+    assert!(put(&mut alone, "later", 1));
+}

@@ -1,0 +1,196 @@
+//! Clients that only measure how long they wait, and that fail over like the real ones with default settings.
+//!
+//! A caller stays at its node until a request fails there or the node is silent, and then tries the next one. It knows
+//! no leader, like a client of the REST API, which is the harder case.
+
+use trine_core::ids::GroupId;
+use trine_core::node::effect::RequestId;
+use trine_protocol::cache::{Get, Put};
+use trine_protocol::limits::DEADLINE_MS_DEFAULT;
+use trine_protocol::lock::Acquire;
+use trine_protocol::queue::Enqueue;
+use trine_protocol::{Error, Request, Response};
+
+use super::Outage;
+use crate::checker::Check;
+use crate::cluster::{Cluster, Event, Phase, debug_short};
+use crate::network::NodeIndex;
+
+/// The callers' queues, locks and keys begin with this. The checkers of safety ignore them.
+pub(crate) const NAME_PREFIX: &str = "available-";
+/// The ids of their requests, which no other client reaches.
+const REQUEST_IDS: std::ops::Range<u64> = 1 << 32..1 << 33;
+/// The pause between two operations, and the longest one between two rounds of retries.
+const PAUSE_US: u64 = 200_000;
+/// The real clients give up on a node that answers no ping for this long.
+const SILENCE_US: u64 = 1_200_000;
+/// How often a waiting caller looks whether its node still runs.
+const LOOK_EVERY_US: u64 = 100_000;
+
+/// A step of the caller with this number.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum CallerEvent {
+    Send(usize),
+    /// It looks whether the node that has this request still runs.
+    Look(usize, RequestId),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Service {
+    Queue,
+    Lock,
+    Cache,
+}
+
+#[derive(Debug)]
+struct Caller {
+    service: Service,
+    group: GroupId,
+    place: NodeIndex,
+    /// When the current operation began, or the next one will.
+    began_us: u64,
+    /// Failed attempts of the current operation.
+    retries: usize,
+    in_flight: Option<RequestId>,
+    /// When its node last gave a sign of life.
+    heard_us: u64,
+    /// The node that was silent, which is not tried again.
+    avoided: Option<NodeIndex>,
+    /// The number of its key. It takes a new one at another node, because a key in write-back waits for its owner.
+    key: u64,
+}
+
+impl Caller {
+    fn request(&self, number: usize, id: RequestId) -> Request {
+        let name = |suffix: u64| format!("{NAME_PREFIX}{number}-{suffix}");
+        match self.service {
+            Service::Queue => Enqueue { queue: name(0), body: "job".into(), ..Enqueue::default() }.into(),
+            Service::Lock => {
+                Acquire { lock: name(id.0), client: name(0), lease_ms: 1_000, ..Acquire::default() }.into()
+            }
+            Service::Cache if id.0 % 2 == 0 => Get { key: name(self.key) }.into(),
+            Service::Cache => Put { key: name(self.key), value: "value".into(), ..Put::default() }.into(),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Callers {
+    all: Vec<Caller>,
+    requests: u64,
+}
+
+impl Callers {
+    pub(super) fn check_pauses(&self, now_us: u64, pause_us_max: u64) -> Check {
+        match self.all.iter().position(|caller| now_us > caller.began_us + pause_us_max) {
+            Some(number) => {
+                Err(format!("caller {number} is not served within {pause_us_max} us: {:?}", self.all[number]))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl Cluster {
+    /// Adds a caller of each service at each node.
+    pub(super) fn add_callers(&mut self, began_us: u64, outage: Outage) {
+        let services = match outage {
+            // A write to the cache would take longer than a call's deadline.
+            Outage::CrashAmongSlowDisks => &[Service::Queue, Service::Lock][..],
+            _ => &[Service::Queue, Service::Lock, Service::Cache],
+        };
+        for place in 0..self.nodes.len() {
+            for &service in services {
+                let group = GroupId(self.random.below(self.swarm.groups.into()) as u32);
+                let callers = &mut self.availability.callers.all;
+                self.schedule.at(began_us, Event::Caller(CallerEvent::Send(callers.len())));
+                callers.push(Caller {
+                    service,
+                    group,
+                    place,
+                    began_us,
+                    retries: 0,
+                    in_flight: None,
+                    heard_us: 0,
+                    avoided: None,
+                    key: 0,
+                });
+            }
+        }
+    }
+
+    pub(crate) fn caller(&mut self, event: CallerEvent) -> Check {
+        match event {
+            _ if self.phase != Phase::Faulty => {}
+            CallerEvent::Send(number) => return self.send_for_caller(number),
+            CallerEvent::Look(number, id) => self.look_for_caller(number, id),
+        }
+        Ok(())
+    }
+
+    fn send_for_caller(&mut self, number: usize) -> Check {
+        let callers = &mut self.availability.callers;
+        callers.requests += 1;
+        let id = RequestId(REQUEST_IDS.start + callers.requests);
+        let caller = &mut callers.all[number];
+        (caller.in_flight, caller.heard_us) = (Some(id), self.schedule.now_us());
+        let (place, group, request) = (caller.place, caller.group, caller.request(number, id));
+        self.note(|| format!("caller {number} → n{place} {group} {}", debug_short(&request)));
+        if !self.nodes[place].is_up() {
+            self.fail_over(number);
+            return Ok(());
+        }
+        self.schedule.after(LOOK_EVERY_US, Event::Caller(CallerEvent::Look(number, id)));
+        self.ask(place, group, id, request, u64::from(DEADLINE_MS_DEFAULT) * 1_000)
+    }
+
+    fn look_for_caller(&mut self, number: usize, id: RequestId) {
+        let now_us = self.now_us();
+        let caller = &mut self.availability.callers.all[number];
+        let node = &self.nodes[caller.place];
+        if caller.in_flight != Some(id) {
+            return;
+        }
+        if !node.is_up() {
+            return self.fail_over(number);
+        }
+        if node.paused.is_none() {
+            caller.heard_us = now_us;
+        } else if now_us >= caller.heard_us + SILENCE_US {
+            caller.avoided = Some(caller.place);
+            return self.fail_over(number);
+        }
+        self.schedule.after(LOOK_EVERY_US, Event::Caller(CallerEvent::Look(number, id)));
+    }
+
+    /// Takes an answer, and returns whether it was for a caller.
+    pub(crate) fn caller_replied(&mut self, id: RequestId, result: &Result<Response, Error>) -> bool {
+        if let Some(number) = self.availability.callers.all.iter().position(|caller| caller.in_flight == Some(id)) {
+            self.note(|| format!("caller {number} gets {}", debug_short(result)));
+            if result.is_ok() {
+                let caller = &mut self.availability.callers.all[number];
+                (caller.in_flight, caller.retries) = (None, 0);
+                caller.began_us = self.schedule.now_us() + self.random.below(2 * PAUSE_US);
+                self.schedule.at(caller.began_us, Event::Caller(CallerEvent::Send(number)));
+            } else {
+                self.fail_over(number);
+            }
+        }
+        REQUEST_IDS.contains(&id.0)
+    }
+
+    fn fail_over(&mut self, number: usize) {
+        let nodes = self.nodes.len();
+        let caller = &mut self.availability.callers.all[number];
+        caller.in_flight = None;
+        caller.retries += 1;
+        caller.key += 1;
+        caller.place = (caller.place + 1) % nodes;
+        if caller.avoided == Some(caller.place) {
+            caller.place = (caller.place + 1) % nodes;
+        }
+        let has_tried_all = caller.retries % nodes == 0;
+        let pause_us = if has_tried_all { self.random.below(PAUSE_US) } else { 0 };
+        self.schedule.after(pause_us, Event::Caller(CallerEvent::Send(number)));
+    }
+}
