@@ -17,7 +17,7 @@ use crate::{cache, cluster, codec, lock, queue};
 
 /// The highest feature level whose commands and fields this version knows.
 #[doc(hidden)]
-pub const LEVEL_MAX: u32 = 4;
+pub const LEVEL_MAX: u32 = 5;
 
 /// The first part of every request's body, before the message. Every field has a default, so a header may end after any
 /// of them.
@@ -378,6 +378,7 @@ commands! {
         0x0240 Receive: queue -> ReceivedMessages, InSession, level 3;
         0x0301 Acquire: lock -> Granted, InSession, level 1;
         0x0303 Renew: lock -> Granted, InSession, level 1;
+        0x0313 AcquireInLine: lock -> Granted, InSession, level 5;
         0x0412 WriteKeys: cache -> KeysWritten, Never, level 3;
     }
     // Read from the state once a majority has confirmed the leader.

@@ -88,11 +88,13 @@ pub const RESIZES: u32 = 4;
 pub const HEALTH: u32 = Command::SearchMessages.level();
 /// A delivery names its limits.
 pub const TERMS: u32 = 4;
+/// From here on, a client without a session gets the lock that it waits for only if its node confirms the wait.
+pub const CONFIRMED_WAITS: u32 = Command::AcquireInLine.level();
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 
 /// The first version that reads each level, from [`FIRST`].
-const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1", "0.2.0", "0.3.0"];
+const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0"];
 
 /// This build. With `rehearses` it is the next one, which reads [`REHEARSAL`] too.
 pub fn this_build(rehearses: bool) -> Build {

@@ -10,16 +10,28 @@ use trine_base::bugs::{self, Bug};
 use trine_base::ids::At;
 use trine_base::ledger::Identity;
 use trine_base::refusal::invalid;
-use trine_protocol::lock::{Acquire, Granted, Mode, Previous};
+use trine_protocol::lock::{Acquire, AcquireInLine, Granted, Mode, Previous};
 use trine_protocol::{Error, ErrorCode};
 
 use super::grant::{Extras, Grant, NEVER_MS};
 use super::state::{Due, State, granted};
 use super::stored::Record;
+use super::wait::WaitOptions;
 use super::{Answer, Caller};
 
 impl State {
-    pub(super) fn acquire(&mut self, at: At, by: Caller, acquire: &Acquire) -> Result<Answer, Error> {
+    pub(super) fn acquire_in_line(&mut self, at: At, by: Caller, in_line: &AcquireInLine) -> Result<Answer, Error> {
+        in_line.check()?;
+        self.acquire(at, by, &in_line.acquire, WaitOptions { keep_ms: in_line.keep_ms, confirms: true })
+    }
+
+    pub(super) fn acquire(
+        &mut self,
+        at: At,
+        by: Caller,
+        acquire: &Acquire,
+        options: WaitOptions,
+    ) -> Result<Answer, Error> {
         acquire.check()?;
         if acquire.reenter != 0 {
             return self.reenter(at, acquire).map(Answer::Granted);
@@ -32,15 +44,15 @@ impl State {
             self.check_room(acquire)?;
             return Ok(Answer::Granted(self.grant(at, by, self.ledger.identity(), acquire)));
         };
-        if let Some(ticket) = self.reservation_for(at, acquire) {
-            return self.resume(at, by, ticket, acquire).ok_or(refusal);
+        if let Some(ticket) = self.place_for(at, by, acquire, options) {
+            return self.resume(at, by, ticket, acquire, options).ok_or(refusal);
         }
         self.counts.contended += 1;
         if acquire.wait_ms == 0 {
             return Err(refusal);
         }
         self.check_room(acquire)?;
-        self.wait(at, by, acquire)
+        self.wait(at, by, acquire, options)
     }
 
     /// Why this client cannot have this lock immediately, or None if it can.

@@ -1,7 +1,7 @@
 //! The lock manager's commands and answers as the log stores them, and the way to their handlers.
 //!
 //! Each row in the section `Lock` of the protocol's table becomes a case of both enums, and needs a [`Handle`].
-//! `Acquire` and `Renew` are written out, since they share an answer. The log stores the names of the cases.
+//! The acquires and `Renew` are written out, since they share an answer. The log stores the names of the cases.
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
@@ -12,6 +12,7 @@ use trine_protocol::lock as wire;
 use trine_protocol::spec::Spec;
 use trine_protocol::{Command as Row, Error, Request, Response, Rpc};
 
+use super::wait::WaitOptions;
 use super::{Caller, State};
 
 /// The handler of one command.
@@ -26,6 +27,8 @@ macro_rules! commands {
         pub enum Command {
             /// Acquires a lock, or waits for it.
             Acquire(wire::Acquire),
+            /// The same with a waiter that has to confirm its turn.
+            AcquireInLine(wire::AcquireInLine),
             /// Restarts the lease of a lock.
             Renew(wire::Renew),
             $(#[doc = concat!("[`wire::", stringify!($name), "`]")] $name(wire::$name),)*
@@ -48,19 +51,40 @@ macro_rules! commands {
                 None
             }
 
+            /// The acquire that it is or wraps.
+            pub fn acquire(&self) -> Option<&wire::Acquire> {
+                match self {
+                    Self::Acquire(it) => Some(it),
+                    Self::AcquireInLine(it) => Some(&it.acquire),
+                    Self::Renew(_) $(| Self::$name(_))* => None,
+                }
+            }
+
             /// Its row in the table.
             pub fn row(&self) -> Row {
-                match self { Self::Acquire(_) => Row::Acquire, Self::Renew(_) => Row::Renew, $(Self::$name(_) => Row::$name,)* }
+                match self {
+                    Self::Acquire(_) => Row::Acquire,
+                    Self::AcquireInLine(_) => Row::AcquireInLine,
+                    Self::Renew(_) => Row::Renew,
+                    $(Self::$name(_) => Row::$name,)*
+                }
             }
 
             pub fn spec(&self) -> &dyn Spec {
-                match self { Self::Acquire(it) => it, Self::Renew(it) => it, $(Self::$name(it) => it,)* }
+                match self {
+                    Self::Acquire(it) => it,
+                    Self::AcquireInLine(it) => it,
+                    Self::Renew(it) => it,
+                    $(Self::$name(it) => it,)*
+                }
             }
 
             pub fn fingerprint(&self) -> Fingerprint {
                 let print = Fingerprint::of(self.row());
                 match self {
                     Self::Acquire(it) => print.text(&it.lock).text(&it.client),
+                    // A node sends one acquire in both forms.
+                    Self::AcquireInLine(it) => Self::Acquire((*it.acquire).clone()).fingerprint(),
                     Self::Renew(it) => print.text(&it.lock).text(&it.client).all(&it.token),
                     $(Self::$name(it) => print.all(it),)*
                 }
@@ -69,7 +93,7 @@ macro_rules! commands {
             /// Whether an answer can be one to this command.
             pub fn can_have(&self, answer: &Answer) -> bool {
                 match self {
-                    Self::Acquire(_) => matches!(answer, Answer::Granted(_) | Answer::Waiting),
+                    Self::Acquire(_) | Self::AcquireInLine(_) => matches!(answer, Answer::Granted(_) | Answer::Waiting),
                     Self::Renew(_) => matches!(answer, Answer::Granted(_)),
                     $(Self::$name(_) => matches!(answer, Answer::$answer(_)),)*
                 }
@@ -96,7 +120,8 @@ macro_rules! commands {
             /// `StaleToken`, and `Deadlock` with the cycle as its hint.
             pub fn apply(&mut self, at: At, by: Caller, command: &Command) -> Result<Answer, Error> {
                 match command {
-                    Command::Acquire(it) => self.acquire(at, by, it),
+                    Command::Acquire(it) => self.acquire(at, by, it, WaitOptions::default()),
+                    Command::AcquireInLine(it) => self.acquire_in_line(at, by, it),
                     Command::Renew(it) => self.renew(at, it).map(Answer::Granted),
                     $(Command::$name(it) => Handle::<wire::$name>::handle(self, at, by, it).map(Answer::$answer),)*
                 }

@@ -109,7 +109,8 @@ impl State {
                     && lock.admits(waiter.acquire.mode, &waiter.acquire.client, &waiter.identity)
             };
             let needless = waiter.acquire.locks().all(free) && !waiter.acquire.locks().any(is_scheduled);
-            assert!(!needless || self.has_lapsed(waiter), "waiter {ticket} could already have its locks: {waiter:?}");
+            let is_excused = self.has_lapsed(waiter) || self.waiters.turns.contains(*ticket);
+            assert!(!needless || is_excused, "waiter {ticket} could already have its locks: {waiter:?}");
         }
         let in_queues: usize = self.locks.values().map(|lock| lock.wait_queue.len()).sum();
         let waiting: usize = self.waiters.table.values().map(|waiter| 1 + waiter.acquire.also.len()).sum();

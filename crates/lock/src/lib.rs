@@ -99,6 +99,7 @@
 mod acquire;
 mod client;
 mod command;
+mod confirm;
 mod deadlock;
 mod delay;
 mod expiry;
@@ -117,6 +118,7 @@ mod wait;
 
 use command::Handle;
 pub use command::{Answer, Command};
+pub use confirm::{CONFIRMATION_MS, Turn};
 pub use grant::Grant;
 pub use state::State;
 use trine_protocol::Error;

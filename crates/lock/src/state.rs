@@ -282,6 +282,10 @@ impl State {
                 if !self.can_be_granted(at, ticket) {
                     break;
                 }
+                if self.waiters.get(ticket).confirms {
+                    self.waiters.turns.begin(ticket);
+                    break;
+                }
                 self.grant_waiter(at, ticket, &mut changed);
             }
             self.remove_if_unused(&name);

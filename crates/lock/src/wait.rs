@@ -9,8 +9,8 @@
 //!
 //! A waiter is identified by the session and sequence number of its acquire. Sending the same
 //! command again keeps it alive, so a waiter whose client and node are gone never gets the lock.
-//! After `KeepPlace`, a waiter that times out leaves a *reservation*: a waiter without a session, which gets no lock
-//! until its client's next acquire takes it over.
+//! With `keep_ms`, a waiter that times out leaves a *reservation*: a waiter without a session, which gets no lock
+//! until its client's next acquire takes it over. The waiter of an `AcquireInLine` has one more step: see `confirm`.
 //! A waiter's ticket is the index of its log entry, which keeps the wait queues in log order.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,10 +21,11 @@ use trine_base::bugs::{self, Bug};
 use trine_base::ids::At;
 use trine_base::ledger::{Identity, Table};
 use trine_protocol::limits::WAIT_MS_FOREVER;
-use trine_protocol::lock::{Acquire, Cancel, Cancelled, Ending, KeepPlace, PlaceKept};
+use trine_protocol::lock::{Acquire, Cancel, Cancelled, Ending, KeepPlace, Mode, PlaceKept};
 use trine_protocol::{Error, ErrorCode};
 
 use super::Handle;
+use super::confirm::Turns;
 use super::grant::{Grant, NEVER_MS};
 use super::state::{Due, State};
 use super::stored::Record;
@@ -49,7 +50,17 @@ pub(super) struct Waiter {
     pub(super) identity: Identity,
     /// How long its place stays reserved after its time limit.
     #[serde(default)]
-    keep_ms: u32,
+    pub(super) keep_ms: u32,
+    /// Whether it gets its locks only when its acquire is sent again.
+    #[serde(default)]
+    pub(super) confirms: bool,
+}
+
+/// The fields of a [`Waiter`] that an `AcquireInLine` sets.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct WaitOptions {
+    pub(super) keep_ms: u32,
+    pub(super) confirms: bool,
 }
 
 /// Leaves out the last fields while they have their defaults, so that older versions can read the record.
@@ -64,8 +75,12 @@ impl Serialize for Waiter {
             silence_limit_ms: silence,
             identity,
             keep_ms,
+            confirms,
         } = self;
         match (identity.is_nobody(), keep_ms) {
+            _ if *confirms => {
+                (session, sequence, acquire, since_ms, time, silence, identity, keep_ms, confirms).serialize(to)
+            }
             (true, 0) => (session, sequence, acquire, since_ms, time, silence).serialize(to),
             (false, 0) => (session, sequence, acquire, since_ms, time, silence, identity).serialize(to),
             _ => (session, sequence, acquire, since_ms, time, silence, identity, keep_ms).serialize(to),
@@ -76,6 +91,11 @@ impl Serialize for Waiter {
 impl Waiter {
     pub(super) fn is_reservation(&self) -> bool {
         self.session == 0
+    }
+
+    /// Log time at which its acquire was last sent.
+    pub(super) fn sent_ms(&self) -> u64 {
+        self.silence_limit_ms.saturating_sub(silence_allowed_ms(self.acquire.lease_ms))
     }
 
     pub(super) fn due_ms(&self) -> u64 {
@@ -89,6 +109,7 @@ pub(super) struct Waiters {
     pub(super) table: BTreeMap<u64, Waiter>,
     by_command: BTreeMap<(u64, u64), u64>,
     by_client: BTreeSet<(Arc<str>, u64)>,
+    pub(super) turns: Turns,
 }
 
 impl Waiters {
@@ -124,6 +145,7 @@ impl Waiters {
 
     fn remove(&mut self, ticket: u64) -> Waiter {
         let waiter = self.table.remove(&ticket).expect("tickets in wait queues belong to waiters");
+        self.turns.end(ticket);
         self.by_command.remove(&(waiter.session, waiter.sequence));
         self.by_client.remove(&(waiter.acquire.client.as_str().into(), ticket));
         waiter
@@ -165,7 +187,13 @@ impl Handle<KeepPlace> for State {
 
 impl State {
     /// Adds an acquire to the wait queues of its locks, unless it would wait for itself.
-    pub(super) fn wait(&mut self, at: At, by: Caller, acquire: &Acquire) -> Result<Answer, Error> {
+    pub(super) fn wait(
+        &mut self,
+        at: At,
+        by: Caller,
+        acquire: &Acquire,
+        options: WaitOptions,
+    ) -> Result<Answer, Error> {
         let longest = acquire.locks().filter_map(|name| self.locks.get(name)).map(|lock| lock.wait_queue.len()).max();
         let waiters_max = self.bounds.waiters_max;
         let waiters_per_lock_max = self.bounds.waiters_per_lock_max;
@@ -177,7 +205,7 @@ impl State {
         }
         self.ledger.check(self.waiters_fill(), 1)?;
         let ticket = at.index;
-        self.add_waiter(ticket, self.new_waiter(at, by, acquire));
+        self.add_waiter(ticket, self.new_waiter(at, by, acquire, options));
         let cycle = if bugs::has(Bug::DeadlocksNotSearched) { None } else { self.find_deadlock(ticket) };
         if let Some(cycle) = cycle {
             self.remove_waiter(ticket, &mut BTreeSet::new());
@@ -189,7 +217,7 @@ impl State {
         Ok(Answer::Waiting)
     }
 
-    fn new_waiter(&self, at: At, by: Caller, acquire: &Acquire) -> Waiter {
+    fn new_waiter(&self, at: At, by: Caller, acquire: &Acquire, options: WaitOptions) -> Waiter {
         let time_limit_ms = match acquire.wait_ms {
             WAIT_MS_FOREVER => NEVER_MS,
             // Without a wait, the acquire may still find that its reserved place has its turn.
@@ -204,7 +232,8 @@ impl State {
             time_limit_ms,
             silence_limit_ms: at.stamp_ms.saturating_add(silent_ms),
             identity: self.ledger.identity(),
-            keep_ms: 0,
+            keep_ms: options.keep_ms,
+            confirms: options.confirms,
         }
     }
 
@@ -216,20 +245,37 @@ impl State {
         })
     }
 
-    /// The place that is reserved for this acquire.
-    pub(super) fn reservation_for(&self, at: At, acquire: &Acquire) -> Option<u64> {
-        self.find_own_waiter(&acquire.client, |it| {
-            let is_the_same = it.acquire.mode == acquire.mode && it.acquire.locks().eq(acquire.locks());
-            it.is_reservation() && it.due_ms() > at.stamp_ms && is_the_same
-        })
+    /// The place that is reserved for this acquire, or else the earlier wait that it repeats.
+    pub(super) fn place_for(&self, at: At, by: Caller, acquire: &Acquire, options: WaitOptions) -> Option<u64> {
+        let fits = |it: &Waiter| {
+            it.due_ms() > at.stamp_ms && it.acquire.mode == acquire.mode && it.acquire.locks().eq(acquire.locks())
+        };
+        let reserved = self.find_own_waiter(&acquire.client, |it| it.is_reservation() && fits(it));
+        if reserved.is_some() || options.keep_ms == 0 {
+            return reserved;
+        }
+        // A client may wait for permits twice. Within one session, the node would have cancelled a wait that had ended.
+        let is_parallel = |it: &Waiter| matches!(acquire.mode, Mode::Permits { .. }) && it.session == by.session;
+        self.find_own_waiter(&acquire.client, |it| it.keep_ms > 0 && !is_parallel(it) && fits(it))
     }
 
-    /// Lets an acquire take its reserved place. That needs no room and closes no cycle, because the reservation had both
+    /// Lets an acquire take its place. That needs no room and closes no cycle, because the earlier waiter had both
     /// its room and its edges. None if the acquire does not wait and has to be refused.
-    pub(super) fn resume(&mut self, at: At, by: Caller, ticket: u64, acquire: &Acquire) -> Option<Answer> {
+    pub(super) fn resume(
+        &mut self,
+        at: At,
+        by: Caller,
+        ticket: u64,
+        acquire: &Acquire,
+        options: WaitOptions,
+    ) -> Option<Answer> {
         let mut changed = BTreeSet::new();
-        let since_ms = self.remove_waiter(ticket, &mut changed).since_ms;
-        self.add_waiter(ticket, Waiter { since_ms, ..self.new_waiter(at, by, acquire) });
+        let earlier = self.remove_waiter(ticket, &mut changed);
+        if !earlier.is_reservation() {
+            let what = format!("a later request of this client has taken over the wait for lock '{}'", acquire.lock);
+            self.end_wait(&earlier, Err(Error::new(ErrorCode::WaitCancelled, what)));
+        }
+        self.add_waiter(ticket, Waiter { since_ms: earlier.since_ms, ..self.new_waiter(at, by, acquire, options) });
         let has_turn = self.can_be_granted(at, ticket);
         if !has_turn && acquire.wait_ms > 0 {
             return Some(Answer::Waiting);
@@ -293,14 +339,7 @@ impl State {
         }
         let error = if waiter.time_limit_ms <= at.stamp_ms {
             self.counts.timeouts += 1;
-            if waiter.keep_ms > 0 {
-                let until_ms = at.stamp_ms + u64::from(waiter.keep_ms);
-                let (session, sequence, time_limit_ms, silence_limit_ms) = (0, ticket, until_ms, until_ms);
-                self.add_waiter(
-                    ticket,
-                    Waiter { session, sequence, time_limit_ms, silence_limit_ms, ..waiter.clone() },
-                );
-            }
+            self.reserve(at, ticket, &waiter);
             let what =
                 format!("lock '{}' did not become available within {} ms", waiter.acquire.lock, waiter.acquire.wait_ms);
             Error::new(ErrorCode::LockTimeout, what)
@@ -312,6 +351,26 @@ impl State {
             Error::new(ErrorCode::WaitCancelled, what)
         };
         self.end_wait(&waiter, Err(error));
+    }
+
+    /// Reserves the place of a waiter that was just removed, if it has asked for that.
+    fn reserve(&mut self, at: At, ticket: u64, waiter: &Waiter) {
+        if waiter.keep_ms > 0 {
+            let until_ms = at.stamp_ms + u64::from(waiter.keep_ms);
+            let (session, sequence, time_limit_ms, silence_limit_ms) = (0, ticket, until_ms, until_ms);
+            self.add_waiter(ticket, Waiter { session, sequence, time_limit_ms, silence_limit_ms, ..waiter.clone() });
+        }
+    }
+
+    /// Ends a wait before its time limit. Unlike a cancellation, this leaves a reservation.
+    pub(super) fn interrupt_wait(&mut self, at: At, ticket: u64) {
+        let mut changed = BTreeSet::new();
+        let waiter = self.remove_waiter(ticket, &mut changed);
+        self.counts.cancelled += 1;
+        self.reserve(at, ticket, &waiter);
+        let what = format!("the wait for lock '{}' was interrupted", waiter.acquire.lock);
+        self.end_wait(&waiter, Err(Error::new(ErrorCode::WaitCancelled, what)));
+        self.serve_waiters(at, changed);
     }
 
     pub(super) fn end_wait(&mut self, waiter: &Waiter, result: Result<Answer, Error>) {

@@ -50,6 +50,7 @@ impl Purpose {
     pub(super) fn of(request: &Request) -> Self {
         match request {
             Request::Acquire(acquire) if acquire.wait_ms > 0 => Self::Waits,
+            Request::AcquireInLine(in_line) if in_line.acquire.wait_ms > 0 => Self::Waits,
             _ => Self::Commands,
         }
     }

@@ -77,6 +77,30 @@ pub struct Acquire {
     pub note: Bytes,
 }
 
+/// An [`Acquire`] for a client that cannot continue a wait in a session, such as one that uses REST. Needs feature
+/// level 5.
+///
+/// The waiter gets the lock only while its request is open: when its turn comes, its node has to confirm that. From
+/// level 5, this also holds for an `Acquire` without a session. Repeating the (session, sequence) with a `wait_ms` of 0
+/// ends the wait with `WaitCancelled`, and reserves its place like a timeout.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AcquireInLine {
+    /// The acquire.
+    pub acquire: Box<Acquire>,
+    /// As in [`KeepPlace::keep_ms`]. Unless it is 0, the acquire also takes over the client's earlier wait for the same
+    /// locks in the same mode, if that has a `keep_ms` too. The earlier request gets `WaitCancelled`. A client may wait
+    /// for permits several times, so such a wait is taken over only from another session.
+    pub keep_ms: u32,
+}
+
+impl AcquireInLine {
+    /// The command for this acquire.
+    pub fn new(acquire: Acquire, keep_ms: u32) -> Self {
+        Self { acquire: Box::new(acquire), keep_ms }
+    }
+}
+
 /// Answer to [`Acquire`] and [`Renew`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Granted {
@@ -368,6 +392,12 @@ specs! {
         needs: [On(LockHold, lock), (LockHold, also)],
         place: Names,
         effect: Effect { waits: *wait_ms > 0, ..Effect::NONE },
+    }
+    AcquireInLine { acquire, keep_ms } {
+        check: [acquire.check(), in_range("keep_ms", *keep_ms, 0, crate::limits::PLACE_MS_MAX)],
+        needs: [&**acquire],
+        place: Names,
+        effect: crate::spec::Spec::effect(&**acquire),
     }
     Release { lock, client, token, left, also } {
         check: [validate::locks(lock, also), name("client", client), at_most("left", left.len(), LEFT_BYTES_MAX)],

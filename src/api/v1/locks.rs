@@ -8,12 +8,12 @@ use trine_protocol::limits::{
     LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX, PLACE_MS_MAX,
 };
 use trine_protocol::lock::{
-    Acquire, Ending, ExplainLock, Fence, FenceFor, Granted, HoldAtLeast, HolderView, KeepPlace, LockExplained, Mode,
-    PlaceKept, Previous, Release, Released, Renew, SeenReleased, Unfence, Unfenced, WaiterView,
+    Acquire, AcquireInLine, Ending, ExplainLock, Fence, FenceFor, Granted, HoldAtLeast, HolderView, KeepPlace,
+    LockExplained, Mode, PlaceKept, Previous, Release, Released, Renew, SeenReleased, Unfence, Unfenced, WaiterView,
 };
 use trine_protocol::operations::{answer, force_release, unfence_prefix};
 use trine_protocol::queue::{QueueReceipt, Transact};
-use trine_protocol::{Command, Error, Request};
+use trine_protocol::{Command, Error, ErrorCode, Request};
 
 use crate::api::http::reply::Effect;
 
@@ -225,6 +225,19 @@ routes! {
 
 async fn acquire(caller: Caller<'_>, acquire: Acquire, keep_ms: u32) -> Result<Granted, Error> {
     let wait_ms = acquire.wait_ms;
+    if keep_ms > 0 && caller.node.level() >= Command::AcquireInLine.level() {
+        let request = Request::from(AcquireInLine::new(acquire.clone(), keep_ms));
+        let claim = Claim::of(&request, None);
+        match caller.node.call_waiting(request, wait_ms).await {
+            Ok(response) => {
+                caller.note(Effect::Undoable(claim.and_then(|claim| claim.won(&response)).map(Box::new)));
+                return answer::<AcquireInLine>(response);
+            }
+            // The lock's group may learn of a new level a moment later. An invalid request is refused again below.
+            Err(error) if error.code == ErrorCode::InvalidArgument => {}
+            Err(error) => return Err(error),
+        }
+    }
     let keep = (wait_ms > 0 && keep_ms > 0).then(|| KeepPlace::new(&acquire, keep_ms));
     let request = Request::from(acquire);
     let claim = Claim::of(&request, None);
@@ -241,7 +254,8 @@ async fn acquire(caller: Caller<'_>, acquire: Acquire, keep_ms: u32) -> Result<G
     answer::<Acquire>(response)
 }
 
-/// Asks until the waiter is in line, which a failover can delay. A request that is granted soon costs nothing.
+/// Below feature level 5, `keep_ms` is a second command. Asks until the waiter is in line, which a failover can delay.
+/// A request that is granted soon costs nothing.
 async fn keep_place(caller: Caller<'_>, keep: KeepPlace, wait_ms: u32) {
     while caller.node.level() >= Command::KeepPlace.level() {
         tokio::time::sleep(Duration::from_millis((wait_ms / 4).clamp(1, 1_000).into())).await;

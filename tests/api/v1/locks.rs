@@ -46,10 +46,24 @@ fn several_locks_pass_to_who_waits_and_a_fence_refuses_the_old_token() {
 }
 
 #[test]
+fn a_repeated_acquire_takes_over_its_wait_but_not_its_grant() {
+    let api = Api::start(3);
+    let token = api.ok("lock/acquire", request("x", "a", json!({})))["token"].take();
+    let acquire = request("x", "b", json!({ "wait_ms": 55_000, "keep_ms": 10_000 }));
+    let first = api.begin("lock/acquire", "", &acquire);
+    api.until("lock/explain", json!({ "lock": "x" }), "waiters_total", json!(1));
+    let repeated = api.begin("lock/acquire", "", &acquire);
+    assert_eq!(api.finish(first).json()["code"], "WaitCancelled");
+    api.ok("lock/release", json!({ "lock": "x", "client": "a", "token": token }));
+    assert!(api.finish(repeated).json()["token"].as_u64() > token.as_u64());
+    api.refused("lock/acquire", acquire, "Deadlock");
+}
+
+#[test]
 fn a_waiter_keeps_its_place_from_one_request_to_the_next() {
     let api = Api::start(3);
     let token = api.ok("lock/acquire", request("x", "a", json!({})))["token"].take();
-    let refused = api.ask("lock/acquire", &request("x", "b", json!({ "wait_ms": 4_000, "keep_ms": 10_000 }))).json();
+    let refused = api.ask("lock/acquire", &request("x", "b", json!({ "wait_ms": 1, "keep_ms": 10_000 }))).json();
     assert_eq!(refused["code"], "LockTimeout");
     let _behind = api.begin("lock/acquire", "", &request("x", "c", json!({ "wait_ms": 55_000 })));
     api.until("lock/explain", json!({ "lock": "x" }), "waiters_total", json!(2));

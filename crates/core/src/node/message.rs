@@ -32,7 +32,7 @@ pub enum GroupMessage {
     RosterSeen(u64),
     /// To the leader of group 0: the sender is at other addresses than the list says.
     Moved(Box<Addresses>),
-    /// From the leader: there are messages for the dequeue with this [`Forward::id`], so repeat it if it still waits.
+    /// From the leader: the request with this [`Forward::id`] can have messages or a lock, so repeat it if it still waits.
     Probe(u64),
     /// To the leader: what the cache's evictable values may take on the sender.
     Room(Room),

@@ -1,5 +1,5 @@
 //! Random histories with all features: exclusive, shared and counted locks, several at once, waits,
-//! cancellations, sessions and forced releases.
+//! reservations, confirmations, cancellations, sessions and forced releases.
 //!
 //! After each step all invariants must hold, two replicas must give the same answers although one
 //! of them keeps restarting, no waiter may have been overtaken, and unused locks must be gone.
@@ -9,11 +9,13 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use trine_base::ids::At;
 use trine_base::testing::short_or_full;
-use trine_protocol::lock::{Acquire, Cancel, ForceRelease, Mode, Release, Renew};
+use trine_protocol::lock::{Acquire, AcquireInLine, Cancel, ForceRelease, Mode, Release, Renew};
 
 use super::disk::Disk;
 use crate::stuck::tests::check_search;
 use crate::{Answer, Bounds, Caller, Command, EndedWait, State};
+
+const KEEP_MS: u32 = 1_000;
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -23,6 +25,9 @@ enum Op {
     Cancel { back: u8 },
     GiveUp { back: u8 },
     Again { back: u8 },
+    Confirm,
+    Interrupt { back: u8 },
+    TakeOver { back: u8 },
     Force { lock: u8 },
     EndSession { session: u8 },
     Advance { ms: u16 },
@@ -42,6 +47,9 @@ fn op() -> impl Strategy<Value = Op> {
         1 => (0..8_u8).prop_map(|back| Op::Cancel { back }),
         1 => (0..8_u8).prop_map(|back| Op::GiveUp { back }),
         2 => (0..8_u8).prop_map(|back| Op::Again { back }),
+        4 => Just(Op::Confirm),
+        1 => (0..8_u8).prop_map(|back| Op::Interrupt { back }),
+        2 => (0..8_u8).prop_map(|back| Op::TakeOver { back }),
         1 => lock.prop_map(|lock| Op::Force { lock }),
         1 => (1..4_u8).prop_map(|session| Op::EndSession { session }),
         4 => (0..1_500_u16).prop_map(|ms| Op::Advance { ms }),
@@ -127,6 +135,42 @@ impl Bench {
         }
     }
 
+    fn acquire(&mut self, command: Command) {
+        let acquire = command.acquire().expect("an acquire");
+        let locks: Vec<String> = acquire.locks().map(str::to_owned).collect();
+        let index = self.at.index + 1;
+        let by = Caller { session: 1 + index % 3, sequence: index };
+        // Only with an earlier place of its own may an acquire get ahead of others.
+        let own_places = self.state.waiters.table.iter().filter(|(_, it)| {
+            it.keep_ms > 0
+                && it.acquire.client == acquire.client
+                && it.acquire.mode == acquire.mode
+                && it.acquire.locks().eq(acquire.locks())
+        });
+        let places: Vec<u64> = own_places.map(|(ticket, _)| *ticket).chain([index]).collect();
+        match self.both(|state, at| state.apply(at, by, &command)) {
+            Ok(Answer::Waiting) => {
+                let place = self.state.waiters.find_by_command(by.session, by.sequence).expect("it waits");
+                assert!(places.contains(&place), "{place} is the place of another");
+                self.waits.insert((by.session, by.sequence), (place, locks));
+            }
+            Ok(Answer::Granted(_)) => {
+                let mut ahead = self.waits.values().filter(|(place, _)| *place < places[0]);
+                let before = ahead.find(|(_, theirs)| theirs.iter().any(|lock| locks.contains(lock)));
+                assert!(before.is_none(), "{before:?} was overtaken at once");
+            }
+            _ => {}
+        }
+    }
+
+    fn repeat(&mut self, by: Caller, wait_ms: u32) {
+        let repeated = AcquireInLine::new(Acquire { wait_ms, ..Acquire::default() }, 0);
+        self.both(|state, at| {
+            state.keep_alive(at, by);
+            state.repeat_in_line(at, by, &repeated);
+        });
+    }
+
     fn step(&mut self, op: &Op) {
         let name = |number: u8| format!("l{number}");
         let client = |number: u8| format!("c{number}");
@@ -145,18 +189,21 @@ impl Bench {
                 acquire.wait_ms = u32::from(*wait_ms);
                 acquire.through_session = more % 8 == 7;
                 acquire.delay_ms = if more % 16 == 5 { 300 } else { 0 };
-                let index = self.at.index + 1;
-                let by = Caller { session: 1 + index % 3, sequence: index };
-                let command = Command::Acquire(acquire);
-                let answer = self.both(move |state, at| state.apply(at, by, &command));
-                match answer {
-                    Ok(Answer::Waiting) => drop(self.waits.insert((by.session, by.sequence), (index, locks))),
-                    Ok(Answer::Granted(_)) => {
-                        let before =
-                            self.waits.values().find(|(_, theirs)| theirs.iter().any(|lock| locks.contains(lock)));
-                        assert!(before.is_none(), "{before:?} was overtaken at once");
-                    }
-                    _ => {}
+                self.acquire(match more / 64 {
+                    0 => Command::AcquireInLine(AcquireInLine::new(acquire, 0)),
+                    1 => Command::AcquireInLine(AcquireInLine::new(acquire, KEEP_MS)),
+                    _ => Command::Acquire(acquire),
+                });
+            }
+            Op::Confirm => {
+                if let Some(&(session, sequence)) = self.twin.turns().first() {
+                    self.repeat(Caller { session, sequence }, 1);
+                }
+            }
+            Op::Interrupt { back } => self.repeat(self.caller(*back), 0),
+            Op::TakeOver { back } => {
+                if let Some(waiter) = self.state.waiters.table.values().nth_back(usize::from(*back / 2)) {
+                    self.acquire(Command::AcquireInLine(AcquireInLine::new(waiter.acquire.clone(), KEEP_MS)));
                 }
             }
             Op::Release { lock, client: who, token } => {

@@ -112,6 +112,7 @@ SPECS: dict[type, Spec] = {
     wire.HoldAtLeast: Spec("Log", True, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.ForceReleaseSeen: Spec("Log", True, (), names=(("lock", ("lock",)),)),
     wire.KeepPlace: Spec("Log", True, (), names=(("lock", ("lock",)),)),
+    wire.AcquireInLine: Spec("Log", False, (), names=(("lock", ("acquire", "lock")), ("lock", ("acquire", "also", "*")))),
     wire.Get: Spec("Cache", False, (), names=(("key", ("key",)),)),
     wire.Put: Spec("Cache", True, (), names=(("key", ("key",)), ("lock", ("if_token", "lock")))),
     wire.Delete: Spec("Cache", True, (), names=(("key", ("key",)), ("lock", ("if_token", "lock")))),

@@ -4568,6 +4568,25 @@ class PlaceKept(NamedTuple):
     is_waiting: bool
 
 
+class AcquireInLine(NamedTuple):
+    """An Acquire for a client that cannot continue a wait in a session, such as one that uses REST. Needs feature level
+    5.
+
+    acquire: The acquire.
+    keep_ms: As in KeepPlace.keep_ms. Unless it is 0, the acquire also takes over the client's earlier wait for the same
+        locks in the same mode, if that has a keep_ms too. The earlier request gets WaitCancelled. A client may wait for
+        permits several times, so such a wait is taken over only from another session.
+    """
+
+    acquire: Acquire
+    keep_ms: int
+
+    def answer(self, raw: object) -> Granted:
+        """Reads the answer to this command."""
+        answer: Granted = READERS[Granted](raw)
+        return answer
+
+
 class Get(NamedTuple):
     """Reads a key through the cache of the asked node. Linearizable.
 
@@ -5492,6 +5511,7 @@ READERS[ForceReleaseSeen] = struct(ForceReleaseSeen, text, integer)
 READERS[SeenReleased] = struct(SeenReleased, listed(text), integer, integer)
 READERS[KeepPlace] = struct(KeepPlace, text, text, integer)
 READERS[PlaceKept] = struct(PlaceKept, boolean)
+READERS[AcquireInLine] = struct(AcquireInLine, READERS[Acquire], integer)
 READERS[Get] = struct(Get, text)
 READERS[Got] = struct(Got, optional(data), READERS[Version], case, case, text)
 READERS[Written] = struct(Written, READERS[Version])
@@ -5640,6 +5660,7 @@ COMMANDS: dict[type, Command] = {
     HoldAtLeast: Command(0x0310, "HoldAtLeast", "lock", "InSession"),
     ForceReleaseSeen: Command(0x0311, "ForceReleaseSeen", "lock", "InSession"),
     KeepPlace: Command(0x0312, "KeepPlace", "lock", "Freely"),
+    AcquireInLine: Command(0x0313, "AcquireInLine", "lock", "InSession"),
     Get: Command(0x0401, "Get", "cache", "Freely"),
     Put: Command(0x0402, "Put", "cache", "Never"),
     Delete: Command(0x0403, "Delete", "cache", "Never"),

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use trine_protocol::command::RequestHeader;
 use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{
-    Acquire, Cancel, Cancelled, ClientExplained, ClientHold, ClientWait, Ending, ExplainClient, ExplainLock, Fence,
-    FenceFor, FencePage, FenceView, Fenced, FencedFor, ForceRelease, ForceReleaseSeen, ForceReleased, Granted,
-    HeldAtLeast, HoldAtLeast, HolderView, Inspect, KeepPlace, ListFences, ListLocks, LockExplained, LockPage, LockView,
-    Mode, Observe, Observed, PlaceKept, PrefixUnfenced, Previous, Release, Released, Renew, SeenReleased, Unfence,
-    UnfencePrefix, Unfenced, WaiterView,
+    Acquire, AcquireInLine, Cancel, Cancelled, ClientExplained, ClientHold, ClientWait, Ending, ExplainClient,
+    ExplainLock, Fence, FenceFor, FencePage, FenceView, Fenced, FencedFor, ForceRelease, ForceReleaseSeen,
+    ForceReleased, Granted, HeldAtLeast, HoldAtLeast, HolderView, Inspect, KeepPlace, ListFences, ListLocks,
+    LockExplained, LockPage, LockView, Mode, Observe, Observed, PlaceKept, PrefixUnfenced, Previous, Release, Released,
+    Renew, SeenReleased, Unfence, UnfencePrefix, Unfenced, WaiterView,
 };
 use trine_protocol::{Request, Response};
 
@@ -81,6 +81,7 @@ pub(super) fn requests(header: RequestHeader, read: RequestHeader) -> Vec<(&'sta
             HoldAtLeast { lock: "nightly".into(), client: "a".into(), token: 99, at_least_ms: 60_000, also: vec![] }
                 .into(),
         ),
+        ("acquire in line", header, AcquireInLine::new(Acquire::new("nightly", "a", 10_000), 2_000).into()),
         ("keep place", read, KeepPlace::new(&Acquire::new("nightly", "a", 1), 2_000).into()),
         ("fence for", read, FenceFor { resource: "billing/disk".into(), token: 99, ttl_ms: 60_000 }.into()),
         ("unfence", header, Unfence { resource: "billing/disk".into(), token: 99 }.into()),
@@ -162,6 +163,7 @@ answers! {
         ),
         ("answer to list locks", Response::ListLocks(LockPage { locks: vec![view, free], more: true })),
         ("answer to observe", Response::Observe(Observed { client: "c1".into(), token: 99, note: note() })),
+        ("answer to acquire in line", Response::AcquireInLine(Granted { token: 99, ..Granted::default() })),
         ("answer to keep place", Response::KeepPlace(PlaceKept { is_waiting: true })),
         ("answer to hold at least", Response::HoldAtLeast(HeldAtLeast {})),
         ("answer to fence for", Response::FenceFor(FencedFor { before: 90 })),

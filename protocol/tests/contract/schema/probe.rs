@@ -19,8 +19,9 @@ use super::{Case, Content, Field, Shape, Type, definition};
 
 /// These take, keep or return a lock or a delivery, which a client that has lost another one must still be able to do.
 /// Any other command that changes something is a write.
-const HOLDING: [Command; 11] = [
+const HOLDING: [Command; 12] = [
     Command::Acquire,
+    Command::AcquireInLine,
     Command::Renew,
     Command::Release,
     Command::Cancel,

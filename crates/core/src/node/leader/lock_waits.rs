@@ -33,7 +33,8 @@ use crate::ids::NodeId;
 use crate::ledger::{Fill, Ledger, Payer, Table, Usage};
 use crate::lock::{self, ALIVE_MS_MAX, ALIVE_MS_MIN};
 use crate::node::leader::abandoned_acquires::Asked;
-use crate::node::machine::command::{Answer, Once, Operation};
+use crate::node::leader::lock_turns::Turns;
+use crate::node::machine::command::{Answer, Once};
 use crate::node::{Replica, Step, claim};
 
 /// Acquires that one leader remembers, and observers. A further acquire learns its result only when it is resent; a
@@ -65,6 +66,8 @@ pub(crate) struct LockWaits {
     acquires: BTreeMap<(u64, u64), (ReplyTo, Cancel)>,
     /// The askers of the newest acquires, waiting or not.
     pub(crate) asked: Asked,
+    /// The waiters that were asked to confirm.
+    pub(super) turns: Turns,
     /// Observers, by lock.
     observers: BTreeMap<Arc<str>, BTreeMap<ReplyTo, Observer>>,
     ledger: Ledger,
@@ -109,6 +112,7 @@ impl LockWaits {
     /// Drops the observers that no longer ask.
     fn sweep(&mut self, now_us: u64) {
         self.swept_us = now_us;
+        self.turns.sweep(now_us);
         for observers in self.observers.values_mut() {
             observers.retain(|_, observer| {
                 let is_silent = observer.since_us + 3 * OBSERVE_AGAIN_US <= now_us;
@@ -152,8 +156,9 @@ impl Replica {
     pub(crate) fn wait_for_lock(&mut self, step: &mut Step, reply_to: ReplyTo, once: &Once) {
         let Once { session, sequence, .. } = *once;
         if let Some(leadership) = &mut self.member.leadership
-            && let Operation::Lock(lock::Command::Acquire(acquire)) = &once.operation
+            && let Some(acquire) = once.operation.acquire()
         {
+            leadership.lock_waits.turns.end((session, sequence));
             let acquires = &mut leadership.lock_waits.acquires;
             if acquires.len() < PARKED_MAX || acquires.contains_key(&(session, sequence)) {
                 acquires.insert((session, sequence), (reply_to, claim::cancellation(acquire, sequence)));
@@ -167,8 +172,10 @@ impl Replica {
     pub(crate) fn report_lock_changes(&mut self, step: &mut Step) {
         let settled = self.member.machine.take_finished_waits();
         let changed = self.member.machine.lock.take_changed();
+        let turns = self.member.machine.lock.take_new_turns();
         for (session, sequence, result) in settled {
             let Some(leadership) = &mut self.member.leadership else { return };
+            leadership.lock_waits.turns.end((session, sequence));
             let Some((reply_to, cancel)) = leadership.lock_waits.acquires.remove(&(session, sequence)) else {
                 continue;
             };
@@ -180,6 +187,9 @@ impl Replica {
             }
             let result = self.response(result);
             self.answer(step, reply_to, result);
+        }
+        for command in turns {
+            self.follow_turn(step, command);
         }
         for lock in changed {
             let Some(leadership) =
@@ -206,10 +216,13 @@ impl Replica {
         }
     }
 
-    pub(crate) fn tick_lock_waits(&mut self, step: &Step) {
+    pub(crate) fn tick_lock_waits(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.member.leadership else { return };
         if step.now.mono_us >= leadership.lock_waits.swept_us + OBSERVE_AGAIN_US {
             leadership.lock_waits.sweep(step.now.mono_us);
+        }
+        for command in self.member.machine.lock().turns() {
+            self.follow_turn(step, command);
         }
     }
 }

@@ -7,6 +7,7 @@
 //! | `requests` | proposes the commands that nodes send |
 //! | `reads` | answers reads once a majority has confirmed the lead |
 //! | `waiting_dequeues`, `lock_waits`, `job_waits` | keep the requests that wait for a message, a lock or the end of a job |
+//! | `lock_turns` | asks whether a waiter is still there, before it gets its lock |
 //! | `schedules` | proposes the messages of schedules |
 //! | `abandoned_acquires` | cancels the acquires of clients that have disconnected |
 //! | `dates` | writes the date to the log |
@@ -16,6 +17,7 @@ pub(super) mod abandoned_acquires;
 pub(super) mod dates;
 mod handover;
 pub(super) mod job_waits;
+mod lock_turns;
 pub(super) mod lock_waits;
 pub(super) mod reads;
 pub(super) mod requests;

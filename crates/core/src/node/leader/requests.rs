@@ -170,8 +170,9 @@ impl Replica {
     pub(crate) fn entry_for(&self, now: Now, payer: Payer, mut once: Once) -> Command {
         // A node that sends a payer knows of the level before this one does.
         if self.roster.level() >= level::QUOTAS || !payer.is_nobody() || once.rehearsed {
-            let announces = self.roster.level() >= level::PROGRESS && self.member.machine.level() < level::PROGRESS;
-            once.sent = Some(Sent { payer, digest: None, level: if announces { level::PROGRESS } else { 0 } });
+            let reached = self.roster.level().min(level::HIGHEST);
+            let announces = reached >= level::PROGRESS && self.member.machine.level() < reached;
+            once.sent = Some(Sent { payer, digest: None, level: if announces { reached } else { 0 } });
         }
         let gap_ms = self.member.raft.awaits_gap().then(|| self.member.raft.uncounted_ms(now));
         let knows = self.roster.level() >= level::COUNTS_GAPS && !bugs::has(Bug::OutageGuessed);

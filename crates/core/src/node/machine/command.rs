@@ -281,6 +281,7 @@ impl Operation {
             Request::Receive(receive) => Some(Self::Queue(queue::Command::Receive(Box::new(receive)))),
             Request::AckAndDequeue(step) => Some(Self::Queue(queue::Command::AckAndDequeue(Box::new(step)))),
             Request::Acquire(acquire) => Some(Self::Lock(lock::Command::Acquire(acquire))),
+            Request::AcquireInLine(in_line) => Some(Self::Lock(lock::Command::AcquireInLine(in_line))),
             Request::Renew(renew) => Some(Self::Lock(lock::Command::Renew(renew))),
             Request::HandOff(hand_off) => Some(Self::HandOff(hand_off)),
             Request::Transact(transact) => transact.write.is_none().then_some(Self::Transact(transact)),
@@ -305,6 +306,13 @@ impl Operation {
     pub(crate) fn digest(&self) -> u64 {
         if let Self::Lock(lock::Command::Acquire(acquire @ Acquire { wait_ms: 1.., .. })) = self {
             return Self::Lock(lock::Command::Acquire(Acquire { wait_ms: 0, ..acquire.clone() })).digest();
+        }
+        if let Self::Lock(lock::Command::AcquireInLine(in_line)) = self
+            && in_line.acquire.wait_ms > 0
+        {
+            let mut in_line = in_line.clone();
+            in_line.acquire.wait_ms = 0;
+            return Self::Lock(lock::Command::AcquireInLine(in_line)).digest();
         }
         if let Self::Write(batch) = self {
             // The rest is the home's, and may differ between two copies.
@@ -345,6 +353,11 @@ impl Operation {
             Self::HandOff(_) => matches!(answer, Answer::HandedOff { .. }),
             Self::Transact(_) => matches!(answer, Answer::Transacted(_)),
         }
+    }
+
+    /// Its acquire, if it is one.
+    pub(crate) fn acquire(&self) -> Option<&Acquire> {
+        if let Self::Lock(command) = self { command.acquire() } else { None }
     }
 
     /// The steps of its transaction, if it is one.
@@ -396,7 +409,7 @@ impl Operation {
         matches!(
             self,
             Self::Queue(Dequeue(_) | EnqueueBatch(_) | AckBatch(_) | AckAndDequeue(_) | Receive(_) | Retime(_))
-                | Self::Lock(lock::Command::Acquire(_))
+                | Self::Lock(lock::Command::Acquire(_) | lock::Command::AcquireInLine(_))
         )
     }
 

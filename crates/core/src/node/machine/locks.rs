@@ -8,7 +8,7 @@ use crate::bugs::{self, Bug};
 use crate::ids::At;
 use crate::lock;
 use crate::node::machine::Machine;
-use crate::node::machine::command::{Answer, Stored};
+use crate::node::machine::command::{Answer, Operation, Stored};
 
 impl Machine {
     /// Executes a lock's command. A cancel refers to another command of its session, which may already have been
@@ -45,6 +45,15 @@ impl Machine {
             }
         }
         Ok(lock::Answer::Cancelled(cancelled))
+    }
+
+    /// The result of a waiting acquire that is sent again, which may end its wait.
+    pub(super) fn repeat_wait(&mut self, at: At, by: lock::Caller, operation: &Operation) -> Stored {
+        let waiting = Ok(Answer::Lock(lock::Answer::Waiting));
+        let Operation::Lock(lock::Command::AcquireInLine(repeated)) = operation else { return waiting };
+        self.lock.repeat_in_line(at, by, repeated);
+        self.follow_locks();
+        self.sessions.result(by.session, by.sequence).cloned().unwrap_or(waiting)
     }
 
     /// Replaces the stored answer `Waiting` of each wait that has ended, and ends the values of each grant that has.

@@ -351,6 +351,7 @@ impl Machine {
                 let result = match result {
                     _ if print.is_some_and(|print| once.differs_from(print)) => Err(another_has_it(once)),
                     Ok(answer) if !once.operation.can_have(&answer) => Err(another_has_it(once)),
+                    Ok(Answer::Lock(lock::Answer::Waiting)) => self.repeat_wait(at, by, &once.operation),
                     result => self.resume(at, once).unwrap_or(result),
                 };
                 Outcome::Once { result, repeated: true }

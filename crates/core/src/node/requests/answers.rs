@@ -57,11 +57,20 @@ impl Replica {
         let own_session = sent.own_session && sent.slot.is_some();
         let sent_once = sent.sends <= 1 && !must_succeed;
         match next(result.as_ref().err(), sent.own_session, sent_once) {
+            Next::Reply
+                if sent.is_interrupted && result.as_ref().is_err_and(|it| it.code == ErrorCode::WaitCancelled) =>
+            {
+                return self.reply(step, id, Err(waits::interrupted()));
+            }
             Next::Reply => {}
             Next::Wait => {
                 sent.waits_at_leader = true;
                 let again_us = now_us + lock_waits::again_us(&sent.request);
-                return self.requests.table.send_at(id, again_us);
+                self.requests.table.send_at(id, again_us);
+                if self.draining_since_us.is_some() {
+                    self.interrupt_wait(step, id);
+                }
+                return;
             }
             Next::FindLeader => return self.requests.table.send_at(id, now_us + resend_us / 10),
             Next::RenewSession => return self.own_session_ended(step, id),

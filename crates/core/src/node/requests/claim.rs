@@ -40,6 +40,7 @@ impl Claim {
             Acquire(acquire) => {
                 Self::Locks { lock: acquire.lock.clone(), also: acquire.also.clone(), client: acquire.client.clone() }
             }
+            AcquireInLine(in_line) => return Self::of(&Acquire((*in_line.acquire).clone()), session),
             GetOrFill(get) => Self::Fill { key: get.key.clone() },
             // A command that wins something is in one of the sections `Log` and `Cache`, so each of their rows decides
             // here.
@@ -65,7 +66,7 @@ impl Claim {
             (Self::Named { queue }, Response::Receive(received)) if !received.deliveries.is_empty() => {
                 Won::Named { queue, receipts: received.deliveries.iter().map(Delivery::receipt).collect() }
             }
-            (Self::Locks { lock, also, client }, Response::Acquire(granted)) => {
+            (Self::Locks { lock, also, client }, Response::Acquire(granted) | Response::AcquireInLine(granted)) => {
                 Won::Locks(Release { lock, client, token: granted.token, also, ..Release::default() })
             }
             (Self::Fill { key }, Response::GetOrFill(filling)) if filling.token > 0 => {
@@ -122,7 +123,7 @@ pub(crate) fn cancellation(acquire: &Acquire, sequence: u64) -> Cancel {
 
 /// Whether the replica has to hear that the client is gone, although the request may have no [`Claim`].
 pub fn follows_client(request: &Request) -> bool {
-    matches!(request, Request::Acquire(_) | Request::Receive(_) | Request::WatchKey(_))
+    matches!(request, Request::Acquire(_) | Request::AcquireInLine(_) | Request::Receive(_) | Request::WatchKey(_))
 }
 
 /// Whether a request can win something.

@@ -255,6 +255,7 @@ impl Replica {
             return Err(self.not_leader());
         }
         let now_us = step.now.mono_us;
+        let keep_ms = waits::unwrap_acquire(&mut request);
         if session.is_none() {
             check_without_session(&mut request, deadline_us.saturating_sub(now_us))?;
         }
@@ -269,7 +270,8 @@ impl Replica {
             None => (self.requests.sessions.take(waits::waits_for_lock(&request), now_us), true),
         };
         let clients_acquire = session.filter(|_| matches!(request, Request::Acquire(_)));
-        let sent = LeaderRequest::new(request, slot, own_session, now_us);
+        let mut sent = LeaderRequest::new(request, slot, own_session, now_us);
+        sent.keep_ms = keep_ms;
         let id = self.requests.table.insert(Some(client), payer, deadline_us, Kind::Leader(sent));
         if let Some(SessionRef { session, sequence, .. }) = clients_acquire {
             self.requests.abandoned_acquires.asked((session, sequence));
@@ -304,6 +306,9 @@ impl Replica {
             }
             (Ok(Response::Acquire(granted)), Kind::Leader(LeaderRequest { request: Request::Renew(_), .. })) => {
                 Ok(Response::Renew(granted))
+            }
+            (Ok(Response::Acquire(granted)), Kind::Leader(LeaderRequest { keep_ms: Some(_), .. })) => {
+                Ok(Response::AcquireInLine(granted))
             }
             (result, _) => result,
         };

@@ -19,7 +19,7 @@ use trine_protocol::{Error, Response};
 use super::claim::{Claim, Won};
 use super::gone::UNDO_US;
 use super::table::{Entry, Kind};
-use super::waits::dequeue_wait_ms;
+use super::waits::{dequeue_wait_ms, waits_for_lock};
 use crate::ids::NodeId;
 use crate::node::apply::{Bodiless, Taken};
 use crate::node::leader::lock_waits::ReplyTo;
@@ -101,9 +101,10 @@ impl Polls {
 }
 
 impl Replica {
-    /// Shows the leader that a dequeue still waits.
+    /// Shows the leader that a dequeue or an acquire still waits.
     pub(crate) fn probed(&mut self, step: &mut Step, id: u64) {
-        if self.requests.table.for_leader(id).is_some_and(|sent| dequeue_wait_ms(&sent.request) > 0) {
+        let Some(sent) = self.requests.table.for_leader(id) else { return };
+        if dequeue_wait_ms(&sent.request) > 0 || (waits_for_lock(&sent.request) && self.requests.table.has_client(id)) {
             self.dispatch(step, id);
         }
     }

@@ -6,7 +6,7 @@ use super::ClientRequests;
 use super::gone::UNDO_US;
 use super::own_sessions::SessionSlot;
 use super::table::{Kind, LeaderRequest};
-use super::waits::{resend_us, waits_for_lock};
+use super::waits::{for_leader, resend_us, waits_for_lock};
 use crate::bugs::{self, Bug};
 use crate::ids::{NodeId, Term};
 use crate::ledger::Payer;
@@ -16,7 +16,8 @@ use crate::node::{Replica, Step, claim};
 impl ClientRequests {
     /// The message that brings a request to the leader, in its session and at its position of the stream. None if one
     /// of them is missing: the request is sent as soon as it is there.
-    fn forward(&mut self, id: u64, payer: Payer, now_us: u64, shortest_us: u64) -> Option<Forward> {
+    fn forward(&mut self, id: u64, payer: Payer, now_us: u64, shortest_us: u64, level: u32) -> Option<Forward> {
+        let has_client = self.table.has_client(id);
         let sent = self.table.for_leader_mut(id)?;
         let renumbered = bugs::has(Bug::RepeatedUnderANewNumber) && sent.sends > 0 && sent.own_session;
         if sent.slot.is_none() || renumbered {
@@ -30,7 +31,8 @@ impl ClientRequests {
         sent.sends += 1;
         let acked_below = if sent.own_session { self.sessions.acked_below(slot.session) } else { slot.acked_below };
         let SessionSlot { session, sequence, .. } = slot;
-        let forward = Forward { id, session, sequence, acked_below, request: sent.request.clone(), at, payer };
+        let request = for_leader(sent, has_client, level);
+        let forward = Forward { id, session, sequence, acked_below, request, at, payer };
         self.table.send_at(id, again_us);
         Some(forward)
     }
@@ -42,7 +44,9 @@ impl Replica {
         let Some((leader, _)) = self.leader() else { return };
         let shortest_us = self.setup.timing.resend_us;
         let payer = self.to_send(self.requests.table.payer(id));
-        let Some(forward) = self.requests.forward(id, payer, step.now.mono_us, shortest_us) else { return };
+        let Some(forward) = self.requests.forward(id, payer, step.now.mono_us, shortest_us, self.roster.level()) else {
+            return;
+        };
         if leader == self.setup.node {
             self.handle_forward(step, forward, None);
         } else {
@@ -94,6 +98,7 @@ impl Replica {
             self.requests.leaderless_us = Some(now_us);
         }
         self.sweep_polls(now_us);
+        self.abandon_interrupted(step);
         while let Some(id) = self.requests.table.overdue(now_us) {
             self.time_out(step, id);
         }

@@ -122,11 +122,25 @@ pub(super) struct LeaderRequest {
     send_us: u64,
     /// The leader has reported that the request waits there, and will answer without another send.
     pub(super) waits_at_leader: bool,
+    /// Present if the client sent an `AcquireInLine`. The request is then the acquire that it wraps.
+    pub(super) keep_ms: Option<u32>,
+    /// This node is about to stop, and has asked the leader to end the wait of this acquire.
+    pub(super) is_interrupted: bool,
 }
 
 impl LeaderRequest {
     pub(super) fn new(request: Request, slot: Option<SessionSlot>, own_session: bool, send_us: u64) -> Self {
-        Self { request, slot, own_session, position: None, sends: 0, send_us, waits_at_leader: false }
+        Self {
+            request,
+            slot,
+            own_session,
+            position: None,
+            sends: 0,
+            send_us,
+            waits_at_leader: false,
+            keep_ms: None,
+            is_interrupted: false,
+        }
     }
 }
 

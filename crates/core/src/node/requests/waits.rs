@@ -1,10 +1,12 @@
 //! Waits of clients at the leader: dequeues for messages, acquires for locks, observers for the next holder.
 
+use trine_protocol::lock::{Acquire, AcquireInLine, Cancel};
 use trine_protocol::queue::Receive;
 use trine_protocol::{Error, ErrorCode, Request};
 
-use super::claim::no_messages;
+use super::claim::{cancellation, no_messages};
 use super::table::LeaderRequest;
+use crate::level;
 use crate::node::{Replica, Step};
 
 /// How much earlier than the request's deadline the wait of a dequeue ends.
@@ -54,17 +56,77 @@ pub(super) fn continues_elsewhere(sent: &LeaderRequest) -> bool {
     sent.waits_at_leader && (!sent.own_session || matches!(sent.request, Request::Observe(_) | Request::ShowJob(_)))
 }
 
+/// Replaces an `AcquireInLine` by its acquire, so that the table has one kind of them. Returns its `keep_ms`.
+pub(super) fn unwrap_acquire(request: &mut Request) -> Option<u32> {
+    let Request::AcquireInLine(in_line) = request else { return None };
+    let keep_ms = in_line.keep_ms;
+    *request = std::mem::take(&mut *in_line.acquire).into();
+    Some(keep_ms)
+}
+
+/// A request in the form that the leader gets. An `AcquireInLine` tells it that the client is still there. So an
+/// abandoned acquire is sent plain: it confirms no turn, and takes over no wait that its client has begun since.
+pub(super) fn for_leader(sent: &LeaderRequest, has_client: bool, level: u32) -> Request {
+    let Request::Acquire(acquire) = &sent.request else { return sent.request.clone() };
+    let confirms = sent.own_session && acquire.wait_ms > 0 && level >= level::CONFIRMED_WAITS;
+    match sent.keep_ms.or(confirms.then_some(0)) {
+        Some(keep_ms) if sent.is_interrupted => {
+            AcquireInLine::new(Acquire { wait_ms: 0, ..acquire.clone() }, keep_ms).into()
+        }
+        Some(keep_ms) if has_client => AcquireInLine::new(acquire.clone(), keep_ms).into(),
+        _ => sent.request.clone(),
+    }
+}
+
+/// The answer to an acquire whose wait ends with its node.
+pub(super) fn interrupted() -> Error {
+    Error::new(ErrorCode::ShuttingDown, "this node is about to stop; wait for the lock at another one")
+}
+
 impl Replica {
-    /// Ends all waits, because this node is about to stop: dequeues with no message, and those that can continue
-    /// elsewhere with `StillWaiting`.
+    /// Ends a request that waits at the leader, because this node is about to stop.
+    ///
+    /// An acquire in this node's session keeps its client until the leader has ended the wait. So the client gets a
+    /// grant that came first, and its next request does not meet this one in line.
+    pub(super) fn interrupt_wait(&mut self, step: &mut Step, id: u64) {
+        let has_client = self.requests.table.has_client(id);
+        let Some(sent) = self.requests.table.for_leader_mut(id) else { return };
+        if continues_elsewhere(sent) {
+            let what = "this node is about to stop; send the same (session, sequence) to another one";
+            return self.reply(step, id, Err(Error::new(ErrorCode::StillWaiting, what)));
+        }
+        let (Request::Acquire(acquire), Some(slot), true) = (&sent.request, sent.slot, has_client) else { return };
+        sent.is_interrupted = true;
+        if sent.keep_ms.is_some() {
+            return self.dispatch(step, id);
+        }
+        let cancel = Cancel { give_back: false, ..cancellation(acquire, slot.sequence) };
+        self.cancel_wait(step, slot.session, cancel.into());
+    }
+
+    /// Answers the interrupted acquires without the leader, if it takes too long.
+    pub(super) fn abandon_interrupted(&mut self, step: &mut Step) {
+        if self.draining_since_us.is_some_and(|since_us| step.now.mono_us >= since_us + self.setup.timing.resend_us) {
+            for id in self.requests.table.chosen(|sent| sent.is_interrupted) {
+                self.abandon(step, id, Err(interrupted()));
+            }
+        }
+    }
+
+    /// Ends all waits, because this node is about to stop: dequeues with no message, those that can continue
+    /// elsewhere with `StillWaiting`, and the others with `ShuttingDown`.
     pub(crate) fn end_waits(&mut self, step: &mut Step) {
         for id in self.watches.callers() {
             let what = "this node is about to stop; watch the key at another one";
             self.reply(step, id, Err(Error::new(ErrorCode::ShuttingDown, what)));
         }
-        for id in self.requests.table.chosen(continues_elsewhere) {
-            let what = "this node is about to stop; send the same (session, sequence) to another one";
-            self.reply(step, id, Err(Error::new(ErrorCode::StillWaiting, what)));
+        for id in self.requests.table.chosen(|sent| sent.waits_at_leader) {
+            self.interrupt_wait(step, id);
+        }
+        for id in
+            self.requests.table.chosen(|sent| sent.own_session && sent.sends == 0 && waits_for_lock(&sent.request))
+        {
+            self.reply(step, id, Err(interrupted()));
         }
         for id in self.requests.table.chosen(|sent| dequeue_wait_ms(&sent.request) > 0) {
             if let Some(none) = self.requests.table.for_leader(id).map(|sent| no_messages(&sent.request)) {

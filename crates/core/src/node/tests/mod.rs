@@ -21,6 +21,7 @@ mod budget;
 mod gone;
 mod health;
 mod key_batches;
+mod lock_waits;
 mod membership;
 mod polls;
 mod quotas;

@@ -102,7 +102,8 @@ impl Replica {
                 let ends_something = self.judge_cancellation(now_us, from, session, cancel)?;
                 Ok(ends_something.then_some(cancel.sequence | BY_NODE))
             }
-            (Request::Acquire(_), Some(leadership)) => {
+            (Request::Acquire(_) | Request::AcquireInLine(_), Some(leadership)) => {
+                leadership.lock_waits.turns.heard(session);
                 leadership.lock_waits.asked.0.update((session, sequence), |askers| askers.note(from.0, now_us));
                 Ok(Some(sequence))
             }

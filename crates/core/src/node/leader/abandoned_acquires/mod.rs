@@ -157,6 +157,11 @@ impl Replica {
         {
             return false;
         }
+        self.cancel_for_silent_node(step, session, cancel)
+    }
+
+    /// Proposes a cancellation in the waiter's session. Returns whether the log took it.
+    pub(super) fn cancel_for_silent_node(&mut self, step: &Step, session: u64, cancel: Cancel) -> bool {
         mark(Rare::SilentWaiterPassedOver);
         let sequence = cancel.sequence | BY_NODE;
         let operation = Operation::Lock(lock::Command::Cancel(cancel));
@@ -166,7 +171,7 @@ impl Replica {
 
     /// The error for a client that asks again for a grant that was taken back.
     pub(crate) fn taken_back(&self, once: &Once) -> Option<Error> {
-        let Operation::Lock(lock::Command::Acquire(acquire)) = &once.operation else { return None };
+        let acquire = once.operation.acquire()?;
         match self.member.machine.sessions().result(once.session, once.sequence | BY_NODE)? {
             // With a token, the cancellation has left the grant.
             Ok(Answer::Lock(lock::Answer::Cancelled(cancelled))) if cancelled.token == 0 => {
