@@ -31,7 +31,7 @@ const PROBE: Duration = Duration::from_millis(200);
 /// Arguments of every client subcommand.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ClientArgs {
-    /// Client addresses of the nodes, as HOST:PORT; cache commands use the cache of the first.
+    /// Client addresses of the nodes, as HOST:PORT; cache commands use the first that is healthy.
     #[arg(long, env = "TRINE_ENDPOINTS", value_delimiter = ',', default_value = ENDPOINTS_DEFAULT)]
     pub(crate) endpoints: Vec<String>,
     /// Milliseconds to wait for an answer.

@@ -56,6 +56,7 @@ impl Load {
     /// Starts the loops through these nodes; keys are written to the cache of the first one.
     pub(crate) async fn start(sandbox: &Sandbox, nodes: &[usize], group: u32) -> Self {
         let client = sandbox.patient_client(nodes).await;
+        let client = client.at(client.cache_endpoint()).expect("a known endpoint");
         let ring = client.ring();
         let mut load = Self {
             queue: name_where("queue", |name| ring.group_of_queue(name) == group),

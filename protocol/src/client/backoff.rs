@@ -5,16 +5,29 @@ use std::time::Duration;
 
 /// The first wait in milliseconds: about one round trip and one commit.
 pub(super) const BACKOFF_MS_MIN: u64 = 10;
-/// The longest wait in milliseconds. A failover lasts up to 3 s, and a client notices its end within a third of that.
+/// The longest wait in milliseconds.
 pub(super) const BACKOFF_MS_MAX: u64 = 1_000;
+/// A failover takes a second or two, and a long wait would add to it. So the first waits of an outage, about 5 s in all, stay below 80 ms.
+const FAILOVER_WAITS: u32 = 80;
+const FAILOVER_DOUBLINGS_MAX: u32 = 3;
 
 /// The waits of one caller.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     tries: u32,
+    outage_waits: u32,
 }
 
 impl Backoff {
+    /// Returns the next wait for a node or a leader to come back.
+    pub(super) fn next_in_outage(&mut self) -> Duration {
+        if self.outage_waits < FAILOVER_WAITS {
+            self.outage_waits += 1;
+            self.tries = self.tries.min(FAILOVER_DOUBLINGS_MAX);
+        }
+        self.next()
+    }
+
     /// Returns the next wait: between half a step and a whole one. Each step is twice as long as the last.
     pub(super) fn next(&mut self) -> Duration {
         let step_ms = step_ms(self.tries);
@@ -41,8 +54,17 @@ mod tests {
     }
 
     #[test]
+    fn waits_stay_short_for_a_failover_and_grow_in_a_long_outage() {
+        let mut backoff = Backoff::default();
+        let mut waits = std::iter::repeat_with(|| backoff.next_in_outage().as_millis());
+        assert!(waits.by_ref().take_while(|ms| *ms <= 100).sum::<u128>() >= 3_000);
+        assert!(waits.nth(5) >= Some(500));
+    }
+
+    #[test]
     fn waits_lie_in_the_upper_half_of_their_step_and_differ() {
-        let mut first_waits: Vec<_> = (0..200).map(|_| Backoff { tries: 7 }.next().as_millis() as u64).collect();
+        let mut first_waits: Vec<_> =
+            (0..200).map(|_| Backoff { tries: 7, outage_waits: 0 }.next().as_millis() as u64).collect();
         assert!(first_waits.iter().all(|ms| (500..=1000).contains(ms)), "{first_waits:?}");
         first_waits.sort_unstable();
         first_waits.dedup();

@@ -35,8 +35,8 @@ use crate::operations::{has_room, mismatch};
 use crate::queue::{Ack, AckBatch, AckWhich, Acked, Enqueue, EnqueueBatch, Enqueued, Receipt, Submitted};
 
 use super::call::Call;
-use super::endpoint::Endpoint;
 use super::mutex::Mutex;
+use super::route::Chosen;
 use super::shared::Shared;
 
 /// Counters of calls in flight. Queues that share one send a call later than necessary, by one turn of the runtime.
@@ -62,7 +62,7 @@ struct Open {
     callers: Vec<Caller>,
     until: Instant,
     runtime: Handle,
-    chosen: Arc<Endpoint>,
+    chosen: Chosen,
 }
 
 /// A call that counts as in flight until this is dropped.
@@ -106,7 +106,7 @@ impl Flight<'_> {
     pub(super) fn join(
         &self,
         shared: &Arc<Shared>,
-        chosen: &Arc<Endpoint>,
+        chosen: &Chosen,
         (group, until): (u32, Instant),
         request: &Request,
     ) -> Option<Batched> {

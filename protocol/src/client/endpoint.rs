@@ -4,7 +4,6 @@
 //! of the last attempt at once in the meantime, and can go on to another endpoint.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Mutex as AsyncMutex;
@@ -17,6 +16,7 @@ use crate::handshake::Hello;
 
 use super::backoff::Backoff;
 use super::connection::{Connection, OnPush};
+use super::health::Health;
 use super::mutex::Mutex;
 use super::{Tls, clock};
 
@@ -27,9 +27,7 @@ pub(super) struct Endpoint {
     /// The connections that have brought a right to fill, each with the end of its last lease.
     filling: Mutex<Vec<(Arc<Connection>, Instant)>>,
     connecting: AsyncMutex<Failures>,
-    failed_at: Mutex<Option<Instant>>,
-    /// Whether the last attempt to connect failed.
-    is_gone: AtomicBool,
+    pub(super) health: Arc<Health>,
     behind: Mutex<Behind>,
 }
 
@@ -57,8 +55,6 @@ struct Failures {
     last: Option<(Instant, Error)>,
 }
 
-/// How long hints about a leader at this address are ignored after a failure. Perhaps only nodes can reach that address.
-const AVOID_FOR: Duration = Duration::from_secs(30);
 /// How long a connection is kept at least, so that a cluster without a leader does not get a new one with each request.
 const KEPT_FOR: Duration = Duration::from_secs(1);
 
@@ -69,8 +65,7 @@ impl Endpoint {
             connection: Mutex::default(),
             filling: Mutex::default(),
             connecting: AsyncMutex::default(),
-            failed_at: Mutex::default(),
-            is_gone: AtomicBool::new(false),
+            health: Arc::default(),
             behind: Mutex::default(),
         })
     }
@@ -174,6 +169,8 @@ impl Endpoint {
             return Err(Error::new(ErrorCode::Unreachable, message));
         }
         (behind.node, behind.opened_at) = (Some(welcome.node.clone()), Some(clock::now()));
+        connection.report_silence_to(&self.health);
+        self.health.note_answer();
         Ok(connection)
     }
 
@@ -187,21 +184,9 @@ impl Endpoint {
         Error::new(ErrorCode::WrongCluster, message)
     }
 
-    /// Whether a recent attempt to reach it failed.
-    pub(super) fn failed_recently(&self) -> bool {
-        let failed_at = *self.failed_at.lock();
-        failed_at.is_some_and(|failed_at| clock::now() < failed_at + AVOID_FOR)
-    }
-
-    /// Whether the last attempt to connect failed. A request that any node can answer need not wait for the next attempt.
+    /// Whether the last attempt to connect failed, or the node has fallen silent since.
     pub(super) fn is_gone(&self) -> bool {
-        self.is_gone.load(Ordering::Relaxed)
-    }
-
-    /// Whether the next attempt is due, and nobody makes it.
-    pub(super) fn wants_attempt(&self) -> bool {
-        let failures = self.connecting.try_lock();
-        failures.is_ok_and(|failures| failures.last.as_ref().is_none_or(|(retry_at, _)| clock::now() >= *retry_at))
+        self.health.is_gone()
     }
 
     /// The connection, if there is one.
@@ -237,16 +222,13 @@ impl Endpoint {
         match self.open(hello, tls, until, None).await {
             Ok(connection) => {
                 *failures = Failures::default();
-                self.is_gone.store(false, Ordering::Relaxed);
                 let connection = Arc::new(connection);
                 *self.connection.lock() = Some(connection.clone());
                 Ok(connection)
             }
             Err(error) => {
-                let now = clock::now();
-                self.is_gone.store(true, Ordering::Relaxed);
-                *self.failed_at.lock() = Some(now);
-                failures.last = Some((now + failures.backoff.next(), error.clone()));
+                self.health.note_gone();
+                failures.last = Some((clock::now() + failures.backoff.next_in_outage(), error.clone()));
                 Err(error)
             }
         }

@@ -23,8 +23,8 @@
 //! - With `retry`, it is repeated while that is safe: always for reads and for requests that were certainly not executed. A
 //!   queue or lock command with an unknown outcome is only repeated with `session`, under the same session and number. The
 //!   picture in the `call` module has the details.
-//! - A cache request goes to one endpoint: the first in the list, or the one given to [`Client::at`]. It goes to another one
-//!   only with `cache_any`, or if that node has moved.
+//! - A cache request goes to the first endpoint, and to another one while that node fails. It stays at the node given to [`Client::at`],
+//!   unless `cache_any` is set. Requests about one node, such as [`Client::explain`], [`Client::write_back`] and backups, always stay.
 //! - A client stays with the cluster that it first connected to. If its endpoints lead to another one, as after a restore, calls fail
 //!   with `WrongCluster`.
 //!
@@ -43,6 +43,7 @@ mod clock;
 mod connection;
 mod endpoint;
 pub mod fresh;
+mod health;
 pub mod lock;
 mod mutex;
 pub mod near;
@@ -85,7 +86,7 @@ pub use partitioned::Partitioned;
 pub use subscription::{Subscription, SubscriptionConfig};
 
 use call::Call;
-use endpoint::Endpoint;
+use route::Chosen;
 use shared::Shared;
 #[cfg(not(feature = "tls"))]
 use without_tls::Tls;
@@ -99,7 +100,7 @@ pub const ENDPOINTS_MAX: usize = 64;
 /// How a client behaves.
 #[derive(Clone)]
 pub struct ClientConfig {
-    /// `host:port` of each node, 1 to [`ENDPOINTS_MAX`]. The client uses the cache of the first.
+    /// `host:port` of each node, 1 to [`ENDPOINTS_MAX`]. Cache requests prefer the first.
     pub endpoints: Vec<String>,
     /// A name for the nodes' logs and metrics, 1 to [`NAME_BYTES_MAX`] bytes.
     pub name: String,
@@ -114,12 +115,12 @@ pub struct ClientConfig {
     /// The cluster ends a session, and releases all that is held through it, after this time without a sign of life. The client sends
     /// one three times as often. [`SESSION_MS_MIN`] to [`SESSION_MS_MAX`] milliseconds.
     pub session_timeout: Duration,
-    /// Whether a cache request may go to another node if the chosen one does not answer.
+    /// Whether cache requests fail over even from a node given to [`Client::at`]. Those of the client itself always do.
     pub cache_any: bool,
 }
 
 impl ClientConfig {
-    /// Retries, sessions, a deadline of 5 s, and the cache of the first endpoint.
+    /// Retries, sessions, and a deadline of 5 s.
     pub fn new<T: Into<String>>(endpoints: impl IntoIterator<Item = T>) -> Self {
         Self {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -177,7 +178,7 @@ impl fmt::Debug for ClientConfig {
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
-    cache: Arc<Endpoint>,
+    cache: Chosen,
 }
 
 macro_rules! answers {
@@ -380,30 +381,31 @@ impl Client {
         config.check()?;
         let shared = Shared::new(config, tls);
         shared.connect().await?;
-        let cache = shared.routes.configured()[0].clone();
+        let endpoints = shared.routes.configured();
+        let cache = Chosen { endpoint: endpoints[0].clone(), fails_over: endpoints.len() > 1 };
         Ok(Self { shared, cache })
     }
 
-    /// The same client, with the cache of another node.
+    /// The same client, with the cache of this node. Its cache requests fail over only with [`ClientConfig::cache_any`].
     ///
     /// # Errors
     /// `InvalidArgument` if the client already knows the maximum number of addresses.
     pub fn at(&self, endpoint: &str) -> Result<Self, Error> {
-        let cache = self.shared.routes.endpoint(endpoint).ok_or_else(|| {
+        let endpoint = self.shared.routes.endpoint(endpoint).ok_or_else(|| {
             Error::new(ErrorCode::InvalidArgument, format!("{endpoint} is one address more than a client keeps"))
         })?;
-        Ok(Self { shared: self.shared.clone(), cache })
+        Ok(Self { shared: self.shared.clone(), cache: Chosen { endpoint, fails_over: self.shared.config.cache_any } })
     }
 
-    /// The address of the node whose cache is used.
+    /// The address of the node whose cache is used while it is healthy.
     pub fn cache_endpoint(&self) -> &str {
-        self.cache.address()
+        self.cache.endpoint.address()
     }
 
     /// The end of the certificate with which that node has last proven who it is, in seconds since 1970. None without TLS, and
     /// while there is no connection to it.
     pub fn certificate_ends(&self) -> Option<u64> {
-        self.cache.open_connection()?.certificate_ends()
+        self.cache.endpoint.open_connection()?.certificate_ends()
     }
 
     /// The mapping from names to the groups of this cluster.
@@ -436,6 +438,6 @@ impl Client {
 impl fmt::Debug for Client {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = formatter.debug_struct("Client");
-        debug.field("config", &self.shared.config).field("cache", &self.cache.address()).finish()
+        debug.field("config", &self.shared.config).field("cache", &self.cache.endpoint.address()).finish()
     }
 }

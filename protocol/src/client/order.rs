@@ -30,6 +30,7 @@ pub(super) struct Order(Mutex<BTreeMap<u64, Line>>);
 /// The enqueues to one queue, which are numbered from 1 as they start.
 #[derive(Default)]
 struct Line {
+    group: Option<u32>,
     started: u64,
     /// The last one that the queue has or may have.
     taken: u64,
@@ -62,9 +63,10 @@ pub(super) struct Place<'a> {
 
 impl Order {
     /// Numbers an enqueue that starts now.
-    pub(super) fn enter(&self, queue: &str) -> Place<'_> {
+    pub(super) fn enter(&self, queue: &str, group: Option<u32>) -> Place<'_> {
         let queue = xxhash_rust::xxh64::xxh64(queue.as_bytes(), 0);
         let (number, wake) = self.with(queue, |line| {
+            line.group = group;
             line.started += 1;
             if line.waiting.is_empty() {
                 (line.flying, line.sent) = (line.flying + 1, line.started);
@@ -73,6 +75,11 @@ impl Order {
             (line.started, Some(line.waiting.entry(line.started).or_default().clone()))
         });
         Place { order: self, queue, number, may_be_in: wake.is_none(), wake }
+    }
+
+    /// Whether an enqueue to a queue of this group has not ended.
+    pub(super) fn has_enqueues(&self, group: u32) -> bool {
+        self.0.lock().values().any(|line| line.group == Some(group))
     }
 
     fn with<T>(&self, queue: u64, change: impl FnOnce(&mut Line) -> T) -> T {

@@ -1,12 +1,12 @@
 //! Chooses the endpoint of a request.
 //!
-//! - A **cache** request goes to the endpoint that the caller chose, because each node serves its own cache. It goes to another
-//!   one only with `cache_any`.
+//! - A **cache** request goes to the endpoint that the caller chose, because a node's cache is fast for the keys that it has seen. If
+//!   that node fails a request, it is avoided until its status says that it is ready. While all are avoided, as in an election, they take turns.
 //! - A **queue or lock** request goes to the leader of its group, if known. Otherwise it goes to the endpoint that worked last,
 //!   since any node forwards it.
 //!
 //! The client learns the leaders from a node's status when it connects, and from the hints of `NotLeader`. It forgets a leader
-//! that turns out to be wrong and then asks again, at most once a second.
+//! that turns out to be wrong and then asks again, at most once a second. Neither a status nor a hint leads to a node that is gone.
 //!
 //! # Advertised addresses
 //! The configured endpoints say which cluster is meant. The addresses in a status only save a hop, and may lead elsewhere from this
@@ -34,6 +34,7 @@ use crate::command::{AnsweredBy, Command, Request};
 use super::clock;
 use super::endpoint::Endpoint;
 use super::mutex::Mutex;
+use super::order::Order;
 
 /// Maximum number of addresses learnt from the cluster and in use. Further ones are ignored.
 const LEARNT_ENDPOINTS_MAX: usize = 64;
@@ -44,7 +45,7 @@ const REFRESH: Duration = Duration::from_secs(1);
 pub(super) struct Routes {
     configured: Vec<Arc<Endpoint>>,
     learnt: Mutex<BTreeMap<String, Arc<Endpoint>>>,
-    leaders: Mutex<BTreeMap<u32, Arc<Endpoint>>>,
+    leaders: Mutex<BTreeMap<u32, Leader>>,
     /// The nodes of the newest status, by their names.
     members: Mutex<BTreeMap<String, Member>>,
     preferred: AtomicUsize,
@@ -57,6 +58,46 @@ pub(super) struct Routes {
     level: AtomicU32,
 }
 
+/// What is known of a group's leader.
+#[derive(Default)]
+struct Leader {
+    /// Where the group's requests go.
+    current: Option<Arc<Endpoint>>,
+    /// The leader of a higher term, while `current` still forwards requests. See [`Routes::follow_successor`].
+    successor: Option<Arc<Endpoint>>,
+    /// The highest term in which a status has named a leader.
+    term: u64,
+}
+
+impl Leader {
+    fn forget_if(&mut self, is_bad: impl Fn(&Arc<Endpoint>) -> bool) {
+        self.successor.take_if(|endpoint| is_bad(endpoint));
+        if self.current.as_ref().is_some_and(is_bad) {
+            self.current = self.successor.take();
+        }
+    }
+
+    fn learn(&mut self, endpoint: &Arc<Endpoint>, term: u64) {
+        if term < self.term {
+            return;
+        }
+        if Arc::ptr_eq(self.current.get_or_insert_with(|| endpoint.clone()), endpoint) {
+            self.successor = None;
+        } else if term > self.term {
+            self.successor = Some(endpoint.clone());
+        }
+        self.term = term;
+    }
+}
+
+/// The node that a caller has chosen for its cache requests.
+#[derive(Clone)]
+pub(super) struct Chosen {
+    pub(super) endpoint: Arc<Endpoint>,
+    /// Whether they go to another node while this one fails.
+    pub(super) fails_over: bool,
+}
+
 /// A node of the cluster.
 struct Member {
     advertised: String,
@@ -64,11 +105,17 @@ struct Member {
     endpoint: Arc<Endpoint>,
 }
 
-/// Whether only the chosen node can answer the request, from its own cache or its own disk.
+/// Whether another node's answer would mean something else: the request concerns one node's cache, or a backup on its disk.
+pub(super) fn is_about_one_node(request: &Request) -> bool {
+    use Command as C;
+    let command = request.command();
+    matches!(command, C::Backup | C::BackupReplica | C::BackupRead | C::WriteBack | C::WriteBackAll | C::Explain)
+        || matches!(command, C::GetCopy | C::KeepCopies | C::DropCopies | C::ReportCopies)
+}
+
+/// Whether the request goes to the chosen node, and not to a leader.
 pub(super) fn is_for_chosen_node(request: &Request) -> bool {
-    // A backup is read from the disk of the node that started it.
-    let is_backup = matches!(request, Request::Backup(_) | Request::BackupReplica(_) | Request::BackupRead(_));
-    is_backup || request.answered_by() == AnsweredBy::Cache
+    is_about_one_node(request) || request.answered_by() == AnsweredBy::Cache
 }
 
 impl Routes {
@@ -136,26 +183,46 @@ impl Routes {
         Some(learnt.entry(address.into()).or_insert_with(|| Endpoint::new(address)).clone())
     }
 
-    /// The endpoint that worked last.
+    /// The endpoint that worked last, or the next one that is not gone.
     pub(super) fn preferred(&self) -> Arc<Endpoint> {
-        let configured = &self.configured[self.preferred.load(Ordering::Relaxed) % self.configured.len()];
+        let (last, count) = (self.preferred.load(Ordering::Relaxed), self.configured.len());
+        let mut places = (last..last + count).map(|place| place % count);
+        let place = places.find(|place| !self.configured[*place].is_gone()).unwrap_or(last);
+        let _ = self.preferred.compare_exchange(last, place, Ordering::Relaxed, Ordering::Relaxed);
+        let configured = &self.configured[place];
         let stand_in = configured.is_gone().then(|| self.stand_in.lock().clone()).flatten();
         stand_in.unwrap_or_else(|| configured.clone())
     }
 
     /// The leader of a group, or the endpoint that worked last.
     pub(super) fn leader_or_preferred(&self, group: Option<u32>) -> Arc<Endpoint> {
-        let leader = group.and_then(|group| self.leaders.lock().get(&group).cloned());
-        leader.unwrap_or_else(|| self.preferred())
+        group.and_then(|group| self.leader(group)).unwrap_or_else(|| self.preferred())
+    }
+
+    /// The known leader, unless another request has found it gone.
+    fn leader(&self, group: u32) -> Option<Arc<Endpoint>> {
+        let mut leaders = self.leaders.lock();
+        let leader = leaders.get_mut(&group)?;
+        leader.forget_if(|endpoint| endpoint.health.failed_recently());
+        leader.current.clone()
+    }
+
+    /// Changes to the group's new leader, unless an enqueue on its way through the old one could be overtaken.
+    pub(super) fn follow_successor(&self, group: u32, order: &Order) {
+        if let Some(leader) = self.leaders.lock().get_mut(&group)
+            && leader.successor.is_some()
+            && !order.has_enqueues(group)
+        {
+            leader.current = leader.successor.take();
+        }
     }
 
     /// Records that an endpoint failed for a group: it no longer counts as its leader, nor as the preferred endpoint if there is another.
     pub(super) fn forget(&self, group: Option<u32>, failed: &Arc<Endpoint>) {
-        if let Some(group) = group {
-            let mut leaders = self.leaders.lock();
-            if leaders.get(&group).is_some_and(|leader| Arc::ptr_eq(leader, failed)) {
-                leaders.remove(&group);
-            }
+        if let Some(group) = group
+            && let Some(leader) = self.leaders.lock().get_mut(&group)
+        {
+            leader.forget_if(|endpoint| Arc::ptr_eq(endpoint, failed));
         }
         let preferred = self.preferred.load(Ordering::Relaxed);
         if Arc::ptr_eq(&self.configured[preferred % self.configured.len()], failed) {
@@ -186,7 +253,7 @@ impl Routes {
     fn next_stand_in(&self) -> Option<Arc<Endpoint>> {
         let members = self.members.lock();
         let others = members.values().map(|member| &member.endpoint).filter(|other| !self.is_configured(other));
-        let hopeful: Vec<_> = others.filter(|other| !(other.is_gone() && other.failed_recently())).collect();
+        let hopeful: Vec<_> = others.filter(|other| !other.health.failed_recently()).collect();
         let place = self.turns.fetch_add(1, Ordering::Relaxed).checked_rem(hopeful.len())?;
         Some(hopeful[place].clone())
     }
@@ -196,11 +263,13 @@ impl Routes {
         let way_to = |member: &Member| (member.advertised == address).then(|| member.endpoint.clone());
         let listed = self.members.lock().values().find_map(way_to);
         if let Some(endpoint) = listed.or_else(|| self.endpoint(address)) {
-            self.leaders.lock().insert(group, endpoint);
+            let mut leaders = self.leaders.lock();
+            let leader = leaders.entry(group).or_default();
+            (leader.current, leader.successor) = (Some(endpoint), None);
         }
     }
 
-    /// Records the nodes in the status that `asked` gave, and the leaders of all groups without a known one.
+    /// Records the nodes in the status that `asked` gave, and each leader that is of a higher term or of a group without a known one.
     pub(super) fn learn_all(&self, status: &NodeStatus, asked: &Arc<Endpoint>) {
         if status.outside.is_empty() {
             self.level.fetch_max(status.level, Ordering::Relaxed);
@@ -217,8 +286,8 @@ impl Routes {
         }
         for group in &status.groups {
             let leader = group.leader.as_ref().and_then(|leader| members.get(leader));
-            if let Some(leader) = leader.filter(|leader| !leader.endpoint.failed_recently()) {
-                self.leaders.lock().entry(group.group).or_insert_with(|| leader.endpoint.clone());
+            if let Some(leader) = leader.filter(|leader| !leader.endpoint.health.failed_recently()) {
+                self.leaders.lock().entry(group.group).or_default().learn(&leader.endpoint, group.term);
             }
         }
         *self.members.lock() = members;
@@ -231,7 +300,7 @@ impl Routes {
 
     /// Whether to ask a node for the leaders now: the group's is unknown, and nobody has asked for a second.
     pub(super) fn wants_refresh(&self, group: Option<u32>) -> bool {
-        group.is_some_and(|group| !self.leaders.lock().contains_key(&group)) && self.may_refresh()
+        group.is_some_and(|group| self.leader(group).is_none()) && self.may_refresh()
     }
 
     /// Whether nobody has asked for a status for a second. If so, the caller does.

@@ -4,14 +4,14 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::cluster::{KeepAlive, NodeStatus, OpenSession, Status};
 use crate::command::{Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::handshake::Hello;
-use crate::limits::SESSION_MS_MAX;
+use crate::limits::{HANDSHAKE_MS_MAX, SESSION_MS_MAX};
 use crate::placement::Ring;
 
 use super::backoff::Backoff;
@@ -19,6 +19,7 @@ use super::batching::Batching;
 use super::clock::{self, LeaseTime};
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
+use super::lock::Unreleased;
 use super::mutex::Mutex;
 use super::order::Order;
 use super::route::Routes;
@@ -27,12 +28,15 @@ use super::{ClientConfig, Tls};
 
 /// Number of keep-alives per session timeout.
 const KEEP_ALIVES_PER_TIMEOUT: u32 = 3;
-/// Number of attempts in the time between two keep-alives, if they fail. The third keep-alive would come when the timeout is over, so a
+/// Least number of attempts in the time between two keep-alives, if they fail. The third keep-alive would come when the timeout is over, so a
 /// session that waited for it would not survive the loss of two in a row.
 const ATTEMPTS_PER_KEEP_ALIVE: u32 = 8;
 
 /// Time between two looks at the list of nodes, by which even an idle client follows nodes that move one after the other.
 const FOLLOW_EVERY: Duration = Duration::from_secs(5);
+
+/// The longest wait for another node to show that it is alive.
+const DOUBT_FOR: Duration = Duration::from_secs(1);
 
 /// Number of connections in which a load balancer has to lead to a node that takes part.
 const BALANCER_ATTEMPTS_MAX: usize = 8;
@@ -52,6 +56,7 @@ pub(super) struct Shared {
     pub(super) routes: Routes,
     pub(super) sessions: Sessions,
     pub(super) order: Order,
+    pub(super) unreleased: Unreleased,
     pub(super) batching: Batching,
     /// How many partitions have delivered too late, and are about to get their messages back.
     pub(super) returning: watch::Sender<u32>,
@@ -84,6 +89,7 @@ impl Shared {
             routes,
             sessions: Sessions::default(),
             order: Order::default(),
+            unreleased: Unreleased::default(),
             batching: Batching::default(),
             returning: watch::Sender::new(0),
             cluster: OnceLock::new(),
@@ -114,9 +120,7 @@ impl Shared {
             return Ok(connection);
         }
         let is_configured = self.routes.is_configured(endpoint);
-        // An advertised address may swallow packets, and has to leave time for the configured ones.
-        let until = if is_configured { until } else { until - until.saturating_duration_since(clock::now()) / 2 };
-        self.connection_to_chosen(endpoint, until).await.map_err(|error| {
+        self.connection_to_chosen(endpoint, self.share(endpoint, until)).await.map_err(|error| {
             let has_others = || !self.routes.configured().iter().all(|other| other.is_foreign());
             match error.code {
                 ErrorCode::WrongCluster if self.cluster.get().is_some() && has_others() => {}
@@ -125,6 +129,13 @@ impl Shared {
             }
             Error { code: ErrorCode::Unreachable, ..error }
         })
+    }
+
+    /// The end of the time for connecting to an endpoint. It may swallow packets, and has to leave time for the others.
+    pub(super) fn share(&self, endpoint: &Endpoint, until: Instant) -> Instant {
+        let is_hopeful = |other: &Arc<Endpoint>| other.address() != endpoint.address() && !other.is_gone();
+        let has_others = !self.routes.is_configured(endpoint) || self.routes.configured().iter().any(is_hopeful);
+        if has_others { until - until.saturating_duration_since(clock::now()) / 2 } else { until }
     }
 
     /// Returns the connection to an endpoint, and opens one if necessary.
@@ -144,22 +155,65 @@ impl Shared {
         Ok(connection)
     }
 
-    /// The endpoint for a cache request: the chosen one or, while that is gone, the new address of its node, or with `cache_any` another.
-    /// Then the attempts to reach the chosen one again go on in the background.
-    pub(super) fn cache_or_next(self: &Arc<Self>, chosen: &Arc<Endpoint>, cache_any: bool) -> Arc<Endpoint> {
-        if !chosen.is_gone() {
+    /// The endpoint for a cache request: the chosen one or, while that is gone, the new address of its node. If the request fails over and
+    /// that node is avoided, it is the one whose last failure is longest ago.
+    pub(super) fn cache_or_next(self: &Arc<Self>, chosen: &Arc<Endpoint>, fails_over: bool) -> Arc<Endpoint> {
+        if !chosen.health.is_avoided() {
             return chosen.clone();
         }
-        let any = self.routes.configured().iter().filter(|_| cache_any).cloned();
-        let Some(other) = self.routes.moved(chosen).into_iter().chain(any).find(|other| !other.is_gone()) else {
-            return chosen.clone();
-        };
-        if chosen.wants_attempt() {
-            let (shared, chosen) = (self.clone(), chosen.clone());
-            let until = clock::now() + self.config.deadline;
-            tokio::spawn(async move { shared.connection(&chosen, until).await.map(drop) });
+        let own = self.routes.moved(chosen).filter(|moved| !moved.is_gone()).unwrap_or_else(|| chosen.clone());
+        let others = self.routes.configured().iter().filter(|_| fails_over);
+        others.clone().chain([chosen]).for_each(|endpoint| self.try_again(endpoint));
+        let best = [&own]
+            .into_iter()
+            .chain(others)
+            .min_by_key(|node| (node.is_gone(), node.health.is_in_doubt(), node.health.failed_at()));
+        best.unwrap_or(chosen).clone()
+    }
+
+    /// A healthy node refuses too if its leader has frozen, and a write that went on to that leader would end as unknown. So the other
+    /// nodes have to answer before they get a cache request. Waits for the first of them.
+    pub(super) async fn check_others(self: &Arc<Self>, refusing: &Endpoint, until: Instant) {
+        if refusing.health.is_avoided() {
+            return;
         }
-        other
+        let is_candidate = |other: &&Arc<Endpoint>| other.address() != refusing.address() && !other.health.is_avoided();
+        let others = Vec::from_iter(self.routes.configured().iter().filter(is_candidate));
+        let checked = Arc::new(Notify::new());
+        for &other in &others {
+            other.health.set_in_doubt(true);
+            let (shared, other, checked) = (self.clone(), other.clone(), checked.clone());
+            tokio::spawn(async move {
+                shared.status_of(&other).await;
+                other.health.set_in_doubt(false);
+                checked.notify_one();
+            });
+        }
+        refusing.health.avoid();
+        if !others.is_empty() {
+            let _ = timeout_at(self.share(refusing, until).min(clock::now() + DOUBT_FOR), checked.notified()).await;
+        }
+    }
+
+    /// Finds out in the background whether a node that is avoided is ready again.
+    fn try_again(self: &Arc<Self>, endpoint: &Arc<Endpoint>) {
+        if !endpoint.health.wants_look() {
+            return;
+        }
+        let (shared, endpoint) = (self.clone(), endpoint.clone());
+        tokio::spawn(async move {
+            let Some(status) = shared.status_of(&endpoint).await else { return };
+            endpoint.health.note_answer();
+            if status.outside.is_empty() && status.groups.iter().all(|group| group.ready) {
+                endpoint.health.note_ready();
+            }
+        });
+    }
+
+    /// The status of one node, for work in the background.
+    pub(super) async fn status_of(&self, endpoint: &Endpoint) -> Option<Arc<NodeStatus>> {
+        let until = || clock::now() + Duration::from_millis(HANDSHAKE_MS_MAX);
+        self.connection_to_chosen(endpoint, until()).await.ok()?.recent_status(until()).await
     }
 
     /// Connects to the first endpoint whose node takes part, or else to the first that accepts the client, and asks for the leaders.
@@ -189,7 +243,7 @@ impl Shared {
                 return Ok(());
             }
             let refused = errors.iter().find(|error| error.code.outcome() == Outcome::Refused);
-            let resume = clock::now() + backoff.next();
+            let resume = clock::now() + backoff.next_in_outage();
             if refused.is_some() || !self.config.retry || resume >= until {
                 let mut all: Vec<_> = errors.iter().map(|error| error.message.as_str()).collect();
                 all.dedup();
@@ -224,7 +278,7 @@ impl Shared {
     /// Without the leaders, requests take one more hop: any node forwards them.
     async fn ask_for_leaders(&self, endpoint: &Arc<Endpoint>, until: Instant) -> Result<Said, Error> {
         let connection = self.connection(endpoint, until).await?;
-        let answer = connection.call(RequestHeader::default(), &Status {}.into(), until).await;
+        let answer = connection.call(RequestHeader::default(), &Status {}.into(), self.share(endpoint, until)).await;
         let Ok(Response::Status(status)) = answer else { return Ok(Said::Nothing) };
         if !status.outside.is_empty() {
             endpoint.leave_outsider();
@@ -248,6 +302,7 @@ impl Shared {
     }
 
     fn refresh_in_background(self: &Arc<Self>) {
+        self.routes.configured().iter().for_each(|endpoint| self.try_again(endpoint));
         let weak = Arc::downgrade(self);
         tokio::spawn(async move {
             if let Some(shared) = weak.upgrade() {
@@ -318,7 +373,7 @@ async fn follow(shared: Weak<Shared>) {
 /// Keeps a session alive until it is dropped or the cluster reports that it has ended.
 async fn keep_alive(shared: Weak<Shared>, session: Weak<Session>, group: u32, purpose: Purpose, timeout: Duration) {
     let pause = (timeout / KEEP_ALIVES_PER_TIMEOUT).max(Duration::from_millis(1));
-    let mut next = clock::now() + pause;
+    let (mut next, mut backoff) = (clock::now() + pause, Backoff::default());
     loop {
         sleep_until(next).await;
         let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade()) else { return };
@@ -337,7 +392,10 @@ async fn keep_alive(shared: Weak<Shared>, session: Weak<Session>, group: u32, pu
             Err(error) => Err(Failure::NotSent(error)),
         };
         match kept {
-            Ok(_) => session.renew(sent),
+            Ok(_) => {
+                session.renew(sent);
+                backoff = Backoff::default();
+            }
             Err(Failure::Node(error)) if error.code == ErrorCode::SessionExpired => {
                 session.end();
                 shared.sessions.leave(group, purpose, &session).await;
@@ -345,7 +403,7 @@ async fn keep_alive(shared: Weak<Shared>, session: Weak<Session>, group: u32, pu
             }
             Err(_) => {
                 shared.routes.forget(Some(group), &endpoint);
-                next = next.min(clock::now() + pause / ATTEMPTS_PER_KEEP_ALIVE);
+                next = next.min(clock::now() + (pause / ATTEMPTS_PER_KEEP_ALIVE).min(backoff.next_in_outage()));
             }
         }
     }

@@ -13,23 +13,29 @@
 //! - After a loss of the connection, the client subscribes again at the current leader. The unacknowledged deliveries are not
 //!   extended any more. They return to the queue at once, or with their visibility timeout if either side was silent. From then on `ack`
 //!   fails with `NotInFlight` or `StaleReceipt`.
+//! - A node that is cut off from the others keeps its connections, and just pushes nothing. So the client watches its status, and leaves it
+//!   as after a loss once another node is ready under another leader.
 //! - While no node can be reached, acknowledgements fail as other calls do, and the subscription can be closed.
 //!
 //! # Caveats
 //! - A delivery is extended without a limit, so a consumer needs a timeout for its own work.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
 
 use super::backoff::Backoff;
 use super::connection::{Connection, Failure};
+use super::endpoint::Endpoint;
+use super::shared::Shared;
 use super::{Client, answer, clock};
+use crate::cluster::{GroupStatus, NodeStatus};
 use crate::command::{Request, RequestHeader};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::limits::{BATCH_MAX, CREDIT_MAX, VISIBILITY_MS_DEFAULT};
@@ -39,6 +45,8 @@ use crate::queue::{
 
 /// How long an acknowledgement waits for others to share its command.
 const COALESCE: Duration = Duration::from_millis(2);
+/// Time between two looks at the status of the subscription's node.
+const LOOK_EVERY: Duration = Duration::from_millis(400);
 
 /// How a subscription behaves.
 #[derive(Clone, Debug)]
@@ -177,6 +185,8 @@ struct Worker {
 
 /// A subscription on one connection.
 struct Stream {
+    endpoint: Arc<Endpoint>,
+    group: Option<u32>,
     connection: Arc<Connection>,
     subscription: u64,
     visibility_ms: u32,
@@ -210,13 +220,16 @@ impl Worker {
                     }
                     // The node returns the deliveries of a lost connection to the queue, or their visibility timeout does.
                     self.held.clear();
+                    if self.pause(backoff.next_in_outage(), &mut done).await {
+                        return;
+                    }
                 }
                 Err(error) if error.code.outcome() == Outcome::Refused => {
                     let _ = self.to_consumer.send(Err(error));
                     return;
                 }
                 Err(_) => {
-                    if self.pause(backoff.next(), &mut done).await {
+                    if self.pause(backoff.next_in_outage(), &mut done).await {
                         return;
                     }
                 }
@@ -249,6 +262,7 @@ impl Worker {
         let request = Request::Subscribe(subscribe.clone());
         request.check()?;
         let group = shared.group_of(&request);
+        shared.refresh_leaders(group);
         let endpoint = shared.routes.leader_or_preferred(group);
         let until = clock::now() + shared.config.deadline;
         let connected = shared.connection(&endpoint, until).await;
@@ -268,7 +282,7 @@ impl Worker {
         let (sender, pushes) = mpsc::unbounded_channel();
         let subscription = connection.expect_deliveries(sender);
         // From here on, dropping the stream unsubscribes: the node may subscribe us although nobody waits for its answer any more.
-        let stream = Stream { connection, subscription, visibility_ms, pushes };
+        let stream = Stream { endpoint: endpoint.clone(), group, connection, subscription, visibility_ms, pushes };
         let subscribed = stream.connection.subscribe(subscription, subscribe, until).await;
         subscribed.map_err(failed)?;
         Ok(stream)
@@ -292,11 +306,17 @@ impl Worker {
         let third = Duration::from_millis(u64::from(stream.visibility_ms)) / 3;
         let mut extend = interval((third / 4).max(Duration::from_millis(5)));
         extend.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let shared = self.client.shared.clone();
+        let mut stranded = pin!(stranded(&shared, stream.endpoint.clone(), stream.connection.clone(), stream.group));
         loop {
             let flush_at = self.flush_at.unwrap_or_else(clock::now);
             tokio::select! {
                 pushed = stream.pushes.recv() => match pushed {
                     Some(Ok(deliveries)) => self.take(deliveries, third),
+                    Some(Err(error)) if error.code.outcome() == Outcome::NotDone => {
+                        shared.routes.forget(stream.group, &stream.endpoint);
+                        return false;
+                    }
                     Some(Err(error)) => {
                         let _ = self.to_consumer.send(Err(error));
                         return true;
@@ -307,6 +327,7 @@ impl Worker {
                     return true;
                 },
                 () = sleep_until(flush_at), if self.flush_at.is_some() => self.flush(Some(&stream)),
+                () = &mut stranded => return false,
                 _ = extend.tick() => self.extend(third, stream.visibility_ms),
             }
         }
@@ -415,6 +436,37 @@ impl Worker {
             // If the delivery has been lost in the meantime, its acknowledgement will say so.
             tokio::spawn(async move { client.extend(queue, receipt, visibility_ms).await.map(drop) });
         }
+    }
+}
+
+/// Completes once the node of a subscription cannot serve its group, and another one can.
+async fn stranded(shared: &Shared, endpoint: Arc<Endpoint>, connection: Arc<Connection>, group: Option<u32>) {
+    fn ready(status: &NodeStatus, group: Option<u32>) -> Option<&GroupStatus> {
+        status.groups.iter().find(|view| Some(view.group) == group && view.ready)
+    }
+    let (mut other, mut better) = (endpoint.clone(), None::<Arc<NodeStatus>>);
+    loop {
+        sleep(LOOK_EVERY).await;
+        if shared.routes.members() < 2 {
+            continue;
+        }
+        let own = connection.recent_status(clock::now() + shared.config.deadline).await;
+        let Some(own) = own.filter(|own| ready(own, group).is_none()) else {
+            better = None;
+            continue;
+        };
+        // Leaving returns the deliveries in progress. So it takes a second look: after an election, nodes get ready one by one.
+        if let Some(status) = better {
+            shared.routes.forget(group, &endpoint);
+            shared.routes.learn_all(&status, &other);
+            return;
+        }
+        other = shared.routes.next_node(&other);
+        if Arc::ptr_eq(&other, &endpoint) {
+            other = shared.routes.next_node(&other);
+        }
+        let is_led_by_another = |view: &GroupStatus| view.leader.as_ref() != Some(&own.node);
+        better = shared.status_of(&other).await.filter(|status| ready(status, group).is_some_and(is_led_by_another));
     }
 }
 

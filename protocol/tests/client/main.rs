@@ -2,6 +2,7 @@
 
 mod batches;
 mod calls;
+mod failover;
 mod near;
 mod partitioned;
 mod routes;

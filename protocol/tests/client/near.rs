@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 use trine_protocol::cache::{Got, LineState, Source, Version};
-use trine_protocol::client::{Client, ClientConfig};
+use trine_protocol::client::Client;
 use trine_protocol::{ErrorCode, Request, Response};
 
 use super::server::{CLUSTER_ID, Manner, Server, config};
@@ -27,14 +27,17 @@ async fn the_connection_of_a_near_cache_names_the_cluster_too() {
 #[tokio::test]
 async fn a_frozen_node_does_not_hold_up_reads_that_another_can_answer() {
     let (first, mut second) = (Server::start(Manner::default()).await, Server::start(Manner::default()).await);
-    let client = Client::connect(ClientConfig { cache_any: true, ..config(&[&first, &second]) }).await.unwrap();
+    let client = Client::connect(config(&[&first, &second])).await.unwrap();
     let near = client.near_cache(1_000_000);
     // Connections to it are accepted by the kernel, and nobody says hello.
     let _frozen = TcpListener::bind(first.stop().await).await.unwrap();
     let answering = tokio::spawn(async move {
         loop {
             let incoming = second.next().await;
-            assert!(matches!(incoming.request, Request::Get(_)), "{:?}", incoming.request);
+            if !matches!(incoming.request, Request::Get(_)) {
+                incoming.fail(ErrorCode::Forbidden);
+                continue;
+            }
             incoming.answer(Response::Get(Got {
                 value: None,
                 version: Version::default(),
@@ -49,7 +52,7 @@ async fn a_frozen_node_does_not_hold_up_reads_that_another_can_answer() {
             near.get("k").await.unwrap();
         }
     };
-    // The first read of each kind finds out that the node is frozen, which takes the 2 s of a handshake.
+    // The first read finds out that the node is frozen, which takes the 2 s of a handshake.
     tokio::time::timeout(Duration::from_secs(8), reads).await.expect("the other reads do not wait");
     answering.abort();
 }

@@ -9,11 +9,11 @@ use trine_protocol::{Error, ErrorCode, Response};
 
 use super::server::{Manner, Server, config};
 
-fn enqueued(id: u64) -> Response {
+pub(crate) fn enqueued(id: u64) -> Response {
     Response::Enqueue(Enqueued { id, ..Enqueued::default() })
 }
 
-fn got() -> Response {
+pub(crate) fn got() -> Response {
     Response::Get(Got {
         value: None,
         version: Version::default(),
@@ -88,12 +88,12 @@ async fn a_first_endpoint_that_is_down_does_not_keep_from_connecting() {
 }
 
 #[tokio::test]
-async fn a_cache_request_never_goes_silently_to_another_node() {
+async fn a_cache_request_stays_at_a_node_that_the_caller_has_named() {
     let first = Server::start(Manner::default()).await;
     let mut second = Server::start(Manner::default()).await;
     let deadline = Duration::from_millis(300);
     let client = Client::connect(ClientConfig { deadline, ..config(&[&first, &second]) }).await.unwrap();
-    first.stop().await;
+    let client = client.at(&first.stop().await).unwrap();
     for _ in 0..2 {
         let error = client.get("k").await.unwrap_err();
         assert!(matches!(error.code, ErrorCode::Unreachable | ErrorCode::OutcomeUnknown), "{error}");
@@ -112,7 +112,7 @@ async fn a_cache_request_goes_on_where_any_cache_will_do() {
     let first = Server::start(Manner::default()).await;
     let mut second = Server::start(Manner::default()).await;
     let client = Client::connect(ClientConfig { cache_any: true, ..config(&[&first, &second]) }).await.unwrap();
-    first.stop().await;
+    let client = client.at(&first.stop().await).unwrap();
     let (result, ()) = tokio::join!(client.get("k"), async { second.next().await.answer(got()) });
     result.unwrap();
 }

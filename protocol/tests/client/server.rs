@@ -43,6 +43,9 @@ pub(crate) struct Manner {
     pub(crate) session_timeout_ms: Option<u32>,
     /// The feature level in the status.
     pub(crate) level: u32,
+    /// The term and the readiness of every group in the status.
+    pub(crate) term: u64,
+    pub(crate) ready: bool,
 }
 
 impl Default for Manner {
@@ -58,6 +61,8 @@ impl Default for Manner {
             lists: Vec::new(),
             session_timeout_ms: Some(60_000),
             level: 1,
+            term: 1,
+            ready: true,
         }
     }
 }
@@ -119,6 +124,9 @@ impl Incoming {
 
 struct Inner {
     manner: Manner,
+    /// The manner that the status shows.
+    status: Mutex<Manner>,
+    statuses: AtomicU32,
     incoming: mpsc::UnboundedSender<Incoming>,
     hellos: Mutex<Vec<Hello>>,
     pongs: mpsc::UnboundedSender<u64>,
@@ -146,6 +154,8 @@ impl Server {
         let (sender, incoming) = mpsc::unbounded_channel();
         let (pong_sender, pongs) = mpsc::unbounded_channel();
         let inner = Arc::new(Inner {
+            status: Mutex::new(manner.clone()),
+            statuses: AtomicU32::new(0),
             manner,
             incoming: sender,
             hellos: Mutex::default(),
@@ -185,6 +195,14 @@ impl Server {
 
     pub(crate) fn connections(&self) -> u32 {
         self.inner.connections.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn change_status(&self, change: impl FnOnce(&mut Manner)) {
+        change(&mut self.inner.status.lock().unwrap());
+    }
+
+    pub(crate) fn statuses(&self) -> u32 {
+        self.inner.statuses.load(Ordering::SeqCst)
     }
 
     pub(crate) fn sessions(&self) -> u32 {
@@ -284,8 +302,10 @@ fn greet(frame: &Frame, inner: &Inner) -> Frame {
 }
 
 fn status(inner: &Inner) -> NodeStatus {
-    let Manner { is, lists, .. } = &inner.manner;
-    let unlisted = inner.manner.leader.iter().filter(|leader| lists.iter().all(|(_, client, _)| client != *leader));
+    inner.statuses.fetch_add(1, Ordering::SeqCst);
+    let manner = inner.status.lock().unwrap();
+    let Manner { is, lists, .. } = &*manner;
+    let unlisted = manner.leader.iter().filter(|leader| lists.iter().all(|(_, client, _)| client != *leader));
     let listed = lists.iter().cloned().chain(unlisted.map(|client| ("node2", client.clone(), 0)));
     let addresses = |(node, client, incarnation): (&str, String, u64)| NodeAddresses {
         node: node.into(),
@@ -296,18 +316,18 @@ fn status(inner: &Inner) -> NodeStatus {
         incarnation,
     };
     let nodes: Vec<_> = listed.map(addresses).collect();
-    let leader = nodes.iter().find(|it| Some(&it.client) == inner.manner.leader.as_ref()).map(|it| it.node.clone());
+    let leader = nodes.iter().find(|it| Some(&it.client) == manner.leader.as_ref()).map(|it| it.node.clone());
     let group = |group| GroupStatus {
         group,
         role: Role::Follower,
-        term: 1,
+        term: manner.term,
         voted_for: None,
         leader: leader.clone(),
         last_index: 0,
         commit_index: 0,
         applied_index: 0,
         bus_lease: true,
-        ready: true,
+        ready: manner.ready,
         why_not_ready: String::new(),
         voters: Vec::new(),
         learners: Vec::new(),
@@ -316,15 +336,15 @@ fn status(inner: &Inner) -> NodeStatus {
     };
     NodeStatus {
         node: is.0.into(),
-        cluster_id: inner.manner.cluster_id,
+        cluster_id: manner.cluster_id,
         incarnation: is.1,
         version: "0".into(),
         uptime_ms: 1,
         nodes,
-        groups: (0..inner.manner.groups).map(group).collect(),
+        groups: (0..manner.groups).map(group).collect(),
         nodes_version: 0,
         outside: String::new(),
-        level: inner.manner.level,
+        level: manner.level,
         build: trine_protocol::build::Build::default(),
         security: Box::default(),
         near_limits: Vec::new(),

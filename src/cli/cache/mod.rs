@@ -1,4 +1,4 @@
-//! `trine cache`: reads and writes keys through the cache of the first endpoint.
+//! `trine cache`: reads and writes keys through the cache of the first endpoint that is healthy.
 //!
 //! `lifetime` has the commands about times to live, and `watch`, which any endpoint may answer.
 //!

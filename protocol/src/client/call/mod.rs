@@ -33,7 +33,7 @@ use super::clock;
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
 use super::order::Place;
-use super::route;
+use super::route::{self, Chosen};
 use super::session::{Purpose, Sequenced};
 use super::shared::Shared;
 
@@ -81,7 +81,7 @@ fn may_be_done(failure: &Failure) -> bool {
     match failure {
         Failure::CutOff(_) => true,
         Failure::NotSent(_) => false,
-        Failure::Node(error) => error.code == ErrorCode::OutcomeUnknown,
+        Failure::Node(error) => matches!(error.code, ErrorCode::OutcomeUnknown | ErrorCode::DeadlineExceeded),
     }
 }
 
@@ -91,21 +91,30 @@ fn is_stored(failure: &Failure) -> bool {
 }
 
 /// Whether the failure concerns the endpoint and not the request.
-fn is_of_endpoint(failure: &Failure) -> bool {
+pub(super) fn is_of_endpoint(failure: &Failure) -> bool {
     match failure {
         Failure::CutOff(_) => true,
         Failure::NotSent(error) => error.code != ErrorCode::TooManyInFlight,
-        Failure::Node(error) => matches!(
-            error.code,
-            ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::NotReady | ErrorCode::ShuttingDown
-        ),
+        Failure::Node(error) => {
+            use ErrorCode::{DeadlineExceeded, NotLeader, OutcomeUnknown};
+            cannot_serve(error) || matches!(error.code, NotLeader | OutcomeUnknown | DeadlineExceeded)
+        }
     }
 }
 
+/// Whether the node would answer so if its leader had failed.
+pub(super) fn may_be_of_another_node(failure: &Failure) -> bool {
+    use ErrorCode::{BusLeaseLapsed, NoLeader, NotLeader, NotReady, OutcomeUnknown};
+    matches!(
+        failure,
+        Failure::Node(Error { code: NotLeader | NoLeader | NotReady | BusLeaseLapsed | OutcomeUnknown, .. })
+    )
+}
+
 /// Whether the node answers, but cannot serve now, perhaps because it does not reach the others.
-fn is_cut_off_from_cluster(failure: &Failure) -> bool {
-    use ErrorCode::{BusLeaseLapsed, NoLeader, NotReady};
-    matches!(failure, Failure::Node(Error { code: NoLeader | NotReady | BusLeaseLapsed, .. }))
+fn cannot_serve(error: &Error) -> bool {
+    use ErrorCode::{BusLeaseLapsed, NoLeader, NotReady, ShuttingDown};
+    matches!(error.code, NoLeader | NotReady | BusLeaseLapsed | ShuttingDown)
 }
 
 /// A request and the state of its attempts.
@@ -116,35 +125,39 @@ pub(super) struct Call<'a> {
     /// The endpoint of a cache request; otherwise None.
     cache: Option<Arc<Endpoint>>,
     /// The endpoint that the caller chose for such requests.
-    chosen: &'a Arc<Endpoint>,
+    chosen: &'a Chosen,
     until: Instant,
     sequenced: Option<Sequenced>,
     maybe_done: bool,
     /// A stored error ends the call, and is returned with its hint.
     in_batch: bool,
-    /// A cache request goes to another node if the chosen one does not answer.
-    cache_any: bool,
+    /// A cache request goes to another node if the chosen one fails.
+    fails_over: bool,
     backoff: Backoff,
     /// Number of endpoints tried in a row without a wait.
     hops: usize,
 }
 
 impl<'a> Call<'a> {
-    pub(super) fn new(shared: &'a Arc<Shared>, request: &'a Request, cache: &'a Arc<Endpoint>) -> Self {
+    pub(super) fn new(shared: &'a Arc<Shared>, request: &'a Request, chosen: &'a Chosen) -> Self {
+        let (group, fails_over) = (shared.group_of(request), chosen.fails_over && !route::is_about_one_node(request));
+        if let Some(group) = group.filter(|_| !route::is_for_chosen_node(request)) {
+            shared.routes.follow_successor(group, &shared.order);
+        }
         Self {
             shared,
             request,
-            group: shared.group_of(request),
+            group,
             cache: route::is_for_chosen_node(request).then(|| match request.answered_by() {
-                AnsweredBy::Cache => shared.cache_or_next(cache, shared.config.cache_any),
-                _ => cache.clone(),
+                AnsweredBy::Cache => shared.cache_or_next(&chosen.endpoint, fails_over),
+                _ => chosen.endpoint.clone(),
             }),
-            chosen: cache,
+            chosen,
             until: clock::now() + shared.config.deadline + Duration::from_millis(request.wait_ms().into()),
             sequenced: None,
             maybe_done: false,
             in_batch: false,
-            cache_any: shared.config.cache_any,
+            fails_over,
             backoff: Backoff::default(),
             hops: 0,
         }
@@ -157,8 +170,13 @@ impl<'a> Call<'a> {
 
     /// Lets any node's cache answer, whatever the configuration says.
     pub(super) fn anywhere(self) -> Self {
-        let cache = self.cache.as_ref().map(|_| self.shared.cache_or_next(self.chosen, true));
-        Self { cache, cache_any: true, ..self }
+        let cache = self.cache.as_ref().map(|_| self.shared.cache_or_next(&self.chosen.endpoint, true));
+        Self { cache, fails_over: true, ..self }
+    }
+
+    /// For a call that continues another one, and has only the rest of its time.
+    pub(super) fn until(self, until: Instant) -> Self {
+        Self { until, ..self }
     }
 
     /// Gives the call as much time again as it had at first.
@@ -171,7 +189,7 @@ impl<'a> Call<'a> {
         let (shared, request) = (self.shared, self.request);
         let mut place = match request {
             Request::Enqueue(Enqueue { queue, .. }) | Request::EnqueueBatch(EnqueueBatch { queue, .. }) => {
-                Some(shared.order.enter(queue))
+                Some(shared.order.enter(queue, self.group))
             }
             _ => None,
         };
@@ -231,6 +249,7 @@ impl<'a> Call<'a> {
                 self.shared.refresh_leaders(self.group);
             }
             let failure = match self.attempt(&target).await {
+                Ok(response) if self.reroute_keys(&target, &response).await => continue,
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
@@ -249,14 +268,21 @@ impl<'a> Call<'a> {
                 maybe_done: self.maybe_done,
             };
             self.maybe_done |= may_be_done(&failure);
-            let verdict = if self.shared.config.retry { judge(case, &failure) } else { Verdict::GiveUp };
+            if !self.shared.config.retry {
+                return Err(self.last_word(failure));
+            }
+            if self.cache.is_some() && self.fails_over && may_be_of_another_node(&failure) {
+                Box::pin(self.shared.check_others(&target, self.until)).await;
+            }
+            // Also if this call ends here, the next one should go elsewhere.
+            let wait = self.reroute(&target, &failure);
+            let verdict = judge(case, &failure);
             if verdict == Verdict::GiveUp {
                 return Err(self.last_word(failure));
             }
             if verdict == Verdict::AgainInNewSession {
                 Box::pin(self.leave_session()).await;
             }
-            let wait = self.reroute(&target, &failure);
             let resume = clock::now() + wait;
             if resume >= self.until {
                 return Err(self.last_word(failure));
@@ -273,7 +299,7 @@ impl<'a> Call<'a> {
     }
 
     async fn attempt(&mut self, target: &Arc<Endpoint>) -> Result<Response, Failure> {
-        let connection = match self.cache.is_some() && !self.cache_any && Arc::ptr_eq(target, self.chosen) {
+        let connection = match self.cache.is_some() && !self.fails_over && Arc::ptr_eq(target, &self.chosen.endpoint) {
             true => self.shared.connection_to_chosen(target, self.until).await,
             false => self.shared.connection(target, self.until).await,
         };
@@ -330,46 +356,75 @@ impl<'a> Call<'a> {
     /// Chooses the endpoint of the next attempt. Returns how long to wait before it, which is zero for an endpoint that has not been
     /// tried in this round.
     fn reroute(&mut self, target: &Arc<Endpoint>, failure: &Failure) -> Duration {
-        let routes = &self.shared.routes;
-        let endpoints = routes.configured();
-        if is_cut_off_from_cluster(failure) && routes.may_balance(target) {
-            target.retire_connection();
-        }
-        if is_of_endpoint(failure) || self.cache_any && is_cut_off_from_cluster(failure) {
-            routes.forget(self.group, target);
-            self.shared.refresh_members();
-            // With `cache_any`, a node that is only down must not keep the request from the next endpoint.
-            let moved = routes.moved(target).filter(|moved| !(self.cache_any && moved.is_gone()));
-            let moved = moved.filter(|_| Arc::ptr_eq(target, self.chosen));
-            match (failure, self.group, &mut self.cache) {
-                (_, _, Some(cache)) if moved.is_some() => *cache = moved.unwrap_or_else(|| target.clone()),
-                // A watch has no deadline that would end its stay at a node that is cut off.
-                (_, _, Some(cache)) if matches!(self.request, Request::WatchKey(_)) => {
-                    *cache = routes.next_node(target)
-                }
-                (_, _, Some(cache)) if self.cache_any => {
-                    let place = endpoints.iter().position(|endpoint| Arc::ptr_eq(endpoint, cache));
-                    *cache = endpoints[place.map_or(0, |place| (place + 1) % endpoints.len())].clone();
-                }
-                (Failure::NotSent(_), _, Some(cache)) => *cache = self.chosen.clone(),
-                (Failure::Node(error), Some(group), None)
-                    if error.code == ErrorCode::NotLeader && !error.hint.is_empty() =>
-                {
-                    routes.learn(group, &error.hint);
-                }
-                _ => {}
+        if is_of_endpoint(failure) {
+            self.leave(target, failure);
+            if !Arc::ptr_eq(&self.target(), target) && self.hops < self.shared.routes.configured().len() {
+                self.hops += 1;
+                return Duration::ZERO;
             }
         }
-        if !Arc::ptr_eq(&self.target(), target) && self.hops < endpoints.len() {
-            self.hops += 1;
-            return Duration::ZERO;
-        }
         self.hops = 0;
-        let retry_after_ms = match failure {
-            Failure::Node(error) | Failure::NotSent(error) => error.retry_after_ms,
-            Failure::CutOff(_) => 0,
+        let (Failure::Node(error) | Failure::NotSent(error) | Failure::CutOff(error)) = failure;
+        if is_of_endpoint(failure) && error.code != ErrorCode::TooManyConnections {
+            // A node can only guess when a failover ends, and speaks for no other node.
+            return self.backoff.next_in_outage();
+        }
+        self.backoff.next().max(Duration::from_millis(error.retry_after_ms.into()))
+    }
+
+    /// Counts a failure against its endpoint.
+    fn leave(&mut self, target: &Arc<Endpoint>, failure: &Failure) {
+        let (routes, chosen) = (&self.shared.routes, &self.chosen.endpoint);
+        if matches!(failure, Failure::Node(error) if cannot_serve(error)) && routes.may_balance(target) {
+            target.retire_connection();
+        }
+        // A node that refuses a cache request may still be the best one for queues and locks.
+        if self.cache.is_none() || !matches!(failure, Failure::Node(_)) {
+            routes.forget(self.group, target);
+        }
+        self.shared.refresh_members();
+        match (failure, self.group, &mut self.cache) {
+            // A watch has no deadline that would end its stay at a node that is cut off.
+            (_, _, Some(cache)) if matches!(self.request, Request::WatchKey(_)) => *cache = routes.next_node(target),
+            (_, _, Some(cache)) if self.fails_over => {
+                target.health.avoid();
+                *cache = self.shared.cache_or_next(chosen, true);
+            }
+            (_, _, Some(cache)) if Arc::ptr_eq(target, chosen) => {
+                *cache = routes.moved(target).unwrap_or_else(|| target.clone())
+            }
+            (Failure::NotSent(_), _, Some(cache)) => *cache = chosen.clone(),
+            (Failure::Node(error), Some(group), None)
+                if error.code == ErrorCode::NotLeader && !error.hint.is_empty() =>
+            {
+                routes.learn(group, &error.hint);
+            }
+            _ => {}
+        }
+    }
+
+    /// A node that cannot serve refuses the keys of a request one by one. Returns whether to ask another node. Each is asked only once,
+    /// because a group may be down everywhere, and the caller should then get the results of the other keys.
+    async fn reroute_keys(&mut self, target: &Arc<Endpoint>, response: &Response) -> bool {
+        fn is_refused<T>(result: &Result<T, Error>) -> bool {
+            result.as_ref().is_err_and(cannot_serve)
+        }
+        let may_repeat = match response {
+            Response::MultiGet(got) if got.results.iter().any(is_refused) => true,
+            Response::MultiPut(written) if written.results.iter().any(is_refused) => {
+                written.results.iter().all(is_refused)
+            }
+            _ => return false,
         };
-        self.backoff.next().max(Duration::from_millis(retry_after_ms.into()))
+        if !self.fails_over || !self.shared.config.retry {
+            return false;
+        }
+        Box::pin(self.shared.check_others(target, self.until)).await;
+        target.health.avoid();
+        self.cache = Some(self.shared.cache_or_next(&self.chosen.endpoint, true));
+        self.hops += 1;
+        let has_time = clock::now() + self.shared.config.deadline / 4 < self.until;
+        may_repeat && has_time && self.hops < self.shared.routes.configured().len()
     }
 
     /// The error for the caller. If an earlier attempt may have been executed, the failure of the last one does not settle the outcome.

@@ -181,7 +181,8 @@ impl Call<'_> {
         acquire: &Acquire,
         back: &mut Option<TakeBack>,
     ) -> Result<Response, Failure> {
-        let until = self.until.min(clock::now() + slice);
+        // Of this, one among several endpoints gets a half.
+        let until = self.until.min(clock::now() + 2 * slice);
         let connection = self.shared.connection(target, until).await.map_err(Failure::NotSent)?;
         if back.is_none() {
             self.header(&connection).await?;
@@ -199,6 +200,7 @@ impl Call<'_> {
             });
         }
         let header = back.as_ref().and_then(|back| back.sequenced.as_ref()).map(Sequenced::header);
+        let until = self.until.min(clock::now() + slice);
         connection.call_with_grace(header.unwrap_or_default(), self.request, until, GRACE).await
     }
 }

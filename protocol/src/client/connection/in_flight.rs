@@ -5,8 +5,8 @@
 //!
 //! One timer serves all requests ([`InFlight::expire`]). It is moved only for a request that is due before all others.
 
-use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Waker};
 
 use foldhash::HashMap;
@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::clock;
+use crate::client::health::Health;
 use crate::client::mutex::Mutex;
 use crate::command::{Command, Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
@@ -36,6 +37,8 @@ pub(super) struct InFlight {
     requests: Mutex<Requests>,
     /// The receiver of each subscription's deliveries. Credit limits how many can pile up.
     pub(super) subscribers: Mutex<HashMap<u64, Pushes>>,
+    /// Learns of the node's silence before any caller does.
+    pub(super) health: OnceLock<Arc<Health>>,
     timer_moved: Notify,
     pub(super) closed: CancellationToken,
     /// The same as `closed`, for every request to read without a lock.
@@ -208,7 +211,6 @@ fn not_sent(lost: &Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use tokio::sync::Semaphore;

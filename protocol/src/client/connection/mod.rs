@@ -21,9 +21,10 @@ use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 
+use crate::cluster::{NodeStatus, Status};
 use crate::command::{Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
 use crate::frame::FrameError;
@@ -32,12 +33,16 @@ use crate::limits::{DEADLINE_MS_MAX, HANDSHAKE_MS_MAX, IN_FLIGHT_MAX};
 use crate::push::Push;
 use crate::queue::{Delivery, Subscribe};
 
+use super::health::Health;
 use super::{Tls, clock};
 use in_flight::InFlight;
 use tasks::{Read, Reader, Write};
 
 /// How long after the deadline to wait for the node's own answer, which may settle that nothing was done.
 const GRACE: Duration = Duration::from_millis(100);
+
+/// For this long, all subscriptions on a connection share one status of its node.
+const STATUS_KEPT_FOR: Duration = Duration::from_millis(250);
 
 /// Handles pushes.
 pub(super) type OnPush = Box<dyn Fn(Push) + Send + Sync>;
@@ -65,6 +70,8 @@ pub(super) struct Connection {
     watch_permits: Arc<Semaphore>,
     in_flight_max: usize,
     in_flight: Arc<InFlight>,
+    /// The last answer of [`Connection::recent_status`], and when it came.
+    status: AsyncMutex<Option<(Instant, Arc<NodeStatus>)>>,
 }
 
 /// Receives the pushes of a subscription. An error is always the last item.
@@ -149,7 +156,22 @@ impl Connection {
             watch_permits,
             in_flight_max,
             in_flight,
+            status: AsyncMutex::default(),
         }
+    }
+
+    pub(super) fn report_silence_to(&self, health: &Arc<Health>) {
+        self.in_flight.health.get_or_init(|| health.clone());
+    }
+
+    /// The node's status of a moment ago. None if it gives none.
+    pub(super) async fn recent_status(&self, until: Instant) -> Option<Arc<NodeStatus>> {
+        let mut kept = timeout_at(until, self.status.lock()).await.ok()?;
+        if kept.as_ref().is_none_or(|(at, _)| clock::now() >= *at + STATUS_KEPT_FOR) {
+            let response = self.call(RequestHeader::default(), &Status {}.into(), until).await.ok()?;
+            *kept = Some((clock::now(), Arc::new(super::answer::<Status>(response).ok()?)));
+        }
+        kept.as_ref().map(|(_, status)| status.clone())
     }
 
     /// The node's answer to the hello.

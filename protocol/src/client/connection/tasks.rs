@@ -169,7 +169,12 @@ async fn read_all(mut reader: Reader, closes: Closes, on_push: Option<OnPush>) {
             None if silences == 0 && in_flight.is_empty() && quiets < QUIETS_MAX => {
                 quiets += u32::from(!in_flight.subscribers.lock().is_empty());
             }
-            None if silences + 1 == SILENCES_MAX => break lost("the node is silent"),
+            None if silences + 1 == SILENCES_MAX => {
+                if let Some(health) = in_flight.health.get() {
+                    health.note_gone();
+                }
+                break lost("the node is silent");
+            }
             None => {
                 silences += 1;
                 in_flight.send_control(&Frame::ping(0));

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::DRIFT_PER_MILLE;
+use super::unreleased::Grant;
 use crate::client::call::Call;
 use crate::client::clock::LeaseTime;
 use crate::client::mutex::Mutex;
@@ -21,7 +22,7 @@ use crate::error::{Error, ErrorCode, Outcome};
 use crate::lock::{Acquire, Granted, IfToken, Previous, Release, Released, Renew};
 
 /// Time between two rounds of a release that has to succeed.
-const REPEAT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The lock is lost, or its holder can no longer be sure of it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,8 +47,7 @@ pub struct Guard {
 /// Releases what is left when the guard is dropped and its last reentry or release has been answered.
 struct Entries {
     held: Arc<Held>,
-    /// How often the lock was entered through this guard and not left. Others may have entered the same grant by its token.
-    inside: AtomicI32,
+    grant: Arc<Grant>,
 }
 
 /// The state that the guard shares with the task that renews its lease.
@@ -61,10 +61,17 @@ struct Held {
 }
 
 #[derive(Clone, Debug)]
-struct State {
+pub(super) struct State {
     deadline: LeaseTime,
     /// The reason for the loss, if the lock is lost.
     lost: Option<String>,
+}
+
+impl State {
+    pub(super) fn why_lost(&self) -> Option<String> {
+        let late = || (LeaseTime::now() >= self.deadline).then(|| "its lease may have expired".to_owned());
+        self.lost.clone().or_else(late)
+    }
 }
 
 /// The end of the time for which a lease is certain, if it began at `after` or later.
@@ -90,9 +97,7 @@ impl Held {
     }
 
     fn why_lost(&self) -> Option<String> {
-        let state = self.state();
-        let late = || (LeaseTime::now() >= state.deadline).then(|| "its lease may have expired".to_owned());
-        state.lost.clone().or_else(late)
+        self.state().why_lost()
     }
 
     fn lost(&self, why: String) -> Lost {
@@ -177,7 +182,13 @@ impl Guard {
         let session = session.filter(|_| by_session);
         let held = Arc::new(Held { client, acquire, granted, session, state });
         let renewal = (renew && !by_session).then(|| tokio::spawn(keep_renewed(held.clone())).abort_handle());
-        let entries = Arc::new(Entries { held: held.clone(), inside: AtomicI32::new(1) });
+        let Acquire { lock, client, also, .. } = held.acquire.clone();
+        let release = Release { lock, client, token: held.granted.token, also, left: Bytes::new() };
+        let grant = Grant::new(release, held.state.subscribe());
+        if held.session.is_none() {
+            held.client.shared.unreleased.insert(&grant);
+        }
+        let entries = Arc::new(Entries { held: held.clone(), grant });
         Self { held, renewal: Mutex::new(renewal), entries }
     }
 
@@ -262,7 +273,7 @@ impl Guard {
     /// Keeps the grant without the guard: it is neither renewed nor released any more, and ends when its lease expires.
     pub fn keep(self) -> Granted {
         self.stop_renewal();
-        self.entries.inside.store(0, Ordering::Relaxed);
+        self.entries.grant.inside.store(0, Ordering::Relaxed);
         self.held.granted.clone()
     }
 
@@ -285,8 +296,12 @@ impl Guard {
     }
 
     async fn send_release(&self, left: Bytes) -> Result<Released, Error> {
-        let Acquire { lock, client, also, .. } = self.held.acquire.clone();
-        let release = Release { lock, client, token: self.token(), left, also };
+        let grant = &self.entries.grant;
+        if grant.is_given_up.load(Ordering::Relaxed) {
+            // The holder's next acquire has released it.
+            return Ok(Released::default());
+        }
+        let release = Release { left, ..grant.release.clone() };
         answer::<Release>(self.call_counted(release.into(), -1).await?)
     }
 
@@ -303,7 +318,7 @@ impl Guard {
             // A release that may have been executed is not sent as a new command: that would end the entry of somebody else.
             let counts = |error: &Error| goes_on || change < 0 && error.code.outcome() == Outcome::Unknown;
             if result.as_ref().err().is_none_or(counts) {
-                entries.inside.fetch_add(change, Ordering::Relaxed);
+                entries.grant.inside.fetch_add(change, Ordering::Relaxed);
             }
             drop(tell.send(result));
             if goes_on {
@@ -328,16 +343,20 @@ impl Drop for Guard {
 
 impl Drop for Entries {
     fn drop(&mut self) {
-        let inside = *self.inside.get_mut();
-        // A session that is only late goes on, and keeps its locks.
-        let is_over = if self.held.session.is_some() { self.held.state().lost } else { self.held.why_lost() }.is_some();
-        if inside <= 0 || is_over {
-            return;
+        let (held, grant) = (self.held.clone(), self.grant.clone());
+        let inside = grant.inside.load(Ordering::Relaxed);
+        if inside <= 0 {
+            return held.client.shared.unreleased.remove(&grant);
         }
-        let held = self.held.clone();
-        let Acquire { lock, client, also, .. } = held.acquire.clone();
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let release = Release { lock, client, token: held.granted.token, also, left: Bytes::new() }.into();
+        grant.is_given_up.store(true, Ordering::Relaxed);
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        if held.session.is_none() {
+            if held.why_lost().is_none() {
+                runtime.spawn(grant.release_rest(held.client.clone()));
+            }
+        } else if held.state().lost.is_none() {
+            // A session that is only late goes on, and keeps its locks.
+            let release = grant.release.clone().into();
             runtime.spawn(async move {
                 for _ in 0..inside {
                     let mut call = held.call(&release);

@@ -20,6 +20,7 @@
 //! - [`Guard::lost`] completes at that deadline, or earlier if the cluster reports the loss of the lock.
 //! - A guard renews its lease after each third of it, until it is released, dropped or lost.
 //! - Dropping a guard releases the lock in the background, without reporting the outcome. Dropping a waiting acquire cancels the wait.
+//! - If a guard with a lease is lost or dropped, its grant is released before the same holder acquires that lock again.
 //!
 //! # Caveats
 //! - A suspended process notices nothing, and still believes that it holds the lock when it resumes. Only the token protects against that.
@@ -27,13 +28,14 @@
 
 mod election;
 mod guard;
+mod unreleased;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::call::Call;
-use super::{Client, answer};
+use super::{Client, answer, clock};
 use crate::command::Request;
 use crate::error::{Error, ErrorCode};
 use crate::limits::{LEASE_MS_MAX, WAIT_MS_FOREVER};
@@ -41,6 +43,7 @@ use crate::lock::{Acquire, HoldAtLeast, Mode};
 
 pub use election::{Election, Observer};
 pub use guard::{Guard, Lost};
+pub(super) use unreleased::Unreleased;
 
 /// Part of a lease that the holder does not rely on, in thousandths. Two clocks drift apart by less than that.
 pub const DRIFT_PER_MILLE: u32 = 10;
@@ -179,6 +182,9 @@ impl LockRequest {
             true => (lease / 4).clamp(Duration::from_millis(20), Duration::from_secs(5)),
             false => client.shared.config.deadline,
         };
+        let until = total.and_then(|total| clock::now().checked_add(total));
+        unreleased::release_lost(&client, &acquire, until).await?;
+        let total = until.map(|until| until.saturating_duration_since(clock::now()));
         let waited = Call::new(&client.shared, &request, &client.cache).run_waiting(&acquire, slice, total).await?;
         let granted = answer::<Acquire>(waited.response)?;
         let guard = Guard::new(client.clone(), acquire, granted, waited.after, waited.session, renew);

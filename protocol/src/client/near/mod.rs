@@ -33,17 +33,19 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep};
 
-use crate::cache::{CopiesGone, DropCopies, GetCopy, Got, KeepCopies};
+use crate::cache::{CopiesGone, DropCopies, Get, GetCopy, Got, KeepCopies};
 use crate::client::mutex::Mutex;
-use crate::command::{RequestHeader, Response};
-use crate::error::Error;
+use crate::command::{Request, RequestHeader, Response};
+use crate::error::{Error, ErrorCode};
 use crate::limits::COPY_LEASE_MS;
 use crate::push::Push;
 
 use super::backoff::Backoff;
+use super::call::{Call, is_of_endpoint, may_be_of_another_node};
 use super::clock::LeaseTime;
 use super::connection::Connection;
-use super::{Client, clock};
+use super::endpoint::Endpoint;
+use super::{Client, answer, clock};
 
 pub use kept::{Kept, Ticket};
 
@@ -101,6 +103,7 @@ struct Counts {
 /// A connection and its copies.
 struct Link {
     copies: u64,
+    endpoint: Arc<Endpoint>,
     connection: Connection,
     kept: Arc<Mutex<Kept>>,
 }
@@ -133,11 +136,16 @@ impl NearCache {
             return Ok(got);
         }
         inner.counts.misses.fetch_add(1, Ordering::Relaxed);
-        if let Some(got) = inner.fetch(key).await {
+        let Client { shared, cache } = &inner.client;
+        let until = clock::now() + shared.config.deadline;
+        // The last third of the time is for an ordinary read at another node.
+        if let Some(got) = inner.fetch(key, until - shared.config.deadline / 3).await {
             return Ok(got);
         }
         // An ordinary read recovers from whatever went wrong, or reports it.
-        inner.client.get(key).await
+        let request: Request = Get { key: key.to_owned() }.into();
+        request.check()?;
+        answer::<Get>(Call::new(shared, &request, cache).until(until).run().await?)
     }
 
     /// Returns the statistics so far.
@@ -170,8 +178,9 @@ impl Inner {
     }
 
     /// Requests a value to keep. None if there was no usable answer.
-    async fn fetch(self: &Arc<Self>, key: &str) -> Option<Got> {
-        let until = clock::now() + self.client.shared.config.deadline;
+    async fn fetch(self: &Arc<Self>, key: &str, until: Instant) -> Option<Got> {
+        // A move costs all copies, so the link leaves only a node that has failed, and only for one that has not.
+        self.current.lock().take_if(|link| link.endpoint.health.is_avoided() && !self.best().health.is_avoided());
         let link = self.link(until).await?;
         let reading = Reading { kept: &link.kept, ticket: link.kept.lock().ask(key) };
         let sent_us = self.now_us();
@@ -181,8 +190,20 @@ impl Inner {
                 link.kept.lock().got(reading.ticket, sent_us, &answer);
                 Some(answer.got)
             }
+            Err(failure) if is_of_endpoint(&failure) => {
+                if may_be_of_another_node(&failure) {
+                    self.client.shared.check_others(&link.endpoint, until).await;
+                }
+                link.endpoint.health.avoid();
+                None
+            }
             _ => None,
         }
+    }
+
+    fn best(&self) -> Arc<Endpoint> {
+        let Client { shared, cache } = &self.client;
+        shared.cache_or_next(&cache.endpoint, cache.fails_over)
     }
 
     /// Returns the connection, and opens one if necessary. None if that has just failed.
@@ -235,11 +256,13 @@ impl Inner {
                 let _ = notices.send(gone);
             }
         };
-        let chosen = &self.client.cache;
-        let endpoint = shared.routes.moved(chosen).filter(|moved| !moved.is_gone()).unwrap_or_else(|| chosen.clone());
-        let connection =
-            endpoint.open(&shared.hello(), shared.tls.as_ref(), until, Some(Box::new(on_push))).await.ok()?;
-        let link = Arc::new(Link { copies, connection, kept });
+        let endpoint = self.best();
+        let opened = endpoint.open(&shared.hello(), shared.tls.as_ref(), until, Some(Box::new(on_push))).await;
+        if opened.as_ref().is_err_and(|error| error.code == ErrorCode::Unreachable) {
+            endpoint.health.note_gone();
+        }
+        let connection = opened.ok()?;
+        let link = Arc::new(Link { copies, endpoint, connection, kept });
         let weak = Arc::downgrade(&link);
         tokio::spawn(async move {
             while let Some(gone) = to_answer.recv().await {
@@ -329,7 +352,6 @@ mod tests {
     use super::*;
     use crate::client::ClientConfig;
     use crate::command::Command;
-    use crate::error::ErrorCode;
     use crate::frame::{Frame, FrameCodec, Kind};
     use crate::handshake::{Hello, welcome};
 
