@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use crate::clock;
@@ -20,7 +21,7 @@ const READY_MAX: Duration = Duration::from_secs(300);
 /// Longest wait for the cluster to end. After it, the program fails and kills the cluster.
 const STOP_MAX: Duration = Duration::from_secs(60);
 /// Client port of the first node, without the offset.
-const CLIENT_PORT: u16 = 4_101;
+pub(crate) const CLIENT_PORT: u16 = 4_101;
 /// Bytes of a block in a file's metadata.
 const BLOCK_BYTES: u64 = 512;
 
@@ -64,7 +65,8 @@ pub(crate) struct Cluster {
     setup: Setup,
 }
 
-fn failure(text: String) -> Failure {
+/// A failure to run the cluster, as opposed to one of a call.
+pub(crate) fn failure(text: String) -> Failure {
     Failure { name: "cluster", unknown: false, text }
 }
 
@@ -78,6 +80,22 @@ fn spawn(setup: &Setup) -> Result<Child, Failure> {
     command.args(setup.secure.then_some("--secure"));
     command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
     command.spawn().map_err(|error| failure(format!("{} cannot be started: {error}", setup.trine.display())))
+}
+
+/// Sends a signal to a server, unless it has ended.
+pub(crate) fn signal(server: &Child, signal: Signal) -> Result<(), Failure> {
+    let Some(pid) = server.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw) else { return Ok(()) };
+    kill_process(pid, signal).map_err(|error| failure(format!("the server cannot be signalled: {error}")))
+}
+
+/// Sends a signal to a server and waits until it has ended.
+pub(crate) async fn stop(server: &mut Child, how: Signal) -> Result<(), Failure> {
+    signal(server, how)?;
+    match tokio::time::timeout(STOP_MAX, server.wait()).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(failure(format!("the server cannot be waited for: {error}"))),
+        Err(_) => Err(failure(format!("the server has not ended within {STOP_MAX:?}"))),
+    }
 }
 
 impl Cluster {
@@ -121,16 +139,7 @@ impl Cluster {
 
     /// Tells the cluster to stop and waits until it has ended.
     pub(crate) async fn stop(&mut self) -> Result<(), Failure> {
-        let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(rustix::process::Pid::from_raw);
-        if let Some(pid) = pid {
-            rustix::process::kill_process(pid, rustix::process::Signal::TERM)
-                .map_err(|error| failure(format!("the cluster cannot be signalled: {error}")))?;
-        }
-        match tokio::time::timeout(STOP_MAX, self.child.wait()).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(failure(format!("the cluster cannot be waited for: {error}"))),
-            Err(_) => Err(failure(format!("the cluster has not ended within {STOP_MAX:?}"))),
-        }
+        stop(&mut self.child, Signal::TERM).await
     }
 
     /// Client addresses of the nodes.

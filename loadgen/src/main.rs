@@ -6,7 +6,7 @@
 //!
 //! `compare` runs the same work on Trine and on other systems in turn. `backlog` starts a cluster of its own and
 //! measures a deep queue. `judge` applies the checks to what other programs have recorded. `sqs` compares the port for
-//! SQS with the native protocol.
+//! SQS with the native protocol. `faults` measures how long clients pause when a node fails.
 
 mod arguments;
 mod backlog;
@@ -15,6 +15,7 @@ mod clock;
 mod cluster;
 mod compare;
 mod failure;
+mod faults;
 mod gauge;
 mod history;
 mod measurements;
@@ -118,6 +119,8 @@ enum Command {
     },
     /// The same work on Trine and on other systems, in turn.
     Compare(compare::Arguments),
+    /// How long clients pause while one of three nodes stops, hangs or is slow.
+    Faults(faults::Arguments),
     /// The same batches over SQS, over the native protocol and on another server of SQS, in turn.
     Sqs(sqs::Arguments),
     /// A deep queue: fill it, restart the cluster, drain it.
@@ -154,20 +157,23 @@ async fn run(command: &Command) -> Result<ExitCode, Failure> {
             let workload = RestWorkload::new(rest, run, load.rate.is_some(), load.verify)?;
             drive("rest", workload, load, rest.all_users(), 1).await?
         }
-        Command::Compare(arguments) => {
-            // A run that ends early has wrong figures, so a signal ends all of them, and the clusters that were started.
-            return tokio::select! {
-                code = compare::main(arguments) => Ok(code),
-                Ok(()) = tokio::signal::ctrl_c() => Ok(ExitCode::from(INTERRUPTED)),
-                Some(()) = received(SignalKind::terminate()) => Ok(ExitCode::from(INTERRUPTED)),
-                Some(()) = received(SignalKind::hangup()) => Ok(ExitCode::from(INTERRUPTED)),
-            };
-        }
+        Command::Compare(arguments) => return Ok(until_signal(compare::main(arguments)).await),
+        Command::Faults(arguments) => return Ok(until_signal(faults::main(arguments)).await),
         Command::Sqs(arguments) => return sqs::main(arguments, run).await.map(|()| ExitCode::SUCCESS),
         Command::Judge(arguments) => history::main(arguments)?,
         Command::Backlog(arguments) => return backlog::main(arguments).await,
     };
     Ok(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// A run that ends early has wrong figures, so a signal ends all runs, and the clusters that were started.
+async fn until_signal(runs: impl Future<Output = ExitCode>) -> ExitCode {
+    tokio::select! {
+        code = runs => code,
+        Ok(()) = tokio::signal::ctrl_c() => ExitCode::from(INTERRUPTED),
+        Some(()) = received(SignalKind::terminate()) => ExitCode::from(INTERRUPTED),
+        Some(()) = received(SignalKind::hangup()) => ExitCode::from(INTERRUPTED),
+    }
 }
 
 async fn received(kind: SignalKind) -> Option<()> {

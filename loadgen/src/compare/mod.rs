@@ -49,11 +49,11 @@ mod limit;
 mod meter;
 #[cfg(feature = "peers")]
 mod others;
-mod peers;
+pub(crate) mod peers;
 mod processes;
 mod rows;
 mod run;
-mod systems;
+pub(crate) mod systems;
 mod table;
 mod work;
 

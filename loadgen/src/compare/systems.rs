@@ -11,12 +11,12 @@ use futures_util::future::try_join_all;
 use crate::failure::Failure;
 
 /// A call to a system, which may fail.
-pub(super) trait Call<T>: Future<Output = Result<T, Failure>> + Send {}
+pub(crate) trait Call<T>: Future<Output = Result<T, Failure>> + Send {}
 
 impl<T, F: Future<Output = Result<T, Failure>> + Send> Call<T> for F {}
 
 /// A system that clients connect to.
-pub(super) trait System: Send + Sync + 'static {
+pub(crate) trait System: Send + Sync + 'static {
     /// One TCP connection, shared by the workers on it.
     type Connection: Clone + Send + Sync + 'static;
 
@@ -27,7 +27,7 @@ pub(super) trait System: Send + Sync + 'static {
 }
 
 /// A lock service.
-pub(super) trait Locks: System {
+pub(crate) trait Locks: System {
     /// The handle that releases the lock.
     type Grant: Send;
 
@@ -38,7 +38,7 @@ pub(super) trait Locks: System {
 }
 
 /// A queue.
-pub(super) trait Queues: System {
+pub(crate) trait Queues: System {
     /// A message that was taken and is to be acknowledged.
     type Delivery: Send;
 
@@ -66,7 +66,7 @@ pub(super) trait Queues: System {
 }
 
 /// A store of values by key.
-pub(super) trait Store: System {
+pub(crate) trait Store: System {
     /// Writes a value.
     fn write(&self, connection: &Self::Connection, key: &str, value: Bytes) -> impl Call<()>;
     /// Reads a key that has a value. True if the value came from the fastest place that the system has.
@@ -78,7 +78,7 @@ pub(super) trait Store: System {
 }
 
 /// A store that takes many keys in one request.
-pub(super) trait Loads: System {
+pub(crate) trait Loads: System {
     /// Writes all values.
     fn write_all(&self, connection: &Self::Connection, values: Vec<(String, Bytes)>) -> impl Call<()>;
 }

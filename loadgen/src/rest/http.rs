@@ -104,7 +104,7 @@ impl User {
     }
 
     /// Sends a GET request on the `index`th connection.
-    pub(super) async fn get(&self, index: usize, path: &'static str) -> Result<Response, Failure> {
+    pub(crate) async fn get(&self, index: usize, path: &'static str) -> Result<Response, Failure> {
         self.send(index, path, Request::default()).await
     }
 

@@ -2,6 +2,7 @@
 //! stale or held twice. Operations of unknown outcome are no failure.
 
 mod addresses;
+mod benchmark;
 mod cluster;
 mod coherence;
 mod full;

@@ -20,7 +20,7 @@ pub(super) fn address_of(addresses: &[String], number: usize) -> Result<&str, Fa
 
 /// Turns an error of a client into a failure with the name of the operation. Nothing checks whether it took effect all
 /// the same, so its outcome counts as unknown.
-pub(super) fn failed<E: Display>(name: &'static str) -> impl Fn(E) -> Failure {
+pub(crate) fn failed<E: Display>(name: &'static str) -> impl Fn(E) -> Failure {
     move |error| Failure { name, unknown: true, text: error.to_string() }
 }
 

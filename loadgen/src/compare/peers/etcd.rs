@@ -14,25 +14,38 @@ use super::super::systems::{Locks, Store, System};
 use super::common::{CONNECT_TIME_MAX, address_of, connected, failed};
 
 /// Lease of a client in seconds: twice the longest run.
-const LEASE_SECONDS: i64 = 600;
+pub(crate) const LEASE_SECONDS: i64 = 600;
 
 /// An etcd cluster.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Etcd {
+pub(crate) struct Etcd {
     addresses: Vec<String>,
 }
 
 impl Etcd {
-    pub(in super::super) fn new(addresses: &[String]) -> Self {
+    pub(crate) fn new(addresses: &[String]) -> Self {
         Self { addresses: addresses.to_vec() }
     }
 }
 
 /// A client with its lease.
 #[derive(Clone)]
-pub(in super::super) struct Session {
+pub(crate) struct Session {
     client: Client,
     lease: i64,
+}
+
+impl Session {
+    /// Gets a lease for the locks of this client.
+    pub(crate) async fn new(mut client: Client, lease_seconds: i64) -> Result<Self, Failure> {
+        let lease = client.lease_grant(lease_seconds, None).await.map_err(failed("Lease"))?.id();
+        Ok(Self { client, lease })
+    }
+
+    /// Renews the lease once. Fails if it has expired.
+    pub(crate) async fn renew(&self) -> Result<(), Failure> {
+        self.client.lease_client().keep_alive(self.lease).await.map(drop).map_err(failed("KeepAlive"))
+    }
 }
 
 impl System for Etcd {
@@ -46,10 +59,9 @@ impl System for Etcd {
         let address = address_of(&self.addresses, number)?;
         connected(address, async {
             let options = ConnectOptions::new().with_connect_timeout(CONNECT_TIME_MAX);
-            let mut client = Client::connect([address], Some(options)).await.map_err(failed("Connect"))?;
+            let client = Client::connect([address], Some(options)).await.map_err(failed("Connect"))?;
             // The client only connects when it is first used, so an absent node is noticed here.
-            let lease = client.lease_grant(LEASE_SECONDS, None).await.map_err(failed("Lease"))?.id();
-            Ok(Session { client, lease })
+            Session::new(client, LEASE_SECONDS).await
         })
         .await
     }

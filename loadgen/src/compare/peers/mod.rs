@@ -15,16 +15,16 @@
 //! - No time limit of a client is shorter than that of the meter.
 
 #[cfg(feature = "peers")]
-mod common;
+pub(crate) mod common;
 pub(super) mod copies;
 #[cfg(feature = "peers")]
-pub(super) mod etcd;
+pub(crate) mod etcd;
 #[cfg(feature = "peers")]
-pub(super) mod nats;
+pub(crate) mod nats;
 #[cfg(feature = "peers")]
 pub(super) mod postgres;
 #[cfg(feature = "peers")]
 pub(super) mod rabbit;
 #[cfg(feature = "peers")]
 pub(super) mod redis;
-pub(super) mod trine;
+pub(crate) mod trine;

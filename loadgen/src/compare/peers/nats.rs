@@ -36,7 +36,7 @@ const BATCH_WAIT: Duration = Duration::from_secs(5);
 
 /// How messages are pulled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Pull {
+pub(crate) enum Pull {
     /// With an open stream of pulls.
     Stream,
     /// With one pull for each batch.
@@ -45,22 +45,28 @@ pub(in super::super) enum Pull {
 
 /// A NATS cluster.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Nats {
+pub(crate) struct Nats {
     addresses: Vec<String>,
     pull: Pull,
 }
 
 impl Nats {
-    pub(in super::super) fn new(addresses: &[String], pull: Pull) -> Self {
+    pub(crate) fn new(addresses: &[String], pull: Pull) -> Self {
         Self { addresses: addresses.to_vec(), pull }
     }
 }
 
 /// A connection with its way to take messages, which the first call of `take` creates because a publisher needs none.
 #[derive(Clone)]
-pub(in super::super) struct Connection {
+pub(crate) struct Connection {
     context: Context,
     taking: Arc<Mutex<Option<Taking>>>,
+}
+
+impl Connection {
+    pub(crate) fn new(client: async_nats::Client) -> Self {
+        Self { context: jetstream::new(client), taking: Arc::default() }
+    }
 }
 
 enum Taking {
@@ -94,7 +100,7 @@ impl System for Nats {
         connected(address, async {
             let options = ConnectOptions::new().connection_timeout(CONNECT_TIME_MAX).ignore_discovered_servers();
             let client = options.connect(address).await.map_err(failed("Connect"))?;
-            Ok(Connection { context: jetstream::new(client), taking: Arc::default() })
+            Ok(Connection::new(client))
         })
         .await
     }

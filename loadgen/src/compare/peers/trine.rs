@@ -30,7 +30,7 @@ const LEASE_MS: u32 = 10_000;
 
 /// A Trine cluster.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Trine {
+pub(crate) struct Trine {
     endpoints: Vec<String>,
     tls: Option<Tls>,
     waits: bool,
@@ -39,12 +39,12 @@ pub(in super::super) struct Trine {
 }
 
 impl Trine {
-    pub(in super::super) fn new(endpoints: &[String], tls: Option<Tls>) -> Self {
+    pub(crate) fn new(endpoints: &[String], tls: Option<Tls>) -> Self {
         Self { endpoints: endpoints.to_vec(), tls, waits: false, lacks_batches: Arc::default() }
     }
 
     /// The same cluster, whose clients wait in line for a lock that is held.
-    pub(in super::super) fn waiting_in_line(self) -> Self {
+    pub(crate) fn waiting_in_line(self) -> Self {
         Self { waits: true, ..self }
     }
 
@@ -68,14 +68,14 @@ fn none_refused(mut refused: Vec<RefusedMessages>) -> Result<(), Failure> {
 }
 
 /// A lock that is held.
-pub(in super::super) enum Grant {
+pub(crate) enum Grant {
     /// The fencing token of an acquire that did not wait.
     Token(u64),
     Guard(Guard),
 }
 
 /// Fails if a read found no value: every key that a row reads has one.
-pub(super) fn has_value(got: &Got, key: &str) -> Result<(), Failure> {
+pub(crate) fn has_value(got: &Got, key: &str) -> Result<(), Failure> {
     if got.value.is_some() {
         return Ok(());
     }

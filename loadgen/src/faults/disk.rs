@@ -1,0 +1,54 @@
+//! A slow or hanging disk for a running process: `strace` delays its syncs.
+//!
+//! A preloaded library would cost less, but Go programs make their system calls without the C library. Tracing slows
+//! the other system calls of the process a little too, so the fault is somewhat worse than its name says.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::process::{Child, Command};
+
+use crate::cluster::failure;
+use crate::failure::Failure;
+
+use super::nodes::POLL_EVERY;
+
+const SYNCS: &str = "fsync,fdatasync";
+
+/// Delays the syncs of a process until it is dropped.
+pub(super) struct SlowDisk {
+    strace: Child,
+    log: PathBuf,
+}
+
+impl SlowDisk {
+    /// Returns when all threads of the process are traced. The trace is written to `folder`.
+    pub(super) async fn attach(pid: u32, delay: Duration, folder: &Path) -> Result<Self, Failure> {
+        let log = folder.join("strace.log");
+        let mut command = Command::new("strace");
+        command.args(["-f", "-p", &pid.to_string(), "-e", "signal=none", "-e", &format!("trace={SYNCS}")]);
+        command.args(["-e", &format!("inject={SYNCS}:delay_enter={}", delay.as_micros())]);
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        let strace = fs::File::create(&log).and_then(|file| command.stderr(file).spawn());
+        let strace = strace.map_err(|error| failure(format!("strace cannot be started: {error}")))?;
+        let mut disk = Self { strace, log };
+        while !disk.printed().contains(" attached") {
+            if !matches!(disk.strace.try_wait(), Ok(None)) {
+                return Err(failure(format!("strace cannot trace the node: {}", disk.printed().trim())));
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        Ok(disk)
+    }
+
+    /// Fails if no sync was delayed, because the figures would then be those of a healthy cluster.
+    pub(super) fn check_effect(&self) -> Result<(), Failure> {
+        if self.printed().contains("sync(") { Ok(()) } else { Err(failure("the node made no sync to delay".into())) }
+    }
+
+    fn printed(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
+    }
+}
