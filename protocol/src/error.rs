@@ -70,7 +70,7 @@ errors! {
     32 DeadlineExceeded Unknown "No answer within the request's time; it may have been executed.";
     33 Overloaded NotDone "A bounded buffer is full; try again later.";
     34 ShuttingDown NotDone "The node is shutting down.";
-    35 NotReady NotDone "The node is still starting.";
+    35 NotReady NotDone "The node is starting, is behind its leader, or waits for its disk; another node may serve the request.";
     36 SessionExpired Unknown "The session has expired. A request sent for the first time was not executed; a repeated one may have been executed earlier.";
     37 OutcomeUnknown Unknown "The request was interrupted; it may still take effect.";
     40 QueueFull NotDone "The queue has reached its maximum number of messages.";

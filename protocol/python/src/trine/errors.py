@@ -170,7 +170,7 @@ class ShuttingDown(NotDone):
 
 
 class NotReady(NotDone):
-    """The node is still starting."""
+    """The node is starting, is behind its leader, or waits for its disk; another node may serve the request."""
 
     code = 35
 
