@@ -228,9 +228,9 @@ mod tests {
         }
         assert!(json[0]["ours"].as_f64().is_some_and(|rate| rate > 0.0), "{json}");
         assert!(table::table(&compared).contains(&address), "it says where it looked");
-        // In each run it connects once for the preparation and once as the first of its clients.
+        // In each run it connects for the preparation, as the first of its clients, and to clean up.
         let trials = |memory: &Memory| memory.trials.load(std::sync::atomic::Ordering::Relaxed);
-        assert_eq!((trials(&ours), trials(&twin)), (2 * 3, 2 * 3));
+        assert_eq!((trials(&ours), trials(&twin)), (3 * 3, 3 * 3));
         assert!(ours.values.lock().unwrap().is_empty(), "what a run made is removed");
     }
 
