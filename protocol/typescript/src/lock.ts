@@ -80,8 +80,8 @@ async function acquire({ nodes, unreleased }: Context, lock: string, { until, en
   const calling = (waitMs = 0) => ({ signal, deadline: Math.min(end - now() - waitMs, nodes.connection.deadline) });
   // A name of its own makes each holder exclude the others of its process.
   const newName = (): string => `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
-  for (let client = newName(); ; ) {
-    let asked = moment();
+  // A grant that is found later may be that of any request under its name, so `asked` is the time before the first.
+  for (let [client, asked] = [newName(), moment()]; ; ) {
     try {
       for (const earlier of unreleased) {
         if (earlier.lock !== lock) continue;
@@ -102,14 +102,16 @@ async function acquire({ nodes, unreleased }: Context, lock: string, { until, en
         const token = shown?.holders.find((held) => held.client === client)?.token;
         if (token) return { renew: { lock, client, token, lease_ms }, asked };
         if (now() >= end) throw error;
-        sweep(nodes, lock, client, over).catch(() => {});
       } else if (error.code === "LockHeld" && options.wait) throw new TrineError("LockTimeout", "refused", error.detail, error.hint);
       else if (now() >= until || (error.outcome === "refused" && !hasCode(error, "LockTimeout", "WaitCancelled"))) throw error;
       // A wait without a limit would hide a wrong address for ever.
       if (nodes.isMisdirected) throw error;
-      // After a timeout, the place in line is reserved for the name.
+      // The place in line may be reserved for the name, and would hold up a request under any other.
       if (error.code === "LockTimeout") continue;
-      client = newName();
+      if (error.code === "Deadlock") {
+        sweep(nodes, lock, client, over).catch(() => {});
+        [client, asked] = [newName(), moment()];
+      }
       await sleep(PAUSE_MS);
     }
   }

@@ -113,7 +113,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(holding, LostError);
   });
 
-  test("keeps its name after the end of a request, and asks again after a cut or a silence", async (t) => {
+  test("keeps its name after the end of a request or a cut, and asks again after a silence", async (t) => {
     const [HOUR_MS, names] = [3_600_000, []];
     const failing = await standIn((path, asked) => {
       if (path !== "/v1/lock/acquire") return undefined;
@@ -126,7 +126,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const cut = new Trine({ urls: failing, deadline: 1 }).withLock(queue, assert.fail, { wait: HOUR_MS, signal: stop.signal });
     await until(() => names.length > 2).finally(() => stop.abort(new Error("enough")));
     await assert.rejects(cut, /enough/);
-    assert.deepEqual([names[1] === names[0], names[2] === names[0]], [true, false]);
+    assert.deepEqual([names[1] === names[0], names[2] === names[0]], [true, true]);
     assert.equal(await trine.withLock(queue, () => "granted"), "granted");
   });
 

@@ -7,6 +7,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { fixture, PATIENCE_MS, run, standIn, until, url, WAIT } from "./setup.mjs";
 
 const HOUR_MS = 3_600_000;
+const DEADLOCK = { code: "Deadlock", outcome: "refused", detail: "it waits already" };
 const frozen = () => standIn(() => "silence");
 const turnAway = (code) => ({ code, outcome: "not_done", detail: "ask another", retry_after_ms: HOUR_MS });
 /** A proxy that has these faults for the first requests of a route. */
@@ -162,7 +163,7 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
       // The request goes on waiting, as that of a node that has died.
       abandoned = trine.request("lock/acquire", { ...(await json(asked)), wait_ms: PATIENCE_MS });
       await hasWaiters(1);
-      return "hang up";
+      return DEADLOCK;
     });
     let waiting;
     await trine.withLock(queue, () => {
@@ -173,8 +174,7 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
   });
 
   test("does not take its own earlier wait for a deadlock", async (t) => {
-    const deadlock = { code: "Deadlock", outcome: "refused", detail: "it waits already" };
-    const { trine, queue } = fixture(t, { urls: await failing("lock/acquire", turnAway("ShuttingDown"), deadlock) });
+    const { trine, queue } = fixture(t, { urls: await failing("lock/acquire", turnAway("ShuttingDown"), DEADLOCK) });
     assert.equal(await trine.withLock(queue, () => "granted"), "granted");
   });
 });
