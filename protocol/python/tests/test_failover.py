@@ -96,6 +96,27 @@ class Failover(WithNodes):
             await alone.call(DELETE)
         self.assertEqual(second.asked, [])
 
+    async def test_write_backs_reach_the_node_that_has_taken_the_writes(self) -> None:
+        first, second = await self.pair(fails(errors.NotWrittenHere("by nobody")))
+        set_groups(first, ready=False)
+        client = await self.client(first, second)
+        with self.assertRaises(errors.NotWrittenHere):
+            await client.call(wire.WriteBack("key"))
+        self.assertEqual(second.asked, [])
+        first._answer = fails(errors.NotReady("behind"))
+        await client.call(DELETE)
+        second._answer = lambda _: wire.WrittenBack("E")
+        for error in (errors.NotWrittenHere("by node2"), Hang()):
+            first._answer = fails(error)
+            self.assertEqual(await client.call(wire.WriteBack("key")), wire.WrittenBack("E"))
+
+        first._answer, second._answer = lambda _: wire.AllWrittenBack(1), fails(errors.DeadlineExceeded("late"))
+        with self.assertRaises(errors.DeadlineExceeded):
+            await client.call(wire.WriteBackAll(0))
+        second._answer = lambda _: wire.AllWrittenBack(2)
+        self.assertEqual((await client.call(wire.WriteBackAll(0))).lines, 3)
+        self.assertEqual((await client.call(wire.WriteBackAll(0))).lines, 1, "the second node has taken no write since")
+
     async def test_a_silent_first_node_gets_only_a_part_of_the_deadline(self) -> None:
         first, second = await self.pair()
         first.is_silent = True

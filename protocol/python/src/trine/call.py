@@ -120,12 +120,13 @@ def may_be_of_another_node(failure: Failure) -> bool:
 class Call:
     """A request and the state of its attempts."""
 
-    def __init__(self, client: Client, request: Request[Any], late: Callable[[Any], None] | None = None) -> None:
+    def __init__(self, client: Client, request: Request[Any], late: Callable[[Any], None] | None = None, at: Endpoint | None = None) -> None:
         self.client, self.request, self.late = client, request, late
+        self.chosen = at or client.cache
         self.repeat = wire.COMMANDS[type(request)].repeat
-        self.cache = client.cache if type(request) in FOR_CHOSEN_NODE else None
+        self.cache = self.chosen if type(request) in FOR_CHOSEN_NODE else None
         if type(request) is wire.Transact and request.write:
-            self.repeat, self.cache = "Never", client.cache
+            self.repeat, self.cache = "Never", self.chosen
         self.roams = client.roams and type(request) not in ABOUT_ONE_NODE
         self.waits = type(request) is wire.Acquire and request.wait_ms > 0
         # A dequeue that waits has no session. It may be repeated: messages in a lost answer return by themselves.
@@ -244,15 +245,25 @@ class Call:
         header = session.header(self.sequence, remaining_ms) if session else (remaining_ms, 0, 0, 0)
         try:
             answer = await connection.request(header, self.request, remaining_ms / 1000 + grace_s, self.late)
+        except Failure as failure:
+            if may_be_done(failure):
+                self.note_write(target)
+            raise
         except asyncio.CancelledError:
             if self.is_poll:
                 self.client.spawn(endpoint.leave(WAIT_S_MAX + 1))
             raise
+        self.note_write(target)
         if type(self.request) is wire.GetOrFill and answer.token:
             connection.note_fill(self.request.key, answer.token, self.request.lease_ms / 1000)
         if session and not self.waits:
             session.renew(sent)
         return answer
+
+    def note_write(self, target: Endpoint) -> None:
+        """If this is a cache write that has failed over, later write-backs have to reach its node."""
+        if self.cache and target is not self.chosen and self.roams and SPECS[type(self.request)].writes:
+            self.client.substitutes.writes[target] += 1
 
     async def begin(self, connection: Connection) -> None:
         """Takes a sequence for the command, which every attempt has until one gets a stored error."""
@@ -303,10 +314,10 @@ class Call:
             self.cache = routes.next_node(target)
         elif self.cache and self.roams:
             target.avoid()
-            self.cache = routes.serving(self.client.cache)
+            self.cache = routes.serving(self.chosen)
         elif self.cache:
-            moved = routes.moved(target) if target is self.client.cache else None
-            self.cache = moved or (self.client.cache if failure.how == "not sent" else target)
+            moved = routes.moved(target) if target is self.chosen else None
+            self.cache = moved or (self.chosen if failure.how == "not sent" else target)
         elif isinstance(error, NotLeader) and error.hint and self.group is not None:
             routes.learn(self.group, error.hint)
         self.client.refresh_members()

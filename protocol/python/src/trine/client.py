@@ -24,6 +24,7 @@ from .routes import Backoff, Endpoint, Routes
 from .session import Session
 from .specs import SPECS
 from .tls import Tls
+from .write_back import Substitutes
 
 if TYPE_CHECKING:
     from .locks import Grant
@@ -116,6 +117,7 @@ class Client(Caller):
         self.cache = self.routes.configured[0]
         self.roams = settings.cache_any or self.has_several_endpoints
         """Whether cache requests fail over."""
+        self.substitutes = Substitutes()
         self._linker = Linker(self.routes, settings.deadline_s, settings.near_bytes)
         self._following: asyncio.TimerHandle | None = None
         self._starting = asyncio.Lock()
@@ -292,7 +294,17 @@ class Client(Caller):
     # Calls.
 
     def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]:
+        if self.substitutes.writes and isinstance(request, (wire.WriteBack, wire.WriteBackAll)):
+            return self._write_back(request, self.deadline_s + wait_s)
         return Call(self, request, late).run(self.deadline_s + wait_s, anywhere)
+
+    async def _write_back(self, request: Request[Any], within_s: float) -> Any:
+        async def ask(node: Endpoint) -> Any:
+            return await Call(self, request, at=node).run(within_s, anywhere=False)
+
+        if isinstance(request, wire.WriteBackAll):
+            return await self.substitutes.write_back_all(self.cache, ask, request.group)
+        return await self.substitutes.write_back(self.cache, ask)
 
     async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited:
         """Repeats a command that may wait for long, in slices and under the same sequence, until it is answered."""
