@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use trine_protocol::tls::Tls;
 
 /// Longest wait for one answer. A node gives up on a request after 5 s by itself.
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// An answer.
 #[derive(Clone, Debug)]

@@ -52,6 +52,8 @@ const DEADLINE: Duration = Duration::from_millis(WAIT_MS as u64 + 5_000);
 const DELIVERY_BYTES: usize = 256;
 /// Deliveries that are returned at the same time, so that they share the writes of the log.
 const RETURNS_MAX: usize = 256;
+/// How long the deliveries of a subscription that has ended wait for a leader to take them back.
+const RETURN_US: u64 = 20_000_000;
 /// Pause after a failed dequeue.
 const PAUSE_MS: u32 = 100;
 
@@ -185,11 +187,22 @@ impl<G: Gateway> Subscriptions<G> {
     /// fails returns after its visibility timeout.
     fn return_deliveries(&self, Subscription { subscribe, outstanding, .. }: Subscription) {
         let gateway = self.gateway.unchecked();
+        let until_us = crate::clock::mono_us() + RETURN_US;
         tokio::spawn(stream::iter(outstanding).for_each_concurrent(RETURNS_MAX, move |receipt| {
             let (gateway, queue) = (gateway.clone(), subscribe.queue.clone());
             let reason = "the consumer's connection ended".to_owned();
             let nack = Nack { queue, receipt, delay_ms: Some(0), reason, ..Nack::default() };
-            async move { drop(gateway.call(nack.into(), CallOptions::default()).await) }
+            async move {
+                // A node without a leader refuses at once, and may soon have one again.
+                while gateway
+                    .call(nack.clone().into(), CallOptions::default())
+                    .await
+                    .is_err_and(|error| error.code == ErrorCode::NoLeader)
+                    && crate::clock::mono_us() < until_us
+                {
+                    tokio::time::sleep(Duration::from_millis(PAUSE_MS.into())).await;
+                }
+            }
         }));
     }
 

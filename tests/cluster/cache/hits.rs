@@ -160,8 +160,12 @@ async fn a_write_takes_every_other_copy_before_it_is_answered() {
     for round in 1..=100 {
         read(&reader, "key").await;
         assert_eq!(read(&reader, "key").await.2, Source::LocalCache, "round {round}");
+        let began = wait::now();
         writer.put("key", round.to_string()).await.expect("a write");
         let (value, state, source) = read(&reader, "key").await;
-        assert_eq!((value, state, source), (round.to_string(), LineState::S, Source::MainMemory), "round {round}");
+        assert_eq!((value, source), (round.to_string(), Source::MainMemory), "round {round}");
+        // Slow messages are repeated, and a read that meets the repeat of an invalidation keeps no copy.
+        let may_be_repeated = began.elapsed().as_micros() >= trine_core::cache::Config::default().retry_us.into();
+        assert!(state == LineState::S || (state == LineState::I && may_be_repeated), "round {round}: {state:?}");
     }
 }

@@ -64,6 +64,8 @@ pub(crate) struct Health {
     ticked_us: Option<u64>,
     /// When the leader last answered.
     answered_us: u64,
+    /// The keepalive that asks a silent leader for an answer.
+    ping: Option<u64>,
     /// The leader's commit indexes of the last second that are not applied yet, each with the time it was seen.
     unapplied: VecDeque<(Index, u64)>,
     /// The newest instant whose commit index is applied. None until the replica has first caught up.
@@ -178,6 +180,7 @@ impl Replica {
         } else {
             health.leaderless_us = health.running_us;
         }
+        self.ping_silent_leader(step);
         self.watch_journal(step);
         let fault = self.health.diagnose().filter(|_| !bugs::has(Bug::UnhealthyReplicaHoldsClients));
         if std::mem::replace(&mut self.health.fault, fault) != fault {
@@ -186,6 +189,18 @@ impl Replica {
                 Some(Fault::DiskHangs) => self.interrupt_cache_requests(step, &self.describe(Fault::DiskHangs)),
                 Some(Fault::Behind) | None => {}
             }
+        }
+    }
+
+    /// Usually the renewals of the bus lease show that the leader answers. Over a very slow link there are none, although
+    /// commands still commit.
+    fn ping_silent_leader(&mut self, step: &mut Step) {
+        let is_silent = self.health.running_us - self.health.answered_us >= CUT_OFF_US / 2;
+        let is_pinging = self.health.ping.is_some_and(|id| self.requests.contains(id));
+        let has_session = self.requests.sessions.commands.session().is_some();
+        if is_silent && !is_pinging && has_session && self.leader().is_some() && !self.leads() {
+            self.health.ping = Some(self.requests.next_id());
+            self.ask_for_itself(step, KeepAlive { group: self.setup.group.0 }.into());
         }
     }
 
@@ -236,7 +251,8 @@ impl Replica {
             Fault::CutOff => ErrorCode::NoLeader,
             // A leader hands over instead. A node without space stays behind until clients consume or purge messages.
             Fault::Behind if self.leads() || self.lacks_space() => return Ok(()),
-            _ if is_for_repairs(request) => return Ok(()),
+            Fault::DiskHangs if request.answered_by() == AnsweredBy::Cache => ErrorCode::NotReady,
+            _ if !begins_work(request) => return Ok(()),
             Fault::Behind | Fault::DiskHangs => ErrorCode::NotReady,
         };
         let what = format!("{}. Try again, or ask another node", self.describe(fault));
@@ -249,8 +265,13 @@ fn is_answered_locally(request: &Request) -> bool {
     matches!(request, Request::Explain(_) | Request::DropCopies(_) | Request::ReportCopies(_))
 }
 
-/// Whether an operator may need the request to diagnose or replace this very node.
-fn is_for_repairs(request: &Request) -> bool {
-    use Request::{Backup, Evacuate, ExplainQueue, OpenSession, Reshape, Transfer};
-    matches!(request, Backup(_) | Evacuate(_) | ExplainQueue(_) | OpenSession(_) | Reshape(_) | Transfer(_))
+/// Whether a request begins new work. A replica that can still reach its leader forwards all others: a client with only
+/// this address must be able to keep its locks and finish its jobs, and an operator to replace the node.
+fn begins_work(request: &Request) -> bool {
+    use Request::{Acquire, AcquireInLine, Dequeue, Enqueue, EnqueueBatch, Receive, Transact, WriteKeys};
+    match request {
+        Enqueue(_) | EnqueueBatch(_) | Dequeue(_) | Receive(_) | Acquire(_) | AcquireInLine(_) | WriteKeys(_) => true,
+        Transact(_) => false,
+        _ => request.answered_by() == AnsweredBy::Cache,
+    }
 }

@@ -128,6 +128,9 @@ impl Replica {
         {
             dequeue.wait_ms = LAST_WAIT_MS;
             self.dispatch(step, id);
+        } else if sent.is_interrupted && sent.keep_ms.is_some() {
+            // Unlike a cancellation, its next send keeps the client's place in line.
+            self.requests.table.send_at(id, step.now.mono_us);
         } else if let Some(slot) = sent.slot
             && let Request::Acquire(acquire) = &sent.request
             && (acquire.reenter == 0 || bugs::has(Bug::ReentryUndoneTwice))

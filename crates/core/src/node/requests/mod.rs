@@ -340,6 +340,9 @@ impl Replica {
     }
 
     fn interrupt(&mut self, step: &mut Step, id: u64, why: &str) {
+        if let Some(sent) = self.requests.table.for_leader_mut(id) {
+            sent.is_interrupted |= sent.waits_at_leader && sent.own_session && sent.keep_ms.is_some();
+        }
         match self.requests.table.for_leader(id) {
             // This node gives back what the dequeue still wins, so the client need not deal with an unknown outcome.
             Some(sent) if waits::dequeue_wait_ms(&sent.request) > 0 => {

@@ -68,6 +68,8 @@ fn a_replica_that_falls_behind_is_not_ready_and_refuses_new_requests() {
     let status = follower.replica.status(follower.now);
     assert!(!status.ready && status.why_not_ready.contains("0 of 93"), "{status:?}");
     assert_eq!(code(&follower.try_request(2, enqueue())), ErrorCode::NotReady);
+    let release = Release { lock: "l".into(), client: "c".into(), ..Release::default() };
+    assert_eq!(follower.try_request(3, release), [], "work that has begun can end");
 }
 
 #[test]
