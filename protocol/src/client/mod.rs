@@ -24,7 +24,8 @@
 //!   queue or lock command with an unknown outcome is only repeated with `session`, under the same session and number. The
 //!   picture in the `call` module has the details.
 //! - A cache request goes to the first endpoint, and to another one while that node fails. It stays at the node given to [`Client::at`],
-//!   unless `cache_any` is set. Requests about one node, such as [`Client::explain`], [`Client::write_back`] and backups, always stay.
+//!   unless `cache_any` is set. Requests about one node, such as [`Client::explain`] and backups, always stay.
+//!   [`Client::write_back`] and `WriteBackAll` also go to the nodes that have taken this client's writes in a failover.
 //! - A client stays with the cluster that it first connected to. If its endpoints lead to another one, as after a restore, calls fail
 //!   with `WrongCluster`.
 //!
@@ -55,6 +56,7 @@ mod shared;
 mod subscription;
 #[cfg(not(feature = "tls"))]
 mod without_tls;
+mod write_back;
 
 use std::fmt;
 use std::sync::Arc;
@@ -331,7 +333,7 @@ answers! {
     evacuate(group: u32, node: impl Into<String>) -> Evacuated {
         Evacuate { group, node: node.into() }
     }
-    /// Asks the chosen node to write its dirty line back.
+    /// Asks the chosen node to write its dirty line back, and also the nodes that have taken writes in its place.
     write_back(key: impl Into<String>) -> WrittenBack {
         WriteBack { key: key.into() }
     }
@@ -382,7 +384,7 @@ impl Client {
         let shared = Shared::new(config, tls);
         shared.connect().await?;
         let endpoints = shared.routes.configured();
-        let cache = Chosen { endpoint: endpoints[0].clone(), fails_over: endpoints.len() > 1 };
+        let cache = Chosen::new(endpoints[0].clone(), endpoints.len() > 1);
         Ok(Self { shared, cache })
     }
 
@@ -394,7 +396,7 @@ impl Client {
         let endpoint = self.shared.routes.endpoint(endpoint).ok_or_else(|| {
             Error::new(ErrorCode::InvalidArgument, format!("{endpoint} is one address more than a client keeps"))
         })?;
-        Ok(Self { shared: self.shared.clone(), cache: Chosen { endpoint, fails_over: self.shared.config.cache_any } })
+        Ok(Self { shared: self.shared.clone(), cache: Chosen::new(endpoint, self.shared.config.cache_any) })
     }
 
     /// The address of the node whose cache is used while it is healthy.
@@ -426,7 +428,11 @@ impl Client {
     async fn send(&self, mut request: Request) -> Result<Response, Error> {
         request.cut_notes();
         request.check()?;
-        Call::new(&self.shared, &request, &self.cache).run().await
+        match &request {
+            Request::WriteBack(_) => Box::pin(write_back::key(self, &request)).await,
+            Request::WriteBackAll(all) => Box::pin(write_back::group(self, &request, all.group)).await,
+            _ => Call::new(&self.shared, &request, &self.cache).run().await,
+        }
     }
 
     /// Sends a request and returns its answer. Unlike [`crate::operations::ask`], it boxes no future.

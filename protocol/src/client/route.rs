@@ -35,6 +35,7 @@ use super::clock;
 use super::endpoint::Endpoint;
 use super::mutex::Mutex;
 use super::order::Order;
+use super::write_back::Substitutes;
 
 /// Maximum number of addresses learnt from the cluster and in use. Further ones are ignored.
 const LEARNT_ENDPOINTS_MAX: usize = 64;
@@ -96,6 +97,13 @@ pub(super) struct Chosen {
     pub(super) endpoint: Arc<Endpoint>,
     /// Whether they go to another node while this one fails.
     pub(super) fails_over: bool,
+    pub(super) substitutes: Arc<Substitutes>,
+}
+
+impl Chosen {
+    pub(super) fn new(endpoint: Arc<Endpoint>, fails_over: bool) -> Self {
+        Self { endpoint, fails_over, substitutes: Arc::default() }
+    }
 }
 
 /// A node of the cluster.
@@ -111,6 +119,13 @@ pub(super) fn is_about_one_node(request: &Request) -> bool {
     let command = request.command();
     matches!(command, C::Backup | C::BackupReplica | C::BackupRead | C::WriteBack | C::WriteBackAll | C::Explain)
         || matches!(command, C::GetCopy | C::KeepCopies | C::DropCopies | C::ReportCopies)
+}
+
+/// Whether a request for the chosen node may leave a dirty line there.
+pub(super) fn may_write(request: &Request) -> bool {
+    use Command as C;
+    !is_about_one_node(request)
+        && !matches!(request.command(), C::Get | C::MultiGet | C::GetTtl | C::GetOrFill | C::WatchKey)
 }
 
 /// Whether the request goes to the chosen node, and not to a leader.

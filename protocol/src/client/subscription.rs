@@ -13,8 +13,9 @@
 //! - After a loss of the connection, the client subscribes again at the current leader. The unacknowledged deliveries are not
 //!   extended any more. They return to the queue at once, or with their visibility timeout if either side was silent. From then on `ack`
 //!   fails with `NotInFlight` or `StaleReceipt`.
-//! - A node that is cut off from the others keeps its connections, and just pushes nothing. So the client watches its status, and leaves it
-//!   as after a loss once another node is ready under another leader.
+//! - A node that is cut off from the others keeps its connections, and just pushes nothing. So the client watches its status, and subscribes
+//!   elsewhere once another node is ready under another leader. The consumer keeps its deliveries: they are still extended, and count
+//!   against the credit.
 //! - While no node can be reached, acknowledgements fail as other calls do, and the subscription can be closed.
 //!
 //! # Caveats
@@ -27,7 +28,8 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::backoff::Backoff;
@@ -175,12 +177,20 @@ struct Worker {
     queue: String,
     config: SubscriptionConfig,
     to_consumer: mpsc::UnboundedSender<Result<Delivery, Error>>,
-    /// The deliveries of this connection that the consumer has, each with the time at which it is extended.
-    held: BTreeMap<(u64, u64), Instant>,
+    /// The deliveries that the consumer has, except those of a lost connection. Each uses one of the credit.
+    held: BTreeMap<(u64, u64), Held>,
     acks: Vec<(Receipt, oneshot::Sender<Result<(), Error>>)>,
     flush_at: Option<Instant>,
     /// The commands under way that acknowledge or return deliveries.
     settling: TaskTracker,
+}
+
+/// A delivery that the consumer has.
+enum Held {
+    /// From the current stream, with the time at which it is extended.
+    Current(Instant),
+    /// From a stream that the worker has left. Until this is dropped, a task extends the delivery and that stream stays open.
+    Carried { _guard: DropGuard },
 }
 
 /// A subscription on one connection.
@@ -219,7 +229,7 @@ impl Worker {
                         return;
                     }
                     // The node returns the deliveries of a lost connection to the queue, or their visibility timeout does.
-                    self.held.clear();
+                    self.held.retain(|_, held| matches!(held, Held::Carried { .. }));
                     if self.pause(backoff.next_in_outage(), &mut done).await {
                         return;
                     }
@@ -256,7 +266,7 @@ impl Worker {
         let mut subscribe = Subscribe {
             queue: self.queue.clone(),
             consumer: self.config.consumer.clone(),
-            credit: self.config.credit,
+            credit: self.config.credit.saturating_sub(self.held.len() as u32),
             visibility_ms: self.config.visibility_ms,
         };
         let request = Request::Subscribe(subscribe.clone());
@@ -301,7 +311,7 @@ impl Worker {
         Ok(if own_ms == 0 { VISIBILITY_MS_DEFAULT } else { own_ms })
     }
 
-    /// Works until the connection is lost. Returns true if the subscription is to end.
+    /// Works until the connection is lost or its node is cut off. Returns true if the subscription is to end.
     async fn work(&mut self, mut stream: Stream, done: &mut mpsc::UnboundedReceiver<Done>) -> bool {
         let third = Duration::from_millis(u64::from(stream.visibility_ms)) / 3;
         let mut extend = interval((third / 4).max(Duration::from_millis(5)));
@@ -327,10 +337,35 @@ impl Worker {
                     return true;
                 },
                 () = sleep_until(flush_at), if self.flush_at.is_some() => self.flush(Some(&stream)),
-                () = &mut stranded => return false,
+                () = &mut stranded => {
+                    self.leave(stream, third);
+                    return false;
+                }
                 _ = extend.tick() => self.extend(third, stream.visibility_ms),
             }
         }
+    }
+
+    /// Leaves a stream without new credit. Unsubscribing returns its deliveries to the queue, so that waits until they are settled.
+    fn leave(&mut self, stream: Stream, third: Duration) {
+        // The commands under way count too, and closing the subscription still has to wait for them.
+        let (earlier, unsettled) = (std::mem::take(&mut self.settling), TaskTracker::new());
+        earlier.close();
+        self.settling.spawn(unsettled.track_future(async move { earlier.wait().await }));
+        for (&(id, token), held) in self.held.iter_mut().filter(|(_, held)| matches!(held, Held::Current(_))) {
+            let settled = CancellationToken::new();
+            *held = Held::Carried { _guard: settled.clone().drop_guard() };
+            let (client, queue, visibility_ms) = (self.client.clone(), self.queue.clone(), stream.visibility_ms);
+            unsettled.spawn(async move {
+                // The first extension is due at once, because the last one may be stuck at the old node.
+                while !settled.is_cancelled() {
+                    spawn_extend(&client, &queue, Receipt { id, token }, visibility_ms);
+                    let _ = timeout(third, settled.cancelled()).await;
+                }
+            });
+        }
+        unsettled.close();
+        tokio::spawn(drain(self.client.clone(), self.queue.clone(), stream, unsettled));
     }
 
     /// Does what the consumer says. There is no stream while the connection is lost. Returns true if the subscription is to end.
@@ -344,17 +379,20 @@ impl Worker {
                 }
             }
             Some(Done::Nack(receipt, delay_ms, reason, reply)) => {
-                give_credit(stream, self.settle(receipt).into());
+                let held = self.settle(receipt);
+                give_credit(stream, held.is_some().into());
                 let (client, queue) = (self.client.clone(), self.queue.clone());
                 self.settling.spawn(async move {
-                    drop(reply.send(client.nack(queue, receipt, delay_ms, reason).await.map(drop)))
+                    drop(reply.send(client.nack(queue, receipt, delay_ms, reason).await.map(drop)));
+                    drop(held);
                 });
             }
             Some(Done::Snooze(receipt, delay_ms, hold, reply)) => {
-                let (credit, client, queue) = (self.settle(receipt).into(), self.client.clone(), self.queue.clone());
-                let credit = credit_for(stream, credit);
+                let (held, client, queue) = (self.settle(receipt), self.client.clone(), self.queue.clone());
+                let credit = credit_for(stream, held.is_some().into());
                 self.settling.spawn(async move {
                     let result = client.snooze(queue, receipt, delay_ms, hold).await;
+                    drop(held);
                     // Earlier credit could bring a message that the hold is meant for.
                     if let Some(credit) = credit {
                         tokio::spawn(credit);
@@ -363,10 +401,14 @@ impl Worker {
                 });
             }
             Some(Done::Transact(receipt, steps, reply)) => {
-                give_credit(stream, self.settle(receipt).into());
+                let held = self.settle(receipt);
+                give_credit(stream, held.is_some().into());
                 let client = self.client.clone();
                 let transact = Transact { ack: Some(QueueReceipt { queue: self.queue.clone(), receipt }), ..*steps };
-                self.settling.spawn(async move { drop(reply.send(client.transact(transact).await)) });
+                self.settling.spawn(async move {
+                    drop(reply.send(client.transact(transact).await));
+                    drop(held);
+                });
             }
             Some(Done::Close(reply)) => {
                 // Without credit for more messages.
@@ -389,7 +431,7 @@ impl Worker {
 
     fn take(&mut self, deliveries: Vec<Delivery>, third: Duration) {
         for delivery in deliveries {
-            self.held.insert((delivery.id, delivery.token), clock::now() + third);
+            self.held.insert((delivery.id, delivery.token), Held::Current(clock::now() + third));
             // This fails if the consumer has dropped the subscription, which also ends this task.
             let _ = self.to_consumer.send(Ok(delivery));
         }
@@ -403,13 +445,14 @@ impl Worker {
             return;
         }
         let receipts: Vec<Receipt> = acks.iter().map(|(receipt, _)| *receipt).collect();
-        let settled = receipts.iter().filter(|receipt| self.settle(**receipt)).count();
+        let held: Vec<Held> = receipts.iter().filter_map(|receipt| self.settle(*receipt)).collect();
         let client = self.client.clone();
         let queue = self.queue.clone();
-        give_credit(stream, settled as u32);
+        give_credit(stream, held.len() as u32);
         // In a separate task, so that the next deliveries do not wait for these acknowledgements to reach the disks.
         self.settling.spawn(async move {
             let result = client.ack_many(queue, receipts).await;
+            drop(held);
             for (place, (receipt, reply)) in acks.into_iter().enumerate() {
                 let answer = match &result {
                     Ok(acked) => refusal(&acked.refused, place, receipt),
@@ -420,21 +463,45 @@ impl Worker {
         });
     }
 
-    /// Notes that the consumer is done with a delivery. Returns whether that came over this connection, and so used some of its credit.
-    fn settle(&mut self, receipt: Receipt) -> bool {
-        self.held.remove(&(receipt.id, receipt.token)).is_some()
+    /// Notes that the consumer is done with a delivery. Returns it if it used credit; the caller keeps it until its command has ended.
+    fn settle(&mut self, receipt: Receipt) -> Option<Held> {
+        self.held.remove(&(receipt.id, receipt.token))
     }
 
     /// Extends the deliveries that are due.
     fn extend(&mut self, third: Duration, visibility_ms: u32) {
         let now = clock::now();
-        for ((id, token), due) in self.held.iter_mut().filter(|(_, due)| **due <= now) {
-            *due = now + third;
-            let client = self.client.clone();
-            let queue = self.queue.clone();
-            let receipt = Receipt { id: *id, token: *token };
-            // If the delivery has been lost in the meantime, its acknowledgement will say so.
-            tokio::spawn(async move { client.extend(queue, receipt, visibility_ms).await.map(drop) });
+        for (&(id, token), held) in &mut self.held {
+            if matches!(held, Held::Current(due) if *due <= now) {
+                *held = Held::Current(now + third);
+                spawn_extend(&self.client, &self.queue, Receipt { id, token }, visibility_ms);
+            }
+        }
+    }
+}
+
+fn spawn_extend(client: &Client, queue: &str, receipt: Receipt, visibility_ms: u32) {
+    let (client, queue) = (client.clone(), queue.to_owned());
+    // If the delivery has been lost in the meantime, its acknowledgement will say so.
+    tokio::spawn(async move { client.extend(queue, receipt, visibility_ms).await.map(drop) });
+}
+
+/// Keeps a stream open until its deliveries are settled. Its unused credit has passed to the next stream, so further pushes go back.
+async fn drain(client: Client, queue: String, mut stream: Stream, unsettled: TaskTracker) {
+    loop {
+        let deliveries = tokio::select! {
+            biased;
+            Some(Ok(deliveries)) = stream.pushes.recv() => deliveries,
+            () = unsettled.wait() => return,
+        };
+        for delivery in deliveries {
+            let (client, queue, receipt) = (client.clone(), queue.clone(), delivery.receipt());
+            unsettled.spawn(async move {
+                // A snooze uses no attempt, but an older cluster does not have it.
+                if client.snooze(queue.clone(), receipt, 0, false).await.is_err() {
+                    let _ = client.nack(queue, receipt, Some(0), "the subscription has moved").await;
+                }
+            });
         }
     }
 }
@@ -455,7 +522,7 @@ async fn stranded(shared: &Shared, endpoint: Arc<Endpoint>, connection: Arc<Conn
             better = None;
             continue;
         };
-        // Leaving returns the deliveries in progress. So it takes a second look: after an election, nodes get ready one by one.
+        // It takes a second look: after an election, nodes get ready one by one.
         if let Some(status) = better {
             shared.routes.forget(group, &endpoint);
             shared.routes.learn_all(&status, &other);

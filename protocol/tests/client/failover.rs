@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use trine_protocol::cache::MultiGot;
+use trine_protocol::cache::{AllWrittenBack, LineState, MultiGot, Version, WriteBackAll, Written, WrittenBack};
 use trine_protocol::client::{Client, ClientConfig, SubscriptionConfig};
+use trine_protocol::frame::Frame;
 use trine_protocol::lock::{Granted, Released};
-use trine_protocol::queue::Subscribed;
+use trine_protocol::push::Push;
+use trine_protocol::queue::{AckedMany, Delivery, Pushed, Subscribed};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use super::routes::{enqueued, got};
-use super::server::{Manner, Server, config};
+use super::server::{Incoming, Manner, Server, config};
 
 /// Two nodes, of which the first leads, and a client with default settings.
 async fn pair(first: Manner) -> (Server, Server, Client) {
@@ -128,6 +130,38 @@ async fn a_request_about_one_node_stays_there_and_pauses_only_briefly() {
 }
 
 #[tokio::test]
+async fn write_backs_reach_the_node_that_has_taken_the_writes() {
+    let (mut first, mut second, client) = pair(Manner { ready: false, ..Manner::default() }).await;
+    let (result, ()) = tokio::join!(client.put("k", "v"), async {
+        first.next().await.fail(ErrorCode::NotReady);
+        second.next().await.answer(Response::Put(Written { version: Version::default() }));
+    });
+    result.unwrap();
+    let (result, _unanswered) = tokio::join!(client.write_back("k"), async {
+        let unanswered = first.next().await;
+        second.next().await.answer(Response::WriteBack(WrittenBack { state: LineState::E }));
+        unanswered
+    });
+    result.unwrap();
+
+    let (all, lines) = (|| WriteBackAll { group: 0 }, |lines| Response::WriteBackAll(AllWrittenBack { lines }));
+    let pinned = client.at(&first.address).unwrap();
+    tokio::join!(pinned.call(all()), async { first.next().await.answer(lines(0)) }).0.unwrap();
+    let (result, ()) = tokio::join!(client.call(all()), async {
+        first.next().await.answer(lines(0));
+        second.next().await.fail(ErrorCode::DeadlineExceeded);
+    });
+    assert_eq!(result.unwrap_err().code, ErrorCode::DeadlineExceeded);
+    let (result, ()) = tokio::join!(client.call(all()), async {
+        first.next().await.answer(lines(1));
+        second.next().await.answer(lines(2));
+    });
+    assert_eq!(result.unwrap(), lines(3));
+    // The second node has taken no write since.
+    tokio::join!(client.call(all()), async { first.next().await.answer(lines(0)) }).0.unwrap();
+}
+
+#[tokio::test]
 async fn a_silent_first_node_gets_only_a_part_of_the_deadline() {
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut second = Server::start(Manner::default()).await;
@@ -176,6 +210,51 @@ async fn a_subscription_leaves_a_node_that_is_cut_off() {
     first.change_status(|status| status.ready = false);
     second.change_status(|status| (status.leader, status.term) = (Some(second.address.clone()), 2));
     assert_eq!(second.next().await.request.command(), Command::Subscribe);
+}
+
+#[tokio::test]
+async fn a_subscription_that_moves_keeps_its_deliveries() {
+    let (mut first, mut second, client) = pair(Manner::default()).await;
+    let config = SubscriptionConfig { credit: 3, visibility_ms: 300_000, ..SubscriptionConfig::new("c") };
+    let mut jobs = client.subscribe("q", config).unwrap();
+    let old = first.next().await;
+    let subscription = old.id();
+    old.send(Frame::response(subscription, &Response::Subscribe(Subscribed { subscription })));
+    let push = |id| {
+        let deliveries = vec![Delivery { id, token: id, deliveries: 1, ..Delivery::default() }];
+        old.send(Push::from(Pushed { subscription, deliveries, error: None }).to_frame());
+    };
+    push(1);
+    let held = jobs.next().await.unwrap().unwrap();
+    first.change_status(|status| status.ready = false);
+    second.change_status(|status| (status.leader, status.term) = (Some(second.address.clone()), 2));
+    let [extend, new] = next_two(&mut second).await;
+    assert_eq!(extend.request.command(), Command::Extend);
+    assert!(matches!(&new.request, Request::Subscribe(subscribe) if subscribe.credit == 2));
+    new.send(Frame::response(new.id(), &Response::Subscribe(Subscribed { subscription: new.id() })));
+
+    let (result, ()) = tokio::join!(jobs.ack(&held), async {
+        let [ack, credit] = next_two(&mut second).await;
+        assert!(matches!(&credit.request, Request::Credit(credit) if credit.more == 1));
+        // The old stream is open until the acknowledgement is answered, and what it pushes goes back.
+        push(2);
+        for (command, code) in [(Command::Snooze, ErrorCode::UnknownCommand), (Command::Nack, ErrorCode::NotInFlight)] {
+            let incoming = second.next().await;
+            assert_eq!(incoming.request.command(), command);
+            incoming.fail(code);
+        }
+        assert!(first.is_idle());
+        ack.answer(Response::AckMany(AckedMany::default()));
+    });
+    result.unwrap();
+    assert_eq!(first.next().await.request.command(), Command::Unsubscribe);
+}
+
+/// The next two requests, sorted by the names of their commands.
+async fn next_two(server: &mut Server) -> [Incoming; 2] {
+    let mut both = [server.next().await, server.next().await];
+    both.sort_by_key(|incoming| incoming.request.command().name());
+    both
 }
 
 #[tokio::test]

@@ -305,7 +305,13 @@ impl<'a> Call<'a> {
         };
         let connection = connection.map_err(Failure::NotSent)?;
         let header = self.header(&connection).await?;
-        let response = connection.call(header, self.request, self.until).await?;
+        let result = connection.call(header, self.request, self.until).await;
+        let is_substitute =
+            self.cache.is_some() && self.chosen.fails_over && !Arc::ptr_eq(target, &self.chosen.endpoint);
+        if is_substitute && route::may_write(self.request) && result.as_ref().err().is_none_or(may_be_done) {
+            self.chosen.substitutes.note_write(target);
+        }
+        let response = result?;
         if let (Request::GetOrFill(asked), Response::GetOrFill(filling)) = (self.request, &response)
             && filling.token != 0
         {
