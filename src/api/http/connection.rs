@@ -33,6 +33,8 @@ use crate::api::sqs;
 
 /// How long an evicted or revoked connection has to finish the answer that it is sending.
 pub(super) const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
+/// Longer than the 500 ms of quiet after which the Go and TypeScript clients check a node before they write.
+const LINGER: Duration = Duration::from_millis(600);
 /// Pause after a failed accept: the process is out of file descriptors, and one will be free soon.
 const ACCEPT_RETRY_MS: u64 = 100;
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -183,7 +185,7 @@ async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>,
     let entered = tokio::select! {
         biased;
         entered = enter(stream, &service) => entered,
-        () = stop.cancelled() => None,
+        () = linger_after(&stop) => None,
         () = evicted.cancelled() => None,
     };
     let Some((mut stream, proof, watch)) = entered else { return };
@@ -199,11 +201,11 @@ async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>,
         let arrival = &arrival;
         let watch = &watch;
         let under_way = (watch.under_way(), arrival.slot.busy());
-        let stays = stays_open(&request) && !stop.is_cancelled();
+        let (stays, stop) = (stays_open(&request), &stop);
         async move {
             let mut response = dispatch::answer(&service, arrival, watch, request).await;
             drop(under_way);
-            if arrival.slot.is_guest() {
+            if arrival.slot.is_guest() || stop.is_cancelled() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             } else if stays && !response.headers().contains_key(CONNECTION) {
                 let timeout = HeaderValue::from_str(&format!("timeout={}", keep_alive.as_secs()));
@@ -217,7 +219,7 @@ async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>,
     let served = async {
         tokio::select! {
             ended = connection.as_mut() => return ended,
-            () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
+            () = linger_after(&stop) => connection.as_mut().graceful_shutdown(),
             _ = must_close => {
                 if arrival.slot.is_guest() && evicted.is_cancelled() {
                     return Ok(());
@@ -235,6 +237,13 @@ async fn connection<G: Gateway>(stream: TcpStream, service: Arc<RestService<G>>,
         // Drops the request under way, and with it what waits at the node.
         () = watch.gone() => tracing::debug!("an HTTP client is gone before its answer"),
     }
+}
+
+/// Waits until a stopping node may close an idle connection. A request that crosses the close has an unknown outcome for
+/// its client. So a connection that is in use gets the time for one more request, whose answer announces the close.
+async fn linger_after(stop: &CancellationToken) {
+    stop.cancelled().await;
+    tokio::time::sleep(LINGER).await;
 }
 
 /// Whether the client wants to keep the connection after this request.

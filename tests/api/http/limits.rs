@@ -257,6 +257,22 @@ async fn at_shutdown_idle_connections_close_and_requests_under_way_are_answered(
 }
 
 #[tokio::test]
+async fn a_request_that_crosses_the_shutdown_gets_an_answer_that_closes_its_connection() {
+    let service = Service::start(RestOptions::default()).await;
+    let request = b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n";
+    let mut used = service.connect().await;
+    used.write_all(request).await.unwrap();
+    assert_ne!(used.read(&mut [0; 1024]).await.unwrap(), 0);
+    service.shutdown.cancel();
+    // The service runs on this thread, and now sees the shutdown first.
+    for _ in 0..3 {
+        tokio::task::yield_now().await;
+    }
+    used.write_all(request).await.unwrap();
+    assert_eq!(read(&mut used).await.header("connection"), Some("close"));
+}
+
+#[tokio::test]
 async fn what_is_no_http_is_turned_away() {
     let service = Service::start(RestOptions::default()).await;
     let head_too_long = [&b"GET / HTTP/1.1\r\nx: "[..], &[b'x'; 100_000]].concat();
