@@ -130,6 +130,8 @@ impl NodeMetrics {
             Err(Outcome::NotDone) => 2,
             Err(Outcome::Unknown) => 3,
         };
+        // To a REST client these are one request, and its dashboards know it by the older name.
+        let command = if command == Command::AcquireInLine { Command::Acquire } else { command };
         let position = Command::ALL.binary_search(&command).expect("every command is in the table");
         let CommandMetrics { outcomes, seconds, buckets, .. } = &self.commands[position];
         outcomes[outcome].increment(1);
