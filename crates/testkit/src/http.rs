@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use trine_protocol::tls::Tls;
 
-/// Longest wait for one answer. A node gives up on a request after 5 s by itself.
+/// Longest wait for one answer. Moving the clock of an ephemeral node over a thousand events is slow on a busy machine.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// An answer.
