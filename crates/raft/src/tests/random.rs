@@ -361,9 +361,9 @@ macro_rules! bug {
     };
 }
 
-bug!(a_leader_that_counts_itself_early_is_found, LeaderCountsItselfEarly, from 551);
-bug!(voters_that_are_exchanged_at_once_are_found, VotersChangedAtOnce, from 82);
-bug!(a_change_during_a_change_is_found, ChangeDuringAChange, from 483);
+bug!(a_leader_that_counts_itself_early_is_found, LeaderCountsItselfEarly, from 802);
+bug!(voters_that_are_exchanged_at_once_are_found, VotersChangedAtOnce, from 264);
+bug!(a_change_during_a_change_is_found, ChangeDuringAChange, from 487);
 bug!(learners_that_count_are_found, LearnersCounted, from 125);
 bug!(a_read_before_the_no_op_is_found, ReadBeforeNoOp, from 8);
 bug!(a_round_that_confirms_a_later_read_is_found, ReadRoundUsedAgain, from 1_365);
