@@ -185,13 +185,13 @@ bank! {
     CheckpointErrorSwallowed 2 10 full_disks "PostgreSQL, 2018: a failed fsync, and a checkpoint that succeeds";
     FoundersFromFlags 1 10 other_flags "puppet-confluent 84: nodes without their list of servers each serve alone";
     BootstrapsNotCompared 1 10 lost_disks "bootkube 357: etcd comes back with empty volumes";
-    TokensBeginAgain 1 10 lost_disks "Trine 0.1.1: two empty nodes of three give token 7 after token 26";
+    TokensBeginAgain 0 10 lost_disks "Trine 0.1.1: two empty nodes of three give token 7 after token 26";
     ReadyWhileBehind 0 10 slow_catch_up "Trine 0.3.0: a restarted node is ready with entry 0 of 93";
     UnhealthyReplicaHoldsClients 0 10 lasting_partition "Trine 0.3.0: a leader that is cut off holds its clients for 15 s";
     SlowLeaderStays 0 10 one_slow_disk "Trine 0.3.0: one slow disk makes enqueues 15 times slower";
     ResignsAmongSlowDisks 0 10 all_disks_slow "Trine 0.3.0: syncs of 700 ms leave no leader";
     ElectionsDoNotBackOff 0 10 crash_among_slow_disks "Raft, section 5.6: an election must take less than its timeout";
-    HandsOverBeforeLeavingBus 0 10 planned_stop "Trine 0.3.0: each stop of a leader pauses the cache for 1 s";
+    HandsOverBeforeLeavingBus 2 10 planned_stop "Trine 0.3.0: each stop of a leader pauses the cache for 1 s";
 }
 
 /// Bugs that hardly any seed finds, or none. Random runs of Raft alone find the first two, the model of the cache the

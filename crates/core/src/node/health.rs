@@ -62,10 +62,10 @@ pub(crate) struct Health {
     running_us: u64,
     /// The monotonic clock at the last tick.
     ticked_us: Option<u64>,
-    /// When the leader last answered.
+    /// When the newest message was sent that the leader has answered.
     answered_us: u64,
-    /// The keepalive that asks a silent leader for an answer.
-    ping: Option<u64>,
+    /// The keepalive that asks a silent leader for an answer, and when it was sent.
+    ping: Option<(u64, u64)>,
     /// The leader's commit indexes of the last second that are not applied yet, each with the time it was seen.
     unapplied: VecDeque<(Index, u64)>,
     /// The newest instant whose commit index is applied. None until the replica has first caught up.
@@ -93,14 +93,18 @@ struct JournalWrite {
 }
 
 impl Health {
-    /// Notes that the leader has answered. Heartbeats would not do: they also reach a node that cannot send.
-    pub(crate) fn leader_answered(&mut self) {
-        self.answered_us = self.running_us;
-        self.fault.take_if(|fault| *fault == Fault::CutOff);
+    /// Notes that the leader has answered a message of this age, which counts from its sending: behind a congested link,
+    /// late answers keep arriving. Heartbeats would not do either, because they also reach a node that cannot send.
+    pub(crate) fn leader_answered(&mut self, age_us: u64) {
+        self.answered_us = self.answered_us.max(self.running_us.saturating_sub(age_us));
+        self.fault.take_if(|fault| *fault == Fault::CutOff && age_us < CUT_OFF_US);
     }
 
     /// Notes that a command of the node itself is committed.
     pub(crate) fn own_command_committed(&mut self, id: u64) {
+        if let Some((_, sent_us)) = self.ping.take_if(|(ping, _)| *ping == id) {
+            self.leader_answered(self.running_us - sent_us);
+        }
         if let Some(write) = &mut self.journal_write
             && let Some((_, sent_us)) = write.probe.filter(|(probe, _)| *probe == id)
         {
@@ -196,10 +200,10 @@ impl Replica {
     /// commands still commit.
     fn ping_silent_leader(&mut self, step: &mut Step) {
         let is_silent = self.health.running_us - self.health.answered_us >= CUT_OFF_US / 2;
-        let is_pinging = self.health.ping.is_some_and(|id| self.requests.contains(id));
+        let is_pinging = self.health.ping.is_some_and(|(id, _)| self.requests.contains(id));
         let has_session = self.requests.sessions.commands.session().is_some();
         if is_silent && !is_pinging && has_session && self.leader().is_some() && !self.leads() {
-            self.health.ping = Some(self.requests.next_id());
+            self.health.ping = Some((self.requests.next_id(), self.health.running_us));
             self.ask_for_itself(step, KeepAlive { group: self.setup.group.0 }.into());
         }
     }

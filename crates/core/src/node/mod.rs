@@ -403,12 +403,7 @@ impl Replica {
             }
             GroupMessage::Bus(message) => self.bus(step, from, message),
             GroupMessage::Forward(forward) => self.handle_forward(step, *forward, Some(from)),
-            GroupMessage::Answer(answer) => {
-                if answer.result.is_ok() {
-                    self.health.leader_answered();
-                }
-                self.answered(step, answer.id, answer.result);
-            }
+            GroupMessage::Answer(answer) => self.answered(step, answer.id, answer.result),
             GroupMessage::Probe(id) => self.probed(step, id),
             GroupMessage::Room(room) => self.hear_room(step, from, room),
             GroupMessage::Uses(news) => self.hear_uses(&news),

@@ -120,8 +120,9 @@ impl Replica {
         match message {
             BusMessage::ToHome(message) => self.hand_to_home(step, from, message),
             BusMessage::ToNode(message) => {
-                if matches!(message, ToNode::Registered { .. } | ToNode::Renewed { .. } | ToNode::Lapsed { .. }) {
-                    self.health.leader_answered();
+                // The number of a round is the instant at which it was sent.
+                if let ToNode::Registered { round, .. } | ToNode::Renewed { round, .. } = message {
+                    self.health.leader_answered(step.now.mono_us.saturating_sub(round));
                 }
                 self.hand_to_node(step, from, message);
             }

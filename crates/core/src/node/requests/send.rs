@@ -60,7 +60,7 @@ impl Replica {
         let interrupted = std::mem::take(&mut self.requests.interrupted);
         if is_new {
             // A new leader needs a commit before it answers.
-            self.health.leader_answered();
+            self.health.leader_answered(0);
             self.forget_abandoned_dequeues(step);
         }
         if is_new || interrupted {
