@@ -87,6 +87,7 @@ const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("src/server/quotas.rs", "identities, up to 256 series"),
     ("src/api/native/peer/incoming.rs", "nodes"),
     ("crates/base/src/ledger/", "the identities that have something in the tables above"),
+    ("crates/core/src/node/health.rs", "the ticks of one second"),
     ("crates/core/src/node/machine/mod.rs", "the few records of its own"),
     ("crates/core/src/node/membership/", "nodes"),
     ("crates/core/src/node/snapshot/", "the state, which has the bounds above"),

@@ -77,16 +77,21 @@ fn the_cache_writes_through_while_its_journal_is_slow() {
     let mut alone = Alone::new();
     // Writes a key with syncs that take so many ticks, and returns whether the node owns it then.
     let put = |alone: &mut Alone, key: &str, ticks: u32| {
-        alone.hanging = Some(Vec::new());
-        alone.request(1, Put { key: key.into(), value: "v".into(), ..Put::default() });
-        (1..ticks).for_each(|_| alone.wait());
-        alone.hanging.take().unwrap().into_iter().for_each(|persisted| alone.handle(persisted));
+        alone.hanging.get_or_insert_default();
+        let put = Put { key: key.into(), value: "v".into(), ..Put::default() };
+        alone.handle(request_input(1, None, u64::MAX / 2, put.into()));
+        while !alone.replies.contains_key(&RequestId(1)) {
+            let syncing = alone.hanging.replace(Vec::new()).unwrap();
+            (0..ticks).for_each(|_| alone.wait());
+            syncing.into_iter().for_each(|persisted| alone.handle(persisted));
+        }
         assert!(alone.replies.remove(&RequestId(1)).unwrap().is_ok());
         alone.replica.agent().state_name(key) == "M"
     };
     assert!((0..20).all(|_| put(&mut alone, "fast", 1)));
     assert!((0..20).any(|_| !put(&mut alone, "slow", 3)));
     assert!(!put(&mut alone, "other", 1));
+    alone.hanging.take().unwrap().into_iter().for_each(|persisted| alone.handle(persisted));
     (0..620).for_each(|_| alone.wait());
     assert!(put(&mut alone, "later", 1));
 }
