@@ -92,13 +92,9 @@ fn go_forth_and_back_under_load(release: &Release) {
 
     nodes.processes[0].kill();
     nodes.processes[0] = Nodes::serve(&nodes.sandbox, &old, 1, &[]);
-    if release.level == LEVEL {
-        // The level has not risen, so the way back stays open.
-        return nodes.wait_until_ready();
-    }
     assert!(!nodes.processes[0].exit_within(PATIENCE).success());
     let printed = nodes.processes[0].printed();
-    let why = if release.level == FIRST.level { "this program reads format 1" } else { "install Trine 0.3.0 or later" };
+    let why = if release.level == FIRST.level { "this program reads format 1" } else { "install Trine 0.4.0 or later" };
     assert!(printed.contains(why), "{printed}");
 }
 
@@ -122,7 +118,7 @@ fn nodes_of_the_third_release_go_to_the_new_version_and_back_under_load_and_the_
 
 #[test]
 #[ignore = "upgrades: needs the released binaries"]
-fn nodes_of_the_fourth_release_go_to_the_new_version_and_back_under_load() {
+fn nodes_of_the_fourth_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
     go_forth_and_back_under_load(&FOURTH);
 }
 

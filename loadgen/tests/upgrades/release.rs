@@ -18,7 +18,7 @@ pub(crate) const THIRD: Release = Release { commit: "1ea15b4", level: 3 };
 /// Trine 0.3.0.
 pub(crate) const FOURTH: Release = Release { commit: "df4bc02", level: 4 };
 /// The highest feature level that this version reads.
-pub(crate) const LEVEL: u32 = 4;
+pub(crate) const LEVEL: u32 = trine_core::level::HIGHEST;
 
 impl Release {
     /// One of its programs, or its Python package.
