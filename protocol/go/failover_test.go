@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -167,6 +168,28 @@ func TestAGrantThatAnOutageHasLeftIsReleasedBeforeTheNextAcquire(t *testing.T) {
 	client.config.Timeout = patience
 	isCutOff.Store(false)
 	b.ok(errorOf(client.Lock(b.ctx, b.name, opts)))
+}
+
+func TestAGrantWhoseAnswerWasLostIsNotUsedBecauseItsNodeMayTakeItBack(t *testing.T) {
+	for _, noWait := range []bool{false, true} {
+		b := setUp(t)
+		lostGrants := make(chan fields, 1)
+		var hasFailed atomic.Bool
+		client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if r.URL.Path != "/v1/lock/acquire" || hasFailed.Swap(true) {
+				node.ServeHTTP(w, r)
+				return
+			}
+			node.ServeHTTP(httptest.NewRecorder(), r)
+			holder := must(b.Holders(b.ctx, b.name))[0]
+			lostGrants <- fields{"lock": b.name, "client": holder.Client, "token": holder.Token}
+			w.WriteHeader(http.StatusBadGateway)
+		})
+		lock := must(client.Lock(b.ctx, b.name, &LockOpts{Lease: time.Hour, NoWait: noWait}))
+		// The node does this when it returns. The release is refused if the grant has ended.
+		_ = b.Do(b.ctx, "lock/release", next(b, lostGrants), nil)
+		b.ok(lock.Release(b.ctx))
+	}
 }
 
 func TestAWaiterReleasesAGrantThatGoesToItsAbandonedRequest(t *testing.T) {

@@ -112,7 +112,13 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
 			}
 		}()
 	} else if *mayBeGranted && isHeld(err) && c.findGrant(ctx, lock) {
-		return nil
+		// The node that failed takes this grant back when it returns, so it is not safe to use.
+		c.unreleased.add(&Lock{Name: lock.Name, holder: lock.holder, Token: lock.Token})
+		lock.Token = 0
+		if err := c.releaseEarlier(ctx, lock.Name); err != nil {
+			return err
+		}
+		return c.acquire(ctx, lock, o)
 	}
 	return err
 }

@@ -80,8 +80,7 @@ async function acquire({ nodes, unreleased }: Context, lock: string, { until, en
   const calling = (waitMs = 0) => ({ signal, deadline: Math.min(end - now() - waitMs, nodes.connection.deadline) });
   // A name of its own makes each holder exclude the others of its process.
   const newName = (): string => `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
-  // A grant that is found later may be that of any request under its name, so `asked` is the time before the first.
-  for (let [client, asked] = [newName(), moment()]; ; ) {
+  for (let client = newName(); ; ) {
     try {
       for (const earlier of unreleased) {
         if (earlier.lock !== lock) continue;
@@ -91,6 +90,7 @@ async function acquire({ nodes, unreleased }: Context, lock: string, { until, en
       const wait_ms = ms(Math.min(Math.max(until - now(), 0), waitMsMax));
       const keep_ms = until - now() > waitMsMax ? KEEP_MS : 0;
       const request = { lock, client, lease_ms, wait_ms, keep_ms, mode: shared ? ("shared" as const) : undefined, permits, note };
+      let asked = moment();
       const { token } = await nodes.call("lock/acquire", request, { ...calling(wait_ms), once: true, onAnswer: (time) => (asked = time) });
       return { renew: { lock, client, token, lease_ms }, asked };
     } catch (error) {
@@ -100,8 +100,10 @@ async function acquire({ nodes, unreleased }: Context, lock: string, { until, en
         // The lock may be ours. Without the grant to look, it stays so until its lease ends.
         const shown = await nodes.call("lock/explain", { lock }, calling()).catch(() => undefined);
         const token = shown?.holders.find((held) => held.client === client)?.token;
-        if (token) return { renew: { lock, client, token, lease_ms }, asked };
+        // The node that failed takes this grant back when it returns, so it is not safe to use.
+        if (token) unreleased.add({ lock, client, token });
         if (now() >= end) throw error;
+        if (token) continue;
       } else if (error.code === "LockHeld" && options.wait) throw new TrineError("LockTimeout", "refused", error.detail, error.hint);
       else if (now() >= until || (error.outcome === "refused" && !hasCode(error, "LockTimeout", "WaitCancelled"))) throw error;
       // A wait without a limit would hide a wrong address for ever.
@@ -110,7 +112,7 @@ async function acquire({ nodes, unreleased }: Context, lock: string, { until, en
       if (error.code === "LockTimeout") continue;
       if (error.code === "Deadlock") {
         sweep(nodes, lock, client, over).catch(() => {});
-        [client, asked] = [newName(), moment()];
+        client = newName();
       }
       await sleep(PAUSE_MS);
     }

@@ -173,6 +173,20 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
     assert.equal(await waiting, "granted");
   });
 
+  test("does not use a grant whose answer was lost, because its node may take it back", async (t) => {
+    const { trine, queue } = fixture(t);
+    let lost;
+    const urls = await standIn(async (path, asked) => {
+      if (path !== "/v1/lock/acquire" || lost) return undefined;
+      const request = await json(asked);
+      lost = { lock: queue, client: request.client, token: (await trine.request("lock/acquire", request)).token };
+      return "hang up";
+    });
+    // The node does this when it returns. The release is refused if the grant has ended.
+    const takeBack = () => trine.request("lock/release", lost).catch(() => {});
+    await assert.doesNotReject(fixture(t, { urls }).trine.withLock(queue, takeBack, { lease: HOUR_MS }));
+  });
+
   test("does not take its own earlier wait for a deadlock", async (t) => {
     const { trine, queue } = fixture(t, { urls: await failing("lock/acquire", turnAway("ShuttingDown"), DEADLOCK) });
     assert.equal(await trine.withLock(queue, () => "granted"), "granted");
