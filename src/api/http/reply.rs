@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::header::{
-    ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE,
+    ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE,
 };
 use hyper::{Response, StatusCode};
 use serde::Serialize;
@@ -117,9 +117,19 @@ impl Reply {
         self.header(RETRY_AFTER, HeaderValue::from(seconds.max(1)))
     }
 
-    /// Adds the header with which a client can recover from an error.
+    /// Closes the connection after this answer, because this node cannot serve. A Kubernetes Service or a TCP balancer
+    /// chooses a node only for a new connection, so a client that kept this one would never get to a healthy node.
     #[must_use]
-    pub(crate) fn advising(self, error: &Error) -> Self {
+    pub(crate) fn closing(self) -> Self {
+        self.header(CONNECTION, HeaderValue::from_static("close"))
+    }
+
+    /// Adds the headers with which a client can recover from an error.
+    #[must_use]
+    pub(crate) fn advising(mut self, error: &Error) -> Self {
+        if matches!(error.code, ErrorCode::NoLeader | ErrorCode::NotReady | ErrorCode::BusLeaseLapsed) {
+            self = self.closing();
+        }
         match self.status {
             // Not Basic: a browser would ask for a password, and send it for the pages of other sites too.
             StatusCode::UNAUTHORIZED => self.header(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")),

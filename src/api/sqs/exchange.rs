@@ -98,13 +98,16 @@ impl<'a> Exchange<'a> {
     }
 
     async fn reply(&self, result: Result<Reply, Fault>) -> Reply {
-        match result {
-            Ok(reply) => reply,
-            Err(fault) if fault.kind.passes() && self.action == "ReceiveMessage" => {
-                self.output.result(&self.action, receive::nothing().await)
-            }
-            Err(fault) => self.output.fault(&fault),
-        }
+        let fault = match result {
+            Ok(reply) => return reply,
+            Err(fault) => fault,
+        };
+        let reply = if fault.kind.passes() && self.action == "ReceiveMessage" {
+            self.output.result(&self.action, receive::nothing().await)
+        } else {
+            self.output.fault(&fault)
+        };
+        if fault.kind == Kind::Unavailable { reply.closing() } else { reply }
     }
 
     async fn serve<G: Gateway>(

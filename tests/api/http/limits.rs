@@ -273,6 +273,26 @@ async fn a_request_that_crosses_the_shutdown_gets_an_answer_that_closes_its_conn
 }
 
 #[tokio::test]
+async fn an_unhealthy_node_closes_the_connection_so_that_a_balancer_chooses_again() {
+    use trine_protocol::ErrorCode::{BusLeaseLapsed, NoLeader, NotReady, QueueFull};
+
+    let service = Service::start(RestOptions::default()).await;
+    let request = "POST /enqueue HTTP/1.1\r\nhost: localhost\r\ncontent-length: 15\r\n\r\n{\"message\":\"m\"}";
+    for (code, closes) in [(NoLeader, true), (NotReady, true), (BusLeaseLapsed, true), (QueueFull, false)] {
+        service.node.fail(code);
+        let mut stream = service.connect().await;
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+        let head = String::from_utf8(head).unwrap().to_lowercase();
+        assert!(head.starts_with("http/1.1 503"), "{head}");
+        assert_eq!(head.contains("connection: close"), closes, "{head}");
+    }
+}
+
+#[tokio::test]
 async fn what_is_no_http_is_turned_away() {
     let service = Service::start(RestOptions::default()).await;
     let head_too_long = [&b"GET / HTTP/1.1\r\nx: "[..], &[b'x'; 100_000]].concat();

@@ -67,6 +67,8 @@ class WithoutNodes(Case):
             send = pool.submit(once.send_message, QueueUrl=queue.url, MessageBody="perhaps")
             reads = [pool.submit(once.get_queue_url, QueueName="none"), pool.submit(once.list_queues)]
         self.assertNotIn("Messages", receive.result())
+        # Otherwise a worker behind a TCP balancer would poll this node for ever.
+        self.assertEqual(receive.result()["ResponseMetadata"]["HTTPHeaders"]["connection"], "close")
         for call in (send, *reads):
             with self.refused("ServiceUnavailable", 503, saying):
                 call.result()
