@@ -95,8 +95,7 @@ struct Router {
     move_holds: Arc<MoveHolds>,
     quotas: QuotaMetrics,
     shutting_down: AtomicBool,
-    /// The groups that no node can serve, as of the last survey.
-    down_everywhere: crate::mutex::Mutex<Vec<u32>>,
+    outages: crate::mutex::Mutex<readiness::Outages>,
 }
 
 /// The gateway of a running node. Clones lead to the same node.
@@ -163,7 +162,7 @@ impl NodeGateway {
             backups,
             quotas: QuotaMetrics::default(),
             shutting_down: AtomicBool::new(false),
-            down_everywhere: Default::default(),
+            outages: Default::default(),
         };
         Self { router: Arc::new(router) }
     }

@@ -21,6 +21,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("src/server/inbox.rs", &["REQUESTS_MAX"]),
     ("src/server/latencies/", &["COMMITS_MAX"]),
     ("src/server/move_holds.rs", &["HOLDS_MAX"]),
+    ("src/server/node_gateway/readiness.rs", &["GROUPS_MAX"]),
     ("src/server/node_gateway/writes.rs", &["MULTI_MAX"]),
     ("src/server/reply_table.rs", &["UNANSWERED_MAX"]),
     ("src/server/timeline.rs", &["SAMPLES_MAX", "EVENTS_MAX"]),
