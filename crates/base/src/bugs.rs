@@ -335,6 +335,10 @@ bugs! {
         ElectionsDoNotBackOff,
         /// A node that stops hands over the lead while it is still on the bus, so the next home waits for its lease.
         HandsOverBeforeLeavingBus,
+        /// A node whose disk hangs keeps the keys that it owns, so no other node can write them.
+        OwnerWaitsForItsDisk,
+        /// A leader keeps the lead while its messages queue up on a narrow link.
+        CongestedLeaderStays,
     }
 }
 

@@ -50,6 +50,7 @@ rare! {
     OldLeaderCorrected "raft: a leader of an earlier term learns of the new term";
     EarlierTermNotCounted "raft: a majority has an entry of an earlier term, which does not count yet";
     LeaderStalled "raft: a leader whose disk hangs steps down";
+    LeaderCongested "raft: a leader whose link is congested steps down";
     LeaderSilent "raft: a leader that hears no majority steps down";
     TransferOverdue "raft: a leader campaigns because its successor, once told, did not";
     TransferGivenUp "raft: a leader gives up a transfer that never began";
@@ -70,6 +71,8 @@ rare! {
     CommandRepeated "node: a command that was executed is answered again";
     LateDequeue "node: a copy of a waiting dequeue arrives after its answer";
     CommandUnderWay "node: a command arrives again before its entry is applied";
+    TurnMissed "node: a waiter for a lock does not confirm its turn in time";
+    WaitTakenOver "lock: an acquire takes over its client's earlier wait or reserved place";
     SilentWaiterPassedOver "node: a grant is taken back from a waiter whose node is silent";
     GrantLeftToItsLease "node: a cancellation leaves a grant of which the client may have heard";
     CommandGivenUp "node: a late duplicate of an abandoned command arrives";

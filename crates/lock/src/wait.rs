@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::At;
 use trine_base::ledger::{Identity, Table};
+use trine_base::marks::{Rare, mark};
 use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{Acquire, Cancel, Cancelled, Ending, KeepPlace, Mode, PlaceKept};
 use trine_protocol::{Error, ErrorCode};
@@ -270,6 +271,7 @@ impl State {
         options: WaitOptions,
     ) -> Option<Answer> {
         let mut changed = BTreeSet::new();
+        mark(Rare::WaitTakenOver);
         let earlier = self.remove_waiter(ticket, &mut changed);
         if !earlier.is_reservation() {
             let what = format!("a later request of this client has taken over the wait for lock '{}'", acquire.lock);

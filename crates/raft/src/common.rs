@@ -339,15 +339,18 @@ impl RaftCore {
     }
 
     pub(super) fn restart_election_timer(&mut self) {
-        let timeout_us = self.random.between(self.config.election_us_min, self.config.election_us_max);
-        self.election_deadline_us = self.now.mono_us.saturating_add(timeout_us);
+        self.set_election_timer(0);
     }
 
     /// Gives the election of the current term time to finish. An election takes two syncs in a row, so
     /// with slow disks a fixed timeout would end every one of them. The time doubles after each that has failed.
     pub(super) fn await_election(&mut self) {
+        self.set_election_timer(self.backoff_doublings());
+    }
+
+    fn set_election_timer(&mut self, doublings: u32) {
         let timeout_us = self.random.between(self.config.election_us_min, self.config.election_us_max);
-        self.election_deadline_us = self.now.mono_us.saturating_add(timeout_us << self.backoff_doublings());
+        self.election_deadline_us = self.now.mono_us.saturating_add(timeout_us << doublings);
     }
 
     fn backoff_doublings(&self) -> u32 {

@@ -17,6 +17,9 @@
 //! **A stalled disk.** A leader applies only what its own disk has, so it answers no client while that disk stalls. If
 //! the followers have long committed what it is still writing, it transfers leadership, and steps down if that fails. If
 //! they are as slow, it stays: an election would only add more slow writes.
+//!
+//! **A congested link.** A leader whose rounds are answered too late to give it a lease steps down, and tells a follower
+//! to campaign. See `congestion` for the conditions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -29,6 +32,7 @@ use trine_base::marks::{Rare, mark};
 use super::ProposeError;
 use super::ack_times::AckTimes;
 use super::common::{RaftCore, RoleState};
+use super::congestion::Congestion;
 use super::log::entry_bytes;
 use super::log_clock::Stamps;
 use super::membership::Membership;
@@ -80,6 +84,7 @@ pub(super) struct Leader {
     pub(super) ack_times: AckTimes,
     /// Whether the next entry is timed.
     times_next_entry: bool,
+    congestion: Congestion,
 }
 
 /// A leadership transfer in progress.
@@ -119,11 +124,15 @@ impl Leader {
     }
 
     /// Renews the lease after a majority has acknowledged `round`.
-    fn renew_lease(&mut self, round: u64) {
+    fn renew_lease(&mut self, round: u64, now_us: u64, lease_us: u64) {
         let age = (self.round - round) as usize;
-        if round > 0 && age < self.sent_us.len() {
-            let sent_us = self.sent_us[self.sent_us.len() - 1 - age];
-            self.lease_from_us = self.lease_from_us.max(Some(sent_us));
+        if round == 0 || age >= self.sent_us.len() {
+            return;
+        }
+        let sent_us = self.sent_us[self.sent_us.len() - 1 - age];
+        if Some(sent_us) > self.lease_from_us {
+            self.lease_from_us = Some(sent_us);
+            self.congestion.on_round_answered(now_us, now_us - sent_us > lease_us);
         }
     }
 }
@@ -148,6 +157,7 @@ impl RaftCore {
             setbacks: Setbacks::new(),
             ack_times: AckTimes::default(),
             times_next_entry: false,
+            congestion: Congestion::default(),
         };
         leader.begin_round(now_us, self.config.heartbeat_us, self.config.election_us_max);
         self.role = RoleState::Leader(Box::new(leader));
@@ -245,6 +255,13 @@ impl RaftCore {
         waiting_us > self.config.election_us_min * 3 / 2 && waiting_us > 3 * commit_us
     }
 
+    /// Whether this leader's link is too narrow. Any link is slow under a bulk load, which another leader would get too.
+    fn is_congested(&self) -> bool {
+        let RoleState::Leader(leader) = &self.role else { return false };
+        let is_bulk_load = leader.uncommitted_bytes > self.config.append_bytes_max;
+        leader.congestion.is_congested() && !is_bulk_load && !bugs::has(Bug::CongestedLeaderStays)
+    }
+
     pub(super) fn tick_leader(&mut self) {
         let now_us = self.now.mono_us;
         let waiting_us = self.writes.waiting_us(now_us);
@@ -257,12 +274,15 @@ impl RaftCore {
         let silent = self.majority_silent_us() > Some(self.config.election_us_max);
         // A leader that is cut off or whose disk stalls cannot commit anything, and its heartbeats
         // would keep others from taking over.
-        if silent || stalled {
+        if silent || stalled || self.is_congested() {
             if stalled {
                 mark(Rare::LeaderStalled);
-            } else {
+            } else if silent {
                 mark(Rare::LeaderSilent);
                 self.wake_silent_follower();
+            } else {
+                mark(Rare::LeaderCongested);
+                self.wake_furthest_follower();
             }
             self.become_follower(self.term());
             return;
@@ -297,9 +317,24 @@ impl RaftCore {
         let silent = leader.followers.iter().filter(|(id, progress)| {
             self.log.membership().is_voter(**id) && self.now.mono_us - progress.heard_us > self.config.election_us_max
         });
-        let is_lease_over = self.lease_until_us().is_none_or(|until_us| until_us <= self.now.mono_us);
-        if let Some((id, _)) = silent.max_by_key(|(_, progress)| progress.heard_us).filter(|_| is_lease_over) {
-            self.send(*id, Body::TimeoutNow);
+        if let Some((id, _)) = silent.max_by_key(|(_, progress)| progress.heard_us) {
+            self.wake(*id);
+        }
+    }
+
+    /// Tells the follower that was sent the most entries to campaign. It has them all when this message arrives.
+    fn wake_furthest_follower(&mut self) {
+        let RoleState::Leader(leader) = &self.role else { return };
+        let voters = leader.followers.iter().filter(|(id, _)| self.log.membership().is_voter(**id));
+        if let Some((id, _)) = voters.max_by_key(|(_, progress)| (progress.next, progress.acknowledged_round)) {
+            self.wake(*id);
+        }
+    }
+
+    /// Its election overrides the refusal of votes, so readers must no longer rely on this leader's lease.
+    fn wake(&mut self, follower: ReplicaId) {
+        if self.lease_until_us().is_none_or(|until_us| until_us <= self.now.mono_us) {
+            self.send(follower, Body::TimeoutNow);
         }
     }
 
@@ -367,7 +402,7 @@ impl RaftCore {
         if round <= leader.round && progress.on_round_acknowledged(round) {
             let acknowledged = self.acknowledged_round();
             let RoleState::Leader(leader) = &mut self.role else { return };
-            leader.renew_lease(acknowledged);
+            leader.renew_lease(acknowledged, self.now.mono_us, self.config.lease_us);
             if bugs::has(Bug::LeaderLeaseFromAnswer) && leader.lease_from_us.is_some() {
                 leader.lease_from_us = Some(self.now.mono_us);
             }
@@ -484,6 +519,7 @@ impl std::hash::Hash for Leader {
             setbacks: _,
             ack_times: _,
             times_next_entry: _,
+            congestion: _,
         } = self;
         let transfer = transfer.map(|Transfer { target, deadline_us: _, timeout_now_sent }| (target, timeout_now_sent));
         (followers, round, lease_from_us.is_some(), reads).hash(hasher);

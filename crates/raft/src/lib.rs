@@ -67,7 +67,7 @@
 //! | --- | --- |
 //! | `common` | state and code that all roles share; the only place that reacts to a message's term |
 //! | `follower`, `candidate`, `leader` | the roles |
-//! | `replication`, `progress`, `ack_times` | what a leader sends, and what it knows of each follower |
+//! | `replication`, `progress`, `ack_times`, `congestion` | what a leader sends, and what it knows of each follower |
 //! | `membership`, `change` | who takes part, and how that changes |
 //! | `reads` | linearizable reads without a log entry |
 //! | `sending`, `receiving` | snapshots in pieces |
@@ -94,6 +94,7 @@ mod candidate;
 mod change;
 mod common;
 mod config;
+mod congestion;
 mod follower;
 mod invariants;
 mod leader;

@@ -1,6 +1,7 @@
 //! Requests and answers between clients and nodes, read hits, and what clients do next.
 
 use trine_protocol::cache::{Got, Source};
+use trine_protocol::lock::AcquireInLine;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::checker::{Check, Verdict, work_queue};
@@ -11,6 +12,7 @@ use super::network::NodeIndex;
 use trine_core::cache::Found;
 use trine_core::ids::GroupId;
 use trine_core::ledger::{Identity, Payer, Terms};
+use trine_core::level;
 use trine_core::node::effect::{Input, RequestId};
 
 /// How long a client waits beyond the deadline: a tick, the clock drift, and the way back.
@@ -67,6 +69,10 @@ impl Cluster {
 
     /// Sends a replica's answer to its client.
     pub(crate) fn answer_client(&mut self, id: RequestId, result: Result<Response, Error>) {
+        let result = match result {
+            Ok(Response::AcquireInLine(granted)) => Ok(Response::Acquire(granted)),
+            other => other,
+        };
         if self.is_undelivered(id, &result) {
             return;
         }
@@ -109,12 +115,25 @@ impl Cluster {
             let queue = (group, queue.clone());
             self.services.order.handed(place, boot, session.is_some(), number, queue);
         }
+        let request = if session.is_none() { self.keeping_its_place(place, group, request) } else { request };
         let deadline_us = self.nodes[place].clock.at(self.schedule.now_us()).mono_us + self.swarm.deadline_us;
         self.handle(
             place,
             group,
             Input::Request { id, session, deadline_us, payer: self.payer(), request: Box::new(request) },
         )
+    }
+
+    /// Adds the seed's `keep_ms` to an acquire, as the REST API does. [`Self::answer_client`] unwraps the answer, so the
+    /// checkers hold it to the rules of any other acquire.
+    fn keeping_its_place(&self, place: NodeIndex, group: GroupId, request: Request) -> Request {
+        let keep_ms = self.swarm.hazards.keep_ms;
+        let replica = self.nodes[place].replicas.get(&group);
+        let has_level = replica.is_some_and(|replica| replica.roster().level() >= level::CONFIRMED_WAITS);
+        match request {
+            Request::Acquire(acquire) if keep_ms > 0 && has_level => AcquireInLine::new(acquire, keep_ms).into(),
+            other => other,
+        }
     }
 
     /// In every third seed the clients have an identity, so that the ledgers count. It has no quotas.

@@ -63,6 +63,8 @@ pub struct Hazards {
     pub windows: bool,
     /// Whether clients watch keys, change times to live, and write ephemeral values.
     pub watches: bool,
+    /// The `keep_ms` with which clients without a session wait for a lock, as REST clients do. 0 for none.
+    pub keep_ms: u32,
     /// A pause or a cut that outlasts the time constants.
     pub long_fault: Option<LongFault>,
     /// The only fault of a seed in which availability is checked.
@@ -88,6 +90,7 @@ impl Swarm {
             probes_directory: true,
             windows: Random::new(!seed ^ CHOICE_STREAM).chance(200),
             watches: Random::new(!seed ^ STRIKE_STREAM).chance(400),
+            keep_ms: sometimes(random, 400, 100, 2_000) as u32,
             ..Hazards::default()
         };
         if self.hazards.sole_voters && random.chance(500) {

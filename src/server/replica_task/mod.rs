@@ -16,8 +16,8 @@
 //! - A replica with a fatal error stops the node before any effect of the same step is performed.
 //!
 //! # Caveats
-//! - If the disk's queue is full, the task waits for it, and so do this group's heartbeats. A disk that is slower than
-//!   an election timeout therefore costs the node its leadership, as it should.
+//! - If the disk's queue is full, the task waits for it, and so do this group's heartbeats and clients. That is the last
+//!   resort: the replica stops taking new work long before.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -207,8 +207,8 @@ impl Agent {
         }
     }
 
-    /// The node's clock may have stood still while the lease expired. Answers to what it asked before are worth nothing
-    /// either.
+    /// Ends the lease and asks for a new one, for example because the node's clock may have stood still while the lease
+    /// expired. Answers to what it asked before are worth nothing either.
     pub fn doubt_lease(&mut self, turn: &mut AgentTurn<'_>) {
         if self.lease.held.is_some() {
             self.lapse(turn);

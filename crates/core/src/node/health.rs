@@ -7,7 +7,7 @@
 //! | [`Fault`] | evidence | requests in flight |
 //! | --- | --- | --- |
 //! | `CutOff` | no answer from a leader, or for a leader from a majority | all end |
-//! | `DiskHangs` | the group commits much faster than this disk writes | those of the cache end |
+//! | `DiskHangs` | the group commits much faster than this disk writes | go on: the cache's are written back |
 //! | `Behind` | entries that were committed a second ago are not applied | go on: the leader answers them |
 //!
 //! A node whose disk is only slow refuses nothing. It hands over the lead (`leader::handover`) and lets the cache write
@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 
 use trine_protocol::cluster::KeepAlive;
 use trine_protocol::command::AnsweredBy;
+use trine_protocol::queue::BatchMessage;
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::bugs::{self, Bug};
@@ -42,6 +43,9 @@ const SLOW_WRITE_US: u64 = 100_000;
 /// After so many slow writes in a row, the cache writes through for [`WRITE_THROUGH_US`]. Then one more is enough.
 const SLOW_WRITES_MAX: u32 = 8;
 const WRITE_THROUGH_US: u64 = 30_000_000;
+/// With so many writes waiting for the disk, the cache writes through too. Raft bounds its own writes, and this bounds
+/// those of the journal when all disks hang and no replica is refused.
+pub(crate) const UNFLUSHED_WRITES_MAX: usize = 4_096;
 /// When a refused client should ask this node again.
 const RETRY_AFTER_MS: u32 = 100;
 
@@ -57,7 +61,7 @@ pub(crate) enum Fault {
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// The verdict of the last tick.
-    fault: Option<Fault>,
+    pub(super) fault: Option<Fault>,
     /// How long the replica has run.
     running_us: u64,
     /// The monotonic clock at the last tick.
@@ -125,11 +129,6 @@ impl Health {
         }
     }
 
-    /// Whether writes to the cache should go to a majority instead of this node's journal.
-    pub(crate) fn is_journal_slow(&self) -> bool {
-        self.running_us < self.write_through_until_us
-    }
-
     /// Whether the replica has applied what was committed a second ago.
     pub(crate) fn is_current(&self) -> bool {
         self.current_us.is_some_and(|current_us| self.running_us - current_us <= LAG_US_MAX)
@@ -190,10 +189,25 @@ impl Replica {
         if std::mem::replace(&mut self.health.fault, fault) != fault {
             match fault {
                 Some(Fault::CutOff) => self.interrupt_requests(step, &self.describe(Fault::CutOff)),
-                Some(Fault::DiskHangs) => self.interrupt_cache_requests(step, &self.describe(Fault::DiskHangs)),
+                Some(Fault::DiskHangs) => self.give_up_ownerships(step),
                 Some(Fault::Behind) | None => {}
             }
         }
+    }
+
+    /// An owner hands a key over only when its journal is on disk, so other nodes would wait for a disk that hangs. A
+    /// node that takes a new bus lease needs no disk: it writes all its keys back, with the writes that are still
+    /// waiting for the journal, and acknowledges those once main memory has them.
+    fn give_up_ownerships(&mut self, step: &mut Step) {
+        if !bugs::has(Bug::OwnerWaitsForItsDisk) {
+            self.with_agent(step, |agent, turn| agent.doubt_lease(turn));
+        }
+    }
+
+    /// Whether writes to the cache should go to a majority instead of this node's journal.
+    pub(crate) fn must_write_through(&self) -> bool {
+        let is_journal_slow = self.health.running_us < self.health.write_through_until_us;
+        is_journal_slow || self.writes.unflushed_count() >= UNFLUSHED_WRITES_MAX
     }
 
     /// Usually the renewals of the bus lease show that the leader answers. Over a very slow link there are none, although
@@ -255,7 +269,6 @@ impl Replica {
             Fault::CutOff => ErrorCode::NoLeader,
             // A leader hands over instead. A node without space stays behind until clients consume or purge messages.
             Fault::Behind if self.leads() || self.lacks_space() => return Ok(()),
-            Fault::DiskHangs if request.answered_by() == AnsweredBy::Cache => ErrorCode::NotReady,
             _ if !begins_work(request) => return Ok(()),
             Fault::Behind | Fault::DiskHangs => ErrorCode::NotReady,
         };
@@ -274,8 +287,13 @@ fn is_answered_locally(request: &Request) -> bool {
 fn begins_work(request: &Request) -> bool {
     use Request::{Acquire, AcquireInLine, Dequeue, Enqueue, EnqueueBatch, Receive, Transact, WriteKeys};
     match request {
-        Enqueue(_) | EnqueueBatch(_) | Dequeue(_) | Receive(_) | Acquire(_) | AcquireInLine(_) | WriteKeys(_) => true,
+        // Only the node that leads a queue's group moves its messages, so a move cannot go to another node.
+        EnqueueBatch(batch) => !batch.messages.iter().all(BatchMessage::has_moved),
+        Enqueue(_) | Dequeue(_) | Receive(_) | Acquire(_) | AcquireInLine(_) => true,
+        // This is how a job stores its result.
         Transact(_) => false,
+        // A batch spans groups, and its client would get a refusal for some of the keys, which it does not retry.
+        WriteKeys(_) => false,
         _ => request.answered_by() == AnsweredBy::Cache,
     }
 }

@@ -40,6 +40,10 @@ impl Writes {
         self.unflushed.is_empty()
     }
 
+    pub(crate) fn unflushed_count(&self) -> usize {
+        self.unflushed.len()
+    }
+
     /// The sequence of the oldest write with records of the cache's journal that is not durable yet.
     pub(crate) fn oldest_of_journal(&self) -> Option<u64> {
         self.unflushed.iter().find(|write| write.journal_since_us.is_some()).map(|write| write.sequence)

@@ -56,8 +56,6 @@ struct Caller {
     heard_us: u64,
     /// The node that was silent, which is not tried again.
     avoided: Option<NodeIndex>,
-    /// The number of its key. It takes a new one at another node, because a key in write-back waits for its owner.
-    key: u64,
 }
 
 impl Caller {
@@ -68,8 +66,9 @@ impl Caller {
             Service::Lock => {
                 Acquire { lock: name(id.0), client: name(0), lease_ms: 1_000, ..Acquire::default() }.into()
             }
-            Service::Cache if id.0 % 2 == 0 => Get { key: name(self.key) }.into(),
-            Service::Cache => Put { key: name(self.key), value: "value".into(), ..Put::default() }.into(),
+            // A retry always writes. The key's owner may be the node that has failed, and a read would wait for that.
+            Service::Cache if self.retries == 0 && id.0 % 2 == 0 => Get { key: name(0) }.into(),
+            Service::Cache => Put { key: name(0), value: "value".into(), ..Put::default() }.into(),
         }
     }
 }
@@ -113,7 +112,6 @@ impl Cluster {
                     in_flight: None,
                     heard_us: 0,
                     avoided: None,
-                    key: 0,
                 });
             }
         }
@@ -184,7 +182,6 @@ impl Cluster {
         let caller = &mut self.availability.callers.all[number];
         caller.in_flight = None;
         caller.retries += 1;
-        caller.key += 1;
         caller.place = (caller.place + 1) % nodes;
         if caller.avoided == Some(caller.place) {
             caller.place = (caller.place + 1) % nodes;

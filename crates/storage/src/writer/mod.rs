@@ -60,8 +60,9 @@ pub use state::{StateHandle, StateWriter};
 
 use super::StorageError;
 
-/// Maximum number of writes queued for the log. A busy group has only a few; a low limit makes a slow disk felt soon.
-pub const LOG_WAITING_MAX: usize = 4096;
+/// Maximum number of writes queued for the log. A replica that waits for room can neither hand over the lead nor send
+/// its clients elsewhere, so this is more than a node can submit in the second that it takes to notice a hanging disk.
+pub const LOG_WAITING_MAX: usize = 131_072;
 /// Maximum number of checkpoints and fetches queued for the state store.
 pub const STATE_WAITING_MAX: usize = 1024;
 /// Maximum bytes of consensus data in a round of the log, unless a single write is larger. Longer rounds would delay

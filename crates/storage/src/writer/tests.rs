@@ -268,14 +268,15 @@ async fn submit_waits_while_the_queue_is_full() {
         rig.submit(G, sequence).await;
     }
     let log = rig.log.handle();
-    let mut late = std::pin::pin!(log.submit(numbered(G, 9999)));
+    let last = 2 + LOG_WAITING_MAX as u64;
+    let mut late = std::pin::pin!(log.submit(numbered(G, last)));
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(late.as_mut().poll(&mut context).is_pending());
     rig.allow_log.send(true).unwrap();
     late.await.unwrap();
     rig.allow_log.send(true).unwrap();
     rig.allow_log.send(true).unwrap();
-    rig.wait_for(Event::Completed(G, 9999));
+    rig.wait_for(Event::Completed(G, last));
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use trine_protocol::lock::Cancel;
 
 use crate::lock::{ALIVE_MS_MAX, CONFIRMATION_MS};
+use crate::marks::{Rare, mark};
 use crate::node::message::GroupMessage;
 use crate::node::{Replica, Step, claim};
 
@@ -107,6 +108,7 @@ impl Replica {
                 self.probe_waiter(step, command);
             }
         } else if leadership.requests_under_way(command).next().is_none() {
+            mark(Rare::TurnMissed);
             let cancel = Cancel { give_back: false, ..claim::cancellation(turn.acquire, sequence) };
             if self.cancel_for_silent_node(step, session, cancel)
                 && let Some(leadership) = &mut self.member.leadership

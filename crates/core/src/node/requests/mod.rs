@@ -225,7 +225,7 @@ impl Replica {
             _ => {
                 let (key, mut operation) = operation_of(&request, self.to_send(&payer)).ok_or_else(not_for_a_group)?;
                 if let CacheOperation::Write(mutation) = &mut operation {
-                    mutation.through |= self.health.is_journal_slow();
+                    mutation.through |= self.must_write_through();
                 }
                 let reply = CacheReply::to(request);
                 let caller = self.requests.table.insert(Some(client), payer, deadline_us, Kind::Cache(reply));
@@ -327,15 +327,6 @@ impl Replica {
     pub(crate) fn interrupt_requests(&mut self, step: &mut Step, why: &str) {
         for id in self.requests.table.of_clients() {
             self.interrupt(step, id, why);
-        }
-    }
-
-    /// The same for the requests that this node's cache answers.
-    pub(crate) fn interrupt_cache_requests(&mut self, step: &mut Step, why: &str) {
-        for id in self.requests.table.of_clients() {
-            if self.requests.table.for_leader(id).is_none() {
-                self.interrupt(step, id, why);
-            }
         }
     }
 

@@ -1,9 +1,10 @@
 //! An unhealthy replica says so and lets its clients go. The simulator checks the pauses of whole clusters.
 
 use trine_protocol::cache::Put;
-use trine_protocol::queue::ExplainQueue;
+use trine_protocol::queue::{BatchMessage, CacheWrite, EnqueueBatch, ExplainQueue, MOVED_DEDUP_PREFIX, Transact};
 
 use super::*;
+use crate::node::health::{Fault, UNFLUSHED_WRITES_MAX};
 
 type Replies = Vec<(RequestId, Result<Response, Error>)>;
 
@@ -70,6 +71,47 @@ fn a_replica_that_falls_behind_is_not_ready_and_refuses_new_requests() {
     assert_eq!(code(&follower.try_request(2, enqueue())), ErrorCode::NotReady);
     let release = Release { lock: "l".into(), client: "c".into(), ..Release::default() };
     assert_eq!(follower.try_request(3, release), [], "work that has begun can end");
+}
+
+#[test]
+fn a_replica_that_falls_behind_forwards_the_messages_that_its_node_moves() {
+    let mut follower = Follower::new();
+    follower.run(2, 0);
+    follower.run(12, 93);
+    let batch = |dedup_id: String| {
+        let options = Some(Box::new(EnqueueOptions { dedup_id, ..EnqueueOptions::default() }));
+        let messages = vec![BatchMessage { options, ..BatchMessage::default() }];
+        Request::from(EnqueueBatch { queue: "q".into(), messages, ..EnqueueBatch::default() })
+    };
+    assert_eq!(follower.replica.check_health(&batch("order-7".into())).unwrap_err().code, ErrorCode::NotReady);
+    assert_eq!(follower.replica.check_health(&batch(format!("{MOVED_DEDUP_PREFIX}7"))), Ok(()));
+}
+
+#[test]
+fn a_job_can_store_its_result_through_a_replica_that_is_behind_or_whose_disk_hangs() {
+    let put = Put { key: "result".into(), ..Put::default() };
+    let finish = Transact { write: Some(Box::new(CacheWrite::Put(put.clone()))), ..Transact::default() };
+    for fault in [Fault::Behind, Fault::DiskHangs] {
+        let mut replica = Follower::new().replica;
+        replica.health.fault = Some(fault);
+        assert_eq!(replica.check_health(&put.clone().into()).unwrap_err().code, ErrorCode::NotReady);
+        assert_eq!(replica.check_health(&finish.clone().into()), Ok(()), "{fault:?}");
+    }
+}
+
+#[test]
+fn writes_to_an_owned_key_do_not_pile_up_while_every_disk_hangs() {
+    let mut alone = Alone::new();
+    let put = |id| request_input(id, None, u64::MAX / 2, Put { key: "k".into(), ..Put::default() }.into());
+    alone.handle(put(0));
+    assert_eq!(alone.replica.agent().state_name("k"), "M");
+    alone.hanging = Some(Vec::new());
+    let writes = UNFLUSHED_WRITES_MAX as u64 + 100;
+    (1..=writes).for_each(|id| alone.handle(put(id)));
+    let waiting = alone.hanging.take().unwrap();
+    assert_eq!(waiting.len(), UNFLUSHED_WRITES_MAX);
+    waiting.into_iter().for_each(|persisted| alone.handle(persisted));
+    assert!((1..=writes).all(|id| alone.replies[&RequestId(id)].is_ok()));
 }
 
 #[test]
