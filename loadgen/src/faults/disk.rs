@@ -1,7 +1,7 @@
 //! A slow or hanging disk for a running process: `strace` delays its syncs.
 //!
 //! A preloaded library would cost less, but Go programs make their system calls without the C library. Tracing slows
-//! the other system calls of the process a little too, so the fault is somewhat worse than its name says.
+//! the other system calls of a thread too, so where latency is measured, only the threads that sync are traced.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,17 +24,24 @@ pub(super) struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// Returns when all threads of the process are traced. The trace is written to `folder`.
-    pub(super) async fn attach(pid: u32, delay: Duration, folder: &Path) -> Result<Self, Failure> {
+    /// Returns when the threads with these names are traced, or all threads if there is no name. The trace is written
+    /// to `folder`.
+    pub(super) async fn attach(pid: u32, threads: &[&str], delay: Duration, folder: &Path) -> Result<Self, Failure> {
         let log = folder.join("strace.log");
         let mut command = Command::new("strace");
-        command.args(["-f", "-p", &pid.to_string(), "-e", "signal=none", "-e", &format!("trace={SYNCS}")]);
+        if threads.is_empty() {
+            command.args(["-f", "-p", &pid.to_string()]);
+        }
+        for name in threads {
+            command.args(["-p", &thread_id(pid, name)?]);
+        }
+        command.args(["-e", "signal=none", "-e", &format!("trace={SYNCS}")]);
         command.args(["-e", &format!("inject={SYNCS}:delay_enter={}", delay.as_micros())]);
         command.stdin(Stdio::null()).kill_on_drop(true);
         let strace = fs::File::create(&log).and_then(|file| command.stderr(file).spawn());
         let strace = strace.map_err(|error| failure(format!("strace cannot be started: {error}")))?;
         let mut disk = Self { strace, log };
-        while !disk.printed().contains(" attached") {
+        while disk.printed().matches(" attached").count() < threads.len().max(1) {
             if !matches!(disk.strace.try_wait(), Ok(None)) {
                 return Err(failure(format!("strace cannot trace the node: {}", disk.printed().trim())));
             }
@@ -51,4 +58,16 @@ impl SlowDisk {
     fn printed(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
+}
+
+/// The id of a process's thread with this name.
+fn thread_id(pid: u32, name: &str) -> Result<String, Failure> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .map_err(|error| failure(format!("the node has no threads: {error}")))?;
+    for thread in threads.flatten() {
+        if fs::read_to_string(thread.path().join("comm")).is_ok_and(|found| found.trim_end() == name) {
+            return Ok(thread.file_name().to_string_lossy().into_owned());
+        }
+    }
+    Err(failure(format!("the node has no thread '{name}'")))
 }

@@ -10,14 +10,16 @@ use serde::Serialize;
 use crate::measurements::median;
 
 use super::figures::{Figures, Run};
+use super::probe::Operation;
 
 const HEADER: &str = "\
-system    fault           node client  pause s  worst s  errors lost locks  latency | unknown writes owner wait s
+system    fault           node client  pause s  worst s  errors lost locks  latency | unknown writes owner wait s write-back
 ";
 const LEGEND: &str = "
 pause: the median of each run's longest pause; worst: the longest of all; >: it had not ended when the run did
 latency: 15 s after the disk became slow, as a multiple of the usual
-Counts are sums of all runs. The last two columns are exempt, and are not part of the others.
+write-back: the same for writes in write-back mode, which usually wait for one node's disk and now for a majority
+Counts are sums of all runs. The last three columns are exempt, and are not part of the others.
 ";
 
 /// One fault of one node of one system.
@@ -52,6 +54,7 @@ pub(super) struct Summary {
     latency_ratio: Option<f64>,
     unknown_writes: u64,
     owner_wait_seconds: f64,
+    write_back_latency_ratio: Option<f64>,
     runs: Vec<Run>,
 }
 
@@ -65,6 +68,7 @@ impl Summary {
         for (operation, latency) in runs.iter().flat_map(|run| &run.latencies) {
             ratios.entry(operation).or_default().push(latency.later_ms / latency.usual_ms);
         }
+        let write_back_ratios = ratios.remove(Operation::WriteBack.name()).unwrap_or_default();
         let median_of = |figure: fn(&Run) -> f64| median(runs.iter().map(figure).collect()).unwrap_or_default();
         let pause_seconds = median_of(Run::pause_seconds);
         let upper_bound = median_of(|run| if run.unfinished { f64::INFINITY } else { run.pause_seconds() });
@@ -77,6 +81,7 @@ impl Summary {
             latency_ratio: ratios.into_values().filter_map(median).reduce(f64::max),
             unknown_writes: runs.iter().map(|run| run.unknown_writes).sum(),
             owner_wait_seconds: median_of(|run| run.owner_wait_seconds),
+            write_back_latency_ratio: median(write_back_ratios),
             runs,
         }
     }
@@ -93,6 +98,10 @@ pub(super) fn summarise(runs: Vec<Figures>) -> BTreeMap<&'static str, Summary> {
 
 fn pause(seconds: f64, unfinished: bool) -> String {
     format!("{}{seconds:.2}", if unfinished { ">" } else { "" })
+}
+
+fn ratio(ratio: Option<f64>) -> String {
+    ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"))
 }
 
 /// One run in one line.
@@ -117,14 +126,15 @@ pub(super) fn table(cases: &[Case]) -> String {
         for (client, summary) in &case.clients {
             let _ = writeln!(
                 rows,
-                "{start} {client:<6} {:>8} {:>8} {:>7} {:>10} {:>8} | {:>14} {:>12.2}",
+                "{start} {client:<6} {:>8} {:>8} {:>7} {:>10} {:>8} | {:>14} {:>12.2} {:>10}",
                 pause(summary.pause_seconds, summary.unfinished),
                 pause(summary.worst_pause_seconds, summary.runs.iter().any(|run| run.unfinished)),
                 summary.errors.values().sum::<u64>(),
                 summary.lost_locks,
-                summary.latency_ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}")),
+                ratio(summary.latency_ratio),
                 summary.unknown_writes,
                 summary.owner_wait_seconds,
+                ratio(summary.write_back_latency_ratio),
             );
             for (error, count) in &summary.errors {
                 let _ = writeln!(notes, "{}, {error} ({count})", case.title());
@@ -153,7 +163,7 @@ mod tests {
         let table =
             table(&[Case { system: "trine".into(), fault: "kill".into(), node: 2, clients, ..Case::default() }]);
         let row: Vec<_> = table.lines().nth(1).unwrap().split_whitespace().collect();
-        assert_eq!(row.join(" "), "trine kill 2 lock 2.00 >20.00 4 1 - | 0 0.00");
+        assert_eq!(row.join(" "), "trine kill 2 lock 2.00 >20.00 4 1 - | 0 0.00 -");
         assert!(table.ends_with("trine, kill, node 2, lock: NoLeader (4)\n"), "{table}");
     }
 
@@ -166,8 +176,10 @@ mod tests {
     fn the_latency_ratio_is_the_highest_of_the_operations_medians() {
         let run = |(read, write)| {
             let latency = |later_ms| Latency { usual_ms: 2.0, later_ms };
-            Run { latencies: [("read", latency(read)), ("write-back", latency(write))].into(), ..Run::default() }
+            let latencies = [("read", latency(read)), ("write-through", latency(write)), ("write-back", latency(10.0))];
+            Run { latencies: latencies.into(), ..Run::default() }
         };
-        assert_eq!(Summary::of([(2.0, 6.0), (90.0, 4.0), (2.0, 8.0)].map(run).into()).latency_ratio, Some(3.0));
+        let summary = Summary::of([(2.0, 6.0), (90.0, 4.0), (2.0, 8.0)].map(run).into());
+        assert_eq!((summary.latency_ratio, summary.write_back_latency_ratio), (Some(3.0), Some(5.0)));
     }
 }

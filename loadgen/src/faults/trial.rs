@@ -118,7 +118,9 @@ impl<S: Subject> Trial<'_, S> {
             Fault::CutOff => self.links.as_ref().expect("the proxies were started").cut(),
             Fault::HungDisk | Fault::SlowDisk => {
                 let delay = self.fault.sync_delay().expect("a fault of the disk has a delay");
-                return SlowDisk::attach(self.nodes.pid(self.victim), delay, &self.nodes.layout.folder).await.map(Some);
+                let threads = if self.fault == Fault::SlowDisk { S::SYNCING_THREADS } else { &[] };
+                let disk = SlowDisk::attach(self.nodes.pid(self.victim), threads, delay, &self.nodes.layout.folder);
+                return disk.await.map(Some);
             }
         }
         Ok(None)

@@ -39,6 +39,8 @@ pub(super) struct Load<B> {
 pub(super) trait Subject {
     /// The HTTP path that succeeds when a node is ready.
     const READY_PATH: &'static str;
+    /// The names of the threads whose syncs a request can wait for. Empty if any thread may make them, as in Go.
+    const SYNCING_THREADS: &'static [&'static str] = &[];
     /// What writes the backlog. It has its own connections, so that no probe waits behind its messages.
     type Backlog;
 
