@@ -487,25 +487,28 @@ async fn a_guard_releases_the_lock_as_often_as_it_has_entered_it() {
 }
 
 #[tokio::test]
-async fn a_guard_does_not_repeat_a_release_of_unknown_outcome() {
+async fn a_release_of_unknown_outcome_is_settled_under_its_sequence_before_the_next_acquire() {
     let mut server = Server::start(Manner::default()).await;
     let client = Client::connect(config(&[&server])).await.unwrap();
     let granted = trine_protocol::lock::Granted { token: 7, lease_ms: 3_600_000, ..Default::default() };
     let (guard, ()) = tokio::join!(client.lock("door").try_acquire(), async {
         server.next().await.answer(trine_protocol::Response::Acquire(granted))
     });
-    let (released, ()) =
-        tokio::join!(guard.unwrap().release(), async { server.next().await.fail(ErrorCode::DeadlineExceeded) });
+    let (released, first) = tokio::join!(guard.unwrap().release_leaving("page 7"), async {
+        let incoming = server.next().await;
+        let first = (incoming.request.clone(), header(&incoming));
+        incoming.fail(ErrorCode::DeadlineExceeded);
+        first
+    });
     assert_eq!(released.unwrap_err().code, ErrorCode::DeadlineExceeded);
-    // A second release would be sent before the second of these.
-    for id in [1, 2] {
-        let (result, ()) = tokio::join!(enqueue(&client), async {
-            let next = server.next().await;
-            assert_eq!(next.request.command(), trine_protocol::Command::Enqueue);
-            next.answer(enqueued(id));
-        });
-        assert_eq!(result.unwrap(), id);
-    }
+    let (guard, ()) = tokio::join!(client.lock("door").try_acquire(), async {
+        let again = server.next().await;
+        assert_eq!((again.request.clone(), header(&again)), first);
+        again.answer(Response::Release(Released { was_held: true, depth: 0 }));
+        // A second release would end the entry of somebody else.
+        server.next().await.answer(self::granted(8));
+    });
+    assert_eq!(guard.unwrap().token(), 8);
 }
 
 #[tokio::test]

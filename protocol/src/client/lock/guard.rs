@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{OwnedRwLockReadGuard, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::DRIFT_PER_MILLE;
-use super::unreleased::Grant;
+use super::unreleased::{self, Grant};
 use crate::client::call::Call;
 use crate::client::clock::LeaseTime;
 use crate::client::mutex::Mutex;
@@ -259,7 +259,7 @@ impl Guard {
     pub async fn reenter(&self) -> Result<u32, Error> {
         let also = Vec::new();
         let acquire = Acquire { reenter: self.token(), wait_ms: 0, also, ..self.held.acquire.clone() };
-        Ok(answer::<Acquire>(self.call_counted(acquire.into(), 1).await?)?.depth)
+        Ok(answer::<Acquire>(self.call_counted(acquire.into(), 1, None).await?)?.depth)
     }
 
     /// Releases a reentered lock once. Returns the number of releases still needed.
@@ -280,8 +280,8 @@ impl Guard {
     /// Releases the lock. What this guard has reentered and not left is released in the background.
     ///
     /// # Errors
-    /// Those of `Release` and [`Client::call`]. If the outcome is unknown, the lock is free when its lease expires. A lock that is held
-    /// through a session has no lease, so its release is repeated in the background.
+    /// Those of `Release` and [`Client::call`]. If the cluster does not answer within the deadline, the release is repeated in the
+    /// background.
     pub async fn release(self) -> Result<Released, Error> {
         self.release_leaving(Bytes::new()).await
     }
@@ -297,16 +297,21 @@ impl Guard {
 
     async fn send_release(&self, left: Bytes) -> Result<Released, Error> {
         let grant = &self.entries.grant;
-        if grant.is_given_up.load(Ordering::Relaxed) {
+        let Some(under_way) = grant.begin_release() else {
             // The holder's next acquire has released it.
             return Ok(Released::default());
-        }
+        };
         let release = Release { left, ..grant.release.clone() };
-        answer::<Release>(self.call_counted(release.into(), -1).await?)
+        answer::<Release>(self.call_counted(release.into(), -1, Some(under_way)).await?)
     }
 
     /// Enters or leaves the lock in a task of its own, so that the count is right even if the caller drops this future.
-    async fn call_counted(&self, request: Request, change: i32) -> Result<Response, Error> {
+    async fn call_counted(
+        &self,
+        request: Request,
+        change: i32,
+        release_under_way: Option<OwnedRwLockReadGuard<()>>,
+    ) -> Result<Response, Error> {
         let entries = self.entries.clone();
         request.check()?;
         let (tell, told) = oneshot::channel();
@@ -320,10 +325,14 @@ impl Guard {
             if result.as_ref().err().is_none_or(counts) {
                 entries.grant.inside.fetch_add(change, Ordering::Relaxed);
             }
+            let is_unsettled = change < 0 && unreleased::is_unsettled(&held.client, &result);
             drop(tell.send(result));
             if goes_on {
                 drop(held.repeat_release(call).await);
+            } else if is_unsettled && held.session.is_none() {
+                drop(unreleased::settle(&held.client, call).await);
             }
+            drop(release_under_way);
         });
         told.await.unwrap_or_else(|_| Err(Error::new(ErrorCode::OutcomeUnknown, "the runtime has ended")))
     }
@@ -338,6 +347,8 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         self.stop_renewal();
+        // A release that is still under way keeps the entries, and the holder's next acquire has to wait for it.
+        self.entries.grant.is_given_up.store(true, Ordering::Relaxed);
     }
 }
 
@@ -348,7 +359,6 @@ impl Drop for Entries {
         if inside <= 0 {
             return held.client.shared.unreleased.remove(&grant);
         }
-        grant.is_given_up.store(true, Ordering::Relaxed);
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         if held.session.is_none() {
             if held.why_lost().is_none() {

@@ -20,6 +20,7 @@
 //! - [`Guard::lost`] completes at that deadline, or earlier if the cluster reports the loss of the lock.
 //! - A guard renews its lease after each third of it, until it is released, dropped or lost.
 //! - Dropping a guard releases the lock in the background, without reporting the outcome. Dropping a waiting acquire cancels the wait.
+//! - A release whose outcome is unknown at its deadline is repeated in the background, and executed once.
 //! - If a guard with a lease is lost or dropped, its grant is released before the same holder acquires that lock again.
 //!
 //! # Caveats

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{Mutex as AsyncMutex, watch};
+use tokio::sync::{OwnedRwLockReadGuard, RwLock, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::guard::{REPEAT_PAUSE, State};
 use crate::client::call::Call;
 use crate::client::mutex::Mutex;
 use crate::client::{Client, clock};
+use crate::command::Response;
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::lock::{Acquire, Release};
 
@@ -38,8 +39,8 @@ pub(super) struct Grant {
     /// Whether the guard is dropped, or its holder has acquired again after the loss.
     pub(super) is_given_up: AtomicBool,
     state: watch::Receiver<State>,
-    /// Held during a release, so that no entry is released twice.
-    releasing: Arc<AsyncMutex<()>>,
+    /// The guard's releases share this until they are settled, and [`Grant::release_rest`] holds it alone. So no entry is released twice.
+    releasing: Arc<RwLock<()>>,
 }
 
 fn keys<'a>(holder: &'a str, lock: &'a str, also: &'a [String]) -> impl Iterator<Item = Key> {
@@ -89,12 +90,18 @@ impl Grant {
         self.is_given_up.load(Ordering::Relaxed) || self.state.borrow().why_lost().is_some()
     }
 
+    /// Keeps [`Grant::release_rest`] waiting during a release by the guard. None if the grant is given up.
+    pub(super) fn begin_release(&self) -> Option<OwnedRwLockReadGuard<()>> {
+        let under_way = self.releasing.clone().try_read_owned().ok()?;
+        (!self.is_given_up.load(Ordering::Relaxed)).then_some(under_way)
+    }
+
     /// Releases what is left of the grant, in a task of its own, so that the count is right even if the caller drops this future.
     ///
     /// # Errors
     /// If a release was not executed. The client then still remembers the grant.
     pub(super) async fn release_rest(self: Arc<Self>, client: Client) -> Result<(), Error> {
-        let turn = self.releasing.clone().lock_owned().await;
+        let turn = self.releasing.clone().write_owned().await;
         let releasing = tokio::spawn(async move {
             let _turn = turn;
             while self.inside.load(Ordering::Relaxed) > 0 {
@@ -112,16 +119,29 @@ impl Grant {
     }
 
     async fn release_once(&self, client: &Client) -> Result<(), Error> {
-        let (request, config) = (self.release.clone().into(), &client.shared.config);
-        let (mut call, until) = (Call::new(&client.shared, &request, &client.cache), clock::now() + SETTLE_FOR);
-        let is_open = |error: &Error| matches!(error.code, ErrorCode::OutcomeUnknown | ErrorCode::DeadlineExceeded);
-        loop {
-            match call.run().await {
-                Err(error) if is_open(&error) && config.retry && config.session && clock::now() < until => {}
-                result => return result.map(drop),
-            }
-            sleep(REPEAT_PAUSE).await;
-            call.extend();
+        let request = self.release.clone().into();
+        let mut call = Call::new(&client.shared, &request, &client.cache);
+        let result = call.run().await;
+        if is_unsettled(client, &result) { settle(client, call).await } else { result }.map(drop)
+    }
+}
+
+/// Whether a release may have been executed, and a repetition under its sequence can tell.
+pub(super) fn is_unsettled(client: &Client, result: &Result<Response, Error>) -> bool {
+    let config = &client.shared.config;
+    let is_open = |error: &Error| matches!(error.code, ErrorCode::OutcomeUnknown | ErrorCode::DeadlineExceeded);
+    config.retry && config.session && result.as_ref().is_err_and(is_open)
+}
+
+/// Repeats such a release under its sequence, so that it is executed once.
+pub(super) async fn settle(client: &Client, mut call: Call<'_>) -> Result<Response, Error> {
+    let until = clock::now() + SETTLE_FOR;
+    loop {
+        sleep(REPEAT_PAUSE).await;
+        call.extend();
+        let result = call.run().await;
+        if !is_unsettled(client, &result) || clock::now() >= until {
+            return result;
         }
     }
 }
