@@ -44,6 +44,7 @@ mod clock;
 mod connection;
 mod endpoint;
 pub mod fresh;
+mod handover;
 mod health;
 pub mod lock;
 mod mutex;

@@ -4,7 +4,7 @@
 //! line, and later enqueues to that queue wait behind it. If a later one was in flight already and is taken, the earlier one returns its error.
 //!
 //! # Caveats
-//! - Only `Enqueue` and `EnqueueBatch` take part, and only a stored error starts a line. A retry after another failure may still change the order.
+//! - Only `Enqueue`, `EnqueueBatch` and `Submit` take part, and only a stored error starts a line. A retry after another failure may still change the order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,9 +77,9 @@ impl Order {
         Place { order: self, queue, number, may_be_in: wake.is_none(), wake }
     }
 
-    /// Whether an enqueue to a queue of this group has not ended.
+    /// Whether an enqueue to a queue of this group could be overtaken. One in a line cannot, because later ones wait behind it.
     pub(super) fn has_enqueues(&self, group: u32) -> bool {
-        self.0.lock().values().any(|line| line.group == Some(group))
+        self.0.lock().values().any(|line| line.group == Some(group) && line.flying > 0)
     }
 
     fn with<T>(&self, queue: u64, change: impl FnOnce(&mut Line) -> T) -> T {

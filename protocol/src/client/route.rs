@@ -222,14 +222,24 @@ impl Routes {
         leader.current.clone()
     }
 
-    /// Changes to the group's new leader, unless an enqueue on its way through the old one could be overtaken.
-    pub(super) fn follow_successor(&self, group: u32, order: &Order) {
-        if let Some(leader) = self.leaders.lock().get_mut(&group)
-            && leader.successor.is_some()
-            && !order.has_enqueues(group)
-        {
-            leader.current = leader.successor.take();
+    /// Changes to the group's new leader once there is a connection to it: enqueues that wait for one could overtake each other, or
+    /// wait in vain. Returns false if only enqueues on their way through the old leader prevent the change.
+    pub(super) fn follow_successor(&self, group: u32, order: &Order) -> bool {
+        let mut leaders = self.leaders.lock();
+        let Some(leader) = leaders.get_mut(&group) else { return true };
+        if leader.successor.as_ref().is_none_or(|successor| successor.open_connection().is_none()) {
+            return true;
         }
+        if order.has_enqueues(group) {
+            return false;
+        }
+        leader.current = leader.successor.take();
+        true
+    }
+
+    /// The new leaders that requests do not go to yet.
+    pub(super) fn successors(&self) -> Vec<Arc<Endpoint>> {
+        self.leaders.lock().values().filter_map(|leader| leader.successor.clone()).collect()
     }
 
     /// Records that an endpoint failed for a group: it no longer counts as its leader, nor as the preferred endpoint if there is another.

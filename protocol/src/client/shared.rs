@@ -19,6 +19,7 @@ use super::batching::Batching;
 use super::clock::{self, LeaseTime};
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
+use super::handover::Handovers;
 use super::lock::Unreleased;
 use super::mutex::Mutex;
 use super::order::Order;
@@ -56,6 +57,7 @@ pub(super) struct Shared {
     pub(super) routes: Routes,
     pub(super) sessions: Sessions,
     pub(super) order: Order,
+    pub(super) handovers: Handovers,
     pub(super) unreleased: Unreleased,
     pub(super) batching: Batching,
     /// How many partitions have delivered too late, and are about to get their messages back.
@@ -89,6 +91,7 @@ impl Shared {
             routes,
             sessions: Sessions::default(),
             order: Order::default(),
+            handovers: Handovers::default(),
             unreleased: Unreleased::default(),
             batching: Batching::default(),
             returning: watch::Sender::new(0),
@@ -307,6 +310,9 @@ impl Shared {
         tokio::spawn(async move {
             if let Some(shared) = weak.upgrade() {
                 shared.refresh().await;
+                for successor in shared.routes.successors() {
+                    drop(shared.connection(&successor, clock::now() + shared.config.deadline).await);
+                }
             }
         });
     }

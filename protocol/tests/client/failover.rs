@@ -8,7 +8,7 @@ use trine_protocol::client::{Client, ClientConfig, SubscriptionConfig};
 use trine_protocol::frame::Frame;
 use trine_protocol::lock::{Granted, Released};
 use trine_protocol::push::Push;
-use trine_protocol::queue::{AckedMany, Delivery, Pushed, Subscribed};
+use trine_protocol::queue::{AckedMany, Delivery, Enqueue, Pushed, Submit, Submitted, Subscribed};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use super::routes::{enqueued, got};
@@ -197,6 +197,78 @@ async fn the_leader_of_a_higher_term_is_followed_once_no_enqueue_can_be_overtake
     });
     result.unwrap();
     enqueue_at(&mut second, &client).await;
+}
+
+#[tokio::test]
+async fn a_producer_that_is_never_idle_follows_the_leader_of_a_higher_term_in_order() {
+    const ROUND: u64 = 3;
+    let (mut first, mut second, client) = pair(Manner::default()).await;
+    let mut numbers = 0_u64..;
+    // Jobs and plain messages share the order of their queue.
+    let mut start_round = || {
+        for number in numbers.by_ref().take(ROUND as usize) {
+            let enqueue = Enqueue { queue: "q".into(), body: number.to_string().into(), ..Enqueue::default() };
+            let request: Request = match number % ROUND {
+                1 => enqueue.into(),
+                _ => Submit { enqueue, ..Submit::default() }.into(),
+            };
+            let client = client.clone();
+            tokio::spawn(async move { client.call(request).await });
+        }
+    };
+    enqueue_at(&mut first, &client).await;
+    start_round();
+    first.change_status(|status| (status.leader, status.term) = (Some(second.address.clone()), 2));
+    let mut earlier = vec![first.next().await, first.next().await, first.next().await];
+    // A failure makes the client ask for the status. It has no connection to the second node yet.
+    let pinned = client.at(&first.address).unwrap();
+    tokio::join!(pinned.put("k", "v"), async { first.next().await.fail(ErrorCode::OutcomeUnknown) }).0.unwrap_err();
+
+    let patience = tokio::spawn(tokio::time::sleep(Duration::from_secs(15)));
+    let (mut expected, mut has_moved) = (ROUND, false);
+    while !has_moved {
+        assert!(!patience.is_finished(), "the producer stays with the old leader");
+        start_round();
+        client.status().await.unwrap();
+        assert!(second.is_idle(), "a message has overtaken those at the old leader");
+        for incoming in earlier.drain(..) {
+            let is_job = incoming.request.command() == Command::Submit;
+            incoming.answer(if is_job { Response::Submit(Submitted::default()) } else { enqueued(1) });
+        }
+        for _ in 0..ROUND {
+            let incoming;
+            (incoming, has_moved) = tokio::select! {
+                incoming = first.next() => (incoming, false),
+                incoming = second.next() => (incoming, true),
+            };
+            let body = match &incoming.request {
+                Request::Submit(submit) => &submit.enqueue.body,
+                Request::Enqueue(enqueue) => &enqueue.body,
+                other => panic!("{other:?}"),
+            };
+            assert_eq!(*body, expected.to_string());
+            expected += 1;
+            earlier.push(incoming);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_job_is_not_overtaken_on_the_way_to_the_leader_of_a_higher_term() {
+    let (mut first, mut second, client) = pair(Manner::default()).await;
+    let submit = Submit { enqueue: Enqueue { queue: "q".into(), ..Enqueue::default() }, ..Submit::default() };
+    let (result, ()) = tokio::join!(client.call(submit), async {
+        let earlier = first.next().await;
+        first.change_status(|status| (status.leader, status.term) = (Some(second.address.clone()), 2));
+        tokio::join!(read_at(&mut second, &client), async { first.next().await.fail(ErrorCode::NotReady) });
+        client.status().await.unwrap();
+        tokio::select! {
+            () = enqueue_at(&mut first, &client) => {}
+            _ = second.next() => panic!("a message has overtaken the job"),
+        }
+        earlier.answer(Response::Submit(Submitted::default()));
+    });
+    result.unwrap();
 }
 
 #[tokio::test]

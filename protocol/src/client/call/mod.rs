@@ -32,6 +32,7 @@ use super::batching::{self, Batched};
 use super::clock;
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
+use super::handover;
 use super::order::Place;
 use super::route::{self, Chosen};
 use super::session::{Purpose, Sequenced};
@@ -117,6 +118,15 @@ fn cannot_serve(error: &Error) -> bool {
     matches!(error.code, NoLeader | NotReady | BusLeaseLapsed | ShuttingDown)
 }
 
+/// The queue in whose order the request takes part.
+fn ordered_queue(request: &Request) -> Option<&str> {
+    match request {
+        Request::Enqueue(Enqueue { queue, .. }) | Request::EnqueueBatch(EnqueueBatch { queue, .. }) => Some(queue),
+        Request::Submit(submit) => Some(&submit.enqueue.queue),
+        _ => None,
+    }
+}
+
 /// A request and the state of its attempts.
 pub(super) struct Call<'a> {
     shared: &'a Arc<Shared>,
@@ -133,6 +143,8 @@ pub(super) struct Call<'a> {
     in_batch: bool,
     /// A cache request goes to another node if the chosen one fails.
     fails_over: bool,
+    /// Enqueues in flight keep the client from the group's new leader.
+    needs_handover: bool,
     backoff: Backoff,
     /// Number of endpoints tried in a row without a wait.
     hops: usize,
@@ -141,9 +153,8 @@ pub(super) struct Call<'a> {
 impl<'a> Call<'a> {
     pub(super) fn new(shared: &'a Arc<Shared>, request: &'a Request, chosen: &'a Chosen) -> Self {
         let (group, fails_over) = (shared.group_of(request), chosen.fails_over && !route::is_about_one_node(request));
-        if let Some(group) = group.filter(|_| !route::is_for_chosen_node(request)) {
-            shared.routes.follow_successor(group, &shared.order);
-        }
+        let led_group = group.filter(|_| !route::is_for_chosen_node(request));
+        let needs_handover = led_group.is_some_and(|group| !shared.routes.follow_successor(group, &shared.order));
         Self {
             shared,
             request,
@@ -158,6 +169,7 @@ impl<'a> Call<'a> {
             maybe_done: false,
             in_batch: false,
             fails_over,
+            needs_handover,
             backoff: Backoff::default(),
             hops: 0,
         }
@@ -187,12 +199,19 @@ impl<'a> Call<'a> {
     /// Repeats the request until there is an answer, a final error, or no time left.
     pub(super) async fn run(&mut self) -> Result<Response, Error> {
         let (shared, request) = (self.shared, self.request);
-        let mut place = match request {
-            Request::Enqueue(Enqueue { queue, .. }) | Request::EnqueueBatch(EnqueueBatch { queue, .. }) => {
-                Some(shared.order.enter(queue, self.group))
-            }
-            _ => None,
-        };
+        if (self.needs_handover || shared.handovers.is_holding())
+            && let Some(group) = self.group.filter(|_| ordered_queue(request).is_some())
+            && let Some(result) = handover::hold(shared, self.chosen, (group, self.until), request, self.in_batch)
+        {
+            return result.await;
+        }
+        self.run_unheld().await
+    }
+
+    /// Like [`Call::run`], but does not wait for a handover.
+    pub(super) async fn run_unheld(&mut self) -> Result<Response, Error> {
+        let (shared, request) = (self.shared, self.request);
+        let mut place = ordered_queue(request).map(|queue| shared.order.enter(queue, self.group));
         let may_join = !self.in_batch && !place.as_ref().is_some_and(Place::must_wait);
         let flight = shared.batching.begin(request).filter(|_| may_join);
         let joined =
