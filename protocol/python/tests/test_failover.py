@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import time
 from unittest.mock import patch
 
@@ -172,12 +173,71 @@ class Failover(WithNodes):
         set_groups(second, leader="node2", term=2)
         client.routes.learn_all(second.status, client.routes.configured[1])
         client.routes.learn_all(first.status, client.cache)
-        await client.call(ENQUEUE)
+        await client.routes.configured[1].connection(20)
+        # The later enqueue waits for the earlier one only for a quarter of the deadline.
+        client.deadline_s = 0.04
+        await client.call(ENQUEUE, 20)
+        client.deadline_s = 20
         self.assertEqual(second.asked, [])
         earlier.cancel()
         await asyncio.wait([earlier])
         await client.call(ENQUEUE)
         self.assertEqual(len(second.of(wire.Enqueue)), 1)
+
+    @patch("trine.handover.HELD_S_MAX", 20)
+    async def test_a_producer_that_is_never_idle_follows_the_leader_of_a_higher_term_in_order(self) -> None:
+        def answer_later(_: Asked) -> object:
+            raise Hang
+
+        first, second = await self.pair(answer_later, answer_later)
+        client, numbers = await self.client(first, second), itertools.count()
+
+        def start_round() -> list[asyncio.Task[wire.Enqueued]]:
+            return [asyncio.create_task(client.call(ENQUEUE._replace(body=b"%d" % next(numbers)))) for _ in range(3)]
+
+        def bodies() -> list[int]:
+            return [int(asked.message.body) for node in (first, second) for asked in node.of(wire.Enqueue)]
+
+        earlier = start_round()
+        await until(lambda: len(bodies()) == 3)
+        set_groups(first, leader="node2", term=2)
+        client.refresh_members()
+        await client.settle()
+        later = start_round()
+        await client.call(wire.Status())
+        self.assertEqual(second.asked, [], "a message has overtaken those at the old leader")
+        for call in earlier:
+            call.cancel()
+        await until(lambda: len(bodies()) == 6)
+        for call in later:
+            call.cancel()
+        self.assertEqual((bodies(), len(second.of(wire.Enqueue))), (list(range(6)), 3))
+
+    async def test_a_write_back_reaches_a_node_whose_write_has_timed_out(self) -> None:
+        first, second = await self.pair(fails(errors.NotReady("behind")), fails(errors.DeadlineExceeded("late")))
+        client = await self.client(first, second)
+        with self.assertRaises(errors.DeadlineExceeded):
+            await client.call(DELETE)
+        first._answer = second._answer = lambda _: wire.AllWrittenBack(1)
+        self.assertEqual((await client.call(wire.WriteBackAll(0))).lines, 2)
+
+    async def test_a_release_of_unknown_outcome_is_repeated_in_the_background(self) -> None:
+        def answer(asked: Asked) -> object:
+            if isinstance(asked.message, wire.Acquire):
+                return wire.Granted(7, 60_000)
+            if len(node.of(wire.Release)) == 1:
+                raise errors.DeadlineExceeded("late")
+            return wire.Released(True)
+
+        node = await self.node("node1", 1, answer)
+        client = await self.client(node)
+        held = await Lock(client, wire.Acquire("l", "", 60_000)).acquire()
+        with self.assertRaises(errors.DeadlineExceeded):
+            await held.release("page 7")
+        await client.settle()
+        self.assertEqual([(asked.message.token, asked.message.left) for asked in node.of(wire.Release)], [(7, b"page 7")] * 2)
+        self.assertTrue(await held.release())
+        self.assertEqual(len(node.of(wire.Release)), 2)
 
     async def test_copies_come_from_another_node_if_the_first_is_cut_off(self) -> None:
         def serves(asked: Asked) -> object:

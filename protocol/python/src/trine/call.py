@@ -51,7 +51,6 @@ from .errors import (
     WaitCancelled,
 )
 from .order import Place
-from .placement import Ring
 from .requests import group_of, wait_ms_of, writes_of
 from .routes import Backoff, Endpoint
 from .session import Session
@@ -102,7 +101,7 @@ def judge(repeat: str, in_session: bool, maybe_done: bool, failure: Failure) -> 
 
 def may_be_done(failure: Failure) -> bool:
     """Whether the request may have been executed despite the failure."""
-    return failure.how == "cut off" or (failure.how == "answered" and isinstance(failure.error, OutcomeUnknown))
+    return failure.how == "cut off" or (failure.how == "answered" and isinstance(failure.error, (OutcomeUnknown, DeadlineExceeded)))
 
 
 def is_of_endpoint(failure: Failure) -> bool:
@@ -150,13 +149,18 @@ class Call:
         if self.cache is None:
             self.group = group_of(ring, self.request)
             if self.group in self.client.routes.successors:
-                self.follow_successor(ring)
+                self.client.follow_successor(self.group)
         elif self.cache.is_avoided:
             routes = self.client.routes
             self.cache = routes.serving(self.cache) if self.roams else routes.for_cache(self.cache)
         request = self.request
         enqueue = request.enqueue if type(request) is wire.Submit else request
-        place = self.place = Place(self.client.lines, enqueue.queue) if isinstance(enqueue, (wire.Enqueue, wire.EnqueueBatch)) else None
+        if isinstance(enqueue, (wire.Enqueue, wire.EnqueueBatch)):
+            handover = self.client.handovers.get(self.group)
+            if handover and not await handover.turn(self.remaining_s()):
+                raise NotLeader("the time ended during the change to a new leader")
+            self.place = Place(self.client.lines, enqueue.queue)
+        place = self.place
         try:
             while True:
                 if place and place.must_wait:
@@ -180,12 +184,6 @@ class Call:
                 for write in writes_of(request) if type(request) is wire.WriteKeys else (request,):
                     if type(write) is wire.Put and write.fill:
                         self.client.routes.end_fill(write.key, write.fill)
-
-    def follow_successor(self, ring: Ring) -> None:
-        """Changes to the group's new leader, unless an enqueue on its way through the old one could be overtaken."""
-        routes = self.client.routes
-        if all(ring.group("queue", queue) != self.group for queue in self.client.lines):
-            routes.leaders[self.group] = routes.successors.pop(self.group)
 
     def remaining_s(self) -> float:
         return max(self.until - time.monotonic(), 0.001)
@@ -342,7 +340,7 @@ class Call:
         ring = await self.client.start()
         self.group = group_of(ring, self.request)
         if self.group in self.client.routes.successors:
-            self.follow_successor(ring)
+            self.client.follow_successor(self.group)
         after = lease_time()
         try:
             while True:

@@ -16,6 +16,7 @@ from .clock import lease_time
 from .connection import Connection, Failure, Request
 from .errors import Refused, SessionExpired, TrineError, Unknown, Unreachable
 from .guards import before_write, unguarded
+from .handover import Handover
 from .near.link import Link, Linker
 from .order import Line
 from .permits import Permits
@@ -123,6 +124,7 @@ class Client(Caller):
         self._starting = asyncio.Lock()
         self.sessions: dict[tuple[int, bool], Session] = {}
         self.lines: dict[str, Line] = {}
+        self.handovers: dict[int | None, Handover] = {}
         self._opening: dict[tuple[int, bool], Permits] = {}
 
     # Connections.
@@ -234,8 +236,28 @@ class Client(Caller):
             endpoint = routes.preferred
             with suppress(TrineError):
                 if time.monotonic() >= until or ((status := await self._learn(endpoint, until)) and not status.outside):
-                    return
+                    break
             routes.forget(None, endpoint)
+        for successor in set(routes.successors.values()):
+            with suppress(TrineError):
+                await successor.connection(self.deadline_s)
+
+    def follow_successor(self, group: int | None) -> None:
+        """Changes to the group's new leader, now or after the enqueues that are on their way through the old one."""
+        if not self._try_successor(group):
+            self.handovers.setdefault(group, Handover()).begin(lambda: self._try_successor(group), self.deadline_s)
+
+    def _try_successor(self, group: int | None) -> bool:
+        """Returns False if only enqueues in flight prevent the change."""
+        routes, successor = self.routes, self.routes.successors.get(group)
+        # Enqueues must not wait for a connection that may never come about.
+        if not (self.ring and successor and successor.latest) or successor.latest.lost:
+            return True
+        # An enqueue in a line cannot be overtaken, because later ones wait behind it.
+        if any(line.flying and self.ring.group("queue", queue) == group for queue, line in self.lines.items()):
+            return False
+        routes.leaders[group] = routes.successors.pop(group)
+        return True
 
     # Sessions.
 

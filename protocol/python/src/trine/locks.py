@@ -115,13 +115,18 @@ class Held:
         self.grant.stop()
         self.grant.is_releasing = True
         try:
-            was_held = (await self._caller.call(self.grant.release(to_bytes(left)))).was_held
+            release = self.grant.release(to_bytes(left))
+            was_held = (await self._caller.call(release)).was_held
         except (LockNotHeld, LockHeldByOther, StaleToken):
             self.grant.note_release()
             if not self._may_be_released:
                 raise
             was_held = False
-        except (Unknown, asyncio.CancelledError):
+        except Unknown:
+            self._may_be_released = True
+            self._caller.spawn(self._settle(release))
+            raise
+        except asyncio.CancelledError:
             self._may_be_released = True
             raise
         finally:
@@ -129,6 +134,25 @@ class Held:
         self.grant.note_release()
         # If the lock is gone, an earlier attempt has released it.
         return was_held or self._may_be_released
+
+    async def _settle(self, release: wire.Release) -> None:
+        """Repeats a release for one lease, so that others need not wait for the expiry. Its token keeps it from ending a later grant."""
+        with suppress(NotDone, Unknown):
+            with suppress(Refused):  # The grant has ended.
+                await _repeat(self._caller, release, time.monotonic() + self.grant.granted.lease_ms / 1000)
+            self.grant.note_release()
+
+
+async def _repeat(caller: Caller, release: wire.Release, until: float) -> None:
+    """Sends a release until the cluster answers it, or the time is over."""
+    while True:
+        try:
+            await caller.call(release, min(until - time.monotonic() - caller.deadline_s, 0))
+            return
+        except (NotDone, Unknown):
+            if time.monotonic() + FAILOVER_WAIT_S_MAX >= until:
+                raise
+        await asyncio.sleep(FAILOVER_WAIT_S_MAX)
 
 
 def if_token_of(held: Held | None) -> wire.IfToken | None:
@@ -154,19 +178,8 @@ class Lock:
         for grant in grants:
             if (grant.is_over or grant.hold.why_lost) and not (grant.is_releasing or grant.is_released):
                 with suppress(Refused):  # It has expired after all.
-                    await self._repeat(grant.release(), until)
+                    await _repeat(self._caller, grant.release(), until)
                 grant.forget()
-
-    async def _repeat(self, release: wire.Release, until: float) -> None:
-        """Outlasts an outage for as long as the acquire would."""
-        while True:
-            try:
-                await self._caller.call(release, min(until - time.monotonic() - self._caller.deadline_s, 0))
-                return
-            except (NotDone, Unknown):
-                if time.monotonic() + FAILOVER_WAIT_S_MAX >= until:
-                    raise
-            await asyncio.sleep(FAILOVER_WAIT_S_MAX)
 
     async def _take(self, body: asyncio.Task[Any] | None) -> Held:
         acquire = self._acquire
@@ -217,7 +230,7 @@ class Lock:
         except Refused:
             was_held = False
         except TrineError:
-            return  # The body is done, and the lock is free when its lease is over.
+            return  # The body is done, and the lock is free when its lease is over at the latest.
         if kind is None and not was_held:
             raise Lost(f"lock '{held.name}', token {held.token}, was lost before it was released")
 

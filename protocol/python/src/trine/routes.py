@@ -212,7 +212,7 @@ class Routes:
         self._waits: dict[tuple[str, str], Endpoint] = {}
         self.leaders: dict[int | None, Endpoint] = {}
         self.successors: dict[int | None, Endpoint] = {}
-        """Leaders of a higher term than those in `leaders`, which still forward requests. See `Call.follow_successor`."""
+        """Leaders of a higher term than those in `leaders`, which still forward requests. See `trine.handover`."""
         self._terms: dict[int, int] = {}
         self._preferred = 0
         self._asked = 0.0
