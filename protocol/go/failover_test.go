@@ -89,6 +89,21 @@ func TestAWriteIsNotSentToAFrozenNode(t *testing.T) {
 	b.ok(errorOf(client.Cache.Add(b.ctx, b.name, 1, nil)))
 }
 
+func TestAWriteIsNotSentToAProxyWhoseNodeIsDown(t *testing.T) {
+	b := setUp(t)
+	down := b.standIn(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { w.WriteHeader(http.StatusBadGateway) })
+	var hasRefused atomic.Bool
+	electing := b.standIn(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if r.URL.Path == "/v1/cache/add" && !hasRefused.Swap(true) {
+			turnAway(w, "NoLeader")
+			return
+		}
+		node.ServeHTTP(w, r)
+	})
+	// The second try comes to the proxy just after it has answered the probe of the first.
+	b.ok(errorOf(b.connect(Config{URLs: []string{down, electing}}).Cache.Add(b.ctx, b.name, 1, nil)))
+}
+
 func TestAnUnhealthyNodeIsLeftWhateverPauseItAsksFor(t *testing.T) {
 	b := setUp(t)
 	for _, code := range []string{"NoLeader", "NotReady", "BusLeaseLapsed", "ShuttingDown"} {

@@ -34,6 +34,8 @@ type node struct {
 	next *node
 	// heard is the time of the last answer, whatever its status.
 	heard atomic.Pointer[instant]
+	// mayBeDown is set if that status was 5xx, which is what a proxy answers for a node that is down.
+	mayBeDown atomic.Bool
 
 	mutex sync.Mutex
 	// outstanding has the function that ends each request. It is nil unless a goroutine watches the node.
@@ -49,7 +51,7 @@ type probe struct {
 
 func (n *node) isFresh() bool {
 	heard := n.heard.Load()
-	return heard != nil && heard.age() < freshTime
+	return heard != nil && heard.age() < freshTime && !n.mayBeDown.Load()
 }
 
 // probe asks whether a node runs. Callers that ask at about the same time share one request.

@@ -121,6 +121,7 @@ func (c *Client) exchange(ctx context.Context, n *node, method, path string, hea
 	defer response.Body.Close()
 	heard := now()
 	n.heard.Store(&heard)
+	n.mayBeDown.Store(response.StatusCode >= http.StatusInternalServerError)
 	text, err = io.ReadAll(io.LimitReader(response.Body, answerBytesMax))
 	return response.StatusCode, text, err
 }
