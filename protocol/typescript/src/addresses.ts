@@ -62,8 +62,9 @@ export class Address {
     // The agent's own timeout is a timer, which does not run while the process is blocked or frozen.
     if (left(after(this.#used, IDLE_MS)) <= 0) this.closeIdle();
     this.#used = moment();
-    return this.#module.request(this.url + path, { method, headers: this.#headers, agent: this.#agent }).on("response", () => {
-      this.#heard = moment();
+    return this.#module.request(this.url + path, { method, headers: this.#headers, agent: this.#agent }).on("response", (response) => {
+      // A proxy answers with 5xx for a node that is down.
+      this.#heard = (response.statusCode ?? 0) < 500 ? moment() : undefined;
       this.#silence = undefined;
     });
   }

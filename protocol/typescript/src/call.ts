@@ -79,6 +79,8 @@ export class Call<A> {
   #tlsFaults = 0;
   #mayBeDone = false;
   #isOver = false;
+  /** Whether the call has a slot, or a place in the line for one. */
+  #hasEntered = false;
 
   constructor(
     private readonly nodes: Nodes,
@@ -101,8 +103,22 @@ export class Call<A> {
     signal?.throwIfAborted();
     if (signal) this.#unlisten = listen(signal, () => this.#abort(signal.reason));
     if (this.#limitMs <= TIMER_MS_MAX) this.#limit = afterReading(this.#limitMs, () => this.#expire());
-    if (this.#waitMs) this.#start();
-    else this.nodes.enter(this.#start);
+    this.#enter();
+  }
+
+  /** Starts a try once the call has a slot. A wait needs none. */
+  #enter(): void {
+    if (this.#isOver) return;
+    if (this.#waitMs || this.#hasEntered) this.#start();
+    else {
+      this.#hasEntered = true;
+      this.nodes.enter(this.#start);
+    }
+  }
+
+  #leave(): void {
+    if (this.#hasEntered) this.nodes.leave(this.#start);
+    this.#hasEntered = false;
   }
 
   async #try(): Promise<void> {
@@ -151,7 +167,7 @@ export class Call<A> {
 
   #tryAfter(ms: number): void {
     clearTimeout(this.#again);
-    this.#again = afterReading(ms, this.#start);
+    this.#again = afterReading(ms, () => this.#enter());
   }
 
   #fail(address: Address, error: TrineError): void {
@@ -173,6 +189,8 @@ export class Call<A> {
     const end = Math.min(this.#began, this.#failingSince - this.#waitMs) + this.#limitMs;
     if (now() + pause >= end && this.#tries === this.#failures) throw this.#verdict(error);
     this.#next = address.next;
+    // Calls that wait for the owner of a key, say, would otherwise keep all others out until their deadlines.
+    if (pause && this.#tries === this.#failures) this.#leave();
     this.#tryAfter(pause);
   }
 
@@ -224,7 +242,7 @@ export class Call<A> {
     clearTimeout(this.#limit);
     this.#unlisten?.();
     for (const exchange of this.#exchanges) exchange.giveUp("the call has ended");
-    if (!this.#waitMs) this.nodes.leave(this.#start);
+    this.#leave();
     return true;
   }
 }

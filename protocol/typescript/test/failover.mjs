@@ -61,6 +61,21 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
     assert.equal(await trine.cache.add(queue), 1);
   });
 
+  test("sends no write to a proxy whose node is down", async (t) => {
+    // The second try comes to the proxy just after it has answered the probe of the first.
+    const { trine, queue } = fixture(t, { urls: [await standIn(() => 502), await failing("cache/add", turnAway("NoLeader"))] });
+    assert.equal(await trine.cache.add(queue), 1);
+  });
+
+  test("serves other calls while many wait for the owner of a key", async (t) => {
+    const away = { ...turnAway("OwnerAway"), retry_after_ms: PATIENCE_MS };
+    const { trine, task } = fixture(t, { urls: await standIn((path) => path === "/v1/cache/get" && away), deadline: 2 * PATIENCE_MS });
+    const stop = new AbortController();
+    t.after(() => stop.abort());
+    for (let n = 0; n < 130; n++) trine.cache.get("away", { signal: stop.signal }).catch(() => {});
+    await task("note").send(1, { signal: AbortSignal.timeout(PATIENCE_MS) });
+  });
+
   test("leaves a node that freezes during a long wait", async (t) => {
     let isFrozen = false;
     const freezing = await standIn((path) => ((isFrozen ||= path !== "/healthz") ? "silence" : 200));
