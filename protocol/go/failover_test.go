@@ -186,8 +186,8 @@ func TestAGrantThatAnOutageHasLeftIsReleasedBeforeTheNextAcquire(t *testing.T) {
 }
 
 func TestAGrantWhoseAnswerWasLostIsNotUsedBecauseItsNodeMayTakeItBack(t *testing.T) {
+	b := setUp(t)
 	for _, noWait := range []bool{false, true} {
-		b := setUp(t)
 		lostGrants := make(chan fields, 1)
 		var hasFailed atomic.Bool
 		client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {

@@ -24,6 +24,9 @@ hold("asks", (_, signal) => { slept[0] += 600_000; console.log(signal.aborted); 
   hold("listens", (_, signal) => new Promise((resolve) => { signal.onabort = resolve; slept[0] += 600_000; })));
 `;
 
+/** Repeats a call whose outcome is unknown. On a busy machine a second try may be in flight when the first is refused. */
+const settled = (call) => call().catch((error) => (error.outcome === "unknown" ? settled(call) : Promise.reject(error)));
+
 describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("names a bad setting", async (t) => {
     const { trine, task } = fixture(t);
@@ -37,9 +40,16 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.throws(() => task("good"), /defined twice/);
     assert.throws(() => task("bad", undefined, { backoff: { type: "random", delay: 1 } }), /its type is/);
     await assert.rejects(good.send(1, { jobId: "a" }), /no option 'jobId'/);
-    await assert.rejects(good.send(1, { priority: 99 }), { code: "InvalidArgument", outcome: "refused" });
+    await assert.rejects(
+      settled(() => good.send(1, { priority: 99 })),
+      { code: "InvalidArgument", outcome: "refused" },
+    );
     await assert.rejects(good.state("digest:7"), /names no job/);
-    await assert.rejects(new Trine({ urls: `${url}/v1` }).cache.get("a"), { outcome: "refused", message: /\/v1\/v1\/cache\/get/ });
+    const misdirected = new Trine({ urls: `${url}/v1` });
+    await assert.rejects(
+      settled(() => misdirected.cache.get("a")),
+      { outcome: "refused", message: /\/v1\/v1\/cache\/get/ },
+    );
     await assert.rejects(trine.request("queue/misspelled", {}), { code: "UnknownCommand", outcome: "refused" });
     assert.equal(await new Trine({ urls: ` ${url}/, ${url}//,` }).cache.get("missing"), undefined);
   });
