@@ -192,8 +192,8 @@ bank! {
     ResignsAmongSlowDisks 0 10 all_disks_slow "Trine 0.3.0: syncs of 700 ms leave no leader";
     ElectionsDoNotBackOff 0 10 crash_among_slow_disks "Raft, section 5.6: an election must take less than its timeout";
     HandsOverBeforeLeavingBus 2 10 planned_stop "Trine 0.3.0: each stop of a leader pauses the cache for 1 s";
-    CongestedLeaderStays 0 10 narrow_links "Trine 0.3.0: late answers count like prompt ones, so a congested leader stays";
     OwnerWaitsForItsDisk 0 10 hanging_disk "Trine 0.3.0: a write of a key times out for as long as its owner's disk hangs";
+    CongestedLeaderStays 0 10 narrow_links "Trine 0.3.0: late answers count like prompt ones, so a congested leader stays";
 }
 
 /// Bugs that hardly any seed finds, or none. Random runs of Raft alone find the first two, the model of the cache the

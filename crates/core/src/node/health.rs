@@ -46,6 +46,8 @@ const WRITE_THROUGH_US: u64 = 30_000_000;
 /// With so many writes waiting for the disk, the cache writes through too. Raft bounds its own writes, and this bounds
 /// those of the journal when all disks hang and no replica is refused.
 pub(crate) const UNFLUSHED_WRITES_MAX: usize = 4_096;
+/// After this long without an answer, a replica asks for a bus lease only now and then.
+const UNANSWERED_US: u64 = 1_500_000;
 /// When a refused client should ask this node again.
 const RETRY_AFTER_MS: u32 = 100;
 
@@ -132,6 +134,16 @@ impl Health {
     /// Whether the replica has applied what was committed a second ago.
     pub(crate) fn is_current(&self) -> bool {
         self.current_us.is_some_and(|current_us| self.running_us - current_us <= LAG_US_MAX)
+    }
+
+    /// Whether the replica may ask the home for a bus lease now. A node that can send but not receive would get one lease
+    /// after the other, and the home would wait for the keys that it owns for as long as the fault lasts. So a replica
+    /// that gets no answer leaves gaps in which its lease expires.
+    pub(crate) fn may_register(&self, lease_us: u64) -> bool {
+        let Some(unanswered_us) = (self.running_us - self.answered_us).checked_sub(UNANSWERED_US) else { return true };
+        let gap_us = lease_us + lease_us / 4;
+        let asking_us = lease_us / 4;
+        unanswered_us % (gap_us + asking_us) >= gap_us
     }
 
     fn note_progress(&mut self, applied: Index, leader_commit: Index) {
@@ -289,7 +301,9 @@ fn begins_work(request: &Request) -> bool {
     match request {
         // Only the node that leads a queue's group moves its messages, so a move cannot go to another node.
         EnqueueBatch(batch) => !batch.messages.iter().all(BatchMessage::has_moved),
-        Enqueue(_) | Dequeue(_) | Receive(_) | Acquire(_) | AcquireInLine(_) => true,
+        // A subscription is a loop of waiting dequeues on this node, and its client would not see a refusal.
+        Dequeue(dequeue) => dequeue.wait_ms == 0,
+        Enqueue(_) | Receive(_) | Acquire(_) | AcquireInLine(_) => true,
         // This is how a job stores its result.
         Transact(_) => false,
         // A batch spans groups, and its client would get a refusal for some of the keys, which it does not retry.

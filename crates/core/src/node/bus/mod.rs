@@ -207,8 +207,11 @@ impl Replica {
         loop {
             if let Some(message) = step.bus.to_home.pop_front() {
                 let Some(message) = self.pass_copies(step, message) else { continue };
+                let is_held_back = matches!(message, ToHome::Register { .. })
+                    && !self.health.may_register(self.setup.timing.cache.lease_us);
                 match self.home_node() {
                     Some(home) if home == self.setup.node => self.hand_to_home(step, home, message),
+                    Some(_) if is_held_back => {}
                     Some(home) => step.send(home, GroupMessage::Bus(BusMessage::ToHome(message))),
                     None => {}
                 }

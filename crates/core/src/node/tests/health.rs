@@ -4,6 +4,7 @@ use trine_protocol::cache::Put;
 use trine_protocol::queue::{BatchMessage, CacheWrite, EnqueueBatch, ExplainQueue, MOVED_DEDUP_PREFIX, Transact};
 
 use super::*;
+use crate::cache::{BusMessage, ToHome};
 use crate::node::health::{Fault, UNFLUSHED_WRITES_MAX};
 
 type Replies = Vec<(RequestId, Result<Response, Error>)>;
@@ -47,6 +48,25 @@ fn a_replica_that_gets_no_answer_ends_its_requests_and_refuses_new_ones() {
 
     follower.receive(heartbeat(2, 1));
     assert_eq!(follower.request(5, Some(SESSION)).len(), 1, "a new leader gets its chance");
+}
+
+#[test]
+fn a_replica_that_gets_no_answer_lets_its_bus_lease_expire_and_keeps_asking() {
+    let mut follower = Follower::new();
+    let mut registered_us = Vec::new();
+    for round in 1..=60 {
+        follower.now.mono_us += Timing::default().heartbeat_us;
+        let mut sent = follower.hear(round).send;
+        sent.extend(follower.replica.handle(follower.now, Input::Tick).send);
+        let registers =
+            |message: &GroupMessage| matches!(message, GroupMessage::Bus(BusMessage::ToHome(ToHome::Register { .. })));
+        if sent.iter().any(|(_, message)| registers(message)) {
+            registered_us.push(follower.now.mono_us);
+        }
+    }
+    let lease_us = Timing::default().cache.home_lease_us();
+    let expiries = registered_us.windows(2).filter(|pair| pair[1] - pair[0] > lease_us).count();
+    assert!(expiries >= 2, "{registered_us:?}");
 }
 
 #[test]
@@ -96,6 +116,16 @@ fn a_job_can_store_its_result_through_a_replica_that_is_behind_or_whose_disk_han
         replica.health.fault = Some(fault);
         assert_eq!(replica.check_health(&put.clone().into()).unwrap_err().code, ErrorCode::NotReady);
         assert_eq!(replica.check_health(&finish.clone().into()), Ok(()), "{fault:?}");
+    }
+}
+
+#[test]
+fn a_subscription_goes_on_at_a_replica_that_is_behind_or_whose_disk_hangs() {
+    let poll = Dequeue { queue: "q".into(), wait_ms: 20_000, ..Dequeue::default() };
+    for fault in [Fault::Behind, Fault::DiskHangs] {
+        let mut replica = Follower::new().replica;
+        replica.health.fault = Some(fault);
+        assert_eq!(replica.check_health(&poll.clone().into()), Ok(()), "{fault:?}");
     }
 }
 
