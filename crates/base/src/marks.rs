@@ -199,7 +199,8 @@ mod tests {
         assert_eq!(texts.len(), Rare::ALL.len());
         let mut sources = String::new();
         let crates = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let mut folders = ["cache", "core", "raft", "storage"].map(|name| crates.join(name).join("src")).to_vec();
+        let mut folders =
+            ["cache", "core", "lock", "raft", "storage"].map(|name| crates.join(name).join("src")).to_vec();
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder).unwrap() {
                 let path = entry.unwrap().path();
