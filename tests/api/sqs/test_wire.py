@@ -4,6 +4,7 @@ import json
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from typing import Any
 from urllib.parse import urlencode
 
 from botocore.exceptions import ConnectionClosedError, EndpointConnectionError  # type: ignore[import-untyped]
@@ -60,8 +61,7 @@ class Wire(Case):
 class WithoutNodes(Case):
     """These come last, because leaders move for a while after them."""
 
-    def assert_unavailable(self, queue: Queue, saying: str) -> None:
-        once = client(1, retries=0)
+    def assert_unavailable(self, queue: Queue, once: Any, saying: str) -> None:
         with ThreadPoolExecutor() as pool:
             receive = pool.submit(once.receive_message, QueueUrl=queue.url)
             send = pool.submit(once.send_message, QueueUrl=queue.url, MessageBody="perhaps")
@@ -86,10 +86,17 @@ class WithoutNodes(Case):
         queue = standard(VisibilityTimeout="1")
         queue.send("kept")
 
+        empty = standard()
+
         def outage() -> bool:
+            # A draining node accepts no connection, and a 503 closes one. So the calls in the drain get a client of
+            # their own, which opens a connection for each of them now.
+            draining = client.__wrapped__(1, retries=0)
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(lambda _: draining.receive_message(QueueUrl=empty.url, WaitTimeSeconds=1), range(4)))
             CLUSTER.kill(2, 3)
             until("the end of all leases", lambda: not any(group.get("leader") for group in CLUSTER.v1("cluster/show")["groups"]))
-            self.assert_unavailable(queue, ".")
+            self.assert_unavailable(queue, client(1, retries=0), ".")
             self.assertRegex(CLUSTER.rest(1, "/metrics") or "", re.compile(r"^trine_sqs_excused_receives\S* [1-9]", re.MULTILINE))
             # A request without an answer keeps the drain going for some seconds. A slow machine may miss them.
             with closing(begin(1, "SendMessage", {}, QueueUrl=queue.url, MessageBody="perhaps")):
@@ -97,7 +104,7 @@ class WithoutNodes(Case):
                 CLUSTER.processes[1].terminate()
                 until("the drain", lambda: CLUSTER.rest(1, "/healthz") is None)
                 with suppress(ConnectionClosedError, EndpointConnectionError):
-                    self.assert_unavailable(queue, "shutting down")
+                    self.assert_unavailable(queue, draining, "shutting down")
                     return True
             return False
 
