@@ -360,6 +360,10 @@ impl<G: Gateway> Gateway for Gate<G> {
         self.gateway.readiness()
     }
 
+    fn is_cut_off(&self) -> bool {
+        self.gateway.is_cut_off()
+    }
+
     fn metrics(&self) -> String {
         self.gateway.metrics()
     }

@@ -204,6 +204,10 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// # Errors
     /// The reason why the node is not ready, for a person to read.
     fn readiness(&self) -> Result<(), String>;
+    /// Whether the node has lost the leaders of all groups, and so can serve nothing.
+    fn is_cut_off(&self) -> bool {
+        false
+    }
     /// Every metric in Prometheus' text form.
     fn metrics(&self) -> String;
     /// The same for the metrics with the name of a queue, as far as the client may look at the queue and `is_shown`

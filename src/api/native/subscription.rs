@@ -15,6 +15,8 @@
 //! - When the connection or the subscription closes, its dequeue is cancelled, and the deliveries that were pushed but
 //!   not acknowledged over this connection are returned to the queue at once, unless the connection timed out. A
 //!   subscription closes in the same way when the client loses its grant.
+//! - A node that is cut off takes no new subscription, and sends its consumers away once they hold no delivery: see
+//!   [`Subscriptions::are_stranded`].
 //!
 //! # Caveats
 //! - An acknowledgement over another connection is not seen here. Returning that delivery then fails with `NotInFlight`
@@ -70,6 +72,11 @@ impl Polled {
         (Claim::Messages { queue: self.queue.clone() }).won(self.result.as_ref().ok()?)
     }
 
+    /// Whether the dequeue has failed.
+    pub(super) fn has_failed(&self) -> bool {
+        self.result.is_err()
+    }
+
     /// The approximate bytes of the dequeued messages.
     pub(super) fn bytes(&self) -> usize {
         let Ok(Response::Dequeue(dequeued)) = &self.result else { return 0 };
@@ -84,10 +91,20 @@ impl Polled {
 struct Subscription {
     subscribe: Subscribe,
     credit: u32,
+    /// The most credit that it has had.
+    peak_credit: u32,
     outstanding: VecDeque<Receipt>,
     polling: bool,
     /// Cancels the dequeue under way.
     stop: CancellationToken,
+}
+
+impl Subscription {
+    /// Whether the consumer is done with all its deliveries. It may have acknowledged them at another node, and then
+    /// only the credit that it has returned shows that.
+    fn is_idle(&self) -> bool {
+        self.outstanding.is_empty() || self.credit == self.peak_credit
+    }
 }
 
 /// The subscriptions of one connection.
@@ -134,10 +151,14 @@ impl<G: Gateway> Subscriptions<G> {
             let message = format!("subscription {id} is already open: each one needs its own request id");
             return Err(Error::new(ErrorCode::InvalidArgument, message));
         }
+        if self.gateway.is_cut_off() {
+            return Err(cut_off());
+        }
         let credit = subscribe.credit;
         let subscription = Subscription {
             subscribe: subscribe.clone(),
             credit,
+            peak_credit: credit,
             outstanding: VecDeque::new(),
             polling: false,
             stop: CancellationToken::new(),
@@ -154,6 +175,7 @@ impl<G: Gateway> Subscriptions<G> {
         let credit = subscription.credit.saturating_add(more).min(CREDIT_MAX);
         metrics::node().queue_credit.increment(f64::from(credit - subscription.credit));
         subscription.credit = credit;
+        subscription.peak_credit = subscription.peak_credit.max(credit);
         self.poll(id, Duration::ZERO);
         Ok(Response::Credit(Credited { credit }))
     }
@@ -279,6 +301,14 @@ impl<G: Gateway> Subscriptions<G> {
         }
     }
 
+    /// Whether the connection should close, so that its consumers subscribe at another node.
+    ///
+    /// An error in a push would not do, because clients take that as final. A consumer that still holds a delivery keeps
+    /// its connection: it would stop extending the delivery, and the job would run twice.
+    pub(super) fn are_stranded(&self) -> bool {
+        !self.open.is_empty() && self.gateway.is_cut_off() && self.open.values().all(Subscription::is_idle)
+    }
+
     /// Keeps a finished dequeue until the client reads.
     pub(super) fn stall(&mut self, polled: Polled) {
         self.stalled.push_back(polled);
@@ -328,6 +358,11 @@ impl<G: Gateway> Subscriptions<G> {
             self.return_deliveries(subscription);
         }
     }
+}
+
+/// What a node that is cut off tells a consumer.
+pub(super) fn cut_off() -> Error {
+    Error::new(ErrorCode::NoLeader, "no leader answers this node: subscribe at another one").retry_after(PAUSE_MS)
 }
 
 fn unknown(id: u64) -> Error {

@@ -567,6 +567,10 @@ impl Gateway for NodeGateway {
         self.readiness_of_groups()
     }
 
+    fn is_cut_off(&self) -> bool {
+        self.router.groups.iter().all(|group| group.health.borrow().is_cut_off)
+    }
+
     fn metrics(&self) -> String {
         self.update_metrics();
         metrics::render()

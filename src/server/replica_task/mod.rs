@@ -98,6 +98,7 @@ impl Replicated for Replica {
             released: self.agent().is_released(),
             lost_entries: self.lost_entries(),
             lacks_space: self.lacks_space(),
+            is_cut_off: self.is_cut_off(),
             advances: self.advances(),
             ..GroupHealth::of(self.status(now))
         }
@@ -149,6 +150,8 @@ pub(super) struct GroupHealth {
     /// Whether the group's state does not fit on this node's disk. The replica then helps no majority, and never learns
     /// of its removal.
     pub(super) lacks_space: bool,
+    /// [`Replica::is_cut_off`].
+    pub(super) is_cut_off: bool,
     /// [`Replica::advances`].
     pub(super) advances: u64,
     /// How full the tables were at the last measurement.
@@ -168,6 +171,7 @@ impl GroupHealth {
             released: false,
             lost_entries: Vec::new(),
             lacks_space: false,
+            is_cut_off: false,
             advances: 0,
             usage: Arc::default(),
             queues: Arc::default(),

@@ -204,9 +204,7 @@ impl Bench {
 
     /// A connection before its handshake.
     pub(crate) async fn connect(&self) -> Client {
-        let stream = TcpStream::connect(self.address).await.unwrap();
-        stream.set_nodelay(true).unwrap();
-        Client { connection: None, stream: Some(stream) }
+        Client::connect(&self.address()).await
     }
 
     /// A connection after its handshake.
@@ -225,6 +223,13 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// A connection to any node, before its handshake.
+    pub(crate) async fn connect(address: &str) -> Self {
+        let stream = TcpStream::connect(address).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        Self { connection: None, stream: Some(stream) }
+    }
+
     /// Sends bytes as they are; only before the handshake.
     pub(crate) async fn send_raw(&mut self, bytes: &[u8]) {
         // The node may have closed the connection already; the test then reads its last words.

@@ -2,6 +2,7 @@
 //! gateway whose answers the test decides.
 
 mod bench;
+mod cut_off;
 mod handshake;
 mod peers;
 mod session;

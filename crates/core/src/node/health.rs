@@ -253,6 +253,11 @@ impl Replica {
         }
     }
 
+    /// Whether no leader has answered for longer than a failover takes.
+    pub fn is_cut_off(&self) -> bool {
+        self.health.fault == Some(Fault::CutOff)
+    }
+
     /// Why the replica is unhealthy, in a sentence that begins with the group.
     pub(crate) fn why_unhealthy(&self) -> Option<String> {
         let is_proven = self.health.is_current() && self.health.current_us >= Some(self.health.leaseless_us);

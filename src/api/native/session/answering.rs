@@ -13,7 +13,7 @@ use crate::api::native::subscription::Polled;
 use crate::gateway::Gateway;
 use crate::metrics::{self, Refused};
 
-use super::{ClientTask, Completion, closed};
+use super::{ClientTask, Completion, End, closed};
 
 impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
     /// Writes an answer and all others that are ready, so that they share one write.
@@ -114,6 +114,8 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         let looked = self.look();
         if looked.is_err() || self.ended.is_some() {
             self.subscriptions.give_back(polled);
+        } else if polled.has_failed() && self.subscriptions.are_stranded() {
+            self.ended = Some(End::CutOff);
         } else if let Err(error) = self.make_room(polled.bytes()) {
             self.subscriptions.postpone(polled, error);
         } else if self.may_put() {

@@ -6,6 +6,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use crate::api::native::limits::{FRAME_BYTES_PER_SECOND_MIN, FRAME_SECONDS_FREE};
 use crate::api::native::slot::too_many;
+use crate::api::native::subscription::cut_off;
 use crate::gateway::connection_slots::Full;
 use crate::gateway::log_limit;
 use crate::metrics::{self, Refused};
@@ -29,6 +30,8 @@ pub(super) enum End {
     Evicted,
     /// The node is shutting down.
     ShuttingDown,
+    /// The node is cut off, and the client's subscriptions would get nothing here.
+    CutOff,
 }
 
 impl End {
@@ -36,7 +39,7 @@ impl End {
     pub(super) fn leaves_client_working(&self) -> bool {
         use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
         match self {
-            Self::Unresponsive | Self::TooSlow | Self::Evicted => true,
+            Self::Unresponsive | Self::TooSlow | Self::Evicted | Self::CutOff => true,
             // TCP keepalive has failed.
             Self::Failed(error) => matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable),
             Self::Client | Self::Bad(_) | Self::Revoked(_) | Self::ShuttingDown => false,
@@ -75,6 +78,7 @@ impl End {
                 Error::new(ErrorCode::BadFrame, what)
             }
             Self::ShuttingDown => Error::new(ErrorCode::ShuttingDown, "the node is shutting down"),
+            Self::CutOff => cut_off(),
         })
     }
 }

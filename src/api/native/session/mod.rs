@@ -32,8 +32,8 @@
 //! - When the client closes its sending half, its waits are cancelled: most likely it is gone, and anything granted to
 //!   it would be lost to others. Winnings that did not leave this process go back (see [`Gateway::take_back`]).
 //! - The client's rights to fill keys are returned when the connection closes.
-//! - Pushed deliveries return to their queue when the connection closes, unless either side timed out or the slot was
-//!   evicted. The client may then still work on them, and keeps them for their visibility timeout.
+//! - Pushed deliveries return to their queue when the connection closes, unless either side timed out, the slot was
+//!   evicted or the node is cut off. The client may then still work on them, and keeps them for their visibility timeout.
 //! - A change of the access rules ends the subscriptions and the rights to fill that are no longer granted. It closes the
 //!   connection, with a goodbye, if the client's credentials are revoked or a grant for its copies is: a copy does not
 //!   outlive its connection.
