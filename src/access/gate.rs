@@ -360,8 +360,8 @@ impl<G: Gateway> Gateway for Gate<G> {
         self.gateway.readiness()
     }
 
-    fn is_cut_off(&self) -> bool {
-        self.gateway.is_cut_off()
+    fn is_cut_off_from(&self, queue: &str) -> bool {
+        self.gateway.is_cut_off_from(queue)
     }
 
     fn metrics(&self) -> String {

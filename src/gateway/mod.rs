@@ -204,8 +204,8 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// # Errors
     /// The reason why the node is not ready, for a person to read.
     fn readiness(&self) -> Result<(), String>;
-    /// Whether the node has lost the leaders of all groups, and so can serve nothing.
-    fn is_cut_off(&self) -> bool {
+    /// Whether the node has heard no leader of this queue's group for longer than a failover takes.
+    fn is_cut_off_from(&self, _queue: &str) -> bool {
         false
     }
     /// Every metric in Prometheus' text form.

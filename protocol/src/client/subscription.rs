@@ -13,9 +13,9 @@
 //! - After a loss of the connection, the client subscribes again at the current leader. The unacknowledged deliveries are not
 //!   extended any more. They return to the queue at once, or with their visibility timeout if either side was silent. From then on `ack`
 //!   fails with `NotInFlight` or `StaleReceipt`.
-//! - A node that is cut off from the others keeps its connections, and just pushes nothing. So the client watches its status, and subscribes
-//!   elsewhere once another node is ready under another leader. The consumer keeps its deliveries: they are still extended, and count
-//!   against the credit.
+//! - A node that is cut off from the others closes the connection only when the consumer seems to hold nothing. So the client also watches
+//!   its status, and subscribes elsewhere once another node is ready under another leader. Either way the consumer keeps its deliveries:
+//!   they are still extended, and count against the credit.
 //! - While no node can be reached, acknowledgements fail as other calls do, and the subscription can be closed.
 //!
 //! # Caveats
@@ -33,6 +33,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::backoff::Backoff;
+use super::call::rebalance;
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
 use super::shared::Shared;
@@ -278,6 +279,7 @@ impl Worker {
         let connected = shared.connection(&endpoint, until).await;
         let connection = connected.inspect_err(|_| shared.routes.forget(group, &endpoint))?;
         let failed = |failure| {
+            rebalance(&shared.routes, &endpoint, &failure);
             shared.routes.forget(group, &endpoint);
             match failure {
                 Failure::Node(error) => error,
@@ -325,6 +327,10 @@ impl Worker {
                     Some(Ok(deliveries)) => self.take(deliveries, third),
                     Some(Err(error)) if error.code.outcome() == Outcome::NotDone => {
                         shared.routes.forget(stream.group, &stream.endpoint);
+                        // A node that is cut off leaves the deliveries with the consumer.
+                        if error.code == ErrorCode::NoLeader {
+                            self.leave(stream, third);
+                        }
                         return false;
                     }
                     Some(Err(error)) => {

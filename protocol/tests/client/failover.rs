@@ -322,6 +322,25 @@ async fn a_subscription_that_moves_keeps_its_deliveries() {
     assert_eq!(first.next().await.request.command(), Command::Unsubscribe);
 }
 
+#[tokio::test]
+async fn a_subscription_that_is_sent_away_keeps_its_deliveries() {
+    let (mut first, mut second, client) = pair(Manner::default()).await;
+    let config = SubscriptionConfig { credit: 3, visibility_ms: 300_000, ..SubscriptionConfig::new("c") };
+    let mut jobs = client.subscribe("q", config).unwrap();
+    let old = first.next().await;
+    let subscription = old.id();
+    old.send(Frame::response(subscription, &Response::Subscribe(Subscribed { subscription })));
+    let deliveries = vec![Delivery { id: 1, token: 1, deliveries: 1, ..Delivery::default() }];
+    old.send(Push::from(Pushed { subscription, deliveries, error: None }).to_frame());
+    jobs.next().await.unwrap().unwrap();
+    first.change_status(|status| status.ready = false);
+    old.send(Frame::goodbye(&trine_protocol::Error::new(ErrorCode::NoLeader, "cut off")));
+    second.change_status(|status| (status.leader, status.term) = (Some(second.address.clone()), 2));
+    let [extend, new] = next_two(&mut second).await;
+    assert_eq!(extend.request.command(), Command::Extend);
+    assert!(matches!(&new.request, Request::Subscribe(subscribe) if subscribe.credit == 2));
+}
+
 /// The next two requests, sorted by the names of their commands.
 async fn next_two(server: &mut Server) -> [Incoming; 2] {
     let mut both = [server.next().await, server.next().await];

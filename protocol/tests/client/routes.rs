@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use trine_protocol::cache::{Filling, Got, LineState, Source, Version};
-use trine_protocol::client::{Client, ClientConfig};
+use trine_protocol::client::{Client, ClientConfig, SubscriptionConfig};
 use trine_protocol::queue::Enqueued;
-use trine_protocol::{Error, ErrorCode, Response};
+use trine_protocol::{Command, Error, ErrorCode, Response};
 
 use super::server::{Manner, Server, config};
 
@@ -217,6 +217,24 @@ async fn a_load_balancer_gets_a_new_connection_if_its_node_has_no_leader() {
         }
     });
     assert_eq!(result.unwrap().id, 1);
+}
+
+#[tokio::test]
+async fn a_subscription_behind_a_load_balancer_gets_a_new_connection_too() {
+    let lists = vec![("node1", "127.0.0.1:1".into(), 1)];
+    let mut balancer = Server::start(Manner { lists, ..Manner::default() }).await;
+    let client = Client::connect(config(&[&balancer])).await.unwrap();
+    let config = SubscriptionConfig { visibility_ms: 30_000, ..SubscriptionConfig::new("c") };
+    let _subscription = client.subscribe("q", config).unwrap();
+    let moved = async {
+        loop {
+            match balancer.next().await {
+                first if first.connection == 0 => first.fail(ErrorCode::NoLeader),
+                second => return second.request.command(),
+            }
+        }
+    };
+    assert_eq!(tokio::time::timeout(Duration::from_secs(30), moved).await, Ok(Command::Subscribe));
 }
 
 #[tokio::test]

@@ -151,7 +151,7 @@ impl<G: Gateway> Subscriptions<G> {
             let message = format!("subscription {id} is already open: each one needs its own request id");
             return Err(Error::new(ErrorCode::InvalidArgument, message));
         }
-        if self.gateway.is_cut_off() {
+        if self.gateway.is_cut_off_from(&subscribe.queue) {
             return Err(cut_off());
         }
         let credit = subscribe.credit;
@@ -306,7 +306,8 @@ impl<G: Gateway> Subscriptions<G> {
     /// An error in a push would not do, because clients take that as final. A consumer that still holds a delivery keeps
     /// its connection: it would stop extending the delivery, and the job would run twice.
     pub(super) fn are_stranded(&self) -> bool {
-        !self.open.is_empty() && self.gateway.is_cut_off() && self.open.values().all(Subscription::is_idle)
+        let is_cut_off = |open: &Subscription| self.gateway.is_cut_off_from(&open.subscribe.queue);
+        self.open.values().any(is_cut_off) && self.open.values().all(Subscription::is_idle)
     }
 
     /// Keeps a finished dequeue until the client reads.
@@ -362,7 +363,8 @@ impl<G: Gateway> Subscriptions<G> {
 
 /// What a node that is cut off tells a consumer.
 pub(super) fn cut_off() -> Error {
-    Error::new(ErrorCode::NoLeader, "no leader answers this node: subscribe at another one").retry_after(PAUSE_MS)
+    Error::new(ErrorCode::NoLeader, "the queue's leader does not answer this node: subscribe at another one")
+        .retry_after(PAUSE_MS)
 }
 
 fn unknown(id: u64) -> Error {

@@ -567,8 +567,9 @@ impl Gateway for NodeGateway {
         self.readiness_of_groups()
     }
 
-    fn is_cut_off(&self) -> bool {
-        self.router.groups.iter().all(|group| group.health.borrow().is_cut_off)
+    fn is_cut_off_from(&self, queue: &str) -> bool {
+        let group = self.router.ring.group_of_queue(queue);
+        self.router.groups[group as usize].health.borrow().is_cut_off
     }
 
     fn metrics(&self) -> String {

@@ -34,7 +34,7 @@ use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
 use super::handover;
 use super::order::Place;
-use super::route::{self, Chosen};
+use super::route::{self, Chosen, Routes};
 use super::session::{Purpose, Sequenced};
 use super::shared::Shared;
 
@@ -116,6 +116,13 @@ pub(super) fn may_be_of_another_node(failure: &Failure) -> bool {
 fn cannot_serve(error: &Error) -> bool {
     use ErrorCode::{BusLeaseLapsed, NoLeader, NotReady, ShuttingDown};
     matches!(error.code, NoLeader | NotReady | BusLeaseLapsed | ShuttingDown)
+}
+
+/// After a node behind a load balancer has said that it cannot serve, lets the balancer choose again.
+pub(super) fn rebalance(routes: &Routes, target: &Endpoint, failure: &Failure) {
+    if matches!(failure, Failure::Node(error) if cannot_serve(error)) && routes.may_balance(target) {
+        target.retire_connection();
+    }
 }
 
 /// The queue in whose order the request takes part.
@@ -400,9 +407,7 @@ impl<'a> Call<'a> {
     /// Counts a failure against its endpoint.
     fn leave(&mut self, target: &Arc<Endpoint>, failure: &Failure) {
         let (routes, chosen) = (&self.shared.routes, &self.chosen.endpoint);
-        if matches!(failure, Failure::Node(error) if cannot_serve(error)) && routes.may_balance(target) {
-            target.retire_connection();
-        }
+        rebalance(routes, target, failure);
         // A node that refuses a cache request may still be the best one for queues and locks.
         if self.cache.is_none() || !matches!(failure, Failure::Node(_)) {
             routes.forget(self.group, target);

@@ -89,6 +89,13 @@ impl InFlight {
         }
     }
 
+    /// Ends every subscription with this error.
+    pub(super) fn end_subscriptions(&self, error: &Error) {
+        for subscriber in std::mem::take(&mut *self.subscribers.lock()).into_values() {
+            let _ = subscriber.send(Err(error.clone()));
+        }
+    }
+
     /// Adds a request to the next batch. Its outcome comes at `until` at the latest.
     pub(super) fn send(
         &self,

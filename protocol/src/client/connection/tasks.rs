@@ -104,7 +104,13 @@ impl Reader {
     fn deliver(&mut self, in_flight: &InFlight, on_push: Option<&OnPush>) -> Result<(), Error> {
         while let Some(frame) = self.codec.decode(&mut self.buffer).map_err(lost)? {
             match frame.kind {
-                Kind::Goodbye => return Err(goodbye(&frame)),
+                Kind::Goodbye => {
+                    // Unlike other losses of the connection, this one returns no deliveries to their queues.
+                    if let Ok(error @ Error { code: ErrorCode::NoLeader, .. }) = frame.decode_error() {
+                        in_flight.end_subscriptions(&error);
+                    }
+                    return Err(goodbye(&frame));
+                }
                 Kind::Ping => in_flight.send_control(&Frame::pong(frame.id)),
                 Kind::Push => match (Push::decode(frame.command, &frame.body), on_push) {
                     (Ok(Some(Push::Pushed(pushed))), _) => in_flight.pushed(pushed),

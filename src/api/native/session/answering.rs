@@ -114,7 +114,8 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         let looked = self.look();
         if looked.is_err() || self.ended.is_some() {
             self.subscriptions.give_back(polled);
-        } else if polled.has_failed() && self.subscriptions.are_stranded() {
+        } else if polled.has_failed() && self.in_flight.is_empty() && self.subscriptions.are_stranded() {
+            // Requests in flight come first, because they may belong to groups that this node still serves.
             self.ended = Some(End::CutOff);
         } else if let Err(error) = self.make_room(polled.bytes()) {
             self.subscriptions.postpone(polled, error);
