@@ -216,6 +216,7 @@ fn in_threads(threads: usize, subcommand: Running) -> Result<Exit, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::parse_flags;
 
     #[test]
     fn the_command_line_is_well_formed() {
@@ -224,12 +225,12 @@ mod tests {
 
     #[test]
     fn alone_it_is_up_and_takes_the_arguments_of_up() {
-        let alone = Arguments::try_parse_from(["trine", "--nodes", "5", "--port-offset", "100"]).unwrap();
+        let alone = parse_flags::<Arguments>(["trine", "--nodes", "5", "--port-offset", "100"]).unwrap();
         assert!(alone.command.is_none());
         assert_eq!((alone.up.nodes, alone.up.port_offset), (5, 100));
-        assert!(Arguments::try_parse_from(["trine", "--nodes", "8"]).is_err());
-        assert!(Arguments::try_parse_from(["trine", "--nodes", "0"]).is_err());
-        let named = Arguments::try_parse_from(["trine", "up", "--no-restart"]).unwrap();
+        assert!(parse_flags::<Arguments>(["trine", "--nodes", "8"]).is_err());
+        assert!(parse_flags::<Arguments>(["trine", "--nodes", "0"]).is_err());
+        let named = parse_flags::<Arguments>(["trine", "up", "--no-restart"]).unwrap();
         assert!(matches!(named.command, Some(Command::Up(up)) if up.no_restart && up.nodes == 3));
     }
 }

@@ -583,9 +583,17 @@ pub fn roster_of(members: &[Member], replicas: u32) -> Roster {
     Roster { version: 0, replicas, nodes, ..Roster::default() }
 }
 
+/// Parses a test's command line, without the variables that the developer's shell sets for a cluster of theirs.
+#[cfg(test)]
+pub(crate) fn parse_flags<P: clap::Parser>(
+    words: impl IntoIterator<Item = impl Into<std::ffi::OsString> + Clone>,
+) -> Result<P, clap::Error> {
+    let command = P::command().mut_args(|flag| flag.env(None));
+    P::from_arg_matches(&command.try_get_matches_from(words)?)
+}
+
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
     use trine_core::ids::{GroupId, ReplicaId};
 
     use super::*;
@@ -598,7 +606,7 @@ mod tests {
 
     fn parse(line: &str) -> Result<ServeConfig, String> {
         let words = std::iter::once("serve").chain(line.split_whitespace());
-        let line = Line::try_parse_from(words).map_err(|error| error.to_string())?;
+        let line = parse_flags::<Line>(words).map_err(|error| error.to_string())?;
         ServeConfig::new(line.args).map_err(|error| error.to_string())
     }
 

@@ -172,7 +172,8 @@ mod tests {
             let line = format!(
                 "serve --node a --data-dir d --member a,a:1,a:2,a:3 --listen-client {host}:0 --listen-peer 127.0.0.1:0 --listen-http 127.0.0.1:0 {more}"
             );
-            let config = ServeConfig::new(Line::parse_from(line.split_whitespace()).args).unwrap();
+            let config =
+                ServeConfig::new(crate::config::parse_flags::<Line>(line.split_whitespace()).unwrap().args).unwrap();
             let ports = Ports::bind(&config).await.unwrap();
             (ports.loopback_warning(&config), ports.addresses())
         };

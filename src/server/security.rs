@@ -149,7 +149,8 @@ mod tests {
 
     fn warned(flags: &str, ports: &[Port], address: &str) -> Option<String> {
         let line = format!("serve --node node1 --member node1,a:1,a:2,a:3 --data-dir d {flags}");
-        let config = ServeConfig::new(Line::parse_from(line.split_whitespace()).serve).unwrap();
+        let config =
+            ServeConfig::new(crate::config::parse_flags::<Line>(line.split_whitespace()).unwrap().serve).unwrap();
         warning(&config, &ports.iter().map(|port| (*port, address.parse().unwrap())).collect::<Vec<_>>())
     }
 

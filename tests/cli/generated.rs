@@ -6,7 +6,7 @@ use super::{DONE, trine};
 fn completed(shell: &str, script: &str) -> String {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("completions");
-    let trine = std::process::Command::new(env!("CARGO_BIN_EXE_trine")).args(["completions", shell]).output().unwrap();
+    let trine = trine_testkit::process::command(crate::TRINE).args(["completions", shell]).output().unwrap();
     assert!(trine.status.success());
     std::fs::write(&file, trine.stdout).unwrap();
     let output =

@@ -12,7 +12,7 @@ use tokio::net::{TcpStream, UnixDatagram};
 use tokio::process::Command;
 use trine_testkit::ports::{CACHE_HTTP, CLIENT, ClosedPort, LOCK_HTTP, PEER, PortOffset, QUEUE_HTTP};
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::wait;
+use trine_testkit::{process, wait};
 
 use super::{DONE, NOT_DONE, Node, trine};
 
@@ -83,7 +83,8 @@ async fn heard(socket: &UnixDatagram) -> String {
 
 #[tokio::test]
 async fn systemd_is_told_when_a_node_listens_and_when_it_stops() {
-    let temp = tempfile::tempdir().unwrap();
+    // The path of a socket has at most 107 bytes, and TMPDIR may be longer.
+    let temp = tempfile::tempdir_in("/tmp").unwrap();
     let path = temp.path().join("notify");
     let name = format!("trine-test-{}", std::process::id());
     let sockets = [
@@ -97,7 +98,7 @@ async fn systemd_is_told_when_a_node_listens_and_when_it_stops() {
         let offset = PortOffset::take();
         let [client, peer, http] =
             [CLIENT, PEER, LOCK_HTTP].map(|family| format!("127.0.0.1:{}", family + offset.get()));
-        let mut node = Command::new(env!("CARGO_BIN_EXE_trine"))
+        let mut node = Command::from(process::command(crate::TRINE))
             .args(["serve", "--node", "node1", "--cluster-id", "5eed", "--data-dir"])
             .arg(temp.path().join("data"))
             .args(["--member", &format!("node1,{client},{peer},{http}")])

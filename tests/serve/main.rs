@@ -4,10 +4,11 @@
 //! This is a binary of its own, in which no test starts a process. A child holds copies of the listeners of its parent
 //! for a moment, so a node that restarts just then would find its ports taken.
 
+use std::ffi::OsString;
 use std::net::TcpListener;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{Args, Command, FromArgMatches};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use trine::config::{ServeArgs, ServeConfig};
@@ -22,13 +23,6 @@ use trine_testkit::ports::PEER;
 use trine_testkit::sandbox::Sandbox;
 
 const PATIENCE: Duration = Duration::from_secs(30);
-
-/// The command line of `trine serve`.
-#[derive(Parser)]
-struct Line {
-    #[command(flatten)]
-    args: ServeArgs,
-}
 
 /// A running node.
 struct Running {
@@ -64,9 +58,12 @@ impl Plan {
     fn config(&self, node: usize, more: &str) -> ServeConfig {
         let members: Vec<String> =
             (1..=self.nodes).map(|member| format!("--member {}", self.sandbox.member(member))).collect();
-        let data = self.sandbox.data(node).display().to_string();
-        let line = format!("serve --node node{node} --data-dir {data} {} {more}", members.join(" "));
-        ServeConfig::new(Line::try_parse_from(line.split_whitespace()).unwrap().args).unwrap()
+        let line = format!("serve --node node{node} {} {more} --data-dir", members.join(" "));
+        let words = line.split_whitespace().map(OsString::from).chain([self.sandbox.data(node).into()]);
+        // The developer's shell may set variables for a cluster of theirs.
+        let command = ServeArgs::augment_args(Command::new("serve")).mut_args(|flag| flag.env(None));
+        let args = ServeArgs::from_arg_matches(&command.try_get_matches_from(words).unwrap()).unwrap();
+        ServeConfig::new(args).unwrap()
     }
 
     fn start(&self, node: usize) -> Running {

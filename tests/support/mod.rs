@@ -4,3 +4,4 @@ pub(crate) mod fake;
 pub(crate) mod help;
 pub(crate) mod largest;
 pub(crate) mod load;
+pub(crate) mod preload;

@@ -11,9 +11,11 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::wait;
 
-/// A command for a program, without the variables that the developer's shell sets for a cluster of theirs.
+/// A command for a program, without the variables that the developer's shell sets for a cluster of theirs or for its
+/// terminal.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
+    command.env_remove("CLICOLOR_FORCE").env_remove("COLUMNS");
     for (variable, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TRINE_")) {
         command.env_remove(variable);
     }

@@ -3,11 +3,43 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The root of the repository.
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the workspace")
+}
+
+/// A folder with one of these entries was made by a tool: a Python or conda environment, a build folder or a cache.
+const MARKS_OF_TOOLS: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
+
+/// The sorted paths of the repository's files, from its root. This does not ask git, which a source archive lacks.
+pub fn files() -> Vec<String> {
+    files_in(root())
+}
+
+/// The same for any folder with a `.gitignore`, of which only plain paths count.
+pub fn files_in(root: &Path) -> Vec<String> {
+    let ignored = fs::read_to_string(root.join(".gitignore")).expect(".gitignore");
+    let ignored: Vec<&str> = ignored.lines().map(|line| line.trim_matches('/')).chain([".git"]).collect();
+    let mut files = Vec::new();
+    let mut folders = vec![root.to_path_buf()];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(&folder).expect("a folder") {
+            let path = entry.expect("an entry").path();
+            let name = path.strip_prefix(root).expect("under the root").to_string_lossy().into_owned();
+            if ignored.contains(&name.as_str()) {
+                continue;
+            }
+            if !path.is_dir() {
+                files.push(name);
+            } else if !MARKS_OF_TOOLS.iter().any(|mark| path.join(mark).exists()) {
+                folders.push(path);
+            }
+        }
+    }
+    files.sort();
+    files
 }
 
 /// One page.
@@ -35,23 +67,8 @@ impl Page {
 
     /// Every page of the repository.
     pub fn all() -> Vec<Self> {
-        let mut names = Vec::new();
-        let mut folders = vec![PathBuf::new()];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(root().join(&folder)).expect("a folder") {
-                let entry = entry.expect("an entry");
-                let path = folder.join(entry.file_name());
-                let name = path.to_str().expect("UTF-8").to_owned();
-                if entry.path().is_dir() && !name.starts_with('.') && !["target", "trine-data"].contains(&name.as_str())
-                {
-                    folders.push(path);
-                } else if path.extension().is_some_and(|extension| extension == "md") {
-                    names.push(name);
-                }
-            }
-        }
-        names.sort();
-        names.iter().map(|name| Self::read(name)).collect()
+        let is_page = |name: &&String| name.ends_with(".md") && !name.starts_with('.');
+        files().iter().filter(is_page).map(|name| Self::read(name)).collect()
     }
 
     /// The lines outside blocks of code, and the blocks.

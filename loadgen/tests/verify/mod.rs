@@ -14,13 +14,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use server::{Server, Stall};
 use trine_testkit::turn::Turn;
-use trine_testkit::wait;
+use trine_testkit::{process, wait};
 
 /// Longest time for one run of the generator.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 async fn run(server: &Server, arguments: &[&str]) -> (Output, Value) {
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_trine-loadgen"));
+    let mut command = tokio::process::Command::from(process::command(env!("CARGO_BIN_EXE_trine-loadgen")));
     command.args(arguments).args(["--json", "--quiet", "--endpoints", server.address()]).kill_on_drop(true);
     let output = tokio::time::timeout(PATIENCE, command.output()).await.expect("an end in time").expect("a process");
     let json = serde_json::from_slice(&output.stdout)
@@ -163,7 +163,7 @@ async fn values_that_cannot_be_read_are_no_success() {
 async fn an_interrupt_ends_the_checks_and_keeps_the_measurements() {
     let _turn = Turn::quiet();
     let server = Server::start(None, None).await;
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_trine-loadgen"));
+    let mut command = tokio::process::Command::from(process::command(env!("CARGO_BIN_EXE_trine-loadgen")));
     command.args(["queue", "--verify", "--duration", "200ms", "--json", "--quiet", "--endpoints", server.address()]);
     let child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().expect("a process");
     // The rounds are over by then, and the checks take longer than a visibility timeout.

@@ -284,6 +284,7 @@ mod tests {
 
     use super::*;
     use crate::admin::up::PORT_OFFSET_MAX;
+    use crate::config::parse_flags;
 
     #[derive(Parser)]
     struct Line {
@@ -299,7 +300,7 @@ mod tests {
 
     fn plan(line: &str) -> Plan {
         let words = std::iter::once("up").chain(line.split_whitespace());
-        Plan::new(&Line::try_parse_from(words).unwrap().up, 0xab)
+        Plan::new(&parse_flags::<Line>(words).unwrap().up, 0xab)
     }
 
     #[test]
@@ -342,7 +343,7 @@ mod tests {
     #[test]
     fn all_interfaces_are_for_clients_and_http_alone() {
         let plan = plan("--all-interfaces --http-origin https://queues.example");
-        let args = Serve::try_parse_from(&plan.nodes[0].arguments).unwrap().serve;
+        let args = parse_flags::<Serve>(&plan.nodes[0].arguments).unwrap().serve;
         assert_eq!(args.http_origins, ["https://queues.example"]);
         let config = crate::config::ServeConfig::new(args).unwrap();
         let http: Vec<&str> = config.listen_http.iter().map(|at| at.as_str()).collect();
@@ -355,7 +356,7 @@ mod tests {
     #[test]
     fn a_secure_cluster_demands_tls_everywhere_and_says_how_to_reach_it() {
         let plan = plan("--secure --data-dir /d");
-        let args = Serve::try_parse_from(&plan.nodes[1].arguments).unwrap().serve;
+        let args = parse_flags::<Serve>(&plan.nodes[1].arguments).unwrap().serve;
         let config = crate::config::ServeConfig::new(args).unwrap();
         assert_eq!(config.flags.tls_dir, Some(PathBuf::from("/d/tls/node2.pem")));
         assert_eq!([config.tls_peer, config.tls_client, config.tls_http], [crate::config::TlsMode::Demand; 3]);
@@ -382,7 +383,7 @@ mod tests {
     #[test]
     fn nodes_share_the_memory_unless_they_are_told_how_much_to_take() {
         let memory_mb = |line: &str| {
-            let args = Serve::try_parse_from(&plan(line).nodes[0].arguments).unwrap().serve;
+            let args = parse_flags::<Serve>(&plan(line).nodes[0].arguments).unwrap().serve;
             args.memory_mb.expect("every flag is set")
         };
         assert_eq!(memory_mb("--nodes 7 --memory-mb 5000"), 5_000);
@@ -392,7 +393,7 @@ mod tests {
     #[test]
     fn a_node_parses_its_arguments() {
         for node in plan("--redirect-locks --groups 5 --data-dir /d --log warn").nodes {
-            let args = Serve::try_parse_from(&node.arguments).unwrap().serve;
+            let args = parse_flags::<Serve>(&node.arguments).unwrap().serve;
             assert!(args.until_stdin_closes && args.redirect_locks);
             assert_eq!((args.groups, args.cluster_id, args.log_filter.as_str()), (5, Some(0xab), "warn"));
             assert_eq!((args.members.len(), args.listen_http.len()), (3, 3));

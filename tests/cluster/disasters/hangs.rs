@@ -13,45 +13,17 @@ use trine_testkit::sandbox::Sandbox;
 use trine_testkit::{http, wait};
 
 use crate::TRINE;
+use crate::support::preload::preload;
 
 /// Far longer than anything here takes on an idle machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A library that lets the syncs of a file wait for as long as its path contains the text of the file `stall`, and
-/// fail if it contains that of the file `fail`.
-const STALL: &str = r#"
-#include <errno.h>
-#include <stdio.h>
-#include <string.h>
-#include <sys/syscall.h>
-#include <unistd.h>
-static int is_named(int fd, const char *in) {
-    char link[64], path[4096] = "", part[256];
-    FILE *file = fopen(in, "r");
-    if (!file) return 0;
-    char *read = fgets(part, sizeof part, file);
-    fclose(file);
-    sprintf(link, "/proc/self/fd/%d", fd);
-    return read && readlink(link, path, sizeof path - 1) > 0 && strstr(path, part);
-}
-static int sync_by(long call, int fd) {
-    while (is_named(fd, "stall")) usleep(20000);
-    if (is_named(fd, "fail")) { errno = EIO; return -1; }
-    return syscall(call, fd);
-}
-int fdatasync(int fd) { return sync_by(SYS_fdatasync, fd); }
-int fsync(int fd) { return sync_by(SYS_fsync, fd); }
-"#;
-
-/// Starts three nodes, the first of them with [`STALL`].
+/// Starts three nodes, the first of them with the disk of `stall.c`.
 async fn start_with_faulty_disk(sandbox: &Sandbox) -> [Process; 3] {
     let folder = sandbox.folder();
-    fs::write(folder.join("stall.c"), STALL).expect("a file");
-    let built = command("cc").args(["-shared", "-fPIC", "-o", "stall.so", "stall.c"]).current_dir(folder).status();
-    assert!(built.expect("a compiler").success());
     let small = ["--memory-mb", "64"];
     let mut first = command(TRINE);
-    first.args(sandbox.serve_arguments(1)).args(small).env("LD_PRELOAD", folder.join("stall.so"));
+    first.args(sandbox.serve_arguments(1)).args(small).envs(preload("cluster/disasters/stall.c"));
     let nodes = [Process::spawn(&mut first, folder, "node1"), sandbox.serve(2, &small), sandbox.serve(3, &small)];
     sandbox.ready(&[1, 2, 3]).await;
     nodes

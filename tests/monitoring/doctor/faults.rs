@@ -39,11 +39,12 @@ fn piled_up_leaders_a_dead_node_a_lost_disk_and_a_lost_majority_are_found() {
 
 #[test]
 fn a_slow_disk_and_a_low_limit_of_descriptors_are_found() {
-    let ward = Ward::new();
+    let mut ward = Ward::new();
     let nodes = [1, 2, 3].map(|node| ward.serve(node, ""));
     ward.finds("", &[]);
+    ward.skips_descriptors = false;
     ward.write("slow-node2", "");
-    let low = Rlimit { current: Some(1_024), maximum: Some(1_024) };
+    let low = Rlimit { current: Some(1_000), maximum: Some(1_000) };
     prlimit(Some(nodes[2].pid()), Resource::Nofile, low).expect("a node of ours");
     until_blocking("enough slow syncs", PATIENCE, || {
         ward.run("queue push work m");
@@ -51,7 +52,7 @@ fn a_slow_disk_and_a_low_limit_of_descriptors_are_found() {
     });
     ward.all_find(&[
         "warning syncs: the disk of node2 takes",
-        "warning descriptors: the limit of open files on node3 is 1024",
+        "warning descriptors: the limit of open files on node3 is 1000",
     ]);
 }
 

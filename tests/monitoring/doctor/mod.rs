@@ -10,6 +10,7 @@ mod sight;
 
 use std::process::Command;
 
+use rustix::process::{Resource, getrlimit};
 use serde_json::{Value, json};
 use trine_testkit::http;
 use trine_testkit::ports::QUEUE_HTTP;
@@ -18,21 +19,24 @@ use trine_testkit::sandbox::Sandbox;
 use trine_testkit::wait::{PATIENCE, until_blocking};
 
 use crate::TRINE;
+use crate::support::preload::preload;
 
 struct Ward {
     sandbox: Sandbox,
     /// The number of the client port that commands use.
     port: usize,
+    /// Whether the doctor is told to skip the limit of open files.
+    skips_descriptors: bool,
+}
+
+/// The hard limit of open files that the nodes inherit, if it is so low that the doctor rightly warns of it.
+fn low_file_limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).maximum.filter(|limit| *limit < 4_096)
 }
 
 impl Ward {
     fn new() -> Self {
-        let sandbox = Sandbox::new(TRINE);
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/monitoring/doctor/disk.c");
-        let built =
-            command("cc").args(["-shared", "-fPIC", "-o", "disk.so", source]).current_dir(sandbox.folder()).status();
-        assert!(built.expect("a compiler").success());
-        Self { sandbox, port: 1 }
+        Self { sandbox: Sandbox::new(TRINE), port: 1, skips_descriptors: low_file_limit().is_some() }
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -40,7 +44,7 @@ impl Ward {
     }
 
     fn spawn(&self, command: &mut Command, name: &str) -> Process {
-        command.env("LD_PRELOAD", self.sandbox.folder().join("disk.so")).env("SLOW_IF", format!("slow-{name}"));
+        command.envs(preload("monitoring/doctor/disk.c")).env("SLOW_IF", format!("slow-{name}"));
         Process::spawn(command, self.sandbox.folder(), name)
     }
 
@@ -53,8 +57,9 @@ impl Ward {
 
     /// Returns the exit code and the output of a client's command.
     fn run(&self, line: &str) -> (i32, String) {
-        let ended =
-            self.sandbox.run(line.split_whitespace().chain(["--endpoints", &self.sandbox.endpoints(&[self.port])]));
+        let skip = if self.skips_descriptors && line.starts_with("doctor") { "--skip descriptors" } else { "" };
+        let line = format!("{line} {skip} --endpoints {}", self.sandbox.endpoints(&[self.port]));
+        let ended = self.sandbox.run(line.split_whitespace());
         (ended.code, ended.printed)
     }
 
@@ -75,7 +80,11 @@ impl Ward {
             assert!(!advice.is_empty(), "{finding}");
             format!("{severity} {check}: {text}")
         });
-        let found = Vec::from_iter(found.filter(|line| !(self.is_in_memory() && line.contains("file-system"))));
+        let is_about_this_machine = |line: &String| {
+            let is_inherited = |limit| line.contains("descriptors") && line.contains(&format!(" is {limit},"));
+            (self.is_in_memory() && line.contains("file-system")) || low_file_limit().is_some_and(is_inherited)
+        };
+        let found = Vec::from_iter(found.filter(|line| !is_about_this_machine(line)));
         found.len() == expected.len() && found.iter().zip(expected).all(|(line, start)| line.starts_with(start))
     }
 

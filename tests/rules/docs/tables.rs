@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::fs;
-use std::process::Command;
 
 use trine::metrics::TABLE;
 use trine_protocol::limits;
@@ -155,7 +154,7 @@ fn metrics_are_those_of_the_code() {
 /// The output of `trine COMMAND --help`.
 fn help(command: &[&str]) -> String {
     let output =
-        Command::new(env!("CARGO_BIN_EXE_trine")).args(command).arg("--help").output().expect("the binary runs");
+        trine_testkit::process::command(crate::TRINE).args(command).arg("--help").output().expect("the binary runs");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 

@@ -27,9 +27,7 @@ mod probe;
 
 use std::ffi::OsString;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::OnceLock;
+use std::path::PathBuf;
 
 use tempfile::TempDir;
 
@@ -37,27 +35,16 @@ pub(crate) use blocks::Damage;
 use blocks::SECTOR_BYTES;
 pub(crate) use mounted::{FileSystem, Mounted};
 
+use crate::support::preload::preload;
 use crate::torture::random::Random;
 use names::Tree;
 
 /// Longest time of a sync in microseconds, as on a good disk, so that some kills fall between a write and its sync.
 const SYNC_US_MAX: u64 = 2_000;
 
-/// The library, built once.
-fn library() -> &'static Path {
-    static LIBRARY: OnceLock<(TempDir, PathBuf)> = OnceLock::new();
-    let (_, library) = LIBRARY.get_or_init(|| {
-        let folder = tempfile::tempdir().expect("a folder");
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/torture/unsynced.c");
-        let library = folder.path().join("unsynced.so");
-        let mut command = Command::new("cc");
-        command.args(["-Wall", "-Wextra", "-O1", "-shared", "-fPIC", "-o"]).arg(&library).arg(source);
-        let output = command.args(["-ldl", "-lpthread"]).output().expect("a C compiler");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && said.is_empty(), "cc says of {source}:\n{said}");
-        (folder, library)
-    });
-    library
+/// The variables that load the library.
+fn library() -> Vec<(&'static str, OsString)> {
+    preload("torture/unsynced.c").into()
 }
 
 /// How the disk behaves while a program works on it.
@@ -146,12 +133,12 @@ impl Disk {
 
     /// The environment variables that put a program on this disk.
     pub(crate) fn environment(&self, manner: &Manner) -> Vec<(&'static str, OsString)> {
-        let mut variables = vec![
-            ("LD_PRELOAD", library().into()),
+        let mut variables = library();
+        variables.extend([
             ("UNSYNCED_ROOT", self.root().into()),
             ("UNSYNCED_KEEP", self.keep().into()),
             ("UNSYNCED_DELAY_US", SYNC_US_MAX.to_string().into()),
-        ];
+        ]);
         match manner {
             Manner::Good => {}
             Manner::Deaf(call) => variables.push(("UNSYNCED_DEAF", call.into())),

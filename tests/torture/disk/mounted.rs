@@ -90,7 +90,7 @@ impl Machine for Mounted {
     }
 
     fn variables(&self) -> Vec<(&'static str, OsString)> {
-        vec![("LD_PRELOAD", library().into())]
+        library()
     }
 
     /// The kernel decides what is lost. A file that was written just before the cut shows whether anything is.

@@ -9,34 +9,30 @@ mod rules;
 mod source;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 
 use rules::{Complaint, LAYERS, RULES};
 
-/// Every text file of the repository but what git ignores, the licence and the lock file.
+/// Every text file of the repository but the lock file, with its text.
 fn tree() -> Vec<(String, String)> {
-    let root = trine_tidy::root();
-    let ignored = fs::read_to_string(root.join(".gitignore")).expect(".gitignore");
-    let ignored: Vec<&str> = ignored.lines().map(|line| line.trim_matches('/')).collect();
-    let mut files = Vec::new();
-    let mut folders = vec![root.to_path_buf()];
-    while let Some(folder) = folders.pop() {
-        let mut entries: Vec<PathBuf> =
-            fs::read_dir(&folder).expect("a folder").map(|entry| entry.expect("an entry").path()).collect();
-        entries.sort();
-        for path in entries {
-            let name = path.strip_prefix(root).expect("under the root").to_string_lossy().into_owned();
-            if name == ".git" || name == "Cargo.lock" || ignored.contains(&name.as_str()) {
-                continue;
-            }
-            if path.is_dir() {
-                folders.push(path);
-            } else if let Ok(text) = fs::read_to_string(&path) {
-                files.push((name, text));
-            }
-        }
+    let names = trine_tidy::files().into_iter().filter(|name| name != "Cargo.lock");
+    let with_text = |name: String| fs::read_to_string(trine_tidy::root().join(&name)).ok().map(|text| (name, text));
+    names.filter_map(with_text).collect()
+}
+
+#[test]
+fn what_tools_leave_in_a_checkout_is_not_checked() {
+    let checkout = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("checkout-{}", std::process::id()));
+    let left = ["env/pyvenv.cfg", "env/lib/pip.py", "build/CACHEDIR.TAG", "web/node_modules/README.md"];
+    for name in left.into_iter().chain(["web/main.ts"]) {
+        let path = checkout.join(name);
+        fs::create_dir_all(path.parent().expect("a folder")).expect("its folders");
+        fs::write(path, "").expect("a file");
     }
-    files
+    fs::write(checkout.join(".gitignore"), "/web/node_modules\n").expect("a file");
+    let found = trine_tidy::files_in(&checkout);
+    fs::remove_dir_all(&checkout).expect("a folder of ours");
+    assert_eq!(found, [".gitignore", "web/main.ts"]);
 }
 
 #[test]
