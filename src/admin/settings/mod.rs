@@ -51,6 +51,10 @@ fn flag<'a>(words: &'a [OsString], long: &str) -> Option<&'a OsStr> {
 
 /// An empty variable is a template's gap, and must not switch a secret of the file off.
 fn variable(name: &OsStr) -> Option<OsString> {
+    // Unit tests must not see what the developer's shell sets. The tests of the command line cover variables.
+    if cfg!(test) {
+        return None;
+    }
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 

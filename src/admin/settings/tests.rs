@@ -6,9 +6,7 @@ fn read(contents: impl AsRef<[u8]>, flags: &[&str]) -> Result<String, String> {
     let path = folder.path().join("trine.toml");
     std::fs::write(&path, contents).unwrap();
     let flags = Vec::from_iter(flags.iter().chain(&["--log=info"]).map(OsString::from));
-    let [serve, _] = commands();
-    let serve = serve.mut_args(|flag| flag.env(None));
-    let words = added(&serve, &flags, &SettingsFile::read(&path)?)?.join(OsStr::new(" "));
+    let words = added(&commands()[0], &flags, &SettingsFile::read(&path)?)?.join(OsStr::new(" "));
     Ok(words.to_str().unwrap().replace(folder.path().to_str().unwrap(), "FOLDER"))
 }
 
