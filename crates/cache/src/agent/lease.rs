@@ -128,6 +128,18 @@ impl Agent {
         self.send_report(turn);
     }
 
+    /// Renews the lease now, unless a round has been sent since that time.
+    pub(super) fn renew_once_after(&mut self, turn: &mut AgentTurn<'_>, time_us: u64) {
+        if self.lease.round_us <= time_us {
+            self.renew_if_due(turn, u64::MAX);
+        }
+    }
+
+    /// When the newest round was sent that the home has answered. None without a lease.
+    pub(super) fn answered_round_us(&self) -> Option<u64> {
+        self.lease.held.map(|held| held.until_us.saturating_sub(self.config.holder_lease_us()))
+    }
+
     fn renewal_is_due(&self, by_us: u64) -> bool {
         by_us.saturating_sub(self.lease.round_us) >= self.config.renew_us
     }
@@ -277,6 +289,7 @@ impl Agent {
                 dirty_since_us: Some(owned.dirty_since_us),
                 poisoned: true,
                 callers: owned.unflushed.iter().map(|it| (it.caller, it.value.version, it.sum)).collect(),
+                large_sent: None,
             })),
             State::Leaving(leaving) => State::Leaving(Box::new(Leaving { poisoned: true, ..*leaving })),
             State::Writing(writing) => State::Writing(writing),

@@ -39,6 +39,7 @@ mod digest;
 mod evict;
 mod fill_rights;
 mod history;
+mod large;
 mod lease;
 mod report;
 mod serve;
@@ -219,6 +220,7 @@ impl Agent {
                     dirty_since_us: None,
                     poisoned: true,
                     callers: Vec::new(),
+                    large_sent: None,
                 };
                 self.set(key, State::Leaving(Box::new(leaving)));
                 if bugs::has(Bug::OwnerResumes) {

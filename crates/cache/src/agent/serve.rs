@@ -7,6 +7,7 @@ use trine_base::ids::NodeId;
 use trine_protocol::cache::{Added, Got, LineState, Source, TtlGot, Version, Written, WrittenBack};
 use trine_protocol::{Error, ErrorCode, Response};
 
+use super::large::{has_large_value, is_large};
 use super::slot::{CacheOperation, Clean, Leaving, Owned, Reading, State, UnflushedWrite, Writing};
 use super::{Agent, AgentTurn};
 use crate::eviction::Visits;
@@ -263,15 +264,21 @@ impl Agent {
             turn.out.retract(key);
         }
         let write = WriteId { session, sequence };
-        self.set(key, State::Writing(Box::new(Writing { write, mutation, held, caller, sends: 0, first_request: 0 })));
+        let writing = Writing { write, mutation, held, caller, sends: 0, first_request: 0, large_sent_us: None };
+        self.set(key, State::Writing(Box::new(writing)));
         self.send_write(turn, key);
         true
     }
 
     fn send_write(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
         let Some(tag) = self.valid_tag(turn.now_us) else { return };
+        let Some(State::Writing(writing)) = self.slots.get(key).map(|slot| &slot.state) else { return };
+        if self.awaits_last_copy(turn, writing.large_sent_us) {
+            return self.schedule(key, Some(turn.now_us + self.config.retry_us));
+        }
         let request = self.next_request();
         let Some(State::Writing(writing)) = self.slots.get_mut(key).map(|slot| &mut slot.state) else { return };
+        writing.large_sent_us = is_large(writing.mutation.bytes()).then_some(turn.now_us);
         writing.sends += 1;
         if writing.sends == 1 {
             writing.first_request = request;
@@ -332,6 +339,7 @@ impl Agent {
             value: owned.value,
             poisoned: false,
             callers: Vec::new(),
+            large_sent: None,
         };
         self.set(key, State::Leaving(Box::new(leaving)));
         match transaction {
@@ -343,6 +351,13 @@ impl Agent {
     /// Answers a transaction's snoop with the value of a line in MI.
     pub(super) fn answer_snoop(&mut self, turn: &mut AgentTurn<'_>, key: &str, transaction: u64) {
         let Some(State::Leaving(leaving)) = self.slots.get(key).map(|slot| &slot.state) else { return };
+        // The first answer to a transaction never waits, because a write-back does not end it.
+        let answered = leaving.large_sent.filter(|(_, answered)| *answered == Some(transaction));
+        if self.awaits_last_copy(turn, answered.map(|(sent_us, _)| sent_us)) {
+            return self.schedule(key, Some(turn.now_us + 5 * self.config.retry_us));
+        }
+        let Some(State::Leaving(leaving)) = self.slots.get_mut(key).map(|slot| &mut slot.state) else { return };
+        leaving.note_sent(turn.now_us, Some(transaction));
         let snooped = if leaving.dirty { Snooped::Dirty(leaving.value.clone()) } else { Snooped::Clean };
         let version = leaving.value.version;
         self.acknowledge(turn, transaction, key, snooped);
@@ -356,9 +371,20 @@ impl Agent {
     /// Sends the value of a line in MI, which ends the ownership, or in M, which keeps it.
     pub(super) fn send_write_back(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
         let Some(tag) = self.valid_tag(turn.now_us) else { return };
+        let large_sent_us = match self.slots.get(key).map(|slot| &slot.state) {
+            Some(State::Leaving(leaving)) => leaving.large_sent.map(|(sent_us, _)| sent_us),
+            Some(State::Owned(owned)) => owned.write_back_us.filter(|_| has_large_value(&owned.value)),
+            _ => None,
+        };
+        if self.awaits_last_copy(turn, large_sent_us) {
+            return self.schedule(key, Some(turn.now_us + self.config.retry_us));
+        }
         let request = self.next_request();
         let (epoch, dirty, end) = match self.slots.get_mut(key).map(|slot| &mut slot.state) {
-            Some(State::Leaving(leaving)) => (leaving.epoch, leaving.dirty.then(|| leaving.value.clone()), true),
+            Some(State::Leaving(leaving)) => {
+                leaving.note_sent(turn.now_us, None);
+                (leaving.epoch, leaving.dirty.then(|| leaving.value.clone()), true)
+            }
             Some(State::Owned(owned)) => {
                 owned.write_back_us = Some(turn.now_us);
                 (owned.epoch, owned.is_dirty().then(|| owned.value.clone()), false)

@@ -131,6 +131,8 @@ pub(super) struct Writing {
     pub(super) sends: u32,
     /// The number of the request that it was sent with first.
     pub(super) first_request: u64,
+    /// If the value is large: when it was last sent.
+    pub(super) large_sent_us: Option<u64>,
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -175,6 +177,8 @@ pub(super) struct Leaving {
     pub(super) poisoned: bool,
     /// Writes that were unflushed when the lease expired. They are in the journal, and no reader has seen them.
     pub(super) callers: Vec<(u64, Version, Option<i64>)>,
+    /// If the value is large: when it was last sent, and which transaction that answered, if any.
+    pub(super) large_sent: Option<(u64, Option<u64>)>,
 }
 
 /// Leaves out the ticket: only the order of tickets matters, and the queue has that.
