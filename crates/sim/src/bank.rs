@@ -193,11 +193,10 @@ bank! {
     ElectionsDoNotBackOff 0 10 crash_among_slow_disks "Raft, section 5.6: an election must take less than its timeout";
     HandsOverBeforeLeavingBus 2 10 planned_stop "Trine 0.3.0: each stop of a leader pauses the cache for 1 s";
     OwnerWaitsForItsDisk 0 10 hanging_disk "Trine 0.3.0: a write of a key times out for as long as its owner's disk hangs";
-    CongestedLeaderStays 0 10 narrow_links "Trine 0.3.0: late answers count like prompt ones, so a congested leader stays";
 }
 
 /// Bugs that hardly any seed finds, or none. Random runs of Raft alone find the first two, the model of the cache the
-/// next three, and the tests of the cache's agent and of `cache::ClientCopies` the last two.
+/// next three, and the tests of the cache's agent, of `cache::ClientCopies` and of a congested leader one each.
 pub const MODELLED: &[(Bug, &str)] = &[
     (Bug::LearnersCounted, "etcd: learners do not count (raft learner design)"),
     (Bug::ReadRoundUsedAgain, "etcd 20418: late acknowledgements confirm a new read"),
@@ -206,6 +205,7 @@ pub const MODELLED: &[(Bug, &str)] = &[
     (Bug::OwnerResumes, "Trine's model of ownership: two owners after a restart"),
     (Bug::FirstRefusalCounts, "two answers to one command: the client is told no, and the duplicate is executed"),
     (Bug::CopyOutlivesBusLease, "Gray and Cheriton, 1989: a lease given on lasts no longer than one's own"),
+    (Bug::CongestedLeaderStays, "Trine 0.3.0: late answers count like prompt ones, so a congested leader stays"),
 ];
 
 fn as_drawn(_: &mut Swarm) {}
@@ -216,11 +216,6 @@ fn slow_catch_up(swarm: &mut Swarm) {
 
 fn lasting_partition(swarm: &mut Swarm) {
     swarm.make_outage(Outage::Partition);
-}
-
-fn narrow_links(swarm: &mut Swarm) {
-    swarm.make_outage(Outage::NarrowLinks);
-    swarm.leaders_first = 10;
 }
 
 fn hanging_disk(swarm: &mut Swarm) {

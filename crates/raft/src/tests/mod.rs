@@ -1,6 +1,7 @@
 //! Tests of Raft as a whole: readable scripts, random runs, and a model checker.
 
 mod cluster;
+mod congested;
 mod model;
 mod old_disks;
 mod pieces;
