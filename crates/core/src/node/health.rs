@@ -106,6 +106,12 @@ impl Health {
         self.fault.take_if(|fault| *fault == Fault::CutOff && age_us < CUT_OFF_US);
     }
 
+    /// Gives a new leader time, because it needs a commit before it answers. A leader that was deposed while nobody
+    /// answered it waits only half as long: it may be unable to send, and its clients have already waited for the election.
+    pub(crate) fn leader_changed(&mut self, was_deposed: bool) {
+        self.leader_answered(if was_deposed { CUT_OFF_US / 2 } else { 0 });
+    }
+
     /// Notes that a command of the node itself is committed.
     pub(crate) fn own_command_committed(&mut self, id: u64) {
         if let Some((_, sent_us)) = self.ping.take_if(|(ping, _)| *ping == id) {

@@ -69,7 +69,7 @@ pub(crate) struct ClientRequests {
     /// The last tick at which no leader was known.
     leaderless_us: Option<u64>,
     /// The leader and term to which requests were last sent. Another leader does not know the waiting dequeues.
-    leader: Option<(NodeId, Term)>,
+    pub(super) leader: Option<(NodeId, Term)>,
     /// All requests are sent again once a leader is known, even if it is the same one.
     interrupted: bool,
     /// Numbers the commands for that leader in the order of their arrival.

@@ -56,11 +56,12 @@ impl Replica {
 
     /// Sends all requests to a new leader, or to one that is known again.
     pub(crate) fn dispatch_to(&mut self, step: &mut Step, leader: NodeId, term: Term) {
-        let is_new = self.requests.leader.replace((leader, term)) != Some((leader, term));
+        let previous = self.requests.leader.replace((leader, term));
+        let is_new = previous != Some((leader, term));
         let interrupted = std::mem::take(&mut self.requests.interrupted);
         if is_new {
-            // A new leader needs a commit before it answers.
-            self.health.leader_answered(0);
+            let was_deposed = previous.is_some_and(|(node, _)| node == self.setup.node && node != leader);
+            self.health.leader_changed(was_deposed);
             self.forget_abandoned_dequeues(step);
         }
         if is_new || interrupted {

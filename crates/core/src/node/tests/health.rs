@@ -51,6 +51,16 @@ fn a_replica_that_gets_no_answer_ends_its_requests_and_refuses_new_ones() {
 }
 
 #[test]
+fn a_deposed_leader_that_gets_no_answer_holds_its_clients_for_less_than_three_seconds() {
+    let mut follower = Follower::new();
+    follower.request(1, Some(SESSION));
+    assert_eq!(follower.run(12, 0), [], "the longest election timeout");
+    follower.replica.requests.leader = Some((follower.replica.setup.node, 0));
+    let ended = follower.run(15, 0);
+    assert_eq!(code(&ended), ErrorCode::OutcomeUnknown);
+}
+
+#[test]
 fn a_replica_that_gets_no_answer_lets_its_bus_lease_expire_and_keeps_asking() {
     let mut follower = Follower::new();
     let mut registered_us = Vec::new();
