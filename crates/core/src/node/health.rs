@@ -13,6 +13,9 @@
 //! A node whose disk is only slow refuses nothing. It hands over the lead (`leader::handover`) and lets the cache write
 //! through, and then no request waits for that disk.
 //!
+//! Over a congested link, the leader's answers can be too late for a bus lease, although the replica is not cut off. Only
+//! the cache is unusable then, so only its requests end.
+//!
 //! # Invariants
 //! - A replica is never unhealthy for being slow alone. Both `DiskHangs` and `Behind` need a commit that a majority made
 //!   without this replica, so if all disks are slow, the cluster is slow but serves.
@@ -48,6 +51,8 @@ const WRITE_THROUGH_US: u64 = 30_000_000;
 pub(crate) const UNFLUSHED_WRITES_MAX: usize = 4_096;
 /// After this long without an answer, a replica asks for a bus lease only now and then.
 const UNANSWERED_US: u64 = 1_500_000;
+/// After this long without a bus lease, the cache's requests in flight end. A failover brings a new lease sooner.
+const LEASELESS_US_MAX: u64 = 1_500_000;
 /// When a refused client should ask this node again.
 const RETRY_AFTER_MS: u32 = 100;
 
@@ -80,6 +85,8 @@ pub(crate) struct Health {
     leaderless_us: u64,
     /// The last instant without a bus lease. Until then, the leader's messages may have been on their way for long.
     leaseless_us: u64,
+    /// The last instant with a bus lease.
+    leased_us: u64,
     journal_write: Option<JournalWrite>,
     /// The number of slow writes to the journal since the last fast one.
     slow_writes: u32,
@@ -192,7 +199,9 @@ impl Replica {
         if let Some(silent_us) = raft.majority_silent_us() {
             health.answered_us = health.answered_us.max(health.running_us.saturating_sub(silent_us));
         }
-        if self.agent.valid_tag(now_us).is_none() {
+        if self.agent.valid_tag(now_us).is_some() {
+            health.leased_us = health.running_us;
+        } else {
             health.leaseless_us = health.running_us;
         }
         if has_leader {
@@ -210,6 +219,9 @@ impl Replica {
                 Some(Fault::DiskHangs) => self.give_up_ownerships(step),
                 Some(Fault::Behind) | None => {}
             }
+        }
+        if self.health.running_us - self.health.leased_us >= LEASELESS_US_MAX {
+            self.interrupt_cache_requests(step);
         }
     }
 

@@ -330,6 +330,14 @@ impl Replica {
         }
     }
 
+    /// Ends the cache requests that wait for a new bus lease, such as a write that was sent under the last one.
+    pub(crate) fn interrupt_cache_requests(&mut self, step: &mut Step) {
+        for id in self.requests.table.of_cache_clients() {
+            let why = format!("{} gets no bus lease of {}", self.setup.node, self.setup.group);
+            self.interrupt(step, id, &why);
+        }
+    }
+
     fn interrupt(&mut self, step: &mut Step, id: u64, why: &str) {
         if let Some(sent) = self.requests.table.for_leader_mut(id) {
             sent.is_interrupted |= sent.waits_at_leader && sent.own_session && sent.keep_ms.is_some();

@@ -248,6 +248,12 @@ impl Table {
         self.entries.iter().filter(|(_, entry)| entry.client.is_some()).map(|(id, _)| *id).collect()
     }
 
+    /// Those of them that the cache answers, except watches, which outlast a bus lease.
+    pub(super) fn of_cache_clients(&self) -> Vec<u64> {
+        let is_meant = |entry: &Entry| matches!(entry.kind, Kind::Cache(_)) && !entry.kind.is_long();
+        self.of_clients().into_iter().filter(|id| is_meant(&self.entries[id])).collect()
+    }
+
     /// The request of this client, if it can win something.
     pub(super) fn of_client(&self, client: RequestId) -> Option<u64> {
         self.by_client.get(&client).copied()

@@ -158,25 +158,11 @@ fn a_grant_in_a_session_whose_answer_nobody_took_is_released() {
     assert_eq!(code(&[(RequestId(4), alone.replies[&RequestId(4)].clone())]), ErrorCode::WaitCancelled);
 }
 
-/// The messages of a kind that a follower sends to its leader.
-fn sent(effects: &Effects, which: fn(&Request) -> bool) -> Vec<Forward> {
-    let forward = |(_, message): &(NodeId, std::sync::Arc<GroupMessage>)| match &**message {
-        GroupMessage::Forward(forward) if which(&forward.request) => Some((**forward).clone()),
-        _ => None,
-    };
-    effects.send.iter().filter_map(forward).collect()
-}
-
 #[test]
 fn what_the_leader_grants_to_a_client_that_has_gone_goes_back() {
-    let mut follower = Follower::new();
+    let mut follower = Follower::with_session();
     let asked = |request: &Request| matches!(request, Request::Dequeue(_));
     let returned = |request: &Request| matches!(request, Request::Nack(_));
-    // The node's own session has to be open before it can give anything back.
-    let tick = follower.replica.handle(follower.now, Input::Tick);
-    let open = sent(&tick, |request| matches!(request, Request::OpenSession(_)));
-    let opened = trine_protocol::cluster::SessionOpened { session: 5, timeout_ms: 60_000 };
-    follower.answer(open[0].id, Ok(Response::OpenSession(opened)));
     let request = dequeue(LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
     let input = request_input(1, None, deadline_us, request);
@@ -202,11 +188,7 @@ fn what_the_leader_grants_to_a_client_that_has_gone_goes_back() {
 
 #[test]
 fn what_a_leader_granted_while_it_was_out_of_sight_goes_back() {
-    let mut follower = Follower::new();
-    let tick = follower.replica.handle(follower.now, Input::Tick);
-    let open = sent(&tick, |request| matches!(request, Request::OpenSession(_)));
-    let opened = trine_protocol::cluster::SessionOpened { session: 5, timeout_ms: 60_000 };
-    follower.answer(open[0].id, Ok(Response::OpenSession(opened)));
+    let mut follower = Follower::with_session();
     let request = dequeue(LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
     let input = request_input(1, None, deadline_us, request);
@@ -253,7 +235,7 @@ fn a_cancellation_that_an_overloaded_leader_refuses_is_sent_again() {
     let deadline_us = follower.now.mono_us + 60_000_000;
     let input = request_input(1, None, deadline_us, request);
     let open = sent(&follower.replica.handle(follower.now, input), opens);
-    let opened = trine_protocol::cluster::SessionOpened { session: 77, timeout_ms: 60_000 };
+    let opened = SessionOpened { session: 77, timeout_ms: 60_000 };
     let waits = sent(&follower.receive(answer(open[0].id, Ok(Response::OpenSession(opened)))), acquires);
     assert_eq!((waits[0].session, waits[0].sequence), (77, 1));
     follower.receive(answer(waits[0].id, Err(Error::new(ErrorCode::StillWaiting, ""))));

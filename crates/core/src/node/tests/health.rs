@@ -4,7 +4,7 @@ use trine_protocol::cache::Put;
 use trine_protocol::queue::{BatchMessage, CacheWrite, EnqueueBatch, ExplainQueue, MOVED_DEDUP_PREFIX, Transact};
 
 use super::*;
-use crate::cache::{BusMessage, ToHome};
+use crate::cache::{BusMessage, LeaseTag, ToHome, ToNode};
 use crate::node::health::{Fault, UNFLUSHED_WRITES_MAX};
 
 type Replies = Vec<(RequestId, Result<Response, Error>)>;
@@ -58,6 +58,30 @@ fn a_deposed_leader_that_gets_no_answer_holds_its_clients_for_less_than_three_se
     follower.replica.requests.leader = Some((follower.replica.setup.node, 0));
     let ended = follower.run(15, 0);
     assert_eq!(code(&ended), ErrorCode::OutcomeUnknown);
+}
+
+#[test]
+fn a_cache_write_ends_if_the_answers_of_the_leader_are_too_late_for_a_bus_lease() {
+    let registered = |number, round| {
+        GroupMessage::Bus(BusMessage::ToNode(ToNode::Registered { tag: LeaseTag { term: 1, number }, round }))
+    };
+    let mut follower = Follower::with_session();
+    follower.receive(registered(1, follower.now.mono_us));
+    assert_eq!(follower.try_request(1, Put { key: "k".into(), ..Put::default() }), []);
+    follower.request(2, Some(SESSION));
+
+    let mut run_with_late_answers = |heartbeats| {
+        let mut replies = Vec::new();
+        for _ in 0..heartbeats {
+            follower.receive(registered(2, follower.now.mono_us - Timing::default().cache.lease_us));
+            replies.extend(follower.run(1, 0));
+        }
+        replies
+    };
+    assert_eq!(run_with_late_answers(20), [], "a failover takes this long");
+    let ended = run_with_late_answers(7);
+    assert_eq!((ended.len(), ended[0].0, code(&ended)), (1, RequestId(1), ErrorCode::OutcomeUnknown));
+    assert!(!follower.replica.is_cut_off(), "the enqueue can still be answered");
 }
 
 #[test]

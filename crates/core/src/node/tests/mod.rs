@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use trine_protocol::cluster::SessionOpened;
 use trine_protocol::lock::{Acquire, Observe, Release};
 use trine_protocol::queue::{Dequeue, Enqueue, EnqueueOptions};
 use trine_protocol::{Error, ErrorCode, Request, Response};
@@ -70,6 +71,15 @@ impl Follower {
         follower
     }
 
+    /// A follower whose own session is open.
+    fn with_session() -> Self {
+        let mut follower = Self::new();
+        let tick = follower.replica.handle(follower.now, Input::Tick);
+        let open = sent(&tick, |request| matches!(request, Request::OpenSession(_)));
+        follower.answer(open[0].id, Ok(Response::OpenSession(SessionOpened { session: 5, timeout_ms: 60_000 })));
+        follower
+    }
+
     /// Receives a heartbeat.
     fn hear(&mut self, round: u64) -> Effects {
         self.receive(heartbeat(1, round))
@@ -107,15 +117,18 @@ fn heartbeat(term: u64, round: u64) -> GroupMessage {
     GroupMessage::Raft(Message::new(term, body))
 }
 
-/// The forwarded enqueues among the effects.
-fn forwards(effects: &Effects) -> Vec<Forward> {
+/// The messages of a kind that a follower sends to its leader.
+fn sent(effects: &Effects, which: fn(&Request) -> bool) -> Vec<Forward> {
     let forward = |(_, message): &(NodeId, std::sync::Arc<GroupMessage>)| match &**message {
-        GroupMessage::Forward(forward) if matches!(forward.request, trine_protocol::Request::Enqueue(_)) => {
-            Some((**forward).clone())
-        }
+        GroupMessage::Forward(forward) if which(&forward.request) => Some((**forward).clone()),
         _ => None,
     };
     effects.send.iter().filter_map(forward).collect()
+}
+
+/// The forwarded enqueues among the effects.
+fn forwards(effects: &Effects) -> Vec<Forward> {
+    sent(effects, |request| matches!(request, Request::Enqueue(_)))
 }
 
 /// The request of a client without an identity.

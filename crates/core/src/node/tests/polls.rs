@@ -1,6 +1,5 @@
 //! Dequeues that wait while their node or their leader dies.
 
-use trine_protocol::cluster::SessionOpened;
 use trine_protocol::queue::{Delivery, Dequeued, Receive};
 
 use super::*;
@@ -78,9 +77,7 @@ fn requests(effects: &Effects) -> Vec<Forward> {
 impl Follower {
     /// A follower with its own session and a waiting dequeue, and its number for that.
     fn polling() -> (Self, u64) {
-        let mut follower = Self::new();
-        let open = requests(&follower.replica.handle(follower.now, Input::Tick));
-        follower.answer(open[0].id, Ok(Response::OpenSession(SessionOpened { session: 5, timeout_ms: 60_000 })));
+        let mut follower = Self::with_session();
         let (request, deadline_us) = (poll().into(), follower.now.mono_us + 60_000_000);
         let input = request_input(1, None, deadline_us, request);
         let id = requests(&follower.replica.handle(follower.now, input))[0].id;
