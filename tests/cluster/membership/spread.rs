@@ -36,12 +36,22 @@ fn sent(sandbox: &Sandbox) -> (f64, f64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_of_many_groups_share_a_frame() {
-    let cluster = Cluster::start_in(Sandbox::busy(TRINE), &["--groups", "64"]).await;
+    check_shared_frames(Sandbox::busy(TRINE), 16).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: so many groups keep a core busy in an unoptimised build"]
+async fn heartbeats_of_64_groups_share_a_frame() {
+    check_shared_frames(Sandbox::alone(TRINE), 64).await;
+}
+
+async fn check_shared_frames(sandbox: Sandbox, group_count: usize) {
+    let cluster = Cluster::start_in(sandbox, &["--groups", &group_count.to_string()]).await;
     let leaders = async || {
         let groups = cluster.sandbox.status(1).await?.groups;
-        (groups.len() == 64 && groups.iter().all(|group| group.leader.is_some())).then_some(())
+        (groups.len() == group_count && groups.iter().all(|group| group.leader.is_some())).then_some(())
     };
-    wait::until("leaders of 64 groups", SPREAD_WITHIN, leaders).await;
+    wait::until("leaders of all groups", SPREAD_WITHIN, leaders).await;
     let before = sent(&cluster.sandbox);
     let since = wait::now();
     tokio::time::sleep(Duration::from_secs(5)).await;
@@ -49,8 +59,8 @@ async fn heartbeats_of_many_groups_share_a_frame() {
     let seconds = since.elapsed().as_secs_f64();
     let frames = (after.0 - before.0) / seconds;
     let messages = (after.1 - before.1) / seconds;
-    println!("64 idle groups: {messages:.0} messages in {frames:.0} frames a second");
+    println!("{group_count} idle groups: {messages:.0} messages in {frames:.0} frames a second");
     // Each leader sends a heartbeat to two followers, and gets their answers, ten times a second.
-    assert!(messages > 64.0 * 20.0, "only {messages} messages a second: some group is silent");
+    assert!(messages > group_count as f64 * 20.0, "only {messages} messages a second: some group is silent");
     assert!(messages > 2.0 * frames, "{messages:.0} messages in {frames:.0} frames a second");
 }
