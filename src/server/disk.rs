@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use trine_core::ids::GroupId;
-use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, PieceworkDone, Write};
+use trine_core::node::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone, Write};
 use trine_core::raft::Snapshot;
 use trine_core::record::Change;
 use trine_storage::writer::{LogHandle, LogWriter, StateHandle, StateWriter};
@@ -59,7 +59,7 @@ impl Writers {
         stats.body_live_bytes.store(live, Relaxed);
         let state_inboxes = inboxes.to_vec();
         let state_done = move |group: GroupId, input| {
-            if matches!(input, Input::PieceworkDone(PieceworkDone::NoSpace { .. })) {
+            if matches!(input, Input::SnapshotIoDone(SnapshotIoDone::NoSpace { .. })) {
                 tracing::warn!(
                     "the state of {group} does not fit on this node's disk, and its snapshot is discarded: free \
                      some space, consume or purge messages, or replace this node"
@@ -112,8 +112,8 @@ impl Disk for NodeDisk {
         let _ = self.state.checkpoint(checkpoint).await;
     }
 
-    async fn piecework(&self, group: GroupId, work: Piecework) {
-        let _ = self.state.piecework(group, work).await;
+    async fn snapshot_io(&self, group: GroupId, work: SnapshotIo) {
+        let _ = self.state.snapshot_io(group, work).await;
     }
 
     async fn fetch(&self, fetch: Fetch) {

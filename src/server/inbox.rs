@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | `Persisted`, `Checkpointed` | one each: a later one includes the earlier ones | merged |
 //! | `StateRead` | one per checkpoint that asks for a snapshot | cannot happen |
-//! | `PieceworkDone` | one per effect that asks for it | cannot happen |
+//! | `SnapshotIoDone` | one per effect that asks for it | cannot happen |
 //! | `Roster` | one: the newest | replaced |
 //! | `Objection`, `Shortages`, `LinesBytesMax`, `CacheBounds` | one each: the newest | replaced |
 //! | `PeerBuild` | one per node: the newest | replaced |
@@ -46,7 +46,7 @@ struct Inputs {
     persisted: Option<u64>,
     checkpointed: Option<Index>,
     states_read: Vec<Input>,
-    piecework: Vec<Input>,
+    snapshot_io: Vec<Input>,
     fetched: Vec<Input>,
     roster: Option<Input>,
     builds: BTreeMap<NodeId, Input>,
@@ -90,7 +90,7 @@ impl Inbox {
             Input::Persisted { sequence } => inputs.persisted = inputs.persisted.max(Some(sequence)),
             Input::Checkpointed { index } => inputs.checkpointed = inputs.checkpointed.max(Some(index)),
             Input::StateRead { .. } => inputs.states_read.push(input),
-            Input::PieceworkDone(_) => inputs.piecework.push(input),
+            Input::SnapshotIoDone(_) => inputs.snapshot_io.push(input),
             Input::Fetched { .. } => inputs.fetched.push(input),
             Input::Roster(_) => inputs.roster = Some(input),
             Input::PeerBuild { node, .. } => drop(inputs.builds.insert(node, input)),
@@ -145,7 +145,7 @@ impl Inbox {
         taken.extend(inputs.persisted.take().map(|sequence| Input::Persisted { sequence }));
         taken.append(&mut inputs.states_read);
         // Before the later checkpoints, which would shorten the log that the receiver of the last piece needs.
-        taken.append(&mut inputs.piecework);
+        taken.append(&mut inputs.snapshot_io);
         taken.extend(inputs.checkpointed.take().map(|index| Input::Checkpointed { index }));
         taken.append(&mut inputs.fetched);
         taken.extend(inputs.roster.take());

@@ -94,7 +94,7 @@ impl Sample {
             let reports = chosen.queue_metrics_max > 0 && replica.raft().is_some_and(leads);
             sample.skips_queues = reports && !is_walk_due(now.mono_us, sample.queue.queues);
             if reports && !sample.skips_queues {
-                let now = queue::Instants { stamp_ms: sample.log_time_ms, ..queue::Instants::default() };
+                let now = queue::Instants { log_ms: sample.log_time_ms, ..queue::Instants::default() };
                 let (lines, left_out) =
                     machine.queue().busiest(now, &|name| chosen.has(name), chosen.queue_metrics_max as usize);
                 (sample.queues, sample.queues_left_out) = (lines.into(), left_out);

@@ -184,10 +184,10 @@ pub struct At {
     /// Index of the entry.
     pub index: Index,
     /// Log time of the entry. Leases and visibility timeouts use it.
-    pub stamp_ms: u64,
-    /// Span time of the entry: log time plus the outages of all replicas. Delays and times to live use it, leases
+    pub log_ms: u64,
+    /// Elapsed time of the entry: log time plus the outages of all replicas. Delays and times to live use it, leases
     /// never.
-    pub span_ms: u64,
+    pub elapsed_ms: u64,
     /// The top bits of every token, which a restore sets.
     pub generation: u16,
     /// What tokens add to the index if the cluster was restored, or bootstrapped without one of its founders; otherwise

@@ -54,7 +54,7 @@ pub const TRANSACTS: u32 = Command::Transact.level();
 /// From here on, tokens may begin above the index of the log.
 pub const TOKEN_FLOOR: u32 = 3;
 /// From here on, the list of nodes follows a node to other addresses.
-pub const MOVES: u32 = 3;
+pub const ADDRESS_CHANGES: u32 = 3;
 /// From here on, there are unique jobs, joins, limits and schedules.
 pub const JOBS: u32 = Command::Submit.level();
 /// From here on, the line of a queue has its traffic.
@@ -71,7 +71,7 @@ pub const BATCHES: u32 = Command::EnqueueBatch.level();
 pub const HISTORY: u32 = 4;
 /// From here on, queues bound how often a message is passed over, limits count work that runs, and a job that moves
 /// stays the same job.
-pub const PROGRESS: u32 = 4;
+pub const QUEUE_RULES_V4: u32 = 4;
 /// From here on, the leader asks a node before its waiting dequeue takes messages, and the entry names that dequeue.
 pub const PROBES: u32 = 4;
 /// From here on, a key's time to live counts outages, and a fill says how long its value lasts.
@@ -87,7 +87,7 @@ pub const RESIZES: u32 = 4;
 /// From here on, the line of a queue has its health.
 pub const HEALTH: u32 = Command::SearchMessages.level();
 /// A delivery names its limits.
-pub const TERMS: u32 = 4;
+pub const DELIVERY_LIMITS: u32 = 4;
 /// From here on, a client without a session gets the lock that it waits for only if its node confirms the wait.
 pub const CONFIRMED_WAITS: u32 = Command::AcquireInLine.level();
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.

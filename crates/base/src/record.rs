@@ -27,13 +27,13 @@ pub mod prefix {
 }
 
 /// The first id of a body that is a large value of the cache. The ids of messages are below it.
-pub const FILED_FIRST: u64 = 0b10 << 62;
+pub const BLOB_FIRST: u64 = 0b10 << 62;
 /// The first id of a body that is a slab of the cache's cells.
 pub const SLAB_FIRST: u64 = 0b11 << 62;
 
 /// The id of the body that has a large value of the cache.
-pub fn filed_id(number: u64) -> u64 {
-    FILED_FIRST | number
+pub fn blob_id(number: u64) -> u64 {
+    BLOB_FIRST | number
 }
 
 /// The key of the body with this id.

@@ -1,6 +1,6 @@
 //! The clocks by which values expire.
 //!
-//! A value's expiry is one number. From [`SPAN_BASE_MS`] on it is an instant of span time, which counts the outages of
+//! A value's expiry is one number. From [`SPAN_BASE_MS`] on it is an instant of elapsed time, which counts the outages of
 //! all replicas. A lower one is an instant of log time: the value was written below feature level 4, or before its
 //! leader knew the length of the last outage. From [`EPHEMERAL_BASE`] on the number is no instant, but stands for the
 //! grant of a lock with which the value ends.
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 /// Log time and the longest time to live stay far below this: 8,900 years.
 pub(super) const SPAN_BASE_MS: u64 = 1 << 48;
-/// Span time stays far below this.
+/// Elapsed time stays far below this.
 pub(super) const EPHEMERAL_BASE: u64 = 1 << 63;
 
 /// An instant at the leader.
@@ -17,21 +17,21 @@ pub(super) const EPHEMERAL_BASE: u64 = 1 << 63;
 pub struct Clocks {
     /// Log time.
     pub log_ms: u64,
-    /// Span time.
-    pub span_ms: u64,
-    /// The outage that span time is about to count, by a wall clock that may still leap.
+    /// Elapsed time.
+    pub elapsed_ms: u64,
+    /// The outage that elapsed time is about to count, by a wall clock that may still leap.
     pub uncounted_ms: u64,
 }
 
 impl Clocks {
     /// The instant so much later.
     pub(super) fn after(self, ms: u64) -> Self {
-        Self { log_ms: self.log_ms + ms, span_ms: self.span_ms.saturating_add(ms), ..self }
+        Self { log_ms: self.log_ms + ms, elapsed_ms: self.elapsed_ms.saturating_add(ms), ..self }
     }
 
     /// The same instant if the wall clock is right.
     pub(super) fn with_outage(self) -> Self {
-        Self { span_ms: self.span_ms.saturating_add(self.uncounted_ms), uncounted_ms: 0, ..self }
+        Self { elapsed_ms: self.elapsed_ms.saturating_add(self.uncounted_ms), uncounted_ms: 0, ..self }
     }
 
     /// The time until an expiry; None for a value without a time to live.
@@ -39,7 +39,7 @@ impl Clocks {
         match expires_ms {
             0 | EPHEMERAL_BASE.. => None,
             1..SPAN_BASE_MS => Some(expires_ms.saturating_sub(self.log_ms)),
-            _ => Some((expires_ms - SPAN_BASE_MS).saturating_sub(self.span_ms)),
+            _ => Some((expires_ms - SPAN_BASE_MS).saturating_sub(self.elapsed_ms)),
         }
     }
 

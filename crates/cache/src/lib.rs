@@ -140,7 +140,7 @@ pub use home::{
 pub use journal::JournalRecord;
 pub use line::{ByState, Found, Line, LineChange, Lines};
 pub use memory::{
-    Applied, Batch, BatchDone, Cell, Command, Evictable, FILED_BYTES_MIN, Filed, Lacking, MEMBER_PREFIX, Memory, Own,
+    Applied, BLOB_BYTES_MIN, Batch, BatchDone, Cell, Command, Evictable, Filed, Lacking, MEMBER_PREFIX, Memory, Own,
     Owner, REDIS_KEY, Summary, WriteBack, WriteDone,
 };
 pub use message::{BusMessage, LeaseTag, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId};

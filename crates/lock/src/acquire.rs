@@ -73,7 +73,7 @@ impl State {
             return refuse(message, first.hint_for(sender));
         }
         if self.least_times.contains_key(name) {
-            let left_ms = lock.delayed_until_ms.saturating_sub(at.stamp_ms);
+            let left_ms = lock.delayed_until_ms.saturating_sub(at.log_ms);
             return refuse(format!("the least holding time of lock '{name}' lasts {left_ms} ms more"), "");
         }
         if lock.delayed_until_ms != 0 {
@@ -123,9 +123,8 @@ impl State {
         let client: Arc<str> = acquire.client.as_str().into();
         let extras = Extras::of(acquire, by.session, identity);
         let deadline_ms =
-            if acquire.through_session { NEVER_MS } else { at.stamp_ms.saturating_add(u64::from(acquire.lease_ms)) };
-        let grant =
-            Grant { client, token: at.token(), granted_ms: at.stamp_ms, deadline_ms, mode: acquire.mode, extras };
+            if acquire.through_session { NEVER_MS } else { at.log_ms.saturating_add(u64::from(acquire.lease_ms)) };
+        let grant = Grant { client, token: at.token(), granted_ms: at.log_ms, deadline_ms, mode: acquire.mode, extras };
         let mut answer = granted(&grant, acquire.lease_ms);
         for name in acquire.locks() {
             let name = self.locks.get_key_value(name).map_or_else(|| Arc::from(name), |(name, _)| Arc::clone(name));
@@ -165,7 +164,7 @@ impl State {
         }
         let deadline_ms = match grant.deadline_ms {
             NEVER_MS => NEVER_MS,
-            deadline_ms => deadline_ms.max(at.stamp_ms.saturating_add(u64::from(*lease_ms))),
+            deadline_ms => deadline_ms.max(at.log_ms.saturating_add(u64::from(*lease_ms))),
         };
         let grant = self.update_grant(name, client, *token, |grant| {
             grant.extras.get_or_insert_default().reentered += 1;
@@ -251,6 +250,6 @@ impl State {
     pub(super) fn retry_with_next_entry(&mut self, at: At, acquire: &Acquire) {
         let used = |name: &&str| self.is_token_used(at, name, &acquire.client);
         let names: Vec<Arc<str>> = acquire.locks().filter(used).map(Arc::from).collect();
-        self.retries.extend(names.into_iter().map(|name| (at.stamp_ms, name)));
+        self.retries.extend(names.into_iter().map(|name| (at.log_ms, name)));
     }
 }

@@ -75,8 +75,7 @@ impl State {
         while let Some(ticket) = next.filter(|ticket| self.can_be_granted(at, *ticket)) {
             self.grant_waiter(at, ticket, &mut changed);
             let first = self.locks[name.as_str()].wait_queue.first().copied();
-            next =
-                first.filter(|first| at.stamp_ms.saturating_sub(self.waiters.get(*first).sent_ms()) < CONFIRMATION_MS);
+            next = first.filter(|first| at.log_ms.saturating_sub(self.waiters.get(*first).sent_ms()) < CONFIRMATION_MS);
         }
         self.serve_waiters(at, changed);
     }

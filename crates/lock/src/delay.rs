@@ -32,7 +32,7 @@ impl Handle<HoldAtLeast> for State {
             // An exclusive grant began after all earlier delays.
             self.set_delay(&name, 0, Identity::NOBODY);
             let until_ms = grant.granted_ms.saturating_add(hold.at_least_ms.into());
-            if until_ms > at.stamp_ms {
+            if until_ms > at.log_ms {
                 self.set_delay(&name, until_ms, grant.identity());
                 self.least_times.insert(name, 0);
             }
@@ -55,7 +55,7 @@ impl State {
         let Some(until_ms) = self.least_times.get(name).copied() else { return };
         let payer = self.delayed_by.get(name).cloned().unwrap_or_default();
         self.set_delay(name, 0, Identity::NOBODY);
-        if until_ms > at.stamp_ms {
+        if until_ms > at.log_ms {
             self.set_delay(name, until_ms, &payer);
         }
     }

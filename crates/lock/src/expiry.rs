@@ -49,7 +49,7 @@ impl State {
     /// Returns how many of the sessions have nothing left. The next entry has to name the others again, in the same
     /// order.
     pub fn expire_part(&mut self, at: At, sessions: &[u64], steps_max: usize) -> usize {
-        self.now_ms = at.stamp_ms;
+        self.now_ms = at.log_ms;
         self.expire_fences(at);
         if sessions.is_empty() && self.retries.is_empty() && !self.is_behind() {
             self.ending_session = None;
@@ -98,7 +98,7 @@ impl State {
     fn end_due(&mut self, at: At, due: Due, sweep: &mut Sweep) {
         match due {
             Due::Lease(lock, token) => {
-                self.expire_grants(at, lock, sweep, |grant| grant.token == token && grant.deadline_ms <= at.stamp_ms);
+                self.expire_grants(at, lock, sweep, |grant| grant.token == token && grant.deadline_ms <= at.log_ms);
             }
             Due::Wait(ticket) => {
                 sweep.spend(self.waiters.get(ticket).acquire.locks().count());

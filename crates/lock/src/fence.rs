@@ -157,7 +157,7 @@ impl State {
             || Extras { identity: self.ledger.identity(), ttl_ms: self.ledger.payer().fence_ttl_ms(), expires_ms: 0 };
         let mut extras = old.map_or_else(first, KeptFence::extras);
         extras.ttl_ms = ttl_ms.unwrap_or(extras.ttl_ms);
-        extras.expires_ms = if extras.ttl_ms == 0 { 0 } else { at.stamp_ms.saturating_add(extras.ttl_ms) };
+        extras.expires_ms = if extras.ttl_ms == 0 { 0 } else { at.log_ms.saturating_add(extras.ttl_ms) };
         let new = KeptFence::new(fence.token, extras);
         if old != Some(&new) {
             let resource: Arc<str> = fence.resource.as_str().into();
@@ -191,7 +191,7 @@ impl State {
     /// Removes fences whose time to live is over. They have a budget of their own, so many of them delay no lease.
     pub(super) fn expire_fences(&mut self, at: At) {
         for _ in 0..ENDINGS_MAX {
-            let due = self.fence_deadlines.first().filter(|(expires_ms, _)| *expires_ms <= at.stamp_ms);
+            let due = self.fence_deadlines.first().filter(|(expires_ms, _)| *expires_ms <= at.log_ms);
             let Some((_, resource)) = due.cloned() else { return };
             self.remove_fence(&resource);
         }

@@ -102,7 +102,7 @@ impl State {
         if release.left.is_empty() {
             return self.forget(name);
         }
-        self.remember(name, PreviousGrant::of(grant, Ending::Released, release.left.to_vec(), at.stamp_ms));
+        self.remember(name, PreviousGrant::of(grant, Ending::Released, release.left.to_vec(), at.log_ms));
     }
 
     /// Checks that a release is allowed. Returns the number of releases that the grant needs, or 0 if the lock is not
@@ -133,7 +133,7 @@ impl State {
                 return Err(invalid(message));
             }
         }
-        let deadline_ms = at.stamp_ms.saturating_add(u64::from(renew.lease_ms));
+        let deadline_ms = at.log_ms.saturating_add(u64::from(renew.lease_ms));
         let mut answer = Granted::default();
         for name in names() {
             let grant = self.update_grant(name, &renew.client, renew.token, |grant| grant.deadline_ms = deadline_ms);

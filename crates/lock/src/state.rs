@@ -250,8 +250,8 @@ impl State {
     fn record_end(&mut self, at: At, name: &Arc<str>, ending: Ending, grant: &Grant) {
         // An expired grant ended at its deadline, even if that is noticed later.
         let ended_ms = match ending {
-            Ending::Expired => grant.deadline_ms.min(at.stamp_ms),
-            Ending::Released | Ending::Forced => at.stamp_ms,
+            Ending::Expired => grant.deadline_ms.min(at.log_ms),
+            Ending::Released | Ending::Forced => at.log_ms,
         };
         if self.ended_grants.len() < MEASUREMENTS_MAX {
             // If the measurements are not collected, as in the simulator, only the first ones are kept.

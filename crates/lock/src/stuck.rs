@@ -244,7 +244,7 @@ pub(super) mod tests {
         let mut index = 0;
         let mut acquire = |client: &str| {
             index += 1;
-            let at = At { index, stamp_ms: 1, span_ms: 0, generation: 0, token_floor: 0 };
+            let at = At { index, log_ms: 1, elapsed_ms: 0, generation: 0, token_floor: 0 };
             let mode = Mode::Permits { count: 1, of: 2 };
             let acquire = Acquire { mode, wait_ms: 60_000, ..Acquire::new("s", client, 60_000) };
             state.apply(at, Caller { session: 1, sequence: index }, &Command::Acquire(acquire))

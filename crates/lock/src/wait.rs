@@ -222,16 +222,16 @@ impl State {
         let time_limit_ms = match acquire.wait_ms {
             WAIT_MS_FOREVER => NEVER_MS,
             // Without a wait, the acquire may still find that its reserved place has its turn.
-            wait_ms => at.stamp_ms.saturating_add(u64::from(wait_ms.max(1))),
+            wait_ms => at.log_ms.saturating_add(u64::from(wait_ms.max(1))),
         };
         let silent_ms = if bugs::has(Bug::SilentWaiterStays) { NEVER_MS } else { silence_allowed_ms(acquire.lease_ms) };
         Waiter {
             session: by.session,
             sequence: by.sequence,
             acquire: acquire.clone(),
-            since_ms: at.stamp_ms,
+            since_ms: at.log_ms,
             time_limit_ms,
-            silence_limit_ms: at.stamp_ms.saturating_add(silent_ms),
+            silence_limit_ms: at.log_ms.saturating_add(silent_ms),
             identity: self.ledger.identity(),
             keep_ms: options.keep_ms,
             confirms: options.confirms,
@@ -249,7 +249,7 @@ impl State {
     /// The place that is reserved for this acquire, or else the earlier wait that it repeats.
     pub(super) fn place_for(&self, at: At, by: Caller, acquire: &Acquire, options: WaitOptions) -> Option<u64> {
         let fits = |it: &Waiter| {
-            it.due_ms() > at.stamp_ms && it.acquire.mode == acquire.mode && it.acquire.locks().eq(acquire.locks())
+            it.due_ms() > at.log_ms && it.acquire.mode == acquire.mode && it.acquire.locks().eq(acquire.locks())
         };
         let reserved = self.find_own_waiter(&acquire.client, |it| it.is_reservation() && fits(it));
         if reserved.is_some() || options.keep_ms == 0 {
@@ -324,11 +324,11 @@ impl State {
     pub(super) fn grant_waiter(&mut self, at: At, ticket: u64, changed: &mut BTreeSet<Arc<str>>) {
         let waiter = self.remove_waiter(ticket, changed);
         let due_ms = waiter.due_ms();
-        assert!(due_ms > at.stamp_ms, "a grant at {} ms to a waiter that was due at {due_ms} ms", at.stamp_ms);
+        assert!(due_ms > at.log_ms, "a grant at {} ms to a waiter that was due at {due_ms} ms", at.log_ms);
         let Waiter { session, sequence, acquire, since_ms, identity, .. } = waiter;
         let granted = self.grant(at, Caller { session, sequence }, identity, &acquire);
         if self.waited_ms.len() < MEASUREMENTS_MAX {
-            self.waited_ms.push(at.stamp_ms.saturating_sub(since_ms));
+            self.waited_ms.push(at.log_ms.saturating_sub(since_ms));
         }
         self.ended_waits.push(EndedWait { session, sequence, result: Ok(Answer::Granted(granted)) });
     }
@@ -339,7 +339,7 @@ impl State {
         if waiter.is_reservation() {
             return;
         }
-        let error = if waiter.time_limit_ms <= at.stamp_ms {
+        let error = if waiter.time_limit_ms <= at.log_ms {
             self.counts.timeouts += 1;
             self.reserve(at, ticket, &waiter);
             let what =
@@ -358,7 +358,7 @@ impl State {
     /// Reserves the place of a waiter that was just removed, if it has asked for that.
     fn reserve(&mut self, at: At, ticket: u64, waiter: &Waiter) {
         if waiter.keep_ms > 0 {
-            let until_ms = at.stamp_ms + u64::from(waiter.keep_ms);
+            let until_ms = at.log_ms + u64::from(waiter.keep_ms);
             let (session, sequence, time_limit_ms, silence_limit_ms) = (0, ticket, until_ms, until_ms);
             self.add_waiter(ticket, Waiter { session, sequence, time_limit_ms, silence_limit_ms, ..waiter.clone() });
         }
@@ -388,7 +388,7 @@ impl State {
         self.touch(Record::Waiter(ticket));
         let Some(waiter) = self.waiters.table.get_mut(&ticket) else { return };
         self.deadlines.remove(&(waiter.due_ms(), Due::Wait(ticket)));
-        waiter.silence_limit_ms = at.stamp_ms.saturating_add(silence_allowed_ms(waiter.acquire.lease_ms));
+        waiter.silence_limit_ms = at.log_ms.saturating_add(silence_allowed_ms(waiter.acquire.lease_ms));
         self.deadlines.insert((waiter.due_ms(), Due::Wait(ticket)));
     }
 

@@ -105,7 +105,7 @@ use serde::{Deserialize, Serialize};
 pub use state::State;
 pub use store::dedup::DEDUP_IDS_MAX;
 pub use store::records::{Finishing, is_dedup};
-pub use store::stored::{SKEW_KEY, TRANSITION_PREFIX};
+pub use store::stored::{ID_OFFSET_KEY, TRANSITION_PREFIX};
 use trine_base::ids::Index;
 use trine_protocol::limits::DEQUEUE_BYTES_MAX;
 use trine_protocol::queue::{Attributes, DeliveryTerms};

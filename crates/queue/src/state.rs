@@ -39,7 +39,7 @@ pub struct State {
     pub(super) limits: Limits,
     /// Whether the current entry keeps to [`Limits::budget`].
     pub(super) budgeted: bool,
-    /// Whether entries have the results that they had below feature level [`PROGRESS`](trine_base::level::PROGRESS). No
+    /// Whether entries have the results that they had below feature level [`PROGRESS`](trine_base::level::QUEUE_RULES_V4). No
     /// derived index depends on this, so nothing is rebuilt when it changes.
     pub(super) old_rules: bool,
 
@@ -65,9 +65,9 @@ pub struct State {
     pub(super) dedup: Dedup,
     pub(super) jobs: Jobs,
     pub(super) payers: Payers,
-    /// By how many milliseconds the date is ahead of span time; None while the log does not know dates.
+    /// By how many milliseconds the date is ahead of elapsed time; None while the log does not know dates.
     pub(super) date_ahead_ms: Option<i64>,
-    /// Whether the current entry was proposed after an outage of all replicas that span time does not include yet.
+    /// Whether the current entry was proposed after an outage of all replicas that elapsed time does not include yet.
     /// False between entries.
     pub(super) before_gap: bool,
 
@@ -102,13 +102,13 @@ pub struct State {
 pub(super) struct Timers {
     /// Log time at which a visibility timeout or a back-off ends, and the message.
     pub(super) deadlines: Deadlines,
-    /// Span time at which a scheduled message becomes ready.
+    /// Elapsed time at which a scheduled message becomes ready.
     pub(super) scheduled: BTreeSet<(u64, Index)>,
     /// The same in log time.
     pub(super) scheduled_by_log: BTreeSet<(u64, Index)>,
     /// Date at which a message becomes ready that was scheduled for one.
     pub(super) dated: BTreeSet<(u64, Index)>,
-    /// Span time at which a message's time to live expires. Dead messages are not in here, nor are messages whose time
+    /// Elapsed time at which a message's time to live expires. Dead messages are not in here, nor are messages whose time
     /// expired in flight, except after a restore.
     pub(super) expiries: BTreeSet<(u64, Index)>,
     /// The same in log time.
@@ -176,7 +176,7 @@ impl State {
         self.budgeted = budgeted;
     }
 
-    /// Sets whether the group is below feature level [`PROGRESS`](trine_base::level::PROGRESS).
+    /// Sets whether the group is below feature level [`PROGRESS`](trine_base::level::QUEUE_RULES_V4).
     pub fn set_old_rules(&mut self, old_rules: bool) {
         self.old_rules = old_rules;
     }

@@ -104,7 +104,7 @@ impl RaftCore {
         }
         let proven = prev_index + entries.len() as u64;
         if let Some(entry) = entries.last() {
-            self.clock.observe(self.now, self.hard_state.term, entry.stamp_ms);
+            self.clock.observe(self.now, self.hard_state.term, entry.log_ms);
         }
         self.merge_entries(entries, proven, is_empty);
         let RoleState::Follower(follower) = &mut self.role else { return };

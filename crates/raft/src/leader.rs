@@ -196,8 +196,8 @@ impl RaftCore {
     /// Appends an entry created by this leader.
     pub(super) fn append_entry(&mut self, data: Bytes, membership: Option<Arc<Membership>>) -> Index {
         let index = self.log.last_index() + 1;
-        let Stamps { stamp_ms, span_ms } = self.clock.stamps(self.now);
-        let entry = Entry { index, term: self.term(), stamp_ms, span_ms, data, membership };
+        let Stamps { log_ms, elapsed_ms } = self.clock.stamps(self.now);
+        let entry = Entry { index, term: self.term(), log_ms, elapsed_ms, data, membership };
         if let RoleState::Leader(leader) = &mut self.role {
             leader.uncommitted_bytes += entry_bytes(&entry);
             if std::mem::take(&mut leader.times_next_entry) {

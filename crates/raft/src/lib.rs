@@ -488,7 +488,7 @@ impl Raft {
         self.core.clock.trust_wall();
     }
 
-    /// Moves log time, span time and the date forward. Only for the leader of a group of one.
+    /// Moves log time, elapsed time and the date forward. Only for the leader of a group of one.
     pub fn skip_time(&mut self, ms: u64) {
         self.core.clock.skip(ms);
     }
@@ -498,45 +498,45 @@ impl Raft {
         self.core.clock.now_ms(now)
     }
 
-    /// The group's span time in milliseconds, by which delays and times to live pass. Only a leader
+    /// The group's elapsed time in milliseconds, by which delays and times to live pass. Only a leader
     /// knows it.
-    pub fn span_time_ms(&self, now: Now) -> u64 {
-        self.core.clock.span_ms(now)
+    pub fn elapsed_time_ms(&self, now: Now) -> u64 {
+        self.core.clock.elapsed_ms(now)
     }
 
-    /// By how many milliseconds span time will yet go on, for the time in which no replica ran. Only a
+    /// By how many milliseconds elapsed time will yet go on, for the time in which no replica ran. Only a
     /// leader knows it.
     pub fn uncounted_ms(&self, now: Now) -> u64 {
         self.core.clock.uncounted_ms(now)
     }
 
-    /// Whether span time may yet go on by time in which no replica ran. Only a leader knows it.
+    /// Whether elapsed time may yet go on by time in which no replica ran. Only a leader knows it.
     pub fn awaits_gap(&self) -> bool {
         self.core.clock.awaits_gap()
     }
 
-    /// The span time at which the wall clock will show this date.
+    /// The elapsed time at which the wall clock will show this date.
     pub fn span_of_date_ms(&self, now: Now, date_ms: u64) -> u64 {
         self.core.clock.span_of_date_ms(now, date_ms)
     }
 
-    /// The date that the wall clock showed at this span time.
-    pub fn date_of_span_ms(&self, now: Now, span_ms: u64) -> u64 {
-        self.core.clock.date_of_span_ms(now, span_ms)
+    /// The date that the wall clock showed at this elapsed time.
+    pub fn date_of_elapsed_ms(&self, now: Now, elapsed_ms: u64) -> u64 {
+        self.core.clock.date_of_elapsed_ms(now, elapsed_ms)
     }
 
-    /// By how many milliseconds this leader's date is ahead of span time, once its wall clock can be
+    /// By how many milliseconds this leader's date is ahead of elapsed time, once its wall clock can be
     /// relied on.
     pub fn date_ahead_ms(&self, now: Now) -> Option<i64> {
         self.core.clock.date_ahead_ms(now)
     }
 
-    /// Notes by how many milliseconds the date is ahead of span time, as the state machine knows it.
+    /// Notes by how many milliseconds the date is ahead of elapsed time, as the state machine knows it.
     pub fn set_date_ahead(&mut self, ahead_ms: i64) {
         self.core.clock.set_date_ahead(ahead_ms);
     }
 
-    /// Whether span time has gone on by time in which no replica ran, and no entry says so yet.
+    /// Whether elapsed time has gone on by time in which no replica ran, and no entry says so yet.
     pub fn has_news_of_time(&self) -> bool {
         self.core.clock.gap_is_news()
     }

@@ -1,10 +1,10 @@
-//! The two times in a log: log time, by which leases and visibility timeouts expire, and span time,
+//! The two times in a log: log time, by which leases and visibility timeouts expire, and elapsed time,
 //! by which delays and times to live do.
 //!
 //! | | passes while the group has a leader | while every replica is down |
 //! | --- | --- | --- |
-//! | **log time**, `stamp_ms` | at the speed of the leader's monotonic clock | stands still: a lease may end late, and never early |
-//! | **span time**, `span_ms` | as log time | goes on, by what the wall clock says afterwards |
+//! | **log time**, `log_ms` | at the speed of the leader's monotonic clock | stands still: a lease may end late, and never early |
+//! | **elapsed time**, `elapsed_ms` | as log time | goes on, by what the wall clock says afterwards |
 //!
 //! # Log time
 //!
@@ -21,11 +21,11 @@
 //! with times ahead of where its successor continued. The successor's leases count from its own
 //! stamps, and would end early under a later leader that still used the higher ones.
 //!
-//! # Span time
+//! # Elapsed time
 //!
 //! It begins at the wall time of a group's first entry and advances with log time, so a wall clock that leaps has no
 //! say. Time is missing only after every replica was down. So a leader that has heard no other since it started
-//! compares it with its wall clock: if that is ahead and has run without a leap for a moment ([`WallClock`]), span time
+//! compares it with its wall clock: if that is ahead and has run without a leap for a moment ([`WallClock`]), elapsed time
 //! follows it. Until then new spans count in log time (`queue::timers`), because the wall clock may still leap.
 //!
 //! Setting a wall clock moves dates and not spans, so the two diverge. The state machine knows by how much
@@ -47,11 +47,11 @@ use super::wall_clock::{SETTLES_US, WallClock};
 /// Both stamps of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stamps {
-    pub(super) stamp_ms: u64,
-    pub(super) span_ms: u64,
+    pub(super) log_ms: u64,
+    pub(super) elapsed_ms: u64,
 }
 
-/// Log time and span time as one node knows them.
+/// Log time and elapsed time as one node knows them.
 #[derive(Clone, Debug)]
 pub(super) struct LogClock {
     /// Log time at `anchor_mono_us`, in microseconds so that frequent stamps do not lose fractions
@@ -61,17 +61,17 @@ pub(super) struct LogClock {
     /// Term of the leader that the anchor comes from.
     anchor_term: Term,
     /// The highest stamp seen or issued since the anchor's term began.
-    highest_stamp_ms: u64,
-    /// The stamps from which a leader counts span time.
+    highest_log_ms: u64,
+    /// The stamps from which a leader counts elapsed time.
     spans_from: Stamps,
     wall: WallClock,
     /// Whether uncounted time may have passed: no replica is known to have run before this one started.
     lost_time: bool,
     /// When this replica first heard a leader.
     heard_us: Option<u64>,
-    /// By how many milliseconds the date is ahead of span time, as far as the log knows.
+    /// By how many milliseconds the date is ahead of elapsed time, as far as the log knows.
     date_ahead_ms: i64,
-    /// Whether span time has gone on by lost time that no entry shows yet.
+    /// Whether elapsed time has gone on by lost time that no entry shows yet.
     gap_is_news: bool,
 }
 
@@ -82,10 +82,10 @@ impl LogClock {
     /// Creates a clock that continues from the stamps found on disk.
     pub(super) fn new(now: Now, last: Stamps) -> Self {
         Self {
-            anchor_stamp_us: last.stamp_ms.saturating_mul(1000),
+            anchor_stamp_us: last.log_ms.saturating_mul(1000),
             anchor_mono_us: now.mono_us,
             anchor_term: 0,
-            highest_stamp_ms: last.stamp_ms,
+            highest_log_ms: last.log_ms,
             spans_from: last,
             wall: WallClock::new(now),
             lost_time: true,
@@ -105,7 +105,7 @@ impl LogClock {
         self.wall.trust();
     }
 
-    /// Moves log time, span time and the date forward together.
+    /// Moves log time, elapsed time and the date forward together.
     pub(super) fn skip(&mut self, ms: u64) {
         self.anchor_stamp_us = self.anchor_stamp_us.saturating_add(ms.saturating_mul(1000));
         self.wall.skip(ms);
@@ -114,54 +114,58 @@ impl LogClock {
     /// Log time at `now`.
     pub(super) fn now_ms(&self, now: Now) -> u64 {
         let elapsed_us = now.mono_us.saturating_sub(self.anchor_mono_us);
-        self.highest_stamp_ms.max(self.anchor_stamp_us.saturating_add(elapsed_us) / 1000)
+        self.highest_log_ms.max(self.anchor_stamp_us.saturating_add(elapsed_us) / 1000)
     }
 
     /// Log time at `now`, for use in an entry or message. Later stamps are never lower.
     pub(super) fn stamp(&mut self, now: Now) -> u64 {
-        self.highest_stamp_ms = self.now_ms(now);
-        self.highest_stamp_ms
+        self.highest_log_ms = self.now_ms(now);
+        self.highest_log_ms
     }
 
-    /// Span time at `now`. Only a leader knows it.
-    pub(super) fn span_ms(&self, now: Now) -> u64 {
-        let Stamps { stamp_ms, span_ms } = self.spans_from;
-        span_ms.saturating_add(self.now_ms(now).saturating_sub(stamp_ms))
+    /// Elapsed time at `now`. Only a leader knows it.
+    pub(super) fn elapsed_ms(&self, now: Now) -> u64 {
+        let Stamps { log_ms, elapsed_ms } = self.spans_from;
+        elapsed_ms.saturating_add(self.now_ms(now).saturating_sub(log_ms))
     }
 
     /// Both stamps for an entry created at `now`.
     pub(super) fn stamps(&mut self, now: Now) -> Stamps {
-        let stamp_ms = self.stamp(now);
+        let log_ms = self.stamp(now);
         if bugs::has(Bug::LeasesByWallClock) || bugs::has(Bug::SpansByWallClock) {
-            let span_ms = self.span_ms(now).max(now.wall_ms);
-            self.spans_from = Stamps { stamp_ms, span_ms };
+            let elapsed_ms = self.elapsed_ms(now).max(now.wall_ms);
+            self.spans_from = Stamps { log_ms, elapsed_ms };
         }
         self.gap_is_news = false;
-        Stamps { stamp_ms, span_ms: self.span_ms(now) }
+        Stamps { log_ms, elapsed_ms: self.elapsed_ms(now) }
     }
 
-    /// The span time at which the wall clock will show `date_ms`, unless it is set.
+    /// The elapsed time at which the wall clock will show `date_ms`, unless it is set.
     pub(super) fn span_of_date_ms(&self, now: Now, date_ms: u64) -> u64 {
         let from_now_ms = i128::from(date_ms) - i128::from(self.wall.now_ms(now));
-        u64::try_from(i128::from(self.span_ms(now)) + from_now_ms).unwrap_or(if from_now_ms < 0 { 0 } else { u64::MAX })
+        u64::try_from(i128::from(self.elapsed_ms(now)) + from_now_ms).unwrap_or(if from_now_ms < 0 {
+            0
+        } else {
+            u64::MAX
+        })
     }
 
-    /// The wall clock's reading at that span time, unless it was set since. The log's date goes before a clock that
+    /// The wall clock's reading at that elapsed time, unless it was set since. The log's date goes before a clock that
     /// nearly agrees, so that the answer is always the same.
-    pub(super) fn date_of_span_ms(&self, now: Now, span_ms: u64) -> u64 {
-        let counted_ms = i128::from(self.span_ms(now)) + i128::from(self.uncounted_ms(now));
+    pub(super) fn date_of_elapsed_ms(&self, now: Now, elapsed_ms: u64) -> u64 {
+        let counted_ms = i128::from(self.elapsed_ms(now)) + i128::from(self.uncounted_ms(now));
         let ahead_ms = i128::from(self.wall.now_ms(now)) - counted_ms;
         let known_ms = i128::from(self.date_ahead_ms);
         let ahead_ms = if (ahead_ms - known_ms).abs() < SAME_DATE_MS { known_ms } else { ahead_ms };
-        let date_ms = i128::from(span_ms) + ahead_ms;
+        let date_ms = i128::from(elapsed_ms) + ahead_ms;
         u64::try_from(date_ms).unwrap_or(if date_ms < 0 { 0 } else { u64::MAX })
     }
 
-    /// By how many milliseconds the date is ahead of span time, once the wall clock can be relied on. Only a leader
+    /// By how many milliseconds the date is ahead of elapsed time, once the wall clock can be relied on. Only a leader
     /// knows it.
     pub(super) fn date_ahead_ms(&self, now: Now) -> Option<i64> {
         let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-        let ahead_ms = signed(self.wall.now_ms(now)).saturating_sub(signed(self.span_ms(now)));
+        let ahead_ms = signed(self.wall.now_ms(now)).saturating_sub(signed(self.elapsed_ms(now)));
         (self.wall.is_settled() && !self.lost_time).then_some(ahead_ms)
     }
 
@@ -180,8 +184,8 @@ impl LogClock {
         // A node that was away while others led has a clock that is a little ahead of theirs, or behind.
         if u128::from(uncounted_ms) >= SAME_DATE_MS.unsigned_abs() {
             mark(Rare::LostTimeCounted);
-            let span_ms = self.span_ms(now).saturating_add(uncounted_ms);
-            self.spans_from = Stamps { stamp_ms: self.now_ms(now), span_ms };
+            let elapsed_ms = self.elapsed_ms(now).saturating_add(uncounted_ms);
+            self.spans_from = Stamps { log_ms: self.now_ms(now), elapsed_ms };
             self.gap_is_news = true;
         }
     }
@@ -196,8 +200,8 @@ impl LogClock {
         if !self.lost_time {
             return 0;
         }
-        let span_ms = self.wall.now_ms(now).saturating_add_signed(self.date_ahead_ms.saturating_neg());
-        span_ms.saturating_sub(self.span_ms(now))
+        let elapsed_ms = self.wall.now_ms(now).saturating_add_signed(self.date_ahead_ms.saturating_neg());
+        elapsed_ms.saturating_sub(self.elapsed_ms(now))
     }
 
     /// Whether the next entry goes on by time in which no replica ran.
@@ -206,18 +210,18 @@ impl LogClock {
     }
 
     /// Records a stamp from the leader of `term`.
-    pub(super) fn observe(&mut self, now: Now, term: Term, stamp_ms: u64) {
+    pub(super) fn observe(&mut self, now: Now, term: Term, log_ms: u64) {
         // A leader that had lost time has counted it by then, in an entry that this replica has.
         let heard_us = *self.heard_us.get_or_insert(now.mono_us);
         self.lost_time &= now.mono_us.saturating_sub(heard_us) < 2 * SETTLES_US;
-        self.set_anchor(now, term, stamp_ms);
+        self.set_anchor(now, term, log_ms);
     }
 
-    fn set_anchor(&mut self, now: Now, term: Term, stamp_ms: u64) {
-        if term > self.anchor_term || stamp_ms > self.highest_stamp_ms {
+    fn set_anchor(&mut self, now: Now, term: Term, log_ms: u64) {
+        if term > self.anchor_term || log_ms > self.highest_log_ms {
             self.anchor_term = self.anchor_term.max(term);
-            self.highest_stamp_ms = stamp_ms;
-            self.anchor_stamp_us = stamp_ms.saturating_mul(1000);
+            self.highest_log_ms = log_ms;
+            self.anchor_stamp_us = log_ms.saturating_mul(1000);
             self.anchor_mono_us = now.mono_us;
         }
     }
@@ -225,12 +229,12 @@ impl LogClock {
     /// Continues as leader, with a log whose last entry has these stamps.
     pub(super) fn lead(&mut self, now: Now, term: Term, last: Stamps) {
         self.anchor_term = term;
-        if last.stamp_ms > self.now_ms(now) {
-            self.set_anchor(now, term, last.stamp_ms);
+        if last.log_ms > self.now_ms(now) {
+            self.set_anchor(now, term, last.log_ms);
         }
         self.spans_from = last;
         if last == Stamps::default() {
-            self.spans_from = Stamps { stamp_ms: self.now_ms(now), span_ms: self.wall.now_ms(now) };
+            self.spans_from = Stamps { log_ms: self.now_ms(now), elapsed_ms: self.wall.now_ms(now) };
             self.lost_time = false;
         }
         self.count_lost_time(now);
@@ -246,8 +250,8 @@ mod tests {
     }
 
     /// The clock of a replica that starts with this log time.
-    fn starting(now: Now, stamp_ms: u64) -> LogClock {
-        LogClock::new(now, Stamps { stamp_ms, span_ms: 0 })
+    fn starting(now: Now, log_ms: u64) -> LogClock {
+        LogClock::new(now, Stamps { log_ms, elapsed_ms: 0 })
     }
 
     #[test]
@@ -299,7 +303,7 @@ mod tests {
         clock.observe(at(100_000, 0), 2, 400);
         assert_eq!(clock.now_ms(at(150_000, 0)), 450);
         // But no new stamp is below that of the last entry in this node's log.
-        clock.lead(at(200_000, 0), 3, Stamps { stamp_ms: 700, span_ms: 0 });
+        clock.lead(at(200_000, 0), 3, Stamps { log_ms: 700, elapsed_ms: 0 });
         assert_eq!(clock.stamp(at(200_000, 0)), 700);
         assert_eq!(clock.stamp(at(300_000, 0)), 800);
     }
@@ -310,8 +314,8 @@ mod tests {
     }
 
     /// The clock of a replica that leads from `now`, with a log that ends with these stamps.
-    fn leading(now: Now, stamp_ms: u64, span_ms: u64) -> LogClock {
-        let last = Stamps { stamp_ms, span_ms };
+    fn leading(now: Now, log_ms: u64, elapsed_ms: u64) -> LogClock {
+        let last = Stamps { log_ms, elapsed_ms };
         let mut clock = LogClock::new(now, last);
         clock.lead(now, 1, last);
         clock
@@ -320,11 +324,11 @@ mod tests {
     #[test]
     fn spans_pass_at_the_speed_of_the_monotonic_clock() {
         let mut clock = leading(hour(0, 0), 0, 0);
-        assert_eq!(clock.stamps(hour(0, 0)), Stamps { stamp_ms: 0, span_ms: 5_000_000 });
+        assert_eq!(clock.stamps(hour(0, 0)), Stamps { log_ms: 0, elapsed_ms: 5_000_000 });
         for (ms, ahead_ms) in [(100, 0), (4_000, 3_600_000), (40_000, 3_600_000), (50_000, 0)] {
             clock.look(hour(ms, ahead_ms));
             clock.count_lost_time(hour(ms, ahead_ms));
-            assert_eq!(clock.stamps(hour(ms, ahead_ms)), Stamps { stamp_ms: ms, span_ms: 5_000_000 + ms });
+            assert_eq!(clock.stamps(hour(ms, ahead_ms)), Stamps { log_ms: ms, elapsed_ms: 5_000_000 + ms });
         }
     }
 
@@ -334,12 +338,12 @@ mod tests {
         for (ms, ahead_ms) in [(2_000, 3_600_000), (2_500, 0), (5_000, 0)] {
             clock.look(hour(ms, ahead_ms));
             clock.count_lost_time(hour(ms, ahead_ms));
-            assert_eq!(clock.stamps(hour(ms, ahead_ms)), Stamps { stamp_ms: 700 + ms, span_ms: 4_000_000 + ms });
+            assert_eq!(clock.stamps(hour(ms, ahead_ms)), Stamps { log_ms: 700 + ms, elapsed_ms: 4_000_000 + ms });
         }
         clock.look(hour(5_500, 0));
         clock.count_lost_time(hour(5_500, 0));
         assert!(clock.gap_is_news());
-        assert_eq!(clock.stamps(hour(5_500, 0)), Stamps { stamp_ms: 6_200, span_ms: 5_005_500 });
+        assert_eq!(clock.stamps(hour(5_500, 0)), Stamps { log_ms: 6_200, elapsed_ms: 5_005_500 });
         assert!(!clock.gap_is_news());
     }
 
@@ -351,31 +355,31 @@ mod tests {
             clock.count_lost_time(hour(ms, 900));
         }
         assert!(!clock.awaits_gap());
-        assert_eq!(clock.stamps(hour(4_000, 900)), Stamps { stamp_ms: 4_700, span_ms: 5_004_000 });
+        assert_eq!(clock.stamps(hour(4_000, 900)), Stamps { log_ms: 4_700, elapsed_ms: 5_004_000 });
     }
 
     #[test]
     fn a_replica_that_has_heard_a_leader_has_lost_no_time() {
-        let last = Stamps { stamp_ms: 700, span_ms: 4_000_000 };
+        let last = Stamps { log_ms: 700, elapsed_ms: 4_000_000 };
         let mut clock = LogClock::new(hour(0, 0), last);
         for ms in (1_000..=8_000).step_by(100) {
             clock.look(hour(ms, 0));
             clock.observe(hour(ms, 0), 1, 900 + ms);
         }
         clock.lead(hour(8_000, 0), 2, last);
-        assert_eq!(clock.stamps(hour(8_000, 0)), Stamps { stamp_ms: 8_900, span_ms: 4_008_200 });
+        assert_eq!(clock.stamps(hour(8_000, 0)), Stamps { log_ms: 8_900, elapsed_ms: 4_008_200 });
     }
 
     #[test]
     fn dates_are_those_of_the_wall_clock() {
         // The clock was an hour ahead when the group began.
         let clock = leading(hour(0, 0), 0, 8_600_000);
-        assert_eq!(clock.span_ms(hour(10, 0)), 8_600_010);
+        assert_eq!(clock.elapsed_ms(hour(10, 0)), 8_600_010);
         assert_eq!(clock.span_of_date_ms(hour(10, 0), 5_000_110), 8_600_110);
-        assert_eq!(clock.date_of_span_ms(hour(10, 0), 8_600_110), 5_000_110);
+        assert_eq!(clock.date_of_elapsed_ms(hour(10, 0), 8_600_110), 5_000_110);
         assert_eq!(clock.span_of_date_ms(hour(10, 0), 0), 3_600_000);
         assert_eq!(clock.span_of_date_ms(hour(10, 0), u64::MAX), u64::MAX);
-        assert_eq!(clock.date_of_span_ms(hour(10, 0), 0), 0);
+        assert_eq!(clock.date_of_elapsed_ms(hour(10, 0), 0), 0);
     }
 
     #[test]
@@ -383,8 +387,8 @@ mod tests {
         // The log ends an hour ago.
         let clock = leading(hour(0, 0), 700, 1_400_000);
         assert_eq!(clock.uncounted_ms(hour(10, 0)), 3_600_000);
-        assert_eq!(clock.date_of_span_ms(hour(10, 0), 1_300_000), 1_300_000);
-        assert_eq!(clock.date_of_span_ms(hour(10, 7), 1_300_000), 1_300_000, "a clock that is corrected");
+        assert_eq!(clock.date_of_elapsed_ms(hour(10, 0), 1_300_000), 1_300_000);
+        assert_eq!(clock.date_of_elapsed_ms(hour(10, 7), 1_300_000), 1_300_000, "a clock that is corrected");
     }
 
     #[test]

@@ -22,10 +22,10 @@ pub struct Entry {
     /// Term of the leader that created it.
     pub term: Term,
     /// Log time, which never decreases along the log. Leases expire by it.
-    pub stamp_ms: u64,
-    /// Span time, in milliseconds since 1970 as the group has counted them. It never decreases along the log. Delays
+    pub log_ms: u64,
+    /// Elapsed time, in milliseconds since 1970 as the group has counted them. It never decreases along the log. Delays
     /// and times to live expire by it, and never leases.
-    pub span_ms: u64,
+    pub elapsed_ms: u64,
     /// The command, which Raft does not interpret.
     pub data: Bytes,
     /// The membership from this entry on, if the entry changes it.
@@ -50,9 +50,9 @@ pub struct SnapshotMeta {
     /// Term of the entry.
     pub term: Term,
     /// Log time of the entry.
-    pub stamp_ms: u64,
-    /// Span time of the entry.
-    pub span_ms: u64,
+    pub log_ms: u64,
+    /// Elapsed time of the entry.
+    pub elapsed_ms: u64,
     /// The membership as of that entry. None if the group still has its initial membership.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "super::membership::shared")]
     pub membership: Option<Arc<Membership>>,

@@ -143,7 +143,7 @@ impl RaftCore {
         let meta = snapshot.meta.clone();
         self.log.restore(meta.clone(), self.commit);
         self.writes.truncate(1);
-        self.clock.observe(self.now, self.hard_state.term, meta.stamp_ms);
+        self.clock.observe(self.now, self.hard_state.term, meta.log_ms);
         self.commit = meta.index;
         self.applied = meta.index;
         self.installing = Some(meta.index);

@@ -510,7 +510,7 @@ impl Cluster {
             push,
             reply,
             checkpoint,
-            piecework,
+            snapshot_io,
             fetch,
             main_memory,
             roster,
@@ -541,7 +541,7 @@ impl Cluster {
             self.answer_client(id, result);
         }
         let checkpoints = checkpoint.into_iter().map(StateWork::Checkpoint);
-        let pieces = piecework.into_iter().map(|(group, work)| StateWork::Piecework(group, work));
+        let pieces = snapshot_io.into_iter().map(|(group, work)| StateWork::SnapshotIo(group, work));
         self.nodes[place].disk.submit(checkpoints.chain(pieces).chain(fetch.into_iter().map(StateWork::Fetch)));
         if let Some(roster) = roster {
             self.keep_roster(place, *roster)?;

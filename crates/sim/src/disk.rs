@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::swarm::DiskFaults;
 use trine_core::bugs::{self, Bug};
 use trine_core::ids::GroupId;
-use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, Write};
+use trine_core::node::effect::{Checkpoint, Fetch, Input, SnapshotIo, Write};
 use trine_core::raft::{HardState, Snapshot};
 use trine_core::random::Random;
 use trine_storage::simulated::{ByteDisk, Failing, SimDisk, SimulatedDisk};
@@ -36,7 +36,7 @@ pub(crate) enum StateWork {
     Install { group: GroupId, snapshot: Snapshot, sequence: u64 },
     Checkpoint(Checkpoint),
     Fetch(Fetch),
-    Piecework(GroupId, Piecework),
+    SnapshotIo(GroupId, SnapshotIo),
 }
 
 /// One node's storage.
@@ -215,7 +215,7 @@ impl NodeDisk {
                 self.disk.state().install(*group, snapshot)?;
                 self.threads.pieces.installed(*group);
             }
-            Some(StateWork::Fetch(_) | StateWork::Piecework(..)) => {}
+            Some(StateWork::Fetch(_) | StateWork::SnapshotIo(..)) => {}
         }
         self.threads.state_busy = true;
         let (low, high) = self.faults.sync_us;
@@ -262,9 +262,9 @@ impl NodeDisk {
                 let of_it = |(write, _): &&mut (Write, bool)| write.group == group && write.sequence == sequence;
                 self.threads.waiting.iter_mut().find(of_it).expect("it waits for its snapshot").1 = true;
             }
-            StateWork::Piecework(group, work) => {
+            StateWork::SnapshotIo(group, work) => {
                 let done = self.threads.pieces.work(self.disk.state(), group, &work)?;
-                finished.inputs.extend(done.map(|done| (group, Input::PieceworkDone(done))));
+                finished.inputs.extend(done.map(|done| (group, Input::SnapshotIoDone(done))));
             }
             StateWork::Fetch(Fetch { group, ticket, keys }) => {
                 let read = |key: Vec<u8>| self.disk.state().read(group, &key).map(|value: Option<Bytes>| (key, value));
@@ -320,7 +320,7 @@ mod tests {
     use trine_core::raft::{Entry, Persist};
 
     fn entry_write(sequence: u64, index: Index) -> Write {
-        let entry = Entry { index, term: 1, stamp_ms: 0, span_ms: 0, data: Bytes::new(), membership: None };
+        let entry = Entry { index, term: 1, log_ms: 0, elapsed_ms: 0, data: Bytes::new(), membership: None };
         let hard_state = Some(HardState { term: 1, vote: None });
         let raft = Persist { sequence, hard_state, entries: vec![entry], ..Persist::default() };
         Write { group: GroupId(0), sequence, raft: Some(raft), journal: Vec::new(), compact: None }

@@ -397,7 +397,7 @@ impl Cluster {
         if let Some(lines) = node.lines.get_mut(&group) {
             lines.apply(LineChange::DropAll);
         }
-        // Span time stood still with the leader's clock.
+        // Elapsed time stood still with the leader's clock.
         self.services.managed.leader_changed(group, self.schedule.now_us());
         if let Some(starved) = node.starved.get_mut(&group) {
             starved.push_front(Input::Paused);

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trine_core::ids::GroupId;
 use trine_core::marks::{Rare, mark};
-use trine_core::node::effect::{Checkpoint, Piecework, PieceworkDone};
+use trine_core::node::effect::{Checkpoint, SnapshotIo, SnapshotIoDone};
 use trine_core::raft::{Piece, PieceWanted, SnapshotMeta, Stage};
 use trine_core::record::{self, Change, prefix};
 
@@ -140,21 +140,21 @@ impl Pieces {
         &mut self,
         store: &mut (impl StateStore + ?Sized),
         group: GroupId,
-        work: &Piecework,
-    ) -> Result<Option<PieceworkDone>, StorageError> {
+        work: &SnapshotIo,
+    ) -> Result<Option<SnapshotIoDone>, StorageError> {
         Ok(Some(match work {
-            Piecework::Read(wanted) => {
+            SnapshotIo::Read(wanted) => {
                 let piece = self.read(store, group, *wanted)?;
-                PieceworkDone::Read { number: wanted.number, piece }
+                SnapshotIoDone::Read { number: wanted.number, piece }
             }
-            Piecework::Stage(stage) => {
+            SnapshotIo::Stage(stage) => {
                 let readable = self.stage(store, group, stage)?;
-                PieceworkDone::Staged { ticket: stage.ticket, readable }
+                SnapshotIoDone::Staged { ticket: stage.ticket, readable }
             }
-            Piecework::Load { after, bytes_max } => {
-                PieceworkDone::Loaded { records: load_part(store, group, true, after.as_deref(), *bytes_max)? }
+            SnapshotIo::Load { after, bytes_max } => {
+                SnapshotIoDone::Loaded { records: load_part(store, group, true, after.as_deref(), *bytes_max)? }
             }
-            Piecework::Discard => {
+            SnapshotIo::Discard => {
                 store.stage(group, true, &[])?;
                 self.incomplete.remove(&group);
                 return Ok(None);

@@ -103,7 +103,7 @@ impl Restoring {
             let damaged = |why: String| StorageError::Corrupt { what: format!("the backup of {group}: {why}") };
             let machine = read_records(&state, group, |records| Machine::restore(0, found.applied.clone(), records))?;
             let machine = machine.map_err(|bad| damaged(bad.to_string()))?;
-            for (id, _) in machine.memory().filed_values() {
+            for (id, _) in machine.memory().blobs() {
                 state
                     .read(group, &body_key(id))?
                     .ok_or_else(|| damaged("a large value of the cache is missing".into()))?;
@@ -139,7 +139,7 @@ mod tests {
     }
 
     fn meta() -> SnapshotMeta {
-        SnapshotMeta { index: 41, term: 5, stamp_ms: 9, span_ms: 10, membership: None }
+        SnapshotMeta { index: 41, term: 5, log_ms: 9, elapsed_ms: 10, membership: None }
     }
 
     fn generation(value: u16) -> Vec<Change> {

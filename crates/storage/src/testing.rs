@@ -36,8 +36,8 @@ pub(super) fn entry(index: Index, term: Term) -> Entry {
     Entry {
         index,
         term,
-        stamp_ms: index * 10,
-        span_ms: index * 100,
+        log_ms: index * 10,
+        elapsed_ms: index * 100,
         data: Bytes::from(format!("entry {index}@{term}")),
         membership: None,
     }
@@ -45,7 +45,7 @@ pub(super) fn entry(index: Index, term: Term) -> Entry {
 
 /// The position at the end of a snapshot or compaction.
 pub(super) fn meta(index: Index, term: Term) -> SnapshotMeta {
-    SnapshotMeta { index, term, stamp_ms: index * 10, span_ms: index * 100, membership: None }
+    SnapshotMeta { index, term, log_ms: index * 10, elapsed_ms: index * 100, membership: None }
 }
 
 /// A write of consensus data.

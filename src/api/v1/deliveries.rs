@@ -209,7 +209,7 @@ fn hand_out(
     let Received { queue, partition, deliveries } = received;
     let won = Won::Messages { queue, receipts: deliveries.iter().map(Delivery::receipt).collect() };
     caller.note(effect((!deliveries.is_empty()).then(|| Box::new(won))));
-    let has_terms = caller.node.level() >= trine_core::level::TERMS;
+    let has_terms = caller.node.level() >= trine_core::level::DELIVERY_LIMITS;
     let with_terms = |delivery: Delivery| {
         let terms = delivery.terms.as_deref().copied().or(has_terms.then(DeliveryTerms::default)).map(|terms| {
             let named = [asked.visibility_ms, terms.visibility_ms].into_iter().find(|ms| *ms > 0);

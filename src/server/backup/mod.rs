@@ -187,11 +187,11 @@ impl Backups {
     fn complete(&self, backup: &Backup, meta: &SnapshotMeta, source: &impl BackupSource) -> BackupStands {
         // Only a repeated request for the last part may still follow.
         self.tracker.end(backup.id);
-        let SnapshotMeta { index, term, stamp_ms, span_ms: wall_ms, .. } = *meta;
+        let SnapshotMeta { index, term, log_ms, elapsed_ms: wall_ms, .. } = *meta;
         let (voters, learners) = source.members(backup.group);
         tracing::info!(group = %backup.group, index, copy = backup.id, "a backup of the group is complete");
         let last_move = Some(source.last_move(backup.group).min(index));
-        BackupStands { index, term, stamp_ms, wall_ms, voters, learners, last_move }
+        BackupStands { index, term, stamp_ms: log_ms, wall_ms, voters, learners, last_move }
     }
 
     /// Performs one step of a backup.

@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::{GroupId, Index, Now, ReplicaId};
 use trine_core::ledger::Usage;
-use trine_core::node::effect::{Checkpoint, Effects, Fetch, Input, Piecework, Write};
+use trine_core::node::effect::{Checkpoint, Effects, Fetch, Input, SnapshotIo, Write};
 use trine_core::node::redis::MainMemory;
 use trine_core::node::{Replica, Roster};
 use trine_core::raft::{self, Raft};
@@ -132,7 +132,7 @@ impl Replicated for Replica {
 pub(super) trait Disk: Send + Sync + 'static {
     fn persist(&self, write: Write) -> impl Future<Output = ()> + Send;
     fn checkpoint(&self, checkpoint: Checkpoint) -> impl Future<Output = ()> + Send;
-    fn piecework(&self, group: GroupId, work: Piecework) -> impl Future<Output = ()> + Send;
+    fn snapshot_io(&self, group: GroupId, work: SnapshotIo) -> impl Future<Output = ()> + Send;
     fn fetch(&self, fetch: Fetch) -> impl Future<Output = ()> + Send;
 }
 
@@ -316,13 +316,13 @@ impl<D: Disk> Shell<D> {
             push,
             reply,
             checkpoint,
-            piecework,
+            snapshot_io,
             fetch,
             main_memory,
             roster,
             fatal: _,
         } = effects;
-        if !persist.is_empty() || !reply.is_empty() || !piecework.is_empty() {
+        if !persist.is_empty() || !reply.is_empty() || !snapshot_io.is_empty() {
             self.inbox.note_work();
         }
         self.lines.apply(self.group, retract);
@@ -344,8 +344,8 @@ impl<D: Disk> Shell<D> {
         for checkpoint in checkpoint {
             self.disk.checkpoint(checkpoint).await;
         }
-        for (group, work) in piecework {
-            self.disk.piecework(group, work).await;
+        for (group, work) in snapshot_io {
+            self.disk.snapshot_io(group, work).await;
         }
         for fetch in fetch {
             self.disk.fetch(fetch).await;

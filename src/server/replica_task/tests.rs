@@ -76,8 +76,8 @@ impl Disk for RecordingDisk {
         self.note("checkpoint");
     }
 
-    async fn piecework(&self, _: GroupId, _: Piecework) {
-        self.note("piecework");
+    async fn snapshot_io(&self, _: GroupId, _: SnapshotIo) {
+        self.note("snapshot_io");
     }
 
     async fn fetch(&self, _: Fetch) {

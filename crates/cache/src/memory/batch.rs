@@ -180,7 +180,7 @@ impl Memory {
             return Err(Error::new(ErrorCode::OwnerAway, what).with_hint(owner.node.as_str()).retry_after(1_000));
         }
         // The value may have expired while the batch waited for its other keys.
-        let now = Clocks { log_ms: at.stamp_ms, span_ms: at.span_ms, uncounted_ms: 0 };
+        let now = Clocks { log_ms: at.log_ms, elapsed_ms: at.elapsed_ms, uncounted_ms: 0 };
         let has_expired = |expires_ms| self.counts_outages && now.is_past(expires_ms);
         let version = self
             .summary(write.key())

@@ -34,7 +34,7 @@ impl Owner {
 /// A key in main memory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
 pub struct Cell {
-    /// The last value written back; older than the owner's, if there is an owner. A filed value is empty here.
+    /// The last value written back; older than the owner's, if there is an owner. A blob is empty here.
     pub stored: Versioned,
     /// The node that wrote it.
     pub writer: NodeId,
@@ -57,7 +57,7 @@ pub struct Cell {
 /// A value that is in the state store's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Filed {
-    /// Its number among the group's filed values.
+    /// Its number among the group's blobs.
     pub number: u64,
     /// Its length.
     pub bytes: u64,

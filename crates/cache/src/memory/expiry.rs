@@ -8,14 +8,14 @@ use crate::clocks::{Clocks, SPAN_BASE_MS};
 use crate::message::Versioned;
 
 impl Memory {
-    /// Says whether a time to live in the current entry counts in span time.
+    /// Says whether a time to live in the current entry counts in elapsed time.
     pub fn set_counts_outages(&mut self, counts: bool) {
         self.counts_outages = counts;
     }
 
     /// The expiry for a time to live that begins with this entry; 0 for none.
     pub(super) fn expiry(&self, at: At, ttl_ms: u64) -> u64 {
-        let now_ms = if self.counts_outages { SPAN_BASE_MS.saturating_add(at.span_ms) } else { at.stamp_ms };
+        let now_ms = if self.counts_outages { SPAN_BASE_MS.saturating_add(at.elapsed_ms) } else { at.log_ms };
         if ttl_ms == 0 { 0 } else { now_ms.saturating_add(ttl_ms) }
     }
 

@@ -6,7 +6,7 @@
 //! # Invariants
 //! - The log alone decides which values are filed and under which numbers, so all replicas agree. No number is used
 //!   twice.
-//! - No command needs a filed value: conditions look at versions, and a number is never filed.
+//! - No command needs a blob: conditions look at versions, and a number is never filed.
 //!
 //! # Caveats
 //! - Values from below level 3 are filed as the log goes on, a few at a time.
@@ -23,18 +23,18 @@ use super::{Cell, Filed, Memory};
 use crate::mutation::number_in;
 
 /// Values of this length and more are filed. Replicas must agree on it: another one needs a new feature level.
-pub const FILED_BYTES_MIN: usize = 8 * 1024;
+pub const BLOB_BYTES_MIN: usize = 8 * 1024;
 
 /// Values from below feature level 3 are filed at every entry whose index is a multiple of this, until they have so many
 /// bytes. Replicas must agree on both.
 pub(super) const FILING_ENTRIES: Index = 256;
 const FILING_BYTES: usize = 1024 * 1024;
 
-/// The record that says that the cells are in slabs, with the number of the next filed value. It sorts after the
+/// The record that says that the cells are in slabs, with the number of the next blob. It sorts after the
 /// members of the bus.
 pub(super) const PACKED_KEY: &[u8] = &[prefix::META, b'm', b'e', b'm', b'o', b'r', b'y'];
 
-/// The filed values that the state store lacks, or has in vain.
+/// The blobs that the state store lacks, or has in vain.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Files {
     /// The number of the next value; None below feature level 3.
@@ -55,7 +55,7 @@ pub(super) struct Files {
 }
 
 fn belongs_in_file(value: &[u8]) -> bool {
-    value.len() >= FILED_BYTES_MIN && number_in(value).is_none()
+    value.len() >= BLOB_BYTES_MIN && number_in(value).is_none()
 }
 
 impl Files {
@@ -107,7 +107,7 @@ impl Files {
         self.writing = std::mem::take(&mut self.unwritten);
         (self.unwritten_bytes, self.dead_bytes) = (0, 0);
         let counter = self.record().filter(|_| std::mem::take(&mut self.changed));
-        let change = |number: u64, value| Change { key: record::body_key(record::filed_id(number)), value };
+        let change = |number: u64, value| Change { key: record::body_key(record::blob_id(number)), value };
         let written = self.writing.iter().map(|(number, value)| change(*number, Some(value.to_vec())));
         let dead = self.dead.drain(..).map(|number| change(number, None));
         written.chain(dead).chain(counter.map(|(key, value)| Change { key, value: Some(value) })).collect()
@@ -115,7 +115,7 @@ impl Files {
 }
 
 impl Memory {
-    /// Whether the state has the forms of feature level 3: runs and filed values.
+    /// Whether the state has the forms of feature level 3: runs and blobs.
     pub fn is_packed(&self) -> bool {
         self.files.next.is_some()
     }
@@ -166,15 +166,15 @@ impl Memory {
         self.cells.get(key)?.parts().filed
     }
 
-    /// A filed value that the state store may lack. Any other one can be read there.
+    /// A blob that the state store may lack. Any other one can be read there.
     pub fn at_hand(&self, number: u64) -> Option<&Bytes> {
         self.files.unwritten.get(&number).or_else(|| self.files.writing.get(&number))
     }
 
-    /// The id of each filed value among the bodies, and the value if it is [at hand](Memory::at_hand).
-    pub fn filed_values(&self) -> impl Iterator<Item = (Index, Option<&Bytes>)> {
+    /// The id of each blob among the bodies, and the value if it is [at hand](Memory::at_hand).
+    pub fn blobs(&self) -> impl Iterator<Item = (Index, Option<&Bytes>)> {
         let filed = self.cells.from("").filter_map(|cell| cell.parts().filed);
-        filed.map(|filed| (record::filed_id(filed.number), self.at_hand(filed.number)))
+        filed.map(|filed| (record::blob_id(filed.number), self.at_hand(filed.number)))
     }
 
     /// The changes that were taken last are durable.

@@ -36,7 +36,7 @@ use bytes::Bytes;
 pub use cell::{Cell, Filed, Owner, Summary};
 pub(super) use ephemeral::expiry_of_grant;
 pub use evictable::Evictable;
-pub use files::FILED_BYTES_MIN;
+pub use files::BLOB_BYTES_MIN;
 use files::{Files, PACKED_KEY};
 use packed::Packed;
 use redis::RedisBacking;
@@ -261,7 +261,7 @@ pub struct Memory {
     expiring: BTreeSet<(u64, String)>,
     /// The expiries of the ephemeral values whose grant has ended.
     pub ended_grants: BTreeSet<u64>,
-    /// Whether a time to live in the current entry counts in span time.
+    /// Whether a time to live in the current entry counts in elapsed time.
     counts_outages: bool,
     evictable: Evictable,
     slabs: Slabs,
@@ -522,7 +522,7 @@ impl Memory {
         self.bytes
     }
 
-    /// Bytes of the node's memory that the cells take, with their bookkeeping and without filed values.
+    /// Bytes of the node's memory that the cells take, with their bookkeeping and without blobs.
     pub fn footprint(&self) -> usize {
         self.footprint
     }
@@ -542,7 +542,7 @@ impl Memory {
         cells.into_iter().chain(files).chain(members).chain(redis).collect()
     }
 
-    /// All records but those of the filed values.
+    /// All records but those of the blobs.
     pub fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let members = self.members.iter().map(|(node, incarnation)| (member_key(*node), record::encode(incarnation)));
         self.redis.record().into_iter().chain(members).chain(self.files.record()).chain(self.cell_records()).collect()

@@ -142,7 +142,7 @@ mod tests {
     use crate::mutation::Expires;
 
     fn apply(memory: &mut Memory, index: u64, command: &Command) -> Applied {
-        let applied = memory.apply(At { index, stamp_ms: 100, span_ms: 0, generation: 0, token_floor: 0 }, command);
+        let applied = memory.apply(At { index, log_ms: 100, elapsed_ms: 0, generation: 0, token_floor: 0 }, command);
         memory.take_changes();
         let mut restored = Memory::default();
         for (key, value) in memory.records() {

@@ -186,7 +186,7 @@ impl Bus {
             return;
         }
         self.index += 1;
-        let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: self.index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         self.memory.advance(self.index);
         let committed = match proposal.write {
             None => Committed::Applied(self.memory.apply(at, &proposal.command)),
@@ -427,7 +427,7 @@ fn what_was_refused_is_not_done_by_a_late_copy() {
         let mut proposed = 0;
         while let Some(proposal) = out.propose.pop() {
             index += 1;
-            let at = At { index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+            let at = At { index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
             memory.advance(index);
             let applied = memory.apply(at, &proposal.command);
             // Ownerships are not committed, so that other requests wait behind them.

@@ -290,7 +290,7 @@ impl Replica {
         let member = &mut self.member;
         let index = |key: &[u8]| key.get(1..).and_then(|index| index.try_into().ok()).map(u64::from_be_bytes);
         let content = |(key, stored): &(Vec<u8>, Option<Bytes>)| {
-            let id = index(key).filter(|id| *id < record::FILED_FIRST)?;
+            let id = index(key).filter(|id| *id < record::BLOB_FIRST)?;
             Some((id, Content::from_stored(stored.as_ref()?, member.machine.queue().body_bytes(id)?)?))
         };
         let bodies: Contents = records.iter().filter_map(content).collect();
@@ -324,8 +324,8 @@ impl Replica {
         let member = &mut self.member;
         let Some(leadership) = member.leadership.as_mut().filter(|_| leads) else { return };
         let due = member.machine.next_deadline_ms().is_some_and(|due| due <= member.raft.log_time_ms(step.now));
-        let due =
-            due || member.machine.queue.next_span_ms().is_some_and(|due| due <= member.raft.span_time_ms(step.now));
+        let due = due
+            || member.machine.queue.next_elapsed_ms().is_some_and(|due| due <= member.raft.elapsed_time_ms(step.now));
         let due = due || member.raft.has_news_of_time();
         if due && leadership.tick_index.is_none() {
             let command = record::encode(&Command::Tick);

@@ -53,8 +53,8 @@ pub enum Input {
     Checkpointed { index: Index },
     /// The whole state that a [`Checkpoint`] asked for, as of that checkpoint. None if it is too large for a snapshot.
     StateRead { snapshot: Option<Snapshot> },
-    /// A [`Piecework`] is done.
-    PieceworkDone(PieceworkDone),
+    /// A [`SnapshotIo`] is done.
+    SnapshotIoDone(SnapshotIoDone),
     /// The records that a [`Fetch`] asked for; None for a missing one.
     Fetched { ticket: u64, records: Vec<(Vec<u8>, Option<Bytes>)> },
     /// The newest list of nodes that the node knows.
@@ -99,8 +99,8 @@ pub struct Effects {
     pub reply: Vec<(RequestId, Result<Response, Error>)>,
     /// Write these to the state store; [`Input::Checkpointed`] follows.
     pub checkpoint: Vec<Checkpoint>,
-    /// Let the state store do these after the checkpoints, in order; [`Input::PieceworkDone`] follows each.
-    pub piecework: Vec<(GroupId, Piecework)>,
+    /// Let the state store do these after the checkpoints, in order; [`Input::SnapshotIoDone`] follows each.
+    pub snapshot_io: Vec<(GroupId, SnapshotIo)>,
     /// Read these from the state store; [`Input::Fetched`] follows.
     pub fetch: Vec<Fetch>,
     /// Operations on Redis, in order; [`Input::MainMemory`] follows.
@@ -147,7 +147,7 @@ pub struct Checkpoint {
 
 /// The state store's work for a snapshot in pieces, on the sending node and on the receiving one.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Piecework {
+pub enum SnapshotIo {
     /// Read the next piece of the group's state, as of the last checkpoint.
     Read(PieceWanted),
     /// Write a piece beside the group's state.
@@ -158,16 +158,16 @@ pub enum Piecework {
     Discard,
 }
 
-impl Piecework {
+impl SnapshotIo {
     /// Whether this discards the pieces that were staged before.
     pub fn gives_up_earlier(&self) -> bool {
         matches!(self, Self::Discard | Self::Stage(Stage { first: true, .. }))
     }
 }
 
-/// The result of a [`Piecework`].
+/// The result of a [`SnapshotIo`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum PieceworkDone {
+pub enum SnapshotIoDone {
     /// The piece; None if the snapshot has to begin again, because a checkpoint in between did not complete the state
     /// store.
     Read { number: u64, piece: Option<Piece> },

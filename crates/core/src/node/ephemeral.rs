@@ -1,6 +1,6 @@
 //! Moves the clock of an ephemeral node: the only node of a cluster for tests, which never starts again.
 //!
-//! An advance moves log time, span time and the date. It leaves the monotonic clock alone, by which connections and
+//! An advance moves log time, elapsed time and the date. It leaves the monotonic clock alone, by which connections and
 //! requests time out. The clock stops at each deadline of a queue or a schedule until that deadline's entries are
 //! applied, so a back-off begins at its timeout, and a schedule sees no outage.
 //!
@@ -142,7 +142,7 @@ impl Replica {
         let (raft, queues) = (&self.member.raft, self.member.machine.queue());
         let deadlines = [
             queues.next_deadline_ms().zip(Some(raft.log_time_ms(now))),
-            queues.next_span_ms().zip(Some(raft.span_time_ms(now))),
+            queues.next_elapsed_ms().zip(Some(raft.elapsed_time_ms(now))),
             queues.next_schedule_ms().zip(self.firing_date_ms(now)),
         ];
         deadlines.into_iter().flatten().map(|(due_ms, now_ms)| due_ms.saturating_sub(now_ms)).min()

@@ -340,7 +340,7 @@ impl Replica {
             Input::Persisted { sequence } => self.persisted(step, sequence),
             Input::Checkpointed { index } => self.checkpointed(step, index),
             Input::StateRead { snapshot } => self.state_read(step, snapshot),
-            Input::PieceworkDone(done) => self.piecework_done(step, done),
+            Input::SnapshotIoDone(done) => self.snapshot_io_done(step, done),
             Input::Fetched { ticket, records } => self.fetched(step, ticket, &records),
             Input::Roster(roster) => drop(self.adopt_roster(&roster)),
             Input::PeerBuild { node, build } => self.hear_build(node, build),
@@ -441,7 +441,11 @@ impl Replica {
     /// The time by which the cache's values expire. Only a leader knows it.
     pub fn clocks(&self, now: Now) -> Clocks {
         let raft = &self.member.raft;
-        Clocks { log_ms: raft.log_time_ms(now), span_ms: raft.span_time_ms(now), uncounted_ms: raft.uncounted_ms(now) }
+        Clocks {
+            log_ms: raft.log_time_ms(now),
+            elapsed_ms: raft.elapsed_time_ms(now),
+            uncounted_ms: raft.uncounted_ms(now),
+        }
     }
 
     /// This node's leadership as the home needs to know it.

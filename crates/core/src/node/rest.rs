@@ -56,7 +56,7 @@ impl Replica {
         let ahead_ms = (until_us - now.mono_us).div_ceil(1_000);
         let is_later = |due_ms: Option<u64>, now_ms: u64| due_ms.is_none_or(|due_ms| due_ms > now_ms + ahead_ms);
         is_later(machine.next_deadline_ms(), raft.log_time_ms(now))
-            && is_later(machine.queue.next_span_ms(), raft.span_time_ms(now))
+            && is_later(machine.queue.next_elapsed_ms(), raft.elapsed_time_ms(now))
             && self.upkeep.change_waits_for.is_empty()
             && leadership.dequeues.rests(until_us)
             && leadership.job_waits.rests(until_us)

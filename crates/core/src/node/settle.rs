@@ -145,7 +145,7 @@ impl Replica {
         let Some(ready) = member.raft.ready_if_any(step.now) else { return false };
         let (only_leaves, last_index) = (ready.only_leaves(), member.raft.last_index());
         member.wants_snapshot |= ready.snapshot_wanted;
-        self.begin_piecework(step, ready.piece_wanted, ready.discard, ready.stage);
+        self.begin_snapshot_io(step, ready.piece_wanted, ready.discard, ready.stage);
         step.effects.send.reserve_exact(ready.messages.len());
         for (to, message) in ready.messages {
             step.send(to, GroupMessage::Raft(message));

@@ -5,8 +5,8 @@ use trine_protocol::lock::{Acquire, Release, Renew};
 
 use crate::{Caller, Command, Counts, EndedGrant, MEASUREMENTS_MAX, State};
 
-fn apply(state: &mut State, index: u64, stamp_ms: u64, command: Command) -> bool {
-    let at = At { index, stamp_ms, span_ms: 0, generation: 0, token_floor: 0 };
+fn apply(state: &mut State, index: u64, log_ms: u64, command: Command) -> bool {
+    let at = At { index, log_ms, elapsed_ms: 0, generation: 0, token_floor: 0 };
     state.expire(at, &[]);
     state.apply(at, Caller { session: 1, sequence: index }, &command).is_ok()
 }
@@ -31,7 +31,7 @@ fn each_ended_grant_is_measured() {
     assert!(apply(&mut state, 6, 1_860, release("b", "me")), "releasing a free lock succeeds");
     assert_eq!(state.take_ended_grants(), [EndedGrant { held_ms: 750, expired: false }]);
     // The lease ended at 2,100, although the log notices it later.
-    let late = At { index: 7, stamp_ms: 9_000, span_ms: 0, generation: 0, token_floor: 0 };
+    let late = At { index: 7, log_ms: 9_000, elapsed_ms: 0, generation: 0, token_floor: 0 };
     assert_eq!(state.expire(late, &[]), 1);
     assert_eq!(state.take_ended_grants(), [EndedGrant { held_ms: 1_100, expired: true }]);
     assert_eq!(state.take_ended_grants(), []);

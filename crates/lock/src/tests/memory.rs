@@ -15,7 +15,7 @@ fn probe() -> u64 {
         // An odd factor, so that the names are in no particular order.
         let lock = format!("locks/{:010}", index.wrapping_mul(2_654_435_761) % 10_000_000_000);
         let acquire = Acquire { lock, client: format!("client-{index:09}"), lease_ms: 10_000, ..Acquire::default() };
-        let at = At { index, stamp_ms: index, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index, log_ms: index, elapsed_ms: 0, generation: 0, token_floor: 0 };
         state.apply(at, Caller { session: 1, sequence: index }, &Command::Acquire(acquire)).unwrap();
         if index % 10_000 == 0 {
             state.take_changes();

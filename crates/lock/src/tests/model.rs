@@ -48,7 +48,7 @@ impl Model {
     }
 
     fn apply(&mut self, at: At, command: &Command) -> Result<Answer, ErrorCode> {
-        let now_ms = at.stamp_ms;
+        let now_ms = at.log_ms;
         match command {
             Command::Acquire(Acquire { lock, client, lease_ms, .. }) => {
                 let held = self.in_force(now_ms);
@@ -152,7 +152,7 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: 0, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         let state = || Disk::default().restore(bounds());
         Self { state: state(), twin: state(), model: Model::default(), disk: Disk::default(), at }
     }
@@ -192,7 +192,7 @@ impl Bench {
                     ..Renew::default()
                 })
             }
-            Op::Advance { ms } => return self.at.stamp_ms += ms,
+            Op::Advance { ms } => return self.at.log_ms += ms,
             Op::Generation => return self.at.generation += 1,
             Op::Checkpoint => return drop(self.disk.checkpoint(&mut self.state)),
             Op::Restart => {
@@ -224,7 +224,7 @@ impl Bench {
         self.state.check_invariants();
         self.twin.check_invariants();
         assert_eq!(self.state.records(), self.twin.records(), "a restored replica equals one that never restarted");
-        let expected = self.model.in_force(self.at.stamp_ms);
+        let expected = self.model.in_force(self.at.log_ms);
         let held: Vec<_> = self.state.grants().collect();
         assert_eq!(held.len(), expected.len());
         for ((lock, held), grant) in held.iter().zip(&expected) {

@@ -76,7 +76,7 @@ struct Bench {
 
 impl Bench {
     fn new(steps_max: usize) -> Self {
-        let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: 0, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         let state = || Disk::default().restore(bounds());
         let (disk, ended, waits) = Default::default();
         Self { state: state(), twin: state(), disk, at, ended, steps_max, waits }
@@ -239,7 +239,7 @@ impl Bench {
                 drop(self.both(move |state, at| state.apply(at, Caller::default(), &command)));
             }
             Op::EndSession { session } => self.ended.push(u64::from(*session)),
-            Op::Advance { ms } => self.at.stamp_ms += u64::from(*ms),
+            Op::Advance { ms } => self.at.log_ms += u64::from(*ms),
             Op::Restart => {
                 self.disk.checkpoint(&mut self.state);
                 self.state = self.disk.restore(bounds());
@@ -267,9 +267,9 @@ proptest! {
         // After everyone has left, only the previous grants remain.
         bench.steps_max = usize::MAX;
         bench.ended = vec![1, 2, 3];
-        bench.at.stamp_ms += 100_000;
+        bench.at.log_ms += 100_000;
         bench.both(|_, _| ());
-        bench.at.stamp_ms += 100_000;
+        bench.at.log_ms += 100_000;
         bench.both(|_, _| ());
         let left = bench.state.stats();
         prop_assert_eq!((left.held, left.waiting), (0, 0));

@@ -73,7 +73,7 @@ proptest! {
         let mut state = State::default();
         if state.restore(b"l\0\x04demo", &flipped).is_ok() {
             state.check_invariants();
-            let last = At { index: 1 << 40, stamp_ms: u64::MAX - 1, span_ms: 0, generation: 0, token_floor: 0 };
+            let last = At { index: 1 << 40, log_ms: u64::MAX - 1, elapsed_ms: 0, generation: 0, token_floor: 0 };
             state.expire(last, &[]);
             state.check_invariants();
         }

@@ -186,7 +186,7 @@ struct Runner {
 
 impl Runner {
     fn new() -> Self {
-        let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: 0, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         Self { state: State::default(), disk: Disk::default(), at, ending: Vec::new(), payer: None }
     }
 
@@ -220,7 +220,7 @@ impl Runner {
 
     /// Runs a command that is not a log entry.
     fn look(&mut self, step: &Step) -> Result<String, Box<dyn Error>> {
-        let now_ms = self.at.stamp_ms;
+        let now_ms = self.at.log_ms;
         let reader = self.payer.as_ref().unwrap_or(Payer::NOBODY);
         Ok(match step {
             Step::Held => {
@@ -270,7 +270,7 @@ impl Runner {
 
     fn set(&mut self, step: &Step) -> bool {
         match step {
-            Step::Advance(ms) => self.at.stamp_ms += ms,
+            Step::Advance(ms) => self.at.log_ms += ms,
             Step::Skip(count) => self.at.index += count,
             Step::End(session) => self.ending.push(*session),
             Step::Generation(generation) => self.at.generation = *generation,

@@ -157,7 +157,7 @@ impl State {
         let queue = &self.queues[slot];
         if queue.retrying.contains(&id) {
             match queue.deliveries[id].deadline_ms {
-                Some(due_ms) if wait_ms > 0 => self.move_deadline(slot, id, due_ms.min(at.stamp_ms + wait_ms)),
+                Some(due_ms) if wait_ms > 0 => self.move_deadline(slot, id, due_ms.min(at.log_ms + wait_ms)),
                 _ => self.end_delay(id),
             }
         } else if queue.dead.contains(&id) && self.may_revive(id, chosen) {
@@ -216,7 +216,7 @@ impl State {
         self.leave_state(slot, id);
         // An old message would expire again at once.
         if !self.old_rules && self.queues[slot].policy().age_ms_max > 0 {
-            self.messages.restart_age(id, at.stamp_ms + wait_ms);
+            self.messages.restart_age(id, at.log_ms + wait_ms);
         }
         self.forget_body(slot, id);
         let delivery = self.queues[slot].deliveries.get_mut(id);

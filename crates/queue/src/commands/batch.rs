@@ -127,13 +127,13 @@ impl Handle<AckBatch> for State {
 
 impl State {
     /// By how much ids are ahead of log indexes.
-    pub fn id_skew(&self) -> u64 {
+    pub fn id_offset(&self) -> u64 {
         self.skew.get(&()).copied().unwrap_or(0)
     }
 
     /// The id of the message that an entry enqueues, or of the first one of its batch.
     pub(crate) fn first_id(&self, at: At) -> Index {
-        at.index + self.id_skew()
+        at.index + self.id_offset()
     }
 
     /// Moves on behind the ids of a batch. Call this at the end of every entry that has one, executed or not.
@@ -145,7 +145,7 @@ impl State {
 
     /// Refuses a batch before it gets into the log if its ids could exceed [`ID_MAX`].
     pub fn check_ids_left(&self, request: &Request) -> Result<(), Error> {
-        if matches!(request, Request::EnqueueBatch(_)) && self.id_skew() >= SKEW_MAX {
+        if matches!(request, Request::EnqueueBatch(_)) && self.id_offset() >= SKEW_MAX {
             return Err(invalid("the group has no ids left for batches: send single messages"));
         }
         Ok(())

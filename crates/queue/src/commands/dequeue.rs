@@ -34,7 +34,7 @@ impl State {
             return Ok(Received::default());
         }
         let visibility_ms = self.visibility_ms(slot, dequeue.visibility_ms);
-        let deadline_ms = at.stamp_ms.saturating_add(u64::from(visibility_ms));
+        let deadline_ms = at.log_ms.saturating_add(u64::from(visibility_ms));
         let (packs, moves_dead) = (packs && !self.queues[slot].limits().limit_deliveries(), self.moves_dead(slot));
         let count_max = dequeue.count_max.max(1) as usize;
         let mut delivered: Vec<DeliveredMessage> =
@@ -44,11 +44,11 @@ impl State {
         let is_unlimited = self.allowance(slot) == u64::MAX;
         while delivered.len() < count_max && died + parked < self.limits.budget.changes_max {
             let in_pack = delivered.last().filter(|_| packs).and_then(|last| self.next_of_key(slot, last.id));
-            let next = in_pack.or_else(|| self.next_ready(slot, at.stamp_ms, of.is_some()));
+            let next = in_pack.or_else(|| self.next_ready(slot, at.log_ms, of.is_some()));
             let Some(id) = next.filter(|_| is_unlimited || self.allowance(slot) > 0) else { break };
             if moves_dead && self.deliveries_exhausted(id) {
                 self.leave_ready(slot, id);
-                self.bury(id, DeadReason::MaxDeliveries, String::new(), at.span_ms);
+                self.bury(id, DeadReason::MaxDeliveries, String::new(), at.elapsed_ms);
                 died += 1;
                 continue;
             }
@@ -93,11 +93,11 @@ impl State {
             self.counts.redelivered += u64::from(previous.count > 0);
         }
         let details = (!consumer.is_empty() || reception.is_some()).then(|| {
-            let (consumer, since_ms) = (consumer.to_owned(), at.stamp_ms);
+            let (consumer, since_ms) = (consumer.to_owned(), at.log_ms);
             Box::new(DeliveryDetails { consumer, since_ms, reception, ..DeliveryDetails::default() })
         });
         queue.traffic.delivered += 1;
-        let began_ms = NonZeroU32::new(at.stamp_ms as u32);
+        let began_ms = NonZeroU32::new(at.log_ms as u32);
         self.enter_flight(
             slot,
             id,

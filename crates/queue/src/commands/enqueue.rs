@@ -71,7 +71,7 @@ impl State {
         let drops_max = if id == self.first_id(at) { DUE_MAX } else { DUE_MAX / BATCH_MAX as usize };
         self.make_room(slot, u64::from(bytes), drops_max);
         self.mark_dirty(id);
-        self.messages.insert(id, Message { digest: Digest::of(&enqueue.body), enqueued_ms: at.stamp_ms, bytes, slot });
+        self.messages.insert(id, Message { digest: Digest::of(&enqueue.body), enqueued_ms: at.log_ms, bytes, slot });
         self.charge_message(id, self.ledger.identity());
         self.queues[slot].bytes += u64::from(bytes);
         self.gauges.bytes += u64::from(bytes);
@@ -251,7 +251,7 @@ impl State {
             };
             self.dedup.remember(&mut self.ledger, id, remembered);
         }
-        let (now_ms, date_ms) = (self.span_now_ms(at), self.date_ms(at.span_ms));
+        let (now_ms, date_ms) = (self.span_now_ms(at), self.date_ms(at.elapsed_ms));
         let Some(mut attributes) = Attributes::from_options(options, now_ms, self.before_gap, date_ms) else {
             self.count_tenant(slot, id);
             return self.make_ready(slot, id);

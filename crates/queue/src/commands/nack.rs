@@ -37,7 +37,7 @@ impl Handle<Extend> for State {
         let slot = self.find_in_flight(&extend.queue, extend.receipt)?;
         let visibility_ms = u64::from(self.visibility_ms(slot, extend.visibility_ms).min(VISIBILITY_MS_MAX));
         self.forget_attempt(slot, id);
-        self.move_deadline(slot, id, at.stamp_ms.saturating_add(visibility_ms));
+        self.move_deadline(slot, id, at.log_ms.saturating_add(visibility_ms));
         self.counts.extended += 1;
         Ok(Extended { id })
     }
@@ -50,13 +50,13 @@ impl Handle<Nack> for State {
         let slot = self.find_in_flight(&nack.queue, nack.receipt)?;
         self.mark_dirty(id);
         let delay_ms = nack.delay_ms.or_else(|| self.terms(slot, id).back_off_ms).unwrap_or(0);
-        self.end_by_nack(slot, id, &nack.reason, at.span_ms);
+        self.end_by_nack(slot, id, &nack.reason, at.elapsed_ms);
         let dead = match nack.reject {
             true => Some(DeadReason::Rejected),
             false => self.deliveries_exhausted(id).then_some(DeadReason::MaxDeliveries),
         };
         let state = if let Some(reason) = dead {
-            self.bury(id, reason, nack.reason.clone(), at.span_ms);
+            self.bury(id, reason, nack.reason.clone(), at.elapsed_ms);
             MessageState::Dead
         } else if self.is_expired(id, at.into()) {
             self.requeue(id, at.into());
@@ -65,7 +65,7 @@ impl Handle<Nack> for State {
             self.requeue_tried(id, at.into());
             MessageState::Ready
         } else {
-            self.delay(slot, id, at.stamp_ms.saturating_add(delay_ms.into()));
+            self.delay(slot, id, at.log_ms.saturating_add(delay_ms.into()));
             MessageState::Delayed
         };
         Ok(Nacked { state })
@@ -115,13 +115,13 @@ impl State {
     }
 
     /// Ends a delivery and voids its receipt. The caller puts the message into its next state.
-    fn end_by_nack(&mut self, slot: Slot, id: Index, reason: &str, span_ms: u64) {
+    fn end_by_nack(&mut self, slot: Slot, id: Index, reason: &str, elapsed_ms: u64) {
         let delivery = self.void_flight(slot, id);
         let (token, consumer) = (delivery.token, delivery.consumer().to_owned());
         self.counts.given_back += 1;
         self.note_failure(slot, id, if reason.is_empty() { NO_REASON } else { reason });
         let end = AttemptEnd::GivenBack(reason.to_owned());
-        self.record_attempt(id, Attempt { token, consumer, end, ended_ms: span_ms });
+        self.record_attempt(id, Attempt { token, consumer, end, ended_ms: elapsed_ms });
     }
 
     /// Lets a message back off until this log time. It holds its key meanwhile, if the key has an order.
@@ -161,15 +161,15 @@ impl State {
     }
 
     /// Makes a message that is in no state a dead message. Without a note, the reason of its last nack is noted.
-    pub(crate) fn bury(&mut self, id: Index, reason: DeadReason, note: String, span_ms: u64) {
+    pub(crate) fn bury(&mut self, id: Index, reason: DeadReason, note: String, elapsed_ms: u64) {
         let attributes = self.attributes.or_default(&id);
         let last_reason = attributes.history.last().and_then(|attempt| match &attempt.end {
             AttemptEnd::GivenBack(reason) => Some(reason.clone()),
             AttemptEnd::TimedOut => None,
         });
-        let has_just_failed = attributes.history.last().is_some_and(|attempt| attempt.ended_ms == span_ms);
+        let has_just_failed = attributes.history.last().is_some_and(|attempt| attempt.ended_ms == elapsed_ms);
         let note = if note.is_empty() { last_reason.unwrap_or_default() } else { note };
-        attributes.dead = Some(DeadLetter { reason, note, since_ms: span_ms });
+        attributes.dead = Some(DeadLetter { reason, note, since_ms: elapsed_ms });
         if let Some(expires_ms) = attributes.expires_ms {
             self.timers.expiries(attributes.by_log).remove(&(expires_ms, id));
         }
@@ -177,7 +177,7 @@ impl State {
         self.note_end(slot, id, JobState::Dead, has_just_failed);
         self.changes.note(id);
         self.queues[slot].dead.insert(id);
-        self.queues[slot].deaths.insert((span_ms, id));
+        self.queues[slot].deaths.insert((elapsed_ms, id));
         self.gauges.dead += 1;
         self.counts.buried += 1;
         self.queues[slot].traffic.died += 1;

@@ -60,7 +60,7 @@ impl State {
         let (attempt, count) = (attempt_of(receive), messages.len() as u32);
         let mut dates = Vec::with_capacity(messages.len());
         for (place, message) in (0..).zip(&messages) {
-            let mark = attempt.map(|attempt| AttemptMark { attempt, place, count, since_ms: at.stamp_ms, unrepeated });
+            let mark = attempt.map(|attempt| AttemptMark { attempt, place, count, since_ms: at.log_ms, unrepeated });
             dates.push(self.note_reception(at, message.id, mark));
             if receive.visible {
                 self.time_out(at, message.id);
@@ -92,12 +92,12 @@ impl State {
         let AttemptMark { count, since_ms, .. } = mark(&ids[0]);
         ids.sort_by_key(|id| mark(id).place);
         let is_whole = ids.len() == count as usize || bugs::has(Bug::ChangedAttemptRepeated);
-        let is_late = at.stamp_ms >= since_ms.saturating_add(DEDUP_WINDOW_MS_DEFAULT.into());
+        let is_late = at.log_ms >= since_ms.saturating_add(DEDUP_WINDOW_MS_DEFAULT.into());
         if !is_whole || is_late || self.is_deleting(&receive.dequeue.queue) {
             ids.iter().for_each(|id| self.forget_attempt(slot, *id));
             return None;
         }
-        let deadline_ms = at.stamp_ms.saturating_add(self.visibility_ms(slot, receive.dequeue.visibility_ms).into());
+        let deadline_ms = at.log_ms.saturating_add(self.visibility_ms(slot, receive.dequeue.visibility_ms).into());
         let restart = |id| {
             self.move_deadline(slot, id, deadline_ms);
             let delivery = &self.queues[slot].deliveries[id];
@@ -111,7 +111,7 @@ impl State {
     fn note_reception(&mut self, at: At, id: Index, mark: Option<AttemptMark>) -> MessageDates {
         let message = self.messages[id];
         let first_ms = self.date_now_ms(at);
-        let sent_ms = first_ms.saturating_sub(at.stamp_ms.saturating_sub(message.enqueued_ms));
+        let sent_ms = first_ms.saturating_sub(at.log_ms.saturating_sub(message.enqueued_ms));
         let delivery = self.queues[message.slot].deliveries.get_mut(id).expect("it was delivered");
         let details = delivery.details.get_or_insert_default();
         let reception = details.reception.get_or_insert_with(|| Box::new(Reception { sent_ms, first_ms, mark }));
@@ -138,7 +138,7 @@ impl State {
         let slot = self.messages[id].slot;
         let queue = &self.queues[slot];
         let delivery = &queue.deliveries[id];
-        let deadline_ms = at.stamp_ms.saturating_add(visibility_ms.into());
+        let deadline_ms = at.log_ms.saturating_add(visibility_ms.into());
         if delivery.is_in_flight() && visibility_ms == 0 {
             self.time_out(at, id);
         } else if delivery.is_in_flight() {

@@ -21,7 +21,7 @@ use crate::store::queues::Queue;
 const EXAMPLES_MAX: usize = 10;
 
 impl State {
-    /// The newest dead messages by reason and note. Their times are span times.
+    /// The newest dead messages by reason and note. Their times are elapsed times.
     ///
     /// # Errors
     /// `QueuePartitioned`.

@@ -105,7 +105,7 @@ impl State {
     /// When the next message becomes ready by itself; 0 if none does.
     fn next_ready_in_ms(&self, now: Instants, queue: &Queue) -> u64 {
         let deadlines = queue.deliveries.values().filter_map(|delivery| delivery.deadline_ms);
-        let deadlines = deadlines.map(|deadline_ms| deadline_ms.saturating_sub(now.stamp_ms));
+        let deadlines = deadlines.map(|deadline_ms| deadline_ms.saturating_sub(now.log_ms));
         let schedules = queue.delayed.iter().filter_map(|id| self.scheduled_in_ms(now, self.attributes.get(id)?));
         deadlines.chain(schedules).min().map_or(0, |in_ms| in_ms.max(1))
     }
@@ -160,7 +160,7 @@ impl State {
         let features = self.queues[slot].features.as_deref()?;
         let (attributes, place) = (self.attributes.get(&id), self.place_of(id));
         let message = (attributes.map_or(0, |it| it.priority), tenant_of(attributes), place);
-        let waited_ms = |place| self.waited_ms(place, now.stamp_ms);
+        let waited_ms = |place| self.waited_ms(place, now.log_ms);
         let is_in_lane = features.lanes.contains(message.0, place);
         is_in_lane.then(|| features.lanes.ahead(message, self.choice(features), waited_ms))
     }
@@ -272,9 +272,9 @@ fn in_flight(now: Instants, delivery: &Delivery) -> Cause {
 /// How long ago a delivery was made; 0 if that is unknown, because the consumer gave no name.
 fn since_ms(now: Instants, delivery: &Delivery) -> u64 {
     let details = delivery.details.as_ref().filter(|details| details.since_ms > 0);
-    details.map_or(0, |details| now.stamp_ms.saturating_sub(details.since_ms))
+    details.map_or(0, |details| now.log_ms.saturating_sub(details.since_ms))
 }
 
 fn free_in_ms(now: Instants, delivery: &Delivery) -> u64 {
-    delivery.deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(now.stamp_ms))
+    delivery.deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(now.log_ms))
 }

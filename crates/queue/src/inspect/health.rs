@@ -61,7 +61,7 @@ impl Attempts {
 
 impl State {
     pub(super) fn judge_failure(&mut self, slot: Slot, id: Index, reason: &str) {
-        let (queue, now_ms) = (&self.queues[slot], self.jobs.now.stamp_ms);
+        let (queue, now_ms) = (&self.queues[slot], self.jobs.now.log_ms);
         let worst = queue.attempts.last.as_ref().and_then(|last| last.worst.as_ref());
         let attempts = self.endless_attempts(queue, id);
         let is_worst =
@@ -96,14 +96,14 @@ impl State {
         // A replica that has restarted has not seen the failures of the messages that retry.
         let unseen = retrying.saturating_sub(failures.count_ones()).min(u64::BITS - count);
         let (failed, attempts) = (failures.count_ones() + unseen, count + unseen);
-        if !mostly_fail(failed, attempts) || (retrying == 0 && queue.attempts.is_quiet(now.stamp_ms)) {
+        if !mostly_fail(failed, attempts) || (retrying == 0 && queue.attempts.is_quiet(now.log_ms)) {
             return None;
         }
         let (for_ms, reason) = match last.as_deref().filter(|_| unseen == 0) {
-            Some(last) => (now.stamp_ms.saturating_sub(last.began_ms), last.reason.as_str()),
+            Some(last) => (now.log_ms.saturating_sub(last.began_ms), last.reason.as_str()),
             None => {
                 let oldest = self.attributes.get(queue.retrying.first()?).and_then(|it| it.history.first());
-                let for_ms = oldest.map_or(0, |attempt| now.span_ms.saturating_sub(attempt.ended_ms));
+                let for_ms = oldest.map_or(0, |attempt| now.elapsed_ms.saturating_sub(attempt.ended_ms));
                 (for_ms, self.failure_of(queue, *queue.retrying.last()?)?.0)
             }
         };
@@ -114,7 +114,7 @@ impl State {
         let (id, reason) = queue.attempts.last.as_ref()?.worst.as_ref()?;
         let runs = u32::from(queue.deliveries.get(*id)?.is_in_flight());
         let attempts = self.endless_attempts(queue, *id).saturating_sub(runs);
-        let for_ms = now.stamp_ms.saturating_sub(self.messages[*id].enqueued_ms);
+        let for_ms = now.log_ms.saturating_sub(self.messages[*id].enqueued_ms);
         (attempts >= FAILURES_MIN).then(|| Looping { id: *id, attempts, for_ms, reason: reason.clone() })
     }
 
@@ -125,8 +125,8 @@ impl State {
             retrying: queue.retrying.len() as u64,
             failing: self.failing(now, queue),
             looping: self.looping(now, queue),
-            paused_ms: declared.and_then(|it| it.paused_ms).map(|since_ms| now.span_ms.saturating_sub(since_ms)),
-            died_ms: queue.deaths.last().map(|(since_ms, _)| now.span_ms.saturating_sub(*since_ms)),
+            paused_ms: declared.and_then(|it| it.paused_ms).map(|since_ms| now.elapsed_ms.saturating_sub(since_ms)),
+            died_ms: queue.deaths.last().map(|(since_ms, _)| now.elapsed_ms.saturating_sub(*since_ms)),
             dead_to: self.profile(&queue.name).map(|profile| profile.dead_to.clone()).unwrap_or_default(),
         };
         (health != QueueHealth::default()).then(|| Box::new(health))

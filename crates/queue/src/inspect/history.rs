@@ -33,7 +33,7 @@ pub(crate) struct Histories {
     tasks: BTreeMap<Index, Arc<str>>,
 }
 
-/// The times are span times.
+/// The times are elapsed times.
 #[derive(Clone, Debug, Default)]
 struct History {
     /// Its place in the order of all uses.
@@ -125,7 +125,7 @@ pub(super) fn task_of(body: &[u8]) -> Option<&str> {
 
 impl State {
     pub(crate) fn note_sent(&mut self, slot: Slot, id: Index, body: &[u8]) {
-        let (queue, now_ms) = (&mut self.queues[slot], self.jobs.now.span_ms);
+        let (queue, now_ms) = (&mut self.queues[slot], self.jobs.now.elapsed_ms);
         queue.traffic.sent += 1;
         self.histories.with(&queue.name, now_ms, |history| history.sample(now_ms).sent += 1);
         self.note_task(id, body);
@@ -141,14 +141,14 @@ impl State {
     fn note_task(&mut self, id: Index, body: &[u8]) {
         let Some((name, message)) = task_of(body).and_then(|name| Some((name, self.messages.get(id)?))) else { return };
         let mut task = None;
-        self.histories.with(&self.queues[message.slot].name, self.jobs.now.span_ms, |it| task = it.task(name));
+        self.histories.with(&self.queues[message.slot].name, self.jobs.now.elapsed_ms, |it| task = it.task(name));
         self.histories.tasks.extend(task.map(|task| (id, task)));
     }
 
     /// Notes that the newest delivery of a message has failed. Call this before the message is in its next state.
     pub(crate) fn note_failure(&mut self, slot: Slot, id: Index, reason: &str) {
-        let now_ms = self.jobs.now.span_ms;
-        let duration_ms = self.queues[slot].deliveries.get(id).and_then(|it| it.age_ms(self.jobs.now.stamp_ms));
+        let now_ms = self.jobs.now.elapsed_ms;
+        let duration_ms = self.queues[slot].deliveries.get(id).and_then(|it| it.age_ms(self.jobs.now.log_ms));
         let task = self.histories.tasks.get(&id).cloned();
         self.queues[slot].traffic.failed += 1;
         self.histories.with(&self.queues[slot].name, now_ms, |history| {
@@ -164,21 +164,21 @@ impl State {
             JobState::Dead => self.histories.tasks.get(&id).cloned(),
             _ => self.histories.tasks.remove(&id),
         };
-        let (queue, Instants { stamp_ms, span_ms }) = (&mut self.queues[slot], self.jobs.now);
+        let (queue, Instants { log_ms, elapsed_ms }) = (&mut self.queues[slot], self.jobs.now);
         let delivery = queue.deliveries.get(id);
         let attempts = delivery.map_or(0, |delivery| delivery.count);
-        let duration_ms = delivery.filter(|_| by_attempt).and_then(|delivery| delivery.age_ms(stamp_ms));
+        let duration_ms = delivery.filter(|_| by_attempt).and_then(|delivery| delivery.age_ms(log_ms));
         if outcome == JobState::Done {
             queue.traffic.acknowledged += 1;
-            queue.attempts.succeed(stamp_ms, !queue.retrying.is_empty());
+            queue.attempts.succeed(log_ms, !queue.retrying.is_empty());
         } else if outcome != JobState::Dead && queue.dead.contains(&id) {
             return;
         }
-        let age_ms = stamp_ms.saturating_sub(self.messages[id].enqueued_ms);
-        let job = FinishedJob { id, task: String::new(), outcome, attempts, duration_ms, age_ms, ended_ms: span_ms };
-        self.histories.with(&queue.name, span_ms, |history| {
+        let age_ms = log_ms.saturating_sub(self.messages[id].enqueued_ms);
+        let job = FinishedJob { id, task: String::new(), outcome, attempts, duration_ms, age_ms, ended_ms: elapsed_ms };
+        self.histories.with(&queue.name, elapsed_ms, |history| {
             if outcome == JobState::Done {
-                history.sample(span_ms).acknowledged += 1;
+                history.sample(elapsed_ms).acknowledged += 1;
                 history.figures(task.as_ref(), duration_ms).done += 1;
             } else if outcome == JobState::Dead {
                 history.figures(task.as_ref(), None).dead += 1;
@@ -190,19 +190,19 @@ impl State {
         });
     }
 
-    /// Answers a [`ShowHistory`]. Its times are span times.
+    /// Answers a [`ShowHistory`]. Its times are elapsed times.
     ///
     /// # Errors
     /// `QueuePartitioned`.
     pub fn history(&self, now: Instants, show: &ShowHistory) -> Result<QueueHistory, Error> {
         self.find_unpartitioned(&show.queue)?;
-        let mut shown = QueueHistory { since_ms: now.span_ms, now_ms: now.span_ms, ..QueueHistory::default() };
+        let mut shown = QueueHistory { since_ms: now.elapsed_ms, now_ms: now.elapsed_ms, ..QueueHistory::default() };
         let Some(history) = self.histories.by_name.get(show.queue.as_str()) else { return Ok(shown) };
         shown.since_ms = history.since_ms;
         if !show.jobs {
             shown
                 .samples
-                .extend(history.samples.iter().filter(|sample| sample.at_ms >= now.span_ms.saturating_sub(KEPT_MS)));
+                .extend(history.samples.iter().filter(|sample| sample.at_ms >= now.elapsed_ms.saturating_sub(KEPT_MS)));
             return Ok(shown);
         }
         for (job, task) in history.finished.iter().rev() {

@@ -16,14 +16,14 @@ use crate::store::table::Slot;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Instants {
     /// Log time.
-    pub stamp_ms: u64,
+    pub log_ms: u64,
     /// Wall time.
-    pub span_ms: u64,
+    pub elapsed_ms: u64,
 }
 
 impl From<At> for Instants {
     fn from(at: At) -> Self {
-        Self { stamp_ms: at.stamp_ms, span_ms: at.span_ms }
+        Self { log_ms: at.log_ms, elapsed_ms: at.elapsed_ms }
     }
 }
 
@@ -211,7 +211,7 @@ impl State {
             in_flight: queue.in_flight,
             dead: queue.dead.len() as u64,
             bytes: queue.bytes,
-            oldest_ready_ms: oldest.map_or(0, |id| now.stamp_ms.saturating_sub(self.messages[id].enqueued_ms)),
+            oldest_ready_ms: oldest.map_or(0, |id| now.log_ms.saturating_sub(self.messages[id].enqueued_ms)),
             waiting: 0,
             traffic: None,
             health: self.health(now, queue),
@@ -267,9 +267,9 @@ impl State {
     /// When a scheduled message becomes ready.
     pub(crate) fn scheduled_in_ms(&self, now: Instants, attributes: &Attributes) -> Option<u64> {
         let now_ms = match attributes.due_clock() {
-            Clock::Span => now.span_ms,
-            Clock::Log => now.stamp_ms,
-            Clock::Date => self.date_ms(now.span_ms).unwrap_or(now.span_ms),
+            Clock::Span => now.elapsed_ms,
+            Clock::Log => now.log_ms,
+            Clock::Date => self.date_ms(now.elapsed_ms).unwrap_or(now.elapsed_ms),
         };
         Some(attributes.due_ms.filter(|due_ms| *due_ms != FOR_MEMBERS_MS)?.saturating_sub(now_ms))
     }
@@ -280,12 +280,12 @@ impl State {
         let deadline_ms = delivery.and_then(|delivery| delivery.deadline_ms);
         let scheduled_in_ms = attributes.and_then(|attributes| self.scheduled_in_ms(now, attributes));
         let due_in_ms =
-            deadline_ms.map(|deadline_ms| deadline_ms.saturating_sub(now.stamp_ms)).or(scheduled_in_ms).unwrap_or(0);
+            deadline_ms.map(|deadline_ms| deadline_ms.saturating_sub(now.log_ms)).or(scheduled_in_ms).unwrap_or(0);
         PeekedMessage {
             id,
             body: Bytes::new(),
             state,
-            age_ms: now.stamp_ms.saturating_sub(self.messages[id].enqueued_ms),
+            age_ms: now.log_ms.saturating_sub(self.messages[id].enqueued_ms),
             deliveries: delivery.map_or(0, |delivery| delivery.count),
             token: delivery.map_or(0, |delivery| delivery.token),
             consumer: delivery.map_or(String::new(), |delivery| delivery.consumer().to_owned()),

@@ -77,7 +77,7 @@ impl<T: Copy, F: Fn(&T, &T) -> Ordering> First<T, F> {
 impl State {
     /// Answers a [`RankQueues`]. `waiting` tells how many dequeues wait at a queue.
     pub fn rank(&self, now: Instants, request: &RankQueues, waiting: &dyn Fn(&str) -> u32) -> QueueRanking {
-        let as_of_ms = if request.as_of_ms == 0 { now.stamp_ms } else { request.as_of_ms };
+        let as_of_ms = if request.as_of_ms == 0 { now.log_ms } else { request.as_of_ms };
         let figures = |row: Row<'_>| QueueLine { waiting: waiting(row.name), ..self.figures_of(now, row) };
         let order =
             |one: &(u64, Row<'_>), other: &(u64, Row<'_>)| request.order((one.0, one.1.name), (other.0, other.1.name));
@@ -92,7 +92,7 @@ impl State {
                 RankBy::Name => 0,
                 RankBy::OldestReady if line.ready == 0 => 0,
                 RankBy::OldestReady => {
-                    let enqueued_ms = now.stamp_ms - line.oldest_ready_ms;
+                    let enqueued_ms = now.log_ms - line.oldest_ready_ms;
                     AGE_RANK_ZERO.saturating_add(as_of_ms).saturating_sub(enqueued_ms)
                 }
                 RankBy::Ready => line.ready,

@@ -62,7 +62,7 @@ impl Changes {
 #[derive(Clone, Debug)]
 pub struct Scan {
     request: SearchMessages,
-    /// The date less span time.
+    /// The date less elapsed time.
     date_ahead_ms: i64,
     now: Instants,
     found: MessagesFound,
@@ -83,7 +83,7 @@ impl Scan {
         for (found, examined) in std::mem::take(&mut self.unread) {
             let Some(message) = fill(found.message) else { continue };
             let died_of = Header::find(&message.attributes.headers, Header::DIED_OF);
-            let arrived_ms = self.now.span_ms.saturating_sub(message.age_ms);
+            let arrived_ms = self.now.elapsed_ms.saturating_sub(message.age_ms);
             let failure = match died_of.filter(|_| message.dead.is_none() && !found.retrying) {
                 Some(reason) => Some(self.failure((reason, arrived_ms))),
                 None => found.failure,
@@ -114,8 +114,8 @@ impl Scan {
         MessagesFound { causes: self.causes.into_values().collect(), ..self.found }
     }
 
-    fn failure(&self, (reason, span_ms): (&str, u64)) -> MessageFailure {
-        let at_ms = if span_ms == 0 { 0 } else { span_ms.saturating_add_signed(self.date_ahead_ms) };
+    fn failure(&self, (reason, elapsed_ms): (&str, u64)) -> MessageFailure {
+        let at_ms = if elapsed_ms == 0 { 0 } else { elapsed_ms.saturating_add_signed(self.date_ahead_ms) };
         MessageFailure { reason: reason.to_owned(), at_ms }
     }
 
@@ -183,7 +183,7 @@ impl State {
         (self.changes.index, self.changes.id, self.changes.token) = (at.index, self.first_id(at), at.token());
     }
 
-    /// Takes a step of a search. The date is `date_ahead_ms` ahead of span time.
+    /// Takes a step of a search. The date is `date_ahead_ms` ahead of elapsed time.
     ///
     /// # Errors
     /// Those of [`SearchMessages`].
@@ -194,7 +194,7 @@ impl State {
             let why = "the group's leader has restarted since the messages were counted: count them again";
             return Err(Error::new(VersionMismatch, why));
         }
-        let moment = Moment { id: self.changes.index + 1 + self.id_skew(), token: self.changes.token };
+        let moment = Moment { id: self.changes.index + 1 + self.id_offset(), token: self.changes.token };
         if as_of.is_some_and(|as_of| as_of.id > moment.id || as_of.token > moment.token) {
             return Err(Error::new(
                 VersionMismatch,
@@ -312,7 +312,7 @@ impl State {
         Box::new(ids.map(|id| SearchPlace { order: 0, id }))
     }
 
-    /// Why a message has died or last failed, and the span time of that; 0 if that is unknown.
+    /// Why a message has died or last failed, and the elapsed time of that; 0 if that is unknown.
     pub(super) fn failure_of(&self, queue: &Queue, id: Index) -> Option<(&str, u64)> {
         let attributes = self.attributes.get(&id);
         let last = attributes.and_then(|it| it.history.last()).map(|attempt| match &attempt.end {

@@ -45,7 +45,7 @@ struct Rest {
 
 impl Rest {
     fn shown(&self, now: Instants) -> Option<QueueTraffic> {
-        (now.stamp_ms.saturating_sub(self.since_ms) < RESTING_MS).then_some(self.traffic)
+        (now.log_ms.saturating_sub(self.since_ms) < RESTING_MS).then_some(self.traffic)
     }
 }
 
@@ -83,7 +83,7 @@ impl State {
         if queue.is_unused() {
             let payer = self.payers.of_queues.get(&queue.name).cloned().unwrap_or_default();
             let (name, traffic) = (Arc::clone(&queue.name), queue.traffic);
-            self.queues.resting.insert(name, payer, traffic, self.jobs.now.stamp_ms);
+            self.queues.resting.insert(name, payer, traffic, self.jobs.now.log_ms);
         }
     }
 
@@ -116,7 +116,7 @@ mod tests {
             );
             assert!(resting.by_name.len() <= RESTING_MAX);
         }
-        let shown = |stamp_ms| resting.from(Instants { stamp_ms, span_ms: 0 }, "").map(|(_, traffic)| traffic.sent);
+        let shown = |log_ms| resting.from(Instants { log_ms, elapsed_ms: 0 }, "").map(|(_, traffic)| traffic.sent);
         assert_eq!(shown(RESTING_MS + 6).min(), Some(2 * RESTING_MAX as u64));
         assert_eq!(shown(RESTING_MS + 7).count(), 0);
     }

@@ -91,7 +91,7 @@ impl State {
             .map_or_else(|| !is_of_task(message) && lacks_room_for_past(message), |deaths: u32| deaths >= DEATHS_MAX);
         let stays = Stays { outdated, cannot_move: obstacle.is_some() || is_spent };
         if unique.is_some() || *keep_ms > 0 || stays.cannot_move {
-            self.jobs.jobs.insert(id, Job { first_ms: at.stamp_ms, keep_ms: *keep_ms, stays, ..Job::default() });
+            self.jobs.jobs.insert(id, Job { first_ms: at.log_ms, keep_ms: *keep_ms, stays, ..Job::default() });
         }
         if let Some(key) = unique {
             self.take_unique_key(at, id, key, obstacle);
@@ -116,7 +116,7 @@ impl State {
         if let Some(why) = obstacle {
             // Before it has the key, which its death would free.
             self.leave_state(slot, id);
-            self.bury(id, DeadReason::Rejected, why, at.span_ms);
+            self.bury(id, DeadReason::Rejected, why, at.elapsed_ms);
         } else {
             self.jobs.uniques.insert((slot, key.to_owned()), id);
         }

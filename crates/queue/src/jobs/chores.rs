@@ -62,7 +62,7 @@ impl Handle<DeleteQueue> for State {
 
 impl State {
     pub(crate) fn begin_chore(&mut self, queue: &str, kind: ChoreKind) {
-        self.jobs.chores.insert((queue.to_owned(), kind), Chore { due_ms: self.jobs.now.stamp_ms, ..Chore::default() });
+        self.jobs.chores.insert((queue.to_owned(), kind), Chore { due_ms: self.jobs.now.log_ms, ..Chore::default() });
     }
 
     /// Plans a look at the dead messages of a queue that limits their age.
@@ -71,7 +71,7 @@ impl State {
         let dead_ms_max = queue.limits().dead_ms_max;
         let key = || (queue.name.to_string(), ChoreKind::OldDead);
         if dead_ms_max > 0 && !queue.dead.is_empty() && self.jobs.chores.find(key).is_none() {
-            let due_ms = self.jobs.now.stamp_ms + (dead_ms_max / 20).clamp(DEAD_PAUSE_MS.0, DEAD_PAUSE_MS.1);
+            let due_ms = self.jobs.now.log_ms + (dead_ms_max / 20).clamp(DEAD_PAUSE_MS.0, DEAD_PAUSE_MS.1);
             self.jobs.chores.insert(key(), Chore { due_ms, ..Chore::default() });
         }
     }
@@ -98,7 +98,7 @@ impl State {
             ChoreKind::OldDead => self.remove_old_dead(queue, &mut chore.message),
         };
         if goes_on {
-            self.jobs.chores.insert(key.clone(), Chore { due_ms: self.jobs.now.stamp_ms, ..chore });
+            self.jobs.chores.insert(key.clone(), Chore { due_ms: self.jobs.now.log_ms, ..chore });
         } else if let Some(slot) = self.queues.find(queue) {
             self.plan_dead_chore(slot);
         }
@@ -140,7 +140,7 @@ impl State {
         for (key, gate) in gates {
             let rate = limits.rate.filter(|_| limits.by == key.1);
             let lead_us = rate.map_or(0, |rate| lead_us(rate, limits.burst));
-            let latest_us = rate.map_or(0, |rate| self.jobs.now.stamp_ms * 1_000 + spacing_us(rate).0 + lead_us);
+            let latest_us = rate.map_or(0, |rate| self.jobs.now.log_ms * 1_000 + spacing_us(rate).0 + lead_us);
             let used_us = gate.used_us().min(latest_us);
             self.set_gate(key, gate.used_until(used_us, lead_us));
         }
@@ -155,7 +155,7 @@ impl State {
         for id in dead.by_ref().take(budget.looks_max) {
             *after = id;
             let since_ms = self.attributes.get(&id).and_then(|it| it.dead.as_ref()).map_or(0, |dead| dead.since_ms);
-            old.extend((since_ms.saturating_add(dead_ms_max) <= self.jobs.now.span_ms).then_some(id));
+            old.extend((since_ms.saturating_add(dead_ms_max) <= self.jobs.now.elapsed_ms).then_some(id));
             if old.len() == budget.changes_max {
                 break;
             }

@@ -102,10 +102,10 @@ impl State {
         }
         let now = self.jobs.now;
         self.mark_dirty(id);
-        self.messages.restart_age(id, now.stamp_ms);
+        self.messages.restart_age(id, now.log_ms);
         let Some(ttl_ms) = ttl_ms else { return };
         let attributes = self.attributes.get_mut(&id).expect("a join has attributes");
-        let expires_ms = ttl_ms.saturating_add(if attributes.by_log { now.stamp_ms } else { now.span_ms });
+        let expires_ms = ttl_ms.saturating_add(if attributes.by_log { now.log_ms } else { now.elapsed_ms });
         attributes.expires_ms = Some(expires_ms);
         self.timers.expiries(attributes.by_log).insert((expires_ms, id));
     }

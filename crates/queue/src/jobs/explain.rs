@@ -242,7 +242,7 @@ impl State {
 
     fn gate_cause(&self, now: Instants, slot: Slot, key: &GateKey, gate: &Gate) -> FurtherCause {
         let who = who(key);
-        let in_ms = gate.opens_ms().saturating_sub(now.stamp_ms).max(1);
+        let in_ms = gate.opens_ms().saturating_sub(now.log_ms).max(1);
         let left = span(in_ms);
         let Some(rate) = self.queues[slot].limits().rate.filter(|_| gate.held_ms < gate.opens_ms()) else {
             return cause("Held", format!("{who} is held for another {left}"), in_ms);

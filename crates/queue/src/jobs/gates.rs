@@ -119,7 +119,7 @@ impl Handle<Hold> for State {
             return Err(invalid(why));
         }
         let key = (queue.clone(), *by, subject.clone());
-        Ok(Held { left_ms: self.hold(key, *for_ms)?.saturating_sub(at.stamp_ms) })
+        Ok(Held { left_ms: self.hold(key, *for_ms)?.saturating_sub(at.log_ms) })
     }
 }
 
@@ -135,8 +135,8 @@ impl Handle<Snooze> for State {
         let steps_ms = self.suspend_steps(slot, snooze.receipt);
         self.undo_delivery(slot, id).snoozed = true;
         self.counts.snoozed += 1;
-        let due_ms = at.stamp_ms.saturating_add(snooze.delay_ms).min(steps_ms.unwrap_or(u64::MAX));
-        if due_ms <= at.stamp_ms || self.is_expired(id, at.into()) {
+        let due_ms = at.log_ms.saturating_add(snooze.delay_ms).min(steps_ms.unwrap_or(u64::MAX));
+        if due_ms <= at.log_ms || self.is_expired(id, at.into()) {
             self.requeue_tried(id, at.into());
         } else {
             self.delay(slot, id, due_ms);
@@ -157,7 +157,7 @@ impl State {
             self.check_room_for_gate()?;
         }
         let gate = self.gate(&key, self.ledger.identity());
-        let held_ms = if for_ms == 0 { 0 } else { gate.held_ms.max(self.jobs.now.stamp_ms.saturating_add(for_ms)) };
+        let held_ms = if for_ms == 0 { 0 } else { gate.held_ms.max(self.jobs.now.log_ms.saturating_add(for_ms)) };
         self.set_gate(key, Gate { held_ms, ..gate });
         Ok(held_ms)
     }
@@ -167,7 +167,7 @@ impl State {
     pub(crate) fn hold_for_move(&mut self, queue: &str, task: u64, holds: bool) {
         if self.profile(queue).and_then(Profile::running).map_or(!holds, |running| running.task == task) {
             let key = (queue.to_owned(), LimitBy::Queue, MOVE.to_owned());
-            let held_ms = if holds { self.jobs.now.stamp_ms + MOVE_HOLD_MS } else { 0 };
+            let held_ms = if holds { self.jobs.now.log_ms + MOVE_HOLD_MS } else { 0 };
             self.set_gate(key.clone(), Gate { held_ms, ..self.gate(&key, Identity::default()) });
         }
     }
@@ -197,7 +197,7 @@ impl State {
 
     /// Stores a gate, closed or open according to its times, and lets the order of its queue follow.
     pub(super) fn set_gate(&mut self, key: GateKey, gate: Gate) {
-        let (was_closed, closed) = (gate.closed, gate.opens_ms() > self.jobs.now.stamp_ms);
+        let (was_closed, closed) = (gate.closed, gate.opens_ms() > self.jobs.now.log_ms);
         if gate.rested_ms() == 0 {
             self.jobs.gates.remove(&key);
         } else {
@@ -297,7 +297,7 @@ impl State {
         let is_free = limits.by == LimitBy::Queue && !self.old_rules;
         let gate = self.gate(&key, if is_free { Identity::default() } else { self.sender_of(id) });
         let token = (!self.old_rules).then(|| self.queues[slot].deliveries[id].token);
-        let earliest_us = self.jobs.now.stamp_ms.saturating_mul(1_000).saturating_sub(slack_us);
+        let earliest_us = self.jobs.now.log_ms.saturating_mul(1_000).saturating_sub(slack_us);
         let used_us = gate.used_us().max(earliest_us).saturating_add(interval_us);
         self.set_gate(key, Gate { token, ..gate }.used_until(used_us, lead_us(rate, limits.burst)));
     }

@@ -107,7 +107,7 @@ impl Row for JoinState {
 impl State {
     pub(super) fn begin_join(&mut self, id: Index, rule: Join, ttl_ms: Option<u64>) {
         let line = JoinLine { members: rule.members, ..JoinLine::default() };
-        let heard_ms = self.jobs.now.stamp_ms;
+        let heard_ms = self.jobs.now.log_ms;
         self.jobs
             .joins
             .insert(id, JoinState { rule, phase: Phase::Waiting, line, heard_ms, failure: String::new(), ttl_ms });
@@ -148,7 +148,7 @@ impl State {
             (member.id, member.place),
             MemberState { id, queue: queue.to_owned(), end: JobState::Gone, identity: self.ledger.identity() },
         );
-        let now_ms = self.jobs.now.stamp_ms;
+        let now_ms = self.jobs.now.log_ms;
         self.jobs.joins.update(&member.id, |join| {
             join.line.sent += 1;
             join.line.unfinished += 1;
@@ -206,7 +206,7 @@ impl State {
     /// Lets a failed join wait again, so that a redrive of all dead messages keeps the order. Returns whether it does.
     pub(super) fn join_revived(&mut self, id: Index) -> bool {
         let has_failed = self.jobs.joins.get(&id).is_some_and(|join| join.phase == Phase::Failed);
-        let now_ms = self.jobs.now.stamp_ms;
+        let now_ms = self.jobs.now.log_ms;
         if has_failed {
             self.jobs.joins.update(&id, |join| {
                 (join.phase, join.heard_ms) = (Phase::Waiting, now_ms);
@@ -258,7 +258,7 @@ impl State {
         };
         self.mark_dirty(id);
         self.leave_state(self.messages[id].slot, id);
-        self.bury(id, DeadReason::Rejected, note, self.jobs.now.span_ms);
+        self.bury(id, DeadReason::Rejected, note, self.jobs.now.elapsed_ms);
     }
 
     /// A page of the members of a join.

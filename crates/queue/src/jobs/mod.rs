@@ -303,7 +303,7 @@ impl State {
 
     /// Handles the rows that are due.
     pub(super) fn expire_jobs(&mut self) {
-        let now_ms = self.jobs.now.stamp_ms;
+        let now_ms = self.jobs.now.log_ms;
         if self.jobs.next_deadline_ms().is_none_or(|due_ms| due_ms > now_ms) {
             return;
         }

@@ -144,7 +144,7 @@ impl State {
         let (max_deliveries, back_off) = attributes.map_or((0, None), |it| (it.max_deliveries, it.back_off));
         let Job { unique, keep_ms, .. } = self.jobs.jobs.get(&message.id).cloned().unwrap_or_default();
         let message = PeekedMessage { history: Vec::new(), ..message };
-        let steps = self.steps_of(message.id, now.stamp_ms);
+        let steps = self.steps_of(message.id, now.log_ms);
         MovingMessage { message, max_deliveries, back_off, keep_ms, unique, steps }
     }
 
@@ -180,7 +180,7 @@ impl State {
         if self.jobs.traces.len() >= TRACES_MAX {
             self.jobs.traces.evict(Table::Endings);
         }
-        let (queue, until_ms) = (self.queues[slot].name.to_string(), at.stamp_ms + keep_ms.max(TRACE_MS_MIN));
+        let (queue, until_ms) = (self.queues[slot].name.to_string(), at.log_ms + keep_ms.max(TRACE_MS_MIN));
         if let Some((unique, _)) = self.needed_key(id) {
             let key = (queue.clone(), unique.to_owned());
             let before = self.jobs.moved_keys.remove(&key).unwrap_or_default();

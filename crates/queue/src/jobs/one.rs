@@ -116,7 +116,7 @@ impl State {
         self.jobs.endings.get(&id).is_some_and(|ending| ending.state == JobState::Cancelled && ending.queue == queue)
     }
 
-    /// Shows one job. Its times are span times.
+    /// Shows one job. Its times are elapsed times.
     ///
     /// # Errors
     /// `QueuePartitioned`.
@@ -132,7 +132,7 @@ impl State {
         }
         let slot = self.messages[id].slot;
         let in_state = self.queues[slot].state_of(id).expect("the job is in its queue");
-        let steps = self.steps_of(id, now.stamp_ms).unwrap_or_default().steps;
+        let steps = self.steps_of(id, now.log_ms).unwrap_or_default().steps;
         let run = Some(JobRun { terms: self.wire_terms(slot, id), steps }).filter(|run| *run != JobRun::default());
         Ok(JobShown {
             id,
@@ -175,7 +175,7 @@ impl State {
             self.jobs.endings.evict(Table::Endings);
         }
         let queue = self.queues[self.messages[id].slot].name.to_string();
-        let until_ms = self.jobs.now.stamp_ms.saturating_add(keep_ms);
+        let until_ms = self.jobs.now.log_ms.saturating_add(keep_ms);
         self.jobs.endings.insert(id, Ending { queue, state, replaced_by: 0, until_ms, identity: self.sender_of(id) });
     }
 }

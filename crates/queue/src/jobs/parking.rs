@@ -84,7 +84,7 @@ impl State {
         let mut sender = self.jobs.senders.remove(identity).unwrap_or_default();
         change(&mut sender);
         if sender != Sender::default() {
-            sender.look_ms.get_or_insert(self.jobs.now.stamp_ms + DAY_MS);
+            sender.look_ms.get_or_insert(self.jobs.now.log_ms + DAY_MS);
             self.jobs.senders.insert(identity.clone(), sender);
         }
     }
@@ -120,7 +120,7 @@ impl State {
 
     /// Gates are removed at full seconds.
     fn next_second_ms(&self) -> u64 {
-        (self.jobs.now.stamp_ms + 1).next_multiple_of(1_000)
+        (self.jobs.now.log_ms + 1).next_multiple_of(1_000)
     }
 
     fn unpark(&mut self, key: &GateKey) {
@@ -139,7 +139,7 @@ impl State {
             let Some(key) = first(self) else { break };
             self.unpark(&key);
         }
-        let look_ms = if free >= budget { self.jobs.now.stamp_ms + HURRY_MS } else { self.next_second_ms() };
+        let look_ms = if free >= budget { self.jobs.now.log_ms + HURRY_MS } else { self.next_second_ms() };
         let look_ms = first(self).map(|_| look_ms);
         let has_messages = self.ledger.of(Table::Messages, identity) > 0;
         self.change_sender(identity, |sender| {

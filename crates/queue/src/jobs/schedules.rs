@@ -260,9 +260,9 @@ impl State {
         [Table::Schedules.at(self.jobs.schedules.len(), SCHEDULES_MAX), bytes]
     }
 
-    /// The date of an entry, unless span time lacks an outage or the log has no date yet.
+    /// The date of an entry, unless elapsed time lacks an outage or the log has no date yet.
     fn known_date_ms(&self, at: At) -> Option<u64> {
-        self.date_ms(at.span_ms).filter(|_| !self.before_gap)
+        self.date_ms(at.elapsed_ms).filter(|_| !self.before_gap)
     }
 
     fn find_schedule(&self, key: &ScheduleKey) -> Result<&StoredSchedule, Error> {

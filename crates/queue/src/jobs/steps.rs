@@ -137,7 +137,7 @@ impl Handle<TakeStep> for State {
             return self.refuse_late(at, take).map(|()| JobSteps::default());
         }
         self.find_in_flight(&take.queue, take.receipt)?;
-        let (Receipt { id, token }, now_ms) = (take.receipt, at.stamp_ms);
+        let (Receipt { id, token }, now_ms) = (take.receipt, at.log_ms);
         // A job that expired in a sleep would be left half done.
         if let Some(attributes) = self.attributes.get(&id)
             && let (Some(expires_ms), by_log) = (attributes.expires_ms, attributes.by_log)
@@ -222,7 +222,7 @@ impl Handle<Signal> for State {
             if bytes > SIGNALS_BYTES_MAX {
                 return Err(too_large("sum of the job's signals", bytes, SIGNALS_BYTES_MAX));
             }
-            step.finish(&signal.value, at.stamp_ms);
+            step.finish(&signal.value, at.log_ms);
             self.store_steps(id, Some(step))?;
             self.wake_if_due(id);
         }
@@ -233,7 +233,7 @@ impl Handle<Signal> for State {
 impl State {
     /// A step as it is now, or a new one that waits for so long.
     fn step_now(&self, id: Index, kind: StepKind, name: &str, for_ms: u64) -> Step {
-        let now_ms = self.jobs.now.stamp_ms;
+        let now_ms = self.jobs.now.log_ms;
         let new = || Step { name: name.to_owned(), kind, due_ms: now_ms + for_ms, since_ms: now_ms, ..Step::default() };
         self.stored_steps(id).find(|it| it.kind == kind && it.name == name).map_or_else(new, Step::clone).at(now_ms)
     }
@@ -264,7 +264,7 @@ impl State {
         } else if self.is_suspended(id) {
             self.mark_dirty(id);
             self.leave_state(self.messages[id].slot, id);
-            self.bury(id, DeadReason::Rejected, reason, at.span_ms);
+            self.bury(id, DeadReason::Rejected, reason, at.elapsed_ms);
         }
         Ok(())
     }
@@ -364,7 +364,7 @@ impl State {
     /// Notes that a job has died or is leaving, for the step that waits for it.
     pub(super) fn tell_caller(&mut self, called: Index) {
         let Some(Caller(id)) = self.jobs.callers.remove(&called) else { return };
-        let (now_ms, queue) = (self.jobs.now.stamp_ms, self.queues[self.messages[called].slot].name.clone());
+        let (now_ms, queue) = (self.jobs.now.log_ms, self.queues[self.messages[called].slot].name.clone());
         let is_call = |step: &Step| step.job.as_ref().is_some_and(|job| *job.queue == *queue && job.id == called);
         let Some(place) = self.stored_steps(id).position(is_call) else { return };
         self.jobs.steps.update(&id, |row| row.steps[place].due_ms = now_ms);
@@ -377,7 +377,7 @@ impl State {
         let advances = self.jobs.steps.update(&id, |row| {
             // The job has caught the failure, so its later attempts have to meet it too.
             for step in row.steps.iter_mut().filter(|step| step.has_failed() && step.awaited_by == token) {
-                (step.state, step.since_ms, step.awaited_by) = (StepState::Failed, now.stamp_ms, 0);
+                (step.state, step.since_ms, step.awaited_by) = (StepState::Failed, now.log_ms, 0);
             }
             row.advanced_by == token
         })?;
@@ -388,7 +388,7 @@ impl State {
             self.refund_rate(slot, receipt);
         } else if self.attributes.get(&id).and_then(|it| it.history.last()).is_some_and(|last| last.end != end) {
             let consumer = self.queues[slot].deliveries[id].consumer().to_owned();
-            self.record_attempt(id, Attempt { token, consumer, end, ended_ms: now.span_ms });
+            self.record_attempt(id, Attempt { token, consumer, end, ended_ms: now.elapsed_ms });
         }
         Some(due_ms)
     }
@@ -417,7 +417,7 @@ impl State {
     fn wake_if_due(&mut self, id: Index) {
         let slot = self.messages[id].slot;
         if self.is_suspended(id)
-            && self.steps_due_ms(id) <= Some(self.jobs.now.stamp_ms)
+            && self.steps_due_ms(id) <= Some(self.jobs.now.log_ms)
             && self.queues[slot].delayed.contains(&id)
         {
             self.mark_dirty(id);
@@ -435,7 +435,7 @@ impl State {
 
     /// Ends the sleeps that a job waits for.
     pub(super) fn end_sleeps(&mut self, id: Index) {
-        let now_ms = self.jobs.now.stamp_ms;
+        let now_ms = self.jobs.now.log_ms;
         self.jobs.steps.update(&id, |row| {
             let sleeps = row.steps.iter_mut().filter(|step| step.kind == StepKind::Sleep);
             sleeps.for_each(|step| step.due_ms = step.due_ms.min(now_ms));
@@ -477,7 +477,7 @@ impl State {
         let Some(JobSteps { key, steps, .. }) = bytes.and_then(|bytes| record::decode(&[], &bytes).ok()) else {
             return;
         };
-        let now_ms = self.jobs.now.stamp_ms;
+        let now_ms = self.jobs.now.log_ms;
         let adopt = |StepLine { name, kind, state, value, left_ms, age_ms, job, unique }| {
             let (due_ms, since_ms) = (now_ms + left_ms.min(TTL_MS_MAX), now_ms.saturating_sub(age_ms));
             // A caller whose call has failed is on its way to a dead-letter queue, or back.

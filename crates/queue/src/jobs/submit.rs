@@ -91,10 +91,10 @@ impl State {
         let follower = holder.and_then(|id| self.follower_of(id));
         let (mut follows, mut holder) = (follower.and(holder), follower.or(holder));
         let first_ms =
-            |id: Option<Index>| id.and_then(|id| self.jobs.jobs.get(&id)).map_or(at.stamp_ms, |job| job.first_ms);
+            |id: Option<Index>| id.and_then(|id| self.jobs.jobs.get(&id)).map_or(at.log_ms, |job| job.first_ms);
         let left_ms = |holder| {
             let unique = unique.as_ref().filter(|unique| unique.replace)?;
-            Some(first_ms(holder).saturating_add(latest_ms(unique, enqueue)).saturating_sub(at.stamp_ms))
+            Some(first_ms(holder).saturating_add(latest_ms(unique, enqueue)).saturating_sub(at.log_ms))
         };
         if let Some(id) = holder.filter(|id| !left_ms(holder).is_some_and(|left_ms| self.may_replace(*id, left_ms))) {
             // A holder that has not begun reads its data later, but lacks the body of an edit that cannot replace it.

@@ -144,14 +144,14 @@ impl State {
     }
 
     /// The message that a dequeue takes next, or a `Receive`.
-    pub(crate) fn next_ready(&self, slot: Slot, stamp_ms: u64, is_receive: bool) -> Option<Index> {
+    pub(crate) fn next_ready(&self, slot: Slot, log_ms: u64, is_receive: bool) -> Option<Index> {
         let queue = &self.queues[slot];
         let Some(features) = queue.features.as_deref() else { return queue.ready.first() };
         if bugs::has(Bug::PriorityIgnored) && features.keys.is_empty() && !features.policy.fair {
             return queue.ready.first();
         }
         let choice = Choice { nameless_by_age: is_receive && !self.old_rules, ..self.choice(features) };
-        let next = features.lanes.next(choice, |place| self.waited_ms(place, stamp_ms))?;
+        let next = features.lanes.next(choice, |place| self.waited_ms(place, log_ms))?;
         Some(next.id).filter(|id| !self.exceeds_new_key_max(slot, features, *id))
     }
 

@@ -151,8 +151,8 @@ impl State {
     }
 
     /// For how long a message has stood at its place.
-    pub(crate) fn waited_ms(&self, place: Place, stamp_ms: u64) -> u64 {
-        stamp_ms.saturating_sub(self.messages[place.id].enqueued_ms.max(place.since_ms))
+    pub(crate) fn waited_ms(&self, place: Place, log_ms: u64) -> u64 {
+        log_ms.saturating_sub(self.messages[place.id].enqueued_ms.max(place.since_ms))
     }
 
     /// [`State::requeue`] for a message that a consumer has had.
@@ -165,7 +165,7 @@ impl State {
             let features = self.enable_features(slot);
             let of_key = key.and_then(|key| features.keys.get(&key)?.ready.last());
             let last = [newest, of_key, features.lanes.last()].into_iter().flatten().fold(own, Place::max);
-            self.places.insert(id, Place { at: last.at, behind: last.behind + 1, id, since_ms: now.stamp_ms });
+            self.places.insert(id, Place { at: last.at, behind: last.behind + 1, id, since_ms: now.log_ms });
         }
         self.requeue(id, now);
     }

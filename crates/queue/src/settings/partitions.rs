@@ -236,7 +236,7 @@ mod tests {
         let mut state = State::default();
         for index in 1..=MARKS_MAX as u64 + 1 {
             state.ledger.set_payer(Some(trine_base::ledger::Payer::named(if index == 1 { "b" } else { "a" })));
-            let at = At { index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+            let at = At { index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
             let step = RepartitionStep::Settle { token: 1, partitions: 1 };
             state.handle(at, &Repartition { queue: format!("q{index}#0"), step }, Progress::new(index)).unwrap();
         }
@@ -247,7 +247,7 @@ mod tests {
     fn the_oldest_mark_is_evicted() {
         let mut state = State::default();
         for index in 1..=MARKS_MAX as u64 + 1 {
-            let at = At { index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+            let at = At { index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
             let step = RepartitionStep::Settle { token: 1, partitions: 1 };
             state.handle(at, &Repartition { queue: format!("q{index}#0"), step }, Progress::new(index)).unwrap();
         }

@@ -28,7 +28,7 @@ pub(crate) struct StoredQueue {
     /// [`Timers::overfull`](crate::state::Timers::overfull).
     #[serde(default)]
     pub(crate) overfull: bool,
-    /// The span time at which the queue was paused, from feature level 4.
+    /// The elapsed time at which the queue was paused, from feature level 4.
     #[serde(default)]
     pub(crate) paused_ms: Option<u64>,
 }
@@ -141,7 +141,7 @@ impl State {
         let paused_ms = match self.declarations.get(&key) {
             _ if flow != Flow::Paused || self.old_rules => None,
             Some(before) if before.flow == Flow::Paused => before.paused_ms,
-            _ => Some(self.jobs.now.span_ms),
+            _ => Some(self.jobs.now.elapsed_ms),
         };
         self.declarations.insert(key, StoredQueue { policy: policy.clone(), flow, gradual, overfull, paused_ms });
         let features = self.enable_features(slot);

@@ -43,7 +43,7 @@ impl State {
             return Err(too_large("body", enqueue.body.len(), policy.bytes_max as usize));
         }
         let until_date_ms =
-            self.date_ms(self.jobs.now.span_ms).map_or(0, |now_ms| options.at_ms.saturating_sub(now_ms));
+            self.date_ms(self.jobs.now.elapsed_ms).map_or(0, |now_ms| options.at_ms.saturating_sub(now_ms));
         match options.delay_ms.max(until_date_ms) {
             FOR_MEMBERS_MS => Ok(()),
             delay_ms => check_wait(policy, "delay", delay_ms),

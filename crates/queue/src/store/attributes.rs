@@ -18,7 +18,7 @@ pub(crate) struct Attributes {
     pub(crate) tenant: String,
     /// When a scheduled message becomes ready, by its [`Clock`]; None in every other state.
     pub(crate) due_ms: Option<u64>,
-    /// When its time to live expires: span time, or log time if `by_log` is set.
+    /// When its time to live expires: elapsed time, or log time if `by_log` is set.
     pub(crate) expires_ms: Option<u64>,
     /// 0 for the maximum of the queue's policy.
     pub(crate) max_deliveries: u32,
@@ -46,9 +46,9 @@ pub(crate) enum Clock {
 
 impl Attributes {
     /// The attributes of a message that is enqueued now. None if its options need none. While the log knows no date,
-    /// that of the message counts as span time. Only entries of the first release have one then.
+    /// that of the message counts as elapsed time. Only entries of the first release have one then.
     ///
-    /// `now_ms` is span time, or log time if `by_log` is set.
+    /// `now_ms` is elapsed time, or log time if `by_log` is set.
     pub(crate) fn from_options(
         options: &EnqueueOptions,
         now_ms: u64,
@@ -143,18 +143,18 @@ mod tests {
     }
 
     #[test]
-    fn a_date_is_compared_with_the_date_and_a_delay_with_span_time() {
+    fn a_date_is_compared_with_the_date_and_a_delay_with_elapsed_time() {
         let due = |delay_ms, at_ms, date_ms| {
             let options = EnqueueOptions { delay_ms, at_ms, ..EnqueueOptions::default() };
             let attributes = Attributes::from_options(&options, 1_000, false, date_ms);
             attributes.and_then(|it| Some((it.due_ms?, it.due_clock() == Clock::Date)))
         };
         assert_eq!(due(0, 5_001, Some(5_000)), Some((5_001, true)));
-        assert_eq!(due(0, 5_000, Some(5_000)), None, "it has come, although span time is behind");
+        assert_eq!(due(0, 5_000, Some(5_000)), None, "it has come, although elapsed time is behind");
         assert_eq!(due(7, 0, Some(5_000)), Some((1_007, false)));
         assert_eq!(due(7, 5_007, Some(5_000)), Some((1_007, false)), "the later of the two");
         assert_eq!(due(7, 5_008, Some(5_000)), Some((5_008, true)));
-        assert_eq!(due(7, 1_008, None), Some((1_008, false)), "span time stands in for the date");
+        assert_eq!(due(7, 1_008, None), Some((1_008, false)), "elapsed time stands in for the date");
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! Deduplication: which message was the first with an id that the client chose.
 //!
-//! An id is remembered in span time, for the window of its queue, counted from the first message. It outlives the
+//! An id is remembered in elapsed time, for the window of its queue, counted from the first message. It outlives the
 //! message and the queue, because a client may retry after both are gone. The ids are part of the snapshot.
 //!
 //! # Caveats
-//! - An id that arrives in the first seconds after every replica was down counts in log time: the lag of span time is
+//! - An id that arrives in the first seconds after every replica was down counts in log time: the lag of elapsed time is
 //!   not known yet. Below feature level 2 of the cluster, such ids are forgotten too early: by as much time as the
 //!   replicas were down.
 
@@ -28,7 +28,7 @@ pub const DEDUP_IDS_MAX: usize = 1_000_000;
 pub(crate) struct Remembered {
     pub(crate) queue: String,
     pub(crate) id: String,
-    /// When it is forgotten: span time, or log time if `by_log` is set.
+    /// When it is forgotten: elapsed time, or log time if `by_log` is set.
     pub(crate) until_ms: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) by_log: bool,
@@ -55,7 +55,7 @@ pub(crate) struct Dedup {
     /// By the first message with the id.
     by_message: Tracked<Index, Remembered>,
     by_name: BTreeMap<(String, String), Index>,
-    /// When ids are forgotten, in span time.
+    /// When ids are forgotten, in elapsed time.
     due: BTreeSet<(u64, Index)>,
     /// The same in log time.
     due_by_log: BTreeSet<(u64, Index)>,
@@ -98,8 +98,8 @@ impl Dedup {
 
     /// Forgets up to `count_max` ids of each clock whose window has ended.
     pub(crate) fn forget(&mut self, ledger: &mut Ledger, now: Instants, count_max: usize) {
-        self.forget_by(ledger, false, now.span_ms, count_max);
-        self.forget_by(ledger, true, now.stamp_ms, count_max);
+        self.forget_by(ledger, false, now.elapsed_ms, count_max);
+        self.forget_by(ledger, true, now.log_ms, count_max);
     }
 
     fn forget_by(&mut self, ledger: &mut Ledger, by_log: bool, now_ms: u64, count_max: usize) {
@@ -128,7 +128,7 @@ impl Dedup {
         ledger.remove(Table::DedupIds, &identity, 1);
     }
 
-    /// When the next id is forgotten, in log time or in span time.
+    /// When the next id is forgotten, in log time or in elapsed time.
     pub(crate) fn next_due_ms(&self, by_log: bool) -> Option<u64> {
         let due = if by_log { &self.due_by_log } else { &self.due };
         due.first().map(|(until_ms, _)| *until_ms)
@@ -194,7 +194,7 @@ mod tests {
         }
         assert_eq!(dedup.check_room(&ledger, 1).unwrap_err().code, ErrorCode::Overloaded);
         assert_eq!(dedup.check_room(&ledger, 0), Ok(()), "a message without an id needs no room");
-        dedup.forget(&mut ledger, Instants { stamp_ms: 0, span_ms: 5 }, 1);
+        dedup.forget(&mut ledger, Instants { log_ms: 0, elapsed_ms: 5 }, 1);
         assert_eq!(dedup.check_room(&ledger, 1), Ok(()));
     }
 }

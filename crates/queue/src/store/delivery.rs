@@ -85,8 +85,8 @@ pub(crate) struct AttemptMark {
 
 impl Delivery {
     /// Milliseconds since it began, unless this replica has restored it.
-    pub(crate) fn age_ms(&self, stamp_ms: u64) -> Option<u32> {
-        Some((stamp_ms as u32).wrapping_sub(self.began_ms?.get()))
+    pub(crate) fn age_ms(&self, log_ms: u64) -> Option<u32> {
+        Some((log_ms as u32).wrapping_sub(self.began_ms?.get()))
     }
 
     /// Whether the receipt can no longer be acknowledged.

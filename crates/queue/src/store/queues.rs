@@ -41,7 +41,7 @@ pub(crate) struct Queue {
     pub(crate) retrying: BTreeSet<ids::Index>,
     /// Dead messages: no longer delivered, kept until they are redriven or purged.
     pub(crate) dead: BTreeSet<ids::Index>,
-    /// The same by the span time of their death.
+    /// The same by the elapsed time of their death.
     pub(crate) deaths: BTreeSet<(u64, ids::Index)>,
     /// Number of deliveries in flight.
     pub(crate) in_flight: u64,

@@ -107,7 +107,7 @@ impl State {
         changes.extend(self.dedup.take_changes());
         changes.extend(self.passes.take_changes());
         changes.extend(self.payers.of_queues.take_changes(|name| stored::name_key(Kind::Payer, name), record::encode));
-        changes.extend(self.skew.take_changes(|()| stored::SKEW_KEY.to_vec(), record::encode));
+        changes.extend(self.skew.take_changes(|()| stored::ID_OFFSET_KEY.to_vec(), record::encode));
         changes.extend(self.declarations.take_changes(|name| stored::name_key(Kind::Queue, name), record::encode));
         changes.extend(self.marks.take_changes(|name| stored::name_key(Kind::Mark, name), record::encode));
         changes.extend(self.turns.take_changes(stored::turn_key, record::encode));
@@ -125,7 +125,7 @@ impl State {
         records.extend(self.dedup.records());
         records.extend(self.passes.records());
         records.extend(self.payers.of_queues.records(|name| stored::name_key(Kind::Payer, name), record::encode));
-        records.extend(self.skew.records(|()| stored::SKEW_KEY.to_vec(), record::encode));
+        records.extend(self.skew.records(|()| stored::ID_OFFSET_KEY.to_vec(), record::encode));
         records.extend(self.declarations.records(|name| stored::name_key(Kind::Queue, name), record::encode));
         records.extend(self.marks.records(|name| stored::name_key(Kind::Mark, name), record::encode));
         records.extend(self.turns.records(stored::turn_key, record::encode));
@@ -190,7 +190,7 @@ impl State {
                     _ => return Err(BadRecord::new(key, "the place of another message")),
                 },
                 Kind::Skew => match record::decode(key, value)? {
-                    skew @ ..=ID_MAX if key == stored::SKEW_KEY => self.skew.restore((), skew),
+                    skew @ ..=ID_MAX if key == stored::ID_OFFSET_KEY => self.skew.restore((), skew),
                     _ => return Err(BadRecord::new(key, "no distance of ids from log indexes")),
                 },
                 Kind::Mark => {

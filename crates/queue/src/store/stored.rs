@@ -112,7 +112,7 @@ pub(crate) fn message_id(key: &[u8]) -> Result<Index, BadRecord> {
 }
 
 /// The key of the distance of ids from log indexes.
-pub const SKEW_KEY: &[u8] = &[record::prefix::QUEUE, Kind::Skew.letter()];
+pub const ID_OFFSET_KEY: &[u8] = &[record::prefix::QUEUE, Kind::Skew.letter()];
 
 /// The key of a record that belongs to a queue: its declaration, its payer or its mark.
 pub(crate) fn name_key(kind: Kind, name: &str) -> Vec<u8> {

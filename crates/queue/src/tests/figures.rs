@@ -20,9 +20,9 @@ struct Bench {
 impl Bench {
     fn apply(&mut self, command: Command) -> Answer {
         self.index += 1;
-        let Instants { stamp_ms, span_ms } = self.now;
-        self.state.expire(stamp_ms, span_ms);
-        let at = At { index: self.index, stamp_ms, span_ms, generation: 0, token_floor: 0 };
+        let Instants { log_ms, elapsed_ms } = self.now;
+        self.state.expire(log_ms, elapsed_ms);
+        let at = At { index: self.index, log_ms, elapsed_ms, generation: 0, token_floor: 0 };
         self.state.apply(at, &command).unwrap()
     }
 
@@ -60,7 +60,7 @@ impl Bench {
             names.extend(page.queues.iter().map(|ranked| ranked.line.queue.clone()));
             let Some(last) = page.queues.last().filter(|_| page.more) else { return (names, reads) };
             request.after = Some(RankPlace { rank: last.rank, queue: last.line.queue.clone() });
-            self.now.stamp_ms += 50;
+            self.now.log_ms += 50;
         }
     }
 }
@@ -72,7 +72,7 @@ fn counters_outlive_the_empty_moments_of_a_queue_but_not_its_deletion() {
     assert_eq!(bench.state.totals().queues, 0);
     bench.send("q");
     bench.take("q", "");
-    bench.now.stamp_ms += 30_000;
+    bench.now.log_ms += 30_000;
     bench.reject("q", "");
     let traffic = QueueTraffic { sent: 4, delivered: 5, acknowledged: 3, failed: 2, died: 1 };
     assert_eq!(bench.state.traffic(bench.now, "q"), Some(traffic));
@@ -91,10 +91,10 @@ fn the_pages_of_a_ranking_are_the_sorted_queues() {
     let mut lines = Vec::new();
     for number in 0..QUEUES_RANKED_MAX as u64 + 500 {
         let (queue, ready) = (format!("q{}", number * 7_919 % 10_007), number % 3);
-        bench.now.stamp_ms = 1 + number / 10;
+        bench.now.log_ms = 1 + number / 10;
         bench.pass(&queue);
         (0..ready).for_each(|_| bench.send(&queue));
-        let oldest_ready_ms = if ready > 0 { 10_000 - bench.now.stamp_ms } else { 0 };
+        let oldest_ready_ms = if ready > 0 { 10_000 - bench.now.log_ms } else { 0 };
         lines.push(QueueLine { queue, ready, oldest_ready_ms, ..QueueLine::default() });
     }
     lines.retain(|line| line.queue.contains("12"));

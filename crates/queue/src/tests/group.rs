@@ -60,14 +60,14 @@ impl Group {
     }
 
     pub(super) fn now(&self) -> Instants {
-        Instants { stamp_ms: self.now_ms, span_ms: DATE_MS + self.now_ms }
+        Instants { log_ms: self.now_ms, elapsed_ms: DATE_MS + self.now_ms }
     }
 
     pub(super) fn next_entry(&mut self) -> At {
-        let Instants { stamp_ms, span_ms } = self.now();
+        let Instants { log_ms, elapsed_ms } = self.now();
         self.index += 1;
-        self.state.expire(stamp_ms, span_ms);
-        At { index: self.index, stamp_ms, span_ms, generation: 0, token_floor: 0 }
+        self.state.expire(log_ms, elapsed_ms);
+        At { index: self.index, log_ms, elapsed_ms, generation: 0, token_floor: 0 }
     }
 
     pub(super) fn in_state(&self, queue: &str, state: MessageState) -> Vec<PeekedMessage> {

@@ -23,7 +23,7 @@ impl Group {
         self.state.set_date_ahead(1);
         self.state.expire(now_ms, now_ms);
         self.index += 1;
-        At { index: self.index, stamp_ms: now_ms, span_ms: now_ms, generation: 0, token_floor: 0 }
+        At { index: self.index, log_ms: now_ms, elapsed_ms: now_ms, generation: 0, token_floor: 0 }
     }
 
     /// Applies a command of an identity that has a quota of 1 in a table.
@@ -118,7 +118,7 @@ fn a_schedule_fires_under_the_present_grants_and_quotas() {
     assert_eq!(group.fire(0, &File(None)).trouble, "", "it only learns its fire time");
     let runs = group.fire(1_000, &File(None));
     assert!(runs.sent == 0 && runs.trouble.contains("'a' has put it, and may no longer send"), "{runs:?}");
-    let now = Instants { stamp_ms: 1_000, span_ms: 1_000 };
+    let now = Instants { log_ms: 1_000, elapsed_ms: 1_000 };
     let explained = group.state.explain(now, "q", &About::Queue, Demand::default());
     assert!(explained.further[0].sentence.ends_with(&runs.trouble), "{explained:?}");
 

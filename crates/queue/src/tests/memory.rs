@@ -17,7 +17,7 @@ const PROBE: &str = "TRINE_TEST_QUEUE_MEMORY";
 const WITH_TASKS: u64 = 2;
 
 fn at(index: u64) -> At {
-    At { index, stamp_ms: index, span_ms: 0, generation: 0, token_floor: 0 }
+    At { index, log_ms: index, elapsed_ms: 0, generation: 0, token_floor: 0 }
 }
 
 /// Fills this many queues in turn, and prints the bytes for each waiting message and for each in flight.

@@ -60,12 +60,12 @@ impl Model {
     }
 
     fn apply(&mut self, at: At, command: &Command) -> Result<Answer, ErrorCode> {
-        self.give_way(at.stamp_ms);
+        self.give_way(at.log_ms);
         match command {
             Command::Enqueue(Enqueue { queue, body, .. }) => {
                 let queue = queue.clone();
                 let body = body.clone();
-                let (id, enqueued_ms) = (at.index, at.stamp_ms);
+                let (id, enqueued_ms) = (at.index, at.log_ms);
                 let message = Message { id, queue, body, enqueued_ms, handed: vec![], gone: false, place: (id, 0) };
                 self.messages.push(message);
                 Ok(Answer::Enqueued { id: at.index, duplicate: false })
@@ -76,7 +76,7 @@ impl Model {
                 let mut line: Vec<&mut Message> = self.messages.iter_mut().collect();
                 line.sort_by_key(|message| message.place);
                 for message in line {
-                    let wanted = message.queue == *queue && !message.gone && !message.hidden(at.stamp_ms);
+                    let wanted = message.queue == *queue && !message.gone && !message.hidden(at.log_ms);
                     if wanted {
                         bytes += message.body.len();
                         if handed.len() == (*count_max).max(1) as usize
@@ -85,7 +85,7 @@ impl Model {
                             break;
                         }
                         let visibility_ms = if *visibility_ms == 0 { 30_000 } else { u64::from(*visibility_ms) };
-                        message.handed.push((at.token(), at.stamp_ms + visibility_ms));
+                        message.handed.push((at.token(), at.log_ms + visibility_ms));
                         let deliveries = message.handed.len() as u32;
                         handed.push(DeliveredMessage {
                             id: message.id,
@@ -99,7 +99,7 @@ impl Model {
                 Ok(Answer::Delivered(handed))
             }
             Command::Ack(Ack { queue, which, .. }) => {
-                let id = self.which(at.stamp_ms, queue, which)?;
+                let id = self.which(at.log_ms, queue, which)?;
                 self.messages.iter_mut().find(|message| message.id == id).unwrap().gone = true;
                 Ok(Answer::Acked(Acked { id }))
             }
@@ -222,7 +222,7 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: 0, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         let limits = Limits { batch_bytes_max: BATCH_BYTES_MAX, ..Limits::default() };
         let state = Disk::default().restore(limits);
         let twin = Disk::default().restore(limits);
@@ -253,7 +253,7 @@ impl Bench {
             Op::Body { queue, body } => {
                 Command::Ack(Ack { queue: name(*queue), which: AckWhich::Body(content(*body)), if_token: None })
             }
-            Op::Advance { ms } => return self.at.stamp_ms += ms,
+            Op::Advance { ms } => return self.at.log_ms += ms,
             Op::Skip { entries } => return self.at.index += entries,
             Op::Generation => return self.at.generation += 1,
             Op::Checkpoint => return drop(self.disk.checkpoint(&mut self.state)),
@@ -269,8 +269,8 @@ impl Bench {
 
     fn command(&mut self, command: &Command) {
         self.at.index += 1;
-        self.state.expire(self.at.stamp_ms, 0);
-        self.twin.expire(self.at.stamp_ms, 0);
+        self.state.expire(self.at.log_ms, 0);
+        self.twin.expire(self.at.log_ms, 0);
         let answer = self.state.apply(self.at, command);
         assert_eq!(answer, self.twin.apply(self.at, command), "two replicas answer {command:?}");
         let expected = self.model.apply(self.at, command);
@@ -288,7 +288,7 @@ impl Bench {
             self.twin.records(),
             "a restored replica is the same as one that never stopped"
         );
-        let now_ms = self.at.stamp_ms;
+        let now_ms = self.at.log_ms;
         let stats = self
             .state
             .stats()

@@ -42,7 +42,7 @@ struct Run {
 
 impl Run {
     fn new(seed: u64, fair: bool) -> Self {
-        let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: 0, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         let (replicas, disk, live, in_line, in_turn) = Default::default();
         let mut run = Self { random: Random::new(seed), fair, replicas, disk, at, live, in_line, in_turn };
         let weights = WEIGHTS.map(|(tenant, weight)| TenantWeight { tenant: tenant.into(), weight }).into();
@@ -58,7 +58,7 @@ impl Run {
     fn apply(&mut self, command: &Command) -> Answer {
         self.at.index += 1;
         for state in &mut self.replicas {
-            state.expire(self.at.stamp_ms, 0);
+            state.expire(self.at.log_ms, 0);
         }
         self.watch();
         let [one, other] = self.replicas.each_mut().map(|state| state.apply(self.at, command).unwrap());
@@ -135,7 +135,7 @@ impl Run {
     }
 
     fn step(&mut self, fails: bool) -> Result<(), String> {
-        self.at.stamp_ms += self.random.below(3);
+        self.at.log_ms += self.random.below(3);
         match self.random.below(40) {
             0 => {
                 let state = &mut self.replicas[0];

@@ -45,7 +45,7 @@ fn a_sound_record_is_restored_once() {
 fn a_backed_off_message_that_expires_is_still_dead_after_a_restart() {
     let mut state = State::default();
     let mut disk = Disk::default();
-    let at = |index, ms| At { index, stamp_ms: ms, span_ms: ms, generation: 0, token_floor: 0 };
+    let at = |index, ms| At { index, log_ms: ms, elapsed_ms: ms, generation: 0, token_floor: 0 };
     let policy = Policy { expired: Expired::Bury, ..Policy::default() };
     state.apply(at(1, 0), &Command::Declare(Declare { queue: "q".into(), policy })).unwrap();
     let options = EnqueueOptions { ttl_ms: 100, ..EnqueueOptions::default() };
@@ -69,7 +69,7 @@ fn left_after_a_lowered_limit(declare: fn(Declare) -> Command) -> Vec<u64> {
     let mut index = 0;
     let mut at = || {
         index += 1;
-        At { index, stamp_ms: 1, span_ms: 1, generation: 0, token_floor: 0 }
+        At { index, log_ms: 1, elapsed_ms: 1, generation: 0, token_floor: 0 }
     };
     let message = Command::Enqueue(Enqueue { queue: "q".into(), ..Enqueue::default() });
     for _ in 0..2 * DUE_MAX + 500 {
@@ -111,7 +111,7 @@ impl Group {
 
     fn command(&mut self, command: Command) -> Answer {
         self.index += 1;
-        let at = At { index: self.index, stamp_ms: self.now_ms, span_ms: self.now_ms, generation: 0, token_floor: 0 };
+        let at = At { index: self.index, log_ms: self.now_ms, elapsed_ms: self.now_ms, generation: 0, token_floor: 0 };
         self.state.apply(at, &command).unwrap()
     }
 
@@ -293,7 +293,7 @@ fn the_largest_record_stays_below_64_kib() {
 
 /// Lets all deliveries time out, then dequeues and acknowledges every message.
 fn empty(mut state: State) {
-    let at = |index, stamp_ms| At { index, stamp_ms, span_ms: 0, generation: 9, token_floor: 0 };
+    let at = |index, log_ms| At { index, log_ms, elapsed_ms: 0, generation: 9, token_floor: 0 };
     state.expire(u64::MAX, 0);
     let names: Vec<String> = state.stats().map(|stats| stats.queue.to_owned()).collect();
     for queue in names {

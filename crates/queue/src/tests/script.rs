@@ -36,7 +36,7 @@ type Outcome = Result<String, Box<dyn Error>>;
 
 impl Runner {
     fn new() -> Self {
-        let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: 0, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         Self { state: State::default(), disk: Disk::default(), at, planned: None, payer: None }
     }
 
@@ -45,7 +45,7 @@ impl Runner {
         self.at.index += 1;
         let mut output = String::new();
         let before = self.state.totals();
-        let expired = self.state.expire(self.at.stamp_ms, self.at.span_ms);
+        let expired = self.state.expire(self.at.log_ms, self.at.elapsed_ms);
         let after = self.state.totals();
         let index = self.at.index;
         if expired > 0 {
@@ -105,7 +105,7 @@ impl Runner {
     }
 
     fn instants(&self) -> Instants {
-        Instants { stamp_ms: self.at.stamp_ms, span_ms: self.at.span_ms }
+        Instants { log_ms: self.at.log_ms, elapsed_ms: self.at.elapsed_ms }
     }
 }
 
@@ -465,7 +465,7 @@ impl Runner {
     }
 
     fn look_at_jobs(&mut self, step: &Step) -> Outcome {
-        let now_ms = self.state.date_ms(self.at.span_ms).unwrap_or_default();
+        let now_ms = self.state.date_ms(self.at.elapsed_ms).unwrap_or_default();
         let mut output = String::new();
         match step.clone() {
             Step::Fire { awake } => {
@@ -500,10 +500,10 @@ impl Runner {
     fn look(&mut self, step: &Step) -> Outcome {
         match step {
             Step::Advance(ms) => {
-                self.at.stamp_ms += ms;
-                self.at.span_ms += ms;
+                self.at.log_ms += ms;
+                self.at.elapsed_ms += ms;
             }
-            Step::Wall(ms) => self.at.span_ms += ms,
+            Step::Wall(ms) => self.at.elapsed_ms += ms,
             Step::Skip(count) => self.at.index += count,
             Step::Generation(generation) => self.at.generation = *generation,
             Step::Limits { messages, queues, budget } => {
@@ -527,7 +527,7 @@ impl Runner {
             Step::Deadline => {
                 let due = |at_ms: Option<u64>, clock: &str| at_ms.map(|at_ms| format!("due at {at_ms} ms{clock}\n"));
                 let log = due(self.state.next_deadline_ms(), "");
-                let wall = due(self.state.next_span_ms(), " of the wall");
+                let wall = due(self.state.next_elapsed_ms(), " of the wall");
                 let all: String = log.into_iter().chain(wall).collect();
                 return Ok(if all.is_empty() { "nothing is due\n".into() } else { all });
             }

@@ -25,15 +25,15 @@ struct Bench {
 
 impl Bench {
     fn now(&self) -> Instants {
-        Instants { stamp_ms: self.now_ms, span_ms: self.now_ms }
+        Instants { log_ms: self.now_ms, elapsed_ms: self.now_ms }
     }
 
     /// Begins an entry, this much later.
     fn pass(&mut self, ms: u64) -> At {
         (self.index, self.now_ms) = (self.index + 1, self.now_ms + ms);
-        let at = At { index: self.index, stamp_ms: self.now_ms, span_ms: self.now_ms, generation: 0, token_floor: 0 };
+        let at = At { index: self.index, log_ms: self.now_ms, elapsed_ms: self.now_ms, generation: 0, token_floor: 0 };
         self.state.begin_entry(at);
-        self.state.expire(at.stamp_ms, at.span_ms);
+        self.state.expire(at.log_ms, at.elapsed_ms);
         at
     }
 

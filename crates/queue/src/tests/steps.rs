@@ -220,9 +220,9 @@ pub(super) enum Step {
     Plan(String, String),
     /// `fire_planned`: that entry arrives.
     FirePlanned,
-    /// `date MS`: the date is so far ahead of span time.
+    /// `date MS`: the date is so far ahead of elapsed time.
     Date(i64),
-    /// `gap BOOL`: whether span time lacks an outage of all replicas.
+    /// `gap BOOL`: whether elapsed time lacks an outage of all replicas.
     Gap(bool),
     /// `deliverable QUEUE`: the messages that the leader counts for the dequeues that wait.
     Deliverable(String),

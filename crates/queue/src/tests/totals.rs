@@ -11,25 +11,25 @@ struct Bench {
 }
 
 impl Bench {
-    fn apply(&mut self, stamp_ms: u64, command: Command) -> Answer {
+    fn apply(&mut self, log_ms: u64, command: Command) -> Answer {
         self.index += 1;
-        self.state.expire(stamp_ms, 0);
-        let at = At { index: self.index, stamp_ms, span_ms: 0, generation: 0, token_floor: 0 };
+        self.state.expire(log_ms, 0);
+        let at = At { index: self.index, log_ms, elapsed_ms: 0, generation: 0, token_floor: 0 };
         let answer = self.state.apply(at, &command).expect("the command is taken");
         self.state.check_invariants();
         answer
     }
 
-    fn enqueue(&mut self, stamp_ms: u64, queue: &str, body: &str) {
+    fn enqueue(&mut self, log_ms: u64, queue: &str, body: &str) {
         self.apply(
-            stamp_ms,
+            log_ms,
             Command::Enqueue(Enqueue { queue: queue.into(), body: body.to_owned().into(), ..Enqueue::default() }),
         );
     }
 
-    fn dequeue(&mut self, stamp_ms: u64, queue: &str) -> (u64, u64) {
+    fn dequeue(&mut self, log_ms: u64, queue: &str) -> (u64, u64) {
         let dequeue = Dequeue { queue: queue.into(), visibility_ms: 100, count_max: 1, ..Dequeue::default() };
-        match self.apply(stamp_ms, Command::Dequeue(dequeue)) {
+        match self.apply(log_ms, Command::Dequeue(dequeue)) {
             Answer::Delivered(handed) => (handed[0].id, handed[0].token),
             other => panic!("{other:?}"),
         }

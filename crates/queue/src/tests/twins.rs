@@ -129,7 +129,7 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         20 => command().prop_map(Op::Command),
         8 => (any::<prop::sample::Index>(), what).prop_map(|(which, what)| Op::Receipt(which, what)),
-        8 => (0..60_u64, 0..60_u64).prop_map(|(stamp_ms, span_ms)| Op::Advance(stamp_ms, span_ms)),
+        8 => (0..60_u64, 0..60_u64).prop_map(|(log_ms, elapsed_ms)| Op::Advance(log_ms, elapsed_ms)),
         2 => any::<bool>().prop_map(Op::BeforeGap),
         2 => Just(Op::Resume),
         6 => Just(Op::Checkpoint),
@@ -161,8 +161,8 @@ impl Twins {
         self.state.set_budgeted(self.unbudgeted == 0);
         self.twin.set_budgeted(self.unbudgeted == 0);
         self.at.index += self.stride;
-        let At { stamp_ms, span_ms, .. } = self.at;
-        assert_eq!(self.state.expire(stamp_ms, span_ms), self.twin.expire(stamp_ms, span_ms), "timeouts");
+        let At { log_ms, elapsed_ms, .. } = self.at;
+        assert_eq!(self.state.expire(log_ms, elapsed_ms), self.twin.expire(log_ms, elapsed_ms), "timeouts");
         self.state.expect_gap(self.before_gap);
         self.twin.expect_gap(self.before_gap);
         let [one, other] = [&mut self.state, &mut self.twin].map(|state| {
@@ -208,9 +208,9 @@ impl Twins {
                     }),
                 });
             }
-            Op::Advance(stamp_ms, span_ms) => {
-                self.at.stamp_ms += stamp_ms;
-                self.at.span_ms += span_ms;
+            Op::Advance(log_ms, elapsed_ms) => {
+                self.at.log_ms += log_ms;
+                self.at.elapsed_ms += elapsed_ms;
             }
             Op::BeforeGap(before_gap) => self.before_gap = *before_gap,
             Op::Resume => {
@@ -238,7 +238,7 @@ proptest! {
         unbudgeted in prop::sample::select(vec![0, 30, usize::MAX]),
         (changes_max, looks_max) in (1..3_usize, 1..3_usize),
     ) {
-        let at = At { index: 0, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: 0, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         let limits = Limits { budget: Budget { changes_max, looks_max }, ..Limits::default() };
         let state = Disk::default().restore(limits);
         let twin = Disk::default().restore(limits);

@@ -138,8 +138,8 @@ impl Log {
     pub(super) fn last_stamps(&self) -> Stamps {
         let Self { entries, base, .. } = self;
         match entries.back() {
-            Some(last) => Stamps { stamp_ms: last.stamp_ms, span_ms: last.span_ms },
-            None => Stamps { stamp_ms: base.stamp_ms, span_ms: base.span_ms },
+            Some(last) => Stamps { log_ms: last.log_ms, elapsed_ms: last.elapsed_ms },
+            None => Stamps { log_ms: base.log_ms, elapsed_ms: base.elapsed_ms },
         }
     }
 
@@ -327,9 +327,9 @@ impl Log {
         while self.base.index < index {
             let Some(entry) = self.entries.pop_front() else { break };
             self.bytes -= entry_bytes(&entry);
-            let Entry { index, term, stamp_ms, span_ms, membership, .. } = entry;
+            let Entry { index, term, log_ms, elapsed_ms, membership, .. } = entry;
             let membership = membership.or_else(|| self.base.membership.take());
-            self.base = SnapshotMeta { index, term, stamp_ms, span_ms, membership };
+            self.base = SnapshotMeta { index, term, log_ms, elapsed_ms, membership };
         }
         while self.memberships.get(1).is_some_and(|(from, _)| *from <= self.base.index) {
             self.memberships.pop_front();
@@ -350,8 +350,7 @@ impl Log {
         let tail = self.entries.len().saturating_sub(8);
         for (first, second) in self.entries.range(tail..).zip(self.entries.range((tail + 1).min(self.entries.len())..))
         {
-            let ordered =
-                second.index == first.index + 1 && second.term >= first.term && second.stamp_ms >= first.stamp_ms;
+            let ordered = second.index == first.index + 1 && second.term >= first.term && second.log_ms >= first.log_ms;
             assert!(ordered, "{second:?} follows {first:?}");
         }
     }

@@ -8,8 +8,8 @@ fn entry(index: Index, term: Term) -> Entry {
     Entry {
         index,
         term,
-        stamp_ms: index * 10,
-        span_ms: 0,
+        log_ms: index * 10,
+        elapsed_ms: 0,
         data: Bytes::from(format!("{index}@{term}")),
         membership: None,
     }
@@ -120,7 +120,7 @@ fn a_batch_is_bounded_by_bytes_but_never_empty() {
 fn compaction_moves_the_base_and_keeps_its_term_and_stamps() {
     let mut log = log(&[1, 2, 2, 3]);
     log.compact(3);
-    assert_eq!(*log.base(), SnapshotMeta { index: 3, term: 2, stamp_ms: 30, span_ms: 0, membership: None });
+    assert_eq!(*log.base(), SnapshotMeta { index: 3, term: 2, log_ms: 30, elapsed_ms: 0, membership: None });
     assert_eq!((log.term_at(2), log.term_at(3), log.term_at(4), log.term_at(5)), (None, Some(2), Some(3), None));
     assert_eq!((log.get(3), log.get(4).map(|e| e.index)), (None, Some(4)));
     log.compact(2);
@@ -131,7 +131,7 @@ fn compaction_moves_the_base_and_keeps_its_term_and_stamps() {
 #[test]
 fn a_snapshot_replaces_the_log_and_deletes_uncommitted_entries_from_storage() {
     let mut log = log(&[1, 1, 1, 1]);
-    log.restore(SnapshotMeta { index: 9, term: 3, stamp_ms: 90, span_ms: 0, membership: None }, 2);
+    log.restore(SnapshotMeta { index: 9, term: 3, log_ms: 90, elapsed_ms: 0, membership: None }, 2);
     assert_eq!((log.last_index(), log.last_term(), log.bytes()), (9, 3, 0));
     assert_eq!(log.take_unsubmitted(), Unsubmitted { truncate_from: Some(3), entries: vec![] });
     log.merge(entries(10, &[3]), 9);

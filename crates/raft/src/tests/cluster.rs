@@ -292,9 +292,9 @@ impl Cluster {
         self.safety.applied(id, entry);
         let state = &mut self.members.get_mut(&id).expect("it is up").state;
         assert_eq!(entry.index, state.meta.index + 1, "{id} skips an entry");
-        let Entry { index, term, stamp_ms, span_ms, .. } = *entry;
+        let Entry { index, term, log_ms, elapsed_ms, .. } = *entry;
         let membership = entry.membership.clone().or_else(|| state.meta.membership.take());
-        state.meta = SnapshotMeta { index, term, stamp_ms, span_ms, membership };
+        state.meta = SnapshotMeta { index, term, log_ms, elapsed_ms, membership };
         let mut data = state.data.to_vec();
         data.extend_from_slice(&entry.data);
         data.push(b'\n');

@@ -12,7 +12,7 @@ fn id(number: usize) -> NodeId {
 }
 
 fn entry(index: Index, term: Term) -> Entry {
-    Entry { index, term, stamp_ms: 0, span_ms: 0, data: Bytes::new(), membership: None }
+    Entry { index, term, log_ms: 0, elapsed_ms: 0, data: Bytes::new(), membership: None }
 }
 
 fn send(cluster: &mut Cluster, from: usize, term: Term, body: Body) {

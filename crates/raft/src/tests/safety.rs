@@ -23,11 +23,11 @@ pub(super) struct Safety {
 impl Safety {
     /// Checks *state machine safety*.
     pub(super) fn applied(&mut self, id: NodeId, entry: &Entry) {
-        let this = (entry.term, entry.stamp_ms, entry.data.clone());
+        let this = (entry.term, entry.log_ms, entry.data.clone());
         let first = self.applied.entry(entry.index).or_insert_with(|| this.clone());
         assert!(*first == this, "SAFETY: {id} applies {entry:?}, another applied {first:?}");
-        let before = self.applied.get(&(entry.index - 1)).map_or(0, |(_, stamp_ms, _)| *stamp_ms);
-        assert!(before <= entry.stamp_ms, "SAFETY: log time fell from {before} to {}", entry.stamp_ms);
+        let before = self.applied.get(&(entry.index - 1)).map_or(0, |(_, log_ms, _)| *log_ms);
+        assert!(before <= entry.log_ms, "SAFETY: log time fell from {before} to {}", entry.log_ms);
     }
 
     /// Records the start of a read, whose answer must include everything applied by now.

@@ -120,14 +120,14 @@ impl Services {
     pub(crate) fn new(swarm: &Swarm) -> Self {
         let managed = managed::ManagedChecker::new(swarm.wall_error_ms * 1_000);
         let mut services = Self { managed, jobs: jobs::JobsChecker::new(swarm), ..Self::default() };
-        (services.queue.has_skew, services.transactions.has_skew) = (swarm.batches, swarm.batches);
+        (services.queue.has_id_offset, services.transactions.has_id_offset) = (swarm.batches, swarm.batches);
         services
     }
 
     /// A node writes entries. Clients do not see which deliveries nodes give back.
     pub(crate) fn wrote(&mut self, group: GroupId, entries: &[Entry]) -> Check {
         self.jobs.wrote(group, entries);
-        entries.iter().for_each(|entry| self.work_queue.wrote(group, entry.span_ms));
+        entries.iter().for_each(|entry| self.work_queue.wrote(group, entry.elapsed_ms));
         let has = |entry: &Entry, word: &[u8]| entry.data.windows(word.len()).any(|part| part == word);
         for entry in entries.iter().filter(|entry| has(entry, GIVE_BACK) || has(entry, GONE.as_bytes())) {
             let Ok(Some(Command::Once(Once { operation: Entered::Queue(command), .. }))) =

@@ -20,7 +20,7 @@ pub(crate) type QueueName = (GroupId, String);
 pub(crate) struct QueueChecker {
     queues: BTreeMap<QueueName, Queue>,
     /// Whether ids may be ahead of log indexes.
-    pub(super) has_skew: bool,
+    pub(super) has_id_offset: bool,
 }
 
 #[derive(Debug, Default)]
@@ -63,7 +63,7 @@ impl QueueChecker {
         };
         if let Verdict::Answered(Response::Dequeue(dequeued)) = verdict
             && let Some(Delivery { id, token, .. }) = dequeued.deliveries.iter().find(|one| one.token <= one.id)
-            && !self.has_skew
+            && !self.has_id_offset
         {
             return Err(format!("{id} was delivered by token {token}, an entry before it"));
         }

@@ -4,7 +4,7 @@
 //! - *One vote*: a node votes for one candidate per term, even if it restarts.
 //! - *Log matching*: an index and a term identify one entry, on every node and for ever.
 //! - *Leader completeness*: a new leader has every entry that was committed before its term.
-//! - *Span time*: in one term it runs with log time, and goes further at most once, by time in which no replica ran.
+//! - *Elapsed time*: in one term it runs with log time, and goes further at most once, by time in which no replica ran.
 //!   No run lasts as long as a wall clock leaps.
 //! - *State machine safety*: replicas agree on every committed entry, and have the same state at the same applied
 //!   index.
@@ -43,7 +43,7 @@ pub(crate) struct Fingerprint {
 impl Fingerprint {
     /// The fingerprint of an entry.
     pub(crate) fn of(entry: &Entry) -> Self {
-        let hash = xxh64(&entry.data, entry.stamp_ms ^ entry.span_ms.rotate_left(32) ^ entry.term.rotate_left(48));
+        let hash = xxh64(&entry.data, entry.log_ms ^ entry.elapsed_ms.rotate_left(32) ^ entry.term.rotate_left(48));
         Self { term: entry.term, hash }
     }
 }
@@ -72,7 +72,7 @@ struct Group {
     leaders: BTreeMap<Term, NodeIndex>,
     votes: BTreeMap<(NodeIndex, Term), NodeIndex>,
     entries: BTreeMap<(Index, Term), u64>,
-    /// For each term, how far span time is ahead of log time, and how often that has grown.
+    /// For each term, how far elapsed time is ahead of log time, and how often that has grown.
     spans: BTreeMap<Term, SpanAhead>,
     /// At position `i` entry `i + 1`, and the term of the replica that first showed it as committed.
     committed: Vec<(Fingerprint, Term)>,
@@ -216,12 +216,12 @@ impl RaftChecker {
 
 impl Group {
     fn check_spans(&mut self, entry: &Entry) -> Check {
-        let ms = i128::from(entry.span_ms) - i128::from(entry.stamp_ms);
+        let ms = i128::from(entry.elapsed_ms) - i128::from(entry.log_ms);
         let ahead = self.spans.entry(entry.term).or_insert(SpanAhead { ms, grown: 0 });
         ahead.grown += u32::from(ms > ahead.ms);
         if ms < ahead.ms || ahead.grown > 1 || ms - ahead.ms > LOST_MS_MAX {
             let by_ms = ms - ahead.ms;
-            return Err(format!("moves span time by {by_ms} ms in entry {} of term {}", entry.index, entry.term));
+            return Err(format!("moves elapsed time by {by_ms} ms in entry {} of term {}", entry.index, entry.term));
         }
         ahead.ms = ms;
         Ok(())
@@ -363,8 +363,8 @@ mod tests {
         let entry = |data: &'static [u8]| Entry {
             index: 1,
             term: 1,
-            stamp_ms: 0,
-            span_ms: 0,
+            log_ms: 0,
+            elapsed_ms: 0,
             data: Bytes::from_static(data),
             membership: None,
         };

@@ -29,7 +29,7 @@ pub(super) struct TransactionChecker {
     /// The keys that were written with messages that nobody has received yet, by the body of the message.
     keys: BTreeMap<Bytes, String>,
     /// Whether ids may be ahead of log indexes. An id then does not tell the version of a write.
-    pub(super) has_skew: bool,
+    pub(super) has_id_offset: bool,
 }
 
 #[derive(Debug, Default)]
@@ -85,7 +85,7 @@ impl TransactionChecker {
             (_, Response::Get(Got { value: Some(value), version, .. })) => self.written(group, value, *version),
             (Request::Put(put), Response::Put(written)) => self.written(group, &put.value, written.version),
             (Request::Transact(transact), Response::Transact(done)) => {
-                let differ = |epoch, id| if self.has_skew { epoch > id } else { epoch != id };
+                let differ = |epoch, id| if self.has_id_offset { epoch > id } else { epoch != id };
                 let is_split = done
                     .version
                     .zip(done.enqueued)
@@ -101,7 +101,10 @@ impl TransactionChecker {
 
     /// The write that came with a delivered message: its key and its version.
     pub(super) fn take_write_of(&mut self, delivery: &Delivery) -> Option<(String, Version)> {
-        Some((self.keys.remove(&delivery.body).filter(|_| !self.has_skew)?, Version { epoch: delivery.id, count: 0 }))
+        Some((
+            self.keys.remove(&delivery.body).filter(|_| !self.has_id_offset)?,
+            Version { epoch: delivery.id, count: 0 },
+        ))
     }
 
     fn delivered(&mut self, group: GroupId, delivery: &Delivery) -> Check {

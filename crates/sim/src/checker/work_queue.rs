@@ -27,7 +27,7 @@ pub(crate) struct WorkQueueChecker {
     queues: BTreeMap<QueueName, Queue>,
     /// For each body that a hand-off enqueues: the queue and the id of the message that the hand-off acknowledges.
     follows: BTreeMap<Bytes, (QueueName, u64)>,
-    /// The span time of the first entry of each group.
+    /// The elapsed time of the first entry of each group.
     first_spans_ms: BTreeMap<GroupId, u64>,
 }
 
@@ -100,9 +100,10 @@ impl WorkQueueChecker {
     }
 
     /// A node writes an entry. Wrong wall clocks add to each outage, so a short run can outlast a deduplication window.
-    pub(crate) fn wrote(&mut self, group: GroupId, span_ms: u64) {
-        if span_ms > 0
-            && span_ms >= *self.first_spans_ms.entry(group).or_insert(span_ms) + u64::from(DEDUP_WINDOW_MS_DEFAULT)
+    pub(crate) fn wrote(&mut self, group: GroupId, elapsed_ms: u64) {
+        if elapsed_ms > 0
+            && elapsed_ms
+                >= *self.first_spans_ms.entry(group).or_insert(elapsed_ms) + u64::from(DEDUP_WINDOW_MS_DEFAULT)
         {
             self.queues.iter_mut().filter(|((of, _), _)| *of == group).for_each(|(_, queue)| queue.may_forget = true);
         }

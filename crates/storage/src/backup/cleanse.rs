@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trine_core::cache::{Cell, MEMBER_PREFIX, Owner, REDIS_KEY};
 use trine_core::node::Roster;
 use trine_core::node::machine::{GENERATION_KEY, ROSTER_KEY, TOKEN_FLOOR_KEY};
-use trine_core::queue::{SKEW_KEY, can_move};
+use trine_core::queue::{ID_OFFSET_KEY, can_move};
 use trine_core::record::{self, BadRecord, Change, prefix};
 
 use super::Missing;
@@ -28,7 +28,7 @@ pub struct Survey {
     /// What the tokens add to the index.
     pub token_floor: u64,
     /// By how much the ids of messages are ahead of the index.
-    pub id_skew: u64,
+    pub id_offset: u64,
     /// The list of nodes. Only the first group has one.
     pub roster: Option<Roster>,
     /// The cache keys whose newest value may be on their owner's disk alone.
@@ -48,7 +48,7 @@ impl Survey {
         match (key, value) {
             (GENERATION_KEY, Some(value)) => self.generation = record::decode(key, value)?,
             (TOKEN_FLOOR_KEY, Some(value)) => self.token_floor = record::decode(key, value)?,
-            (SKEW_KEY, Some(value)) => self.id_skew = record::decode(key, value)?,
+            (ID_OFFSET_KEY, Some(value)) => self.id_offset = record::decode(key, value)?,
             (ROSTER_KEY, Some(value)) => self.roster = Some(record::decode(key, value)?),
             (REDIS_KEY, _) => self.uses_redis = value.is_some(),
             ([prefix::CACHE, name @ ..], _) => {

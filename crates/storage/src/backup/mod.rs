@@ -141,9 +141,9 @@ pub struct GroupEnd {
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
-    /// The log time of that entry.
+    /// The log time of that entry. Stored backups fix the name.
     pub stamp_ms: u64,
-    /// The span time of that entry. Stored backups fix the name.
+    /// The elapsed time of that entry. Stored backups fix the name.
     pub wall_ms: u64,
     /// The group's voters.
     pub voters: Vec<String>,

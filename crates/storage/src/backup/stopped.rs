@@ -150,7 +150,7 @@ pub fn write<W: Cut>(nodes: &[Stopped], out: W, now_ms: u64, warn: fn(&str)) -> 
     let (mut groups, mut surveys, mut stale) = (Vec::new(), Vec::new(), Vec::new());
     for group in (0..header.groups).map(GroupId) {
         let (end, survey, is_sure) = write_newest(nodes, group, &mut writer, warn)?.unwrap_or_else(|| {
-            let empty = SnapshotMeta { term: 1, span_ms: now_ms, ..SnapshotMeta::default() };
+            let empty = SnapshotMeta { term: 1, elapsed_ms: now_ms, ..SnapshotMeta::default() };
             (end_of(group, &empty), Survey::default(), false)
         });
         writer.group_end(&end).map_err(unwritable)?;
@@ -243,9 +243,9 @@ fn write_group<W: Cut>(
 
 /// The end of a group without records.
 fn end_of(group: GroupId, applied: &SnapshotMeta) -> GroupEnd {
-    let SnapshotMeta { index, term, stamp_ms, span_ms: wall_ms, .. } = *applied;
+    let SnapshotMeta { index, term, log_ms, elapsed_ms: wall_ms, .. } = *applied;
     let (voters, learners) = (Vec::new(), Vec::new());
-    GroupEnd { group: group.0, index, term, stamp_ms, wall_ms, voters, learners, records: 0, bytes: 0 }
+    GroupEnd { group: group.0, index, term, stamp_ms: log_ms, wall_ms, voters, learners, records: 0, bytes: 0 }
 }
 
 fn unwritable(source: io::Error) -> StorageError {

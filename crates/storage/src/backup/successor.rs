@@ -103,7 +103,7 @@ impl Successor {
             restores: restores.saturating_add(1),
             ancestors: old.history.ancestors.clone(),
         };
-        let last_ids = surveys.iter().map(|survey| first_index.saturating_add(survey.id_skew)).collect();
+        let last_ids = surveys.iter().map(|survey| first_index.saturating_add(survey.id_offset)).collect();
         history.add(Ancestor { cluster_id, seed: old.seed(cluster_id), last_ids });
 
         let choices = record::encode(&(id, generation, first_index));
@@ -114,8 +114,8 @@ impl Successor {
 
     /// Where the log of a group begins. Its founders are the voters.
     pub fn meta(&self, end: &GroupEnd) -> SnapshotMeta {
-        let GroupEnd { term, stamp_ms, wall_ms, .. } = *end;
-        SnapshotMeta { index: self.first_index, term, stamp_ms, span_ms: wall_ms, membership: None }
+        let GroupEnd { term, stamp_ms: log_ms, wall_ms, .. } = *end;
+        SnapshotMeta { index: self.first_index, term, log_ms, elapsed_ms: wall_ms, membership: None }
     }
 
     /// The records that a group gets besides those of the backup. With the first list of nodes among them, a backup of
@@ -166,7 +166,7 @@ mod tests {
             bytes: 0,
         }];
         let mut survey = Survey::default();
-        (survey.generation, survey.token_floor, survey.id_skew) = (generation, token_floor, 7);
+        (survey.generation, survey.token_floor, survey.id_offset) = (generation, token_floor, 7);
         let surveys = [survey];
         let summary = Summary::of(&groups, &surveys, Vec::new(), Vec::new());
         let header = Header::new(1, 1, NOW_MS, Raised { level: 3, version: String::new() });

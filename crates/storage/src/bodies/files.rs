@@ -18,7 +18,7 @@ use crate::StorageError;
 use crate::files::failed;
 use crate::log::{Medium, MediumFile as _};
 use trine_core::ids::{GroupId, Index};
-use trine_core::record::FILED_FIRST;
+use trine_core::record::BLOB_FIRST;
 
 use super::index::{BodyLocation, Living, Turnover};
 use super::{BodyBytes, FILES_SPARE};
@@ -101,7 +101,7 @@ pub(super) fn read_body<M: Medium>(
         Some(record) if (record.group, record.id) == (group, id) => Ok(Bytes::from(data).slice(HEADER_BYTES..length)),
         _ => {
             let why = match id {
-                FILED_FIRST.. => format!("values of the cache of {group} are damaged"),
+                BLOB_FIRST.. => format!("values of the cache of {group} are damaged"),
                 _ => format!("the body of message {id} of {group} is damaged"),
             };
             Err(damaged(medium, location.file, location.offset, &why))
@@ -163,7 +163,7 @@ impl<M: Medium> BodyFiles<M> {
 
     /// Counts a body that the state refers to, at startup.
     pub(super) fn count_up(&mut self, id: Index, location: BodyLocation) {
-        if id >= FILED_FIRST {
+        if id >= BLOB_FIRST {
             self.cache_bytes += u64::from(location.bytes);
         }
         let usage = self.usage.entry(location.file).or_default();

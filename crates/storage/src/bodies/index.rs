@@ -130,7 +130,7 @@ pub(super) struct Turnover {
 impl Turnover {
     /// Records that a body has moved, was added or was removed.
     pub(super) fn replaced(&mut self, id: Index, before: Option<BodyLocation>, now: Option<BodyLocation>) {
-        if id >= record::FILED_FIRST {
+        if id >= record::BLOB_FIRST {
             let bytes = |location: Option<BodyLocation>| location.map_or(0, |location| i64::from(location.bytes));
             self.cache_bytes += bytes(now) - bytes(before);
         }

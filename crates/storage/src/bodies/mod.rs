@@ -19,7 +19,7 @@
 //! of the live bodies.
 //!
 //! From feature level 3 on, the cache's large values and the slabs of its cells are bodies too, with ids from
-//! [`record::FILED_FIRST`] on. Their bytes count for the state store, and not for the queues.
+//! [`record::BLOB_FIRST`] on. Their bytes count for the state store, and not for the queues.
 //!
 //! # Why bodies are not stored elsewhere
 //! - **In sled**: 2 GiB of bodies that came and went leave a file of 3.6 GiB and take 2 GB of memory, and each

@@ -10,7 +10,7 @@ use crate::testing::*;
 use crate::*;
 use trine_core::ids::{GroupId, NodeId, ReplicaId};
 use trine_core::node::body_key;
-use trine_core::node::effect::{Piecework, PieceworkDone, Write};
+use trine_core::node::effect::{SnapshotIo, SnapshotIoDone, Write};
 use trine_core::raft::{Entry, HardState, Persist, Piece, PieceWanted, Stage};
 use trine_core::random::Random;
 use trine_core::record::{self, Change};
@@ -383,14 +383,14 @@ fn send_in_pieces(
     between(disk, &mut sender);
     let snapshot = loop {
         let wanted = PieceWanted { number: 1, first: ticket == 0, bytes_max: 500 };
-        let read = sender.work(disk.state(), from, &Piecework::Read(wanted)).unwrap();
-        let Some(PieceworkDone::Read { piece: Some(Piece { data, end }), .. }) = read else { panic!("{read:?}") };
+        let read = sender.work(disk.state(), from, &SnapshotIo::Read(wanted)).unwrap();
+        let Some(SnapshotIoDone::Read { piece: Some(Piece { data, end }), .. }) = read else { panic!("{read:?}") };
         // The network cuts them anywhere.
         let cut = data.len() / 3;
         for (data, last) in [(data.slice(..cut), false), (data.slice(cut..), end.is_some())] {
             let stage = Stage { ticket, first: ticket == 0, data, last };
-            let staged = receiver.work(disk.state(), to, &Piecework::Stage(stage)).unwrap();
-            assert_eq!(staged, Some(PieceworkDone::Staged { ticket, readable: true }));
+            let staged = receiver.work(disk.state(), to, &SnapshotIo::Stage(stage)).unwrap();
+            assert_eq!(staged, Some(SnapshotIoDone::Staged { ticket, readable: true }));
             ticket += 1;
         }
         match end {
@@ -456,8 +456,8 @@ fn staged_pieces_count_for_nothing_until_they_are_installed(disk: &mut dyn Disk)
     assert_eq!(disk.state().snapshot(G, u64::MAX).unwrap(), Some(snapshot(9, 1, &[(BODY_3, "new")])));
 }
 
-fn runs_of_cells_are_loaded_in_their_place_and_filed_values_are_not(disk: &mut dyn Disk) {
-    let filed = body_key(record::filed_id(3));
+fn runs_of_cells_are_loaded_in_their_place_and_blobs_are_not(disk: &mut dyn Disk) {
+    let filed = body_key(record::blob_id(3));
     let runs = [0, 63, 64, 900].map(record::slab_key);
     let keys = [&[b"a1".to_vec(), b"a2".to_vec()][..], &runs, &[b"c1".to_vec(), b"q1".to_vec()]].concat();
     let loaded: Records = (0..).zip(keys).map(|(number, key)| (key, vec![number; 300].into())).collect();
@@ -473,9 +473,9 @@ fn runs_of_cells_are_loaded_in_their_place_and_filed_values_are_not(disk: &mut d
     disk.state().stage(other, true, &written.changes).unwrap();
     let mut staged = Records::new();
     loop {
-        let load = Piecework::Load { after: staged.last().map(|(key, _)| key.clone()), bytes_max: 500 };
+        let load = SnapshotIo::Load { after: staged.last().map(|(key, _)| key.clone()), bytes_max: 500 };
         let done = Pieces::default().work(disk.state(), other, &load).unwrap();
-        let Some(PieceworkDone::Loaded { records }) = done else { panic!("{done:?}") };
+        let Some(SnapshotIoDone::Loaded { records }) = done else { panic!("{done:?}") };
         if records.is_empty() {
             break;
         }
@@ -589,7 +589,7 @@ conformance! {
     snapshot_has_the_whole_state_of_its_group
     a_state_is_sent_in_pieces_while_it_changes
     staged_pieces_count_for_nothing_until_they_are_installed
-    runs_of_cells_are_loaded_in_their_place_and_filed_values_are_not
+    runs_of_cells_are_loaded_in_their_place_and_blobs_are_not
     snapshot_keeps_only_a_matching_suffix
     snapshot_and_later_entries_are_one_write
     crash_between_install_and_write_is_finished

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use crate::stats::{add, set};
 use crate::{BodyBytes, Pieces, RecordReader, StateReading, StateStore, StorageError, StorageStats};
 use trine_core::ids::{GroupId, Index};
-use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, PieceworkDone};
+use trine_core::node::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone};
 use trine_core::raft::Snapshot;
 
 use super::inbox::{EndOnDrop, Inbox, Stopped};
@@ -41,7 +41,7 @@ type StateQueue = VecDeque<Job>;
 enum Job {
     Checkpoint(Checkpoint),
     Fetch(Fetch),
-    Piecework(GroupId, Piecework),
+    SnapshotIo(GroupId, SnapshotIo),
     /// Comes with a write to the log and takes no room of its own.
     Install(GroupId, Snapshot, Box<dyn FnOnce() + Send>),
     /// Goes on with reading the state that the checkpoint with this index has brought about. Never queued, but left by
@@ -54,7 +54,7 @@ impl Job {
         match self {
             Self::Checkpoint(checkpoint) => checkpoint.group,
             Self::Fetch(fetch) => fetch.group,
-            Self::Piecework(group, _) => *group,
+            Self::SnapshotIo(group, _) => *group,
             Self::Install(group, ..) => *group,
             Self::Read(reading, _) => reading.group(),
         }
@@ -63,7 +63,7 @@ impl Job {
     /// Whether this has to wait for an earlier job that an earlier round has left. A fetch waits for an install only,
     /// so that consumers can drain a queue while a checkpoint waits. So does what frees space.
     fn waits_for(&self, earlier: &Self) -> bool {
-        let is_free = matches!(self, Self::Fetch(_) | Self::Piecework(_, Piecework::Discard));
+        let is_free = matches!(self, Self::Fetch(_) | Self::SnapshotIo(_, SnapshotIo::Discard));
         let is_free = is_free && !matches!(earlier, Self::Install(..));
         self.group() == earlier.group() && !is_free
     }
@@ -84,13 +84,13 @@ impl StateHandle {
         self.inbox.put(|queue| queue.push_back(Job::Checkpoint(checkpoint))).await
     }
 
-    /// Submits work for a snapshot in pieces; waits while [`STATE_WAITING_MAX`] jobs are queued. `Input::PieceworkDone`
+    /// Submits work for a snapshot in pieces; waits while [`STATE_WAITING_MAX`] jobs are queued. `Input::SnapshotIoDone`
     /// follows.
     ///
     /// # Errors
     /// [`Stopped`] if the thread has exited.
-    pub async fn piecework(&self, group: GroupId, work: Piecework) -> Result<(), Stopped> {
-        self.inbox.put(|queue| queue.push_back(Job::Piecework(group, work))).await
+    pub async fn snapshot_io(&self, group: GroupId, work: SnapshotIo) -> Result<(), Stopped> {
+        self.inbox.put(|queue| queue.push_back(Job::SnapshotIo(group, work))).await
     }
 
     /// Requests records; waits while [`STATE_WAITING_MAX`] jobs are queued. `Input::Fetched` follows. The read sees
@@ -119,7 +119,7 @@ impl StateHandle {
 impl<S: StateStore + Send + 'static> StateWriter<S> {
     /// Starts the thread.
     ///
-    /// `done` receives `Input::Checkpointed`, `Input::StateRead`, `Input::PieceworkDone` and `Input::Fetched`. Neither
+    /// `done` receives `Input::Checkpointed`, `Input::StateRead`, `Input::SnapshotIoDone` and `Input::Fetched`. Neither
     /// it nor `fatal` may block. `micros` reads a monotonic clock. If a `reader` is given, fetches have a thread of
     /// their own.
     ///
@@ -253,11 +253,11 @@ impl<S: StateStore> Worker<S> {
                 // Only a leader needs the state that is being read, and this node no longer leads the group.
                 self.later.retain(|earlier| !matches!(earlier, Job::Read(reading, _) if reading.group() == *group));
             }
-            if let Job::Piecework(group, work) = &job
+            if let Job::SnapshotIo(group, work) = &job
                 && work.gives_up_earlier()
             {
                 // Pieces that wait for free space belong to an abandoned snapshot.
-                let is_staged = |job: &Job| matches!(job, Job::Piecework(of, Piecework::Stage(_)) if of == group);
+                let is_staged = |job: &Job| matches!(job, Job::SnapshotIo(of, SnapshotIo::Stage(_)) if of == group);
                 self.later.retain(|earlier| !is_staged(earlier));
             }
             if self.later.iter().any(|earlier| job.waits_for(earlier)) {
@@ -288,7 +288,7 @@ impl<S: StateStore> Worker<S> {
                 }
                 Job::Fetch(fetch) => self.fetch(fetch, done)?,
                 Job::Read(reading, index) => self.read_on(reading, index, done)?,
-                Job::Piecework(group, work) => self.piecework(group, work, done)?,
+                Job::SnapshotIo(group, work) => self.snapshot_io(group, work, done)?,
                 Job::Install(group, snapshot, installed) => {
                     match self.state.install(group, &snapshot) {
                         Err(error) if error.is_retryable() => {
@@ -320,17 +320,17 @@ impl<S: StateStore> Worker<S> {
 
     /// A piece for which the disk has no free space waits a moment, and is then given up: the entries that would free
     /// space travel behind it.
-    fn piecework(&mut self, group: GroupId, work: Piecework, done: &Done) -> Result<(), StorageError> {
+    fn snapshot_io(&mut self, group: GroupId, work: SnapshotIo, done: &Done) -> Result<(), StorageError> {
         let worked = match self.pieces.work(&mut self.state, group, &work) {
             Err(error) if error.is_retryable() => {
                 let now_us = (self.micros)();
                 let since_us = *self.without_space_since_us.entry(group).or_insert(now_us);
                 match work {
-                    Piecework::Stage(stage) if now_us - since_us >= PIECE_PATIENCE_US => {
-                        Some(PieceworkDone::NoSpace { ticket: stage.ticket })
+                    SnapshotIo::Stage(stage) if now_us - since_us >= PIECE_PATIENCE_US => {
+                        Some(SnapshotIoDone::NoSpace { ticket: stage.ticket })
                     }
                     work => {
-                        self.later.push(Job::Piecework(group, work));
+                        self.later.push(Job::SnapshotIo(group, work));
                         return Ok(());
                     }
                 }
@@ -339,7 +339,7 @@ impl<S: StateStore> Worker<S> {
         };
         self.without_space_since_us.remove(&group);
         if let Some(worked) = worked {
-            done(group, Input::PieceworkDone(worked));
+            done(group, Input::SnapshotIoDone(worked));
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::testing::*;
 use crate::{Claim, LogOptions, LogStore, Opened, Part, Records, StateReading, StateStore, StorageStats, open};
 use trine_core::cache::{JournalRecord, Versioned};
 use trine_core::ids::{GroupId, NodeId};
-use trine_core::node::effect::{Checkpoint, Fetch, Input, Piecework, PieceworkDone, Write};
+use trine_core::node::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone, Write};
 use trine_core::raft::{Snapshot, Stage};
 use trine_core::record::Change;
 
@@ -187,7 +187,7 @@ fn told(journal: &Journal) -> impl Fn(GroupId, Input) + Send + 'static {
             Input::Checkpointed { index } => Event::Told(group, "checkpointed", index),
             Input::Fetched { ticket, .. } => Event::Told(group, "fetched", ticket),
             Input::StateRead { snapshot } => Event::Told(group, "state read", snapshot.map_or(0, |it| it.meta.index)),
-            Input::PieceworkDone(PieceworkDone::NoSpace { ticket }) => Event::Told(group, "no room", ticket),
+            Input::SnapshotIoDone(SnapshotIoDone::NoSpace { ticket }) => Event::Told(group, "no room", ticket),
             other => panic!("{other:?} is not for storage to say"),
         });
     }
@@ -424,7 +424,7 @@ async fn piece_without_room_is_given_up() {
     let rig = Rig::new();
     rig.full.store(true, Ordering::SeqCst);
     let stage = Stage { ticket: 7, first: true, data: Bytes::new(), last: false };
-    rig.state.handle().piecework(G, Piecework::Stage(stage)).await.unwrap();
+    rig.state.handle().snapshot_io(G, SnapshotIo::Stage(stage)).await.unwrap();
     rig.wait_for(Event::Told(G, "no room", 7));
 }
 

@@ -78,7 +78,7 @@ mod tests {
 
     fn append(bytes: usize) -> Arc<GroupMessage> {
         let entry =
-            raft::Entry { index: 1, term: 1, stamp_ms: 1, span_ms: 1, data: vec![7; bytes].into(), membership: None };
+            raft::Entry { index: 1, term: 1, log_ms: 1, elapsed_ms: 1, data: vec![7; bytes].into(), membership: None };
         let entries = vec![entry];
         let body = raft::Body::Append { prev_index: 0, prev_term: 0, entries, commit: 0, round: 1, log_time_ms: 0 };
         Arc::new(GroupMessage::Raft(raft::Message::new(1, body)))

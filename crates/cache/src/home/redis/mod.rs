@@ -148,7 +148,7 @@ pub(super) struct CopiedValue {
     pub(super) checksum: u64,
 }
 
-/// Stands for the checksum of a filed value, which the home never sees. No value has it: theirs are 0 or odd.
+/// Stands for the checksum of a blob, which the home never sees. No value has it: theirs are 0 or odd.
 const UNKNOWN_CHECKSUM: u64 = 2;
 
 impl CopiedValue {

@@ -20,7 +20,7 @@ fn full(ttl_ms: u64) -> Scene {
     scene.memory.ledger.set_payer(Some(administrator.into()));
     let request = evictable(0..KEYS, ttl_ms);
     let batch = Batch { request, writer: NodeId::numbered(0), bytes_max: None, stale_fills: Vec::new() };
-    let at = At { index: 1, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+    let at = At { index: 1, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
     scene.memory.write_batch(at, &batch, |_| Ok(())).unwrap();
     scene.home.config.memory_bytes_max = scene.memory.bytes();
     scene

@@ -17,7 +17,7 @@ fn counter_after(ms: u64) -> (Scene, LeaseTag) {
     let (mut scene, tag) = scene();
     scene.memory.set_counts_outages(true);
     scene.says(write(tag, 2, 1, addition(), false), true);
-    scene.clocks.span_ms = ms;
+    scene.clocks.elapsed_ms = ms;
     (scene, tag)
 }
 
@@ -78,7 +78,7 @@ fn a_read_waits_until_it_is_known_whether_an_outage_has_ended_the_value() {
         let (mut scene, tag) = counter_after(0);
         scene.clocks.uncounted_ms = 20_000;
         assert_eq!(reads(&mut scene, 3, tag), []);
-        scene.clocks = Clocks { span_ms: outage_ms, ..Clocks::default() };
+        scene.clocks = Clocks { elapsed_ms: outage_ms, ..Clocks::default() };
         let said = commit_all(&mut scene, Home::tick);
         assert!(matches!(&said[..], [ToNode::Filled { value, .. }] if value.value.is_some() == lives), "{said:?}");
     }
@@ -86,11 +86,11 @@ fn a_read_waits_until_it_is_known_whether_an_outage_has_ended_the_value() {
 
 #[test]
 fn a_batch_does_not_renew_a_value_that_expired_while_its_key_was_held() {
-    for (span_ms, is_written) in [(499, true), (500, false)] {
+    for (elapsed_ms, is_written) in [(499, true), (500, false)] {
         let put = Put { key: "k".into(), only_if: OnlyIf::Present, ..Put::default() };
         let request = WriteKeys { writes: vec![KeyWrite::Put(put)], ..WriteKeys::default() };
         let batch = Batch { request, writer: NodeId::numbered(1), bytes_max: None, stale_fills: Vec::new() };
-        let at = At { index: 9, stamp_ms: 0, span_ms, generation: 0, token_floor: 0 };
+        let at = At { index: 9, log_ms: 0, elapsed_ms, generation: 0, token_floor: 0 };
         assert_eq!(counter_after(0).0.memory.write_batch(at, &batch, |_| Ok(())).unwrap().has_written(0), is_written);
     }
 }

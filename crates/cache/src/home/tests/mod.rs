@@ -77,7 +77,7 @@ impl Scene {
 
     fn apply(&mut self, proposal: &Proposal) -> Applied {
         self.index += 1;
-        let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: self.index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         let applied = self.memory.apply(at, &proposal.command);
         self.memory.advance(self.index);
         applied

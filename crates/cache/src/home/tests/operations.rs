@@ -199,7 +199,7 @@ fn a_key_that_was_written_anew_does_not_go() {
     let (said, none) = scene.says(write(tag, 3, 2, Mutation::put("new".into()), false), false);
     assert!(said.is_empty() && none.is_empty());
     scene.index += 1;
-    let at = At { index: scene.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+    let at = At { index: scene.index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
     let other = Own::refusal("k".into(), NodeId::numbered(2), LIFE, WriteId { session: 9, sequence: 1 });
     scene.memory.apply(at, &Command::Own(Own { value: Some("other".into()), through: true, refused: false, ..other }));
     scene.commit(&proposed[0]);
@@ -249,7 +249,7 @@ fn a_right_to_fill_is_over_where_somebody_owns_the_key_also_when_he_is_away() {
     let Some(FillAnswer::Yours { token }) = wants(&mut scene, 11, tag) else { panic!("it is free") };
     // Another node writes, and owns the key by the log; no home of its has heard of it.
     scene.index += 1;
-    let at = At { index: scene.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+    let at = At { index: scene.index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
     let other = Own::refusal("k".into(), NodeId::numbered(2), LIFE, WriteId { session: 9, sequence: 1 });
     scene.memory.apply(at, &Command::Own(Own { value: Some("other".into()), refused: false, ..other }));
     let fill = Mutation { fill: token, ..Mutation::put("v".into()) };

@@ -6,7 +6,7 @@ use trine_protocol::cache::OnlyIf;
 use super::*;
 use crate::Expires;
 use crate::home::redis::FETCHES_MAX;
-use crate::memory::FILED_BYTES_MIN;
+use crate::memory::BLOB_BYTES_MIN;
 
 /// A home whose values are in Redis, and node 1 with a lease.
 fn with_redis() -> (Scene, LeaseTag) {
@@ -246,8 +246,8 @@ fn copies_that_cannot_be_compared_at_once_go() {
 }
 
 #[test]
-fn a_copy_of_a_filed_value_is_not_taken_for_an_empty_one_once_redis_has_the_value() {
-    static LARGE: [u8; FILED_BYTES_MIN] = [b'x'; FILED_BYTES_MIN];
+fn a_copy_of_a_blob_is_not_taken_for_an_empty_one_once_redis_has_the_value() {
+    static LARGE: [u8; BLOB_BYTES_MIN] = [b'x'; BLOB_BYTES_MIN];
     let mut scene = Scene::new();
     scene.memory.begin_entry(0, true);
     let version = lacking(&mut scene, "k", std::str::from_utf8(&LARGE).ok(), Expires::Never);

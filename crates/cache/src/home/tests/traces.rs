@@ -42,7 +42,7 @@ impl Scene {
         while let Some(out) = steps.pop() {
             for (id, batch) in out.batches {
                 self.index += 1;
-                let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+                let at = At { index: self.index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
                 assert_eq!(self.memory.write_batch(at, &batch, |_| Ok(())).unwrap().failed, []);
                 steps.push(self.act(leader, |home, turn| home.batch_ended(turn, id, None)));
             }

@@ -5,7 +5,7 @@ mod slabs;
 use super::*;
 
 fn at(index: Index) -> At {
-    At { index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 }
+    At { index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 }
 }
 
 fn node(number: usize) -> (NodeId, Incarnation) {

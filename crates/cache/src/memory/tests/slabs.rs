@@ -1,4 +1,4 @@
-//! Slabs and filed values say what the state says, within a bound of space.
+//! Slabs and blobs say what the state says, within a bound of space.
 
 use trine_base::random::Random;
 use trine_base::testing::short_or_full;
@@ -72,7 +72,7 @@ impl Stored {
     /// The values as a node would get them, after a checkpoint.
     fn values(&self) -> BTreeMap<String, Bytes> {
         let value = |cell: Cell| match cell.filed {
-            Some(filed) => Some(self.records[&record::body_key(record::filed_id(filed.number))].clone().into()),
+            Some(filed) => Some(self.records[&record::body_key(record::blob_id(filed.number))].clone().into()),
             None => cell.stored.value,
         };
         self.memory.cells().filter_map(|(key, cell)| Some((key.to_owned(), value(cell)?))).collect()
@@ -101,7 +101,7 @@ fn the_state_store_has_the_values_through_an_upgrade_restarts_and_cleaning() {
             let key = format!("k{}", random.below(30));
             match random.below(20) {
                 0..10 => {
-                    let length = *random.pick(&[0, 10, 100, 100, 300, FILED_BYTES_MIN - 1, FILED_BYTES_MIN]);
+                    let length = *random.pick(&[0, 10, 100, 100, 300, BLOB_BYTES_MIN - 1, BLOB_BYTES_MIN]);
                     stored.write(&key, Some(vec![step as u8 | 0x80; length].into()), random.chance(700));
                 }
                 10..14 => stored.write(&key, None, random.chance(700)),
@@ -110,7 +110,7 @@ fn the_state_store_has_the_values_through_an_upgrade_restarts_and_cleaning() {
                 roll => {
                     stored.checkpoint();
                     assert_eq!(stored.values(), stored.expected, "seed {seed}, step {step}");
-                    let filed = stored.memory.filed_values().count() * FILED_BYTES_MIN;
+                    let filed = stored.memory.blobs().count() * BLOB_BYTES_MIN;
                     assert_eq!(stored.bytes_of(|key| !record::is_loaded(key)), filed, "seed {seed}, step {step}");
                     if roll == 17 {
                         stored.restart();
@@ -129,7 +129,7 @@ fn the_state_store_has_the_values_through_an_upgrade_restarts_and_cleaning() {
 #[test]
 fn below_level_3_each_key_is_a_record_and_later_they_move_into_slabs() {
     let mut stored = Stored::default();
-    stored.write("large", Some(vec![b'x'; FILED_BYTES_MIN].into()), true);
+    stored.write("large", Some(vec![b'x'; BLOB_BYTES_MIN].into()), true);
     (0..10_000).for_each(|number| stored.write(&format!("k{number}"), Some("v".into()), true));
     stored.checkpoint();
     assert!(stored.records.len() == 10_001 && stored.records.keys().all(|key| key[0] == prefix::CACHE));
@@ -186,11 +186,11 @@ fn writes_at_random_cost_the_disk_a_small_multiple_of_their_bytes() {
 #[test]
 fn a_large_value_is_in_memory_until_its_checkpoint_is_durable_and_a_number_stays() {
     let mut stored = Stored::packed();
-    let large = Bytes::from(vec![b'x'; FILED_BYTES_MIN]);
+    let large = Bytes::from(vec![b'x'; BLOB_BYTES_MIN]);
     stored.write("k", Some(large.clone()), false);
-    stored.write("number", Some(format!("{:1$}", 7, FILED_BYTES_MIN).into()), true);
+    stored.write("number", Some(format!("{:1$}", 7, BLOB_BYTES_MIN).into()), true);
     let filed = stored.memory.filed("k").expect("it is large");
-    assert_eq!((stored.memory.filed("number"), stored.memory.bytes()), (None, 7 + 2 * FILED_BYTES_MIN));
+    assert_eq!((stored.memory.filed("number"), stored.memory.bytes()), (None, 7 + 2 * BLOB_BYTES_MIN));
     stored.memory.take_changes();
     assert_eq!(stored.memory.at_hand(filed.number), Some(&large));
     stored.memory.checkpointed();
@@ -204,7 +204,7 @@ fn a_damaged_run_is_refused_or_read_without_a_panic() {
     let mut stored = Stored::packed();
     stored.write("é", Some("value".into()), true);
     stored.write("gone", None, true);
-    stored.write("large", Some(vec![0; FILED_BYTES_MIN].into()), true);
+    stored.write("large", Some(vec![0; BLOB_BYTES_MIN].into()), true);
     stored.checkpoint();
     let (key, slab) = (record::slab_key(0), &stored.records[&record::slab_key(0)]);
     assert!(Memory::default().restore(&key, &slab[..slab.len() - 1]).is_err());

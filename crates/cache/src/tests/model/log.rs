@@ -40,7 +40,7 @@ impl Machine {
     pub(super) fn apply(&mut self, entry: &Entry) -> Outcome {
         self.index += 1;
         self.memory.advance(self.index);
-        let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: self.index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         let outcome = match (&entry.proposal, &entry.batch) {
             (Some(proposal), _) => Outcome::Command(self.execute(at, proposal)),
             (None, Some((_, batch))) => Outcome::Batch(self.memory.write_batch(at, batch, |_| Ok(()))),

@@ -314,7 +314,7 @@ impl Cluster {
 
     /// Applies a batch. Its writes are complete from this instant.
     fn apply_batch(&mut self, term: Term, id: WriteId, batch: &Batch) {
-        let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: self.index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         self.memory.ledger.set_payer(self.payers.remove(&id));
         let result = self.memory.write_batch(at, batch, |_| Ok(()));
         self.memory.ledger.set_payer(None);
@@ -338,7 +338,7 @@ impl Cluster {
 
     /// Applies a proposal like the log: a write is executed once, and never if it was given up.
     fn apply(&mut self, proposal: &Proposal) -> Committed {
-        let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: self.index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         let Some((write, acked_below)) = proposal.write else {
             return Committed::Applied(self.memory.apply(at, &proposal.command));
         };

@@ -158,7 +158,7 @@ impl Bench {
     pub(super) fn batch_applied(&mut self) -> HomeOut {
         let Some((id, batch)) = self.batch.take() else { return HomeOut::default() };
         self.index += 1;
-        let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: self.index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         let done = self.memory.write_batch(at, &batch, |_| Ok(())).ok();
         self.act(|home, turn| home.batch_ended(turn, id, done.as_ref()))
     }
@@ -202,7 +202,7 @@ impl Bench {
     /// The log applies the entry; without one, that of a transaction that has ended.
     pub(super) fn committed(&mut self, committed: impl FnOnce(&mut Memory, At, &Command) -> Committed) -> HomeOut {
         self.index += 1;
-        let at = At { index: self.index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+        let at = At { index: self.index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
         let over = || Proposal { key: KEY.into(), transaction: 0, command: own(1, 1, None), write: None };
         let proposal = self.proposed.take();
         let committed = match &proposal {
@@ -268,7 +268,7 @@ fn own(number: usize, sequence: u64, replaces: Option<Index>) -> Command {
 
 /// Main memory has a value that node 1 wrote under an earlier home.
 fn stored(b: &mut Bench) {
-    let at = |index| At { index, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+    let at = |index| At { index, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
     b.memory.apply(at(2), &own(1, 9, None));
     let (node, incarnation) = (NodeId::numbered(1), life(1));
     let back = WriteBack { key: KEY.into(), node, incarnation, epoch: 2, dirty: None, end: true };

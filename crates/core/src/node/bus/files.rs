@@ -1,10 +1,10 @@
 //! Reads what the cache keeps in the body files: large values for the home, and slabs of cells that are to be cleaned.
 //!
-//! The home decides everything from the cells, in which a filed value is empty. A message of the home that carries such
+//! The home decides everything from the cells, in which a blob is empty. A message of the home that carries such
 //! a value is held back here until the value is read. To the protocol that is a delay of the network.
 //!
 //! # Invariants
-//! - No filed value leaves the replica empty: a message leaves with its value, or is lost.
+//! - No blob leaves the replica empty: a message leaves with its value, or is lost.
 //! - A value is read once, however many messages wait for it.
 
 use std::collections::BTreeMap;
@@ -97,10 +97,10 @@ impl Replica {
         mark(Rare::ValueFetched);
         reading.bytes += filed.bytes;
         reading.values.insert(filed.number, vec![held]);
-        self.fetch(step, vec![record::body_key(record::filed_id(filed.number))], FetchFor::Value(filed));
+        self.fetch(step, vec![record::body_key(record::blob_id(filed.number))], FetchFor::Value(filed));
     }
 
-    /// A filed value was read; None if a later write has removed it.
+    /// A blob was read; None if a later write has removed it.
     pub(crate) fn value_read(&mut self, step: &mut Step, filed: Filed, value: Option<&Bytes>) {
         self.member.reading.bytes -= filed.bytes;
         for held in self.member.reading.values.remove(&filed.number).unwrap_or_default() {

@@ -1,7 +1,7 @@
 //! Writes the date to the log, for messages that are scheduled for a date.
 //!
-//! Entries carry span time, which setting a clock cannot change (`raft::log_clock`). So the leader of each group
-//! proposes the offset of its wall clock from span time: once, and again when the offset has changed.
+//! Entries carry elapsed time, which setting a clock cannot change (`raft::log_clock`). So the leader of each group
+//! proposes the offset of its wall clock from elapsed time: once, and again when the offset has changed.
 //!
 //! # Invariants
 //! - If a wall clock jumps, the log learns of it only after the clock has kept the new time for a while
@@ -38,7 +38,7 @@ pub(crate) fn newest_in(entries: &[Entry]) -> Option<i64> {
 }
 
 impl Replica {
-    /// Proposes the date's offset from span time, if this node leads and the log lacks it.
+    /// Proposes the date's offset from elapsed time, if this node leads and the log lacks it.
     pub(crate) fn tick_dates(&mut self, step: &mut Step) {
         let now_us = step.now.mono_us;
         if self.roster.level() < level::DATES || now_us < self.upkeep.dates_us || !self.leader_view(step.now).settled {
@@ -63,7 +63,7 @@ mod tests {
         let commands = [Command::Date(i64::MIN), Command::Date(7), Command::Tick];
         let entry = |(index, command): (u64, &Command)| {
             let data = record::encode(command).into();
-            Entry { index, term: 1, stamp_ms: 0, span_ms: 0, data, membership: None }
+            Entry { index, term: 1, log_ms: 0, elapsed_ms: 0, data, membership: None }
         };
         let entries: Vec<Entry> = (1..).zip(&commands).map(entry).collect();
         assert_eq!(newest_in(&entries), Some(7));

@@ -83,7 +83,7 @@ impl Replica {
             self.date(step, message);
             // An older node on the way could not read it.
             *max_deliveries =
-                max_deliveries.filter(|_| moves.is_some() || self.roster.level() >= crate::level::PROGRESS);
+                max_deliveries.filter(|_| moves.is_some() || self.roster.level() >= crate::level::QUEUE_RULES_V4);
         }
         self.answer(step, reply_to, result.map(Response::ShowJob));
     }

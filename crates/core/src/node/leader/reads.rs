@@ -40,14 +40,14 @@ pub(super) fn not_for_the_leader(request: &Request) -> Error {
 impl Replica {
     pub(super) fn instants(&self, step: &Step) -> Instants {
         let raft = &self.member.raft;
-        Instants { stamp_ms: raft.log_time_ms(step.now), span_ms: raft.span_time_ms(step.now) }
+        Instants { log_ms: raft.log_time_ms(step.now), elapsed_ms: raft.elapsed_time_ms(step.now) }
     }
 
-    /// Converts the span times that users see to dates.
+    /// Converts the elapsed times that users see to dates.
     pub(super) fn date(&self, step: &Step, message: &mut PeekedMessage) {
         let ended = message.history.iter_mut().map(|attempt| &mut attempt.ended_ms);
-        for span_ms in message.dead.iter_mut().map(|dead| &mut dead.since_ms).chain(ended) {
-            *span_ms = self.member.raft.date_of_span_ms(step.now, *span_ms);
+        for elapsed_ms in message.dead.iter_mut().map(|dead| &mut dead.since_ms).chain(ended) {
+            *elapsed_ms = self.member.raft.date_of_elapsed_ms(step.now, *elapsed_ms);
         }
     }
 
@@ -140,16 +140,16 @@ impl Replica {
                 Ok(Response::Inspect(Inspected { client, token }))
             }
             Request::ExplainLock(explain) => {
-                let explained = locks.explain_lock(&payer, &explain.lock, now.stamp_ms);
+                let explained = locks.explain_lock(&payer, &explain.lock, now.log_ms);
                 Ok(Response::ExplainLock(LockExplained { group, ..explained }))
             }
             Request::ExplainClient(explain) => {
-                Ok(Response::ExplainClient(locks.explain_client(&payer, &explain.client, now.stamp_ms)))
+                Ok(Response::ExplainClient(locks.explain_client(&payer, &explain.client, now.log_ms)))
             }
             Request::ListLocks(list) => {
-                Ok(Response::ListLocks(locks.list_locks(&list.prefix, &list.after, now.stamp_ms)))
+                Ok(Response::ListLocks(locks.list_locks(&list.prefix, &list.after, now.log_ms)))
             }
-            Request::ListFences(list) => Ok(Response::ListFences(locks.list_fences(list, now.stamp_ms))),
+            Request::ListFences(list) => Ok(Response::ListFences(locks.list_fences(list, now.log_ms))),
             Request::Observe(observe) => return self.begin_observing(step, reply_to, payer, observe),
             Request::EndFills(end) => self.end_fills(step, end),
             Request::ListKeys(list) => self.list_keys(step, list),
@@ -174,10 +174,10 @@ impl Replica {
         response
     }
 
-    /// The date less span time.
+    /// The date less elapsed time.
     fn date_ahead_ms(&self, step: &Step) -> i64 {
-        let span_ms = self.instants(step).span_ms;
-        self.member.raft.date_of_span_ms(step.now, span_ms).wrapping_sub(span_ms) as i64
+        let elapsed_ms = self.instants(step).elapsed_ms;
+        self.member.raft.date_of_elapsed_ms(step.now, elapsed_ms).wrapping_sub(elapsed_ms) as i64
     }
 
     fn show_history(&self, step: &Step, show: &ShowHistory) -> Result<Response, Error> {
@@ -185,15 +185,15 @@ impl Replica {
         let samples = history.samples.iter_mut().map(|sample| &mut sample.at_ms);
         let ends = history.finished.iter_mut().map(|job| &mut job.ended_ms);
         let ahead_ms = self.date_ahead_ms(step);
-        for span_ms in samples.chain(ends).chain([&mut history.since_ms, &mut history.now_ms]) {
-            *span_ms = span_ms.saturating_add_signed(ahead_ms);
+        for elapsed_ms in samples.chain(ends).chain([&mut history.since_ms, &mut history.now_ms]) {
+            *elapsed_ms = elapsed_ms.saturating_add_signed(ahead_ms);
         }
         Ok(Response::ShowHistory(history))
     }
 
     fn list_schedules(&self, list: &ListSchedules, payer: &Payer) -> Response {
         // An older node on the way could not read that a schedule is foreign.
-        let asker = (self.roster.level() >= level::PROGRESS).then_some(payer);
+        let asker = (self.roster.level() >= level::QUEUE_RULES_V4).then_some(payer);
         Response::ListSchedules(self.member.machine.queue().list_schedules(list, asker))
     }
 
@@ -218,7 +218,7 @@ impl Replica {
     fn count_dead(&self, step: &Step, queue: &str) -> Result<Response, Error> {
         let mut counted = self.member.machine.queue().count_dead(queue)?;
         for group in &mut counted.groups {
-            group.newest_ms = self.member.raft.date_of_span_ms(step.now, group.newest_ms);
+            group.newest_ms = self.member.raft.date_of_elapsed_ms(step.now, group.newest_ms);
         }
         Ok(Response::CountDead(counted))
     }

@@ -171,7 +171,7 @@ impl Replica {
         // A node that sends a payer knows of the level before this one does.
         if self.roster.level() >= level::QUOTAS || !payer.is_nobody() || once.rehearsed {
             let reached = self.roster.level().min(level::HIGHEST);
-            let announces = reached >= level::PROGRESS && self.member.machine.level() < reached;
+            let announces = reached >= level::QUEUE_RULES_V4 && self.member.machine.level() < reached;
             once.sent = Some(Sent { payer, digest: None, level: if announces { reached } else { 0 } });
         }
         let gap_ms = self.member.raft.awaits_gap().then(|| self.member.raft.uncounted_ms(now));
@@ -218,19 +218,19 @@ impl Replica {
     fn convert_times(&self, now: Now, options: &mut EnqueueOptions, by_log: bool) {
         let raft = &self.member.raft;
         if options.at_ms > 0 && self.member.machine.date_ahead_ms().is_none() {
-            // Not to a span time: if a `Date` entry comes first, a span time is misread as a date.
-            let wait_ms = raft.span_of_date_ms(now, options.at_ms).saturating_sub(raft.span_time_ms(now));
+            // Not to an elapsed time: if a `Date` entry comes first, an elapsed time is misread as a date.
+            let wait_ms = raft.span_of_date_ms(now, options.at_ms).saturating_sub(raft.elapsed_time_ms(now));
             options.delay_ms = options.delay_ms.max(wait_ms);
             options.at_ms = 0;
         }
         if by_log {
             return;
         }
-        // Span time will advance by this much while the message waits.
+        // Elapsed time will advance by this much while the message waits.
         let uncounted_ms = raft.uncounted_ms(now);
-        for span_ms in [&mut options.delay_ms, &mut options.ttl_ms] {
-            if *span_ms > 0 {
-                *span_ms = span_ms.saturating_add(uncounted_ms);
+        for elapsed_ms in [&mut options.delay_ms, &mut options.ttl_ms] {
+            if *elapsed_ms > 0 {
+                *elapsed_ms = elapsed_ms.saturating_add(uncounted_ms);
             }
         }
     }

@@ -57,7 +57,7 @@ impl Replica {
     /// This node's date, whether or not it can be relied on.
     pub(super) fn wall_date_ms(&self, step: &Step) -> u64 {
         let raft = &self.member.raft;
-        raft.date_of_span_ms(step.now, raft.span_time_ms(step.now) + raft.uncounted_ms(step.now))
+        raft.date_of_elapsed_ms(step.now, raft.elapsed_time_ms(step.now) + raft.uncounted_ms(step.now))
     }
 
     /// The date of the log, if this node leads and may send by it.
@@ -66,7 +66,7 @@ impl Replica {
         let is_current = self.leads() && machine.applied().term == raft.term() && !raft.awaits_gap();
         let own_ms = raft.date_ahead_ms(now).filter(|_| is_current && self.roster.level() >= level::JOBS)?;
         let ahead_ms = machine.date_ahead_ms().filter(|ahead_ms| ahead_ms.abs_diff(own_ms) <= DATES_APART_MS)?;
-        self.why_full().is_none().then(|| raft.span_time_ms(now).saturating_add_signed(ahead_ms))
+        self.why_full().is_none().then(|| raft.elapsed_time_ms(now).saturating_add_signed(ahead_ms))
     }
 
     /// Whether no schedule is to be examined, or due within this time.

@@ -39,11 +39,11 @@ pub enum Command {
     Poll(Dequeue),
     /// The cluster's feature level rises to this one, in group 0.
     Upgrade(u32),
-    /// The date is ahead of span time by this many milliseconds.
+    /// The date is ahead of elapsed time by this many milliseconds.
     Date(i64),
     /// A command that only the next version reads: see [`rehearsal`](crate::node::rehearsal).
     Rehearse,
-    /// Like [`Command::Once`], but span time does not include the last outage of all replicas yet, so the command's
+    /// Like [`Command::Once`], but elapsed time does not include the last outage of all replicas yet, so the command's
     /// spans count in log time. The number is the leader's estimate of the outage, in milliseconds, for people who read
     /// the log.
     OnceBeforeGap(Once, u64),
@@ -207,8 +207,8 @@ impl Command {
             Self::Upgrade(level) => *level,
             Self::Found(roster) => roster.level(),
             Self::TokenFloor(_) => level::TOKEN_FLOOR,
-            Self::Move(..) => level::MOVES,
-            Self::Fire(firing) if firing.payer.is_some() => level::PROGRESS,
+            Self::Move(..) => level::ADDRESS_CHANGES,
+            Self::Fire(firing) if firing.payer.is_some() => level::QUEUE_RULES_V4,
             Self::Fire(_) => level::JOBS,
             Self::Buses(_) => level::CACHE_BATCHES,
             Self::PollFor(.., dequeue) => level::PROBES.max(dequeue.spec().level()),

@@ -60,7 +60,7 @@ pub struct Machine {
     finished_waits: Vec<(u64, u64, Stored)>,
     /// Number of applied entries of the level [`level::REHEARSAL`].
     rehearsals: u64,
-    /// By how many milliseconds the date is ahead of span time, once the log knows it.
+    /// By how many milliseconds the date is ahead of elapsed time, once the log knows it.
     date_ahead_ms: Option<i64>,
     /// The keys of the [`Machine::own_records`] that changed since the last checkpoint.
     changed: BTreeSet<&'static [u8]>,
@@ -134,7 +134,7 @@ impl Machine {
         if let Some(ahead_ms) = self.date_ahead_ms {
             self.queue.set_date_ahead(ahead_ms);
         }
-        self.queue.set_old_rules(self.level() < level::PROGRESS);
+        self.queue.set_old_rules(self.level() < level::QUEUE_RULES_V4);
         let finished = self.queue.finish_restore_part(finishing, messages_max)?;
         if finished {
             self.memory.advance(self.applied.index);
@@ -146,14 +146,14 @@ impl Machine {
     /// Applies the next entry, with its command as [`Command::read`] found it.
     pub fn apply(&mut self, entry: &Entry, command: Option<&Command>) -> Outcome {
         assert_eq!(entry.index, self.applied.index + 1, "entries are applied in order, each once");
-        let Entry { index, term, stamp_ms, span_ms, .. } = *entry;
+        let Entry { index, term, log_ms, elapsed_ms, .. } = *entry;
         let membership = entry.membership.clone().or_else(|| self.applied.membership.take());
         if term != self.applied.term {
             self.queue.restart_traffic();
         }
-        self.applied = SnapshotMeta { index, term, stamp_ms, span_ms, membership };
-        let stamp_ms = if bugs::has(Bug::LeasesByWallClock) { span_ms } else { stamp_ms };
-        let at = At { index, stamp_ms, span_ms, generation: self.generation, token_floor: self.token_floor };
+        self.applied = SnapshotMeta { index, term, log_ms, elapsed_ms, membership };
+        let log_ms = if bugs::has(Bug::LeasesByWallClock) { elapsed_ms } else { log_ms };
+        let at = At { index, log_ms, elapsed_ms, generation: self.generation, token_floor: self.token_floor };
         self.memory.begin_entry(index, command.is_some_and(|command| command.level() >= level::PACKED_CELLS));
         self.note_level(command);
         let level = self.level();
@@ -250,15 +250,15 @@ impl Machine {
     fn expire(&mut self, at: At, level: u32) {
         let budgeted = level >= level::GRADUAL;
         self.queue.set_budgeted(budgeted);
-        self.queue.set_old_rules(level < level::PROGRESS);
+        self.queue.set_old_rules(level < level::QUEUE_RULES_V4);
         self.lock.set_fixed_sizes(level < level::RESIZES);
         self.queue.begin_entry(at);
-        self.queue.expire(at.stamp_ms, at.span_ms);
+        self.queue.expire(at.log_ms, at.elapsed_ms);
         if self.spares_clients {
             return;
         }
         let steps_max = if budgeted { lock::ENDINGS_MAX } else { usize::MAX };
-        let due = self.sessions.due(at.stamp_ms, steps_max);
+        let due = self.sessions.due(at.log_ms, steps_max);
         let ended = self.lock.expire_part(at, &due, steps_max);
         self.sessions.end(&due[..ended]);
         self.follow_locks();
@@ -281,7 +281,7 @@ impl Machine {
         let deadlines = [self.sessions.next_deadline_ms(), self.queue.next_deadline_ms()];
         self.lock.is_behind()
             || self.lock.has_overdue_fences()
-            || deadlines.into_iter().flatten().any(|due_ms| due_ms <= self.applied.stamp_ms)
+            || deadlines.into_iter().flatten().any(|due_ms| due_ms <= self.applied.log_ms)
     }
 
     /// Resumes a repeated command if it is unfinished, and returns its new result.
@@ -423,14 +423,14 @@ impl Machine {
             (self.token_floor > 0, level::TOKEN_FLOOR),
             (self.queue.has_jobs(), level::JOBS),
             (self.memory.is_packed(), level::PACKED_CELLS),
-            (self.queue.id_skew() > 0, level::BATCHES),
+            (self.queue.id_offset() > 0, level::BATCHES),
             (self.rehearsals > 0, level::REHEARSAL),
         ];
         let known = self.roster.level().max(self.announced_level);
         uses.into_iter().filter_map(|(is_used, level)| is_used.then_some(level)).fold(known, u32::max)
     }
 
-    /// By how many milliseconds the date is ahead of span time, if the log knows that.
+    /// By how many milliseconds the date is ahead of elapsed time, if the log knows that.
     pub fn date_ahead_ms(&self) -> Option<i64> {
         self.date_ahead_ms
     }
@@ -469,7 +469,7 @@ impl Machine {
 
     /// The highest message id that the applied entries have used.
     pub fn last_id(&self) -> Index {
-        self.applied.index + self.queue.id_skew()
+        self.applied.index + self.queue.id_offset()
     }
 
     /// The queues.

@@ -204,7 +204,7 @@ impl Sessions {
         let timeout_ms = if timeout_ms == 0 { SESSION_TIMEOUT_MS } else { timeout_ms };
         let prints = prints.then(BTreeMap::new);
         let session =
-            Session { used_ms: at.stamp_ms, acked_below: 1, timeout_ms, prints, identity, ..Session::default() };
+            Session { used_ms: at.log_ms, acked_below: 1, timeout_ms, prints, identity, ..Session::default() };
         self.by_end.insert((session.ends_ms(), id));
         self.table.insert(id, session);
         self.changed.insert(id);
@@ -214,13 +214,13 @@ impl Sessions {
     /// Decides whether a command is executed, and keeps its session alive.
     pub fn admit(&mut self, at: At, id: u64, sequence: u64, acked_below: u64) -> Admission {
         // The first session that is due may have lost some of its locks already.
-        let is_ending = self.by_end.first().is_some_and(|(ends_ms, first)| *first == id && *ends_ms <= at.stamp_ms);
+        let is_ending = self.by_end.first().is_some_and(|(ends_ms, first)| *first == id && *ends_ms <= at.log_ms);
         let Some(session) = self.table.get_mut(&id).filter(|_| !is_ending) else {
             return Admission::Refused(session_id::expired(id));
         };
-        if session.used_ms != at.stamp_ms {
+        if session.used_ms != at.log_ms {
             self.by_end.remove(&(session.ends_ms(), id));
-            session.used_ms = at.stamp_ms;
+            session.used_ms = at.log_ms;
             self.by_end.insert((session.ends_ms(), id));
         }
         self.changed.insert(id);
@@ -370,11 +370,11 @@ impl Sessions {
     }
 
     /// The expired sessions, oldest first: as many as can be dropped in about `steps_max` steps.
-    pub fn due(&self, stamp_ms: u64, steps_max: usize) -> Vec<u64> {
+    pub fn due(&self, log_ms: u64, steps_max: usize) -> Vec<u64> {
         let mut due = Vec::new();
         let mut steps = 0;
         for (ends_ms, id) in &self.by_end {
-            if *ends_ms > stamp_ms || steps >= steps_max {
+            if *ends_ms > log_ms || steps >= steps_max {
                 break;
             }
             steps += 1 + self.table[id].results.len() / RESULTS_PER_STEP;
@@ -470,8 +470,8 @@ mod tests {
 
     use super::*;
 
-    fn at(index: u64, stamp_ms: u64) -> At {
-        At { index, stamp_ms, span_ms: 0, generation: 0, token_floor: 0 }
+    fn at(index: u64, log_ms: u64) -> At {
+        At { index, log_ms, elapsed_ms: 0, generation: 0, token_floor: 0 }
     }
 
     fn open() -> (Sessions, u64) {

@@ -4,7 +4,7 @@
 //! until the list agrees. No node reports for another, so an outdated flag of a peer moves nothing back.
 //!
 //! # Caveats
-//! - Below feature level [`level::MOVES`] the list stays as it is. Nodes then know each other's addresses from their
+//! - Below feature level [`level::ADDRESS_CHANGES`] the list stays as it is. Nodes then know each other's addresses from their
 //!   handshakes alone.
 
 use crate::ids::NodeId;
@@ -42,6 +42,6 @@ impl Replica {
 
     fn is_move(&self, node: NodeId, to: &Addresses) -> bool {
         let is_elsewhere = self.roster.nodes.get(&node).is_some_and(|listed| !listed.is_at(to));
-        self.roster.version > 0 && self.roster.level() >= level::MOVES && is_elsewhere && to.check().is_ok()
+        self.roster.version > 0 && self.roster.level() >= level::ADDRESS_CHANGES && is_elsewhere && to.check().is_ok()
     }
 }

@@ -451,7 +451,9 @@ mod tests {
 
     #[test]
     fn a_cluster_that_is_forced_down_to_one_node_still_wants_its_replicas() {
-        for (nodes, level, wants) in [(3, level::HISTORY, true), (2, level::HISTORY, true), (3, level::MOVES, false)] {
+        for (nodes, level, wants) in
+            [(3, level::HISTORY, true), (2, level::HISTORY, true), (3, level::ADDRESS_CHANGES, false)]
+        {
             let mut roster = Roster { raised: Raised::to(level), ..roster(nodes) };
             for number in 2..=nodes {
                 roster.apply(5, &any(Reshaping::Remove { node: format!("node{number}"), force: true })).unwrap();

@@ -186,7 +186,7 @@ impl Replica {
                     self.ask_for_itself(step, claim::nack(&queue, receipt));
                 }
             }
-            Won::Named { queue, receipts } if self.roster.level() >= level::PROGRESS => {
+            Won::Named { queue, receipts } if self.roster.level() >= level::QUEUE_RULES_V4 => {
                 for receipts in receipts.chunks(BATCH_MAX as usize - 1) {
                     let receipts = [&[ONLY_UNREPEATED], receipts].concat();
                     self.ask_for_itself(step, GiveBack { queue: queue.clone(), receipts }.into());

@@ -31,7 +31,7 @@ const EMPTY_LIST: u8 = 0x90;
 #[derive(Debug)]
 pub(crate) struct Batches {
     /// By how much ids are ahead of log indexes before the first of them.
-    skew_before: u64,
+    id_offset_before: u64,
     /// In the order of the log.
     batches: VecDeque<Batch>,
 }
@@ -52,14 +52,14 @@ impl Batches {
         let found: Vec<_> = entries.filter_map(|entry| Some((entry.index, messages_in(entry)?.len()))).collect();
         let used: u64 = found.iter().map(|(_, count)| count.saturating_sub(1) as u64).sum();
         let mut batches =
-            Self { skew_before: machine.queue().id_skew().saturating_sub(used), batches: VecDeque::new() };
+            Self { id_offset_before: machine.queue().id_offset().saturating_sub(used), batches: VecDeque::new() };
         found.into_iter().for_each(|(index, count)| batches.push(index, count));
         batches
     }
 
     /// Adds the batch that was just applied.
     pub(crate) fn push(&mut self, index: Index, count: usize) {
-        let first_id = index + self.skew_after(self.batches.len());
+        let first_id = index + self.id_offset_after(self.batches.len());
         let last_id = first_id + count.saturating_sub(1) as u64;
         self.batches.push_back(Batch { index, first_id, last_id, bodies: OnceLock::new() });
     }
@@ -67,13 +67,13 @@ impl Batches {
     /// Forgets the batches up to this entry.
     pub(crate) fn compact(&mut self, index: Index) {
         let count = self.batches.partition_point(|batch| batch.index <= index);
-        self.skew_before = self.skew_after(count);
+        self.id_offset_before = self.id_offset_after(count);
         self.batches.drain(..count);
     }
 
     /// The highest id of the entries up to this one, which must not be before the last compacted one.
     pub(crate) fn last_id(&self, index: Index) -> Index {
-        index + self.skew_after(self.batches.partition_point(|batch| batch.index <= index))
+        index + self.id_offset_after(self.batches.partition_point(|batch| batch.index <= index))
     }
 
     /// The entry with this id. If that is compacted, some entry that is compacted too.
@@ -105,13 +105,13 @@ impl Batches {
         let before = self.batches.partition_point(|batch| batch.last_id < id);
         match self.batches.get(before).filter(|batch| batch.first_id <= id) {
             Some(batch) => (batch.index, Some(batch)),
-            None => (id.saturating_sub(self.skew_after(before)), None),
+            None => (id.saturating_sub(self.id_offset_after(before)), None),
         }
     }
 
     /// The skew after so many of the batches.
-    fn skew_after(&self, count: usize) -> u64 {
-        count.checked_sub(1).map_or(self.skew_before, |last| self.batches[last].last_id - self.batches[last].index)
+    fn id_offset_after(&self, count: usize) -> u64 {
+        count.checked_sub(1).map_or(self.id_offset_before, |last| self.batches[last].last_id - self.batches[last].index)
     }
 }
 
@@ -207,7 +207,7 @@ mod tests {
                 _ => Command::Once(once),
             };
             let data = record::encode(&command).into();
-            entries.push(Entry { index, term: 1, stamp_ms: 0, span_ms: 0, membership: None, data });
+            entries.push(Entry { index, term: 1, log_ms: 0, elapsed_ms: 0, membership: None, data });
         }
         (entries, contents)
     }

@@ -30,7 +30,7 @@ use crate::queue;
 use crate::raft::{Entry, Raft, Snapshot};
 use crate::record::{self, Change};
 
-use crate::node::effect::{Checkpoint, Piecework, Write};
+use crate::node::effect::{Checkpoint, SnapshotIo, Write};
 use crate::node::machine::body::{Content, body_key};
 use crate::node::snapshot::batches::Batches;
 use crate::node::{Replica, Step};
@@ -151,7 +151,7 @@ impl Replica {
         let group = self.setup.group;
         step.effects.checkpoint.push(Checkpoint { group, meta: applied, changes, whole, snapshot_bytes_max });
         let first = member.first_piece.take();
-        step.effects.piecework.extend(first.map(|wanted| (group, Piecework::Read(wanted))));
+        step.effects.snapshot_io.extend(first.map(|wanted| (group, SnapshotIo::Read(wanted))));
     }
 
     /// Compacts the log once a checkpoint is durable.

@@ -12,12 +12,12 @@
 
 use crate::raft::{PieceWanted, Stage};
 
-use crate::node::effect::{Piecework, PieceworkDone};
+use crate::node::effect::{SnapshotIo, SnapshotIoDone};
 use crate::node::{Replica, Step};
 
 impl Replica {
     /// Hands out raft's requests to the state store.
-    pub(crate) fn begin_piecework(
+    pub(crate) fn begin_snapshot_io(
         &mut self,
         step: &mut Step,
         wanted: Option<PieceWanted>,
@@ -28,10 +28,10 @@ impl Replica {
         match wanted {
             // After a checkpoint that completes the state store.
             Some(wanted) if wanted.first => self.member.first_piece = Some(wanted),
-            wanted => step.effects.piecework.extend(wanted.map(|wanted| (group, Piecework::Read(wanted)))),
+            wanted => step.effects.snapshot_io.extend(wanted.map(|wanted| (group, SnapshotIo::Read(wanted)))),
         }
-        step.effects.piecework.extend(discard.then_some((group, Piecework::Discard)));
-        step.effects.piecework.extend(stage.map(|stage| (group, Piecework::Stage(stage))));
+        step.effects.snapshot_io.extend(discard.then_some((group, SnapshotIo::Discard)));
+        step.effects.snapshot_io.extend(stage.map(|stage| (group, SnapshotIo::Stage(stage))));
     }
 
     /// Whether this replica is stalled because the last snapshot did not fit on its disk.
@@ -39,16 +39,16 @@ impl Replica {
         self.member.restoring.is_none() && self.member.no_space_at == Some(self.member.machine.applied().index)
     }
 
-    pub(crate) fn piecework_done(&mut self, step: &mut Step, done: PieceworkDone) {
+    pub(crate) fn snapshot_io_done(&mut self, step: &mut Step, done: SnapshotIoDone) {
         let raft = &mut self.member.raft;
         match done {
-            PieceworkDone::Read { number, piece } => raft.provide_piece(step.now, number, piece),
-            PieceworkDone::Staged { ticket, readable } => raft.staged(step.now, ticket, readable),
-            PieceworkDone::NoSpace { ticket } => {
+            SnapshotIoDone::Read { number, piece } => raft.provide_piece(step.now, number, piece),
+            SnapshotIoDone::Staged { ticket, readable } => raft.staged(step.now, ticket, readable),
+            SnapshotIoDone::NoSpace { ticket } => {
                 raft.staged(step.now, ticket, false);
                 self.member.no_space_at = Some(self.member.machine.applied().index);
             }
-            PieceworkDone::Loaded { records } => {
+            SnapshotIoDone::Loaded { records } => {
                 if let Some(restoring) = &mut self.member.restoring {
                     restoring.loaded(records);
                 }

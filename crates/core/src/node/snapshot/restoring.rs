@@ -30,7 +30,7 @@ use crate::raft::{Persist, Snapshot};
 use crate::record::{self, BadRecord, Decoder, prefix};
 
 use crate::node::bus::files::Reading;
-use crate::node::effect::Piecework;
+use crate::node::effect::SnapshotIo;
 use crate::node::machine::Machine;
 use crate::node::snapshot::batches::Batches;
 use crate::node::snapshot::checkpoint::Checkpoints;
@@ -124,7 +124,7 @@ impl Restoring {
     }
 
     /// The next load for the state store, if few records are left.
-    fn load(&mut self, bytes_max: usize) -> Option<Piecework> {
+    fn load(&mut self, bytes_max: usize) -> Option<SnapshotIo> {
         let Source::Staged(loading) = &mut self.records else { return None };
         let is_ahead = loading.records.len() > RECORDS_AHEAD
             || loading.records.iter().map(|(_, value)| value.len()).sum::<usize>() > bytes_max.saturating_mul(4);
@@ -132,7 +132,7 @@ impl Restoring {
             return None;
         }
         loading.asked = true;
-        Some(Piecework::Load { after: loading.last_key.clone(), bytes_max })
+        Some(SnapshotIo::Load { after: loading.last_key.clone(), bytes_max })
     }
 }
 
@@ -176,7 +176,7 @@ impl Replica {
         let at_once = bugs::has(Bug::SnapshotRestoredInOneTurn);
         let bytes_max = if at_once { usize::MAX } else { self.setup.timing.restore_bytes_max };
         let advanced = restoring.advance(bytes_max);
-        step.effects.piecework.extend(restoring.load(bytes_max).map(|load| (self.setup.group, load)));
+        step.effects.snapshot_io.extend(restoring.load(bytes_max).map(|load| (self.setup.group, load)));
         match advanced {
             Ok(true) => self.finish_restore(step),
             Ok(false) => mark(Rare::RestoredInParts),

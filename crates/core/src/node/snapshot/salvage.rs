@@ -70,8 +70,8 @@ impl<'a> Salvaged<'a> {
         let generation = self.machine.generation();
         let at = At {
             index: applied.index,
-            stamp_ms: applied.stamp_ms,
-            span_ms: applied.span_ms,
+            log_ms: applied.log_ms,
+            elapsed_ms: applied.elapsed_ms,
             generation,
             token_floor: 0,
         };
@@ -88,11 +88,11 @@ impl<'a> Salvaged<'a> {
         &self.machine
     }
 
-    /// The id of each message and each filed value of the cache, and the record of its body if the log has it. The state
+    /// The id of each message and each blob of the cache, and the record of its body if the log has it. The state
     /// store has the other bodies.
     pub fn bodies(&self) -> impl Iterator<Item = (Index, Option<Vec<u8>>)> {
         let ids = self.machine.queue().live_bodies(0, Index::MAX);
-        let values = self.machine.memory().filed_values().map(|(id, value)| (id, value.map(|value| value.to_vec())));
+        let values = self.machine.memory().blobs().map(|(id, value)| (id, value.map(|value| value.to_vec())));
         let body = |id| self.batches.content(id, |index| self.entries.get(&index).copied()).map(Content::into_stored);
         ids.into_iter().map(move |id| (id, body(id))).chain(values)
     }

@@ -139,7 +139,7 @@ fn request_input(id: u64, session: Option<SessionRef>, deadline_us: u64, request
 /// An append of one entry of this size.
 fn append(index: u64, bytes: usize) -> Input {
     let data = vec![b'x'; bytes].into();
-    let entry = raft::Entry { index, term: 1, stamp_ms: 1, span_ms: 0, data, membership: None };
+    let entry = raft::Entry { index, term: 1, log_ms: 1, elapsed_ms: 0, data, membership: None };
     let prev_index = index - 1;
     let prev_term = u64::from(index > 1);
     let body = Body::Append { prev_index, prev_term, entries: vec![entry], commit: 0, round: 1, log_time_ms: 1 };
@@ -362,7 +362,7 @@ fn times_in_log(alone: &mut Alone, options: EnqueueOptions) -> (u64, u64, u64) {
             return None;
         };
         let options = enqueue.options.expect("it was given some");
-        Some((entry.span_ms + options.delay_ms, entry.span_ms + options.ttl_ms, options.at_ms))
+        Some((entry.elapsed_ms + options.delay_ms, entry.elapsed_ms + options.ttl_ms, options.at_ms))
     });
     times.expect("it is in the log")
 }
@@ -396,7 +396,7 @@ fn a_command_is_recognised_although_the_leader_converts_its_times_anew() {
 /// A leader that has just started after an hour in which it was down.
 fn after_an_outage() -> Alone {
     let data = Bytes::new();
-    let last = raft::Entry { index: 1, term: 1, stamp_ms: 700, span_ms: 1_000_000, data, membership: None };
+    let last = raft::Entry { index: 1, term: 1, log_ms: 700, elapsed_ms: 1_000_000, data, membership: None };
     let hard_state = raft::HardState { term: 1, vote: None };
     let recovered = Recovered { hard_state, entries: vec![last], ..Recovered::default() };
     Alone::unsettled(recovered, 4_600_000)
@@ -417,7 +417,7 @@ fn a_span_that_begins_right_after_every_replica_was_down_is_marked() {
         let log = &alone.replica.member.raft;
         let counted = (1..=log.last_index()).filter_map(|index| log.entry(index)).filter(|entry| {
             let command = Command::read(entry, u32::MAX).expect("our own entry");
-            matches!(command, Some(Command::OnceBeforeGap(_, gap_ms)) if entry.span_ms + gap_ms == now_ms)
+            matches!(command, Some(Command::OnceBeforeGap(_, gap_ms)) if entry.elapsed_ms + gap_ms == now_ms)
         });
         assert_eq!(counted.count(), expected, "level {level}: {:?}", alone.replies);
     }

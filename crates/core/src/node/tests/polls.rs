@@ -97,7 +97,7 @@ impl Follower {
         let commands = [Command::OpenSession, send(1), send(2)].into_iter().chain(vec![take; polls]);
         let entries = Vec::from_iter((1..).zip(commands).map(|(index, command)| {
             let data = record::encode(&command).into();
-            raft::Entry { index, term: 1, stamp_ms: 1, span_ms: 0, data, membership: None }
+            raft::Entry { index, term: 1, log_ms: 1, elapsed_ms: 0, data, membership: None }
         }));
         let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit, round: 1, log_time_ms: 1 };
         self.settle(GroupMessage::Raft(Message::new(2, body)))

@@ -4,7 +4,7 @@ use trine_protocol::cache::{Delete, Put};
 use trine_protocol::lock::Inspect;
 
 use super::*;
-use crate::cache::FILED_BYTES_MIN;
+use crate::cache::BLOB_BYTES_MIN;
 
 const TICK_US: u64 = 20_000;
 
@@ -50,10 +50,8 @@ fn a_node_that_only_reads_keeps_its_session() {
 fn a_resting_replica_frees_the_space_of_a_deleted_value() {
     let mut alone = Alone::with(Timing { remove_us: 1_500_000, ..Timing::default() });
     let files = |alone: &Alone| alone.store.keys().filter(|key| !crate::record::is_loaded(key)).count();
-    alone.request(
-        1,
-        Put { key: "k".into(), value: vec![b'v'; FILED_BYTES_MIN].into(), through: true, ..Put::default() },
-    );
+    alone
+        .request(1, Put { key: "k".into(), value: vec![b'v'; BLOB_BYTES_MIN].into(), through: true, ..Put::default() });
     alone.replica.complete_state_store().expect("it takes part");
     alone.wait();
     alone.request(2, Delete { key: "k".into(), through: true, ..Delete::default() });

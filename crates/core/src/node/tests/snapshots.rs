@@ -10,7 +10,7 @@ use crate::record;
 fn group_with(sessions: u64) -> Machine {
     let mut machine = Machine::new(0);
     for index in 1..=sessions {
-        let entry = raft::Entry { index, term: 1, stamp_ms: 1, span_ms: 0, data: Bytes::new(), membership: None };
+        let entry = raft::Entry { index, term: 1, log_ms: 1, elapsed_ms: 0, data: Bytes::new(), membership: None };
         machine.apply(&entry, Some(&Command::OpenSession));
     }
     machine

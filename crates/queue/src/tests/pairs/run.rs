@@ -234,8 +234,8 @@ impl<'a> Run<'a> {
         self.model.shown(&before, &self.jobs_in(OTHER).into_keys().collect())?;
         for message in &taken {
             let (job, receipt) = (self.number_of(message.id), Receipt { id: message.id, token: message.token });
-            let until_ms = at.stamp_ms + u64::from(visibility_ms + policy_ms);
-            self.model.delivered(Flight { job, receipt, since_ms: at.stamp_ms, until_ms }, receive.is_some())?;
+            let until_ms = at.log_ms + u64::from(visibility_ms + policy_ms);
+            self.model.delivered(Flight { job, receipt, since_ms: at.log_ms, until_ms }, receive.is_some())?;
         }
         if taken.len() < count_max as usize {
             self.model.delivered_nothing()?;
@@ -257,7 +257,7 @@ impl<'a> Run<'a> {
             let (mut mover, mut step) = Mover::begin(&queue, task);
             self.model.is_moving = task > 0 && *queue == *QUEUE;
             while let MoveStep::Ask(request) = step {
-                step = mover.next(self.ask(*request), self.group.now().span_ms);
+                step = mover.next(self.ask(*request), self.group.now().elapsed_ms);
                 // A job that has come back is in both queues until the next request.
                 if *queue == *QUEUE {
                     self.look()?;

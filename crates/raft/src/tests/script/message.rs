@@ -11,7 +11,7 @@ use super::{Result, key};
 use crate::{Body, Entry, Message, SnapshotMeta};
 
 fn entry(index: Index, term: Term, data: Bytes) -> Entry {
-    Entry { index, term, stamp_ms: 0, span_ms: 0, data, membership: None }
+    Entry { index, term, log_ms: 0, elapsed_ms: 0, data, membership: None }
 }
 
 /// Entries with the given terms, starting at `first`. Their data is derived from the term.
@@ -33,9 +33,9 @@ pub(super) fn message(arguments: &mut ArgumentConsumer<'_>) -> Result<Message> {
     let mut place = |name: &str| arguments.take_key(name).map_or(Ok((0, 0)), position);
     let (prev, last, hint, meta) = (place("prev")?, place("last")?, place("hint")?, place("meta")?);
     let mut log = arguments.take_key("log").map_or(Ok(Vec::new()), |terms| entries(prev.0 + 1, terms))?;
-    let (stamp_ms, span_ms) = (key(arguments, "stamp")?.unwrap_or(0), key(arguments, "wall")?.unwrap_or(0));
+    let (log_ms, elapsed_ms) = (key(arguments, "stamp")?.unwrap_or(0), key(arguments, "wall")?.unwrap_or(0));
     for entry in &mut log {
-        (entry.stamp_ms, entry.span_ms) = (stamp_ms, span_ms);
+        (entry.log_ms, entry.elapsed_ms) = (log_ms, elapsed_ms);
     }
     let log_time_ms = key(arguments, "time")?.unwrap_or(0);
     let commit = key(arguments, "commit")?.unwrap_or(0);
@@ -54,7 +54,7 @@ pub(super) fn message(arguments: &mut ArgumentConsumer<'_>) -> Result<Message> {
         "appended" => Body::Appended { index, round },
         "rejected" => Body::Rejected { prev_index: prev.0, hint_index: hint.0, hint_term: hint.1, round },
         "snapshot" => {
-            let meta = SnapshotMeta { index: meta.0, term: meta.1, stamp_ms, span_ms, membership: None };
+            let meta = SnapshotMeta { index: meta.0, term: meta.1, log_ms, elapsed_ms, membership: None };
             Body::Snapshot { meta, offset, data, last: flag == Some("last") }
         }
         "snapshot-reply" => Body::SnapshotReply { index, next_offset: offset, installed: flag == Some("installed") },

@@ -45,11 +45,11 @@ pub(super) fn show(cluster: &Cluster, name: &str, arguments: &mut ArgumentConsum
             }
             "logs" => format!("n{number} after {}: {}", trace::meta(raft.base()), trace::entries(&log(raft))),
             "stamps" => {
-                let stamps: Vec<u64> = log(raft).iter().map(|entry| entry.stamp_ms).collect();
+                let stamps: Vec<u64> = log(raft).iter().map(|entry| entry.log_ms).collect();
                 format!("n{number} log time {}, stamps {stamps:?}", raft.log_time_ms(cluster.clock(id)))
             }
             "walls" => {
-                let walls: Vec<u64> = log(raft).iter().map(|entry| entry.span_ms).collect();
+                let walls: Vec<u64> = log(raft).iter().map(|entry| entry.elapsed_ms).collect();
                 format!("n{number} wall stamps {walls:?}")
             }
             "lease" => lease(cluster, id, raft),

@@ -197,14 +197,12 @@ impl Group {
         moves: Option<&mut MovesChecker>,
         progress: Option<&mut ProgressChecker>,
     ) -> Check {
-        let at = |what| format!("{id}, entry {} at {} ms: {what}", entry.index, entry.stamp_ms);
+        let at = |what| format!("{id}, entry {} at {} ms: {what}", entry.index, entry.log_ms);
         let applied = self.witness.apply(entry).map_err(at)?;
         self.ledger.take_if(|_| applied.is_near_budget());
         self.ledger.as_mut().map_or(Ok(()), |ledger| ledger.apply(now_us, entry, &applied)).map_err(at)?;
         let woken = self.witness.check(&applied).map_err(at)?;
-        progress
-            .map_or(Ok(()), |it| it.apply(id, entry.stamp_ms, &applied.event, self.witness.queues()))
-            .map_err(at)?;
+        progress.map_or(Ok(()), |it| it.apply(id, entry.log_ms, &applied.event, self.witness.queues())).map_err(at)?;
         moves
             .map_or(Ok(()), |moves| moves.apply(now_us, (id, entry), &applied, self.witness.queues(), &woken))
             .map_err(at)

@@ -33,7 +33,7 @@ struct Schedule {
 #[derive(Debug, Default)]
 pub(super) struct Schedules {
     all: BTreeMap<ScheduleKey, Schedule>,
-    /// By how much the date is ahead of span time.
+    /// By how much the date is ahead of elapsed time.
     ahead_ms: Option<i64>,
     /// The most that it was in this term. The leader may have planned an entry before it set the date back.
     ahead_ms_max: Option<i64>,
@@ -51,16 +51,16 @@ impl Schedule {
 
 impl Schedules {
     pub(super) fn begin_term(&mut self, now: Now) {
-        (self.ahead_ms_max, self.calm_since_ms) = (self.ahead_ms, now.stamp_ms);
+        (self.ahead_ms_max, self.calm_since_ms) = (self.ahead_ms, now.log_ms);
     }
 
     pub(super) fn set_date(&mut self, now: Now, ahead_ms: i64) {
         self.ahead_ms = Some(ahead_ms);
-        (self.ahead_ms_max, self.calm_since_ms) = (self.ahead_ms_max.max(self.ahead_ms), now.stamp_ms);
+        (self.ahead_ms_max, self.calm_since_ms) = (self.ahead_ms_max.max(self.ahead_ms), now.log_ms);
     }
 
     fn date_ms(&self, now: Now) -> Option<u64> {
-        self.ahead_ms.filter(|_| !now.by_log).map(|ahead_ms| now.span_ms.saturating_add_signed(ahead_ms))
+        self.ahead_ms.filter(|_| !now.by_log).map(|ahead_ms| now.elapsed_ms.saturating_add_signed(ahead_ms))
     }
 
     pub(super) fn put(&mut self, now: Now, put: &PutSchedule) {
@@ -90,7 +90,7 @@ impl Schedules {
             return if sent { Err(format!("schedule {name} sends, and is paused or removed")) } else { Ok(()) };
         };
         let (step_ms, date_ms) =
-            (step_ms(&schedule.timing), now.span_ms.saturating_add_signed(self.ahead_ms_max.unwrap_or(0)));
+            (step_ms(&schedule.timing), now.elapsed_ms.saturating_add_signed(self.ahead_ms_max.unwrap_or(0)));
         let header = firing.job.iter().flat_map(|job| &job.headers).find(|header| header.name == INSTANT_HEADER);
         let fire_ms = header.and_then(|header| header.value.parse::<u64>().ok());
         if sent {
@@ -116,7 +116,7 @@ impl Schedules {
 
     /// In a world without faults, no schedule falls silent.
     pub(super) fn check_alive(&self, now: Now) -> Check {
-        let date_ms = self.date_ms(now).filter(|_| now.stamp_ms > self.calm_since_ms + BEHIND_MS_MAX);
+        let date_ms = self.date_ms(now).filter(|_| now.log_ms > self.calm_since_ms + BEHIND_MS_MAX);
         let Some(date_ms) = date_ms else { return Ok(()) };
         let is_silent = |schedule: &Schedule| {
             !schedule.is_excused && schedule.heard_ms + step_ms(&schedule.timing) + BEHIND_MS_MAX < date_ms

@@ -40,7 +40,7 @@ pub(super) enum Event {
     Write(QueueReceipt),
     /// An entry of a schedule, and whether a message has come of it.
     Fire(Box<Firing>, bool),
-    /// The date is so far ahead of span time.
+    /// The date is so far ahead of elapsed time.
     Date(i64),
     /// A duplicate, or something that is not about queues.
     Nothing,
@@ -99,9 +99,9 @@ impl Witness {
         let command = Command::read(entry, u32::MAX).map_err(|bad| bad.to_string())?;
         let timed_out = |machine: &Machine| machine.queue().totals().counts.timed_out;
         let before = timed_out(&self.machine);
-        let id = entry.index + self.machine.queue().id_skew();
+        let id = entry.index + self.machine.queue().id_offset();
         let outcome = self.machine.apply(entry, command.as_ref());
-        let old_rules = self.machine.level() < trine_core::level::PROGRESS;
+        let old_rules = self.machine.level() < trine_core::level::QUEUE_RULES_V4;
         let by_log = matches!(command, Some(Command::OnceBeforeGap(..)));
         let event = match (command, outcome) {
             (

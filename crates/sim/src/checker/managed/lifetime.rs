@@ -1,7 +1,7 @@
 //! How long a message lives, measured by inaccurate clocks.
 //!
-//! A time to live counts in the log's span time, which runs with the leader's monotonic clock. A new leader may
-//! continue late, and after all replicas were down span time goes on by what the wall clocks say: early by their error
+//! A time to live counts in the log's elapsed time, which runs with the leader's monotonic clock. A new leader may
+//! continue late, and after all replicas were down elapsed time goes on by what the wall clocks say: early by their error
 //! at most.
 
 use crate::checker::deliveries::Message;

@@ -119,7 +119,7 @@ impl ManagedChecker {
         Self { walls, led_since_us: BTreeMap::new(), queues: BTreeMap::new() }
     }
 
-    /// A group has another leader. Where it continues, span time may be late.
+    /// A group has another leader. Where it continues, elapsed time may be late.
     pub(crate) fn leader_changed(&mut self, group: GroupId, now_us: u64) {
         self.led_since_us.insert(group, now_us);
         let queues = self.queues.iter_mut().filter(|((of, _), _)| *of == group);

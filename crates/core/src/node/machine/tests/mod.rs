@@ -18,21 +18,21 @@ use crate::{cache, level, lock, queue, record};
 struct Bench {
     machine: Machine,
     index: u64,
-    stamp_ms: u64,
-    span_ms: u64,
+    log_ms: u64,
+    elapsed_ms: u64,
 }
 
 impl Bench {
     fn new() -> Self {
-        Self { machine: Machine::new(0), index: 0, stamp_ms: 1_000, span_ms: 0 }
+        Self { machine: Machine::new(0), index: 0, log_ms: 1_000, elapsed_ms: 0 }
     }
 
     fn entry(&mut self, command: &Command) -> Outcome {
         self.index += 1;
         let data = record::encode(command).into();
         let index = self.index;
-        let Self { stamp_ms, span_ms, .. } = *self;
-        let entry = Entry { index, term: 1, stamp_ms, span_ms, data, membership: None };
+        let Self { log_ms, elapsed_ms, .. } = *self;
+        let entry = Entry { index, term: 1, log_ms, elapsed_ms, data, membership: None };
         let command = Command::read(&entry, level::HIGHEST).unwrap();
         let outcome = self.machine.apply(&entry, command.as_ref());
         self.machine.check_invariants();
@@ -168,8 +168,8 @@ fn a_deduplication_id_lasts_as_long_if_a_gap_is_counted_after_it() {
         Once::new(session, sequence, 1, operation)
     };
     bench.entry(&Command::OnceBeforeGap(once(1), 0));
-    bench.span_ms += 3_600_000;
-    bench.stamp_ms += u64::from(DEDUP_WINDOW_MS_DEFAULT) - 1;
+    bench.elapsed_ms += 3_600_000;
+    bench.log_ms += u64::from(DEDUP_WINDOW_MS_DEFAULT) - 1;
     for (sequence, expected) in [(2, true), (3, false)] {
         let Outcome::Once { result: Ok(Answer::Queue(queue::Answer::Enqueued { duplicate, .. })), .. } =
             bench.entry(&Command::Once(once(sequence)))
@@ -177,7 +177,7 @@ fn a_deduplication_id_lasts_as_long_if_a_gap_is_counted_after_it() {
             panic!("it is no enqueue")
         };
         assert_eq!(duplicate, expected, "command {sequence}");
-        bench.stamp_ms += 1;
+        bench.log_ms += 1;
     }
 }
 
@@ -190,14 +190,14 @@ fn delays_and_times_to_live_last_as_long_if_a_gap_is_counted_after_them() {
     let operation = Operation::Queue(queue::Command::Enqueue(enqueue));
     let once = Once::new(session, 1, 1, operation);
     bench.entry(&Command::OnceBeforeGap(once, 0));
-    bench.span_ms += 3_600_000;
+    bench.elapsed_ms += 3_600_000;
     let mut seen = Vec::new();
     for _ in 0..4 {
         bench.entry(&Command::Tick);
         let totals = bench.machine.queue().totals();
         seen.push((totals.delayed, totals.ready));
-        assert!(bench.machine.next_deadline_ms().is_none_or(|due_ms| due_ms > bench.stamp_ms), "nothing is left over");
-        bench.stamp_ms += 1_000;
+        assert!(bench.machine.next_deadline_ms().is_none_or(|due_ms| due_ms > bench.log_ms), "nothing is left over");
+        bench.log_ms += 1_000;
     }
     assert_eq!(seen, [(1, 0), (0, 1), (0, 1), (0, 0)]);
 }
@@ -247,7 +247,7 @@ fn the_end_of_a_session_ends_its_waits_and_its_grants() {
     assert_eq!(bench.acquire((short, 2), "b", 60_000), WAITING);
     assert_eq!(bench.acquire((long, 1), "c", 60_000), WAITING);
     assert_eq!(bench.machine.next_deadline_ms(), Some(3_000), "the short session's end");
-    bench.stamp_ms = 3_000;
+    bench.log_ms = 3_000;
     bench.entry(&Command::Tick);
     assert_eq!(bench.holder(), Some("c"));
     assert_eq!(bench.machine.lock().stats().waiting, 0);
@@ -281,7 +281,7 @@ fn writes_that_require_a_grant_succeed_only_while_it_holds() {
     let granted = token(&bench.acquire((session, 1), "a", 0));
     assert_eq!(write(&mut bench, granted), [Ok(()), Err(ErrorCode::NotInFlight), Ok(())], "each is checked by itself");
     assert_eq!(write(&mut bench, granted + 1), [Err(ErrorCode::LockNotHeld); 3]);
-    bench.stamp_ms += 10_000;
+    bench.log_ms += 10_000;
     bench.entry(&Command::Tick);
     assert_eq!(write(&mut bench, granted), [Err(ErrorCode::LockNotHeld); 3], "the lease is over");
     let later = token(&bench.acquire((session, 2), "b", 0));
@@ -304,7 +304,7 @@ fn a_time_to_live_counts_outages_from_level_4_but_not_one_that_came_before_its_w
         assert!(once.operation.effect().has_spans);
         bench.entry(&if awaits_gap { Command::OnceBeforeGap(once, 0) } else { Command::Once(once) });
         let has_expired = |(ms, outage_ms): (u64, u64)| {
-            let now = cache::Clocks { log_ms: bench.stamp_ms + ms, span_ms: ms + outage_ms, uncounted_ms: 0 };
+            let now = cache::Clocks { log_ms: bench.log_ms + ms, elapsed_ms: ms + outage_ms, uncounted_ms: 0 };
             bench.machine.memory().has_expired("k", now)
         };
         assert_eq!([(499, 0), (500, 0), (0, 500)].map(has_expired), [false, true, counts]);
@@ -339,7 +339,7 @@ fn an_ephemeral_value_expires_with_its_session_on_a_restored_replica_too() {
     let own = cache::Own { value: new.value, expires: new.expires, refused: false, ..own };
     bench.once((session, 2), 1, Operation::Own(own)).unwrap();
     for (later_ms, expired) in [(4_000, 0), (2_000, 1)] {
-        bench.stamp_ms += later_ms;
+        bench.log_ms += later_ms;
         bench.entry(&Command::Tick);
         let restored =
             Machine::restore(0, bench.machine.applied().clone(), bench.machine.records().into_iter()).unwrap();

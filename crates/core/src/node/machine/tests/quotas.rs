@@ -93,7 +93,7 @@ fn each_table_of_the_queues_refuses_only_the_identity_at_its_share() {
             bench.send(&mut b, Purge { queue: queue.into(), state: None }).unwrap();
             bench.send(&mut b, Undeclare { queue: queue.into() }).unwrap();
         }
-        (bench.stamp_ms, bench.span_ms) = (10_000_000, 10_000_000);
+        (bench.log_ms, bench.elapsed_ms) = (10_000_000, 10_000_000);
         bench.entry(&Command::Tick);
         assert_eq!(bench.paid(), [""; 0], "{table}");
     }
@@ -218,12 +218,12 @@ fn a_repeated_command_may_have_a_shorter_wait_and_may_cross_an_upgrade() {
 fn an_announced_level_outlives_a_restart_and_no_older_build_reads_its_entry() {
     let mut bench = Bench::new();
     let once = Once::new(bench.session(0), 1, 1, Operation::KeepAlive);
-    let sent = Some(Sent { level: level::PROGRESS, ..Sent::default() });
+    let sent = Some(Sent { level: level::QUEUE_RULES_V4, ..Sent::default() });
     let command = Command::Once(Once { sent, ..once });
-    assert_eq!((bench.machine.level(), command.level()), (level::FIRST, level::PROGRESS));
+    assert_eq!((bench.machine.level(), command.level()), (level::FIRST, level::QUEUE_RULES_V4));
     bench.entry(&command);
     let records = bench.machine.records();
     assert!(records.is_sorted());
     let restored = Machine::restore(0, bench.machine.applied().clone(), records.into_iter()).unwrap();
-    assert_eq!((bench.machine.level(), restored.level()), (level::PROGRESS, level::PROGRESS));
+    assert_eq!((bench.machine.level(), restored.level()), (level::QUEUE_RULES_V4, level::QUEUE_RULES_V4));
 }

@@ -65,8 +65,8 @@ fn stored() -> String {
         let entry = Entry {
             index,
             term: 1,
-            stamp_ms: index,
-            span_ms: index,
+            log_ms: index,
+            elapsed_ms: index,
             data: record::encode(&command).into(),
             membership: None,
         };

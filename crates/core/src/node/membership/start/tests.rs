@@ -122,7 +122,7 @@ fn the_founding_of_an_older_directory_comes_from_its_log_or_from_its_list_and_pe
     assert_eq!(derived(&old), Ok([1, 2, 3].map(node).to_vec()));
 
     let data = record::encode(&Command::Found(members(&[1, 2, 5]))).into();
-    let entries = vec![Entry { index: 1, term: 1, stamp_ms: 0, span_ms: 0, data, membership: None }];
+    let entries = vec![Entry { index: 1, term: 1, log_ms: 0, elapsed_ms: 0, data, membership: None }];
     old.logs.insert(GroupId(0), Recovered { entries, ..Recovered::default() });
     assert_eq!(derived(&old), Ok([1, 2, 5].map(node).to_vec()));
 

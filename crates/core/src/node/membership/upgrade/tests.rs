@@ -19,7 +19,7 @@ fn follower(build: Build) -> Replica {
 
 /// The leader sends one entry, and then commits it.
 fn commit(replica: &mut Replica, data: &'static [u8]) -> Option<String> {
-    let entry = Entry { index: 1, term: 1, stamp_ms: 1, span_ms: 0, data: Bytes::from_static(data), membership: None };
+    let entry = Entry { index: 1, term: 1, log_ms: 1, elapsed_ms: 0, data: Bytes::from_static(data), membership: None };
     let appends = [(0, 0, vec![entry], 0), (1, 1, Vec::new(), 1)];
     let mut fatal = None;
     for (round, (prev_index, prev_term, entries, commit)) in (1..).zip(appends) {
@@ -67,7 +67,7 @@ fn a_majority_completes_a_founding_of_the_first_level_that_is_in_its_log() {
     let later = Now { mono_us: 60 * NOW.mono_us, ..NOW };
     assert!(replica.gathers(NOW) && replica.gathers(later), "the third founder is absent");
     let data = crate::record::encode(&crate::node::Command::Found(replica.roster.clone())).into();
-    let entries = vec![Entry { index: 1, term: 1, stamp_ms: 1, span_ms: 0, data, membership: None }];
+    let entries = vec![Entry { index: 1, term: 1, log_ms: 1, elapsed_ms: 0, data, membership: None }];
     let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit: 0, round: 1, log_time_ms: 1 };
     replica.handle(later, Input::Peer { from, message: Box::new(GroupMessage::Raft(Message::new(1, body))) });
     assert!(replica.roster.version == 0 && !replica.gathers(later));

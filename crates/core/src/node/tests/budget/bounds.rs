@@ -4,7 +4,7 @@ use super::*;
 use crate::ids::At;
 use crate::node::machine::session::{Admission, Sessions};
 
-const AT: At = At { index: 1, stamp_ms: 0, span_ms: 0, generation: 0, token_floor: 0 };
+const AT: At = At { index: 1, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
 
 #[test]
 fn a_session_that_ends_makes_room_for_another() {

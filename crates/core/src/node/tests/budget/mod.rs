@@ -96,7 +96,7 @@ impl Full {
         self.index += 1;
         let data = Bytes::new();
         let entry =
-            raft::Entry { index: self.index, term: 1, stamp_ms: self.now_ms, span_ms: 1, data, membership: None };
+            raft::Entry { index: self.index, term: 1, log_ms: self.now_ms, elapsed_ms: 1, data, membership: None };
         let before = processor_time();
         let outcome = self.machine.apply(&entry, Some(command));
         let took = processor_time() - before;

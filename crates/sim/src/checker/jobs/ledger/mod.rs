@@ -30,8 +30,8 @@ pub(super) struct Now {
     /// The id for a message that the entry enqueues.
     id: Index,
     term: Term,
-    pub(super) stamp_ms: u64,
-    pub(super) span_ms: u64,
+    pub(super) log_ms: u64,
+    pub(super) elapsed_ms: u64,
     /// Whether its delays count in log time.
     pub(super) by_log: bool,
     old_rules: bool,
@@ -186,12 +186,12 @@ impl Ledger {
     }
 
     pub(super) fn apply(&mut self, true_us: u64, entry: &Entry, applied: &Applied) -> Check {
-        let Entry { term, stamp_ms, span_ms, .. } = *entry;
+        let Entry { term, log_ms, elapsed_ms, .. } = *entry;
         let now = Now {
             id: applied.id,
             term,
-            stamp_ms,
-            span_ms,
+            log_ms,
+            elapsed_ms,
             by_log: applied.by_log,
             old_rules: applied.old_rules,
             true_us,
@@ -227,9 +227,9 @@ impl Ledger {
     }
 
     fn note_debts(&mut self) {
-        let Now { stamp_ms, true_us, .. } = self.now;
+        let Now { log_ms, true_us, .. } = self.now;
         let owing = self.throttles.keys().filter_map(|queue| {
-            let since_us = match self.owes(queue)?.0.saturating_sub(stamp_ms) {
+            let since_us = match self.owes(queue)?.0.saturating_sub(log_ms) {
                 0 => self.owing_us.get(queue).map_or(true_us, |since_us| true_us.min(*since_us)),
                 wait_ms => true_us + wait_ms * 1_010,
             };
@@ -266,14 +266,14 @@ impl Ledger {
 
     /// Ends the deliveries, delays and joins that are due.
     fn pass_time(&mut self) {
-        let Now { stamp_ms, span_ms, .. } = self.now;
+        let Now { log_ms, elapsed_ms, .. } = self.now;
         let due = self.live.iter().filter_map(|id| {
             let job = &self.jobs[id];
             let (until_ms, now_ms, next) = match job.state {
-                State::Running { until_ms } if job.attempts >= DELIVERIES_MAX => (until_ms, stamp_ms, State::Dead),
-                State::Running { until_ms } | State::BackingOff { until_ms, .. } => (until_ms, stamp_ms, State::Ready),
+                State::Running { until_ms } if job.attempts >= DELIVERIES_MAX => (until_ms, log_ms, State::Dead),
+                State::Running { until_ms } | State::BackingOff { until_ms, .. } => (until_ms, log_ms, State::Ready),
                 State::Scheduled { until_ms, by_log } => {
-                    (until_ms, if by_log { stamp_ms } else { span_ms }, State::Ready)
+                    (until_ms, if by_log { log_ms } else { elapsed_ms }, State::Ready)
                 }
                 _ => return None,
             };
@@ -282,7 +282,7 @@ impl Ledger {
         for (id, state) in due.collect::<Vec<_>>() {
             self.set(id, state);
         }
-        self.free_places(|_, until_ms| until_ms <= stamp_ms);
+        self.free_places(|_, until_ms| until_ms <= log_ms);
         while let Some((id, state)) = self.live.iter().find_map(|id| Some((*id, self.end_of_join(&self.jobs[id])?))) {
             self.job_mut(id).join.as_mut().expect("it is a join").has_failed = state == State::Dead;
             self.set(id, state);
@@ -299,7 +299,7 @@ impl Ledger {
         if join.is_broken {
             Some(State::Dead)
         } else if join.places.len() < join.rule.members as usize {
-            (join.heard_ms + u64::from(join.rule.open_ms) <= self.now.stamp_ms).then_some(State::Dead)
+            (join.heard_ms + u64::from(join.rule.open_ms) <= self.now.log_ms).then_some(State::Dead)
         } else {
             join.places.values().all(has_finished).then_some(State::Ready)
         }
@@ -329,7 +329,7 @@ impl Ledger {
     /// Ends a delivery. The job comes again after this delay.
     fn put_back(&mut self, receipt: Receipt, counts: bool, delay_ms: u64, dies: bool) -> Check {
         self.check_receipt(receipt)?;
-        let (until_ms, yields) = (self.now.stamp_ms + delay_ms, !self.now.old_rules);
+        let (until_ms, yields) = (self.now.log_ms + delay_ms, !self.now.old_rules);
         let job = self.job_mut(receipt.id);
         expect(JobState::Running, job.state())?;
         job.token = None;
@@ -349,7 +349,7 @@ impl Ledger {
         if unique.as_ref().is_some_and(|key| self.holder(queue, key).is_some()) {
             return false;
         }
-        let now_ms = self.now.stamp_ms;
+        let now_ms = self.now.log_ms;
         let job = self.job_mut(id);
         (job.token, job.attempts) = (None, 0);
         let mut state = State::Ready;
@@ -378,7 +378,7 @@ impl Ledger {
     fn give_back(&mut self, queue: &str, receipt: Receipt) -> Check {
         self.put_back(receipt, false, 0, false)?;
         if let Some(throttle) = self.throttles.get_mut(queue).filter(|_| !self.now.old_rules) {
-            throttle.give_back(&self.jobs[&receipt.id], receipt.token, self.now.stamp_ms);
+            throttle.give_back(&self.jobs[&receipt.id], receipt.token, self.now.log_ms);
         }
         Ok(())
     }
@@ -417,7 +417,7 @@ impl Ledger {
                 expect(got.held.is_some(), it.hold && it.delay_ms > 0)?;
                 let held = self.jobs[&it.receipt.id].subjects().find(|(by, _)| Some(*by) == got.held);
                 if let Some(subject) = held.map(|(by, name)| (by, name.to_owned())) {
-                    self.throttle(&it.queue).hold(subject, now.stamp_ms, it.delay_ms);
+                    self.throttle(&it.queue).hold(subject, now.log_ms, it.delay_ms);
                 }
             }
             (Command::CancelJob(it), Answer::JobCancelled(got)) if is_judged(&it.queue) => {
@@ -452,7 +452,7 @@ impl Ledger {
             }
             (Command::Amend(it), _) if is_judged(&it.queue) => self.throttle(&it.queue).amend(&it.settings),
             (Command::Hold(it), _) if is_judged(&it.queue) => {
-                self.throttle(&it.queue).hold((it.by, it.subject.clone()), now.stamp_ms, it.for_ms);
+                self.throttle(&it.queue).hold((it.by, it.subject.clone()), now.log_ms, it.for_ms);
             }
             (Command::PutSchedule(it), _) if is_judged(&it.queue) => self.schedules.put(now, it),
             (Command::ChangeSchedule(it), _) => self.schedules.change(now, it),
@@ -462,7 +462,7 @@ impl Ledger {
     }
 
     fn dequeue(&mut self, dequeue: &Dequeue, messages: &[DeliveredMessage]) -> Check {
-        let (queue, now_ms) = (dequeue.queue.as_str(), self.now.stamp_ms);
+        let (queue, now_ms) = (dequeue.queue.as_str(), self.now.log_ms);
         for DeliveredMessage { id, token, .. } in messages {
             let job = self.job(*id)?;
             if job.state != State::Ready || job.queue != queue {
@@ -516,13 +516,13 @@ impl Ledger {
 
     fn submit(&mut self, submit: &Submit, answer: Submitted) -> Check {
         let Submit { enqueue, headers, if_delivery, unique, keep_ms, join, member } = submit;
-        let Now { id, stamp_ms, span_ms, by_log, .. } = self.now;
+        let Now { id, log_ms, elapsed_ms, by_log, .. } = self.now;
         if_delivery.as_ref().map_or(Ok(()), |of| self.check_receipt(of.receipt))?;
-        let first_ms = self.holder_for(submit).map_or(stamp_ms, |id| self.jobs[&id].first_ms);
+        let first_ms = self.holder_for(submit).map_or(log_ms, |id| self.jobs[&id].first_ms);
         let left_ms = unique
             .as_ref()
             .filter(|unique| unique.replace)
-            .map(|unique| (first_ms + unique.latest_ms).saturating_sub(stamp_ms));
+            .map(|unique| (first_ms + unique.latest_ms).saturating_sub(log_ms));
         expect(answer, self.answer_to(submit, left_ms)?)?;
         if answer.duplicate {
             return Ok(());
@@ -537,16 +537,16 @@ impl Ledger {
         if let Some(member) = member {
             let join = self.job_mut(member.id).join.as_mut().expect("the answer was checked");
             join.places.insert(member.place, id);
-            join.heard_ms = stamp_ms;
+            join.heard_ms = log_ms;
         }
         let options = enqueue.options.as_deref().cloned().unwrap_or_default();
         let state = match options.delay_ms.min(left_ms.unwrap_or(u64::MAX)) {
             _ if join.is_some() => State::Joining,
             0 => State::Ready,
-            delay_ms => State::Scheduled { until_ms: delay_ms + if by_log { stamp_ms } else { span_ms }, by_log },
+            delay_ms => State::Scheduled { until_ms: delay_ms + if by_log { log_ms } else { elapsed_ms }, by_log },
         };
         let joining =
-            |rule| Joining { rule, places: BTreeMap::new(), heard_ms: stamp_ms, is_broken: false, has_failed: false };
+            |rule| Joining { rule, places: BTreeMap::new(), heard_ms: log_ms, is_broken: false, has_failed: false };
         let job = Job {
             queue: enqueue.queue.clone(),
             body: enqueue.body.clone(),

@@ -89,7 +89,7 @@ impl MovesChecker {
         for (name, _) in QUEUES.into_iter().filter(|(_, home)| *home == group) {
             let version = self.queues[name].version;
             self.queue(name).old_rules = applied.old_rules;
-            self.queue(name).advance(entry.index, entry.stamp_ms);
+            self.queue(name).advance(entry.index, entry.log_ms);
             self.judge((name, group), entry, applied).map_err(|what| format!("queue {name}: {what}"))?;
             let shown = state.show(Instants::default(), name);
             self.queue(name).task = shown.profile.and_then(|profile| profile.running().map(|running| running.task));
@@ -129,7 +129,7 @@ impl MovesChecker {
             }
             (Command::EnqueueBatch(batch), Answer::EnqueuedBatch(got)) => {
                 for (message, result) in batch.messages.iter().zip(got.results(batch.messages.len())) {
-                    result.map_or(Ok(()), |got| self.enqueued(name, entry.span_ms, message, got))?;
+                    result.map_or(Ok(()), |got| self.enqueued(name, entry.elapsed_ms, message, got))?;
                 }
             }
             (Command::Receive(receive), Answer::Received(got)) => {
@@ -176,19 +176,19 @@ impl MovesChecker {
         same("delivered", got.collect(), right)
     }
 
-    fn enqueued(&mut self, name: Name, span_ms: u64, message: &BatchMessage, got: Submitted) -> Check {
+    fn enqueued(&mut self, name: Name, elapsed_ms: u64, message: &BatchMessage, got: Submitted) -> Check {
         let origin = Header::find(&message.headers, ORIGIN);
         self.reached.note("repeated copy", origin.is_some() && got.duplicate);
         let queue = self.queue(name);
         let dedup_id = message.options.as_ref().map(|options| &options.dedup_id).filter(|id| !id.is_empty());
-        // An id that came right after an outage lasts for longer in span time.
-        let is_kept = |since_ms: u64| got.duplicate || span_ms < since_ms + u64::from(DEDUP_WINDOW_MS_DEFAULT);
+        // An id that came right after an outage lasts for longer in elapsed time.
+        let is_kept = |since_ms: u64| got.duplicate || elapsed_ms < since_ms + u64::from(DEDUP_WINDOW_MS_DEFAULT);
         let first = dedup_id.and_then(|id| queue.dedup.get(id)).filter(|(_, since_ms)| is_kept(*since_ms));
         same("a duplicate of", got.duplicate.then_some(got.id), first.map(|(id, _)| *id))?;
         if got.duplicate {
             return Ok(());
         }
-        queue.dedup.extend(dedup_id.map(|id| (id.clone(), (got.id, span_ms))));
+        queue.dedup.extend(dedup_id.map(|id| (id.clone(), (got.id, elapsed_ms))));
         queue.messages.insert(got.id, Message::new(message));
         self.stored.insert((name, got.id), message.clone());
         origin.map_or(Ok(()), |origin| self.copied(origin, message))

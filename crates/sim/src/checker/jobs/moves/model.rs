@@ -46,7 +46,7 @@ pub(super) struct Queue {
     pub(super) max_deliveries: u32,
     pub(super) moves_dead: bool,
     pub(super) messages: BTreeMap<u64, Message>,
-    /// The first message with each deduplication id, and its span time.
+    /// The first message with each deduplication id, and its elapsed time.
     pub(super) dedup: BTreeMap<String, (u64, u64)>,
     /// The messages of each named receive that can be repeated.
     pub(super) attempts: BTreeMap<String, Vec<u64>>,
