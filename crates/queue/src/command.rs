@@ -8,17 +8,15 @@
 use serde::{Deserialize, Serialize};
 use trine_base::fingerprint::Fingerprint;
 use trine_base::ids::{At, Index};
-use trine_protocol::queue::{self as wire, AckWhich};
+use trine_protocol::queue::{self as wire, AckWhich, Receipt};
 use trine_protocol::spec::Spec;
-use trine_protocol::{Command as Row, Error, Request, Response, Rpc};
+use trine_protocol::{Command as Row, Error, Request, Response};
 
-use super::{DeliveredMessage, Progress, Received, State};
-
-/// The handler of one command.
-pub(super) trait Handle<C: Rpc> {
-    /// Executes the command. A command that needs several entries goes on `from` the place where the last one stopped.
-    fn handle(&mut self, at: At, command: &C, from: Progress) -> Result<C::Answer, Error>;
-}
+use crate::answer::{DeliveredMessage, Received};
+use crate::commands::settings::declare;
+use crate::commands::{Handle, dequeue, enqueue, receive};
+use crate::lifecycle::Engine;
+use crate::request::{Progress, Return};
 
 macro_rules! commands {
     ($($name:ident -> $answer:ident;)*) => {
@@ -121,21 +119,22 @@ macro_rules! commands {
             }
         }
 
-        impl State {
-            /// Goes on with a command that its last entry left unfinished.
-            ///
-            /// # Errors
-            /// Those of [`State::apply`].
-            pub fn resume(&mut self, at: At, command: &Command, from: Progress) -> Result<Answer, Error> {
-                match command {
-                    Command::Enqueue(it) => {
-                        self.enqueue_one(at, it).map(|(id, duplicate)| Answer::Enqueued { id, duplicate })
+        impl Command {
+            /// Passes the command to its handler.
+            pub(crate) fn execute(&self, engine: &mut Engine, at: At, from: Progress) -> Result<Answer, Error> {
+                match self {
+                    Self::Enqueue(it) => {
+                        let stored = enqueue::enqueue(engine, at, it)?;
+                        Ok(Answer::Enqueued { id: stored.id, duplicate: stored.duplicate })
                     }
-                    Command::Dequeue(it) => Ok(Answer::Delivered(self.receive(at, it, None)?.messages)),
-                    Command::AckAndDequeue(it) => self.ack_and_dequeue(at, it),
-                    Command::Receive(it) => Ok(Answer::Received(Box::new(self.receive(at, &it.dequeue, Some(it))?))),
-                    Command::DeclareGradual(it) => self.declare(it, true).map(Answer::Declared),
-                    $(Command::$name(it) => Handle::<wire::$name>::handle(self, at, it, from).map(Answer::$answer),)*
+                    Self::Dequeue(it) => dequeue::dequeue(engine, at, it).map(Answer::Delivered),
+                    Self::AckAndDequeue(it) => {
+                        let (acked, delivered) = dequeue::ack_and_dequeue(engine, at, it)?;
+                        Ok(Answer::AckedAndDelivered(acked, delivered))
+                    }
+                    Self::Receive(it) => Ok(Answer::Received(Box::new(receive::receive(engine, at, it)?))),
+                    Self::DeclareGradual(it) => declare::declare(engine, it, true).map(Answer::Declared),
+                    $(Self::$name(it) => <wire::$name as Handle>::handle(it, engine, at, from).map(Answer::$answer),)*
                 }
             }
         }
@@ -145,6 +144,48 @@ macro_rules! commands {
 trine_protocol::rows!(Queue, commands);
 
 impl Command {
+    /// Executes the command in its first entry.
+    pub(crate) fn apply(&self, engine: &mut Engine, at: At) -> Result<Answer, Error> {
+        engine.jobs.rate_limiter.remember_quota(&engine.store);
+        // A worker that returns the receipt of a cancelled job has stopped, although its command is then refused.
+        if !engine.jobs.held_slots.is_empty()
+            && let Some((queue, receipts)) = self.returned_receipts(engine)
+        {
+            for receipt in receipts {
+                engine.release_slot_of(queue, receipt);
+            }
+        }
+        self.execute(engine, at, Progress::new(engine.store.first_id(at)))
+    }
+
+    /// The deliveries that a command ends, and their queue.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "few commands end deliveries")]
+    fn returned_receipts(&self, engine: &Engine) -> Option<(&str, Vec<Receipt>)> {
+        Some(match self {
+            Self::Ack(wire::Ack { queue, which: AckWhich::Receipt { id, token }, .. }) => {
+                (queue, vec![Receipt { id: *id, token: *token }])
+            }
+            Self::AckMany(ack) => (&ack.queue, ack.receipts.clone()),
+            Self::AckBatch(ack) => (&ack.queue, ack.receipts.clone()),
+            Self::AckAndDequeue(step) => (&step.ack.queue, step.ack.receipts.clone()),
+            Self::Nack(nack) => (&nack.queue, vec![nack.receipt]),
+            Self::Snooze(snooze) => (&snooze.queue, vec![snooze.receipt]),
+            Self::Retime(retime) => {
+                let released = retime.timeouts.iter().filter(|timeout| timeout.visibility_ms == 0);
+                (&retime.queue, released.map(|timeout| timeout.receipt).collect())
+            }
+            Self::GiveBack(give_back) => {
+                let Return { queue, receipts, only_unrepeated } = Return::decode(give_back, &engine.store.rules);
+                if only_unrepeated {
+                    // A worker may have got the same delivery in another answer.
+                    return None;
+                }
+                (queue, receipts.to_vec())
+            }
+            _ => return None,
+        })
+    }
+
     /// Whether an answer can be one to this command.
     pub fn can_have(&self, answer: &Answer) -> bool {
         match (self, answer) {

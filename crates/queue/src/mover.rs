@@ -22,21 +22,20 @@ use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, REASON_BYTES_MAX};
 use trine_protocol::placement::{partition, partition_name, partition_of};
 use trine_protocol::queue::{
-    BatchJob, BatchMessage, EARLIER_MAX, EnqueueBatch, EnqueueOptions, Header, IfQueue, JobPlace, MOVED_DEDUP_PREFIX,
-    MessageState, MovePage, MoveState, MovedMessage, MovingMessage, Peek, PeekMove, PeekedMessage, Profile, QueueShown,
-    RecordMove, SettleMove, ShowQueue, Unique,
+    Attributes, BatchJob, BatchMessage, EARLIER_MAX, EnqueueBatch, EnqueueOptions, Header, IfQueue, JobPlace,
+    MOVED_DEDUP_PREFIX, MessageState, MovePage, MoveState, MovedMessage, MovingMessage, Peek, PeekMove, PeekedMessage,
+    Profile, QueueShown, RecordMove, SettleMove, ShowQueue, Unique,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-/// Tells the target that a copy is of a task. A header could not, because a message may have no room for one.
-pub(super) const TASK_PREFIX: &str = "trine:moved:task:";
-/// Stands for that and for [`MOVED_DEDUP_PREFIX`] below feature level 4.
-const OLD_PREFIX: &str = "moved:";
+use crate::legacy::copy_ids::OLD_PREFIX;
+use crate::request::{TASK_PREFIX, steps_header};
+
 /// The pause after a round that has moved nothing.
 const RETRY_MS: u64 = 500;
 /// That pause doubles up to so much for each move that is due in the group, and at most to a minute. So a few moves
-/// notice the end of their trouble at once, and thousands take a small part of a core.
+/// notice the end of their errors at once, and thousands take a small part of a core.
 const RETRY_MS_PER_MOVE: u64 = 20;
 const RETRY_MS_MAX: u64 = 60_000;
 /// The rate of a task that names none. At full speed its copies would use up the deduplication ids of their group.
@@ -79,17 +78,17 @@ pub struct Mover {
     count_max: u32,
     /// The cause of the dead letters that a task takes; None for all messages.
     cause: Option<String>,
-    /// The trouble on record.
-    trouble: String,
+    /// The last error that the source has on record.
+    last_error: String,
     /// The messages of this round by their ids, as they go to the target.
     copies: Vec<(u64, BatchMessage)>,
     /// Whether the current request goes to the target.
     sends: bool,
     /// Whether the round has held the queue's deliveries.
     holds: bool,
-    /// The target that a task in trouble names, until its group has answered. The hold begins only then, or the source
+    /// The target that a task with an error names, until its group has answered. The hold begins only then, or the source
     /// would stand still for as long as that group is down.
-    rehearsed: Option<String>,
+    probed_target: Option<String>,
     /// Whether the cluster is below feature level 4.
     is_old: bool,
     /// The request that stands in for the current one there.
@@ -101,7 +100,7 @@ fn ask(request: impl Into<Request>) -> MoveStep {
 }
 
 impl Mover {
-    /// Begins a round of one of the [due moves](super::State::due_moves).
+    /// Begins a round of one of the [due moves](crate::State::due_moves).
     pub fn begin(queue: &str, task: u64) -> (Self, MoveStep) {
         let source = if task == 0 { Source::DeadLetters } else { Source::Task { before_id: task } };
         (Self { queue: queue.to_owned(), source, ..Self::default() }, ask(ShowQueue { queue: queue.to_owned() }))
@@ -113,12 +112,13 @@ impl Mover {
         (RETRY_MS << retries.saturating_sub(1).min(16)).min(longest_ms)
     }
 
-    /// Takes the result of the last request, at this date.
-    pub fn next(&mut self, result: Result<Response, Error>, date_ms: u64) -> MoveStep {
+    /// Takes the result of the last request, at this wall-clock time.
+    pub fn next(&mut self, result: Result<Response, Error>, wall_ms: u64) -> MoveStep {
         let was_send = std::mem::take(&mut self.sends);
         match (self.old_peek.take(), &result) {
             (Some(peek), Err(error)) if error.code == ErrorCode::InvalidArgument => {
-                (self.is_old, self.rehearsed) = (true, None);
+                self.is_old = true;
+                self.probed_target = None;
                 return ask(peek);
             }
             (Some(peek), Ok(Response::RecordMove(_))) => {
@@ -128,16 +128,19 @@ impl Mover {
             _ => {}
         }
         match result {
-            Ok(Response::ShowQueue(shown)) if self.copies.is_empty() => self.look(*shown.profile.unwrap_or_default()),
-            Ok(Response::PeekMove(MovePage { messages, stays_through: 0 })) => self.choose(messages, date_ms),
+            Ok(Response::ShowQueue(shown)) if self.copies.is_empty() => {
+                self.begin_round(*shown.profile.unwrap_or_default())
+            }
+            Ok(Response::PeekMove(MovePage { messages, stays_through: 0 })) => self.choose(messages, wall_ms),
             Ok(Response::PeekMove(page)) => self.skip(page.stays_through, self.cause.is_some()),
             Ok(Response::Peek(peeked)) => {
                 let plain = |message| MovingMessage { message, ..MovingMessage::default() };
-                self.choose(peeked.messages.into_iter().map(plain).collect(), date_ms)
+                self.choose(peeked.messages.into_iter().map(plain).collect(), wall_ms)
             }
-            Ok(Response::ShowQueue(shown)) => match self.rehearsed.take() {
+            Ok(Response::ShowQueue(shown)) => match self.probed_target.take() {
                 Some(to) => {
-                    (self.to, self.copies) = (to, Vec::new());
+                    self.to = to;
+                    self.copies.clear();
                     self.peek(MessageState::Ready, 1)
                 }
                 None => self.confirm(shown),
@@ -166,37 +169,38 @@ impl Mover {
         }
     }
 
-    fn look(&mut self, profile: Profile) -> MoveStep {
-        let state = match profile
-            .running()
-            .filter(|running| self.source == Source::Task { before_id: running.task })
-            .cloned()
-        {
+    /// Reads the state of the move from the profile of its source.
+    fn begin_round(&mut self, profile: Profile) -> MoveStep {
+        let own_task = profile.running().filter(|running| self.source == Source::Task { before_id: running.task });
+        let state = match own_task.cloned() {
             Some(task) if task.state == MoveState::Cancelling => return self.settle(String::new(), true),
             Some(task) => {
-                (self.to, self.trouble, self.cause) = (task.to, task.trouble, task.cause);
+                self.to = task.to;
+                self.last_error = task.trouble;
+                self.cause = task.cause;
                 self.per_second = if task.per_second == 0 { PER_SECOND_DEFAULT } else { task.per_second };
                 MessageState::Ready
             }
             None if self.source == Source::DeadLetters && !profile.dead_to.is_empty() => {
-                (self.to, self.trouble) = (profile.dead_to, profile.trouble);
+                self.to = profile.dead_to;
+                self.last_error = profile.trouble;
                 MessageState::Dead
             }
             None => return MoveStep::Retry,
         };
         self.count_max = match self.per_second {
-            _ if !self.trouble.is_empty() => 1,
+            _ if !self.last_error.is_empty() => 1,
             0 => BATCH_MAX,
             per_second => (per_second / ROUNDS_PER_SECOND).clamp(1, BATCH_MAX),
         };
-        self.rehearsed = (state == MessageState::Ready && !self.trouble.is_empty()).then(|| self.to.clone());
+        self.probed_target = (state == MessageState::Ready && !self.last_error.is_empty()).then(|| self.to.clone());
         // The letters of other causes are passed in whole pages, whatever the rate.
         self.peek(state, if self.cause.is_some() { BATCH_MAX } else { self.count_max })
     }
 
     fn peek(&mut self, state: MessageState, count_max: u32) -> MoveStep {
         self.old_peek = Some(Peek { queue: self.queue.clone(), state, after: 0, count_max });
-        if self.source == Source::DeadLetters || self.rehearsed.is_some() {
+        if self.source == Source::DeadLetters || self.probed_target.is_some() {
             return ask(PeekMove::new(&self.queue, self.task(), count_max));
         }
         let mut record = RecordMove::new(&self.queue, self.task(), "", Vec::new());
@@ -205,13 +209,14 @@ impl Mover {
     }
 
     /// Copies the first message, and as many others for the same target as fit one batch.
-    fn choose(&mut self, mut messages: Vec<MovingMessage>, date_ms: u64) -> MoveStep {
+    fn choose(&mut self, mut messages: Vec<MovingMessage>, wall_ms: u64) -> MoveStep {
         if let Source::Task { before_id } = self.source {
             messages.retain(|moving| moving.message.id < before_id);
         }
         if let Some(cause) = &self.cause {
             let is_wanted = |moving: &MovingMessage| {
-                Header::find(&moving.message.attributes.headers, Header::DIED_OF).is_some_and(|it| has_cause(it, cause))
+                Header::find(&moving.message.attributes.headers, Header::DIED_OF)
+                    .is_some_and(|reason| has_cause(reason, cause))
             };
             if let Some(last) = messages.iter().take_while(|moving| !is_wanted(moving)).last() {
                 return self.skip(last.message.id, true);
@@ -230,14 +235,17 @@ impl Mover {
         if goes_back {
             let source = died_in(first, &self.queue);
             let is_alike = |moving: &MovingMessage| died_in(&moving.message, &self.queue) == source;
-            self.alike_through = messages.iter().take_while(|it| is_alike(it)).last().map_or(0, |it| it.message.id);
+            self.alike_through =
+                messages.iter().take_while(|moving| is_alike(moving)).last().map_or(0, |last| last.message.id);
             messages.retain(is_alike);
-            let Some(source) = source else { return self.leave_homeless() };
-            (self.whole, self.to) = (partition(&source).map(|(whole, _)| whole.to_owned()), source);
+            let Some(source) = source else { return self.skip_without_source() };
+            self.whole = partition(&source).map(|(whole, _)| whole.to_owned());
+            self.to = source;
         }
         let mut bytes = 0;
         for moving in messages {
-            let (id, copy) = (moving.message.id, self.copy(moving, date_ms));
+            let id = moving.message.id;
+            let copy = self.copy(moving, wall_ms);
             bytes += copy.payload_bytes();
             // An atomic batch has no unique jobs, so each goes alone.
             let is_full =
@@ -247,19 +255,23 @@ impl Mover {
             }
             self.copies.push((id, copy));
         }
-        if goes_back || self.rehearsed.is_some() { self.ask_target(self.to.clone()) } else { self.send() }
+        if goes_back || self.probed_target.is_some() { self.ask_target(self.to.clone()) } else { self.send() }
     }
 
     /// The same job at the target. A dead letter does not hold its unique key, and takes it again with a task.
-    fn copy(&self, moving: MovingMessage, date_ms: u64) -> BatchMessage {
+    fn copy(&self, moving: MovingMessage, wall_ms: u64) -> BatchMessage {
         let MovingMessage { message, max_deliveries, back_off, keep_ms, unique, steps } = moving;
         let mut past = vec![(Header::EARLIER, self.earlier(&message, !unique.is_empty()))];
         let of_dead = || Header::find(&message.attributes.headers, Header::UNIQUE).map(str::to_owned);
-        let unique = Some(unique).filter(|key| !key.is_empty()).or_else(of_dead).filter(|_| !self.is_old);
+        let unique = match unique {
+            _ if self.is_old => None,
+            key if key.is_empty() => of_dead(),
+            key => Some(key),
+        };
         let unique = match self.source {
             Source::DeadLetters => {
                 past.splice(..0, [(Header::DIED_IN, Some(self.queue.clone())), (Header::UNIQUE, unique)]);
-                past.extend(self.death(&message, date_ms));
+                past.extend(self.death(&message, wall_ms));
                 None
             }
             Source::Task { .. } => unique.map(|key| Unique { key, ..Unique::default() }),
@@ -272,19 +284,23 @@ impl Mover {
             Source::DeadLetters => format!("{MOVED_DEDUP_PREFIX}{hash:x}"),
             Source::Task { .. } => format!("{TASK_PREFIX}{hash:x}"),
         };
-        let (priority, key, tenant) = (attributes.priority, attributes.key, attributes.tenant);
+        let Attributes { priority, key, tenant, headers } = attributes;
         let options =
             EnqueueOptions { priority, key, tenant, dedup_id, max_deliveries, back_off, ..Default::default() };
         let job =
             (unique.is_some() || keep_ms > 0).then(|| Box::new(BatchJob { unique, keep_ms, ..Default::default() }));
-        let mut copy = BatchMessage { body, headers: attributes.headers, options: Some(Box::new(options)), job };
+        let mut copy = BatchMessage { body, headers, options: Some(Box::new(options)), job };
         copy.headers.retain(|header| !header.tells_past());
         // Also without room: the target then refuses the copy, and the job stays whole.
-        copy.headers.extend(steps.as_ref().map(super::jobs::steps_header));
+        copy.headers.extend(steps.as_ref().map(steps_header));
         for (name, value) in past {
             let room = ENQUEUE_BATCH_BYTES_MAX.saturating_sub(copy.payload_bytes());
-            let value = value.filter(|value| copy.headers.len() < HEADERS_MAX && name.len() + value.len() <= room);
-            copy.headers.extend(value.map(|value| Header { name: name.to_owned(), value }));
+            if let Some(value) = value
+                && copy.headers.len() < HEADERS_MAX
+                && name.len() + value.len() <= room
+            {
+                copy.headers.push(Header { name: name.to_owned(), value });
+            }
         }
         copy
     }
@@ -294,25 +310,27 @@ impl Mover {
     fn earlier(&self, message: &PeekedMessage, is_unique: bool) -> Option<String> {
         let counts = (message.token > 0 || message.dead.is_some() || is_unique) && !self.queue.contains('\n');
         let here = counts.then(|| JobPlace { queue: self.queue.clone(), id: message.id });
-        let places = here.into_iter().chain(JobPlace::earlier(&message.attributes.headers)).take(EARLIER_MAX);
-        let lines = Vec::from_iter(places.map(|JobPlace { queue, id }| format!("{id}@{queue}")));
+        let ids = here.into_iter().chain(JobPlace::earlier(&message.attributes.headers)).take(EARLIER_MAX);
+        let lines = Vec::from_iter(ids.map(|JobPlace { queue, id }| format!("{id}@{queue}")));
         (!lines.is_empty() && !self.is_old).then(|| lines.join("\n"))
     }
 
     /// The headers that tell how a dead letter has fared.
-    fn death(&self, message: &PeekedMessage, date_ms: u64) -> [(&'static str, Option<String>); 6] {
+    fn death(&self, message: &PeekedMessage, wall_ms: u64) -> [(&'static str, Option<String>); 6] {
         let PeekedMessage { id, age_ms, deliveries, attributes, dead, first_delivery_ms, .. } = message;
         let old = |name| Header::find(&attributes.headers, name).map(str::to_owned);
         let count = |name| old(name).and_then(|count| count.parse::<u32>().ok());
         let earlier = count(Header::DELIVERIES).unwrap_or(0);
-        let deaths = old(Header::DIED_IN).filter(|_| !self.is_old).map(|_| count(Header::DEATHS).unwrap_or(1));
+        // The first death writes no count.
+        let has_died_before = old(Header::DIED_IN).is_some() && !self.is_old;
+        let deaths = has_died_before.then(|| count(Header::DEATHS).unwrap_or(1));
         let first_delivery_ms = first_delivery_ms.map(|ms| ms.to_string());
         let died_of =
             dead.clone().map(|dead| if dead.note.is_empty() { format!("{:?}", dead.reason) } else { dead.note });
         [
             (Header::DEATHS, deaths.map(|deaths| deaths.saturating_add(1).to_string())),
             (Header::FIRST_ID, old(Header::FIRST_ID).or_else(|| Some(format!("{id}@{}", self.queue)))),
-            (Header::SENT_MS, old(Header::SENT_MS).or_else(|| Some(date_ms.saturating_sub(*age_ms).to_string()))),
+            (Header::SENT_MS, old(Header::SENT_MS).or_else(|| Some(wall_ms.saturating_sub(*age_ms).to_string()))),
             (Header::DELIVERIES, Some(earlier.saturating_add(*deliveries).to_string())),
             (Header::FIRST_DELIVERY_MS, old(Header::FIRST_DELIVERY_MS).or(first_delivery_ms)),
             (Header::DIED_OF, died_of),
@@ -326,15 +344,16 @@ impl Mover {
             Some(count @ 2..) => self.choose_partition(count),
             None if self.whole.is_some() => self.ask_whole(),
             _ if shown.profile.is_some_and(|profile| profile.dead_to == self.queue) => self.send(),
-            _ => self.leave_homeless(),
+            _ => self.skip_without_source(),
         }
     }
 
-    fn leave_homeless(&mut self) -> MoveStep {
-        match self.is_old {
-            true => self.report(&invalid("the next message comes from no queue with this dead_to: name a target")),
-            false => self.skip(self.alike_through, false),
+    /// Leaves the messages that have no queue to go back to.
+    fn skip_without_source(&mut self) -> MoveStep {
+        if self.is_old {
+            return self.report(&invalid("the next message comes from no queue with this dead_to: name a target"));
         }
+        self.skip(self.alike_through, false)
     }
 
     /// The partitions have changed since the messages died.
@@ -356,7 +375,8 @@ impl Mover {
     }
 
     fn ask_target(&mut self, queue: String) -> MoveStep {
-        (self.to, self.sends) = (queue.clone(), true);
+        self.to.clone_from(&queue);
+        self.sends = true;
         ask(ShowQueue { queue })
     }
 
@@ -384,7 +404,8 @@ impl Mover {
     fn skip(&mut self, through: u64, unwanted: bool) -> MoveStep {
         self.copies.clear();
         let mut record = RecordMove::new(&self.queue, self.task(), "", Vec::new());
-        (record.stays_through, record.unwanted) = (through, unwanted);
+        record.stays_through = through;
+        record.unwanted = unwanted;
         ask(record)
     }
 
@@ -392,20 +413,17 @@ impl Mover {
     fn report(&mut self, error: &Error) -> MoveStep {
         self.copies.clear();
         let ends = self.source != Source::DeadLetters && error.code.outcome() == Outcome::Refused;
-        let mut trouble = error.to_string();
-        while trouble.len() > REASON_BYTES_MAX {
-            trouble.pop();
+        let mut text = error.to_string();
+        while text.len() > REASON_BYTES_MAX {
+            text.pop();
         }
-        if std::mem::take(&mut self.holds) || ends || trouble != self.trouble {
-            self.settle(trouble, ends)
-        } else {
-            MoveStep::Retry
-        }
+        let has_held = std::mem::take(&mut self.holds);
+        if has_held || ends || text != self.last_error { self.settle(text, ends) } else { MoveStep::Retry }
     }
 
-    fn settle(&self, trouble: String, ends: bool) -> MoveStep {
+    fn settle(&self, error: String, ends: bool) -> MoveStep {
         let ids = self.copies.iter().map(|(id, _)| *id).collect();
-        ask(SettleMove { queue: self.queue.clone(), task: self.task(), ids, trouble, ends })
+        ask(SettleMove { queue: self.queue.clone(), task: self.task(), ids, trouble: error, ends })
     }
 
     fn task(&self) -> u64 {
@@ -416,14 +434,6 @@ impl Mover {
     }
 }
 
-/// All deduplication ids that the copy with this one can have. A move that is under way when the level rises repeats a
-/// copy under another prefix.
-pub(super) fn ids_of_copy(id: &str) -> impl Iterator<Item = String> {
-    let prefixes = [TASK_PREFIX, MOVED_DEDUP_PREFIX, OLD_PREFIX];
-    let hash = prefixes.into_iter().find_map(|prefix| id.strip_prefix(prefix));
-    hash.into_iter().flat_map(move |hash| prefixes.map(|prefix| format!("{prefix}{hash}")))
-}
-
 fn is_unique(copy: &BatchMessage) -> bool {
     copy.job.as_ref().is_some_and(|job| job.unique.is_some())
 }
@@ -431,7 +441,8 @@ fn is_unique(copy: &BatchMessage) -> bool {
 /// The queue from which a message has come here. One that is on its way back along a chain has only its earlier ids.
 fn died_in(message: &PeekedMessage, here: &str) -> Option<String> {
     let headers = &message.attributes.headers;
-    let earlier = || JobPlace::earlier(headers).map(|it| it.queue).skip_while(|it| it != here).find(|it| it != here);
+    let previous_queues = JobPlace::earlier(headers).map(|previous| previous.queue);
+    let earlier = || previous_queues.skip_while(|queue| queue != here).find(|queue| queue != here);
     let queue = Header::find(headers, Header::DIED_IN).map(str::to_owned).or_else(earlier);
     queue.filter(|queue| ShowQueue { queue: queue.clone() }.check().is_ok())
 }

@@ -1,4 +1,4 @@
-//! Acknowledgements, by receipt or by body. The table in the module's head says which of them remove a message.
+//! Acknowledgements, by receipt or by body. The table at the top of the crate says which of them remove a message.
 
 use std::collections::BTreeSet;
 
@@ -6,163 +6,131 @@ use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
 use trine_base::refusal::check_name;
 use trine_protocol::queue::{
-    Ack, AckMany, AckWhich, Acked, AckedMany, CANCELLED, JobState, QueueReceipt, Receipt, RefusedReceipt,
+    Ack, AckBatch, AckMany, AckWhich, Acked, AckedBatch, AckedMany, JobState, Receipt, RefusedMessages, RefusedReceipt,
 };
 use trine_protocol::{Error, ErrorCode};
 
-use super::enqueue::check_body;
-use super::receive::too_late;
-use crate::state::State;
+use super::Handle;
+use crate::lifecycle::Engine;
+use crate::lifecycle::lookup::too_late;
+use crate::request::{Acknowledgement, Progress, check_body};
+use crate::store::Store;
 use crate::store::delivery::BodyKey;
 use crate::store::table::Slot;
-use crate::{Handle, Progress};
 
-impl Handle<Ack> for State {
-    fn handle(&mut self, _: At, ack: &Ack, _: Progress) -> Result<Acked, Error> {
-        check_name("queue", &ack.queue)?;
-        let slot = self.find_unpartitioned(&ack.queue)?;
-        let receipt = match &ack.which {
+impl Handle for Ack {
+    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<Acked, Error> {
+        check_name("queue", &self.queue)?;
+        let slot = engine.store.find_unpartitioned(&self.queue)?;
+        let id = match &self.which {
             AckWhich::Receipt { id, token } => {
-                let receipt = Receipt { id: *id, token: *token };
-                self.find_acked(&ack.queue, slot, receipt, false).map(|_| receipt)?
+                let target = Target { queue: &self.queue, slot, in_time: false };
+                target.acknowledge(engine, Receipt { id: *id, token: *token })?
             }
             AckWhich::Body(body) => {
                 check_body(body)?;
-                self.find_body(slot, body)?
+                let receipt = find_by_body(&mut engine.store, slot, body)?;
+                finish(engine, Acknowledgement { receipt, any_delivery: false })
             }
         };
-        Ok(Acked { id: self.acknowledge(receipt) })
+        Ok(Acked { id })
     }
 }
 
-impl Handle<AckMany> for State {
-    fn handle(&mut self, _: At, ack: &AckMany, _: Progress) -> Result<AckedMany, Error> {
-        ack.check()?;
-        let refused = self.ack_each(&ack.queue, Ok(self.queues.find(&ack.queue)), &ack.receipts, false);
-        Ok(AckedMany { refused: refused.map(|(place, error)| RefusedReceipt { place, code: error.code }).collect() })
+impl Handle for AckMany {
+    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<AckedMany, Error> {
+        self.check()?;
+        let target = Target { queue: &self.queue, slot: engine.store.queues.find(&self.queue), in_time: false };
+        let mut refused = Vec::new();
+        for (index, receipt) in (0..).zip(&self.receipts) {
+            if let Err(error) = target.acknowledge(engine, *receipt) {
+                refused.push(RefusedReceipt { place: index, code: error.code });
+            }
+        }
+        Ok(AckedMany { refused })
     }
 }
 
-impl State {
-    /// Removes a message whose receipt or body was checked.
-    pub fn acknowledge(&mut self, Receipt { id, token }: Receipt) -> Index {
-        match token {
-            // Another worker may have the newest delivery.
-            Receipt::ANY_TOKEN => self.take_away(id, JobState::Done),
-            _ => self.remove_message(id, JobState::Done),
+impl Handle for AckBatch {
+    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<AckedBatch, Error> {
+        self.check()?;
+        // The error for a partitioned queue is the answer to each receipt.
+        let slot = engine.store.find_unpartitioned(&self.queue);
+        let target = || Ok(Target { queue: &self.queue, slot: slot.clone()?, in_time: self.in_time });
+        if self.atomic && !bugs::has(Bug::BatchHalfDone) {
+            let mut ids = BTreeSet::new();
+            for receipt in &self.receipts {
+                target()?.check(engine, *receipt)?;
+                if !ids.insert(receipt.id) {
+                    let why = format!("message {} is twice in the batch: name each delivery once", receipt.id);
+                    return Err(Error::new(ErrorCode::NotInFlight, why));
+                }
+            }
         }
-        self.counts.acknowledged += 1;
-        id
-    }
-
-    /// Acknowledges one receipt after the other as the iterator advances, and yields the places of the refused ones.
-    pub(super) fn ack_each(
-        &mut self,
-        queue: &str,
-        slot: Result<Option<Slot>, Error>,
-        receipts: &[Receipt],
-        in_time: bool,
-    ) -> impl Iterator<Item = (u32, Error)> {
-        (0..).zip(receipts).filter_map(move |(place, receipt)| {
-            // The queue may vanish with its last message.
-            let slot = slot.clone().map(|slot| slot.filter(|slot| self.queues.name(*slot).is_some()));
-            let id = slot.and_then(|slot| self.find_acked(queue, slot, *receipt, in_time));
-            Some((place, id.map(|_| self.acknowledge(*receipt)).err()?))
-        })
-    }
-
-    /// With `in_time`, refuses a delivery that has timed out.
-    pub(super) fn find_acked(
-        &self,
-        queue: &str,
-        slot: Option<Slot>,
-        receipt: Receipt,
-        in_time: bool,
-    ) -> Result<Index, Error> {
-        let was_delivered = |slot| self.queues[slot].deliveries.contains(receipt.id);
-        let names_any = receipt.token == Receipt::ANY_TOKEN && !self.old_rules && slot.is_some_and(was_delivered);
-        let id = if names_any { receipt.id } else { self.find_receipt(queue, slot, receipt)? };
-        let is_late = in_time && !self.queues[self.messages[id].slot].deliveries[id].is_in_flight();
-        if is_late { Err(too_late(id)) } else { Ok(id) }
-    }
-
-    /// Checks whether an acknowledgement with this receipt would succeed.
-    ///
-    /// # Errors
-    /// Those of the acknowledgement.
-    pub fn check_receipt(&self, queue: &str, receipt: Receipt) -> Result<(), Error> {
-        let slot = self.find_unpartitioned(queue)?;
-        self.find_receipt(queue, slot, receipt).map(drop)
-    }
-
-    /// Refuses a worker whose message was redelivered or removed.
-    ///
-    /// # Errors
-    /// `StaleReceipt`, `QueuePartitioned`.
-    pub fn check_delivery(&self, QueueReceipt { queue, receipt }: &QueueReceipt) -> Result<(), Error> {
-        if bugs::has(Bug::CancelledJobWrites) && self.was_cancelled(queue, receipt.id) {
-            return Ok(());
+        let mut refused = Vec::new();
+        for (index, receipt) in (0..).zip(&self.receipts) {
+            match target().and_then(|target| target.acknowledge(engine, *receipt)) {
+                Ok(_) => {}
+                Err(error) if self.atomic => return Err(error),
+                Err(error) => RefusedMessages::push(&mut refused, index, error),
+            }
         }
-        self.check_receipt(queue, *receipt).map_err(|error| match error.code {
-            ErrorCode::NotInFlight => Error { code: ErrorCode::StaleReceipt, ..error },
-            _ => error,
-        })
+        Ok(AckedBatch { refused })
     }
+}
 
-    /// The slot of a queue, None if there is no such queue; an error if its messages are in partitions.
-    pub(crate) fn find_unpartitioned(&self, queue: &str) -> Result<Option<Slot>, Error> {
-        let Some(slot) = self.queues.find(queue) else { return Ok(None) };
-        let partitions = self.queues[slot].policy().partitions;
-        if partitions <= 1 {
-            return Ok(Some(slot));
-        }
-        let last = partitions - 1;
-        let why = format!(
-            "queue '{queue}' is declared in {partitions} partitions: name one of '{queue}#0' to '{queue}#{last}'"
-        );
-        Err(Error::new(ErrorCode::QueuePartitioned, why).with_hint(partitions.to_string()))
-    }
+/// The queue whose receipts a command acknowledges.
+struct Target<'a> {
+    queue: &'a str,
+    /// Its slot when the command began.
+    slot: Option<Slot>,
+    /// Whether a delivery that has timed out is refused.
+    in_time: bool,
+}
 
-    /// Returns the message's id if the receipt is of its newest delivery and not void.
-    pub(crate) fn find_receipt(
-        &self,
-        name: &str,
-        slot: Option<Slot>,
-        Receipt { id, token }: Receipt,
-    ) -> Result<Index, Error> {
-        let unknown = || match self.was_cancelled(name, id) {
-            true => Error::new(ErrorCode::NotInFlight, format!("job {id} was cancelled")).with_hint(CANCELLED),
-            false => Error::new(ErrorCode::NotInFlight, format!("message {id} has no delivery with token {token}")),
+impl Target<'_> {
+    /// Checks that an acknowledgement with this receipt would succeed.
+    fn check(&self, engine: &Engine, receipt: Receipt) -> Result<Acknowledgement, Error> {
+        let store = &engine.store;
+        let ack = Acknowledgement::decode(receipt, &store.rules);
+        // An earlier receipt of the command may have removed the last message, and the queue with it.
+        let slot = self.slot.filter(|slot| store.queues.name(*slot).is_some());
+        let slot = match slot {
+            Some(slot) if ack.any_delivery && store.queues[slot].deliveries.contains(receipt.id) => slot,
+            _ => engine.find_receipt(self.queue, slot, receipt)?,
         };
-        let queue = &self.queues[slot.ok_or_else(unknown)?];
-        let delivery = queue.deliveries.get(id).ok_or_else(unknown)?;
-        if token < delivery.token && !bugs::has(Bug::StaleReceiptTaken) {
-            let message = format!("the newest delivery of message {id} has token {}", delivery.token);
-            return Err(Error::new(ErrorCode::StaleReceipt, message));
+        if self.in_time && !store.queues[slot].deliveries[receipt.id].is_in_flight() {
+            return Err(too_late(receipt.id));
         }
-        if token > delivery.token {
-            return Err(unknown());
-        }
-        if delivery.is_void() {
-            let message = format!("the delivery of message {id} with token {token} was given back");
-            return Err(Error::new(ErrorCode::NotInFlight, message));
-        }
-        Ok(id)
+        Ok(ack)
     }
 
-    /// The message that an acknowledgement by body removes.
-    fn find_body(&mut self, slot: Option<Slot>, body: &[u8]) -> Result<Receipt, Error> {
-        let unknown = || Error::new(ErrorCode::NotInFlight, "no message with this body is being processed");
-        let (first, last) = BodyKey::bounds(slot.ok_or_else(unknown)?, body);
-        let all = self.by_body.take().unwrap_or_else(|| self.body_keys());
-        let found = self.by_body.insert(all).range(first..=last).next();
-        found.map(|key| Receipt { id: key.id, token: key.token }).ok_or_else(unknown)
+    fn acknowledge(&self, engine: &mut Engine, receipt: Receipt) -> Result<Index, Error> {
+        let ack = self.check(engine, receipt)?;
+        Ok(finish(engine, ack))
     }
+}
 
-    /// What belongs into `by_body`.
-    pub(crate) fn body_keys(&self) -> BTreeSet<BodyKey> {
-        let deliveries =
-            self.queues.iter().flat_map(|(_, queue)| queue.deliveries.iter()).filter(|(_, it)| !it.is_void());
-        deliveries.map(|(id, delivery)| BodyKey::new(id, &self.messages[id], delivery)).collect()
+/// Removes a message whose acknowledgement was checked, and returns its id.
+pub(crate) fn finish(engine: &mut Engine, ack: Acknowledgement) -> Index {
+    let id = ack.receipt.id;
+    if ack.any_delivery {
+        // Another worker may have the newest delivery.
+        engine.revoke(id, JobState::Done);
+    } else {
+        engine.remove_message(id, JobState::Done);
     }
+    engine.store.counts.acknowledged += 1;
+    id
+}
+
+/// The delivery that an acknowledgement by body removes. The first such acknowledgement builds the index.
+fn find_by_body(store: &mut Store, slot: Option<Slot>, body: &[u8]) -> Result<Receipt, Error> {
+    let unknown = || Error::new(ErrorCode::NotInFlight, "no message with this body is being processed");
+    let (first, last) = BodyKey::bounds(slot.ok_or_else(unknown)?, body);
+    if store.by_body.is_none() {
+        store.by_body = Some(store.body_index());
+    }
+    let found = store.by_body.as_ref().and_then(|index| index.range(first..=last).next());
+    found.map(|key| Receipt { id: key.id, token: key.token }).ok_or_else(unknown)
 }

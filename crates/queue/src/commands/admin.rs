@@ -1,48 +1,31 @@
-//! Operations on many messages of one queue: purge, redrive of dead messages, and both for what a search has picked.
+//! Operations on many messages of one queue: purge, redrive of dead messages, both for what a search has picked, and
+//! holding deliveries.
 //!
-//! The first two go through the queue by id. If the budget of an entry ends first, the caller keeps the [`Progress`], and a
-//! later entry with the same command goes on from there. No message is taken twice, nor one that came after the first
-//! entry.
+//! The first two go through the queue by id. If the budget of an entry ends first, the caller keeps the [`Progress`],
+//! and a later entry with the same command goes on from there. No message is taken twice, nor one that came after the
+//! first entry.
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
-use trine_base::refusal::check_name;
+use trine_base::refusal::{check_name, invalid};
 use trine_protocol::Error;
 use trine_protocol::limits::{PURGE_MAX, REDRIVE_MAX};
 use trine_protocol::queue::{
-    ChangeMessages, JobState, MessageState, MessagesChanged, NotedRedriven, Pick, Purge, Purged, Redrive,
-    RedriveFilter, RedriveNoted, Redriven, RetryPace,
+    ChangeMessages, Held, Hold, JobState, LimitBy, MessageState, MessagesChanged, NotedRedriven, Pick, Purge, Purged,
+    Redrive, RedriveFilter, RedriveNoted, Redriven, RetryPace,
 };
 
-use crate::Handle;
-use crate::jobs::FOR_MEMBERS_MS;
-use crate::state::State;
-use crate::store::attributes::Attributes;
-use crate::store::delivery::Delivery;
+use super::Handle;
+use crate::jobs::keys::LimitKey;
+use crate::lifecycle::Engine;
+use crate::request::Progress;
 use crate::store::table::Slot;
+use crate::store::{Budget, Store};
 
-/// How far a purge or a redrive has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
-    /// The id of its first entry. Later messages have higher ones.
-    began: Index,
-    /// The last message that it looked at.
-    through: Index,
-    /// How many messages it has taken.
-    messages: u32,
-}
-
-impl Progress {
-    pub(crate) fn new(began: Index) -> Self {
-        Self { began, through: 0, messages: 0 }
-    }
-}
-
-/// The messages that one entry takes.
-struct Part {
+/// The messages that one entry of a command takes.
+struct Chunk {
     ids: Vec<Index>,
     /// Whether others match, or may match.
     more: bool,
@@ -50,199 +33,207 @@ struct Part {
     unfinished: Option<Progress>,
 }
 
-impl Handle<Purge> for State {
-    /// Removes the oldest messages, of one state or of all, up to [`PURGE_MAX`].
-    fn handle(&mut self, _: At, purge: &Purge, from: Progress) -> Result<Purged, Error> {
-        check_name("queue", &purge.queue)?;
-        let Some(slot) = self.find_unpartitioned(&purge.queue)? else {
+/// Chooses messages until the command has `count_max` and knows whether there are more, or until the budget ends.
+/// `wants` is asked once for each candidate that is scanned, in order.
+fn next_chunk(
+    budget: Budget,
+    candidates: impl Iterator<Item = Index>,
+    mut wants: impl FnMut(Index) -> bool,
+    mut progress: Progress,
+    count_max: u32,
+) -> Chunk {
+    let began = progress.began;
+    let mut ids = Vec::new();
+    for (scanned, id) in candidates.take_while(|id| *id < began).enumerate() {
+        if scanned == budget.scans_max || ids.len() == budget.changes_max {
+            return Chunk { ids, more: true, unfinished: Some(progress) };
+        }
+        if wants(id) {
+            if progress.messages >= count_max {
+                return Chunk { ids, more: true, unfinished: None };
+            }
+            progress.messages += 1;
+            ids.push(id);
+        }
+        progress.through = id;
+    }
+    Chunk { ids, more: false, unfinished: None }
+}
+
+/// Removes the oldest messages, of one state or of all, up to [`PURGE_MAX`].
+impl Handle for Purge {
+    fn handle(&self, engine: &mut Engine, _: At, from: Progress) -> Result<Purged, Error> {
+        check_name("queue", &self.queue)?;
+        let Some(slot) = engine.store.find_unpartitioned(&self.queue)? else {
             return Ok(Purged { messages: from.messages, more: false });
         };
-        let queue = &self.queues[slot];
-        let candidates: Box<dyn Iterator<Item = Index>> = match purge.state {
+        let queue = &engine.store.queues[slot];
+        let candidates: Box<dyn Iterator<Item = Index>> = match self.state {
             None => Box::new(std::iter::successors(queue.after(from.through), |id| queue.after(*id))),
-            // Not `in_state`, which would skip the deliveries that have ended without counting them.
+            // Not `in_state`, which would skip the deliveries that have ended without counting them in the budget.
             Some(MessageState::InFlight) => Box::new(queue.deliveries.ids(from.through, Index::MAX)),
             Some(state) => queue.in_state(state, from.through),
         };
-        let spared = |id| bugs::has(Bug::PurgeSparesFlights) && queue.has(MessageState::InFlight, id);
-        let wanted = |id| purge.state.is_none_or(|state| queue.has(state, id)) && !spared(id);
-        let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, PURGE_MAX);
-        ids.iter().for_each(|id| self.take_away(*id, JobState::Removed));
-        self.counts.purged += ids.len() as u64;
-        self.unfinished = unfinished;
-        Ok(Purged { messages: from.messages + ids.len() as u32, more })
-    }
-}
-
-impl Handle<ChangeMessages> for State {
-    fn handle(&mut self, at: At, change: &ChangeMessages, _: Progress) -> Result<MessagesChanged, Error> {
-        change.check()?;
-        let ChangeMessages { queue, picks, retry, .. } = change;
-        self.find_unpartitioned(queue)?;
-        let mut unchanged = picks.iter().filter(|pick| self.find_pick(queue, pick).is_some());
-        unchanged.try_for_each(|pick| self.check_not_moving(pick.id))?;
-        let mut messages = 0;
-        for pick in picks {
-            // Looked up each time, because the end of one job can end another, and the queue with it.
-            let Some(slot) = self.find_pick(queue, pick) else { continue };
-            if let Some(RetryPace { per_second, earlier, chosen }) = *retry {
-                let wait_ms = wait_ms(u64::from(earlier) + u64::from(messages), per_second);
-                messages += u32::from(self.retry(at, slot, pick.id, wait_ms, chosen));
-            } else {
-                self.take_away(pick.id, JobState::Removed);
-                self.counts.purged += 1;
-                messages += 1;
-            }
+        let is_spared = |id| bugs::has(Bug::PurgeSparesFlights) && queue.has(MessageState::InFlight, id);
+        let wants = |id| self.state.is_none_or(|state| queue.has(state, id)) && !is_spared(id);
+        let chunk = next_chunk(engine.store.budget(), candidates, wants, from, PURGE_MAX);
+        for id in &chunk.ids {
+            purge_one(engine, *id);
         }
-        Ok(MessagesChanged { messages })
+        engine.unfinished = chunk.unfinished;
+        Ok(Purged { messages: from.messages + chunk.ids.len() as u32, more: chunk.more })
     }
 }
 
-impl Handle<Redrive> for State {
-    fn handle(&mut self, at: At, redrive: &Redrive, from: Progress) -> Result<Redriven, Error> {
-        redrive.check()?;
-        self.redrive(at, redrive, None, from)
+fn purge_one(engine: &mut Engine, id: Index) {
+    engine.revoke(id, JobState::Removed);
+    engine.store.counts.purged += 1;
+}
+
+impl Handle for Redrive {
+    fn handle(&self, engine: &mut Engine, at: At, from: Progress) -> Result<Redriven, Error> {
+        self.check()?;
+        redrive(engine, at, self, None, from)
     }
 }
 
-impl Handle<RedriveNoted> for State {
-    fn handle(&mut self, at: At, noted: &RedriveNoted, from: Progress) -> Result<NotedRedriven, Error> {
-        noted.check()?;
-        let Redriven { messages, more } = self.redrive(at, &noted.redrive, Some(&noted.note), from)?;
+impl Handle for RedriveNoted {
+    fn handle(&self, engine: &mut Engine, at: At, from: Progress) -> Result<NotedRedriven, Error> {
+        self.check()?;
+        let Redriven { messages, more } = redrive(engine, at, &self.redrive, Some(&self.note), from)?;
         Ok(NotedRedriven { messages, more })
     }
 }
 
-impl State {
-    /// Makes the oldest dead messages that match the filter ready again: at once, or spread over time if the request
-    /// limits the rate.
-    fn redrive(&mut self, at: At, redrive: &Redrive, note: Option<&str>, from: Progress) -> Result<Redriven, Error> {
-        let Some(slot) = self.find_unpartitioned(&redrive.queue)? else {
-            return Ok(Redriven { messages: from.messages, more: false });
-        };
-        let queue = &self.queues[slot];
-        let count_max = if redrive.count_max == 0 { REDRIVE_MAX } else { redrive.count_max };
-        let named: BTreeSet<Index> = redrive.filter.iter().flat_map(|filter| &filter.ids).copied().collect();
-        let takes_any = named.is_empty();
-        let candidates: Box<dyn Iterator<Item = Index>> = match takes_any {
-            true => queue.in_state(MessageState::Dead, from.through),
-            false => Box::new(named.into_iter().filter(|id| *id > from.through && queue.dead.contains(id))),
-        };
-        let mut keys = BTreeSet::new();
-        let wanted = |id| {
-            let attributes = self.attributes.get(&id).expect("a dead message has attributes");
-            redrive.filter.as_ref().is_none_or(|filter| matches(filter, attributes))
-                && note.is_none_or(|note| self.has_note(id, note))
-                && self.may_revive(id, !takes_any)
-                && self.needed_key(id).is_none_or(|(key, _)| keys.insert(key))
-        };
-        let Part { ids, more, unfinished } = self.next_part(candidates, wanted, from, count_max);
-        for (position, id) in (u64::from(from.messages)..).zip(&ids) {
-            self.revive(at, slot, *id, wait_ms(position, redrive.per_second));
-        }
-        self.counts.redriven += ids.len() as u64;
-        self.unfinished = unfinished;
-        Ok(Redriven { messages: from.messages + ids.len() as u32, more })
-    }
-
-    /// A job stays dead while another one holds its unique key. One that is outdated has to be `chosen` by its id.
-    fn may_revive(&self, id: Index, chosen: bool) -> bool {
-        !self.lacks_member(id)
-            && (chosen || !self.is_outdated(id))
-            && self.needed_key(id).is_none_or(|(_, holder)| holder.is_none())
-    }
-
-    /// Makes a dead or retrying message ready after a wait. Returns false for any other, and for one that stays dead.
-    fn retry(&mut self, at: At, slot: Slot, id: Index, wait_ms: u64, chosen: bool) -> bool {
-        let queue = &self.queues[slot];
-        if queue.retrying.contains(&id) {
-            match queue.deliveries[id].deadline_ms {
-                Some(due_ms) if wait_ms > 0 => self.move_deadline(slot, id, due_ms.min(at.log_ms + wait_ms)),
-                _ => self.end_delay(id),
-            }
-        } else if queue.dead.contains(&id) && self.may_revive(id, chosen) {
-            self.revive(at, slot, id, wait_ms);
-            self.counts.redriven += 1;
-        } else {
+/// Makes the oldest dead messages that match the filter ready again: at once, or spread over time if the request limits
+/// the rate.
+fn redrive(
+    engine: &mut Engine,
+    at: At,
+    request: &Redrive,
+    note: Option<&str>,
+    from: Progress,
+) -> Result<Redriven, Error> {
+    let store = &engine.store;
+    let Some(slot) = store.find_unpartitioned(&request.queue)? else {
+        return Ok(Redriven { messages: from.messages, more: false });
+    };
+    let queue = &store.queues[slot];
+    let named: BTreeSet<Index> = request.filter.iter().flat_map(|filter| &filter.ids).copied().collect();
+    let names_ids = !named.is_empty();
+    let candidates: Box<dyn Iterator<Item = Index>> = if names_ids {
+        Box::new(named.into_iter().filter(|id| *id > from.through && queue.dead.contains(id)))
+    } else {
+        queue.in_state(MessageState::Dead, from.through)
+    };
+    let mut taken_keys = BTreeSet::new();
+    let wants = |id| {
+        let matches = request.filter.as_ref().is_none_or(|filter| matches_filter(store, id, filter))
+            && note.is_none_or(|note| store.has_note(id, note));
+        if !matches || !may_revive(engine, id, names_ids) {
             return false;
         }
-        true
-    }
-
-    /// The slot of a message that is in this queue, and as it was picked.
-    fn find_pick(&self, queue: &str, pick: &Pick) -> Option<Slot> {
-        let slot = self.queues.find(queue).filter(|slot| self.queues[*slot].has(pick.state, pick.id))?;
-        (self.queues[slot].deliveries.get(pick.id).map_or(0, |it| it.token) == pick.token).then_some(slot)
-    }
-
-    /// How far the last command came, if it has to be [resumed](State::resume). Its answer counts what is done so far.
-    pub fn take_unfinished(&mut self) -> Option<Progress> {
-        self.unfinished.take()
-    }
-
-    /// Chooses wanted messages until the command has `count_max` and knows whether there are more, or until the budget
-    /// ends.
-    fn next_part(
-        &self,
-        candidates: impl Iterator<Item = Index>,
-        mut wanted: impl FnMut(Index) -> bool,
-        mut progress: Progress,
-        count_max: u32,
-    ) -> Part {
-        let budget = self.budget();
-        let began = progress.began;
-        let mut ids = Vec::new();
-        for (looks, id) in candidates.take_while(|id| *id < began).enumerate() {
-            if looks == budget.looks_max || ids.len() == budget.changes_max {
-                return Part { ids, more: true, unfinished: Some(progress) };
-            }
-            if wanted(id) {
-                if progress.messages >= count_max {
-                    return Part { ids, more: true, unfinished: None };
-                }
-                progress.messages += 1;
-                ids.push(id);
-            }
-            progress.through = id;
+        // Of several dead jobs with one unique key, only the first can have it.
+        match store.unique_key_of(id) {
+            Some(key) => taken_keys.insert(key),
+            None => true,
         }
-        Part { ids, more: false, unfinished: None }
+    };
+    let count_max = if request.count_max == 0 { REDRIVE_MAX } else { request.count_max };
+    let chunk = next_chunk(store.budget(), candidates, wants, from, count_max);
+    for (position, id) in (u64::from(from.messages)..).zip(&chunk.ids) {
+        engine.revive(at, slot, *id, paced_wait_ms(position, request.per_second));
     }
-
-    /// Makes a dead message ready, now or after a wait.
-    pub(crate) fn revive(&mut self, at: At, slot: Slot, id: Index, wait_ms: u64) {
-        let due_ms = (wait_ms > 0).then(|| self.span_now_ms(at).saturating_add(wait_ms));
-        let due_ms = if self.job_revived(slot, id) { Some(FOR_MEMBERS_MS) } else { due_ms };
-        self.mark_dirty(id);
-        self.leave_state(slot, id);
-        // An old message would expire again at once.
-        if !self.old_rules && self.queues[slot].policy().age_ms_max > 0 {
-            self.messages.restart_age(id, at.log_ms + wait_ms);
-        }
-        self.forget_body(slot, id);
-        let delivery = self.queues[slot].deliveries.get_mut(id);
-        let deliveries = delivery.as_ref().map_or(0, |delivery| delivery.count);
-        delivery.into_iter().for_each(Delivery::make_void);
-        let attributes = self.attributes.get_mut(&id).expect("a message that was dead has attributes");
-        attributes.forgiven = deliveries;
-        // No second time to live: a message that expired once would expire again at once.
-        attributes.expires_ms = None;
-        attributes.due_ms = due_ms;
-        attributes.by_log = self.before_gap && due_ms.is_some();
-        attributes.dated = attributes.by_log.then_some(false);
-        self.make_ready_at(slot, id, due_ms);
-    }
-}
-
-/// The wait of the message at this position, for a rate; 0 stands for all at once.
-fn wait_ms(position: u64, per_second: u32) -> u64 {
-    (position * 1_000).checked_div(per_second.into()).unwrap_or(0)
+    engine.unfinished = chunk.unfinished;
+    Ok(Redriven { messages: from.messages + chunk.ids.len() as u32, more: chunk.more })
 }
 
 /// Whether a dead message meets the filter's criteria other than its ids.
-fn matches(filter: &RedriveFilter, attributes: &Attributes) -> bool {
+fn matches_filter(store: &Store, id: Index, filter: &RedriveFilter) -> bool {
     let RedriveFilter { reason, key, tenant, ids: _ } = filter;
-    let dead = attributes.dead.as_ref().expect("a dead message has its reason");
-    reason.is_none_or(|reason| reason == dead.reason)
-        && (key.is_empty() || *key == attributes.key)
-        && (tenant.is_empty() || *tenant == attributes.tenant)
+    reason.is_none_or(|reason| reason == store.dead_letter(id).reason)
+        && (key.is_empty() || store.key_of(id) == Some(key))
+        && (tenant.is_empty() || store.tenant_of(id) == tenant)
+}
+
+/// A job stays dead while another one holds its unique key. One that is outdated has to be named by its id.
+fn may_revive(engine: &Engine, id: Index, is_named: bool) -> bool {
+    let Engine { store, jobs, .. } = engine;
+    let key_is_free = jobs.unique_keys.holder_of_same_key(store, id).is_none();
+    key_is_free && !jobs.joins.lacks_member(store, id) && (is_named || !store.is_outdated(id))
+}
+
+/// The wait of the message at this position, for a rate; 0 stands for all at once.
+fn paced_wait_ms(position: u64, per_second: u32) -> u64 {
+    (position * 1_000).checked_div(per_second.into()).unwrap_or(0)
+}
+
+/// Retries or removes the messages that a search has picked, as far as they are unchanged since.
+impl Handle for ChangeMessages {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<MessagesChanged, Error> {
+        self.check()?;
+        engine.store.find_unpartitioned(&self.queue)?;
+        for pick in &self.picks {
+            if find_pick(&engine.store, &self.queue, pick).is_some() {
+                engine.jobs.check_not_moving(&engine.store, pick.id)?;
+            }
+        }
+        let mut changed = 0;
+        for pick in &self.picks {
+            // Looked up each time, because the end of one job can end another, and the queue with it.
+            let Some(slot) = find_pick(&engine.store, &self.queue, pick) else { continue };
+            if let Some(RetryPace { per_second, earlier, chosen }) = self.retry {
+                let wait_ms = paced_wait_ms(u64::from(earlier) + u64::from(changed), per_second);
+                let was_retried = retry(engine, at, slot, pick.id, wait_ms, chosen);
+                changed += u32::from(was_retried);
+            } else {
+                purge_one(engine, pick.id);
+                changed += 1;
+            }
+        }
+        Ok(MessagesChanged { messages: changed })
+    }
+}
+
+/// The slot of a message's queue, if the message is there and still as it was picked.
+fn find_pick(store: &Store, queue: &str, pick: &Pick) -> Option<Slot> {
+    let slot = store.queues.find(queue)?;
+    let queue = &store.queues[slot];
+    let token = queue.deliveries.get(pick.id).map_or(0, |delivery| delivery.token);
+    (queue.has(pick.state, pick.id) && token == pick.token).then_some(slot)
+}
+
+/// Makes a dead or retrying message ready after a wait. Returns false for any other, and for one that stays dead.
+fn retry(engine: &mut Engine, at: At, slot: Slot, id: Index, wait_ms: u64, is_named: bool) -> bool {
+    let queue = &engine.store.queues[slot];
+    if queue.retrying.contains(&id) {
+        match queue.deliveries[id].deadline_ms {
+            // A retry never makes a back-off longer.
+            Some(due_ms) if wait_ms > 0 => engine.store.move_timeout(slot, id, due_ms.min(at.log_ms + wait_ms)),
+            _ => engine.end_delay(id),
+        }
+        return true;
+    }
+    if queue.dead.contains(&id) && may_revive(engine, id, is_named) {
+        engine.revive(at, slot, id, wait_ms);
+        return true;
+    }
+    false
+}
+
+impl Handle for Hold {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<Held, Error> {
+        self.check()?;
+        let Hold { queue, by, subject, for_ms } = self;
+        let slot = engine.store.find_unpartitioned(queue)?;
+        let is_fair = slot.is_some_and(|slot| engine.store.queues[slot].policy().fair);
+        if *by == LimitBy::Tenant && *for_ms > 0 && !is_fair {
+            let why = format!("queue '{queue}' does not tell tenants apart: declare it fair, or limit it by tenant");
+            return Err(invalid(why));
+        }
+        let key = LimitKey::new(queue, *by, subject);
+        let (until_ms, effects) = engine.jobs.rate_limiter.hold(&engine.store, key, *for_ms)?;
+        engine.perform(effects);
+        Ok(Held { left_ms: until_ms.saturating_sub(at.log_ms) })
+    }
 }

@@ -1,15 +1,15 @@
-//! Batches: many messages or receipts in one entry, and the ids that such an entry uses.
+//! Batches: many messages in one entry, and the ids that such an entry uses.
 //!
-//! An entry has one id, and a batch has one for each of its messages. The *skew* says by how much that has put ids
+//! An entry has one id, and a batch has one for each of its messages. The *id offset* says by how much that has put ids
 //! ahead of log indexes:
 //!
 //! ```text
 //!   log index   7   8 (a batch of 3)   9
-//!   ids         7   8  9  10           11        skew 0, then 2
+//!   ids         7   8  9  10           11        offset 0, then 2
 //! ```
 //!
 //! # Invariants
-//! - A batch uses its ids whatever becomes of it, also if it is refused or repeated. So the skew follows from the log
+//! - A batch uses its ids whatever becomes of it, also if it is refused or repeated. So the offset follows from the log
 //!   alone, and a replica finds the entry of an id without a stored table (`node::snapshot::batches`).
 //! - An atomic batch is checked completely before anything changes.
 //!
@@ -18,180 +18,169 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
 use trine_base::refusal::invalid;
 use trine_protocol::queue::{
-    AckAndDequeue, AckBatch, AckedBatch, BatchMessage, Enqueue, EnqueueBatch, EnqueuedBatch, Header, MatchedMessage,
-    Overflow, RefusedMessages, Submit, Submitted,
+    BatchMessage, Enqueue, EnqueueBatch, EnqueuedBatch, MatchedMessage, Overflow, RefusedMessages, Submitted,
 };
 use trine_protocol::{Error, ErrorCode, Request};
 
-use super::enqueue::{New, RETRY_AFTER_MS};
-use crate::jobs::large_header_bytes;
-use crate::state::State;
-use crate::{Answer, Handle, Progress};
+use super::enqueue::{check_message, queue_full, store_message};
+use super::{Handle, arrival, submit};
+use crate::lifecycle::Engine;
+use crate::request::{CopyKind, NewJob, NewMessage, Progress, dedup_id_of, job_of_batch};
+use crate::store::Store;
+use crate::store::payers::large_header_bytes;
+use crate::store::queues::Queue;
 
-/// The highest id of a message: the highest integer that every JSON reader takes exactly.
-pub const ID_MAX: Index = (1 << 53) - 1;
-/// A leader refuses batches from this skew on. The rest up to [`ID_MAX`] is for the log's own 48 bits, and for the batches
-/// that are in the log and not applied yet. A group gets here after 140 years at a million messages a second.
-const SKEW_MAX: u64 = 1 << 52;
+/// A leader refuses batches from this offset on. The rest up to the highest id is for the log's own 48 bits, and for the
+/// batches that are in the log and not applied yet. A group gets here after 140 years at a million messages a second.
+const ID_OFFSET_MAX: u64 = 1 << 52;
 
-impl Handle<EnqueueBatch> for State {
-    fn handle(&mut self, at: At, batch: &EnqueueBatch, _: Progress) -> Result<EnqueuedBatch, Error> {
-        batch.check()?;
-        self.check_queue_is(&batch.queue, batch.if_queue)?;
-        batch.if_delivery.as_ref().map_or(Ok(()), |delivery| self.check_delivery(delivery))?;
-        self.check_task_drops_nothing(batch)?;
-        let mut enqueue = Enqueue { queue: batch.queue.clone(), ..Enqueue::default() };
-        if batch.atomic {
-            if let Err(error) = self.check_whole_batch(batch, &mut enqueue) {
-                self.counts.refused += if error.code == ErrorCode::QueueFull { batch.messages.len() as u64 } else { 0 };
+/// Refuses a batch before it gets into the log if its ids could become too high.
+pub(crate) fn check_ids_left(store: &Store, request: &Request) -> Result<(), Error> {
+    if matches!(request, Request::EnqueueBatch(_)) && store.id_offset() >= ID_OFFSET_MAX {
+        return Err(invalid("the group has no ids left for batches: send single messages"));
+    }
+    Ok(())
+}
+
+impl Handle for EnqueueBatch {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<EnqueuedBatch, Error> {
+        self.check()?;
+        engine.store.check_condition(&self.queue, self.if_queue)?;
+        if let Some(delivery) = &self.if_delivery {
+            engine.check_delivery(delivery)?;
+        }
+        arrival::check_task_drops_nothing(&engine.store, self)?;
+        let mut single = Single::new(&self.queue);
+        if self.atomic {
+            if let Err(error) = check_whole_batch(engine, self, &mut single) {
+                if error.code == ErrorCode::QueueFull {
+                    engine.store.counts.refused += self.messages.len() as u64;
+                }
                 return Err(error);
             }
-            self.ledger.waive_quotas();
+            engine.store.ledger.waive_quotas();
         }
-        let payer = self.ledger.payer().clone();
-        let mut answer = EnqueuedBatch { first_id: self.first_id(at), ..EnqueuedBatch::default() };
-        for (place, message) in (0..).zip(&batch.messages) {
-            let id = answer.first_id + u64::from(place);
-            let header_bytes = large_header_bytes(message);
-            let result = if header_bytes > 0
-                && self.dedup.find(&batch.queue, dedup_id_of(message)).is_none()
-                && let Err(error) = self.check_room_for_messages(0, message.payload_bytes())
-            {
-                Err(error)
-            } else if self.is_arrival(message) {
-                self.arrive(at, id, batch, message)
-            } else if message.job.is_some() {
-                // The condition holds for the whole batch, even if an earlier message has dropped that delivery.
-                let mut job = Submit { if_delivery: None, ..batch.single(message.clone()) };
-                // A batch may have larger headers than a single job, and only this one is read.
-                job.headers.retain(|header| header.name == Header::AGAIN);
-                job.headers.iter_mut().for_each(|header| header.value.clear());
-                let result = self.enqueue(at, id, New::Job(&job));
-                // A job that replaces another one waives the quotas, for itself only.
-                self.ledger.set_payer(Some(payer.clone()));
-                result
-            } else {
-                self.enqueue(at, id, New::Message(with_message(&mut enqueue, message)))
-            };
-            if header_bytes > 0 && self.is_live(id) {
-                self.charge_headers(id, header_bytes);
-            }
-            match result {
+
+        let mut answer = EnqueuedBatch { first_id: engine.store.first_id(at), ..EnqueuedBatch::default() };
+        for (index, message) in (0..).zip(&self.messages) {
+            let id = answer.first_id + u64::from(index);
+            // The answer lists only the messages that were not simply stored under their ids.
+            match send_one(engine, at, id, self, message, &mut single) {
                 Ok(Submitted { duplicate: false, replaced: 0, .. }) => {}
-                Ok(submitted) => answer.matched.push(MatchedMessage { place, submitted }),
-                Err(error) => RefusedMessages::push(&mut answer.refused, place, error),
+                Ok(submitted) => answer.matched.push(MatchedMessage { place: index, submitted }),
+                Err(error) => RefusedMessages::push(&mut answer.refused, index, error),
             }
         }
         Ok(answer)
     }
 }
 
-pub(crate) fn dedup_id_of(message: &BatchMessage) -> &str {
-    message.options.as_ref().map_or("", |options| &options.dedup_id)
-}
+/// One request that is reused for the plain messages of a batch, so that the queue's name is not copied for each.
+struct Single(Enqueue);
 
-/// Reuses one command for the messages of a batch, so that the queue's name is not copied for each.
-fn with_message<'a>(enqueue: &'a mut Enqueue, message: &BatchMessage) -> &'a Enqueue {
-    enqueue.body = message.body.clone();
-    enqueue.options.clone_from(&message.options);
-    enqueue
-}
+impl Single {
+    fn new(queue: &str) -> Self {
+        Self(Enqueue { queue: queue.to_owned(), ..Enqueue::default() })
+    }
 
-impl Handle<AckBatch> for State {
-    fn handle(&mut self, _: At, batch: &AckBatch, _: Progress) -> Result<AckedBatch, Error> {
-        batch.check()?;
-        let slot = self.find_unpartitioned(&batch.queue);
-        if batch.atomic && !bugs::has(Bug::BatchHalfDone) {
-            let mut ids = BTreeSet::new();
-            for receipt in &batch.receipts {
-                if !ids.insert(self.find_acked(&batch.queue, slot.clone()?, *receipt, batch.in_time)?) {
-                    let why = format!("message {} is twice in the batch: name each delivery once", receipt.id);
-                    return Err(Error::new(ErrorCode::NotInFlight, why));
-                }
-            }
-        }
-        let mut refused = Vec::new();
-        for (place, error) in self.ack_each(&batch.queue, slot, &batch.receipts, batch.in_time) {
-            if batch.atomic {
-                return Err(error);
-            }
-            RefusedMessages::push(&mut refused, place, error);
-        }
-        Ok(AckedBatch { refused })
+    fn decode(&mut self, message: &BatchMessage) -> NewMessage<'_> {
+        self.0.body = message.body.clone();
+        self.0.options.clone_from(&message.options);
+        NewMessage::decode(&self.0)
     }
 }
 
-impl State {
-    /// By how much ids are ahead of log indexes.
-    pub fn id_offset(&self) -> u64 {
-        self.skew.get(&()).copied().unwrap_or(0)
+/// Stores one message of a batch under this id.
+fn send_one(
+    engine: &mut Engine,
+    at: At,
+    id: Index,
+    batch: &EnqueueBatch,
+    message: &BatchMessage,
+    single: &mut Single,
+) -> Result<Submitted, Error> {
+    let header_bytes = large_header_bytes(&message.headers);
+    if header_bytes > 0 && engine.store.dedup.find(&batch.queue, dedup_id_of(message)).is_none() {
+        engine.store.check_room_for_messages(0, message.payload_bytes())?;
     }
-
-    /// The id of the message that an entry enqueues, or of the first one of its batch.
-    pub(crate) fn first_id(&self, at: At) -> Index {
-        at.index + self.id_offset()
+    let result = if let Some(kind) = CopyKind::of(message, &engine.store.rules) {
+        arrival::arrive(engine, at, id, batch, message, kind)
+    } else if message.job.is_some() {
+        send_job(engine, at, id, batch, message)
+    } else {
+        store_message(engine, at, id, &single.decode(message), None)
+    };
+    if header_bytes > 0 && engine.store.is_live(id) {
+        engine.store.charge_headers(id, header_bytes);
     }
+    result
+}
 
-    /// Moves on behind the ids of a batch. Call this at the end of every entry that has one, executed or not.
-    pub fn use_ids(&mut self, batch: &EnqueueBatch) {
-        if batch.messages.len() > 1 {
-            *self.skew.or_default(&()) += batch.messages.len() as u64 - 1;
+fn send_job(
+    engine: &mut Engine,
+    at: At,
+    id: Index,
+    batch: &EnqueueBatch,
+    message: &BatchMessage,
+) -> Result<Submitted, Error> {
+    let request = job_of_batch(batch, message);
+    let payer = engine.store.ledger.payer().clone();
+    let result = NewJob::decode(&request, &engine.store.rules).and_then(|job| submit::submit(engine, at, id, &job));
+    // A job that replaces another one may waive the quotas, but only for itself.
+    engine.store.ledger.set_payer(Some(payer));
+    result
+}
+
+/// Checks that every message of a batch would be stored, or is a duplicate.
+fn check_whole_batch(engine: &Engine, batch: &EnqueueBatch, single: &mut Single) -> Result<(), Error> {
+    let store = &engine.store;
+    // What the messages add up to that are not duplicates.
+    let mut count = 0;
+    let mut body_bytes = 0;
+    let mut header_bytes = 0;
+    let mut dedup_ids = BTreeSet::new();
+    for message in &batch.messages {
+        let dedup_id = dedup_id_of(message);
+        if dedup_ids.contains(dedup_id) || check_message(engine, &single.decode(message), None)?.is_some() {
+            continue;
         }
-    }
-
-    /// Refuses a batch before it gets into the log if its ids could exceed [`ID_MAX`].
-    pub fn check_ids_left(&self, request: &Request) -> Result<(), Error> {
-        if matches!(request, Request::EnqueueBatch(_)) && self.id_offset() >= SKEW_MAX {
-            return Err(invalid("the group has no ids left for batches: send single messages"));
+        if message.job.is_some() && CopyKind::of(message, &store.rules).is_none() {
+            let job = batch.single(message.clone());
+            store.marks.check_accepts(&batch.queue, job.partition_key().unwrap_or_default())?;
         }
-        Ok(())
-    }
-
-    /// Checks that every message of a batch would be stored, or is a duplicate.
-    fn check_whole_batch(&self, batch: &EnqueueBatch, enqueue: &mut Enqueue) -> Result<(), Error> {
-        let (mut count, mut bytes, mut header_bytes, mut dedup_ids) = (0, 0, 0, BTreeSet::new());
-        for message in &batch.messages {
-            let dedup_id = dedup_id_of(message);
-            if dedup_ids.contains(dedup_id) || self.check_enqueue(with_message(enqueue, message))?.is_some() {
-                continue;
-            }
-            if message.job.is_some() && !self.is_arrival(message) {
-                let job = batch.single(message.clone());
-                self.check_partition_of(&batch.queue, job.partition_key().unwrap_or_default())?;
-            }
-            dedup_ids.extend(Some(dedup_id).filter(|id| !id.is_empty()));
-            (count, bytes) = (count + 1, bytes + message.body.len());
-            header_bytes += large_header_bytes(message);
+        if !dedup_id.is_empty() {
+            dedup_ids.insert(dedup_id);
         }
-        self.dedup.check_room(&self.ledger, dedup_ids.len())?;
-        self.check_room_for_messages(count, bytes + header_bytes)?;
-        let Some(queue) = self.queues.find(&batch.queue).map(|slot| &self.queues[slot]) else { return Ok(()) };
-        let (name, policy) = (&queue.name, queue.policy());
-        let limits =
-            [("messages", queue.len(), count, policy.messages_max), ("bytes", queue.bytes, bytes, policy.bytes_max)];
-        for (what, is, more, max) in limits.into_iter().filter(|_| count > 0 && policy.overflow == Overflow::Reject) {
-            if max > 0 && more as u64 > max {
-                let why = format!("the batch has {more} {what}, and queue '{name}' holds {max}: send smaller batches");
-                return Err(Error::new(ErrorCode::TooLarge, why));
-            }
-            if max > 0 && is + more as u64 > max {
-                let why = format!("queue '{name}' has {is} {what}, the batch has {more}, and its policy allows {max}");
-                return Err(Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS));
-            }
-        }
-        Ok(())
+        count += 1;
+        body_bytes += message.body.len();
+        header_bytes += large_header_bytes(&message.headers);
     }
+    store.dedup.check_room(&store.ledger, dedup_ids.len())?;
+    store.check_room_for_messages(count, body_bytes + header_bytes)?;
 
-    pub(crate) fn ack_and_dequeue(&mut self, at: At, step: &AckAndDequeue) -> Result<Answer, Error> {
-        // Everything that could refuse the dequeue. No acknowledgement changes it.
-        step.check()?;
-        self.check_not_retired(&step.dequeue.queue)?;
-        self.find_unpartitioned(&step.dequeue.queue)?;
-        let acked = self.handle(at, &step.ack, Progress::new(self.first_id(at)))?;
-        Ok(Answer::AckedAndDelivered(acked, self.receive(at, &step.dequeue, None)?.messages))
+    let Some(queue) = store.queues.get(&batch.queue) else { return Ok(()) };
+    let policy = queue.policy();
+    if count > 0 && policy.overflow == Overflow::Reject {
+        check_fits(queue, "messages", queue.len(), count as u64, policy.messages_max)?;
+        check_fits(queue, "bytes", queue.bytes, body_bytes as u64, policy.bytes_max)?;
     }
+    Ok(())
+}
+
+/// Checks one limit of a queue that has so many messages or bytes, and would get `more`. A `max` of 0 is no limit.
+fn check_fits(queue: &Queue, what: &str, has: u64, more: u64, max: u64) -> Result<(), Error> {
+    let name = &queue.name;
+    if max > 0 && more > max {
+        let why = format!("the batch has {more} {what}, and queue '{name}' holds {max}: send smaller batches");
+        return Err(Error::new(ErrorCode::TooLarge, why));
+    }
+    if max > 0 && has + more > max {
+        return Err(queue_full(format!(
+            "queue '{name}' has {has} {what}, the batch has {more}, and its policy allows {max}"
+        )));
+    }
+    Ok(())
 }

@@ -1,130 +1,112 @@
-//! Dequeue: delivers ready messages to a consumer.
-
-use std::num::NonZeroU32;
+//! Dequeue: delivers ready messages to a consumer. Every command that takes messages ends here.
 
 use trine_base::bugs::{self, Bug};
-use trine_base::ids::{At, Index};
+use trine_base::ids::At;
 use trine_base::refusal::{check_name, invalid, too_large};
 use trine_protocol::Error;
-use trine_protocol::limits::{BATCH_MAX, CONSUMER_BYTES_MAX, VISIBILITY_MS_DEFAULT, VISIBILITY_MS_MAX};
-use trine_protocol::queue::{DeadReason, Dequeue, Flow, Receive};
+use trine_protocol::limits::{BATCH_MAX, CONSUMER_BYTES_MAX, VISIBILITY_MS_MAX};
+use trine_protocol::queue::{AckAndDequeue, AckedBatch, DeadReason, Dequeue, Flow};
 
-use crate::state::State;
-use crate::store::delivery::{BodyKey, Delivery, DeliveryDetails};
-use crate::store::table::Slot;
-use crate::{DeliveredMessage, Received};
+use super::Handle;
+use crate::answer::{DeliveredMessage, Received};
+use crate::lifecycle::Engine;
+use crate::request::Progress;
+use crate::scheduling::choice;
 
-impl State {
-    /// Delivers messages, for a `Receive` with `runs` all that are ready of each key.
-    pub(super) fn take_ready(&mut self, at: At, dequeue: &Dequeue, of: Option<&Receive>) -> Result<Received, Error> {
-        let packs = of.is_some_and(|receive| receive.runs);
-        check_name("queue", &dequeue.queue)?;
-        if dequeue.visibility_ms > VISIBILITY_MS_MAX {
-            return Err(out_of_range("visibility_ms", dequeue.visibility_ms, VISIBILITY_MS_MAX));
-        }
-        if dequeue.count_max > BATCH_MAX {
-            return Err(out_of_range("count_max", dequeue.count_max, BATCH_MAX));
-        }
-        if dequeue.consumer.len() > CONSUMER_BYTES_MAX {
-            return Err(too_large("consumer's name", dequeue.consumer.len(), CONSUMER_BYTES_MAX));
-        }
-        self.check_not_retired(&dequeue.queue)?;
-        let Some(slot) = self.find_unpartitioned(&dequeue.queue)? else { return Ok(Received::default()) };
-        if self.queues[slot].flow() == Flow::Paused && !bugs::has(Bug::PausedDelivers) {
-            return Ok(Received::default());
-        }
-        let visibility_ms = self.visibility_ms(slot, dequeue.visibility_ms);
-        let deadline_ms = at.log_ms.saturating_add(u64::from(visibility_ms));
-        let (packs, moves_dead) = (packs && !self.queues[slot].limits().limit_deliveries(), self.moves_dead(slot));
-        let count_max = dequeue.count_max.max(1) as usize;
-        let mut delivered: Vec<DeliveredMessage> =
-            Vec::with_capacity(count_max.min(self.queues[slot].deliverable() as usize));
-        let (mut bytes, mut died, mut parked) = (0, 0, 0);
-        // A delivery closes no queue that has no limits.
-        let is_unlimited = self.allowance(slot) == u64::MAX;
-        while delivered.len() < count_max && died + parked < self.limits.budget.changes_max {
-            let in_pack = delivered.last().filter(|_| packs).and_then(|last| self.next_of_key(slot, last.id));
-            let next = in_pack.or_else(|| self.next_ready(slot, at.log_ms, of.is_some()));
-            let Some(id) = next.filter(|_| is_unlimited || self.allowance(slot) > 0) else { break };
-            if moves_dead && self.deliveries_exhausted(id) {
-                self.leave_ready(slot, id);
-                self.bury(id, DeadReason::MaxDeliveries, String::new(), at.elapsed_ms);
-                died += 1;
-                continue;
-            }
-            if self.park(slot, id) {
-                parked += 1;
-                continue;
-            }
-            bytes += self.answer_bytes(id);
-            if bytes > self.limits.batch_bytes_max && !delivered.is_empty() {
-                break;
-            }
-            delivered.push(self.deliver(slot, id, at, deadline_ms, &dequeue.consumer));
-        }
-        Ok(Received { messages: delivered, dates: Vec::new(), died: died as u32 })
-    }
-
-    /// The first ready message with the key of this one, unless a holder of the key is between the two.
-    fn next_of_key(&self, slot: Slot, id: Index) -> Option<Index> {
-        let of_key = self.queues[slot].features.as_ref()?.keys.get(&self.attributes.get(&id)?.key)?;
-        let next = if bugs::has(Bug::PackOutOfOrder) { of_key.ready.last()?.id } else { of_key.ready.oldest()? };
-        of_key.holders.range(id + 1..).next().is_none_or(|holder| next < *holder).then_some(next)
-    }
-
-    /// The visibility timeout for a request: its own, else that of the queue's policy, else the default.
-    pub(crate) fn visibility_ms(&self, slot: Slot, requested_ms: u32) -> u32 {
-        let policy_ms = self.queues[slot].policy().visibility_ms;
-        [requested_ms, policy_ms].into_iter().find(|ms| *ms > 0).unwrap_or(VISIBILITY_MS_DEFAULT)
-    }
-
-    /// Puts a ready message in flight.
-    fn deliver(&mut self, slot: Slot, id: Index, at: At, deadline_ms: u64, consumer: &str) -> DeliveredMessage {
-        self.mark_dirty(id);
-        self.charge_tenant(slot, id);
-        self.leave_ready(slot, id);
-        self.forget_body(slot, id);
-        let queue = &mut self.queues[slot];
-        self.counts.delivered += 1;
-        let (mut count, mut reception) = (1, None);
-        if let Some(previous) = queue.deliveries.get(id) {
-            count = previous.count.saturating_add(1);
-            reception = previous.reception().filter(|_| previous.count > 0).cloned().map(Box::new);
-            self.counts.redelivered += u64::from(previous.count > 0);
-        }
-        let details = (!consumer.is_empty() || reception.is_some()).then(|| {
-            let (consumer, since_ms) = (consumer.to_owned(), at.log_ms);
-            Box::new(DeliveryDetails { consumer, since_ms, reception, ..DeliveryDetails::default() })
-        });
-        queue.traffic.delivered += 1;
-        let began_ms = NonZeroU32::new(at.log_ms as u32);
-        self.enter_flight(
-            slot,
-            id,
-            Delivery { token: at.token(), deadline_ms: None, count, began_ms, details },
-            deadline_ms,
-        );
-        let (attributes, terms) = (self.wire_attributes(id), self.wire_terms(slot, id));
-        DeliveredMessage { id, token: at.token(), deliveries: count, attributes, terms }
-    }
-
-    /// Puts a message that is in no state in flight, until this log time.
-    pub(crate) fn enter_flight(&mut self, slot: Slot, id: Index, mut delivery: Delivery, deadline_ms: u64) {
-        let (queue, message) = (&mut self.queues[slot], &self.messages[id]);
-        delivery.deadline_ms = Some(deadline_ms);
-        if let Some(by_body) = &mut self.by_body {
-            by_body.insert(BodyKey::new(id, message, &delivery));
-        }
-        self.timers.deadlines.insert(deadline_ms, id);
-        queue.deliveries.replace(id, delivery);
-        queue.in_flight += 1;
-        queue.in_flight_bytes += u64::from(message.bytes);
-        self.gauges.in_flight += 1;
-        self.hold_key(slot, id);
-        self.flight_began(slot, id);
-    }
+/// How a command differs from a plain dequeue.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Mode {
+    /// It is a `Receive`, which orders the messages without a tenant as SQS does.
+    pub(super) is_receive: bool,
+    /// After a message with a key, it takes the other ready messages of that key.
+    pub(super) takes_whole_keys: bool,
 }
 
-fn out_of_range(field: &str, value: u32, value_max: u32) -> Error {
-    invalid(format!("{field} is {value}, at most {value_max} is allowed"))
+pub(crate) fn dequeue(engine: &mut Engine, at: At, dequeue: &Dequeue) -> Result<Vec<DeliveredMessage>, Error> {
+    Ok(take_ready(engine, at, dequeue, Mode::default())?.messages)
+}
+
+pub(crate) fn ack_and_dequeue(
+    engine: &mut Engine,
+    at: At,
+    step: &AckAndDequeue,
+) -> Result<(AckedBatch, Vec<DeliveredMessage>), Error> {
+    // First everything that could refuse the dequeue, because the acknowledgements cannot be undone.
+    step.check()?;
+    engine.store.marks.check_not_retired(&step.dequeue.queue)?;
+    engine.store.find_unpartitioned(&step.dequeue.queue)?;
+    let acked = step.ack.handle(engine, at, Progress::new(engine.store.first_id(at)))?;
+    Ok((acked, dequeue(engine, at, &step.dequeue)?))
+}
+
+/// Delivers messages. The answer has no `dates`.
+pub(super) fn take_ready(engine: &mut Engine, at: At, dequeue: &Dequeue, mode: Mode) -> Result<Received, Error> {
+    check_fields(dequeue)?;
+    engine.store.marks.check_not_retired(&dequeue.queue)?;
+    let Some(slot) = engine.store.find_unpartitioned(&dequeue.queue)? else { return Ok(Received::default()) };
+    let queue = &engine.store.queues[slot];
+    if queue.flow() == Flow::Paused && !bugs::has(Bug::PausedDelivers) {
+        return Ok(Received::default());
+    }
+    let deadline_ms = at.log_ms.saturating_add(queue.visibility_ms(dequeue.visibility_ms).into());
+    let count_max = dequeue.count_max.max(1) as usize;
+    // A whole key would exceed a rate or a maximum in flight.
+    let takes_whole_keys = mode.takes_whole_keys && !queue.limits().limit_deliveries();
+    let has_dead_letter_queue = engine.store.has_dead_letter_queue(slot);
+    // Deliveries cannot block a queue without limits, so this saves asking for each message.
+    let is_unlimited = engine.jobs.allowance(queue) == u64::MAX;
+
+    let mut delivered: Vec<DeliveredMessage> = Vec::with_capacity(count_max.min(queue.deliverable() as usize));
+    let mut bytes = 0;
+    let mut died = 0;
+    let mut parked = 0;
+    while delivered.len() < count_max && died + parked < engine.store.capacity.budget.changes_max {
+        let queue = &engine.store.queues[slot];
+        if !is_unlimited && engine.jobs.allowance(queue) == 0 {
+            break;
+        }
+        let of_same_key = match delivered.last() {
+            Some(last) if takes_whole_keys => choice::next_of_same_key(&engine.store, queue, last.id),
+            _ => None,
+        };
+        let next = of_same_key.or_else(|| choice::next(&engine.store, &engine.jobs, queue, at.log_ms, mode.is_receive));
+        let Some(id) = next else { break };
+
+        // With a dead-letter queue, a message dies here instead of at its last timeout: see `Engine::time_out`.
+        if has_dead_letter_queue && engine.store.deliveries_exhausted(id) {
+            engine.leave_ready(slot, id);
+            engine.bury(id, DeadReason::MaxDeliveries, String::new(), at.elapsed_ms);
+            died += 1;
+            continue;
+        }
+        if let Some(key) = engine.jobs.rate_limiter.park_if_over_quota(&engine.store, queue, id) {
+            engine.order().limit_changed(&key);
+            // The leader has counted on this message when it chose the dequeues to wake.
+            engine.order_tables.wake(slot);
+            parked += 1;
+            continue;
+        }
+        bytes += engine.store.answer_bytes(id);
+        if bytes > engine.store.capacity.batch_bytes_max && !delivered.is_empty() {
+            break;
+        }
+        delivered.push(engine.deliver(at, slot, id, deadline_ms, &dequeue.consumer));
+    }
+    Ok(Received { messages: delivered, dates: Vec::new(), died: died as u32 })
+}
+
+fn check_fields(dequeue: &Dequeue) -> Result<(), Error> {
+    let out_of_range =
+        |field: &str, value: u32, max: u32| invalid(format!("{field} is {value}, at most {max} is allowed"));
+    check_name("queue", &dequeue.queue)?;
+    if dequeue.visibility_ms > VISIBILITY_MS_MAX {
+        return Err(out_of_range("visibility_ms", dequeue.visibility_ms, VISIBILITY_MS_MAX));
+    }
+    if dequeue.count_max > BATCH_MAX {
+        return Err(out_of_range("count_max", dequeue.count_max, BATCH_MAX));
+    }
+    if dequeue.consumer.len() > CONSUMER_BYTES_MAX {
+        return Err(too_large("consumer's name", dequeue.consumer.len(), CONSUMER_BYTES_MAX));
+    }
+    Ok(())
 }

@@ -1,17 +1,42 @@
-//! The commands that move a message through its life, each an `impl Handle`.
+//! The handlers of the commands. Each checks its request, decides what happens, and has `lifecycle` do it.
 //!
-//! | module | a message |
+//! | module | commands |
 //! | --- | --- |
-//! | `enqueue`, `batch` | arrives, alone or with others |
-//! | `dequeue`, `receive` | is delivered |
-//! | `ack`, `nack`, `give_back` | is finished, fails, or returns unseen |
-//! | `admin` | is purged or redriven, with many others |
+//! | `enqueue`, `submit`, `batch`, `arrival` | send a message, a job, many of them, or the copy of one that moves |
+//! | `dequeue`, `receive` | deliver messages |
+//! | `ack`, `nack`, `give_back` | finish a delivery, fail or postpone it, or return it unseen |
+//! | `by_id`, `steps` | cancel or run one job, and take its steps |
+//! | `admin` | purge or redrive many messages, and hold deliveries |
+//! | `schedules`, `moves` | recurring messages, and moves between queues |
+//! | `settings` | declare, change and delete queues |
+//!
+//! # Invariants
+//! - The text of an error is part of the entry's result, which sessions store. So it must not be reworded.
 
-pub(super) mod ack;
-pub(super) mod admin;
-pub(super) mod batch;
-pub(super) mod dequeue;
-pub(super) mod enqueue;
-pub(super) mod give_back;
-pub(super) mod nack;
-pub(super) mod receive;
+pub(crate) mod ack;
+mod admin;
+mod arrival;
+pub(crate) mod batch;
+mod by_id;
+pub(crate) mod dequeue;
+pub(crate) mod enqueue;
+mod give_back;
+mod moves;
+mod nack;
+pub(crate) mod receive;
+pub(crate) mod schedules;
+pub(crate) mod settings;
+mod steps;
+mod submit;
+
+use trine_base::ids::At;
+use trine_protocol::{Error, Rpc};
+
+use crate::lifecycle::Engine;
+use crate::request::Progress;
+
+/// A request that the queue executes.
+pub(crate) trait Handle: Rpc {
+    /// Executes the request in the entry `at`. One that needs several entries continues `from` where the last stopped.
+    fn handle(&self, engine: &mut Engine, at: At, from: Progress) -> Result<Self::Answer, Error>;
+}

@@ -1,173 +1,162 @@
-//! Receive and retime: deliveries with dates, named attempts, and exact visibility timeouts.
+//! Receive and retime, which SQS needs: deliveries with wall-clock times, requests that can be repeated by name, and
+//! visibility timeouts that can be set after they have ended.
 //!
-//! The queue keeps no table of attempts. A delivery carries the mark of its attempt while in flight and unchanged.
-//! A client can repeat an attempt if all its deliveries still have the mark.
+//! A named receive is called an *attempt*, as in SQS. The queue keeps no table of attempts. Instead, a delivery carries
+//! the mark of its attempt while it is in flight and unchanged. A client can repeat an attempt if all its deliveries
+//! still have the mark.
 
-use serde::{Deserialize, Serialize};
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
+use trine_protocol::Error;
 use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;
-use trine_protocol::queue::{Dequeue, MessageDates, NewTimeout, Receive, RefusedMessages, Retime, Retimed};
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::queue::{MessageDates, NewTimeout, Receive, RefusedMessages, Retime, Retimed};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::jobs::holds;
-use crate::state::State;
-use crate::store::delivery::{AttemptMark, Reception};
-use crate::store::table::Slot;
-use crate::{DeliveredMessage, Handle, Progress};
+use super::Handle;
+use super::dequeue::{Mode, take_ready};
+use crate::answer::{DeliveredMessage, Received};
+use crate::lifecycle::Engine;
+use crate::lifecycle::lookup::too_late;
+use crate::request::Progress;
+use crate::store::delivery::{AttemptMark, Delivery, Reception};
+use crate::store::{Store, declarations};
+use crate::time::Clock;
 
-/// The answer to a receive, without the bodies.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Received {
-    /// In the order of their delivery.
-    pub messages: Vec<DeliveredMessage>,
-    /// Their dates.
-    pub dates: Vec<MessageDates>,
-    /// The messages that had no delivery left.
-    pub died: u32,
+pub(crate) fn receive(engine: &mut Engine, at: At, receive: &Receive) -> Result<Received, Error> {
+    receive.check()?;
+    engine.store.check_condition(&receive.dequeue.queue, receive.if_queue)?;
+    let repeated = repeat_attempt(engine, at, receive);
+    let unrepeated = repeated.is_none() && engine.store.rules.tracks_repeated_receives;
+    let mut received = match repeated {
+        Some(messages) => Received { messages, ..Received::default() },
+        None => take_ready(engine, at, &receive.dequeue, Mode { is_receive: true, takes_whole_keys: receive.runs })?,
+    };
+
+    let attempt = attempt_of(receive);
+    let count = received.messages.len() as u32;
+    received.dates.reserve_exact(received.messages.len());
+    for (position, message) in (0..).zip(&received.messages) {
+        let mark = attempt.map(|attempt| AttemptMark { attempt, position, count, since_ms: at.log_ms, unrepeated });
+        received.dates.push(record_reception(&mut engine.store, at, message.id, mark));
+        if receive.visible {
+            engine.time_out(engine.store.slot_of(message.id), message.id, at.into());
+        }
+    }
+    Ok(received)
 }
 
+/// Tells which of the receives that wait at a queue can get their answer although no message is ready.
+pub(crate) fn answers_at_once<'a>(store: &'a Store, queue: &str) -> impl Fn(&Receive) -> bool + use<'a> {
+    let version = store.version_of(queue);
+    move |receive| {
+        let is_refused = receive.if_queue.is_some_and(|condition| !declarations::meets(condition, version));
+        is_refused || !ids_of_attempt(store, receive).is_empty()
+    }
+}
+
+/// The hash of a request's name; None if it has no name.
 fn attempt_of(receive: &Receive) -> Option<u64> {
     (!receive.attempt.is_empty()).then(|| xxh3_64(receive.attempt.as_bytes()))
 }
 
-impl Handle<Retime> for State {
-    fn handle(&mut self, at: At, retime: &Retime, _: Progress) -> Result<Retimed, Error> {
-        retime.check()?;
+/// The messages that an earlier request with this one's name has in flight.
+fn ids_of_attempt(store: &Store, receive: &Receive) -> Vec<Index> {
+    let Some(attempt) = attempt_of(receive) else { return Vec::new() };
+    let Some(slot) = store.queues.find(&receive.dequeue.queue) else { return Vec::new() };
+    store.by_attempt.range((slot, attempt, 0)..=(slot, attempt, Index::MAX)).map(|(_, _, id)| *id).collect()
+}
+
+/// Restarts the deliveries of an earlier request with this name. Forgets that request if it cannot be repeated.
+fn repeat_attempt(engine: &mut Engine, at: At, receive: &Receive) -> Option<Vec<DeliveredMessage>> {
+    let store = &mut engine.store;
+    let mut ids = ids_of_attempt(store, receive);
+    let slot = store.slot_of(*ids.first()?);
+    let mark_of = |id: Index| store.queues[slot].deliveries[id].attempt().expect("the index has only marks");
+    let AttemptMark { count, since_ms, .. } = mark_of(ids[0]);
+    ids.sort_by_key(|id| mark_of(*id).position);
+
+    let is_whole = ids.len() == count as usize || bugs::has(Bug::ChangedAttemptRepeated);
+    let is_late = at.log_ms >= since_ms.saturating_add(DEDUP_WINDOW_MS_DEFAULT.into());
+    if !is_whole || is_late || engine.jobs.tasks.is_deleting(&receive.dequeue.queue) {
+        for id in ids {
+            store.forget_attempt(slot, id);
+        }
+        return None;
+    }
+    let deadline_ms = at.log_ms.saturating_add(store.queues[slot].visibility_ms(receive.dequeue.visibility_ms).into());
+    let mut messages = Vec::with_capacity(ids.len());
+    for id in ids {
+        store.move_timeout(slot, id, deadline_ms);
+        let queue = &store.queues[slot];
+        let delivery = &queue.deliveries[id];
+        messages.push(store.delivered_message(queue, id, delivery.token, delivery.count));
+    }
+    Some(messages)
+}
+
+/// Gives a delivery the wall-clock times and the mark that it lacks, and returns the times.
+fn record_reception(store: &mut Store, at: At, id: Index, mark: Option<AttemptMark>) -> MessageDates {
+    let message = store.messages[id];
+    let wall_ms = store.time.read(Clock::Wall, at.into());
+    let sent_ms = wall_ms.saturating_sub(at.log_ms.saturating_sub(message.enqueued_ms));
+    let delivery = store.queues[message.slot].deliveries.get_mut(id).expect("it was delivered");
+    let details = delivery.details.get_or_insert_default();
+    let reception =
+        details.reception.get_or_insert_with(|| Box::new(Reception { sent_ms, first_ms: wall_ms, mark: None }));
+    if let Some(mark) = mark {
+        // A repeat keeps the first mark, so that its window counts from the first request.
+        reception.mark.get_or_insert(mark).unrepeated = mark.unrepeated;
+        store.by_attempt.insert((message.slot, mark.attempt, id));
+    }
+    MessageDates { id, sent_ms: reception.sent_ms, first_delivery_ms: reception.first_ms }
+}
+
+impl Handle for Retime {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<Retimed, Error> {
+        self.check()?;
         let mut refused = Vec::new();
-        for (place, timeout) in (0..).zip(&retime.timeouts) {
-            if let Err(error) = self.retime(at, &retime.queue, *timeout) {
-                RefusedMessages::push(&mut refused, place, error);
+        for (index, timeout) in (0..).zip(&self.timeouts) {
+            if let Err(error) = retime(engine, at, &self.queue, *timeout) {
+                RefusedMessages::push(&mut refused, index, error);
             }
         }
         Ok(Retimed { refused })
     }
 }
 
-impl State {
-    /// Delivers messages. Every command that takes messages ends here; only a `Receive` has `options`, and gets dates.
-    pub(crate) fn receive(&mut self, at: At, dequeue: &Dequeue, options: Option<&Receive>) -> Result<Received, Error> {
-        let Some(receive) = options else { return self.take_ready(at, dequeue, None) };
-        receive.check()?;
-        self.check_queue_is(&dequeue.queue, receive.if_queue)?;
-        let repeated = self.repeat_attempt(at, receive);
-        let unrepeated = repeated.is_none() && !self.old_rules;
-        let Received { messages, died, .. } = match repeated {
-            Some(messages) => Received { messages, ..Received::default() },
-            None => self.take_ready(at, dequeue, options)?,
-        };
-        let (attempt, count) = (attempt_of(receive), messages.len() as u32);
-        let mut dates = Vec::with_capacity(messages.len());
-        for (place, message) in (0..).zip(&messages) {
-            let mark = attempt.map(|attempt| AttemptMark { attempt, place, count, since_ms: at.log_ms, unrepeated });
-            dates.push(self.note_reception(at, message.id, mark));
-            if receive.visible {
-                self.time_out(at, message.id);
-            }
+/// Sets the visibility timeout of one delivery. 0 ends it.
+fn retime(
+    engine: &mut Engine,
+    at: At,
+    name: &str,
+    NewTimeout { receipt, visibility_ms }: NewTimeout,
+) -> Result<(), Error> {
+    let id = receipt.id;
+    let slot = engine.check_receipt(name, receipt)?;
+    let queue = &engine.store.queues[slot];
+    let delivery = &queue.deliveries[id];
+    let deadline_ms = at.log_ms.saturating_add(visibility_ms.into());
+    if visibility_ms == 0 {
+        if delivery.is_in_flight() {
+            engine.time_out(slot, id, at.into());
         }
-        Ok(Received { messages, dates, died })
+        return Ok(());
     }
-
-    /// Tells which of the receives that wait at a queue may get their answer although no message is ready.
-    pub fn answers_at_once(&self, queue: &str) -> impl Fn(&Receive) -> bool {
-        let version = self.version_of(queue);
-        move |receive| {
-            receive.if_queue.is_some_and(|it| !holds(it, version)) || !self.ids_of_attempt(receive).is_empty()
+    if delivery.is_in_flight() {
+        engine.store.forget_attempt(slot, id);
+        engine.store.move_timeout(slot, id, deadline_ms);
+    } else {
+        // The delivery has timed out. It can go on only if no other one can have taken its key, or its room under a
+        // limit, and if no move is copying the message.
+        let has_key = engine.store.key_of(id).is_some() && !bugs::has(Bug::KeyTakenBackLate);
+        let is_limited = queue.limits().limit_deliveries() || engine.jobs.rate_limiter.is_held_by_move(name);
+        if has_key || is_limited || !queue.ready.contains(id) {
+            return Err(too_late(id));
         }
+        let resumed = Delivery { deadline_ms: Some(deadline_ms), ..delivery.clone() };
+        engine.put_in_flight(slot, id, resumed);
+        engine.monitor.changes.note(id);
     }
-
-    /// The messages that an earlier request with this one's name has in flight.
-    fn ids_of_attempt(&self, receive: &Receive) -> Vec<Index> {
-        let Some(attempt) = attempt_of(receive) else { return Vec::new() };
-        let Some(slot) = self.queues.find(&receive.dequeue.queue) else { return Vec::new() };
-        self.by_attempt.range((slot, attempt, 0)..=(slot, attempt, Index::MAX)).map(|(_, _, id)| *id).collect()
-    }
-
-    /// Restarts the deliveries of an earlier request with this name. Forgets that request if it cannot be repeated.
-    fn repeat_attempt(&mut self, at: At, receive: &Receive) -> Option<Vec<DeliveredMessage>> {
-        let mut ids = self.ids_of_attempt(receive);
-        let slot = self.messages[*ids.first()?].slot;
-        let mark = |id: &Index| self.queues[slot].deliveries[*id].attempt().expect("the index has only marks");
-        let AttemptMark { count, since_ms, .. } = mark(&ids[0]);
-        ids.sort_by_key(|id| mark(id).place);
-        let is_whole = ids.len() == count as usize || bugs::has(Bug::ChangedAttemptRepeated);
-        let is_late = at.log_ms >= since_ms.saturating_add(DEDUP_WINDOW_MS_DEFAULT.into());
-        if !is_whole || is_late || self.is_deleting(&receive.dequeue.queue) {
-            ids.iter().for_each(|id| self.forget_attempt(slot, *id));
-            return None;
-        }
-        let deadline_ms = at.log_ms.saturating_add(self.visibility_ms(slot, receive.dequeue.visibility_ms).into());
-        let restart = |id| {
-            self.move_deadline(slot, id, deadline_ms);
-            let delivery = &self.queues[slot].deliveries[id];
-            let (attributes, terms) = (self.wire_attributes(id), self.wire_terms(slot, id));
-            DeliveredMessage { id, token: delivery.token, deliveries: delivery.count, attributes, terms }
-        };
-        Some(ids.into_iter().map(restart).collect())
-    }
-
-    /// Gives a delivery the dates and the mark that it lacks.
-    fn note_reception(&mut self, at: At, id: Index, mark: Option<AttemptMark>) -> MessageDates {
-        let message = self.messages[id];
-        let first_ms = self.date_now_ms(at);
-        let sent_ms = first_ms.saturating_sub(at.log_ms.saturating_sub(message.enqueued_ms));
-        let delivery = self.queues[message.slot].deliveries.get_mut(id).expect("it was delivered");
-        let details = delivery.details.get_or_insert_default();
-        let reception = details.reception.get_or_insert_with(|| Box::new(Reception { sent_ms, first_ms, mark }));
-        let unrepeated = mark.is_some_and(|mark| mark.unrepeated);
-        reception.mark = reception.mark.or(mark).map(|first| AttemptMark { unrepeated, ..first });
-        self.by_attempt.extend(mark.map(|mark| (message.slot, mark.attempt, id)));
-        MessageDates { id, sent_ms: reception.sent_ms, first_delivery_ms: reception.first_ms }
-    }
-
-    /// Takes the mark off a delivery, so that its attempt is not repeated.
-    pub(crate) fn forget_attempt(&mut self, slot: Slot, id: Index) {
-        if self.by_attempt.is_empty() {
-            return;
-        }
-        self.mark_dirty(id);
-        let details = self.queues[slot].deliveries.get_mut(id).and_then(|delivery| delivery.details.as_mut());
-        if let Some(mark) = details.and_then(|details| details.reception.as_mut()?.mark.take()) {
-            self.by_attempt.remove(&(slot, mark.attempt, id));
-        }
-    }
-
-    fn retime(&mut self, at: At, name: &str, NewTimeout { receipt, visibility_ms }: NewTimeout) -> Result<(), Error> {
-        let id = self.find_receipt(name, self.find_unpartitioned(name)?, receipt)?;
-        let slot = self.messages[id].slot;
-        let queue = &self.queues[slot];
-        let delivery = &queue.deliveries[id];
-        let deadline_ms = at.log_ms.saturating_add(visibility_ms.into());
-        if delivery.is_in_flight() && visibility_ms == 0 {
-            self.time_out(at, id);
-        } else if delivery.is_in_flight() {
-            self.forget_attempt(slot, id);
-            self.move_deadline(slot, id, deadline_ms);
-            self.counts.extended += 1;
-        } else if visibility_ms > 0 {
-            // Another consumer may hold the key by now, or have the room under a limit.
-            let has_key = self.key_of(id).is_some() && !bugs::has(Bug::KeyTakenBackLate);
-            if has_key || !queue.ready.contains(id) || queue.limits().limit_deliveries() || self.is_held_by_move(slot) {
-                return Err(too_late(id));
-            }
-            let delivery = delivery.clone();
-            self.mark_dirty(id);
-            self.forget_body(slot, id);
-            self.leave_ready(slot, id);
-            self.enter_flight(slot, id, delivery, deadline_ms);
-            self.changes.note(id);
-            self.counts.extended += 1;
-        }
-        Ok(())
-    }
-
-    fn time_out(&mut self, at: At, id: Index) {
-        self.deadline_reached(id, at.into());
-        self.counts.timed_out += 1;
-    }
-}
-
-pub(crate) fn too_late(id: Index) -> Error {
-    Error::new(ErrorCode::StaleReceipt, format!("the delivery of message {id} has timed out: receive it again"))
+    engine.store.counts.extended += 1;
+    Ok(())
 }

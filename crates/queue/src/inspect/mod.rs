@@ -3,19 +3,15 @@
 //! | module | answers |
 //! | --- | --- |
 //! | `queries`, `rank`, `census` | totals, lists of queues, and pages of messages |
+//! | `jobs` | one job, and the next messages of a move |
 //! | `search` | the messages that meet criteria |
-//! | `health` | whether a queue fails |
-//! | `history` | the last jobs and the last hour of each queue |
-//! | `traffic` | what has happened in each queue |
 //! | `explain` | why something waits |
 //! | `invariants` | whether the state agrees with itself |
 
-pub(super) mod census;
-pub(super) mod explain;
-pub(super) mod health;
-pub(super) mod history;
-pub(super) mod invariants;
-pub(super) mod queries;
-pub(super) mod rank;
-pub(super) mod search;
-pub(super) mod traffic;
+pub(crate) mod census;
+pub(crate) mod explain;
+pub(crate) mod invariants;
+pub(crate) mod jobs;
+pub(crate) mod queries;
+pub(crate) mod rank;
+pub(crate) mod search;

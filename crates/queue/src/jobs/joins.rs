@@ -1,8 +1,8 @@
 //! Joins: a job that runs when other jobs, its members, have finished.
 //!
-//! The job is enqueued first, delayed without an end, so it exists exactly once and its body is in its own entry. The
-//! members follow, each for a place. A sender that dies half-way can start over, because a second job for a place is a
-//! duplicate. If no sender does, the join fails, and is dead like any job that needs attention.
+//! The join is sent first, and is blocked. So it exists exactly once, and its body is in its own entry. The members
+//! follow, each with its index. A sender that dies half-way can start over, because a second job with the same index is
+//! a duplicate. If no sender does, the join fails, and is dead like any job that needs attention.
 //!
 //! ```text
 //!   WAITING -- all members have finished, or RunJob --> RELEASED --.
@@ -13,26 +13,29 @@
 //!
 //! The end of a member only makes its join due, and the next entry moves the join. So a chain of joins takes an entry
 //! for each link, and no recursion.
+//!
+//! # Invariants
+//! - The counts of a join equal a recount of its members, until the join is gone.
+//! - A join that waits is delayed, and a join is gone exactly if its job is in no queue.
+
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
-use trine_base::ledger::{Fill, Identity, Table};
+use trine_base::ledger::{Fill, Identity, Table, Usage};
 use trine_base::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::limits::{JOIN_OPEN_MS_DEFAULT, MEMBERS_LISTED_MAX};
-use trine_protocol::queue::{
-    DeadReason, JobState, Join, JoinLine, ListMembers, Member, MemberLine, Members, OnCancelled, OnDead, WhichJob,
-};
+use trine_protocol::queue::{JobState, Join, JoinLine, MemberLine, Members, OnCancelled, OnDead};
 
-use super::one::no_such_job;
-use crate::state::State;
-use crate::store::timed::Row;
+use super::event::{Effect, Effects, JobEvent, JobRef, Part};
+use crate::store::Store;
+use crate::store::job_options::MemberKey;
+use crate::store::side_table::{Records, Row, SideTable};
 
 /// Members of all joins of one group; one more gets `QueueFull`. A member counts until its join has left the queue.
 pub const JOIN_MEMBERS_PER_GROUP_MAX: usize = 1_000_000;
-/// The delay of a job that waits for its members.
-pub(crate) const FOR_MEMBERS_MS: u64 = u64::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Phase {
@@ -44,11 +47,12 @@ enum Phase {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct JoinState {
+struct JoinRow {
     rule: Join,
     phase: Phase,
-    pub(super) line: JoinLine,
-    /// Log time of its start, its redrive, or the arrival of its last member.
+    /// How many members are in which state.
+    counts: JoinLine,
+    /// The log time of its start, its redrive, or the arrival of its last member.
     heard_ms: u64,
     /// Why it has to fail; empty if it does not.
     failure: String,
@@ -57,34 +61,14 @@ pub(super) struct JoinState {
     ttl_ms: Option<u64>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct MemberState {
-    id: Index,
-    queue: String,
-    /// `Gone` while the member is in its queue.
-    end: JobState,
-    identity: Identity,
-}
-
-impl Row for MemberState {
-    const TABLES: &[Table] = &[Table::JoinMembers];
-
-    fn identity(&self) -> &Identity {
-        &self.identity
-    }
-}
-
-impl JoinState {
+impl JoinRow {
     fn is_complete(&self) -> bool {
-        let JoinLine { members, sent, unfinished, dead, done: _ } = self.line;
+        let JoinLine { members, sent, unfinished, dead, done: _ } = self.counts;
         let has_all = sent == members || (sent > 0 && bugs::has(Bug::JoinFiresBeforeAllAreSent));
         has_all && unfinished == 0 && (dead == 0 || self.rule.on_dead == OnDead::Count)
     }
 
-    pub(super) fn waits(&self) -> bool {
-        self.phase == Phase::Waiting
-    }
-
+    /// Only the first reason is kept.
     fn fail(&mut self, why: String) {
         if self.failure.is_empty() {
             self.failure = why;
@@ -92,204 +76,359 @@ impl JoinState {
     }
 }
 
-impl Row for JoinState {
+impl Row for JoinRow {
+    const LETTER: u8 = b'w';
+
+    /// The time 0 makes a join due with the next entry.
     fn due_ms(&self) -> Option<u64> {
         let open_ms = if self.rule.open_ms == 0 { JOIN_OPEN_MS_DEFAULT } else { self.rule.open_ms };
+        let lacks_members = self.counts.sent < self.counts.members;
         match self.phase {
             Phase::Gone => Some(0),
             Phase::Waiting if !self.failure.is_empty() || self.is_complete() => Some(0),
-            Phase::Waiting if self.line.sent < self.line.members => Some(self.heard_ms.saturating_add(open_ms.into())),
+            Phase::Waiting if lacks_members => Some(self.heard_ms.saturating_add(open_ms.into())),
             Phase::Waiting | Phase::Failed | Phase::Released => None,
         }
     }
 }
 
-impl State {
-    pub(super) fn begin_join(&mut self, id: Index, rule: Join, ttl_ms: Option<u64>) {
-        let line = JoinLine { members: rule.members, ..JoinLine::default() };
-        let heard_ms = self.jobs.now.log_ms;
-        self.jobs
-            .joins
-            .insert(id, JoinState { rule, phase: Phase::Waiting, line, heard_ms, failure: String::new(), ttl_ms });
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct MemberRow {
+    id: Index,
+    queue: String,
+    /// How it has left its queue; `Gone` while it is still there.
+    end: JobState,
+    identity: Identity,
+}
+
+impl Row for MemberRow {
+    const LETTER: u8 = b'm';
+    const TABLES: &[Table] = &[Table::JoinMembers];
+
+    fn identity(&self) -> &Identity {
+        &self.identity
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Joins {
+    joins: SideTable<Index, JoinRow>,
+    members: SideTable<MemberKey, MemberRow>,
+}
+
+/// The members of a join from this index on.
+fn members_from(join: Index, index: u32) -> RangeInclusive<MemberKey> {
+    MemberKey { join, index }..=MemberKey { join, index: u32::MAX }
+}
+
+fn member_key(store: &Store, id: Index) -> Option<MemberKey> {
+    store.job_options.get(&id)?.member
+}
+
+impl Joins {
+    pub(crate) fn len(&self) -> usize {
+        self.joins.len()
     }
 
-    fn find_join(&self, queue: &str, id: Index) -> Result<&JoinState, Error> {
-        let job = WhichJob::Id(id);
-        match self.find_job(queue, &job)? {
-            (_, state) if state > JobState::Dead => Err(no_such_job(queue, &job, state)),
-            _ => self
-                .jobs
-                .joins
-                .get(&id)
-                .ok_or_else(|| invalid(format!("job {id} of queue '{queue}' was not sent as a join"))),
+    pub(crate) fn is_join(&self, id: Index) -> bool {
+        self.joins.contains(&id)
+    }
+
+    /// Whether a job is a join or a member of one.
+    pub(crate) fn involves(&self, store: &Store, id: Index) -> bool {
+        self.is_join(id) || member_key(store, id).is_some()
+    }
+
+    /// Whether a job is a join that waits for its members.
+    pub(crate) fn is_waiting(&self, id: Index) -> bool {
+        self.phase(id) == Some(Phase::Waiting)
+    }
+
+    fn phase(&self, id: Index) -> Option<Phase> {
+        self.joins.get(&id).map(|join| join.phase)
+    }
+
+    /// How many members of a join are in which state.
+    pub(crate) fn counts(&self, id: Index) -> Option<JoinLine> {
+        self.joins.get(&id).map(|join| join.counts)
+    }
+
+    /// Whether a job is a failed join that no redrive may start, because a member that it needs has left undone.
+    pub(crate) fn lacks_member(&self, store: &Store, id: Index) -> bool {
+        let Some(join) = self.joins.get(&id).filter(|join| join.phase == Phase::Failed) else { return false };
+        let JoinLine { sent, unfinished, dead, done, members: _ } = join.counts;
+        let has_lost_one = match join.rule.on_dead {
+            // A dead member may leave, and only the loss of another one is a failure.
+            OnDead::Count => !join.failure.is_empty(),
+            OnDead::Fail | OnDead::Wait => sent > unfinished + dead + done,
+        };
+        has_lost_one && join.rule.on_cancelled == OnCancelled::Fail && store.rules.redrive_skips_broken_joins
+    }
+
+    /// A page of the members of a join.
+    pub(crate) fn list_members(&self, store: &Store, join: Index, from: u32) -> Members {
+        let mut lines = self.members.range(members_from(join, from)).map(|(key, member)| {
+            let state = store.state_of(member.id).unwrap_or(member.end);
+            MemberLine { place: key.index, queue: member.queue.clone(), id: member.id, state }
+        });
+        let members = lines.by_ref().take(MEMBERS_LISTED_MAX).collect();
+        Members { members, more: lines.next().is_some() }
+    }
+
+    /// Makes a new job a join. `ttl_ms` begins when it is released.
+    pub(crate) fn add_join(&mut self, store: &Store, id: Index, rule: Join, ttl_ms: Option<u64>) {
+        let join = JoinRow {
+            rule,
+            phase: Phase::Waiting,
+            counts: JoinLine { members: rule.members, ..JoinLine::default() },
+            heard_ms: store.time.now.log_ms,
+            failure: String::new(),
+            ttl_ms,
+        };
+        self.joins.insert(id, join);
+    }
+
+    /// Checks whether an existing join would accept a member. If it has one with this index, returns that job.
+    pub(crate) fn check_member(&self, store: &Store, key: MemberKey) -> Result<Option<Index>, Error> {
+        let MemberKey { join, index } = key;
+        let members = self.counts(join).expect("the caller has found the join").members;
+        if index >= members {
+            return Err(invalid(format!("place is {index}, and join {join} has {members} places, counted from 0")));
         }
-    }
-
-    /// Checks whether a join would accept a member. If the place is taken, returns the job that has it.
-    pub(super) fn check_member(&self, Member { queue, id, place }: &Member) -> Result<Option<Index>, Error> {
-        let members = self.find_join(queue, *id)?.line.members;
-        if *place >= members {
-            let why = format!("place is {place}, and join {id} has {members} places, counted from 0");
-            return Err(invalid(why));
+        if let Some(first) = self.members.get(&key) {
+            return Ok(Some(first.id));
         }
-        let first = self.jobs.members.get(&(*id, *place)).map(|member| member.id);
-        if first.is_none() {
-            self.jobs.members.ledger.check_for(self.ledger.payer(), self.members_fill(), 1)?;
-        }
-        Ok(first)
+        self.members.ledger.check_for(store.ledger.payer(), self.members_fill(), 1)?;
+        Ok(None)
     }
 
-    pub(super) fn members_fill(&self) -> Fill {
-        Table::JoinMembers.at(self.jobs.members.len(), JOIN_MEMBERS_PER_GROUP_MAX)
-    }
-
-    pub(super) fn add_member(&mut self, member: &Member, id: Index, queue: &str) {
-        self.jobs.members.insert(
-            (member.id, member.place),
-            MemberState { id, queue: queue.to_owned(), end: JobState::Gone, identity: self.ledger.identity() },
-        );
-        let now_ms = self.jobs.now.log_ms;
-        self.jobs.joins.update(&member.id, |join| {
-            join.line.sent += 1;
-            join.line.unfinished += 1;
-            join.heard_ms = now_ms;
+    pub(crate) fn add_member(&mut self, store: &Store, key: MemberKey, id: Index) {
+        let queue = store.queue_of(id).name.to_string();
+        self.members.insert(key, MemberRow { id, queue, end: JobState::Gone, identity: store.ledger.identity() });
+        self.joins.update(&key.join, |join| {
+            join.counts.sent += 1;
+            join.counts.unfinished += 1;
+            join.heard_ms = store.time.now.log_ms;
         });
     }
 
-    pub(super) fn member_died(&mut self, key: (Index, u32)) {
-        let Some(MemberState { id, queue, .. }) = self.jobs.members.get(&key) else { return };
-        self.jobs.joins.update(&key.0, |join| {
-            join.line.unfinished -= 1;
-            join.line.dead += 1;
+    fn members_fill(&self) -> Fill {
+        Table::JoinMembers.at(self.members.len(), JOIN_MEMBERS_PER_GROUP_MAX)
+    }
+
+    /// Ends the wait of a join, if the job is one that waits.
+    fn release(&mut self, id: Index) -> Effects {
+        let Some(join) = self.joins.get(&id).filter(|join| join.phase == Phase::Waiting) else { return Effects::new() };
+        let ttl_ms = join.ttl_ms;
+        self.joins.update(&id, |join| join.phase = Phase::Released);
+        vec![Effect::JoinReleased { id, ttl_ms }]
+    }
+
+    fn job_died(&mut self, store: &Store, id: Index) {
+        if self.is_waiting(id) {
+            self.joins.update(&id, |join| join.phase = Phase::Failed);
+        }
+        let Some(key) = member_key(store, id) else { return };
+        // The row is missing if the join has left its queue.
+        let Some(MemberRow { queue, .. }) = self.members.get(&key) else { return };
+        self.joins.update(&key.join, |join| {
+            join.counts.unfinished -= 1;
+            join.counts.dead += 1;
             if join.rule.on_dead == OnDead::Fail {
                 join.fail(format!("its member {id} in queue '{queue}' is dead"));
             }
         });
     }
 
-    pub(super) fn member_revived(&mut self, key: (Index, u32)) {
-        if self.jobs.members.get(&key).is_some() {
-            self.jobs.joins.update(&key.0, |join| {
-                join.line.dead -= 1;
-                join.line.unfinished += 1;
+    fn job_revived(&mut self, store: &Store, id: Index) {
+        if let Some(key) = member_key(store, id)
+            && self.members.contains(&key)
+        {
+            self.joins.update(&key.join, |join| {
+                join.counts.dead -= 1;
+                join.counts.unfinished += 1;
+            });
+        }
+        // A failed join waits again, so that a redrive of all dead messages runs it after its members.
+        if self.phase(id) == Some(Phase::Failed) {
+            self.joins.update(&id, |join| {
+                join.phase = Phase::Waiting;
+                join.heard_ms = store.time.now.log_ms;
+                join.failure.clear();
             });
         }
     }
 
-    pub(super) fn member_left(&mut self, key: (Index, u32), was_dead: bool, end: JobState) {
-        let left = self.jobs.members.update(&key, |member| {
-            member.end = if was_dead && end == JobState::Removed { JobState::Dead } else { end };
-            (member.id, member.queue.clone())
-        });
-        let Some((id, queue)) = left else { return };
-        self.jobs.joins.update(&key.0, |join| {
-            *if was_dead { &mut join.line.dead } else { &mut join.line.unfinished } -= 1;
+    fn job_left(&mut self, store: &Store, id: Index, end: JobState, was_dead: bool) {
+        self.joins.update(&id, |join| join.phase = Phase::Gone);
+        let Some(key) = member_key(store, id) else { return };
+        let Some(queue) = self.members.get(&key).map(|member| member.queue.clone()) else { return };
+        // A dead member that is purged is still listed as dead.
+        let listed_end = if was_dead && end == JobState::Removed { JobState::Dead } else { end };
+        self.members.update(&key, |member| member.end = listed_end);
+        self.joins.update(&key.join, |join| {
+            if was_dead {
+                join.counts.dead -= 1;
+            } else {
+                join.counts.unfinished -= 1;
+            }
             let has_counted = was_dead && join.rule.on_dead == OnDead::Count;
             if end == JobState::Done {
-                join.line.done += 1;
+                join.counts.done += 1;
             } else if join.rule.on_cancelled == OnCancelled::Fail && !has_counted {
                 join.fail(format!("its member {id} in queue '{queue}' was {}", end.name()));
             }
         });
     }
 
-    pub(super) fn join_left(&mut self, id: Index) {
-        self.jobs.joins.update(&id, |join| join.phase = Phase::Gone);
-    }
-
-    pub(super) fn join_died(&mut self, id: Index) {
-        if self.jobs.joins.get(&id).is_some_and(JoinState::waits) {
-            self.jobs.joins.update(&id, |join| join.phase = Phase::Failed);
+    /// Removes one row of a join that is gone: a member, or at last the join itself.
+    fn remove_one_row(&mut self, join: Index) {
+        let first_member = self.members.range(members_from(join, 0)).next().map(|(key, _)| *key);
+        if let Some(key) = first_member {
+            self.members.remove(&key);
+        } else {
+            self.joins.remove(&join);
         }
     }
+}
 
-    /// Lets a failed join wait again, so that a redrive of all dead messages keeps the order. Returns whether it does.
-    pub(super) fn join_revived(&mut self, id: Index) -> bool {
-        let has_failed = self.jobs.joins.get(&id).is_some_and(|join| join.phase == Phase::Failed);
-        let now_ms = self.jobs.now.log_ms;
-        if has_failed {
-            self.jobs.joins.update(&id, |join| {
-                (join.phase, join.heard_ms) = (Phase::Waiting, now_ms);
-                join.failure.clear();
-            });
+impl Part for Joins {
+    #[inline]
+    fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
+        // The rows of members are removed before that of their join.
+        if self.joins.is_empty() {
+            return Effects::new();
         }
-        has_failed
-    }
-
-    /// Whether a job is a failed join that no redrive may start, because a member that it needs has left undone.
-    pub(crate) fn lacks_member(&self, id: Index) -> bool {
-        let Some(join) = self.jobs.joins.get(&id).filter(|join| join.phase == Phase::Failed) else { return false };
-        let JoinLine { sent, unfinished, dead, done, members: _ } = join.line;
-        let has_lost = match join.rule.on_dead {
-            // A dead member may leave, and only the loss of another one is a failure.
-            OnDead::Count => !join.failure.is_empty(),
-            OnDead::Fail | OnDead::Wait => sent > unfinished + dead + done,
-        };
-        has_lost && join.rule.on_cancelled == OnCancelled::Fail && !self.old_rules
-    }
-
-    /// Ends the wait of a join, if the job is one that waits.
-    pub(super) fn release_join(&mut self, id: Index) {
-        if self.jobs.joins.get(&id).is_some_and(JoinState::waits) {
-            self.jobs.joins.update(&id, |join| join.phase = Phase::Released);
-            self.start_clocks(id, self.jobs.joins.get(&id).and_then(|join| join.ttl_ms));
-            self.counts.joined += 1;
+        match event {
+            JobEvent::Died { .. } => self.job_died(store, job.id),
+            JobEvent::Revived => self.job_revived(store, job.id),
+            JobEvent::Left { end, was_dead } => self.job_left(store, job.id, end, was_dead),
+            JobEvent::RunNow { .. } => return self.release(job.id),
+            // A member is unfinished through all its attempts.
+            JobEvent::Delivered | JobEvent::DeliveryUnused { .. } | JobEvent::Requeued => {}
         }
+        Effects::new()
     }
 
-    /// Releases a join or fails it. Of one that is gone, removes one row.
-    pub(super) fn join_is_due(&mut self, id: Index) {
-        let join = self.jobs.joins.get(&id).expect("a join that is due exists");
+    fn next_due_ms(&self) -> Option<u64> {
+        self.joins.next_due_ms()
+    }
+
+    fn expire_next(&mut self, store: &Store) -> Effects {
+        let Some(id) = self.joins.first_due(store.time.now.log_ms) else { return Effects::new() };
+        let join = self.joins.get(&id).expect("a join that is due exists");
         if join.phase == Phase::Gone {
-            let first = self.jobs.members.range((id, 0)..=(id, u32::MAX)).next().map(|(key, _)| *key);
-            return match first {
-                Some(key) => drop(self.jobs.members.remove(&key)),
-                None => drop(self.jobs.joins.remove(&id)),
-            };
+            self.remove_one_row(id);
+            return Effects::new();
         }
-        let JoinLine { members, sent, .. } = join.line;
-        let note = match join.failure.as_str() {
-            "" if join.is_complete() => {
-                self.release_join(id);
-                return self.end_delay(id);
-            }
-            "" => format!("the join has failed: only {sent} of its {members} members were sent"),
-            failure => format!("the join has failed: {failure}"),
-        };
-        self.mark_dirty(id);
-        self.leave_state(self.messages[id].slot, id);
-        self.bury(id, DeadReason::Rejected, note, self.jobs.now.elapsed_ms);
+        if !join.failure.is_empty() {
+            return vec![Effect::Reject { id, note: format!("the join has failed: {}", join.failure) }];
+        }
+        if !join.is_complete() {
+            let JoinLine { members, sent, .. } = join.counts;
+            let note = format!("the join has failed: only {sent} of its {members} members were sent");
+            return vec![Effect::Reject { id, note }];
+        }
+        let mut effects = self.release(id);
+        effects.push(Effect::EndDelay(id));
+        effects
     }
 
-    /// A page of the members of a join.
-    ///
-    /// # Errors
-    /// `NoSuchJob`, `InvalidArgument`, `QueuePartitioned`.
-    pub fn list_members(&self, ListMembers { queue, id, from }: &ListMembers) -> Result<Members, Error> {
-        self.find_join(queue, *id)?;
-        let mut lines = self.jobs.members.range((*id, *from)..=(*id, u32::MAX)).map(|((_, place), member)| {
-            let state = self.live_state(member.id).unwrap_or(member.end);
-            MemberLine { place: *place, queue: member.queue.clone(), id: member.id, state }
-        });
-        Ok(Members { members: lines.by_ref().take(MEMBERS_LISTED_MAX).collect(), more: lines.next().is_some() })
+    fn has_rows(&self) -> bool {
+        !self.joins.is_empty()
     }
 
-    /// See [`State::check_invariants`].
-    pub(super) fn check_joins(&self) {
-        for (id, join) in self.jobs.joins.range(..) {
-            let state = self.live_state(*id);
+    fn tables(&self) -> Vec<&dyn Records> {
+        vec![&self.joins, &self.members]
+    }
+
+    fn tables_mut(&mut self) -> Vec<&mut dyn Records> {
+        vec![&mut self.joins, &mut self.members]
+    }
+
+    fn usage(&self) -> Vec<Usage> {
+        self.members.ledger.usage(self.members_fill()).collect()
+    }
+
+    fn check_invariants(&self, store: &Store) {
+        assert!(self.members.iter().all(|(key, _)| self.is_join(key.join)), "a member of no join");
+        for (id, join) in self.joins.iter() {
+            let state = store.state_of(*id);
             assert_eq!(state.is_none(), join.phase == Phase::Gone, "join {id}: {join:?}");
-            assert!(!join.waits() || state == Some(JobState::Delayed), "join {id} waits, and is {state:?}");
-            let mut line = JoinLine { members: join.rule.members, ..JoinLine::default() };
-            for (_, member) in self.jobs.members.range((*id, 0)..=(*id, u32::MAX)) {
-                line.sent += 1;
-                match self.live_state(member.id) {
-                    Some(JobState::Dead) => line.dead += 1,
-                    Some(_) => line.unfinished += 1,
-                    None => line.done += u32::from(member.end == JobState::Done),
+            assert!(!self.is_waiting(*id) || state == Some(JobState::Delayed), "join {id} waits, and is {state:?}");
+            let mut recount = JoinLine { members: join.rule.members, ..JoinLine::default() };
+            for (_, member) in self.members.range(members_from(*id, 0)) {
+                recount.sent += 1;
+                match store.state_of(member.id) {
+                    Some(JobState::Dead) => recount.dead += 1,
+                    Some(_) => recount.unfinished += 1,
+                    None => recount.done += u32::from(member.end == JobState::Done),
                 }
             }
-            assert!(join.phase == Phase::Gone || join.line == line, "join {id}: {join:?}, recounted {line:?}");
+            assert!(join.phase == Phase::Gone || join.counts == recount, "join {id}: {join:?}, recounted {recount:?}");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::job_options::JobOptions;
+    use crate::store::tests::{SLOT, with_jobs};
+
+    const JOIN: Index = 1;
+    const DONE: JobEvent = JobEvent::Left { end: JobState::Done, was_dead: false };
+
+    /// A join whose members are the jobs 2 and 3.
+    fn join_of_two(on_dead: OnDead) -> (Store, Joins) {
+        let key = |index| MemberKey { join: JOIN, index };
+        let member = |index| JobOptions { member: Some(key(index)), ..JobOptions::default() };
+        let store = with_jobs([JobOptions::default(), member(0), member(1)]);
+        let mut joins = Joins::default();
+        joins.add_join(&store, JOIN, Join { members: 2, on_dead, ..Join::default() }, Some(9));
+        joins.add_member(&store, key(0), 2);
+        joins.add_member(&store, key(1), 3);
+        (store, joins)
+    }
+
+    fn job(id: Index) -> JobRef {
+        JobRef { id, slot: SLOT }
+    }
+
+    #[test]
+    fn a_join_is_released_once_after_its_last_member() {
+        let (store, mut joins) = join_of_two(OnDead::Fail);
+        joins.on_event(&store, job(2), DONE);
+        assert_eq!(joins.expire_next(&store), []);
+        joins.on_event(&store, job(3), DONE);
+        let released = Effect::JoinReleased { id: JOIN, ttl_ms: Some(9) };
+        assert_eq!(joins.expire_next(&store), [released, Effect::EndDelay(JOIN)]);
+        assert_eq!(joins.next_due_ms(), None);
+    }
+
+    #[test]
+    fn a_dead_member_fails_its_join_until_both_are_redriven() {
+        let (store, mut joins) = join_of_two(OnDead::Fail);
+        joins.on_event(&store, job(2), JobEvent::Died { in_join: true });
+        let note = "the join has failed: its member 2 in queue 'q' is dead".to_owned();
+        assert_eq!(joins.expire_next(&store), [Effect::Reject { id: JOIN, note }]);
+        joins.on_event(&store, job(JOIN), JobEvent::Died { in_join: true });
+        assert!(!joins.is_waiting(JOIN));
+
+        joins.on_event(&store, job(JOIN), JobEvent::Revived);
+        joins.on_event(&store, job(2), JobEvent::Revived);
+        assert!(joins.is_waiting(JOIN));
+        assert_eq!(joins.counts(JOIN), Some(JoinLine { members: 2, sent: 2, unfinished: 2, dead: 0, done: 0 }));
+    }
+
+    #[test]
+    fn a_join_that_has_left_loses_one_row_at_a_time() {
+        let (store, mut joins) = join_of_two(OnDead::Wait);
+        joins.on_event(&store, job(JOIN), JobEvent::Left { end: JobState::Cancelled, was_dead: false });
+        for _ in 0..3 {
+            assert!(joins.has_rows());
+            assert_eq!(joins.expire_next(&store), []);
+        }
+        assert!(!joins.has_rows());
     }
 }

@@ -1,5 +1,4 @@
-//! The order in which a queue delivers its ready messages, and which of them wait for an earlier message with the same
-//! key.
+//! Puts the ready messages of a queue into its lanes, or lets them wait for an earlier message with the same key.
 //!
 //! ```text
 //!   ready messages --- without a key -------------------------------> lanes --> delivered
@@ -9,409 +8,279 @@
 //! A key is **held** by its messages in flight and by those that back off after a nack, so later messages of the key do
 //! not overtake them. By default one message of a key is in flight at a time, which keeps the order of the key over
 //! timeouts and back-offs. Under a higher maximum there is no order to keep, and a back-off does not count. Two kinds
-//! of messages do not hold their key: a scheduled message that was never delivered, which takes its place when its time
+//! of messages do not hold their key: a scheduled message that was never delivered, which joins the order when its time
 //! comes, and a dead message, so that the following ones can go on.
 //!
-//! If the first messages of a pack time out while later ones are in flight, they are delivered again at once, as in
-//! SQS.
+//! # Moving to the back
+//! A message that returns from a consumer keeps its position, so that a retry does not wait for the whole backlog. If
+//! it did so without end, one job that always fails would be all that a worker ever gets. So it moves behind the
+//! messages that are ready if
+//! - it has had [`DELIVERIES_IN_PLACE_MAX`] deliveries, and neither the message nor its queue sets `max_deliveries`,
+//! - it was snoozed, which no maximum counts, or
+//! - it has no key and a `Receive` has released it, or let a second delivery time out. Clients of SQS release a job in
+//!   order to get at the next one.
 //!
-//! A plain queue needs none of this (it has no [`Features`]): it delivers the lowest ready id.
+//! A key with an order still offers its messages by their ids, so its later ones wait for the one that has moved back.
 //!
 //! # Invariants
 //! - Every ready message without a key is in the lanes.
 //! - Of the ready messages with the same key, only the first may be in the lanes, and it is there if and only if the
 //!   key is free.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
-use trine_protocol::queue::{Flow, LimitBy, MessageState};
+use trine_protocol::queue::LimitBy;
 
-use super::lanes::{Choice, Lanes};
-use super::places::{KeyLine, Place};
-use crate::state::State;
-use crate::store::attributes::Attributes;
-use crate::store::queues::Features;
+use super::{Order, Origin};
+use crate::jobs::keys::LimitKey;
+use crate::store::Store;
+use crate::store::positions::Position;
 use crate::store::table::Slot;
 
-/// The messages with one key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct KeyMessages {
-    /// Ready messages.
-    pub(crate) ready: KeyLine,
-    /// Messages in flight or backing off.
-    pub(crate) holders: BTreeSet<Index>,
-    /// The waiting message that is in the lanes.
-    pub(crate) candidate: Option<Index>,
-    /// The holders whose back-off counts only under a maximum of 1.
-    pub(crate) yielding: BTreeSet<Index>,
+/// Enough for a passing fault. Replicas must agree on it: another number needs a new feature level.
+pub(crate) const DELIVERIES_IN_PLACE_MAX: u32 = 3;
+
+/// Whether a message that returns from a consumer moves to the back: see the module.
+fn moves_to_back(store: &Store, id: Index) -> bool {
+    let queue = store.queue_of(id);
+    let delivery = &queue.deliveries[id];
+    let keeps_failing = store.max_deliveries(queue, id) == 0 && delivery.count >= DELIVERIES_IN_PLACE_MAX;
+    // One without a delivery left dies when a consumer reaches it, which should be soon.
+    let is_released = delivery.reception().is_some() && !delivery.is_void() && !store.deliveries_exhausted(id);
+    keeps_failing || delivery.is_snoozed() || (is_released && store.key_of(id).is_none())
 }
 
-impl KeyMessages {
-    /// The holders that count under this maximum. Above 1 there is no order that a back-off would have to keep.
-    pub(crate) fn load(&self, max: usize) -> usize {
-        self.holders.len() - if max > 1 { self.yielding.len() } else { 0 }
-    }
-
-    pub(crate) fn is_at(&self, max: usize) -> bool {
-        self.load(max) >= max
-    }
+/// The key behind which a ready message waits, if it has one.
+fn ordering_key(store: &Store, id: Index) -> Option<String> {
+    if bugs::has(Bug::KeyOrderIgnored) { None } else { store.key_of(id).map(str::to_owned) }
 }
 
-/// Messages that name no tenant share the one without a name.
-pub(crate) fn tenant_of(attributes: Option<&Attributes>) -> &str {
-    attributes.map_or("", |attributes| &attributes.tenant)
-}
-
-/// The fate of the standing of a tenant whose first message enters the lanes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pass {
-    /// It catches up with the other tenants, so that a pause saves nothing up.
-    CatchesUp,
-    /// It stays as it was read from the records.
-    Restored,
-}
-
-/// A queue whose lanes, keys and tenants are being built again.
-#[derive(Debug)]
-pub(crate) struct Rebuild {
-    pub(crate) slot: Slot,
-    pass: Pass,
-    left: std::vec::IntoIter<Step>,
-}
-
-impl Rebuild {
-    pub(crate) fn is_done(&self) -> bool {
-        self.left.as_slice().is_empty()
-    }
-}
-
-/// A message's addition to the order of its queue.
-#[derive(Clone, Copy, Debug)]
-enum Step {
-    /// It counts for its tenant.
-    Count(Index),
-    /// It holds its key.
-    Hold(Index),
-    /// It is ready.
-    Offer(Index),
-}
-
-impl State {
-    /// Makes a message that is in no state ready.
-    pub(crate) fn make_ready(&mut self, slot: Slot, id: Index) {
-        if self.attributes.get(&id).is_some_and(Attributes::affects_order) {
-            // Before the message is in `ready`, because the lanes start with all that is in there.
-            self.enable_features(slot);
-        }
-        let queue = &mut self.queues[slot];
-        queue.ready.insert(id);
-        self.gauges.ready.insert(id);
-        self.changes.note(id);
-        if queue.features.is_some() {
-            self.offer(slot, id, Pass::CatchesUp);
-        }
-        self.update_age_timer(slot);
-        self.note_refilled(slot);
-        if self.has_places() || self.has_followers() {
-            self.wait_for_place(slot, id);
-        }
+impl Order<'_> {
+    fn is_plain(&self, slot: Slot) -> bool {
+        self.store.queues[slot].features.is_none()
     }
 
-    /// Makes a message ready at its time, or now if there is none. Its attributes say by which clock.
-    pub(crate) fn make_ready_at(&mut self, slot: Slot, id: Index, due_ms: Option<u64>) {
-        match due_ms {
-            Some(due_ms) => {
-                let clock = self.attributes.get(&id).expect("a scheduled message has attributes").due_clock();
-                self.timers.schedules(clock).insert((due_ms, id));
-                self.queues[slot].delayed.insert(id);
-                self.changes.note(id);
-                self.gauges.delayed += 1;
-                self.jobs.endless.add(slot, due_ms, self.messages[id].bytes);
-            }
-            None => self.make_ready(slot, id),
-        }
-    }
-
-    /// Takes a message out of the ready ones. The caller puts it into its next state.
-    pub(crate) fn leave_ready(&mut self, slot: Slot, id: Index) {
-        self.withdraw(slot, id);
-        let was_ready = self.queues[slot].ready.remove(id) && self.gauges.ready.remove(id);
-        assert!(was_ready, "message {id} is not ready");
-        self.update_age_timer(slot);
-    }
-
-    /// The message that a dequeue takes next, or a `Receive`.
-    pub(crate) fn next_ready(&self, slot: Slot, log_ms: u64, is_receive: bool) -> Option<Index> {
-        let queue = &self.queues[slot];
-        let Some(features) = queue.features.as_deref() else { return queue.ready.first() };
-        if bugs::has(Bug::PriorityIgnored) && features.keys.is_empty() && !features.policy.fair {
-            return queue.ready.first();
-        }
-        let choice = Choice { nameless_by_age: is_receive && !self.old_rules, ..self.choice(features) };
-        let next = features.lanes.next(choice, |place| self.waited_ms(place, log_ms))?;
-        Some(next.id).filter(|id| !self.exceeds_new_key_max(slot, features, *id))
-    }
-
-    /// How a dequeue chooses.
-    pub(crate) fn choice(&self, features: &Features) -> Choice {
-        let (by_turns_only, ageing_ms) = (features.by_turns_only(), features.policy.ageing_ms);
-        Choice { by_turns_only, ageing_ms, old_rules: self.old_rules, nameless_by_age: false }
-    }
-
-    /// Turns a plain queue into one with features.
-    pub(crate) fn enable_features(&mut self, slot: Slot) -> &mut Features {
-        let queue = &mut self.queues[slot];
-        let ready = &queue.ready;
-        queue.features.get_or_insert_with(|| Box::new(Features { lanes: Lanes::plain(ready), ..Features::default() }))
-    }
-
-    /// Builds the lanes, keys and tenants of a queue again after a change of its policy, all at once, as feature level
-    /// 1 does.
-    pub(crate) fn reorder(&mut self, slot: Slot) {
-        self.forget_turns(slot);
-        let mut rebuild = self.begin_rebuild(slot, Pass::CatchesUp);
-        self.continue_rebuild(&mut rebuild, usize::MAX);
-    }
-
-    pub(crate) fn begin_rebuild(&mut self, slot: Slot, pass: Pass) -> Rebuild {
-        let queue = &mut self.queues[slot];
-        let features = queue.features.as_deref_mut().expect("only a queue with features has an order to rebuild");
-        features.lanes = Lanes::default();
-        features.keys.clear();
-        features.tenants.clear();
-        features.flights.clear();
-        let fair = features.policy.fair || features.transition.is_some();
-        let mut ready: Vec<Index> = queue.ready.iter().collect();
-        // The candidate of a key comes first. One that left the lanes again would take the turn of its tenant along.
-        let has_no_order = |id: &Index| self.attributes.get(id).is_some_and(|it| features.holders_max(&it.key) > 1);
-        ready.sort_by_key(|id| self.places.get(id).copied().filter(|_| has_no_order(id)).unwrap_or(Place::of(*id)));
-        let mut steps: Vec<Step> = Vec::new();
-        if fair {
-            let delivered = queue.deliveries.ids(0, Index::MAX);
-            let all: BTreeSet<Index> =
-                ready.iter().chain(&queue.delayed).chain(&queue.dead).copied().chain(delivered).collect();
-            steps.extend(all.into_iter().map(Step::Count));
-        }
-        let holders = queue.deliveries.iter().filter(|(_, delivery)| delivery.deadline_ms.is_some());
-        steps.extend(holders.map(|(id, _)| Step::Hold(id)));
-        steps.extend(ready.into_iter().map(Step::Offer));
-        if !fair && pass == Pass::CatchesUp {
-            self.passes.remove_queue(&self.queues[slot].name);
-        }
-        Rebuild { slot, pass, left: steps.into_iter() }
-    }
-
-    /// Goes on with at most so many steps. Returns how many they were.
-    pub(crate) fn continue_rebuild(&mut self, rebuild: &mut Rebuild, steps_max: usize) -> usize {
-        let before = rebuild.left.len();
-        for step in rebuild.left.by_ref().take(steps_max) {
-            match step {
-                Step::Count(id) => self.count_tenant(rebuild.slot, id),
-                Step::Hold(id) => {
-                    self.hold_key(rebuild.slot, id);
-                    if self.queues[rebuild.slot].has(MessageState::InFlight, id) {
-                        self.count_flight(rebuild.slot, id);
-                    }
-                }
-                Step::Offer(id) => self.offer(rebuild.slot, id, rebuild.pass),
-            }
-        }
-        before - rebuild.left.len()
-    }
-
-    /// Puts a ready message into its lane, or lets it wait for its key.
-    fn offer(&mut self, slot: Slot, id: Index, pass: Pass) {
-        match self.key_of(id) {
-            Some(key) if !bugs::has(Bug::KeyOrderIgnored) => {
-                let place = self.place_of(id);
-                self.features(slot).keys.entry(key.clone()).or_default().ready.insert(place);
-                self.update_candidate(slot, &key, pass);
-            }
-            _ => self.add_to_lane(slot, id, pass),
-        }
-    }
-
-    /// Undoes [`State::offer`].
-    fn withdraw(&mut self, slot: Slot, id: Index) {
-        if self.queues[slot].features.is_none() {
+    /// Puts a message that has become ready into its lane, or lets it wait for its key.
+    pub(crate) fn add_ready(&mut self, slot: Slot, id: Index, origin: Origin) {
+        if self.is_plain(slot) {
             return;
         }
-        match self.key_of(id) {
-            Some(key) if !bugs::has(Bug::KeyOrderIgnored) => {
-                let of_key = self.features(slot).keys.get_mut(&key).expect("a ready message is known to its key");
-                of_key.ready.remove(id);
-                self.update_candidate(slot, &key, Pass::CatchesUp);
-            }
-            _ => self.remove_from_lane(slot, id),
+        let Some(key) = ordering_key(self.store, id) else { return self.add_to_lane(slot, id, origin) };
+        let position = self.store.position_of(id);
+        self.features(slot).keys.entry(key.clone()).or_default().ready.insert(position);
+        self.update_candidate(slot, &key, origin);
+    }
+
+    /// Undoes [`Order::add_ready`].
+    pub(crate) fn remove_ready(&mut self, slot: Slot, id: Index) {
+        if self.is_plain(slot) {
+            return;
         }
+        let Some(key) = ordering_key(self.store, id) else { return self.remove_from_lane(slot, id) };
+        let of_key = self.features(slot).keys.get_mut(&key).expect("a ready message is known to its key");
+        of_key.ready.remove(id);
+        self.update_candidate(slot, &key, Origin::Entry);
+    }
+
+    /// Gives a message that a consumer has had a position behind all ready ones, if it must not keep its own. Call this
+    /// before it becomes ready.
+    pub(crate) fn reposition_retry(&mut self, slot: Slot, id: Index, log_ms: u64) {
+        let has_others = self.store.queues[slot].ready.len() > 0;
+        if !self.store.rules.retries_go_to_back || !has_others || !moves_to_back(self.store, id) {
+            return;
+        }
+        let own = self.store.position_of(id);
+        let key = self.store.key_of(id).map(str::to_owned);
+        let queue = &mut self.store.queues[slot];
+        // The lanes lack the messages that wait for their keys, so those have to be asked too.
+        let newest_ready = queue.ready.before(Index::MAX).map(Position::of);
+        let features = queue.enable_features();
+        let last_of_key = key.and_then(|key| features.keys.get(&key)?.ready.last());
+        let last = [newest_ready, last_of_key, features.lanes.last()].into_iter().flatten().fold(own, Position::max);
+        self.store.positions.insert(id, Position::behind(last, id, log_ms));
     }
 
     /// Notes that a message in flight or backing off holds its key.
     pub(crate) fn hold_key(&mut self, slot: Slot, id: Index) {
-        if self.queues[slot].features.is_none() {
+        if self.is_plain(slot) {
             return;
         }
-        let Some(key) = self.key_of(id) else { return };
-        let yields = self.queues[slot].deliveries[id].yields();
-        let of_key = self.features(slot).keys.entry(key.clone()).or_default();
-        of_key.holders.insert(id);
-        of_key.yielding.extend(yields.then_some(id));
-        self.update_candidate(slot, &key, Pass::CatchesUp);
+        let Some(key) = self.store.key_of(id).map(str::to_owned) else { return };
+        let yields = self.store.queues[slot].deliveries[id].yields();
+        self.features(slot).keys.entry(key.clone()).or_default().add_holder(id, yields);
+        self.update_candidate(slot, &key, Origin::Entry);
     }
 
+    /// Undoes [`Order::hold_key`].
     pub(crate) fn release_key(&mut self, slot: Slot, id: Index) {
-        if self.queues[slot].features.is_none() {
+        if self.is_plain(slot) {
             return;
         }
-        let Some(key) = self.key_of(id) else { return };
+        let Some(key) = self.store.key_of(id).map(str::to_owned) else { return };
         if let Some(of_key) = self.features(slot).keys.get_mut(&key) {
-            of_key.holders.remove(&id);
-            of_key.yielding.remove(&id);
+            of_key.remove_holder(id);
         }
-        self.update_candidate(slot, &key, Pass::CatchesUp);
+        self.update_candidate(slot, &key, Origin::Entry);
     }
 
-    /// Puts the first waiting message of a key into the lanes if the key is free, and takes any other one out.
-    pub(crate) fn update_candidate(&mut self, slot: Slot, key: &str, pass: Pass) {
+    /// Notes that a message is in flight: it holds its key, and counts for its tenant.
+    pub(crate) fn flight_began(&mut self, slot: Slot, id: Index) {
+        if self.is_plain(slot) {
+            return;
+        }
+        self.hold_key(slot, id);
+        if let Some(tenant) = self.count_flight(slot, id) {
+            self.update_tenant(slot, &tenant);
+        }
+        // The leader has woken only as many dequeues as the limits were sure to allow, so let it check for more.
+        if self.features(slot).limits.limit_deliveries() {
+            self.tables.wake(slot);
+        }
+    }
+
+    /// Undoes [`Order::flight_began`].
+    pub(crate) fn flight_ended(&mut self, slot: Slot, id: Index) {
+        if self.is_plain(slot) {
+            return;
+        }
+        self.release_key(slot, id);
+        let tenant = self.store.tenant_of(id).to_owned();
+        let flights = &mut self.features(slot).flights;
+        if let Some(count) = flights.get_mut(&tenant) {
+            *count -= 1;
+            if *count == 0 {
+                flights.remove(&tenant);
+            }
+            self.update_tenant(slot, &tenant);
+        }
+        if self.features(slot).limits.in_flight_max > 0 {
+            self.tables.wake(slot);
+        }
+    }
+
+    /// Counts a message in flight for its tenant, and returns the tenant if it has one.
+    pub(super) fn count_flight(&mut self, slot: Slot, id: Index) -> Option<String> {
+        let tenant = self.store.tenant_of(id).to_owned();
+        if tenant.is_empty() {
+            return None;
+        }
+        *self.features(slot).flights.entry(tenant.clone()).or_default() += 1;
+        Some(tenant)
+    }
+
+    /// Updates the order after a queue, a key or a tenant has become blocked or free.
+    pub(crate) fn limit_changed(&mut self, key: &LimitKey) {
+        let Some(slot) = self.store.queues.find(&key.queue) else { return };
+        match key.by {
+            LimitBy::Queue => self.tables.wake(slot),
+            LimitBy::Key | LimitBy::Tenant if self.is_plain(slot) => {}
+            LimitBy::Key => self.update_candidate(slot, &key.subject, Origin::Entry),
+            LimitBy::Tenant => self.update_tenant(slot, &key.subject),
+        }
+    }
+
+    /// Puts the first ready message of a key into the lanes if the key is free, and takes any other one out.
+    pub(super) fn update_candidate(&mut self, slot: Slot, key: &str, origin: Origin) {
         if bugs::has(Bug::KeyOrderIgnored) {
             return;
         }
-        let is_closed = self.is_closed(slot, LimitBy::Key, key);
-        let next = self.queues[slot].first_of_key(key).filter(|_| !is_closed);
-        let features = self.features(slot);
-        let Some(of_key) = features.keys.get_mut(key) else { return };
+        let queue = &self.store.queues[slot];
+        let next = if self.jobs.is_key_blocked(queue, key) { None } else { queue.first_of_key(key) };
+        let keys = &mut self.features(slot).keys;
+        let Some(of_key) = keys.get_mut(key) else { return };
         let previous = std::mem::replace(&mut of_key.candidate, next);
         if of_key.ready.is_empty() && of_key.holders.is_empty() {
-            features.keys.remove(key);
+            keys.remove(key);
         }
         if previous == next {
             return;
         }
-        // A tenant that left its lane in between would lose its turn, again and again if its messages expire.
-        let (leaves_before, leaves_after) = if self.old_rules { (previous, None) } else { (None, previous) };
-        if let Some(previous) = leaves_before {
+        // The old candidate leaves last. Otherwise its tenant would be out of the lane in between and lose its turn,
+        // again and again if its messages expire.
+        let leaves_last = self.store.rules.tenant_turns;
+        if !leaves_last && let Some(previous) = previous {
             self.remove_from_lane(slot, previous);
         }
         if let Some(next) = next {
-            self.add_to_lane(slot, next, pass);
-            self.note_refilled(slot);
+            self.add_to_lane(slot, next, origin);
+            self.tables.wake(slot);
         }
-        if let Some(previous) = leaves_after {
+        if leaves_last && let Some(previous) = previous {
             self.remove_from_lane(slot, previous);
         }
     }
 
-    /// The priority of a message, and its tenant if it has a fair share.
-    fn lane_of(&self, slot: Slot, id: Index) -> (u8, Option<String>) {
-        let attributes = self.attributes.get(&id);
-        let is_fair = self.queues[slot].features.as_ref().is_some_and(|features| features.is_fair_to(id));
-        (attributes.map_or(0, |it| it.priority), is_fair.then(|| tenant_of(attributes).to_owned()))
+    /// The tenant under which a message is listed; None if its queue is not fair to it.
+    pub(super) fn fair_tenant(&self, slot: Slot, id: Index) -> Option<String> {
+        let features = self.store.queues[slot].features.as_deref()?;
+        features.is_fair_to(id).then(|| self.store.tenant_of(id).to_owned())
     }
 
-    pub(crate) fn add_to_lane(&mut self, slot: Slot, id: Index, pass: Pass) {
-        let ((priority, tenant), place) = (self.lane_of(slot, id), self.place_of(id));
-        let Some(tenant) = tenant else { return self.features(slot).lanes.insert(priority, None, place) };
-        let standing = self.features(slot).lanes.standing(priority, &tenant);
-        let standing = standing.unwrap_or_else(|| self.enter_lane(slot, priority, &tenant, pass));
-        self.features(slot).lanes.insert(priority, Some((&tenant, standing)), place);
-        if !self.has_turn(slot, &tenant) {
-            self.features(slot).lanes.set_turn(&tenant, false);
+    pub(super) fn add_to_lane(&mut self, slot: Slot, id: Index, origin: Origin) {
+        let priority = self.store.priority_of(id);
+        let position = self.store.position_of(id);
+        let Some(tenant) = self.fair_tenant(slot, id) else {
+            return self.features(slot).lanes.insert(priority, None, position);
+        };
+        let standing = match self.features(slot).lanes.standing(priority, &tenant) {
+            Some(standing) => standing,
+            None => self.enter_lane(slot, priority, &tenant, origin),
+        };
+        self.features(slot).lanes.insert(priority, Some((&tenant, standing)), position);
+        if self.jobs.is_tenant_blocked(&self.store.queues[slot], &tenant) {
+            self.features(slot).lanes.set_blocked(&tenant, true);
         }
     }
 
-    pub(crate) fn remove_from_lane(&mut self, slot: Slot, id: Index) {
-        let ((priority, tenant), place) = (self.lane_of(slot, id), self.place_of(id));
+    pub(super) fn remove_from_lane(&mut self, slot: Slot, id: Index) {
+        let priority = self.store.priority_of(id);
+        let position = self.store.position_of(id);
+        let tenant = self.fair_tenant(slot, id);
         let lanes = &mut self.features(slot).lanes;
-        lanes.remove(priority, tenant.as_deref(), place);
-        if let Some(tenant) = tenant.filter(|tenant| lanes.standing(priority, tenant).is_none()) {
+        lanes.remove(priority, tenant.as_deref(), position);
+        if let Some(tenant) = tenant
+            && lanes.standing(priority, &tenant).is_none()
+        {
             self.leave_lane(slot, priority, &tenant);
         }
     }
 
-    /// Counts a new message of a tenant.
-    pub(crate) fn count_tenant(&mut self, slot: Slot, id: Index) {
-        let features = self.queues[slot].features.as_deref_mut();
-        let Some(features) = features.filter(|features| features.is_fair_to(id)) else { return };
-        let tenant = tenant_of(self.attributes.get(&id));
-        *features.tenants.entry(tenant.to_owned()).or_default() += 1;
+    /// Counts a new message for its tenant.
+    pub(crate) fn count_message(&mut self, slot: Slot, id: Index) {
+        if let Some(tenant) = self.fair_tenant(slot, id) {
+            *self.features(slot).tenants.entry(tenant).or_default() += 1;
+        }
     }
 
-    /// Counts a message of a tenant as removed. The tenant's pass goes with its last message.
-    pub(crate) fn uncount_tenant(&mut self, slot: Slot, id: Index) {
-        let queue = &mut self.queues[slot];
-        let Some(features) = queue.features.as_deref_mut().filter(|features| features.is_fair_to(id)) else { return };
-        let tenant = tenant_of(self.attributes.get(&id));
-        let left = features.tenants.get_mut(tenant).expect("a message's tenant is counted");
-        *left -= 1;
-        if *left == 0 {
-            features.tenants.remove(tenant);
-            self.passes.remove(&(Arc::clone(&queue.name), tenant.to_owned()));
+    /// Undoes [`Order::count_message`].
+    pub(crate) fn uncount_message(&mut self, slot: Slot, id: Index) {
+        let Some(tenant) = self.fair_tenant(slot, id) else { return };
+        let tenants = &mut self.features(slot).tenants;
+        let count = tenants.get_mut(&tenant).expect("a message's tenant is counted");
+        *count -= 1;
+        if *count == 0 {
+            tenants.remove(&tenant);
+            self.tables.passes.remove_tenant(&self.store.queues[slot], &tenant);
         }
     }
 
     /// Sets the timer for the oldest ready message of a queue whose policy limits their age.
     pub(crate) fn update_age_timer(&mut self, slot: Slot) {
-        let queue = &mut self.queues[slot];
+        let store = &mut *self.store;
+        let queue = &mut store.queues[slot];
         let Some(features) = queue.features.as_deref_mut() else { return };
-        let oldest = queue.ready.first().filter(|_| features.policy.age_ms_max > 0);
-        let age_due = oldest.map(|id| (self.messages[id].enqueued_ms.saturating_add(features.policy.age_ms_max), id));
-        let previous = std::mem::replace(&mut features.age_due, age_due);
-        if previous == age_due {
+        let age_ms_max = features.policy.age_ms_max;
+        let oldest = if age_ms_max > 0 { queue.ready.first() } else { None };
+        let timer = oldest.map(|id| (store.messages[id].enqueued_ms.saturating_add(age_ms_max), id));
+        let previous = std::mem::replace(&mut features.age_due, timer);
+        if previous == timer {
             return;
         }
         if let Some(previous) = previous {
-            self.timers.ages.remove(&previous);
+            store.timers.ages.remove(&previous);
         }
-        self.timers.ages.extend(age_due);
-    }
-
-    /// Notes that a queue may have got a deliverable message.
-    pub(crate) fn note_refilled(&mut self, slot: Slot) {
-        if self.refilled.last() != Some(&slot) {
-            self.refilled.push(slot);
+        if let Some(timer) = timer {
+            store.timers.ages.insert(timer);
         }
-    }
-
-    /// The queues that got deliverable messages or were retired since the last call, for the dequeues that wait at
-    /// them. Empty if `waits` is false: no dequeue waits.
-    pub fn take_refilled(&mut self, waits: bool) -> Vec<Arc<str>> {
-        let retired = std::mem::take(&mut self.retired);
-        if !waits {
-            self.refilled.clear();
-            return Vec::new();
-        }
-        let slots: BTreeSet<Slot> = std::mem::take(&mut self.refilled).into_iter().collect();
-        slots.into_iter().filter_map(|slot| self.queues.name(slot).cloned()).chain(retired).collect()
-    }
-
-    /// How many messages dequeues could take now, or under limits at least. 1 for a partitioned queue or a retired partition, so that a waiting
-    /// dequeue runs and gets its error.
-    pub fn deliverable(&self, queue: &str) -> u64 {
-        if self.check_not_retired(queue).is_err() {
-            return 1;
-        }
-        let Some(slot) = self.queues.find(queue) else { return 0 };
-        let queue = &self.queues[slot];
-        match queue.flow() {
-            _ if queue.policy().partitions > 1 => 1,
-            Flow::Paused => 0,
-            _ => {
-                let features = queue.features.as_deref();
-                let in_turn = features.map(|features| features.lanes.in_turn(features.by_turns_only()));
-                in_turn.unwrap_or(queue.ready.len()).min(self.allowance(slot))
-            }
-        }
-    }
-
-    pub(crate) fn key_of(&self, id: Index) -> Option<String> {
-        self.attributes.get(&id).map(|attributes| attributes.key.clone()).filter(|key| !key.is_empty())
-    }
-
-    /// The features of a queue that has them.
-    pub(crate) fn features(&mut self, slot: Slot) -> &mut Features {
-        self.queues[slot].features.as_deref_mut().expect("the queue has features")
     }
 }

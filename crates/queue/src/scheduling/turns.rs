@@ -2,14 +2,15 @@
 //!
 //! Each lane has a *clock*, and each of its tenants a *turn*, which is a time on that clock. The tenant with the
 //! earliest turn is served, and of equal ones that with the older message. The clock then shows this turn. A tenant
-//! that was served, or that enters the lane, gets the turn one *step* after the clock: [`STRIDE`] divided by its
-//! weight.
+//! that was served, or that enters the lane, gets the turn one *step* after the clock. The higher its weight, the
+//! shorter its step.
 //!
 //! So whoever comes later with the same weight is served later, and no stream of new tenants holds the clock up. While
 //! a tenant of weight w waits for its turn, one of weight W is served at most ⌈W/w⌉ + 1 times. Lanes share nothing:
 //! what a tenant gets at one priority does not put it back at another.
 //!
-//! Under the old rules tenants have passes (`passes`). Those that are in a lane when the rules change go first, once.
+//! Below feature level 4, tenants have passes instead (`legacy::passes`). Those that are in a lane when the group
+//! reaches that level go first, once.
 //!
 //! # Invariants
 //! - Only a tenant with a message in a lane has a turn there, and only a lane with a tenant has a clock.
@@ -19,65 +20,82 @@ use std::sync::Arc;
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
 
-use super::lanes::{STRIDE, Standing};
-use super::order::{Pass, tenant_of};
-use crate::state::State;
+use super::{Order, Origin};
+use crate::store::lanes::Standing;
+use crate::store::queues::Queue;
+use crate::store::stored::TurnKey;
 use crate::store::table::Slot;
+use crate::store::tracked::Tracked;
 
-/// A queue, a priority, and a tenant; None for the clock of the lane.
-pub(crate) type TurnKey = (Arc<str>, u8, Option<String>);
-
-impl State {
+impl Order<'_> {
     /// The standing of a tenant that has no message in this lane yet, and is about to get one.
-    pub(super) fn enter_lane(&mut self, slot: Slot, priority: u8, tenant: &str, pass: Pass) -> Standing {
-        let stored = self.turns.get(&self.turn_key(slot, priority, Some(tenant))).copied();
-        match (stored, pass) {
-            (Some(turn), _) => Standing::Turn(turn),
-            (None, Pass::CatchesUp) if !self.old_rules => self.give_turn(slot, priority, tenant),
-            (None, _) => Standing::Pass(self.entering_pass(slot, tenant, pass)),
+    pub(super) fn enter_lane(&mut self, slot: Slot, priority: u8, tenant: &str, origin: Origin) -> Standing {
+        if let Some(stored) = self.tables.turns.get(&self.turn_key(slot, priority, tenant)) {
+            return Standing::Turn(*stored);
         }
+        if origin == Origin::Entry && self.store.rules.tenant_turns {
+            return self.give_turn(slot, priority, tenant);
+        }
+        let queue = &mut self.store.queues[slot];
+        if origin == Origin::Entry {
+            self.tables.passes.tenant_arrived(queue, tenant);
+        }
+        Standing::Pass(self.tables.passes.of(queue, tenant))
     }
 
     /// Forgets the turn of a tenant whose last message has left this lane.
     pub(super) fn leave_lane(&mut self, slot: Slot, priority: u8, tenant: &str) {
-        self.turns.remove(&self.turn_key(slot, priority, Some(tenant)));
+        self.tables.turns.remove(&self.turn_key(slot, priority, tenant));
         if !self.features(slot).lanes.has_tenants(priority) {
-            self.turns.remove(&self.turn_key(slot, priority, None));
+            self.tables.turns.remove(&self.clock_key(slot, priority));
         }
     }
 
-    /// Removes all turns of a queue. Call this before its lanes are rebuilt.
+    /// Removes all turns of a queue.
     pub(super) fn forget_turns(&mut self, slot: Slot) {
-        let keys: Vec<TurnKey> = self.turns_of(slot).map(|(key, _)| key.clone()).collect();
-        for key in keys {
-            self.turns.remove(&key);
+        let keys: Vec<TurnKey> =
+            turns_of(&self.tables.turns, &self.store.queues[slot]).map(|(key, _)| key.clone()).collect();
+        for key in &keys {
+            self.tables.turns.remove(key);
         }
     }
 
     /// Charges a message that is about to be delivered to its tenant's fair share.
     pub(crate) fn charge_tenant(&mut self, slot: Slot, id: Index) {
-        let features = self.queues[slot].features.as_deref();
-        let Some(features) = features.filter(|features| features.is_fair_to(id)) else { return };
+        let Some(tenant) = self.fair_tenant(slot, id) else { return };
         if bugs::has(Bug::TurnsNotTaken) {
             return;
         }
-        let attributes = self.attributes.get(&id);
-        let (priority, tenant) = (attributes.map_or(0, |it| it.priority), tenant_of(attributes).to_owned());
-        if self.old_rules {
-            return self.raise_pass(slot, tenant);
+        if !self.store.rules.tenant_turns {
+            return self.tables.passes.charge(&mut self.store.queues[slot], &tenant);
         }
-        // The rest of a pack goes out of turn. That must not move the clock past those who wait.
-        let Some(standing) = features.lanes.standing_if_first(priority, &tenant) else { return };
+        let priority = self.store.priority_of(id);
+        // A receive can take several messages of one key, and all but the first go out of turn. That must not move the
+        // clock past the tenants that wait.
+        let Some(standing) = self.features(slot).lanes.standing_if_first(priority, &tenant) else { return };
         if let Standing::Turn(turn) = standing {
-            self.turns.insert(self.turn_key(slot, priority, None), turn);
+            self.tables.turns.insert(self.clock_key(slot, priority), turn);
         }
         self.give_turn(slot, priority, &tenant);
     }
 
-    /// Prepares the return of a tenant that has sat out. Like a tenant without messages, it has saved nothing up.
-    pub(crate) fn catch_up(&mut self, slot: Slot, tenant: &str) {
-        if self.old_rules {
-            return self.catch_up_pass(slot, tenant);
+    /// Takes a tenant out of the turns if a limit blocks it, and lets it back in if none does.
+    pub(crate) fn update_tenant(&mut self, slot: Slot, tenant: &str) {
+        let is_blocked = self.jobs.is_tenant_blocked(&self.store.queues[slot], tenant);
+        if is_blocked == self.features(slot).lanes.is_blocked(tenant) {
+            return;
+        }
+        if !is_blocked {
+            self.catch_up(slot, tenant);
+        }
+        self.features(slot).lanes.set_blocked(tenant, is_blocked);
+        self.tables.wake(slot);
+    }
+
+    /// Prepares the return of a tenant that was blocked. Like a tenant without messages, it has saved nothing up.
+    fn catch_up(&mut self, slot: Slot, tenant: &str) {
+        if !self.store.rules.tenant_turns {
+            return self.tables.passes.tenant_unblocked(&mut self.store.queues[slot], tenant);
         }
         for (priority, standing) in self.features(slot).lanes.standings(tenant) {
             if standing < Standing::Turn(self.clock(slot, priority)) {
@@ -86,42 +104,44 @@ impl State {
         }
     }
 
-    /// By how much one delivery puts a tenant back.
-    pub(super) fn step(&self, slot: Slot, tenant: &str) -> u64 {
-        let weight = self.queues[slot].policy().weights.iter().find(|weight| weight.tenant == tenant);
-        STRIDE / u64::from(weight.map_or(1, |weight| weight.weight.max(1)))
-    }
-
-    /// The stored turns of a queue are those in its lanes.
-    pub(crate) fn check_turns(&self, slot: Slot) {
-        let queue = &self.queues[slot];
-        for ((_, priority, tenant), turn) in self.turns_of(slot) {
-            let is_in_lane = queue.features.as_ref().is_some_and(|features| match tenant {
-                Some(tenant) => features.lanes.standing(*priority, tenant) == Some(Standing::Turn(*turn)),
-                None => features.lanes.has_tenants(*priority),
-            });
-            assert!(is_in_lane, "turn of {tenant:?} at priority {priority} of queue {}", queue.name);
-        }
-    }
-
+    /// Gives a tenant the turn one step after the clock.
     fn give_turn(&mut self, slot: Slot, priority: u8, tenant: &str) -> Standing {
-        let jumps = bugs::has(Bug::NewTenantsGoFirst) && self.features(slot).lanes.standing(priority, tenant).is_none();
-        let turn = self.clock(slot, priority).saturating_add(if jumps { 0 } else { self.step(slot, tenant) });
-        self.turns.insert(self.turn_key(slot, priority, Some(tenant)), turn);
+        let mut step = self.store.queues[slot].tenant_step(tenant);
+        if bugs::has(Bug::NewTenantsGoFirst) && self.features(slot).lanes.standing(priority, tenant).is_none() {
+            step = 0;
+        }
+        let turn = self.clock(slot, priority).saturating_add(step);
+        self.tables.turns.insert(self.turn_key(slot, priority, tenant), turn);
         self.features(slot).lanes.set_standing(priority, tenant, Standing::Turn(turn));
         Standing::Turn(turn)
     }
 
     fn clock(&self, slot: Slot, priority: u8) -> u64 {
-        self.turns.get(&self.turn_key(slot, priority, None)).copied().unwrap_or(0)
+        self.tables.turns.get(&self.clock_key(slot, priority)).copied().unwrap_or(0)
     }
 
-    fn turn_key(&self, slot: Slot, priority: u8, tenant: Option<&str>) -> TurnKey {
-        (Arc::clone(&self.queues[slot].name), priority, tenant.map(str::to_owned))
+    fn clock_key(&self, slot: Slot, priority: u8) -> TurnKey {
+        (Arc::clone(&self.store.queues[slot].name), priority, None)
     }
 
-    fn turns_of(&self, slot: Slot) -> impl Iterator<Item = (&TurnKey, &u64)> {
-        let name = &self.queues[slot].name;
-        self.turns.range(self.turn_key(slot, 0, None)..).take_while(move |((of, ..), _)| of == name)
+    fn turn_key(&self, slot: Slot, priority: u8, tenant: &str) -> TurnKey {
+        (Arc::clone(&self.store.queues[slot].name), priority, Some(tenant.to_owned()))
+    }
+}
+
+/// The turns and clocks of one queue.
+fn turns_of<'a>(turns: &'a Tracked<TurnKey, u64>, queue: &'a Queue) -> impl Iterator<Item = (&'a TurnKey, &'a u64)> {
+    let first = (Arc::clone(&queue.name), 0, None);
+    turns.range(first..).take_while(|((name, ..), _)| *name == queue.name)
+}
+
+/// Checks that the stored turns of a queue are those in its lanes.
+pub(super) fn check_turns(turns: &Tracked<TurnKey, u64>, queue: &Queue) {
+    for ((_, priority, tenant), turn) in turns_of(turns, queue) {
+        let is_in_lane = queue.features.as_ref().is_some_and(|features| match tenant {
+            Some(tenant) => features.lanes.standing(*priority, tenant) == Some(Standing::Turn(*turn)),
+            None => features.lanes.has_tenants(*priority),
+        });
+        assert!(is_in_lane, "turn of {tenant:?} at priority {priority} of queue {}", queue.name);
     }
 }

@@ -6,9 +6,15 @@
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::HISTORY_MAX;
-use trine_protocol::queue::{self as wire, Attempt, BackOff, DeadLetter, EnqueueOptions, Policy};
+use trine_protocol::queue::{self as wire, Attempt, BackOff, DeadLetter};
 
-/// See the module. The default values are those of a message without attributes.
+use crate::request::{Delay, MessageOptions};
+use crate::time::{Clock, Deadline, Instants, Time};
+
+/// The default values are those of a message without attributes.
+///
+/// The four private fields are how a record stores two [`Deadline`]s. Other code uses [`Attributes::due`] and
+/// [`Attributes::expiry`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Attributes {
     pub(crate) priority: u8,
@@ -16,10 +22,8 @@ pub(crate) struct Attributes {
     pub(crate) key: String,
     /// Empty if it has none.
     pub(crate) tenant: String,
-    /// When a scheduled message becomes ready, by its [`Clock`]; None in every other state.
-    pub(crate) due_ms: Option<u64>,
-    /// When its time to live expires: elapsed time, or log time if `by_log` is set.
-    pub(crate) expires_ms: Option<u64>,
+    due_ms: Option<u64>,
+    expires_ms: Option<u64>,
     /// 0 for the maximum of the queue's policy.
     pub(crate) max_deliveries: u32,
     pub(crate) back_off: Option<BackOff>,
@@ -28,79 +32,112 @@ pub(crate) struct Attributes {
     pub(crate) dead: Option<DeadLetter>,
     /// How its last deliveries ended, oldest first.
     pub(crate) history: Vec<Attempt>,
-    /// Whether `due_ms` is a date. None says no too, and is left out of the record: only the last fields can be.
+    /// Whether `due_ms` is wall-clock time. A record can leave out only its last fields, so "no" is None unless
+    /// `by_log` follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) dated: Option<bool>,
-    /// Whether its spans count in log time. Then `dated` is not None.
+    due_by_wall: Option<bool>,
+    /// Whether its delay and its time to live count in log time instead of elapsed time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) by_log: bool,
+    by_log: bool,
 }
 
-/// The clock that a time counts in: see `timers`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Clock {
-    Span,
-    Log,
-    Date,
+/// When a message with these options becomes ready: at the end of its delay or at its date, whichever is later. None if
+/// it is ready at once.
+fn first_due(options: &MessageOptions<'_>, time: &Time, now: Instants) -> Option<Deadline> {
+    let Delay::Ms(delay_ms) = options.delay else { return Some(Deadline::never(time.duration_clock())) };
+    let mut due = time.deadline_after(now, delay_ms);
+    match time.known_wall_ms(now) {
+        Some(wall_ms) if options.at_ms > wall_ms.saturating_add(delay_ms) => {
+            return Some(Deadline { clock: Clock::Wall, ms: options.at_ms });
+        }
+        Some(_) => {}
+        // Only entries of the first release name a date before the log knows the wall clock.
+        None => due.ms = due.ms.max(options.at_ms),
+    }
+    (due.ms > time.read(due.clock, now)).then_some(due)
 }
 
 impl Attributes {
-    /// The attributes of a message that is enqueued now. None if its options need none. While the log knows no date,
-    /// that of the message counts as elapsed time. Only entries of the first release have one then.
-    ///
-    /// `now_ms` is elapsed time, or log time if `by_log` is set.
-    pub(crate) fn from_options(
-        options: &EnqueueOptions,
-        now_ms: u64,
-        by_log: bool,
-        date_ms: Option<u64>,
-    ) -> Option<Self> {
-        let delay_ends_ms = now_ms.saturating_add(options.delay_ms);
-        let dated = date_ms.is_some_and(|date_ms| options.at_ms > date_ms.saturating_add(options.delay_ms));
-        let due_ms = match date_ms {
-            Some(_) if dated => options.at_ms,
-            Some(_) => delay_ends_ms,
-            None => delay_ends_ms.max(options.at_ms),
-        };
-        let attributes = Self {
+    /// The attributes of a message that is enqueued now. None if its options need none.
+    pub(crate) fn from_options(options: &MessageOptions<'_>, time: &Time, now: Instants) -> Option<Self> {
+        let due = first_due(options, time, now);
+        let expiry = (options.ttl_ms > 0).then(|| time.deadline_after(now, options.ttl_ms));
+        let has_deadline = due.is_some() || expiry.is_some();
+        let mut attributes = Self {
             priority: options.priority,
-            key: options.key.clone(),
-            tenant: options.tenant.clone(),
-            due_ms: (dated || due_ms > now_ms).then_some(due_ms),
-            expires_ms: (options.ttl_ms > 0).then(|| now_ms.saturating_add(options.ttl_ms)),
+            key: options.key.to_owned(),
+            tenant: options.tenant.to_owned(),
+            expires_ms: expiry.map(|expiry| expiry.ms),
             max_deliveries: options.max_deliveries,
             back_off: options.back_off,
+            by_log: has_deadline && time.duration_clock() == Clock::Log,
             ..Self::default()
         };
-        let by_log = by_log && (attributes.due_ms.is_some() || attributes.expires_ms.is_some());
-        let attributes = Self { dated: (dated || by_log).then_some(dated), by_log, ..attributes };
+        attributes.set_due(due);
         (attributes != Self::default()).then_some(attributes)
     }
 
-    /// The clock of `due_ms`.
-    pub(crate) fn due_clock(&self) -> Clock {
-        match self.dated {
-            Some(true) => Clock::Date,
-            _ if self.by_log => Clock::Log,
-            _ => Clock::Span,
-        }
+    /// The clock of the message's delay and of its time to live.
+    fn duration_clock(&self) -> Clock {
+        if self.by_log { Clock::Log } else { Clock::Elapsed }
     }
 
-    /// Takes the time at which the message becomes ready.
-    pub(crate) fn take_due(&mut self) -> Option<(Clock, u64)> {
-        let clock = self.due_clock();
-        self.dated = self.by_log.then_some(false);
-        Some((clock, self.due_ms.take()?))
+    /// When a scheduled message becomes ready; None in every other state.
+    pub(crate) fn due(&self) -> Option<Deadline> {
+        let clock = if self.due_by_wall == Some(true) { Clock::Wall } else { self.duration_clock() };
+        Some(Deadline { clock, ms: self.due_ms? })
+    }
+
+    /// The deadline must be on the wall clock, or on the message's own clock.
+    fn set_due(&mut self, due: Option<Deadline>) {
+        let by_wall = due.is_some_and(|due| due.clock == Clock::Wall);
+        self.due_ms = due.map(|due| due.ms);
+        self.due_by_wall = (by_wall || self.by_log).then_some(by_wall);
+    }
+
+    /// Ends the delay, and returns when it would have ended.
+    pub(crate) fn take_due(&mut self) -> Option<Deadline> {
+        let due = self.due();
+        self.set_due(None);
+        due
+    }
+
+    /// Delays the message until other jobs release it, and returns that deadline.
+    pub(crate) fn block(&mut self) -> Deadline {
+        let due = Deadline::never(self.duration_clock());
+        self.set_due(Some(due));
+        due
+    }
+
+    /// When its time to live expires, if it has one.
+    pub(crate) fn expiry(&self) -> Option<Deadline> {
+        Some(Deadline { clock: self.duration_clock(), ms: self.expires_ms? })
+    }
+
+    /// Begins a time to live with the current entry, and returns its end.
+    pub(crate) fn start_ttl(&mut self, time: &Time, ttl_ms: u64) -> Deadline {
+        let clock = self.duration_clock();
+        let ms = time.read(clock, time.now).saturating_add(ttl_ms);
+        self.expires_ms = Some(ms);
+        Deadline { clock, ms }
+    }
+
+    pub(crate) fn clear_expiry(&mut self) {
+        self.expires_ms = None;
+    }
+
+    /// Starts over after a redrive. The message is ready at `due`, and its earlier `deliveries` no longer count.
+    pub(crate) fn redrive(&mut self, deliveries: u32, due: Option<Deadline>) {
+        self.forgiven = deliveries;
+        // No second time to live: a message that expired once would expire again at once.
+        self.clear_expiry();
+        self.by_log = due.is_some_and(|due| due.clock == Clock::Log);
+        self.set_due(due);
     }
 
     /// Whether the message can be delivered out of the order of the ids.
     pub(crate) fn affects_order(&self) -> bool {
         self.priority > 0 || !self.key.is_empty() || !self.tenant.is_empty()
-    }
-
-    /// Number of deliveries after which the message is dead; 0 for no limit.
-    pub(crate) fn max_deliveries(&self, policy: &Policy) -> u32 {
-        if self.max_deliveries > 0 { self.max_deliveries } else { policy.max_deliveries }
     }
 
     /// Adds a delivery to the history and drops the oldest if that is full.
@@ -113,8 +150,12 @@ impl Attributes {
 
     /// The attributes that consumers see; None if there are none.
     pub(crate) fn to_wire(&self) -> Option<wire::Attributes> {
-        let (priority, key, tenant) = (self.priority, self.key.clone(), self.tenant.clone());
-        self.affects_order().then(|| wire::Attributes { priority, key, tenant, headers: Vec::new() })
+        self.affects_order().then(|| wire::Attributes {
+            priority: self.priority,
+            key: self.key.clone(),
+            tenant: self.tenant.clone(),
+            headers: Vec::new(),
+        })
     }
 }
 
@@ -143,26 +184,29 @@ mod tests {
     }
 
     #[test]
-    fn a_date_is_compared_with_the_date_and_a_delay_with_elapsed_time() {
-        let due = |delay_ms, at_ms, date_ms| {
-            let options = EnqueueOptions { delay_ms, at_ms, ..EnqueueOptions::default() };
-            let attributes = Attributes::from_options(&options, 1_000, false, date_ms);
-            attributes.and_then(|it| Some((it.due_ms?, it.due_clock() == Clock::Date)))
+    fn a_date_is_compared_with_the_wall_clock_and_a_delay_with_elapsed_time() {
+        let due = |delay_ms, at_ms, wall_ms: Option<i64>| {
+            let options = MessageOptions { delay: Delay::Ms(delay_ms), at_ms, ..MessageOptions::default() };
+            let time = Time { wall_offset_ms: wall_ms.map(|wall_ms| wall_ms - 1_000), ..Time::default() };
+            let attributes = Attributes::from_options(&options, &time, Instants { log_ms: 0, elapsed_ms: 1_000 });
+            attributes.and_then(|attributes| attributes.due()).map(|due| (due.ms, due.clock))
         };
-        assert_eq!(due(0, 5_001, Some(5_000)), Some((5_001, true)));
+        assert_eq!(due(0, 5_001, Some(5_000)), Some((5_001, Clock::Wall)));
         assert_eq!(due(0, 5_000, Some(5_000)), None, "it has come, although elapsed time is behind");
-        assert_eq!(due(7, 0, Some(5_000)), Some((1_007, false)));
-        assert_eq!(due(7, 5_007, Some(5_000)), Some((1_007, false)), "the later of the two");
-        assert_eq!(due(7, 5_008, Some(5_000)), Some((5_008, true)));
-        assert_eq!(due(7, 1_008, None), Some((1_008, false)), "elapsed time stands in for the date");
+        assert_eq!(due(7, 0, Some(5_000)), Some((1_007, Clock::Elapsed)));
+        assert_eq!(due(7, 5_007, Some(5_000)), Some((1_007, Clock::Elapsed)), "the later of the two");
+        assert_eq!(due(7, 5_008, Some(5_000)), Some((5_008, Clock::Wall)));
+        assert_eq!(due(7, 1_008, None), Some((1_008, Clock::Elapsed)), "elapsed time stands in for the wall clock");
     }
 
     #[test]
     fn a_message_without_options_has_no_attributes() {
-        assert_eq!(Attributes::from_options(&EnqueueOptions::default(), 5, true, None), None);
-        let past = EnqueueOptions { at_ms: 5, ..EnqueueOptions::default() };
-        assert_eq!(Attributes::from_options(&past, 5, true, None), None, "a time that has come delays nothing");
-        let deduplicated = EnqueueOptions { dedup_id: "x".into(), ..EnqueueOptions::default() };
-        assert_eq!(Attributes::from_options(&deduplicated, 5, true, None), None, "ids are kept elsewhere");
+        let time = Time { before_gap: true, ..Time::default() };
+        let attributes = |options| Attributes::from_options(&options, &time, Instants { log_ms: 5, elapsed_ms: 0 });
+        assert_eq!(attributes(MessageOptions::default()), None);
+        let past = MessageOptions { at_ms: 5, ..MessageOptions::default() };
+        assert_eq!(attributes(past), None, "a time that has come delays nothing");
+        let deduplicated = MessageOptions { dedup_id: "x", ..MessageOptions::default() };
+        assert_eq!(attributes(deduplicated), None, "ids are kept elsewhere");
     }
 }

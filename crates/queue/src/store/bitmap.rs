@@ -21,7 +21,11 @@ pub(crate) const fn bit_of(id: Index) -> u64 {
 /// The ids of the set bits of a bucket, in order.
 pub(crate) fn ids_of(bucket: u64, mut bits: u64) -> impl Iterator<Item = Index> {
     std::iter::from_fn(move || {
-        let id = (bits != 0).then(|| bucket * BUCKET_INDICES + u64::from(bits.trailing_zeros()))?;
+        if bits == 0 {
+            return None;
+        }
+        let id = bucket * BUCKET_INDICES + u64::from(bits.trailing_zeros());
+        // Clears the lowest set bit.
         bits &= bits - 1;
         Some(id)
     })
@@ -30,7 +34,8 @@ pub(crate) fn ids_of(bucket: u64, mut bits: u64) -> impl Iterator<Item = Index> 
 /// The lowest id above this one. The buckets begin at that of the id, or later.
 pub(super) fn first_above(id: Index, mut buckets: impl Iterator<Item = (u64, u64)>) -> Option<Index> {
     buckets.find_map(|(bucket, bits)| {
-        let bits = if bucket == bucket_of(id) { bits & !(bit_of(id) | (bit_of(id) - 1)) } else { bits };
+        let up_to_id = bit_of(id) | (bit_of(id) - 1);
+        let bits = if bucket == bucket_of(id) { bits & !up_to_id } else { bits };
         ids_of(bucket, bits).next()
     })
 }
@@ -129,11 +134,12 @@ impl Bitmap {
     }
 }
 
-/// Ids with a time each, in the order of time and id. The deliveries of one dequeue share their time.
+/// Ids with a log time each, in the order of time and id. This is denser than a set of pairs, because the deliveries of
+/// one dequeue share their timeout.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Deadlines(Words<(u64, u64)>);
+pub(crate) struct TimeoutSet(Words<(u64, u64)>);
 
-impl Deadlines {
+impl TimeoutSet {
     pub(crate) fn len(&self) -> usize {
         self.0.count as usize
     }
@@ -189,7 +195,7 @@ mod tests {
 
         #[test]
         fn deadlines_are_a_set_of_pairs(steps in prop::collection::vec((any::<bool>(), 0..3_u64, 60..140_u64), 0..400)) {
-            let (mut deadlines, mut set) = (Deadlines::default(), BTreeSet::new());
+            let (mut deadlines, mut set) = (TimeoutSet::default(), BTreeSet::new());
             for (insert, due_ms, id) in steps {
                 if insert {
                     deadlines.insert(due_ms, id);

@@ -8,7 +8,7 @@
 //!   not known yet. Below feature level 2 of the cluster, such ids are forgotten too early: by as much time as the
 //!   replicas were down.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;
@@ -18,7 +18,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::stored::{self, Kind};
 use super::tracked::Tracked;
-use crate::inspect::queries::Instants;
+use crate::time::{Clock, Deadline, Time, TimerSet};
 
 /// Remembered ids of one group; a message with one more gets `Overloaded`. Each takes about 300 bytes.
 pub const DEDUP_IDS_MAX: usize = 1_000_000;
@@ -26,18 +26,28 @@ pub const DEDUP_IDS_MAX: usize = 1_000_000;
 /// One remembered id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Remembered {
-    pub(crate) queue: String,
-    pub(crate) id: String,
+    queue: String,
+    id: String,
     /// When it is forgotten: elapsed time, or log time if `by_log` is set.
-    pub(crate) until_ms: u64,
+    until_ms: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) by_log: bool,
+    by_log: bool,
     /// Who pays for it. See [`Remembered::encode`].
     #[serde(default, skip_serializing)]
-    pub(crate) identity: Identity,
+    identity: Identity,
 }
 
 impl Remembered {
+    pub(crate) fn new(queue: &str, id: &str, until: Deadline, identity: Identity) -> Self {
+        let by_log = until.clock == Clock::Log;
+        Self { queue: queue.to_owned(), id: id.to_owned(), until_ms: until.ms, by_log, identity }
+    }
+
+    /// When it is forgotten.
+    fn deadline(&self) -> Deadline {
+        Deadline { clock: if self.by_log { Clock::Log } else { Clock::Elapsed }, ms: self.until_ms }
+    }
+
     /// A record knows its fields by their positions, so `by_log` cannot be left out if `identity` follows.
     fn encode(&self) -> Vec<u8> {
         let Self { queue, id, until_ms, by_log, identity } = self;
@@ -55,10 +65,8 @@ pub(crate) struct Dedup {
     /// By the first message with the id.
     by_message: Tracked<Index, Remembered>,
     by_name: BTreeMap<(String, String), Index>,
-    /// When ids are forgotten, in elapsed time.
-    due: BTreeSet<(u64, Index)>,
-    /// The same in log time.
-    due_by_log: BTreeSet<(u64, Index)>,
+    /// When each id is forgotten.
+    expiries: TimerSet,
 }
 
 impl Dedup {
@@ -89,26 +97,17 @@ impl Dedup {
     fn index(&mut self, ledger: &mut Ledger, message: Index, remembered: &Remembered) {
         ledger.add(Table::DedupIds, &remembered.identity, 1);
         self.by_name.insert((remembered.queue.clone(), remembered.id.clone()), message);
-        self.due(remembered.by_log).insert((remembered.until_ms, message));
+        self.expiries.insert(remembered.deadline(), message);
     }
 
-    fn due(&mut self, by_log: bool) -> &mut BTreeSet<(u64, Index)> {
-        if by_log { &mut self.due_by_log } else { &mut self.due }
-    }
-
-    /// Forgets up to `count_max` ids of each clock whose window has ended.
-    pub(crate) fn forget(&mut self, ledger: &mut Ledger, now: Instants, count_max: usize) {
-        self.forget_by(ledger, false, now.elapsed_ms, count_max);
-        self.forget_by(ledger, true, now.log_ms, count_max);
-    }
-
-    fn forget_by(&mut self, ledger: &mut Ledger, by_log: bool, now_ms: u64, count_max: usize) {
-        for _ in 0..count_max {
-            let due = self.due(by_log);
-            let Some(&(_, message)) = due.first().filter(|(until_ms, _)| *until_ms <= now_ms) else {
-                return;
-            };
-            self.remove(ledger, message);
+    /// Forgets the ids whose window has ended, up to `count_max` on each clock.
+    pub(crate) fn expire(&mut self, ledger: &mut Ledger, time: &Time, count_max: usize) {
+        for clock in [Clock::Elapsed, Clock::Log] {
+            let now_ms = time.read(clock, time.now);
+            for _ in 0..count_max {
+                let Some((_, message)) = self.expiries.first_due(clock, now_ms) else { break };
+                self.remove(ledger, message);
+            }
         }
     }
 
@@ -116,22 +115,22 @@ impl Dedup {
     pub(crate) fn forget_queue(&mut self, ledger: &mut Ledger, queue: &str, count_max: usize) -> bool {
         let ids = self.by_name.range((queue.to_owned(), String::new())..).take_while(|((name, _), _)| name == queue);
         let messages: Vec<Index> = ids.map(|(_, message)| *message).take(count_max).collect();
-        messages.iter().for_each(|message| self.remove(ledger, *message));
+        for message in &messages {
+            self.remove(ledger, *message);
+        }
         messages.len() == count_max
     }
 
     fn remove(&mut self, ledger: &mut Ledger, message: Index) {
-        let Remembered { queue, id, until_ms, by_log, identity } =
-            self.by_message.remove(&message).expect("the id is remembered");
-        self.due(by_log).remove(&(until_ms, message));
-        self.by_name.remove(&(queue, id));
-        ledger.remove(Table::DedupIds, &identity, 1);
+        let remembered = self.by_message.remove(&message).expect("the id is remembered");
+        self.expiries.remove(remembered.deadline(), message);
+        ledger.remove(Table::DedupIds, &remembered.identity, 1);
+        self.by_name.remove(&(remembered.queue, remembered.id));
     }
 
-    /// When the next id is forgotten, in log time or in elapsed time.
-    pub(crate) fn next_due_ms(&self, by_log: bool) -> Option<u64> {
-        let due = if by_log { &self.due_by_log } else { &self.due };
-        due.first().map(|(until_ms, _)| *until_ms)
+    /// When the next id is forgotten by this clock.
+    pub(crate) fn next_due_ms(&self, clock: Clock) -> Option<u64> {
+        self.expiries.next_ms(clock)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -161,14 +160,14 @@ impl Dedup {
         Ok(())
     }
 
-    /// See [`crate::State::check_invariants`].
     pub(crate) fn check_invariants(&self) {
         assert_eq!(self.by_name.len(), self.by_message.len(), "ids by name and by message");
-        assert_eq!(self.due.len() + self.due_by_log.len(), self.by_message.len(), "ids that are forgotten some time");
-        for (message, Remembered { queue, id, until_ms, by_log, .. }) in self.by_message.iter() {
+        assert_eq!(self.expiries.len(), self.by_message.len(), "ids that are forgotten some time");
+        for (message, remembered) in self.by_message.iter() {
+            let Remembered { queue, id, .. } = remembered;
             assert_eq!(self.by_name.get(&(queue.clone(), id.clone())), Some(message), "id {id} of queue {queue}");
-            let due = if *by_log { &self.due_by_log } else { &self.due };
-            assert!(due.contains(&(*until_ms, *message)), "id {id} of queue {queue} is remembered for ever");
+            let expires = self.expiries.contains(remembered.deadline(), *message);
+            assert!(expires, "id {id} of queue {queue} is remembered for ever");
         }
     }
 }
@@ -176,6 +175,7 @@ impl Dedup {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::time::Instants;
 
     #[test]
     fn an_id_that_is_forgotten_makes_room_for_another() {
@@ -194,7 +194,8 @@ mod tests {
         }
         assert_eq!(dedup.check_room(&ledger, 1).unwrap_err().code, ErrorCode::Overloaded);
         assert_eq!(dedup.check_room(&ledger, 0), Ok(()), "a message without an id needs no room");
-        dedup.forget(&mut ledger, Instants { log_ms: 0, elapsed_ms: 5 }, 1);
+        let time = Time { now: Instants { log_ms: 0, elapsed_ms: 5 }, ..Time::default() };
+        dedup.expire(&mut ledger, &time, 1);
         assert_eq!(dedup.check_room(&ledger, 1), Ok(()));
     }
 }

@@ -36,13 +36,13 @@ pub(crate) struct DeliveryDetails {
     pub consumer: String,
     /// Log time of the delivery; 0 if the consumer gave no name.
     pub since_ms: u64,
-    /// The consumer has put the message off, from feature level 3.
+    /// The consumer has snoozed the message, from feature level 3.
     #[serde(default)]
     pub snoozed: bool,
     /// Present once a receive has delivered the message, from feature level 3.
     #[serde(default)]
     pub reception: Option<Box<Reception>>,
-    /// Its back-off counts for its key only while the key has an order, from feature level 4.
+    /// Its back-off holds its key only while the key allows one message in flight, from feature level 4.
     #[serde(default)]
     pub yields: bool,
 }
@@ -60,7 +60,7 @@ impl Serialize for DeliveryDetails {
     }
 }
 
-/// What a receive keeps about a message. The dates pass from one delivery to the next.
+/// What a receive keeps about a message. The wall-clock times pass from one delivery to the next.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reception {
     pub sent_ms: u64,
@@ -69,12 +69,12 @@ pub(crate) struct Reception {
     pub mark: Option<AttemptMark>,
 }
 
-/// A delivery's place among the `count` deliveries of a named receive.
+/// A delivery's position among the `count` deliveries of a named receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AttemptMark {
     /// The hash of the name.
     pub attempt: u64,
-    pub place: u32,
+    pub position: u32,
     pub count: u32,
     /// Log time of the receive.
     pub since_ms: u64,
@@ -100,7 +100,7 @@ impl Delivery {
 
     /// Whether its message backs off after a nack.
     pub(crate) fn is_retrying(&self) -> bool {
-        self.deadline_ms.is_some() && self.details.as_ref().is_some_and(|details| details.void && !details.snoozed)
+        self.deadline_ms.is_some() && self.is_void() && !self.is_snoozed()
     }
 
     /// See [`DeliveryDetails::yields`].
@@ -119,6 +119,15 @@ impl Delivery {
 
     pub(crate) fn attempt(&self) -> Option<AttemptMark> {
         self.reception()?.mark
+    }
+
+    pub(crate) fn take_attempt(&mut self) -> Option<AttemptMark> {
+        self.details.as_mut()?.reception.as_mut()?.mark.take()
+    }
+
+    /// Whether it has ended with a snooze.
+    pub(crate) fn is_snoozed(&self) -> bool {
+        self.details.as_ref().is_some_and(|details| details.snoozed)
     }
 
     pub(crate) fn make_void(&mut self) {

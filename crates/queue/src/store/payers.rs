@@ -1,58 +1,70 @@
 //! Who pays for each message and each queue: see [`trine_base::ledger`].
 //!
 //! The sender pays for a message. The identity whose message or declaration created a queue pays for the queue until it
-//! is gone. Both are kept beside the messages and queues, which so take no more memory without an access file.
+//! is gone. Both are kept apart from the messages and queues, so that those take no more memory without an access file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;
-use trine_base::ledger::{Fill, Identity, Ledger, Table, Usage};
+use trine_base::ledger::{Fill, Identity, Table, Usage};
+use trine_protocol::limits::HEADERS_BYTES_MAX;
+use trine_protocol::queue::Header;
 use trine_protocol::{Error, ErrorCode};
 
+use super::Store;
 use super::bitmap::{bit_of, bucket_of, ids_of};
+use super::side_table::Row;
+use super::stored::BucketPayers;
 use super::table::Slot;
 use super::tracked::Tracked;
-use crate::state::State;
-
-/// The messages of one bucket that each identity pays for, as bits.
-pub(crate) type BucketPayers = Vec<(Identity, u64)>;
 
 /// The identities of the messages and queues that have one.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Payers {
-    pub(crate) of_buckets: BTreeMap<u64, BucketPayers>,
-    pub(crate) of_queues: Tracked<Arc<str>, Identity>,
+pub(super) struct Payers {
+    pub(super) of_buckets: BTreeMap<u64, BucketPayers>,
+    pub(super) of_queues: Tracked<Arc<str>, Identity>,
 }
 
-impl State {
-    /// The sums of all tables of the queues.
-    pub fn ledger(&mut self) -> &mut Ledger {
-        &mut self.ledger
-    }
+/// The size of a message's headers, if it exceeds [`HEADERS_BYTES_MAX`]. An answer has room for smaller headers beside
+/// its bodies. Larger ones count like a body, both in an answer and in their sender's quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LargeHeaders(u32);
 
-    /// How full the tables are, and with whose things.
-    pub fn usage(&self) -> impl Iterator<Item = Usage> {
+impl Row for LargeHeaders {
+    const LETTER: u8 = b'h';
+}
+
+/// The bytes of these headers if they are large, otherwise 0.
+pub(crate) fn large_header_bytes(headers: &[Header]) -> usize {
+    let bytes = Header::bytes(headers);
+    if bytes > HEADERS_BYTES_MAX { bytes } else { 0 }
+}
+
+impl Store {
+    /// How full the tables of messages and queues are, and who pays for their entries.
+    pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
         let fills = [self.messages_fill(), self.bytes_fill(), self.queues_fill(), self.dedup.fill()];
-        fills.into_iter().flat_map(|fill| self.ledger.usage(fill)).chain(self.job_usage())
+        fills.into_iter().flat_map(|fill| self.ledger.usage(fill))
     }
 
     fn messages_fill(&self) -> Fill {
-        Table::Messages.at(self.messages.len(), self.limits.messages_max)
+        Table::Messages.at(self.messages.len(), self.capacity.messages_max)
     }
 
-    /// Only the disks limit the bodies, so only a quota that the access file sets does.
+    /// Bodies are on disk, so the group has no limit for them. Only a quota from the access file applies.
     fn bytes_fill(&self) -> Fill {
         Fill { table: Table::MessageBytes, used: self.gauges.bytes, max: u64::MAX }
     }
 
     fn queues_fill(&self) -> Fill {
-        Table::Queues.at(self.queues.len(), self.limits.queues_max)
+        Table::Queues.at(self.queues.len(), self.capacity.queues_max)
     }
 
     pub(crate) fn check_room_for_messages(&self, count: usize, bytes: usize) -> Result<(), Error> {
         self.ledger.check_or(self.messages_fill(), count, || {
-            let message = format!("the group holds {} messages, as many as it may", self.limits.messages_max);
+            let message = format!("the group holds {} messages, as many as it may", self.capacity.messages_max);
             Error::new(ErrorCode::QueueFull, message)
         })?;
         self.ledger.check(self.bytes_fill(), bytes)
@@ -60,7 +72,7 @@ impl State {
 
     pub(crate) fn check_room_for_queue(&self) -> Result<(), Error> {
         self.ledger.check_or(self.queues_fill(), 1, || {
-            let message = format!("the group has {} queues, as many as it may", self.limits.queues_max);
+            let message = format!("the group has {} queues, as many as it may", self.capacity.queues_max);
             Error::new(ErrorCode::Overloaded, message)
         })
     }
@@ -73,9 +85,10 @@ impl State {
         self.ledger.add(Table::Messages, &identity, 1);
         self.ledger.add(Table::MessageBytes, &identity, self.messages[id].bytes as usize);
         let payers = self.payers.of_buckets.entry(bucket_of(id)).or_insert_with(|| Vec::with_capacity(1));
-        match payers.iter_mut().find(|(other, _)| *other == identity) {
-            Some((_, bits)) => *bits |= bit_of(id),
-            None => payers.insert(payers.partition_point(|(other, _)| *other < identity), (identity, bit_of(id))),
+        // The list is sorted, so that a restored replica writes the same record.
+        match payers.binary_search_by(|(other, _)| other.cmp(&identity)) {
+            Ok(position) => payers[position].1 |= bit_of(id),
+            Err(position) => payers.insert(position, (identity, bit_of(id))),
         }
     }
 
@@ -85,12 +98,13 @@ impl State {
         payers.find(|(_, bits)| bits & bit_of(id) != 0).map(|(identity, _)| identity.clone()).unwrap_or_default()
     }
 
-    /// Refunds a message with a body of this size that was removed.
-    pub(crate) fn refund_message(&mut self, id: Index, bytes: u32) {
+    /// Refunds a message with a body of this size that was removed, and its large headers.
+    pub(crate) fn refund_message(&mut self, id: Index, body_bytes: u32) {
+        let header_bytes = self.large_headers.remove(&id).map_or(0, |LargeHeaders(bytes)| bytes);
         let Some(payers) = self.payers.of_buckets.get_mut(&bucket_of(id)) else { return };
         let Some((identity, bits)) = payers.iter_mut().find(|(_, bits)| bits & bit_of(id) != 0) else { return };
         self.ledger.remove(Table::Messages, identity, 1);
-        self.ledger.remove(Table::MessageBytes, identity, bytes as usize);
+        self.ledger.remove(Table::MessageBytes, identity, body_bytes as usize + header_bytes as usize);
         *bits &= !bit_of(id);
         payers.retain(|(_, bits)| *bits != 0);
         if payers.is_empty() {
@@ -98,20 +112,46 @@ impl State {
         }
     }
 
+    /// Charges the large headers of a message that was just stored.
+    pub(crate) fn charge_headers(&mut self, id: Index, bytes: usize) {
+        self.large_headers.insert(id, LargeHeaders(bytes as u32));
+        self.ledger.add(Table::MessageBytes, &self.sender_of(id), bytes);
+    }
+
+    /// The bytes that a message counts in an answer.
+    pub(crate) fn answer_bytes(&self, id: Index) -> usize {
+        let header_bytes = self.large_headers.get(&id).map_or(0, |LargeHeaders(bytes)| *bytes);
+        self.messages[id].bytes as usize + header_bytes as usize
+    }
+
     /// Charges the messages of a restored bucket. Returns false unless each is live and has one payer.
-    pub(crate) fn restore_payers(&mut self, bucket: u64, payers: BucketPayers) -> bool {
+    pub(super) fn restore_payers(&mut self, bucket: u64, payers: BucketPayers) -> bool {
         let mut unpaid = self.messages.live_bits(bucket);
         for (identity, bits) in payers {
             if bits & !unpaid != 0 {
                 return false;
             }
             unpaid &= !bits;
-            ids_of(bucket, bits).for_each(|id| self.charge_message(id, identity.clone()));
+            for id in ids_of(bucket, bits) {
+                self.charge_message(id, identity.clone());
+            }
         }
         true
     }
 
-    /// The slot of a queue. If there is none yet, the current entry pays for it.
+    /// Charges the restored large headers, once the payers of all messages are known.
+    pub(super) fn charge_restored_headers(&mut self) {
+        for (id, LargeHeaders(bytes)) in self.large_headers.iter() {
+            self.ledger.add(Table::MessageBytes, &self.sender_of(*id), *bytes as usize);
+        }
+    }
+
+    /// The identity that pays for a queue, if any does.
+    pub(crate) fn queue_payer(&self, name: &str) -> Option<&Identity> {
+        self.payers.of_queues.get(name)
+    }
+
+    /// The slot of a queue. If there is none yet, this creates it, and the current entry pays for it.
     pub(crate) fn open_queue(&mut self, name: &str) -> Slot {
         if let Some(slot) = self.queues.find(name) {
             return slot;
@@ -127,9 +167,22 @@ impl State {
 
     /// Removes a queue if it is unused.
     pub(crate) fn close_queue_if_unused(&mut self, slot: Slot) {
-        if let Some(identity) = self.queues.remove_if_unused(slot).and_then(|name| self.payers.of_queues.remove(&name))
-        {
+        let Some(name) = self.queues.remove_if_unused(slot) else { return };
+        if let Some(identity) = self.payers.of_queues.remove(&name) {
             self.ledger.remove(Table::Queues, &identity, 1);
         }
+    }
+
+    /// Removes a queue if its last message has just left and it is not declared. Its traffic counters are kept.
+    pub(crate) fn close_queue_if_drained(&mut self, slot: Slot) {
+        let queue = &self.queues[slot];
+        if !queue.is_unused() {
+            return;
+        }
+        let payer = self.queue_payer(&queue.name).cloned().unwrap_or_default();
+        let name = Arc::clone(&queue.name);
+        let traffic = queue.traffic;
+        self.queues.idle.insert(name, payer, traffic, self.time.now.log_ms);
+        self.close_queue_if_unused(slot);
     }
 }

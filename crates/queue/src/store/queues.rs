@@ -8,17 +8,18 @@ use std::ops::{Bound, Index, IndexMut};
 use std::sync::{Arc, LazyLock};
 
 use trine_base::ids;
+use trine_protocol::limits::VISIBILITY_MS_DEFAULT;
 use trine_protocol::queue::{Flow, LimitBy, MessageState, Overflow, Policy, QueueLimits, QueueTraffic, SearchState};
 
+use super::attempts::RecentAttempts;
 use super::bitmap::Bitmap;
 use super::delivery::Delivery;
+use super::idle::IdleQueues;
+use super::keys::KeyMessages;
+use super::lanes::{Lanes, STRIDE};
+use super::positions::Position;
 use super::table::{Slot, Table};
-use crate::inspect::health::Attempts;
-use crate::inspect::traffic::Resting;
-use crate::scheduling::lanes::Lanes;
-use crate::scheduling::order::KeyMessages;
-use crate::scheduling::places::Place;
-use crate::scheduling::transition::Transition;
+use super::transition::Transition;
 
 /// All message states.
 pub(crate) const STATES: [MessageState; 4] =
@@ -50,7 +51,7 @@ pub(crate) struct Queue {
     /// Body bytes of all messages.
     pub(crate) bytes: u64,
     pub(crate) traffic: QueueTraffic,
-    pub(crate) attempts: Attempts,
+    pub(crate) attempts: RecentAttempts,
     /// None for a plain first-in-first-out queue.
     pub(crate) features: Option<Box<Features>>,
 }
@@ -73,11 +74,28 @@ pub(crate) struct Features {
     pub(crate) flights: BTreeMap<String, u32>,
     /// None if lanes, keys and tenants follow the policy throughout.
     pub(crate) transition: Option<Transition>,
-    /// This queue's entry in [`Timers::ages`](crate::state::Timers::ages).
+    /// This queue's entry in [`Timers::ages`](super::Timers::ages).
     pub(crate) age_due: Option<(u64, ids::Index)>,
 }
 
 impl Features {
+    /// Whether a message is listed under its tenant, and so counts for that tenant's fair share.
+    pub(crate) fn is_fair_to(&self, id: ids::Index) -> bool {
+        match &self.transition {
+            Some(transition) => id < transition.fair_below,
+            None => self.policy.fair,
+        }
+    }
+
+    /// With this many holders, a key has no message in the lanes.
+    pub(crate) fn holders_max(&self, key: &str) -> usize {
+        let key_max = match &self.transition {
+            Some(transition) => transition.key_max(key),
+            None => self.policy.key_in_flight_max,
+        };
+        key_max.max(1) as usize
+    }
+
     /// Whether a key has as many holders as it may.
     pub(crate) fn is_key_at_max(&self, key: &str) -> bool {
         self.keys.get(key).is_some_and(|of_key| of_key.is_at(self.holders_max(key)))
@@ -115,7 +133,8 @@ impl Queue {
 
     /// Whether the queue has no messages, no declaration and no transition.
     pub(crate) fn is_unused(&self) -> bool {
-        self.len() == 0 && self.features.as_ref().is_none_or(|it| !it.declared && it.transition.is_none())
+        self.len() == 0
+            && self.features.as_ref().is_none_or(|features| !features.declared && features.transition.is_none())
     }
 
     /// Number of messages, in all states.
@@ -172,7 +191,8 @@ impl Queue {
             MessageState::Delayed => Box::new(self.delayed.range(from..).copied()),
             MessageState::Dead => Box::new(self.dead.range(from..).copied()),
             MessageState::InFlight => {
-                Box::new(self.deliveries.iter_from(from).filter(|(_, it)| it.is_in_flight()).map(|(id, _)| id))
+                let in_flight = self.deliveries.iter_from(from).filter(|(_, delivery)| delivery.is_in_flight());
+                Box::new(in_flight.map(|(id, _)| id))
             }
         }
     }
@@ -185,19 +205,52 @@ impl Queue {
     /// The first ready message of a key, unless it has to wait for the key's holders.
     pub(crate) fn first_of_key(&self, key: &str) -> Option<ids::Index> {
         let features = self.features.as_ref()?;
-        let of_key @ KeyMessages { ready, holders, .. } = features.keys.get(key)?;
+        let of_key = features.keys.get(key)?;
         let max = features.holders_max(key);
-        let first = if max > 1 { ready.first()? } else { Place::of(ready.oldest()?) };
-        let has_timed_out =
-            || self.deliveries.get(first.id).is_some_and(|it| it.reception().is_some() && !it.is_void());
-        let leads_a_pack = || !first.gave_way() && Some(&first.id) < holders.first() && has_timed_out();
-        (!of_key.is_at(max) || leads_a_pack()).then_some(first.id)
+        // With one message in flight at a time, a key keeps the order of the ids, even if one has moved to the back.
+        let first = if max > 1 { of_key.ready.first()? } else { Position::of(of_key.ready.oldest()?) };
+        if !of_key.is_at(max) {
+            return Some(first.id);
+        }
+        // A receive can take several messages of a key. If the first times out, it does not wait for the later ones.
+        let precedes_holders = !first.is_moved_back() && Some(&first.id) < of_key.holders.first();
+        let has_timed_out = |delivery: &Delivery| delivery.reception().is_some() && !delivery.is_void();
+        (precedes_holders && self.deliveries.get(first.id).is_some_and(has_timed_out)).then_some(first.id)
     }
 
-    /// Whether `DropOldest` drops a message of so many, with so many bytes.
+    /// Whether `DropOldest` would have to drop a message if the queue had so many messages and bytes.
     pub(crate) fn overflows(&self, messages: u64, bytes: u64) -> bool {
-        let Policy { overflow, messages_max, bytes_max, .. } = self.policy();
-        *overflow == Overflow::DropOldest && ((1..messages).contains(messages_max) || (1..bytes).contains(bytes_max))
+        let policy = self.policy();
+        let exceeds = |amount: u64, max: u64| max > 0 && amount > max;
+        policy.overflow == Overflow::DropOldest
+            && (exceeds(messages, policy.messages_max) || exceeds(bytes, policy.bytes_max))
+    }
+
+    /// How often a message has been delivered.
+    pub(crate) fn delivery_count(&self, id: ids::Index) -> u32 {
+        self.deliveries.get(id).map_or(0, |delivery| delivery.count)
+    }
+
+    /// The visibility timeout for a request: its own, else that of the queue's policy, else the default.
+    pub(crate) fn visibility_ms(&self, requested_ms: u32) -> u32 {
+        [requested_ms, self.policy().visibility_ms].into_iter().find(|ms| *ms > 0).unwrap_or(VISIBILITY_MS_DEFAULT)
+    }
+
+    /// By how much one delivery puts a tenant back in a fair queue.
+    pub(crate) fn tenant_step(&self, tenant: &str) -> u64 {
+        let weight = self.policy().weights.iter().find(|weight| weight.tenant == tenant);
+        STRIDE / u64::from(weight.map_or(1, |weight| weight.weight.max(1)))
+    }
+
+    /// Turns a plain queue into one with features, unless it has them.
+    pub(crate) fn enable_features(&mut self) -> &mut Features {
+        let ready = &self.ready;
+        self.features.get_or_insert_with(|| Box::new(Features { lanes: Lanes::plain(ready), ..Features::default() }))
+    }
+
+    /// The features of a queue that has them.
+    pub(crate) fn features_mut(&mut self) -> &mut Features {
+        self.features.as_deref_mut().expect("the queue has features")
     }
 
     pub(crate) fn policy(&self) -> &Policy {
@@ -224,7 +277,7 @@ pub(crate) struct Queues {
     slots: Vec<Option<Queue>>,
     free: Vec<Slot>,
     by_name: BTreeMap<Arc<str>, Slot>,
-    pub(crate) resting: Resting,
+    pub(crate) idle: IdleQueues,
 }
 
 impl Index<Slot> for Queues {
@@ -251,11 +304,15 @@ impl Queues {
         self.by_name.get(name).copied()
     }
 
+    pub(crate) fn get(&self, name: &str) -> Option<&Queue> {
+        self.find(name).map(|slot| &self[slot])
+    }
+
     pub(crate) fn find_or_create(&mut self, name: &str) -> Slot {
         if let Some(slot) = self.find(name) {
             return slot;
         }
-        let (name, traffic) = self.resting.take(name).unwrap_or_else(|| (name.into(), QueueTraffic::default()));
+        let (name, traffic) = self.idle.take(name).unwrap_or_else(|| (name.into(), QueueTraffic::default()));
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             Slot::try_from(self.slots.len() - 1).expect("the number of queues is bounded")
@@ -289,8 +346,12 @@ impl Queues {
         self.slots.iter().flatten()
     }
 
-    pub(crate) fn each_mut(&mut self) -> impl Iterator<Item = &mut Queue> {
-        self.slots.iter_mut().flatten()
+    /// Sets the traffic counters of all queues to 0.
+    pub(crate) fn reset_traffic(&mut self) {
+        for queue in self.slots.iter_mut().flatten() {
+            queue.traffic = QueueTraffic::default();
+        }
+        self.idle.reset_traffic();
     }
 
     /// The queues from this name on, by name.
@@ -303,7 +364,6 @@ impl Queues {
         self.by_name.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).map(|(_, slot)| *slot)
     }
 
-    /// See [`crate::State::check_invariants`].
     pub(crate) fn check_invariants(&self) {
         let in_use = self.slots.iter().flatten().count();
         assert_eq!(in_use, self.by_name.len(), "queues with a name");

@@ -19,7 +19,7 @@
 //!
 //! ```text
 //! 'q' 'a'  id, u64 big-endian                                 options and history of a message
-//! 'q' 'b'  id, u64 big-endian                                 the place of a message that gave way, from level 4
+//! 'q' 'b'  id, u64 big-endian                                 the position of a message that moved to the back, from level 4
 //! 'q' 'd'  id, u64 big-endian                                 the deduplication id of a message, and when it is forgotten
 //! 'q' 'f'  length of the name, u16 big-endian, name, tenant   the pass of a tenant in a queue with a fair share
 //! 'q' 'i'  name                                               the identity that pays for a queue, from feature level 3
@@ -27,7 +27,7 @@
 //! 'q' 'p'  name                                               a declaration: policy and flow
 //! 'q' 'r'  name                                               the mark of a change of partitions, from feature level 3
 //! 'q' 't'  [name, priority, tenant or nil], MessagePack       a tenant's turn or a lane's clock, from level 4
-//! 'q' 'x'  letter of a table, its key                         see `jobs`, from feature level 3
+//! 'q' 'x'  letter of a table, its key                         a row of a `side_table`, from feature level 3
 //! ```
 //!
 //! The key of a `transition` is [`TRANSITION_PREFIX`] and the name of its queue.
@@ -36,17 +36,20 @@
 //! is left behind without messages. With 64 names of 512 bytes a record takes 36 KiB; sled writes values from 64 KiB on
 //! to separate files that it does not sync.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;
+use trine_base::ledger::Identity;
 use trine_base::record::{self, BadRecord};
 use trine_protocol::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::bitmap::BUCKET_INDICES;
 use super::delivery::Delivery;
-use super::payers::BucketPayers;
 use super::table::Digest;
-use crate::commands::batch::ID_MAX;
-use crate::scheduling::turns::TurnKey;
+
+/// The highest id of a message: the highest integer that every JSON reader takes exactly.
+pub const ID_MAX: Index = (1 << 53) - 1;
 
 /// Length of a bucket's key: the prefix and the number of the bucket.
 const KEY_BYTES: usize = 9;
@@ -62,8 +65,8 @@ pub(crate) enum Kind {
     Bucket = 0,
     /// Options and history of one message.
     Attributes = b'a',
-    /// The place of a message that gave way.
-    Place = b'b',
+    /// The position of a message that was moved to the back of its queue.
+    Position = b'b',
     /// A deduplication id.
     Dedup = b'd',
     /// The pass of a tenant.
@@ -71,7 +74,7 @@ pub(crate) enum Kind {
     /// The identity that pays for a queue.
     Payer = b'i',
     /// The distance of ids from log indexes.
-    Skew = b'n',
+    IdOffset = b'n',
     /// A declaration.
     Queue = b'p',
     /// The mark of a change of partitions.
@@ -95,9 +98,19 @@ pub(crate) fn kind_of(key: &[u8]) -> Result<Kind, BadRecord> {
         _ => return Ok(Kind::Bucket),
     };
     use Kind::*;
-    let all = [Bucket, Attributes, Place, Dedup, Pass, Payer, Skew, Queue, Mark, Turn, Job];
+    let all = [Bucket, Attributes, Position, Dedup, Pass, Payer, IdOffset, Queue, Mark, Turn, Job];
     let known = all.into_iter().find(|kind| kind.letter() == letter);
     known.ok_or_else(|| BadRecord { key: key.to_vec(), why: format!("no record of a queue begins with {letter}") })
+}
+
+/// Refuses a record that was restored before.
+pub(crate) fn check_is_new(key: &[u8], is_new: bool) -> Result<(), BadRecord> {
+    if is_new { Ok(()) } else { Err(BadRecord::new(key, "the record is there twice")) }
+}
+
+/// Whether a record remembers a deduplication id.
+pub fn is_dedup(key: &[u8]) -> bool {
+    matches!(kind_of(key), Ok(Kind::Dedup))
 }
 
 /// The key of a record that belongs to one message.
@@ -112,7 +125,7 @@ pub(crate) fn message_id(key: &[u8]) -> Result<Index, BadRecord> {
 }
 
 /// The key of the distance of ids from log indexes.
-pub const ID_OFFSET_KEY: &[u8] = &[record::prefix::QUEUE, Kind::Skew.letter()];
+pub const ID_OFFSET_KEY: &[u8] = &[record::prefix::QUEUE, Kind::IdOffset.letter()];
 
 /// The key of a record that belongs to a queue: its declaration, its payer or its mark.
 pub(crate) fn name_key(kind: Kind, name: &str) -> Vec<u8> {
@@ -147,6 +160,9 @@ pub(crate) fn pass_entry(key: &[u8]) -> Result<(String, String), BadRecord> {
     Ok((text(queue)?, text(tenant)?))
 }
 
+/// A queue, a priority, and a tenant; None for the clock of the lane.
+pub(crate) type TurnKey = (Arc<str>, u8, Option<String>);
+
 /// The key of a tenant's turn, or of a lane's clock.
 pub(crate) fn turn_key((queue, priority, tenant): &TurnKey) -> Vec<u8> {
     [vec![record::prefix::QUEUE, Kind::Turn.letter()], record::encode(&(&**queue, priority, tenant))].concat()
@@ -157,6 +173,9 @@ pub(crate) fn turn_entry(key: &[u8]) -> Result<TurnKey, BadRecord> {
     let (queue, priority, tenant): (String, _, _) = record::decode(key, &key[2..])?;
     Ok((queue.into(), priority, tenant))
 }
+
+/// The messages of one bucket that each identity pays for, as bits.
+pub(crate) type BucketPayers = Vec<(Identity, u64)>;
 
 /// The record of a bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,15 +235,15 @@ pub(crate) fn decode_bucket(key: &[u8], value: &[u8]) -> Result<(u64, StoredBuck
     if let Some(name) = bucket.queues.iter().find(|name| name.is_empty() || name.len() > NAME_BYTES_MAX) {
         return Err(bad(format!("a queue's name has {} bytes", name.len())));
     }
-    let mut free = u64::from(number == 0);
+    // Offsets must rise, and no message has the id 0.
+    let mut lowest_offset = u64::from(number == 0);
     for message in &bucket.messages {
         let offset = u64::from(message.offset);
-        if offset >= BUCKET_INDICES || offset < free {
+        if offset >= BUCKET_INDICES || offset < lowest_offset {
             return Err(bad(format!("a message at offset {offset} where none can be")));
         }
         if usize::from(message.queue) >= bucket.queues.len() {
-            let (queue, queues) = (message.queue, bucket.queues.len());
-            return Err(bad(format!("message {offset} is in queue {queue} of {queues}")));
+            return Err(bad(format!("message {offset} is in queue {} of {}", message.queue, bucket.queues.len())));
         }
         if message.bytes as usize > VALUE_BYTES_MAX {
             return Err(bad(format!("message {} has a body of {} bytes", message.offset, message.bytes)));
@@ -234,7 +253,7 @@ pub(crate) fn decode_bucket(key: &[u8], value: &[u8]) -> Result<(u64, StoredBuck
         if message.delivery.as_ref().is_some_and(never_was) {
             return Err(bad(format!("message {} has a delivery that never was", message.offset)));
         }
-        free = offset + 1;
+        lowest_offset = offset + 1;
     }
     Ok((number, bucket))
 }

@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use trine_base::record::Change;
 
-/// See the module.
+/// A `BTreeMap` whose changes can be written as records.
 #[derive(Clone, Debug)]
 pub(crate) struct Tracked<K, V> {
     map: BTreeMap<K, V>,
@@ -88,7 +88,7 @@ impl<K: Ord + Clone, V> Tracked<K, V> {
         key: impl Fn(&K) -> Vec<u8>,
         value: impl Fn(&V) -> Vec<u8>,
     ) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let mut records: Vec<_> = self.map.iter().map(|(entry, kept)| (key(entry), value(kept))).collect();
+        let mut records: Vec<_> = self.map.iter().map(|(entry, row)| (key(entry), value(row))).collect();
         records.sort_unstable();
         records
     }
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_and_went_between_two_checkpoints_leaves_no_trace() {
+    fn what_came_and_went_between_two_checkpoints_is_not_written() {
         let mut map = Tracked::default();
         map.insert(1, 10);
         map.insert(2, 20);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trine_base::record::Change;
 
-use crate::state::Limits;
+use crate::store::Capacity;
 use crate::{Finishing, State};
 
 #[derive(Clone, Debug, Default)]
@@ -31,8 +31,9 @@ impl Disk {
     }
 
     /// The state that a starting node restores.
-    pub(super) fn restore(&self, limits: Limits) -> State {
-        let mut state = State { limits, ..State::default() };
+    pub(super) fn restore(&self, capacity: Capacity) -> State {
+        let mut state = State::default();
+        state.engine.store.capacity = capacity;
         for (key, value) in &self.records {
             state.restore(key, value).expect("what was written can be read");
         }

@@ -6,6 +6,7 @@ use trine_base::ids::At;
 use trine_protocol::queue::{BatchMessage, MessageState, Peek, Peeked, PeekedMessage};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
+use super::SwitchRules;
 use super::disk::Disk;
 use crate::{Command, Instants, State};
 
@@ -27,7 +28,7 @@ impl Group {
     pub(super) fn restart(&mut self) {
         self.state.check_invariants();
         self.disk.checkpoint(&mut self.state);
-        self.state = self.disk.restore(self.state.limits);
+        self.state = self.disk.restore(self.state.engine.store.capacity);
         self.state.set_old_rules(self.is_old);
         self.state.set_budgeted(true);
     }
@@ -53,7 +54,7 @@ impl Group {
         let at = self.next_entry();
         let answer = self.state.apply(at, &command);
         if let Command::EnqueueBatch(batch) = command {
-            self.contents.extend((self.state.first_id(at)..).zip(batch.messages.clone()));
+            self.contents.extend((self.state.engine.store.first_id(at)..).zip(batch.messages.clone()));
             self.state.use_ids(&batch);
         }
         Ok(answer?.into_response().unwrap())

@@ -5,8 +5,9 @@ use trine_base::ledger::{Identity, Payer, Table, Terms};
 use trine_protocol::queue::*;
 use trine_protocol::{Error, ErrorCode};
 
+use super::SwitchRules;
 use super::disk::Disk;
-use crate::{Answer, Command, Demand, Grants, Instants, State};
+use crate::{Answer, Command, Instants, Permissions, State, Waiters};
 
 #[derive(Default)]
 struct Group {
@@ -19,8 +20,8 @@ impl Group {
     /// Starts an entry, on a replica that was just restored.
     fn next(&mut self, now_ms: u64) -> At {
         self.disk.checkpoint(&mut self.state);
-        self.state = self.disk.restore(self.state.limits);
-        self.state.set_date_ahead(1);
+        self.state = self.disk.restore(self.state.engine.store.capacity);
+        self.state.set_wall_offset(1);
         self.state.expire(now_ms, now_ms);
         self.index += 1;
         At { index: self.index, log_ms: now_ms, elapsed_ms: now_ms, generation: 0, token_floor: 0 }
@@ -30,7 +31,7 @@ impl Group {
     fn by(&mut self, identity: &str, table: Table, command: Command) -> Result<Answer, Error> {
         let at = self.next(0);
         let terms = Terms { identity: Identity::named(identity), shares: vec![(table as u8, 1)], ..Terms::default() };
-        self.state.ledger.set_payer(Some(Payer::from(terms)));
+        self.state.ledger().set_payer(Some(Payer::from(terms)));
         self.state.apply(at, &command)
     }
 }
@@ -90,7 +91,7 @@ fn the_messages_of_a_schedule_count_for_its_identity() {
 #[derive(Debug)]
 struct File(Option<Payer>);
 
-impl Grants for File {
+impl Permissions for File {
     fn sender(&self, _: &Identity, _: &str) -> Option<Payer> {
         self.0.clone()
     }
@@ -119,7 +120,7 @@ fn a_schedule_fires_under_the_present_grants_and_quotas() {
     let runs = group.fire(1_000, &File(None));
     assert!(runs.sent == 0 && runs.trouble.contains("'a' has put it, and may no longer send"), "{runs:?}");
     let now = Instants { log_ms: 1_000, elapsed_ms: 1_000 };
-    let explained = group.state.explain(now, "q", &About::Queue, Demand::default());
+    let explained = group.state.explain(now, "q", &About::Queue, Waiters::default());
     assert!(explained.further[0].sentence.ends_with(&runs.trouble), "{explained:?}");
 
     assert!(group.fire(1_200, &quota(0)).trouble.contains("its quota of messages is 0"));

@@ -11,7 +11,7 @@ use trine_protocol::queue::{Ack, AckWhich, Acked, Dequeue, Enqueue};
 use trine_protocol::{Error, ErrorCode};
 
 use super::disk::Disk;
-use crate::state::Limits;
+use crate::store::Capacity;
 use crate::{Answer, Command, DeliveredMessage, State};
 
 /// Low enough for the small bodies of this model to reach it.
@@ -223,7 +223,7 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let at = At { index: 0, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
-        let limits = Limits { batch_bytes_max: BATCH_BYTES_MAX, ..Limits::default() };
+        let limits = Capacity { batch_bytes_max: BATCH_BYTES_MAX, ..Capacity::default() };
         let state = Disk::default().restore(limits);
         let twin = Disk::default().restore(limits);
         Self { state, twin, model: Model::default(), disk: Disk::default(), at, receipts: Vec::new() }
@@ -259,7 +259,7 @@ impl Bench {
             Op::Checkpoint => return drop(self.disk.checkpoint(&mut self.state)),
             Op::Restart => {
                 self.disk.checkpoint(&mut self.state);
-                self.state = self.disk.restore(self.state.limits);
+                self.state = self.disk.restore(self.state.engine.store.capacity);
                 return;
             }
         };

@@ -12,8 +12,9 @@ use trine_protocol::queue::{
     AckMany, Declare, Dequeue, Enqueue, EnqueueOptions, Hold, LimitBy, Nack, Policy, Receipt, Snooze, TenantWeight,
 };
 
+use super::SwitchRules;
 use super::disk::Disk;
-use crate::scheduling::places::DELIVERIES_IN_PLACE_MAX;
+use crate::scheduling::order::DELIVERIES_IN_PLACE_MAX;
 use crate::{Answer, Command, State};
 
 const QUEUE: &str = "q";
@@ -69,13 +70,14 @@ impl Run {
     /// Starts to count for whoever has begun to wait, and stops for a tenant that is held.
     fn watch(&mut self) {
         let state = &self.replicas[0];
-        let Some(slot) = state.queues.find(QUEUE) else { return };
-        self.in_turn.retain(|(_, tenant), _| state.has_turn(slot, tenant));
-        for id in state.queues[slot].ready.iter().filter(|id| self.live[id].1.key.is_empty()) {
+        let Some(slot) = state.engine.store.queues.find(QUEUE) else { return };
+        let has_turn = |tenant: &str| !state.engine.jobs.is_tenant_blocked(&state.engine.store.queues[slot], tenant);
+        self.in_turn.retain(|(_, tenant), _| has_turn(tenant));
+        for id in state.engine.store.queues[slot].ready.iter().filter(|id| self.live[id].1.key.is_empty()) {
             let share = &self.live[&id].0;
             let peers = self.live.iter().filter(|(_, (of, _))| of == share);
             self.in_line.entry(id).or_insert_with(|| peers.map(|(id, _)| (*id, DELIVERIES_IN_PLACE_MAX)).collect());
-            if state.has_turn(slot, &share.1) && !self.in_turn.contains_key(share) {
+            if has_turn(&share.1) && !self.in_turn.contains_key(share) {
                 let present = self.live.values().filter(|(of, _)| of.0 == share.0).map(|(of, _)| of.1.as_str());
                 let rivals: BTreeSet<&str> = present.chain(WEIGHTS.map(|(name, _)| name)).collect();
                 let turns = |rival: &str| (rival.to_owned(), weight(rival).div_ceil(weight(&share.1)) + 1);
@@ -140,7 +142,9 @@ impl Run {
             0 => {
                 let state = &mut self.replicas[0];
                 self.disk.checkpoint(state);
-                *state = State { old_rules: state.old_rules, ..self.disk.restore(state.limits) };
+                let rules = state.engine.store.rules;
+                *state = self.disk.restore(state.engine.store.capacity);
+                state.set_rules(rules);
                 self.replicas.iter().for_each(State::check_invariants);
                 assert_eq!(self.replicas[0].records(), self.replicas[1].records());
             }

@@ -73,7 +73,7 @@ pub(super) fn command(step: &Step) -> Outcome<Option<Command>> {
 pub(super) fn look(state: &mut State, step: &Step) -> Outcome<String> {
     let list = |what: &str, items: Vec<String>| format!("{what}: [{}]\n", items.join(", "));
     Ok(match step.clone() {
-        Step::Profile(queue) => state.profile(&queue).map_or("no profile\n".into(), describe),
+        Step::Profile(queue) => state.engine.store.profiles.get(&queue).map_or("no profile\n".into(), describe),
         Step::Sources { queue, after } => list("sources", state.sources(&queue, &after).collect()),
         Step::Woken => list("woken", state.take_refilled(true).iter().map(ToString::to_string).collect()),
         Step::AtOnce { queue, words } => {

@@ -9,7 +9,7 @@ use trine_protocol::queue::{
 };
 
 use super::disk::Disk;
-use crate::scheduling::timers::DUE_MAX;
+use crate::lifecycle::timers::DUE_MAX;
 use crate::store::delivery::{Delivery, DeliveryDetails};
 use crate::store::stored::{StoredBucket, StoredMessage, bucket_key};
 use crate::{Answer, Command, DeliveredMessage, State};
@@ -60,7 +60,7 @@ fn a_backed_off_message_that_expires_is_still_dead_after_a_restart() {
     disk.checkpoint(&mut state);
     state.expire(100, 100);
     disk.checkpoint(&mut state);
-    assert_eq!(disk.restore(state.limits).records(), state.records());
+    assert_eq!(disk.restore(state.engine.store.capacity).records(), state.records());
 }
 
 /// Messages that are left after each entry that follows a lowered limit, until nothing more is due.
@@ -82,7 +82,7 @@ fn left_after_a_lowered_limit(declare: fn(Declare) -> Command) -> Vec<u64> {
     let mut disk = Disk::default();
     while state.next_deadline_ms().is_some() {
         disk.checkpoint(&mut state);
-        state = disk.restore(state.limits);
+        state = disk.restore(state.engine.store.capacity);
         state.expire(1, 1);
         state.check_invariants();
         left.push(state.totals().ready);
@@ -136,7 +136,7 @@ impl Group {
     fn assert_same_after_a_restart(&mut self, ms: u64) {
         let mut disk = Disk::default();
         disk.checkpoint(&mut self.state);
-        let mut restored = disk.restore(self.state.limits);
+        let mut restored = disk.restore(self.state.engine.store.capacity);
         for state in [&mut self.state, &mut restored] {
             state.expire(ms, ms);
             state.check_invariants();

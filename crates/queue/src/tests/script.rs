@@ -14,12 +14,14 @@ use trine_protocol::queue::{
     Snooze, Undeclare, Undeclared,
 };
 
+use super::SwitchRules;
 use super::disk::Disk;
 use super::job_steps::{self, Words};
 use super::profile_steps::{self, condition};
 use super::steps::{self, Step, expand, parse_state, parse_token};
+use crate::store::Store;
 use crate::store::stored::{self, Kind, StoredMessage};
-use crate::{Answer, Command, Demand, Firing, Instants, State};
+use crate::{Answer, Command, Firing, Instants, State, Waiters};
 
 /// The state that a script drives. `steps` lists the commands. A name or body such as `x@600` stands for 600 times `x`,
 /// and a token of another generation is written as `GENERATION:INDEX`.
@@ -62,7 +64,7 @@ impl Runner {
         let Some(command) = command else { return output };
         write!(output, "{index}: ").unwrap();
         if self.payer.is_some() {
-            self.state.ledger.set_payer(self.payer.clone());
+            self.state.ledger().set_payer(self.payer.clone());
         }
         match self.state.apply(self.at, &command) {
             Ok(answer) => writeln!(output, "{}", describe(&answer)).unwrap(),
@@ -220,9 +222,9 @@ fn name_of(key: &[u8]) -> String {
             let (queue, tenant) = stored::pass_entry(key).unwrap();
             format!("pass of '{tenant}' in {queue}")
         }
-        Kind::Place => format!("place of {}", stored::message_id(key).unwrap()),
+        Kind::Position => format!("place of {}", stored::message_id(key).unwrap()),
         Kind::Turn => format!("turn {:?}", stored::turn_entry(key).unwrap()),
-        Kind::Skew => "skew of ids".into(),
+        Kind::IdOffset => "skew of ids".into(),
         Kind::Job => format!("row of table {}", char::from(key[2])),
         Kind::Payer => format!("payer of {}", stored::queue_name(key).unwrap()),
         Kind::Mark => format!("mark of {}", stored::queue_name(key).unwrap()),
@@ -308,7 +310,7 @@ impl goldenscript::Runner for Runner {
     fn end_script(&mut self) -> Result<(), Box<dyn Error>> {
         self.disk.checkpoint(&mut self.state);
         // A restored replica must have the same records, whatever the script did.
-        let restored = self.disk.restore(self.state.limits);
+        let restored = self.disk.restore(self.state.engine.store.capacity);
         restored.check_invariants();
         assert_eq!(restored.records(), self.state.records());
         Ok(())
@@ -459,13 +461,13 @@ impl Runner {
             .job
             .as_ref()
             .and_then(|job| job.headers.last())
-            .filter(|_| self.state.is_live(self.state.first_id(self.at)));
+            .filter(|_| self.state.is_live(self.state.engine.store.first_id(self.at)));
         let sent = instant.map_or("sends nothing".to_owned(), |instant| format!("sends for {}", instant.value));
         format!("{output}{}: {} {sent}\n", self.at.index, firing.key.0)
     }
 
     fn look_at_jobs(&mut self, step: &Step) -> Outcome {
-        let now_ms = self.state.date_ms(self.at.elapsed_ms).unwrap_or_default();
+        let now_ms = self.state.engine.store.time.known_wall_ms(self.instants()).unwrap_or_default();
         let mut output = String::new();
         match step.clone() {
             Step::Fire { awake } => {
@@ -479,7 +481,7 @@ impl Runner {
             Step::Payer(identity, share) => self.payer = Some(profile_steps::payer(&identity, share)),
             Step::Gap(before_gap) => self.state.expect_gap(before_gap),
             Step::Deliverable(queue) => output = format!("{} deliverable\n", self.state.deliverable(&queue)),
-            Step::Date(ahead_ms) => self.state.set_date_ahead(ahead_ms),
+            Step::Date(ahead_ms) => self.state.set_wall_offset(ahead_ms),
             Step::Schedules => output.extend(
                 self.state.list_schedules(&ListSchedules::default(), None).schedules.iter().map(job_steps::line),
             ),
@@ -507,7 +509,7 @@ impl Runner {
             Step::Skip(count) => self.at.index += count,
             Step::Generation(generation) => self.at.generation = *generation,
             Step::Limits { messages, queues, budget } => {
-                let limits = &mut self.state.limits;
+                let limits = &mut self.state.engine.store.capacity;
                 limits.budget.changes_max = budget.unwrap_or(limits.budget.changes_max);
                 limits.messages_max = messages.unwrap_or(limits.messages_max);
                 limits.queues_max = queues.unwrap_or(limits.queues_max);
@@ -515,8 +517,11 @@ impl Runner {
             Step::Checkpoint => return Ok(self.checkpoint()),
             Step::Restart => {
                 self.disk.checkpoint(&mut self.state);
-                let State { date_ahead_ms, old_rules, .. } = self.state;
-                self.state = State { date_ahead_ms, old_rules, ..self.disk.restore(self.state.limits) };
+                let Store { capacity, rules, time, .. } = self.state.engine.store;
+                self.state = self.disk.restore(capacity);
+                // The replica keeps these in records of its own.
+                self.state.set_rules(rules);
+                self.state.engine.store.time.wall_offset_ms = time.wall_offset_ms;
             }
             Step::OldRules(old_rules) => self.state.set_old_rules(*old_rules),
             Step::Records => {
@@ -556,8 +561,8 @@ impl Runner {
                     (0, consumer) => About::Consumer(consumer.to_owned()),
                     (id, _) => About::Message(id),
                 };
-                let demand = Demand { waiting: *waiting, consumer_since_ms: *since };
-                let explained = self.state.explain(self.instants(), &expand(queue), &about, demand);
+                let waiters = Waiters { waiting: *waiting, consumer_since_ms: *since };
+                let explained = self.state.explain(self.instants(), &expand(queue), &about, waiters);
                 let further = explained.further.iter().map(|cause| format!("- {}: {}\n", cause.kind, cause.sentence));
                 let causes = further.chain(explained.causes.iter().map(|cause| format!("- {cause}\n")));
                 return Ok(format!("{}\n{}", explained.summary, causes.collect::<String>()));

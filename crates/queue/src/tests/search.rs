@@ -10,7 +10,7 @@ use trine_protocol::queue::*;
 use trine_protocol::{Error, ErrorCode};
 
 use super::disk::Disk;
-use crate::{Answer, Command, Demand, Instants, State};
+use crate::{Answer, Command, Instants, State, Waiters};
 
 const QUEUE: &str = "q";
 
@@ -45,7 +45,7 @@ impl Bench {
     fn restart(&mut self) {
         self.state.check_invariants();
         self.disk.checkpoint(&mut self.state);
-        self.state = self.disk.restore(self.state.limits);
+        self.state = self.disk.restore(self.state.engine.store.capacity);
         self.pass(1);
     }
 
@@ -166,7 +166,7 @@ proptest! {
             (state.is_none_or(|state| state == own) && bench.bodies[&id].ends_with(b"3")).then_some(id)
         }));
         if state == Some(SearchState::Dead) {
-            expected.sort_by_key(|id| std::cmp::Reverse(bench.state.dead_letter(*id).since_ms));
+            expected.sort_by_key(|id| std::cmp::Reverse(bench.state.engine.store.dead_letter(*id).since_ms));
         }
         let found = bench.list(with_text(state, "BODY 3"), size);
         prop_assert_eq!(Vec::from_iter(found.iter().map(|found| found.message.id)), expected);
@@ -285,7 +285,7 @@ fn a_queue_fails_for_as_long_as_its_jobs_back_off_also_after_a_restart() {
     bench.pass(600_000);
     let failing = Failing { failed: 33, attempts: 64, for_ms: 600_064, reason: "503 for order 7".into() };
     assert_eq!(bench.health().failing, Some(failing.clone()));
-    let explained = bench.state.explain(bench.now(), QUEUE, &About::Queue, Demand::default());
+    let explained = bench.state.explain(bench.now(), QUEUE, &About::Queue, Waiters::default());
     assert_eq!(explained.summary, "for 10m, most attempts fail (33 of the last 64), the last with: 503 for order 7");
     assert_eq!(explained.further[1].sentence, "33 messages wait to retry, after: * for order *");
     bench.finish(1);

@@ -11,8 +11,9 @@ use trine_protocol::queue::{
     Overflow, Policy, Purge, Receipt, Redrive, RedriveFilter, SetFlow, TenantWeight, Undeclare,
 };
 
+use super::SwitchRules;
 use super::disk::Disk;
-use crate::state::{Budget, Limits};
+use crate::store::{Budget, Capacity};
 use crate::{Answer, Command, Progress, State};
 
 #[derive(Clone, Debug)]
@@ -221,7 +222,7 @@ impl Twins {
             Op::Checkpoint => drop(self.disk.checkpoint(&mut self.state)),
             Op::Restart => {
                 self.disk.checkpoint(&mut self.state);
-                self.state = self.disk.restore(self.state.limits);
+                self.state = self.disk.restore(self.state.engine.store.capacity);
                 self.state.check_invariants();
             }
         }
@@ -236,10 +237,10 @@ proptest! {
         ops in prop::collection::vec(op(), 1..150),
         stride in prop::sample::select(vec![1_u64, 64]),
         unbudgeted in prop::sample::select(vec![0, 30, usize::MAX]),
-        (changes_max, looks_max) in (1..3_usize, 1..3_usize),
+        (changes_max, scans_max) in (1..3_usize, 1..3_usize),
     ) {
         let at = At { index: 0, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
-        let limits = Limits { budget: Budget { changes_max, looks_max }, ..Limits::default() };
+        let limits = Capacity { budget: Budget { changes_max, scans_max }, ..Capacity::default() };
         let state = Disk::default().restore(limits);
         let twin = Disk::default().restore(limits);
         let (disk, receipts, unfinished) = Default::default();

@@ -1,6 +1,7 @@
 //! What a job keeps when it moves, and the jobs that stay.
 
 use super::*;
+use crate::commands::dequeue;
 
 impl Group {
     pub(super) fn submit(&mut self, queue: &str, letter: &str, job: BatchJob) -> u64 {
@@ -13,7 +14,7 @@ impl Group {
 
     pub(super) fn take(&mut self, queue: &str) -> Receipt {
         let (at, dequeue) = (self.next_entry(), Dequeue { queue: queue.into(), ..Dequeue::default() });
-        let taken = self.state.receive(at, &dequeue, None).unwrap().messages.remove(0);
+        let taken = dequeue::dequeue(&mut self.state.engine, at, &dequeue).unwrap().remove(0);
         Receipt { id: taken.id, token: taken.token }
     }
 

@@ -9,6 +9,7 @@ use trine_protocol::queue::*;
 use trine_protocol::{Error, ErrorCode, Response};
 
 use super::group::{DATE_MS, Group};
+use crate::commands::receive;
 use crate::{Instants, MoveStep, Mover};
 
 impl Group {
@@ -43,7 +44,7 @@ impl Group {
         let receive = Receive { dequeue, visible: true, ..Receive::default() };
         while self.state.deliverable(queue) > 0 {
             let at = self.next_entry();
-            self.state.receive(at, &receive.dequeue, Some(&receive)).unwrap();
+            receive::receive(&mut self.state.engine, at, &receive).unwrap();
         }
     }
 
@@ -53,7 +54,7 @@ impl Group {
     }
 
     fn task(&self, queue: &str) -> &MoveTask {
-        &self.state.profile(queue).unwrap().moves[0]
+        &self.state.engine.store.profiles.get(queue).unwrap().moves[0]
     }
 
     /// Goes on with a round for at most so many requests.
@@ -138,7 +139,7 @@ fn dead_messages_wait_for_a_missing_or_partitioned_target_and_a_task_fails() {
         let before = group.index;
         assert_eq!(group.run(), [500; 9]);
         assert_eq!(group.index - before, 9 + 1, "the same trouble is recorded once");
-        assert!(group.state.profile("q").unwrap().trouble.starts_with(code.name()));
+        assert!(group.state.engine.store.profiles.get("q").unwrap().trouble.starts_with(code.name()));
         group.declare("better", Policy::default());
         group.kill("q", "better");
         group.run();
@@ -246,7 +247,7 @@ fn an_unknown_outcome_at_any_step_loses_and_doubles_nothing() {
         group.finish((mover, step));
         group.run();
         assert_eq!(group.letters(["q", "dead"]), ["", "abc"], "after {steps} steps");
-        assert_eq!(group.state.profile("q").unwrap().trouble, "");
+        assert_eq!(group.state.engine.store.profiles.get("q").unwrap().trouble, "");
     }
 }
 

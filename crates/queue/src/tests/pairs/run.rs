@@ -10,9 +10,10 @@ use trine_protocol::{Error, ErrorCode, Request, Response};
 use super::model::{Flight, Job, Kept, Model, promise};
 use super::verbs::OF_OPERATORS;
 use super::{draw_ms, draw_setting};
+use crate::commands::{dequeue, receive};
 use crate::store::queues::STATES;
 use crate::tests::group::Group;
-use crate::{Demand, MoveStep, Mover};
+use crate::{MoveStep, Mover, Waiters};
 
 pub(super) const QUEUE: &str = "q";
 /// The target of dead letters and of moves. It has no consumer.
@@ -125,7 +126,7 @@ impl<'a> Run<'a> {
     }
 
     fn jobs_in(&self, queue: &str) -> BTreeMap<usize, (u64, MessageState)> {
-        let queues = &self.group.state.queues;
+        let queues = &self.group.state.engine.store.queues;
         let queue = &queues[queues.find(queue).unwrap()];
         let all = STATES.into_iter().flat_map(|state| queue.in_state(state, 0).map(move |id| (id, state)));
         all.map(|(id, state)| (self.number_of(id), (id, state))).collect()
@@ -225,7 +226,11 @@ impl<'a> Run<'a> {
         let dequeue = Dequeue { queue: QUEUE.into(), visibility_ms, count_max, ..Dequeue::default() };
         let receive = self.uses("receive", 800).then(|| Receive { dequeue: dequeue.clone(), ..Receive::default() });
         let (wakes, at) = (self.group.state.deliverable(QUEUE) > 0, self.group.next_entry());
-        let taken = self.group.state.receive(at, &dequeue, receive.as_ref()).unwrap().messages;
+        let engine = &mut self.group.state.engine;
+        let taken = match &receive {
+            Some(receive) => receive::receive(engine, at, receive).unwrap().messages,
+            None => dequeue::dequeue(engine, at, &dequeue).unwrap(),
+        };
         self.tell(format_args!("takes {taken:?}, as a receive: {}", receive.is_some()));
         promise(wakes || taken.is_empty(), "a consumer that waits is woken")?;
         // Jobs without a delivery left die on the way.
@@ -245,7 +250,7 @@ impl<'a> Run<'a> {
     }
 
     fn is_explained(&self, id: u64) -> Kept {
-        let why = self.group.state.explain(self.group.now(), QUEUE, &About::Message(id), Demand::default());
+        let why = self.group.state.explain(self.group.now(), QUEUE, &About::Message(id), Waiters::default());
         let is_mute =
             |cause: &Cause| matches!(cause, Cause::Next | Cause::Behind { .. }) && cause.to_string() == why.summary;
         promise(!why.causes.iter().any(is_mute), "explain names what holds a job back")

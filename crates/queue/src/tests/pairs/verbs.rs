@@ -203,7 +203,7 @@ impl Run<'_> {
     }
 
     fn start_move(&mut self, queue: &str, to: &str) -> Kept {
-        let runs = self.group.state.profile(queue).and_then(Profile::running).is_some();
+        let runs = self.group.state.engine.store.profiles.get(queue).and_then(Profile::running).is_some();
         let answer = self.ask(StartMove { queue: queue.into(), to: to.into(), per_second: 30 });
         promise(answer.is_err() == runs, "a queue has one move at a time")
     }

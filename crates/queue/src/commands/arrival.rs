@@ -1,0 +1,115 @@
+//! Stores the copy of a job that moves here from another queue.
+//!
+//! | the copy of | its unique key | if that key is held, or a newer edit has come |
+//! | --- | --- | --- |
+//! | a move task | is taken | refused, so the job stays at the source |
+//! | a dead letter | is only a header | |
+//! | a dead letter that has circled back to its first queue | is taken | stored as a dead job |
+//!
+//! Queues that are each other's `dead_to` are a known way to retry later, and no group sees the whole circle when it is
+//! declared. So circles are allowed, and a limit on the number of moves ends them.
+
+use trine_base::ids::{At, Index};
+use trine_protocol::queue::{BatchMessage, EnqueueBatch, Submitted};
+use trine_protocol::{Error, ErrorCode};
+
+use super::enqueue::{check_message, find_duplicate, queue_full, store_message};
+use crate::jobs::event::JobRef;
+use crate::lifecycle::Engine;
+use crate::request::{CopyKind, MovedCopy, NewMessage, dedup_id_of};
+use crate::store::Store;
+use crate::store::job_options::{DeadFlags, JobOptions};
+
+/// Makes a move task wait for a full target even under `DropOldest`, where it would drop its own messages. Dead letters
+/// do drop older ones, which is how a dead-letter queue is bounded.
+pub(super) fn check_task_drops_nothing(store: &Store, batch: &EnqueueBatch) -> Result<(), Error> {
+    let kind = batch.messages.first().and_then(|first| CopyKind::of(first, &store.rules));
+    if kind != Some(CopyKind::Task) {
+        return Ok(());
+    }
+    let Some(queue) = store.queues.get(&batch.queue) else { return Ok(()) };
+    let mut count = 0;
+    let mut bytes = 0;
+    for message in &batch.messages {
+        if find_duplicate(store, &batch.queue, dedup_id_of(message)).is_none() {
+            count += 1;
+            bytes += message.body.len() as u64;
+        }
+    }
+    // A single body that never fits gets its own error.
+    let can_wait = count > 1 || (count == 1 && !queue.overflows(1, bytes));
+    if can_wait && queue.overflows(queue.len() + count, queue.bytes + bytes) {
+        return Err(queue_full(format!("queue '{}' is full, and a move drops nothing", batch.queue)));
+    }
+    Ok(())
+}
+
+/// Stores a copy under this id. It can be a duplicate only of itself, because its original is removed afterwards.
+pub(super) fn arrive(
+    engine: &mut Engine,
+    at: At,
+    id: Index,
+    batch: &EnqueueBatch,
+    wire: &BatchMessage,
+    kind: CopyKind,
+) -> Result<Submitted, Error> {
+    let queue = batch.queue.as_str();
+    let single = batch.single(wire.clone());
+    let message = NewMessage::decode(&single.enqueue);
+    let copy = MovedCopy::decode(queue, wire, kind);
+    let is_outdated = copy
+        .unique_key
+        .is_some_and(|key| engine.jobs.moves.was_outdated(&engine.store, queue, key, &copy.previous_ids));
+
+    if copy.requires_key && check_message(engine, &message, None)?.is_none() {
+        engine.store.marks.check_accepts(queue, single.partition_key().unwrap_or_default())?;
+        if let Some(why) = key_conflict(engine, queue, &copy, is_outdated) {
+            return Err(Error::new(ErrorCode::UniqueHeld, why));
+        }
+    }
+    let stored = store_message(engine, at, id, &message, None)?;
+    if stored.duplicate {
+        return Ok(stored);
+    }
+
+    // Asked again, because `DropOldest` may have dropped the holder.
+    let conflict = key_conflict(engine, queue, &copy, is_outdated);
+    let flags = DeadFlags { outdated: is_outdated, cannot_move: conflict.is_some() || copy.is_last_move };
+    if copy.unique_key.is_some() || copy.keep_ms > 0 || flags.cannot_move {
+        let options = JobOptions { first_ms: at.log_ms, keep_ms: copy.keep_ms, flags, ..JobOptions::default() };
+        engine.store.job_options.insert(id, options);
+    }
+    if let Some(key) = copy.unique_key {
+        take_unique_key(engine, at, id, key, conflict);
+    }
+    engine.jobs.moves.record_arrival(queue, id, copy.previous_ids);
+    if let Some(steps) = copy.steps {
+        engine.jobs.steps.adopt(&engine.store, id, steps);
+    }
+    Ok(stored)
+}
+
+/// Why a copy cannot take its unique key; None if it can, or has none.
+fn key_conflict(engine: &Engine, queue: &str, copy: &MovedCopy<'_>, is_outdated: bool) -> Option<String> {
+    match engine.jobs.unique_keys.holder(&engine.store, queue, copy.unique_key?) {
+        Some(holder) => Some(format!("job {holder} holds its unique key")),
+        None if is_outdated => Some("a newer job with its unique key has replaced it".to_owned()),
+        None => None,
+    }
+}
+
+/// Gives a stored copy its unique key. With a `conflict`, it becomes a dead job, which has the key without holding it.
+fn take_unique_key(engine: &mut Engine, at: At, id: Index, key: &str, conflict: Option<String>) {
+    let job = JobRef { id, slot: engine.store.slot_of(id) };
+    let set_key = |options: &mut JobOptions| key.clone_into(&mut options.unique);
+    if let Some(why) = conflict {
+        // It dies before it has the key, because its death would free that key from its holder.
+        engine.reject(id, why, at.elapsed_ms);
+        engine.store.job_options.update(&id, set_key);
+        engine.jobs.unique_keys.add_dead(&engine.store, id);
+    } else {
+        engine.store.job_options.update(&id, set_key);
+        engine.jobs.unique_keys.add_holder(job, key);
+        engine.block_behind_predecessor(job.slot, id);
+    }
+}

@@ -1,0 +1,94 @@
+//! Declares a queue with a whole policy, sets whether messages flow in and out, and removes the declaration or the
+//! whole queue.
+
+use trine_base::ids::At;
+use trine_base::refusal::{check_name, invalid};
+use trine_protocol::Error;
+use trine_protocol::queue::{
+    Declare, Declared, DeleteQueue, Flow, FlowSet, QueueDeleted, SetFlow, Undeclare, Undeclared,
+};
+
+use super::{find_or_check_room, remove_declaration, set_declaration};
+use crate::commands::Handle;
+use crate::jobs::tasks::TaskKind;
+use crate::lifecycle::Engine;
+use crate::request::Progress;
+use crate::store::queues::Queue;
+use crate::store::validate;
+
+/// Only entries of feature level 1 have this form. Later ones are `Command::DeclareGradual`.
+impl Handle for Declare {
+    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<Declared, Error> {
+        declare(engine, self, false)
+    }
+}
+
+/// Declares a queue. With `gradual`, its limits drop a bounded number of messages in each entry.
+pub(crate) fn declare(engine: &mut Engine, declare: &Declare, gradual: bool) -> Result<Declared, Error> {
+    declare.check()?;
+    let Declare { queue: name, policy } = declare;
+    let store = &engine.store;
+    let queue = find_or_check_room(store, name)?;
+    let messages = queue.map_or(0, Queue::len);
+    if policy.partitions > 1 && messages > 0 {
+        let why =
+            format!("queue '{name}' has {messages} messages, which would belong to no partition: consume them first");
+        return Err(invalid(why));
+    }
+    if let Some(queue) = queue {
+        queue.limits().check(policy)?;
+    }
+    validate::check_policy(store, name, policy)?;
+    store.marks.check_count(name, store.partitions_of(name), policy.partitions)?;
+    let flow = queue.map_or(Flow::Open, Queue::flow);
+
+    // Clients declare the partitions of a queue with 0, and before the queue itself accepts the number. That must not
+    // make a retired partition a plain queue.
+    if policy.partitions > 0 {
+        engine.store.marks.revive(name);
+    }
+    let made = set_declaration(engine, name, policy.clone(), flow, gradual);
+    // Tells clients that the policy was replaced. The version stays at or below the id of the current entry.
+    engine.store.profiles.update(name, |stored| stored.profile.version += 1);
+    Ok(Declared { made })
+}
+
+impl Handle for Undeclare {
+    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<Undeclared, Error> {
+        check_name("queue", &self.queue)?;
+        engine.store.marks.check_count(&self.queue, engine.store.partitions_of(&self.queue), 1)?;
+        Ok(Undeclared { was_declared: remove_declaration(engine, &self.queue) })
+    }
+}
+
+/// The flow is a part of the declaration, so this declares a queue that was not declared.
+impl Handle for SetFlow {
+    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<FlowSet, Error> {
+        check_name("queue", &self.queue)?;
+        let queue = find_or_check_room(&engine.store, &self.queue)?;
+        let before = queue.map_or(Flow::Open, Queue::flow);
+        let policy = queue.map(|queue| queue.policy().clone()).unwrap_or_default();
+        let declaration = engine.store.declarations.get(self.queue.as_str());
+        let gradual = declaration.is_some_and(|declaration| declaration.gradual);
+        set_declaration(engine, &self.queue, policy, self.flow, gradual);
+        Ok(FlowSet { before })
+    }
+}
+
+impl Handle for DeleteQueue {
+    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<QueueDeleted, Error> {
+        self.check()?;
+        let store = &engine.store;
+        store.check_condition(&self.queue, self.if_queue)?;
+        let slot = store.find_unpartitioned(&self.queue)?;
+        let messages = slot.map_or(0, |slot| store.queues[slot].len());
+        let existed = store.declarations.contains_key(self.queue.as_str()) || messages > 0;
+        if !self.keeps_declaration {
+            remove_declaration(engine, &self.queue);
+        }
+        // The first part is done at once, so a short queue is gone when the client gets its answer.
+        engine.jobs.tasks.start(&engine.store, &self.queue, TaskKind::Delete);
+        engine.run_task((self.queue.clone(), TaskKind::Delete));
+        Ok(QueueDeleted { existed, messages })
+    }
+}

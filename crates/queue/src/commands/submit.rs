@@ -1,0 +1,275 @@
+//! Submit: sends a job, which is a message with a unique key, a tombstone, or a part in a join.
+//!
+//! | the holder of the unique key | without `replace` | with `replace` |
+//! | --- | --- | --- |
+//! | none: it is done, dead or cancelled | a new job | a new job |
+//! | is delayed | duplicate | replaced |
+//! | is ready | duplicate | replaced, but after the latest time only if it is the last ready message |
+//! | is running, has steps, or is a join | duplicate | duplicate |
+//!
+//! With `again`, a duplicate of a holder that has begun is stored as its rerun. The table then applies to that one.
+//!
+//! A replacement needs free space only for what it has more than the holder. It also makes the dead jobs with its key
+//! *outdated*, and those that have moved away, so that no redrive and no move lets an older edit run after it.
+//!
+//! The new job has a new id, because its id leads to its body, and so it joins the end of the queue. That is why a
+//! ready job is not replaced for ever: behind a backlog it would never reach the front.
+
+use trine_base::bugs::{self, Bug};
+use trine_base::ids::{At, Index};
+use trine_protocol::Error;
+use trine_protocol::queue::{FencedSubmitted, JobState, Member, Overflow, Submit, SubmitFenced, Submitted};
+
+use super::Handle;
+use super::enqueue::{check_message, queue_full, store_message};
+use crate::jobs::event::JobRef;
+use crate::lifecycle::{Engine, overflow};
+use crate::request::{Delay, NewJob, NewMessage, Progress, UniqueKey};
+use crate::store::job_options::{DeadFlags, JobOptions, MemberKey};
+
+impl Handle for Submit {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<Submitted, Error> {
+        let job = NewJob::decode(self, &engine.store.rules)?;
+        submit(engine, at, engine.store.first_id(at), &job)
+    }
+}
+
+/// The replica checks the fence, because that belongs to the locks.
+impl Handle for SubmitFenced {
+    fn handle(&self, engine: &mut Engine, at: At, from: Progress) -> Result<FencedSubmitted, Error> {
+        Ok(FencedSubmitted { job: self.job.handle(engine, at, from)? })
+    }
+}
+
+/// What becomes of a new job, given the jobs that have its unique key.
+#[derive(Clone, Copy, Debug)]
+enum Conflict {
+    /// It is not stored, and this job stands for it.
+    Duplicate(Index),
+    Stored(Succession),
+}
+
+/// How a job that is stored relates to the earlier ones with its unique key.
+#[derive(Clone, Copy, Debug, Default)]
+struct Succession {
+    /// The holder or the rerun that it replaces.
+    replaces: Option<Index>,
+    /// The holder that it is the rerun of.
+    runs_after: Option<Index>,
+}
+
+/// Stores a job under this id, unless it is a duplicate.
+pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -> Result<Submitted, Error> {
+    let queue = job.message.queue;
+    if let Some(delivery) = job.if_delivery {
+        engine.check_delivery(delivery)?;
+    }
+    engine.jobs.tasks.check_not_deleting(queue)?;
+    if let Some(member) = job.member {
+        engine.check_is_join(&member.queue, member.id)?;
+        if let Some(first) = engine.jobs.joins.check_member(&engine.store, member_key(member))? {
+            return Ok(duplicate_of(engine, first));
+        }
+    }
+    let succession = match resolve_conflict(engine, at, job) {
+        Conflict::Duplicate(first) => return Ok(duplicate_of(engine, first)),
+        Conflict::Stored(succession) => succession,
+    };
+    if let Some(old) = succession.replaces {
+        engine.jobs.check_not_moving(&engine.store, old)?;
+    }
+    engine.store.marks.check_accepts(queue, job.partition_key)?;
+
+    let first_ms = first_sent_ms(engine, at, succession.replaces);
+    let (message, join_ttl_ms) = message_to_store(engine, at, job, first_ms);
+    if let Some(member) = job.member {
+        check_spares_join(engine, &message, member.id)?;
+    }
+    let reuses_space_of = prepare_replacement(engine, &message, succession.replaces, id)?;
+    let stored = store_message(engine, at, id, &message, reuses_space_of)?;
+    if stored.duplicate {
+        return Ok(stored);
+    }
+
+    // Under `DropOldest` the old job is gone already.
+    if let Some(old) = succession.replaces.filter(|old| engine.store.is_live(*old)) {
+        engine.replace(old, id);
+    }
+    let stored_job = JobRef { id, slot: engine.store.slot_of(id) };
+    if let Some(unique) = &job.unique {
+        take_unique_key(engine, stored_job, queue, unique, succession.runs_after);
+    }
+    if let Some(rule) = job.join {
+        engine.jobs.joins.add_join(&engine.store, id, rule, join_ttl_ms);
+    }
+    if let Some(member) = job.member {
+        engine.jobs.joins.add_member(&engine.store, member_key(member), id);
+    }
+    store_job_options(engine, stored_job, job, first_ms);
+    Ok(Submitted { id, replaced: succession.replaces.unwrap_or(0), ..Submitted::default() })
+}
+
+fn member_key(member: &Member) -> MemberKey {
+    MemberKey { join: member.id, index: member.place }
+}
+
+fn duplicate_of(engine: &mut Engine, id: Index) -> Submitted {
+    engine.store.counts.duplicates += 1;
+    let running = engine.store.state_of(id) == Some(JobState::Running) || engine.jobs.steps.has(id);
+    Submitted { id, duplicate: true, running, replaced: 0 }
+}
+
+/// Applies the table at the top of this module.
+fn resolve_conflict(engine: &Engine, at: At, job: &NewJob<'_>) -> Conflict {
+    let key_is_free = Conflict::Stored(Succession::default());
+    let Some(unique) = &job.unique else { return key_is_free };
+    let keys = &engine.jobs.unique_keys;
+    let Some(holder) = keys.holder(&engine.store, job.message.queue, unique.key) else { return key_is_free };
+    if bugs::has(Bug::UniqueKeyFreedAtDelivery) && engine.store.state_of(holder) == Some(JobState::Running) {
+        return key_is_free;
+    }
+    let rerun = keys.rerun_of_same_key(&engine.store, holder);
+    let newest = rerun.unwrap_or(holder);
+
+    let left_ms = debounce_left_ms(at, unique, first_sent_ms(engine, at, Some(newest)));
+    if unique.replace && may_replace(engine, newest, left_ms) {
+        // The replacement of a rerun is the new rerun.
+        let runs_after = if rerun.is_some() { Some(holder) } else { None };
+        return Conflict::Stored(Succession { replaces: Some(newest), runs_after });
+    }
+    // A holder that has not begun reads its data later, so it sees this change. But it lacks the body of an edit that
+    // was meant to replace it.
+    let misses_change = has_begun(engine, holder) || unique.replace;
+    if unique.rerun && misses_change && rerun.is_none() {
+        return Conflict::Stored(Succession { replaces: None, runs_after: Some(holder) });
+    }
+    Conflict::Duplicate(newest)
+}
+
+/// Whether a job was delivered, has moved or has steps. It need not run now: its next attempt may go on from its
+/// progress, and a delivery that has timed out can still be acknowledged.
+fn has_begun(engine: &Engine, id: Index) -> bool {
+    engine.store.delivery_of(id).is_some() || engine.jobs.moves.previous_ids(id).is_some() || engine.jobs.steps.has(id)
+}
+
+/// `left_ms` is the time until the latest time of the job's chain of replacements.
+fn may_replace(engine: &Engine, id: Index, left_ms: u64) -> bool {
+    if engine.jobs.joins.is_join(id) || engine.jobs.steps.has(id) {
+        return false;
+    }
+    match engine.store.state_of(id) {
+        Some(JobState::Delayed) => true,
+        // Replacing the last ready message costs no position in the queue.
+        Some(JobState::Waiting) => left_ms > 0 || engine.store.queue_of(id).ready.after(id).is_none(),
+        _ => false,
+    }
+}
+
+/// The log time at which a chain of replacements began, if the new job `replaces` one. Otherwise it begins now.
+fn first_sent_ms(engine: &Engine, at: At, replaces: Option<Index>) -> u64 {
+    let old = replaces.and_then(|old| engine.store.job_options.get(&old));
+    old.map_or(at.log_ms, |old| old.first_ms)
+}
+
+/// For how much longer replacements may postpone a job whose chain began at `first_ms`.
+fn debounce_left_ms(at: At, unique: &UniqueKey<'_>, first_ms: u64) -> u64 {
+    first_ms.saturating_add(unique.latest_ms).saturating_sub(at.log_ms)
+}
+
+/// The job's message, with the delay that a join or a replacement gives it. For a join, also returns the time to live
+/// that begins only when it is released.
+fn message_to_store<'a>(engine: &Engine, at: At, job: &NewJob<'a>, first_ms: u64) -> (NewMessage<'a>, Option<u64>) {
+    let mut message = job.message;
+    let mut join_ttl_ms = None;
+    if job.join.is_some() {
+        let options = message.options.get_or_insert_default();
+        options.delay = Delay::UntilReleased;
+        if options.ttl_ms > 0 && engine.store.rules.blocked_jobs_do_not_age {
+            join_ttl_ms = Some(std::mem::take(&mut options.ttl_ms));
+        }
+    } else if let Some(unique) = job.unique.filter(|unique| unique.replace)
+        && let Some(options) = &mut message.options
+    {
+        options.delay = options.delay.at_most(debounce_left_ms(at, &unique, first_ms));
+    }
+    (message, join_ttl_ms)
+}
+
+/// Refuses a member that would make room by dropping its own join or another member of it. Its sender tries again when
+/// consumers have made room.
+fn check_spares_join(engine: &Engine, message: &NewMessage<'_>, join: Index) -> Result<(), Error> {
+    let store = &engine.store;
+    let Some(slot) = store.queues.find(message.queue) else { return Ok(()) };
+    if store.rules.spares_blocked_jobs && overflow::would_drop_from_join(store, slot, message.body.len() as u64, join) {
+        let queue = message.queue;
+        return Err(queue_full(format!("queue '{queue}' is full, and a member drops nothing of its own join {join}")));
+    }
+    Ok(())
+}
+
+/// Returns the job whose space a new one may use.
+///
+/// Below feature level 4 there is none. Under `DropOldest`, the old job is then removed here, because the new one would
+/// otherwise make room by dropping a third.
+fn prepare_replacement(
+    engine: &mut Engine,
+    message: &NewMessage<'_>,
+    replaces: Option<Index>,
+    new: Index,
+) -> Result<Option<Index>, Error> {
+    if engine.store.rules.replacement_reuses_space {
+        return Ok(replaces);
+    }
+    if let Some(old) = replaces
+        && engine.store.queue_of(old).policy().overflow == Overflow::DropOldest
+        && check_message(engine, message, None)?.is_none()
+    {
+        engine.store.ledger.waive_quotas();
+        engine.replace(old, new);
+    }
+    Ok(None)
+}
+
+/// Makes a job that was just stored the holder of its key, or the rerun of the holder that it `runs_after`.
+fn take_unique_key(engine: &mut Engine, job: JobRef, queue: &str, unique: &UniqueKey<'_>, runs_after: Option<Index>) {
+    // `DropOldest` may have dropped the holder to make room.
+    let mut holder = runs_after.filter(|holder| engine.store.is_live(*holder));
+    if unique.replace && engine.store.rules.outdates_older_jobs {
+        // A holder that has failed meanwhile would keep the newest edit waiting through its back-off.
+        if let Some(failed) = holder
+            && engine.store.state_of(failed) == Some(JobState::Delayed)
+            && may_replace(engine, failed, 0)
+        {
+            engine.replace(failed, job.id);
+            holder = None;
+        }
+        let dead = engine.jobs.unique_keys.take_dead(job.slot, unique.key);
+        for older in holder.into_iter().chain(dead) {
+            engine.store.job_options.update(&older, |options| options.flags.outdated = true);
+        }
+        engine.jobs.moves.outdate_moved_jobs(queue, unique.key, job.id);
+    }
+    if holder.is_some() {
+        engine.jobs.unique_keys.add_rerun(job, unique.key);
+    } else {
+        engine.jobs.unique_keys.add_holder(job, unique.key);
+    }
+}
+
+/// Stores the options that the parts need later, unless the job has none.
+fn store_job_options(engine: &mut Engine, stored: JobRef, job: &NewJob<'_>, first_ms: u64) {
+    let has_options = job.unique.is_some() || job.keep_ms > 0 || job.join.is_some() || job.member.is_some();
+    if !has_options {
+        return;
+    }
+    let options = JobOptions {
+        unique: job.unique.map_or("", |unique| unique.key).to_owned(),
+        first_ms,
+        keep_ms: job.keep_ms,
+        member: job.member.map(member_key),
+        flags: DeadFlags::default(),
+    };
+    engine.store.job_options.insert(stored.id, options);
+    // Only now is its unique key known to the lifecycle.
+    engine.block_behind_predecessor(stored.slot, stored.id);
+}

@@ -1,0 +1,69 @@
+//! The causes that are in the jobs themselves: they wait for other jobs or for their steps, or they fail.
+
+use std::collections::BTreeMap;
+
+use trine_base::ids::Index;
+use trine_protocol::cause::cause_of;
+use trine_protocol::queue::{FurtherCause, JoinLine};
+use trine_protocol::words::{counted, span};
+
+use super::{Explainer, cause};
+use crate::monitor::health;
+
+/// An explanation names the most frequent cause among this many of the newest retrying messages.
+const RETRYING_SCANS_MAX: usize = 256;
+
+impl Explainer<'_> {
+    /// Why a delayed message waits, if it waits for other jobs or was snoozed.
+    pub(super) fn delay_cause(self, id: Index, due_in_ms: u64) -> Option<FurtherCause> {
+        let Self { store, jobs, .. } = self;
+        if jobs.joins.is_waiting(id) {
+            let JoinLine { members, sent, unfinished, dead, done } = jobs.joins.counts(id)?;
+            let states = format!("{done} done, {unfinished} unfinished, {dead} dead, {} not sent", members - sent);
+            let members = counted(members, "member", "members");
+            return Some(cause("Join", format!("it follows the {members} of its join: {states}")));
+        }
+        if store.is_blocked(id) {
+            if let Some(holder) = jobs.unique_keys.runs_after(store, id) {
+                return Some(cause("InFlightMax", format!("it runs when job {holder} with its unique key has ended")));
+            }
+            let cancelled = jobs.held_slots.of_predecessor(store, id)?.id;
+            let sentence = format!("job {cancelled} with its unique key was cancelled or purged, and may still run");
+            return Some(cause("InFlightMax", sentence));
+        }
+        let delivery = self.queue.deliveries.get(id)?;
+        if delivery.deadline_ms.is_none() || !delivery.is_snoozed() {
+            return None;
+        }
+        let sentence = jobs.steps.describe_wait(store, id, due_in_ms).unwrap_or_else(|| {
+            format!("its consumer has put it off without an attempt, and it is ready in {}", span(due_in_ms))
+        });
+        Some(FurtherCause { ends_in_ms: due_in_ms, ..cause("Snoozed", sentence) })
+    }
+
+    /// How the jobs of the queue fail, if they do.
+    pub(super) fn failure_causes(self) -> Vec<FurtherCause> {
+        let mut causes = Vec::new();
+        if let Some(failing) = health::failing(self.store, self.now, self.queue) {
+            causes.push(cause("Failing", format!("for {}, {failing}", span(failing.for_ms))));
+        }
+        if let Some(looping) = health::looping(self.store, self.now, self.queue) {
+            causes.push(cause("Looping", looping.to_string()));
+        }
+        causes.extend(self.retrying_cause());
+        causes
+    }
+
+    fn retrying_cause(self) -> Option<FurtherCause> {
+        let retrying = &self.queue.retrying;
+        let mut counts = BTreeMap::<String, u64>::new();
+        for id in retrying.iter().rev().take(RETRYING_SCANS_MAX) {
+            let reason = self.store.last_failure(self.queue, *id).map_or("", |failure| failure.reason);
+            *counts.entry(cause_of(reason)).or_default() += 1;
+        }
+        let mostly = if counts.len() > 1 { "mostly " } else { "" };
+        let (most_frequent, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+        let wait = counted(retrying.len() as u64, "message waits", "messages wait");
+        Some(cause("Retrying", format!("{wait} to retry, {mostly}after: {most_frequent}")))
+    }
+}

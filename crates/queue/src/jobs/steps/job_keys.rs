@@ -1,0 +1,54 @@
+//! The keys that steps derive: the idempotency key of a job, and the unique keys of the jobs that it calls.
+//!
+//! Each key follows from stored facts alone. So a repeated attempt, or a cluster that was restored from an earlier
+//! backup, derives the same key again, and the outside world sees a repeat instead of new work.
+
+use trine_base::ids::Index;
+use trine_base::record;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::step::Step;
+use crate::store::Store;
+
+/// The unique key of a job that a step has called begins like this.
+const CALL_PREFIX: &str = "step:";
+/// The same if its caller blocks an ordering key.
+const CALL_UNDER_KEY_PREFIX: &str = "step:under-key:";
+/// The length of a 128-bit hash in hexadecimal.
+const HASH_DIGITS: usize = 32;
+
+/// Whether a step of another job has sent this one.
+pub(super) fn was_called(store: &Store, id: Index) -> bool {
+    store.unique_key_of(id).is_some_and(|key| key.starts_with(CALL_PREFIX))
+}
+
+/// Whether a job holds an ordering key while it waits, or one of its callers does.
+pub(super) fn blocks_ordering_key(store: &Store, id: Index) -> bool {
+    store.key_of(id).is_some() || store.unique_key_of(id).is_some_and(|key| key.starts_with(CALL_UNDER_KEY_PREFIX))
+}
+
+/// The idempotency key of a job that has no steps yet.
+pub(super) fn idempotency_key(store: &Store, id: Index) -> String {
+    // All jobs that one step has sent share a key: the hash at the end of their unique keys.
+    let of_call = store.unique_key_of(id).and_then(|key| key.strip_prefix(CALL_PREFIX));
+    if let Some(hash) = of_call.and_then(|key| key.rsplit([':', '/']).next())
+        && hash.len() == HASH_DIGITS
+    {
+        return hash.to_owned();
+    }
+    let message = &store.messages[id];
+    let facts = (&*store.queues[message.slot].name, id, message.enqueued_ms, message.digest.0);
+    format!("{:032x}", xxh3_128(&record::encode(&facts)))
+}
+
+/// The unique key for the job that a step of `caller` sends, first or instead of its present one.
+pub(super) fn call_key(store: &Store, caller: Index, caller_key: &str, step: &Step) -> String {
+    let prefix = if blocks_ordering_key(store, caller) { CALL_UNDER_KEY_PREFIX } else { CALL_PREFIX };
+    // A job that is sent instead of a lost one needs another key, or it could be taken for a duplicate.
+    let replaced = match &step.job {
+        Some(job) => format!("{:x}/", xxh3_128(&record::encode(job))),
+        None => String::new(),
+    };
+    let hash = xxh3_128(&record::encode(&(caller_key, &step.name)));
+    format!("{prefix}{replaced}{hash:032x}")
+}

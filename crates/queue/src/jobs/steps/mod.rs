@@ -1,0 +1,516 @@
+//! The steps of a job: results, sleeps, waits for a signal, and calls of other jobs.
+//!
+//! ```text
+//!   TakeStep: "waiting" --> Snooze --> its time, a signal, or the called job's end --> ready --> TakeStep: "done"
+//! ```
+//!
+//! A step that waits notes the delivery that has asked for it. That delivery's snooze lasts only until the first such
+//! step is due. So a worker can wait for several steps, and a signal between the answer and the snooze is not missed.
+//!
+//! Cache keys would do for the results. But nothing would delete them with a purged job, or keep them from eviction.
+//!
+//! # Invariants
+//! - Only a delivery in flight or a signal stores a step, and an outcome never changes.
+//! - Steps need no timers: whoever reads a step compares its time with that of the entry.
+//! - Steps and callers belong to jobs that are in a queue.
+
+mod job_keys;
+mod step;
+
+use serde::{Deserialize, Serialize};
+use step::{OVERHEAD_BYTES, Step, StepList};
+use trine_base::ids::Index;
+use trine_base::ledger::{Fill, Identity, Table, Usage};
+use trine_base::refusal::{invalid, too_large};
+use trine_protocol::limits::{SIGNALS_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX, TTL_MS_MAX};
+use trine_protocol::queue::{JobPlace, JobSteps, Receipt, StepAction, StepKind, StepState, TakeStep};
+use trine_protocol::words::span;
+use trine_protocol::{Error, ErrorCode};
+
+use super::event::{Effect, Effects, JobEvent, JobRef, Part};
+use crate::store::Store;
+use crate::store::side_table::{Records, Row, SideTable};
+
+/// Bytes of the steps of all jobs in a group. A job begins only below half of this, so that begun jobs can finish,
+/// and the jobs that they call.
+pub const STEP_BYTES_MAX: usize = 1 << 30;
+/// When a worker should retry while no job may begin.
+const RETRY_AFTER_MS: u32 = 100;
+/// A called job in another group is polled after a quarter of the time that the call has waited, within these bounds.
+const POLL_MS_MIN: u64 = 50;
+const POLL_MS_MAX: u64 = 60_000;
+
+/// The job whose step waits for a job of this group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Caller(Index);
+
+impl Row for Caller {
+    const LETTER: u8 = b'y';
+}
+
+/// A job that waits for steps, and whose delivery has ended for that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Suspension {
+    /// The log time at which the first of those steps is due.
+    pub(crate) due_ms: u64,
+    /// Whether the delivery has added or finished a step. If not, it has only polled a called job.
+    pub(crate) has_advanced: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Steps {
+    by_job: SideTable<Index, StepList>,
+    /// By the called job.
+    callers: SideTable<Index, Caller>,
+    /// The sum of the bytes in `by_job`.
+    bytes: usize,
+}
+
+/// The kind of step that an action is about, and how long a new one waits.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the protocol may add actions")]
+fn kind_of(action: &StepAction) -> Result<(StepKind, u64), Error> {
+    Ok(match action {
+        StepAction::Run(_) => (StepKind::Run, 0),
+        StepAction::Sleep(ms) => (StepKind::Sleep, *ms),
+        StepAction::Wait(ms) => (StepKind::Wait, *ms),
+        StepAction::Calling
+        | StepAction::Call(_)
+        | StepAction::Called(_)
+        | StepAction::CallFailed(_)
+        | StepAction::CallLost(_) => (StepKind::Call, 0),
+        _ => return Err(invalid("this node does not know the step's action: upgrade it")),
+    })
+}
+
+/// Reading.
+impl Steps {
+    /// Whether a job has begun its steps, or has got a signal.
+    pub(crate) fn has(&self, id: Index) -> bool {
+        self.by_job.contains(&id)
+    }
+
+    /// The steps of a job as clients see them at this log time.
+    pub(crate) fn show(&self, store: &Store, id: Index, now_ms: u64) -> Option<JobSteps> {
+        let list = self.by_job.get(&id)?;
+        Some(JobSteps {
+            key: list.key.clone(),
+            steps: list.steps.iter().map(|step| step.to_line(now_ms)).collect(),
+            blocks_key: job_keys::blocks_ordering_key(store, id),
+        })
+    }
+
+    pub(crate) fn bytes_of(&self, id: Index) -> usize {
+        self.by_job.get(&id).map_or(0, |list| list.bytes)
+    }
+
+    fn of_job(&self, id: Index) -> impl Iterator<Item = &Step> {
+        self.by_job.get(&id).into_iter().flat_map(|list| &list.steps)
+    }
+
+    fn find(&self, id: Index, kind: StepKind, name: &str) -> Option<&Step> {
+        let list = self.by_job.get(&id)?;
+        Some(&list.steps[list.position(kind, name)?])
+    }
+
+    /// The steps that a job's newest delivery has found waiting.
+    fn awaited<'a>(&'a self, store: &'a Store, id: Index) -> impl Iterator<Item = &'a Step> {
+        self.of_job(id).filter(move |step| store.delivery_of(id).is_some_and(|newest| newest.token == step.awaited_by))
+    }
+
+    /// Whether a delivery is the newest of its job, and has found a step waiting.
+    pub(crate) fn is_awaited_by(&self, store: &Store, id: Index, token: u64) -> bool {
+        self.awaited(store, id).any(|step| step.awaited_by == token)
+    }
+
+    /// When the first awaited step of a job is due.
+    fn due_ms(&self, store: &Store, id: Index) -> Option<u64> {
+        self.awaited(store, id).map(|step| step.due_ms).min()
+    }
+
+    /// Whether a job's newest delivery has ended with a wait for steps.
+    pub(crate) fn is_suspended(&self, store: &Store, id: Index) -> bool {
+        self.due_ms(store, id).is_some() && store.delivery_of(id).is_some_and(|delivery| delivery.is_snoozed())
+    }
+
+    /// Whether a job is suspended, and one of the steps that it waits for is due.
+    pub(crate) fn can_resume(&self, store: &Store, id: Index) -> bool {
+        self.is_suspended(store, id) && self.due_ms(store, id).is_some_and(|due_ms| due_ms <= store.time.now.log_ms)
+    }
+
+    /// What a job waits for, in words, if it waits for a step.
+    pub(crate) fn describe_wait(&self, store: &Store, id: Index, due_in_ms: u64) -> Option<String> {
+        let Step { name, kind, job, due_ms, since_ms, .. } = self.awaited(store, id).min_by_key(|step| step.due_ms)?;
+        let has_timeout = due_ms.wrapping_sub(*since_ms) != TTL_MS_MAX;
+        Some(match (kind, job) {
+            (_, Some(job)) => format!("its step '{name}' waits for job {} of queue '{}'", job.id, job.queue),
+            (StepKind::Wait, None) if !has_timeout => format!("it waits for the signal '{name}'"),
+            (StepKind::Wait, None) => format!("it waits for the signal '{name}', for {} more at most", span(due_in_ms)),
+            (_, None) => format!("its step '{name}' sleeps for {} more", span(due_in_ms)),
+        })
+    }
+}
+
+/// Changing.
+impl Steps {
+    /// Starts the steps of a job in flight, unless it has begun before. Returns all its steps.
+    pub(crate) fn begin(&mut self, store: &Store, id: Index) -> Result<JobSteps, Error> {
+        if !self.has(id) {
+            self.put(store, id, None)?;
+        }
+        Ok(self.show(store, id, store.time.now.log_ms).expect("they were stored"))
+    }
+
+    /// Takes a step of a job in flight, and returns that step. `local_callee` is the job that a `Call` names, if that
+    /// is unfinished and in this group.
+    pub(crate) fn take(
+        &mut self,
+        store: &Store,
+        take: &TakeStep,
+        local_callee: Option<Index>,
+    ) -> Result<JobSteps, Error> {
+        let Receipt { id, token } = take.receipt;
+        let now_ms = store.time.now.log_ms;
+        let (kind, for_ms) = kind_of(&take.action)?;
+        let stored = self.find(id, kind, &take.name);
+        let is_new = stored.is_none();
+        let mut step = stored.cloned().unwrap_or_else(|| Step::new(kind, &take.name, now_ms, for_ms)).at(now_ms);
+        let state_before = step.state;
+
+        // A job can tell only one caller of its end. Any other caller polls it.
+        let is_free = |callee: &Index| self.callers.get(callee).is_none_or(|Caller(caller)| *caller == id);
+        let mut callee = None;
+        // A step that has an outcome keeps it, whatever a later attempt reports.
+        if step.state == StepState::Waiting {
+            callee = local_callee.filter(is_free);
+            self.apply_action(store, &mut step, take, is_new, callee.is_some());
+        }
+        let mut line = step.to_line(now_ms);
+        if step.has_failed() {
+            line.state = StepState::Failed;
+        }
+        let has_advanced = is_new || step.state != state_before;
+
+        let key = self.put(store, id, Some(step))?;
+        if has_advanced {
+            self.by_job.update(&id, |list| list.advanced_by = token);
+        }
+        if let Some(callee) = callee {
+            self.callers.insert(callee, Caller(id));
+        }
+        Ok(JobSteps { key, steps: vec![line], blocks_key: job_keys::blocks_ordering_key(store, id) })
+    }
+
+    /// Changes a waiting step as its worker asks. `is_notified` says that the called job will wake its caller.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`kind_of` has refused the actions that are not named")]
+    fn apply_action(&self, store: &Store, step: &mut Step, take: &TakeStep, is_new: bool, is_notified: bool) {
+        let Receipt { id, token } = take.receipt;
+        let now_ms = store.time.now.log_ms;
+        match &take.action {
+            StepAction::Run(value) | StepAction::Called(value) => step.finish(value, now_ms),
+            StepAction::Sleep(_) | StepAction::Wait(_) => step.awaited_by = token,
+            StepAction::Calling if is_new => step.unique = self.call_key(store, id, step),
+            // A new attempt polls the called job again, so the last failure no longer counts.
+            StepAction::Calling => step.value.clear(),
+            // After a redrive of the caller, a job that is gone is sent again.
+            StepAction::CallLost(_) if step.redriven => {
+                let unique = self.call_key(store, id, step);
+                *step = Step { unique, ..Step::new(step.kind, &step.name, now_ms, 0) };
+            }
+            StepAction::CallFailed(why) | StepAction::CallLost(why) => {
+                step.value.clone_from(why);
+                step.awaited_by = token;
+                step.redriven = false;
+            }
+            StepAction::Call(job) => {
+                await_call(step, job, now_ms, is_notified);
+                step.awaited_by = token;
+            }
+            _ => {}
+        }
+    }
+
+    /// Finishes the wait of a job for a signal, even one that has not begun yet. Returns the state that the wait had.
+    pub(crate) fn signal(&mut self, store: &Store, id: Index, name: &str, value: &str) -> Result<StepState, Error> {
+        let now_ms = store.time.now.log_ms;
+        let stored = self.find(id, StepKind::Wait, name);
+        let mut step =
+            stored.map_or_else(|| Step::new(StepKind::Wait, name, now_ms, TTL_MS_MAX), |step| step.at(now_ms));
+        if step.state != StepState::Waiting {
+            return Ok(step.state);
+        }
+        let waits = self.of_job(id).filter(|step| step.kind == StepKind::Wait);
+        let bytes = value.len() + waits.map(|step| step.value.len()).sum::<usize>();
+        if bytes > SIGNALS_BYTES_MAX {
+            return Err(too_large("sum of the job's signals", bytes, SIGNALS_BYTES_MAX));
+        }
+        step.finish(value, now_ms);
+        self.put(store, id, Some(step))?;
+        Ok(StepState::Waiting)
+    }
+
+    /// Notes that a delivery in flight is snoozed. None if it does not wait for a step.
+    pub(crate) fn suspend(&mut self, store: &Store, Receipt { id, token }: Receipt) -> Option<Suspension> {
+        let advanced_by = self.by_job.get(&id)?.advanced_by;
+        self.by_job.update(&id, |list| {
+            for step in &mut list.steps {
+                // The job has caught this failure, so its later attempts have to meet it too.
+                if step.has_failed() && step.awaited_by == token {
+                    step.state = StepState::Failed;
+                    step.since_ms = store.time.now.log_ms;
+                    step.awaited_by = 0;
+                }
+            }
+        });
+        Some(Suspension { due_ms: self.due_ms(store, id)?, has_advanced: advanced_by == token })
+    }
+
+    /// Gives the copy of a job the steps that it had in its last queue. A move is never refused for their size.
+    pub(crate) fn adopt(&mut self, store: &Store, id: Index, steps: JobSteps) {
+        let mut list = StepList {
+            key: steps.key,
+            steps: steps.steps.into_iter().map(|line| Step::from_line(line, store.time.now.log_ms)).collect(),
+            identity: store.ledger.identity(),
+            ..StepList::default()
+        };
+        list.bytes = list.count_bytes();
+        self.insert(id, list);
+    }
+
+    fn call_key(&self, store: &Store, caller: Index, step: &Step) -> String {
+        match self.by_job.get(&caller) {
+            Some(list) => job_keys::call_key(store, caller, &list.key, step),
+            None => job_keys::call_key(store, caller, &job_keys::idempotency_key(store, caller), step),
+        }
+    }
+
+    /// Adds or replaces a step within the limits. Without a step, only creates the job's list. Returns the job's key.
+    fn put(&mut self, store: &Store, id: Index, step: Option<Step>) -> Result<String, Error> {
+        let old_list = self.by_job.get(&id);
+        let position = old_list.zip(step.as_ref()).and_then(|(list, step)| list.position(step.kind, &step.name));
+        let replaced_bytes = old_list.zip(position).map_or(0, |(list, position)| list.steps[position].bytes());
+        let old_bytes = old_list.map_or(OVERHEAD_BYTES, |list| list.bytes);
+        let bytes = old_bytes + step.as_ref().map_or(0, Step::bytes) - replaced_bytes;
+        let count = old_list.map_or(0, |list| list.steps.len()) + usize::from(position.is_none());
+        if count > STEPS_MAX || bytes > STEPS_BYTES_MAX {
+            let why = format!(
+                "job {id} would have {count} steps with {bytes} bytes, and may have {STEPS_MAX} with \
+                {STEPS_BYTES_MAX}: store large results elsewhere, or go on in a new job"
+            );
+            return Err(Error::new(ErrorCode::TooLarge, why));
+        }
+        let identity = self.check_quota(store, id, bytes)?;
+
+        let new_list = || StepList { key: job_keys::idempotency_key(store, id), ..StepList::default() };
+        let mut list = self.remove(id).unwrap_or_else(new_list);
+        match (step, position) {
+            (Some(step), Some(position)) => list.steps[position] = step,
+            (Some(step), None) => list.steps.push(step),
+            (None, _) => {}
+        }
+        list.bytes = bytes;
+        list.identity = identity;
+        let key = list.key.clone();
+        self.insert(id, list);
+        Ok(key)
+    }
+
+    /// Checks that the steps of a job may have so many bytes, and returns who then pays for them.
+    fn check_quota(&self, store: &Store, id: Index, bytes: usize) -> Result<Identity, Error> {
+        let payer = store.ledger.payer();
+        let mut fill = self.fill();
+        let mut more_bytes = bytes;
+        match self.by_job.get(&id) {
+            Some(list) if bytes <= list.bytes => return Ok(list.identity.clone()),
+            Some(list) if list.identity == *payer.identity() => more_bytes -= list.bytes,
+            // Another identity takes the steps over, and pays for all of them.
+            Some(list) => fill.used -= list.bytes as u64,
+            // A caller that has begun can only finish if the jobs that it calls can.
+            None if job_keys::was_called(store, id) => {}
+            None => self.check_room_to_begin(store)?,
+        }
+        self.by_job.ledger.check_for(payer, fill, more_bytes)?;
+        Ok(payer.identity().clone())
+    }
+
+    fn check_room_to_begin(&self, store: &Store) -> Result<(), Error> {
+        let payer = store.ledger.payer();
+        let fill = self.fill();
+        let own = self.by_job.ledger.of(fill.table, payer.identity());
+        if 2 * fill.used < fill.max && 2 * own <= payer.quota(own, fill) {
+            return Ok(());
+        }
+        let why = "steps fill half of the limit or quota of step_bytes, and the rest is for jobs that have begun";
+        Err(Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS))
+    }
+
+    fn fill(&self) -> Fill {
+        Table::StepBytes.at(self.bytes, STEP_BYTES_MAX)
+    }
+
+    fn count_bytes(&self) -> usize {
+        self.by_job.iter().map(|(_, list)| list.bytes).sum()
+    }
+
+    fn insert(&mut self, id: Index, list: StepList) {
+        self.bytes += list.bytes;
+        self.by_job.insert(id, list);
+    }
+
+    fn remove(&mut self, id: Index) -> Option<StepList> {
+        let list = self.by_job.remove(&id)?;
+        self.bytes -= list.bytes;
+        Some(list)
+    }
+
+    /// Makes the step due that waits for a job which has died or is leaving.
+    fn notify_caller(&mut self, store: &Store, callee: JobRef) -> Effects {
+        let Some(Caller(caller)) = self.callers.remove(&callee.id) else { return Effects::new() };
+        let queue = &store.queues[callee.slot].name;
+        let calls_it = |step: &Step| step.job.as_ref().is_some_and(|job| *job.queue == **queue && job.id == callee.id);
+        // The caller may have left its queue meanwhile.
+        let Some(position) = self.of_job(caller).position(calls_it) else { return Effects::new() };
+        self.by_job.update(&caller, |list| list.steps[position].due_ms = store.time.now.log_ms);
+        vec![Effect::WakeIfDue(caller)]
+    }
+
+    /// Marks the steps of a redriven job. A marked call sends its job again if that job is gone.
+    fn mark_redriven(&mut self, id: Index) {
+        self.by_job.update(&id, |list| {
+            for step in &mut list.steps {
+                step.redriven = true;
+            }
+        });
+    }
+
+    fn end_sleeps(&mut self, id: Index, now_ms: u64) {
+        self.by_job.update(&id, |list| {
+            for step in list.steps.iter_mut().filter(|step| step.kind == StepKind::Sleep) {
+                step.due_ms = step.due_ms.min(now_ms);
+            }
+        });
+    }
+}
+
+/// Lets a call wait for the job that it has sent or found.
+fn await_call(step: &mut Step, job: &JobPlace, now_ms: u64, is_notified: bool) {
+    // A redriven caller has found its job, unless that has moved: it may be gone from its new queue.
+    let has_moved = step.job.as_ref().is_some_and(|known| known != job);
+    step.redriven = step.redriven && has_moved;
+    step.job = Some(job.clone());
+    step.unique.clear();
+    step.value.clear();
+    let poll_ms = (now_ms.saturating_sub(step.since_ms) / 4).clamp(POLL_MS_MIN, POLL_MS_MAX);
+    step.due_ms = now_ms + if is_notified { TTL_MS_MAX } else { poll_ms };
+}
+
+impl Part for Steps {
+    #[inline]
+    fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
+        if !self.has_rows() {
+            return Effects::new();
+        }
+        match event {
+            JobEvent::Left { .. } => {
+                self.remove(job.id);
+                return self.notify_caller(store, job);
+            }
+            // A dead job keeps its steps for its redrive.
+            JobEvent::Died { .. } => return self.notify_caller(store, job),
+            JobEvent::Revived => self.mark_redriven(job.id),
+            JobEvent::RunNow { was_delayed: true } => self.end_sleeps(job.id, store.time.now.log_ms),
+            JobEvent::Requeued if self.is_suspended(store, job.id) => return vec![Effect::RestartAge(job.id)],
+            JobEvent::Requeued
+            | JobEvent::RunNow { was_delayed: false }
+            | JobEvent::Delivered
+            | JobEvent::DeliveryUnused { .. } => {}
+        }
+        Effects::new()
+    }
+
+    fn has_rows(&self) -> bool {
+        !self.by_job.is_empty() || !self.callers.is_empty()
+    }
+
+    fn tables(&self) -> Vec<&dyn Records> {
+        vec![&self.by_job, &self.callers]
+    }
+
+    fn tables_mut(&mut self) -> Vec<&mut dyn Records> {
+        vec![&mut self.by_job, &mut self.callers]
+    }
+
+    fn rebuild(&mut self, _: &Store) {
+        self.bytes = self.count_bytes();
+    }
+
+    fn usage(&self) -> Vec<Usage> {
+        self.by_job.ledger.usage(self.fill()).collect()
+    }
+
+    fn check_invariants(&self, store: &Store) {
+        assert!(self.callers.iter().all(|(id, _)| store.is_live(*id)), "a caller of no message");
+        for (id, list) in self.by_job.iter() {
+            assert!(store.is_live(*id), "steps of no message");
+            assert_eq!(list.bytes, list.count_bytes(), "steps of {id}");
+        }
+        assert_eq!(self.bytes, self.count_bytes(), "bytes of steps");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trine_protocol::queue::JobState;
+
+    use super::*;
+    use crate::store::job_options::JobOptions;
+    use crate::store::tests::{QUEUE, SLOT, deliver, with_jobs};
+
+    const RECEIPT: Receipt = Receipt { id: 1, token: 7 };
+    const DONE: JobEvent = JobEvent::Left { end: JobState::Done, was_dead: false };
+
+    /// Two jobs, of which the first is in flight.
+    fn running() -> Store {
+        let mut store = with_jobs(vec![JobOptions::default(); 2]);
+        deliver(&mut store, RECEIPT.id, RECEIPT.token);
+        store
+    }
+
+    fn step(action: StepAction) -> TakeStep {
+        TakeStep::new(QUEUE, RECEIPT, "a", action)
+    }
+
+    #[test]
+    fn the_first_result_of_a_step_stays_until_its_job_leaves() {
+        let store = running();
+        let mut steps = Steps::default();
+        for value in ["first", "second"] {
+            let taken = steps.take(&store, &step(StepAction::Run(value.into())), None).unwrap();
+            assert_eq!((taken.steps[0].state, &*taken.steps[0].value), (StepState::Done, "first"));
+        }
+        steps.check_invariants(&store);
+        steps.on_event(&store, JobRef { id: 1, slot: SLOT }, DONE);
+        assert_eq!((steps.has_rows(), steps.bytes), (false, 0));
+    }
+
+    #[test]
+    fn a_signal_between_a_wait_and_its_snooze_makes_the_job_due_at_once() {
+        let store = running();
+        let mut steps = Steps::default();
+        steps.take(&store, &step(StepAction::Wait(500)), None).unwrap();
+        assert_eq!(steps.signal(&store, 1, "a", "go"), Ok(StepState::Waiting));
+        assert_eq!(steps.signal(&store, 1, "a", "again"), Ok(StepState::Done));
+        assert_eq!(steps.suspend(&store, RECEIPT), Some(Suspension { due_ms: 0, has_advanced: true }));
+    }
+
+    #[test]
+    fn a_called_job_of_this_group_wakes_its_caller_and_any_other_is_polled() {
+        let store = running();
+        let call = step(StepAction::Call(JobPlace { queue: QUEUE.into(), id: 2 }));
+        for (local_callee, due_ms, effects) in [(Some(2), TTL_MS_MAX, vec![Effect::WakeIfDue(1)]), (None, 50, vec![])] {
+            let mut steps = Steps::default();
+            steps.take(&store, &call, local_callee).unwrap();
+            assert_eq!(steps.suspend(&store, RECEIPT).map(|suspension| suspension.due_ms), Some(due_ms));
+            assert_eq!(steps.on_event(&store, JobRef { id: 2, slot: SLOT }, DONE), effects);
+        }
+    }
+}

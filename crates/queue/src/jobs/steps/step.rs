@@ -1,0 +1,128 @@
+//! One step of a job, and the stored steps of one job.
+
+use serde::{Deserialize, Serialize};
+use trine_base::ledger::{Identity, Table};
+use trine_protocol::limits::TTL_MS_MAX;
+use trine_protocol::queue::{JobPlace, StepKind, StepLine, StepState};
+
+use crate::store::side_table::Row;
+
+/// What a job and each of its steps count beside names and values.
+pub(super) const OVERHEAD_BYTES: usize = 128;
+
+/// The steps of one job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StepList {
+    /// The job's idempotency key, which is the same in all its attempts and after a move.
+    pub(super) key: String,
+    pub(super) steps: Vec<Step>,
+    /// What they count in the limits.
+    pub(super) bytes: usize,
+    /// Who has last made them larger, and so pays for them.
+    pub(super) identity: Identity,
+    /// The token of the last delivery that has added or finished a step.
+    pub(super) advanced_by: u64,
+}
+
+impl StepList {
+    /// The position of a step. Kind and name together identify it.
+    pub(super) fn position(&self, kind: StepKind, name: &str) -> Option<usize> {
+        self.steps.iter().position(|step| step.kind == kind && step.name == name)
+    }
+
+    pub(super) fn count_bytes(&self) -> usize {
+        OVERHEAD_BYTES + self.steps.iter().map(Step::bytes).sum::<usize>()
+    }
+}
+
+impl Row for StepList {
+    const LETTER: u8 = b'v';
+    const TABLES: &[Table] = &[Table::StepBytes];
+
+    fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    fn amount(&self, _: Table) -> usize {
+        self.bytes
+    }
+}
+
+/// Its times are log times.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Step {
+    pub(super) name: String,
+    pub(super) kind: StepKind,
+    pub(super) state: StepState,
+    /// Its result. In a call that still waits, why the called job had no result at the last poll.
+    pub(super) value: String,
+    /// When a sleep ends, a wait times out, or a call polls its job next.
+    pub(super) due_ms: u64,
+    /// When it got its state.
+    pub(super) since_ms: u64,
+    /// The job that a call has sent.
+    pub(super) job: Option<JobPlace>,
+    /// The token of the last delivery that has found it waiting.
+    pub(super) awaited_by: u64,
+    /// The unique key of the job that a call has yet to send.
+    #[serde(default)]
+    pub(super) unique: String,
+    /// The caller was redriven, and has not found its called job since.
+    #[serde(default)]
+    pub(super) redriven: bool,
+}
+
+impl Step {
+    /// A step that begins now, and waits for `for_ms`.
+    pub(super) fn new(kind: StepKind, name: &str, now_ms: u64, for_ms: u64) -> Self {
+        Self { name: name.to_owned(), kind, due_ms: now_ms + for_ms, since_ms: now_ms, ..Self::default() }
+    }
+
+    /// A step that a job has brought along from another queue.
+    pub(super) fn from_line(line: StepLine, now_ms: u64) -> Self {
+        let StepLine { name, kind, state, value, left_ms, age_ms, job, unique } = line;
+        let due_ms = now_ms + left_ms.min(TTL_MS_MAX);
+        let since_ms = now_ms.saturating_sub(age_ms);
+        // A caller whose call has failed is on its way to a dead-letter queue, or back.
+        let redriven = !value.is_empty();
+        Self { name, kind, state, value, due_ms, since_ms, job, awaited_by: 0, unique, redriven }
+    }
+
+    /// The step as clients see it at this time.
+    pub(super) fn to_line(&self, now_ms: u64) -> StepLine {
+        let Self { name, kind, state, value, due_ms, since_ms, job, unique, .. } = self.at(now_ms);
+        let left_ms = due_ms.saturating_sub(now_ms);
+        let age_ms = now_ms.saturating_sub(since_ms);
+        StepLine { name, kind, state, value, left_ms, age_ms, job, unique }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        let call_bytes = self.unique.len() + self.job.as_ref().map_or(0, |job| job.queue.len());
+        OVERHEAD_BYTES + self.name.len() + self.value.len() + call_bytes
+    }
+
+    /// The step as it is at this time: a sleep may be over, and a wait may have timed out.
+    pub(super) fn at(&self, now_ms: u64) -> Self {
+        if self.state != StepState::Waiting || self.due_ms > now_ms {
+            return self.clone();
+        }
+        let state = match self.kind {
+            StepKind::Sleep => StepState::Done,
+            StepKind::Wait => StepState::TimedOut,
+            StepKind::Run | StepKind::Call => return self.clone(),
+        };
+        Self { state, since_ms: self.due_ms, ..self.clone() }
+    }
+
+    /// Whether it is a call whose job had no result at the last poll. That is final once its caller goes on to a wait.
+    pub(super) fn has_failed(&self) -> bool {
+        self.state == StepState::Waiting && !self.value.is_empty()
+    }
+
+    pub(super) fn finish(&mut self, value: &str, now_ms: u64) {
+        self.state = StepState::Done;
+        value.clone_into(&mut self.value);
+        self.due_ms = now_ms;
+        self.since_ms = now_ms;
+    }
+}

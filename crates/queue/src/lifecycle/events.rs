@@ -1,0 +1,97 @@
+//! Sends the events of jobs to the parts, and performs the effects that they return.
+//!
+//! An effect can cause further events, for example when the end of a job wakes its caller. The recursion is shallow,
+//! because no effect ends a job that others wait for, except by its time to live.
+
+use trine_base::ids::Index;
+use trine_protocol::queue::Receipt;
+
+use super::Engine;
+use crate::jobs::Jobs;
+use crate::jobs::event::{Effect, Effects, JobEvent, JobRef};
+use crate::jobs::keys::HeldSlotKey;
+
+impl Engine {
+    /// Tells every part of an event. It is inlined so that the compiler drops the parts that ignore the event.
+    #[inline(always)]
+    pub(crate) fn emit(&mut self, job: JobRef, event: JobEvent) {
+        for index in 0..Jobs::PARTS {
+            let effects = self.jobs.parts_mut()[index].on_event(&self.store, job, event);
+            self.perform(effects);
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn perform(&mut self, effects: Effects) {
+        if !effects.is_empty() {
+            self.perform_each(effects);
+        }
+    }
+
+    #[cold]
+    fn perform_each(&mut self, effects: Effects) {
+        for effect in effects {
+            match effect {
+                Effect::LimitChanged(key) => self.order().limit_changed(&key),
+                Effect::Unpark(key) => {
+                    let effects = self.jobs.rate_limiter.unpark(key);
+                    self.perform(effects);
+                }
+                Effect::ReleaseSlot(key) => self.release_slot(&key),
+                Effect::StartRerun(id) => self.start_rerun(id),
+                Effect::WakeIfDue(id) => self.wake_if_due(id),
+                Effect::RestartAge(id) => self.store.restart_clocks(id, None),
+                Effect::JoinReleased { id, ttl_ms } => {
+                    self.store.restart_clocks(id, ttl_ms);
+                    self.store.counts.joined += 1;
+                }
+                Effect::EndDelay(id) => self.end_delay(id),
+                Effect::Reject { id, note } => self.reject(id, note, self.store.time.now.elapsed_ms),
+            }
+        }
+    }
+
+    /// Unblocks a rerun that has just got its unique key.
+    fn start_rerun(&mut self, id: Index) {
+        // Its own delay may not be over yet.
+        if !self.store.is_blocked(id) {
+            return;
+        }
+        self.store.restart_clocks(id, None);
+        if let Some(held_slot) = self.jobs.held_slots.of_predecessor(&self.store, id) {
+            // The holder was cancelled, and its worker may still run.
+            return self.jobs.held_slots.set_successor(&held_slot, id);
+        }
+        // Not `end_delay`, which may expire the rerun while the current command still has its id in a list.
+        let slot = self.store.slot_of(id);
+        self.leave_state(slot, id);
+        self.make_ready(slot, id);
+    }
+
+    /// Makes a job ready if it waits for its steps and one of them is due.
+    pub(crate) fn wake_if_due(&mut self, id: Index) {
+        let slot = self.store.slot_of(id);
+        if self.jobs.steps.can_resume(&self.store, id) && self.store.queues[slot].delayed.contains(&id) {
+            self.leave_state(slot, id);
+            self.requeue_retry(id, self.store.time.now);
+        }
+    }
+
+    /// Frees the slot of a delivery whose job is gone, if it holds one. Its worker has stopped.
+    pub(crate) fn release_slot_of(&mut self, queue: &str, receipt: Receipt) {
+        if let Some(key) = self.jobs.held_slots.of_receipt(queue, receipt) {
+            self.release_slot(&key);
+        }
+    }
+
+    /// Frees a held slot, and lets everything go on that has waited for it.
+    pub(super) fn release_slot(&mut self, key: &HeldSlotKey) {
+        let Some(released) = self.jobs.held_slots.release(key) else { return };
+        for limit in &released.limits {
+            self.order().limit_changed(limit);
+        }
+        if self.store.is_blocked(released.successor) {
+            self.end_delay(released.successor);
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Finds the job or the delivery that a command names, or says why there is none.
+
+use trine_base::bugs::{self, Bug};
+use trine_base::ids::Index;
+use trine_base::refusal::invalid;
+use trine_protocol::queue::{CANCELLED, JobState, QueueReceipt, Receipt, WhichJob};
+use trine_protocol::{Error, ErrorCode};
+
+use super::Engine;
+use crate::store::table::Slot;
+
+/// Whether a job in this state is in its queue.
+pub(crate) fn is_in_queue(state: JobState) -> bool {
+    matches!(state, JobState::Waiting | JobState::Delayed | JobState::Running | JobState::Dead)
+}
+
+/// The error for a command that needs a job which is not in its queue.
+pub(crate) fn no_such_job(queue: &str, job: &WhichJob, state: JobState) -> Error {
+    let why = match state {
+        JobState::Gone => format!("queue '{queue}' has no {job}"),
+        _ => format!("{job} has left queue '{queue}': it is {}", state.name()),
+    };
+    Error::new(ErrorCode::NoSuchJob, why).with_hint(state.name())
+}
+
+/// The error for a receipt that is still valid, but whose delivery has timed out.
+pub(crate) fn too_late(id: Index) -> Error {
+    Error::new(ErrorCode::StaleReceipt, format!("the delivery of message {id} has timed out: receive it again"))
+}
+
+impl Engine {
+    /// The id and the state of a job, also of one that has ended. The id is 0 if no job holds the unique key.
+    pub(crate) fn find_job(&self, queue: &str, job: &WhichJob) -> Result<(Index, JobState), Error> {
+        let slot = self.store.find_unpartitioned(queue)?;
+        let id = match job {
+            WhichJob::Id(id) => self.jobs.moves.latest_id(&self.store, queue, *id),
+            WhichJob::Unique(key) => self.jobs.unique_keys.holder(&self.store, queue, key).unwrap_or(0),
+        };
+        if let Some(forwarding) = self.jobs.moves.forwarding(queue, id) {
+            return Err(forwarding.refusal(id));
+        }
+        let state = match self.store.state_of(id) {
+            Some(state) if slot == Some(self.store.slot_of(id)) => state,
+            _ => self.jobs.tombstones.end_of(queue, id).unwrap_or(JobState::Gone),
+        };
+        Ok((id, state))
+    }
+
+    /// The same for a job that has to be in its queue.
+    pub(crate) fn find_live_job(&self, queue: &str, job: &WhichJob) -> Result<(Index, JobState), Error> {
+        let (id, state) = self.find_job(queue, job)?;
+        if is_in_queue(state) { Ok((id, state)) } else { Err(no_such_job(queue, job, state)) }
+    }
+
+    /// Checks that a job is in its queue, and is a join.
+    pub(crate) fn check_is_join(&self, queue: &str, id: Index) -> Result<(), Error> {
+        self.find_live_job(queue, &WhichJob::Id(id))?;
+        if !self.jobs.joins.is_join(id) {
+            return Err(invalid(format!("job {id} of queue '{queue}' was not sent as a join")));
+        }
+        Ok(())
+    }
+
+    /// Checks that a receipt is of the newest delivery of its message and is not void. That delivery may have timed
+    /// out. `slot` is that of the queue, if the queue exists, and is returned.
+    pub(crate) fn find_receipt(&self, queue: &str, slot: Option<Slot>, receipt: Receipt) -> Result<Slot, Error> {
+        let Receipt { id, token } = receipt;
+        let unknown = || {
+            if self.jobs.tombstones.was_cancelled(queue, id) {
+                Error::new(ErrorCode::NotInFlight, format!("job {id} was cancelled")).with_hint(CANCELLED)
+            } else {
+                Error::new(ErrorCode::NotInFlight, format!("message {id} has no delivery with token {token}"))
+            }
+        };
+        let slot = slot.ok_or_else(unknown)?;
+        let newest = self.store.queues[slot].deliveries.get(id).ok_or_else(unknown)?;
+        if token < newest.token && !bugs::has(Bug::StaleReceiptTaken) {
+            let message = format!("the newest delivery of message {id} has token {}", newest.token);
+            return Err(Error::new(ErrorCode::StaleReceipt, message));
+        }
+        if token > newest.token {
+            return Err(unknown());
+        }
+        if newest.is_void() {
+            let message = format!("the delivery of message {id} with token {token} was given back");
+            return Err(Error::new(ErrorCode::NotInFlight, message));
+        }
+        Ok(slot)
+    }
+
+    /// [`Engine::find_receipt`] by the name of the queue alone.
+    pub(crate) fn check_receipt(&self, queue: &str, receipt: Receipt) -> Result<Slot, Error> {
+        self.find_receipt(queue, self.store.find_unpartitioned(queue)?, receipt)
+    }
+
+    /// The slot of the queue in which this delivery is in flight.
+    pub(crate) fn find_in_flight(&self, queue: &str, receipt: Receipt) -> Result<Slot, Error> {
+        let Receipt { id, token } = receipt;
+        let slot = self.check_receipt(queue, receipt)?;
+        if self.store.queues[slot].deliveries[id].is_in_flight() {
+            return Ok(slot);
+        }
+        let message = format!("the time of message {id}'s delivery with token {token} is over");
+        Err(Error::new(ErrorCode::NotInFlight, message))
+    }
+
+    /// Refuses a write of a worker whose message was redelivered or removed.
+    pub(crate) fn check_delivery(&self, QueueReceipt { queue, receipt }: &QueueReceipt) -> Result<(), Error> {
+        if bugs::has(Bug::CancelledJobWrites) && self.jobs.tombstones.was_cancelled(queue, receipt.id) {
+            return Ok(());
+        }
+        match self.check_receipt(queue, *receipt) {
+            Ok(_) => Ok(()),
+            Err(error) if error.code == ErrorCode::NotInFlight => Err(Error { code: ErrorCode::StaleReceipt, ..error }),
+            Err(error) => Err(error),
+        }
+    }
+}

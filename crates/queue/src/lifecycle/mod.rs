@@ -1,0 +1,62 @@
+//! Moves messages between their states, and keeps the store, the order and the parts in step.
+//!
+//! A command decides *what* happens to a message, and calls a function here that does all of it. Each such function
+//! changes the store, tells the order and the monitor, and sends a [`JobEvent`](crate::jobs::event::JobEvent) to the
+//! parts.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `states` | a message becomes ready, delayed or dead, or leaves its queue |
+//! | `deliveries` | a delivery begins and ends |
+//! | `events` | sends events to the parts, and performs their effects |
+//! | `timers` | handles what is due at the start of each entry |
+//! | `overflow` | drops messages under `DropOldest` |
+//! | `tasks` | works on the background tasks |
+//! | `lookup` | finds the job or the delivery that a command names |
+//! | `records` | writes all tables as records, and restores them |
+//!
+//! # Invariants
+//! - Between two calls a message is in exactly one state. A function that leaves it in none says so.
+
+mod deliveries;
+mod events;
+pub(crate) mod lookup;
+pub(crate) mod overflow;
+mod records;
+mod states;
+mod tasks;
+pub(crate) mod timers;
+
+pub use records::Finishing;
+use trine_base::ids::Index;
+use trine_protocol::queue::JobState;
+
+use crate::jobs::Jobs;
+use crate::monitor::Monitor;
+use crate::request::Progress;
+use crate::scheduling::{Order, OrderTables};
+use crate::store::Store;
+
+/// All tables of one group's queues.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Engine {
+    pub(crate) store: Store,
+    pub(crate) jobs: Jobs,
+    pub(crate) order_tables: OrderTables,
+    pub(crate) monitor: Monitor,
+
+    // Output for the replica.
+    /// The jobs that have died or left their queue in the current entry.
+    pub(crate) ended: Vec<(Index, JobState)>,
+    /// The messages that were removed since the replica last took this list.
+    pub(crate) removed: Vec<Index>,
+    /// How far the last command has come, if it needs another entry.
+    pub(crate) unfinished: Option<Progress>,
+}
+
+impl Engine {
+    /// The order of the queues, for changing it.
+    pub(crate) fn order(&mut self) -> Order<'_> {
+        Order::new(&mut self.store, &self.jobs, &mut self.order_tables)
+    }
+}

@@ -1,0 +1,279 @@
+//! A message enters and leaves the states ready, delayed and dead, and at last leaves its queue.
+
+use trine_base::ids::{At, Index};
+use trine_protocol::queue::{AttemptEnd, DeadLetter, DeadReason, Expired, JobState};
+
+use super::Engine;
+use crate::jobs::event::{JobEvent, JobRef};
+use crate::jobs::held_slots::HeldSlot;
+use crate::jobs::keys::HeldSlotKey;
+use crate::scheduling::Origin;
+use crate::store::attributes::Attributes;
+use crate::store::table::Slot;
+use crate::time::{Deadline, Instants};
+
+/// Entering a state. The message must be in none.
+impl Engine {
+    pub(crate) fn make_ready(&mut self, slot: Slot, id: Index) {
+        let queue = &mut self.store.queues[slot];
+        if self.store.attributes.get(&id).is_some_and(Attributes::affects_order) {
+            // Before the message is in `ready`, because new lanes start with all that is in there.
+            queue.enable_features();
+        }
+        queue.ready.insert(id);
+        self.store.gauges.ready.insert(id);
+        self.monitor.changes.note(id);
+        let mut order = self.order();
+        order.add_ready(slot, id, Origin::Entry);
+        order.update_age_timer(slot);
+        self.order_tables.wake(slot);
+        if !self.jobs.held_slots.is_empty() || self.jobs.unique_keys.has_reruns() {
+            self.block_behind_predecessor(slot, id);
+        }
+    }
+
+    /// Delays a message until the deadline that its attributes have, or makes it ready if there is none.
+    pub(crate) fn make_ready_at(&mut self, slot: Slot, id: Index, due: Option<Deadline>) {
+        let Some(due) = due else { return self.make_ready(slot, id) };
+        self.store.timers.scheduled.insert(due, id);
+        self.store.queues[slot].delayed.insert(id);
+        self.store.gauges.delayed += 1;
+        if due.is_never() {
+            self.store.blocked.add(slot, self.store.messages[id].bytes);
+        }
+        self.monitor.changes.note(id);
+    }
+
+    /// Makes a message ready again, or expires it if its time to live is over.
+    pub(crate) fn requeue(&mut self, id: Index, now: Instants) {
+        let slot = self.store.slot_of(id);
+        self.emit(JobRef { id, slot }, JobEvent::Requeued);
+        self.make_ready(slot, id);
+        if self.store.is_expired(id, now) {
+            self.expire_message(id, DeadReason::Expired, now.elapsed_ms);
+        }
+    }
+
+    /// [`Engine::requeue`] for a message that a consumer has tried, and that may have to move to the back.
+    pub(crate) fn requeue_retry(&mut self, id: Index, now: Instants) {
+        let slot = self.store.slot_of(id);
+        self.order().reposition_retry(slot, id, now.log_ms);
+        self.requeue(id, now);
+    }
+
+    /// Makes a message dead. Without a note, the reason of its last nack is noted.
+    pub(crate) fn bury(&mut self, id: Index, reason: DeadReason, mut note: String, elapsed_ms: u64) {
+        let slot = self.store.slot_of(id);
+        let attributes = self.store.attributes.or_default(&id);
+        let last_attempt = attributes.history.last();
+        if note.is_empty()
+            && let Some(AttemptEnd::GivenBack(nack_reason)) = last_attempt.map(|attempt| &attempt.end)
+        {
+            note.clone_from(nack_reason);
+        }
+        let has_just_failed = last_attempt.is_some_and(|attempt| attempt.ended_ms == elapsed_ms);
+        attributes.dead = Some(DeadLetter { reason, note, since_ms: elapsed_ms });
+        if let Some(expiry) = attributes.expiry() {
+            self.store.timers.expiries.remove(expiry, id);
+        }
+        self.monitor.ended(&mut self.store, slot, id, JobState::Dead, has_just_failed);
+        self.monitor.changes.note(id);
+
+        let queue = &mut self.store.queues[slot];
+        queue.dead.insert(id);
+        queue.deaths.insert((elapsed_ms, id));
+        queue.traffic.died += 1;
+        self.store.gauges.dead += 1;
+        self.store.counts.buried += 1;
+        self.ended.push((id, JobState::Dead));
+        let in_join = self.jobs.joins.involves(&self.store, id);
+        self.emit(JobRef { id, slot }, JobEvent::Died { in_join });
+    }
+}
+
+/// Leaving a state. The caller puts the message into its next one.
+impl Engine {
+    /// Takes a message out of its state, whichever that is. Its newest delivery stays.
+    pub(crate) fn leave_state(&mut self, slot: Slot, id: Index) {
+        self.store.mark_dirty(id);
+        let queue = &self.store.queues[slot];
+        if queue.ready.contains(id) {
+            self.leave_ready(slot, id);
+        } else if queue.dead.contains(&id) {
+            self.leave_dead(slot, id);
+        } else if queue.delayed.contains(&id) {
+            self.leave_delayed(slot, id);
+        } else {
+            self.leave_flight(slot, id);
+        }
+    }
+
+    pub(crate) fn leave_ready(&mut self, slot: Slot, id: Index) {
+        self.order().remove_ready(slot, id);
+        let was_ready = self.store.queues[slot].ready.remove(id) && self.store.gauges.ready.remove(id);
+        assert!(was_ready, "message {id} is not ready");
+        self.order().update_age_timer(slot);
+    }
+
+    pub(super) fn leave_delayed(&mut self, slot: Slot, id: Index) {
+        let queue = &mut self.store.queues[slot];
+        assert!(queue.delayed.remove(&id), "message {id} is not delayed");
+        queue.retrying.remove(&id);
+        self.store.gauges.delayed -= 1;
+        let back_off_ends_ms = queue.deliveries.get_mut(id).and_then(|delivery| delivery.deadline_ms.take());
+        if let Some(deadline_ms) = back_off_ends_ms {
+            self.store.timers.timeouts.remove(deadline_ms, id);
+            return self.order().release_key(slot, id);
+        }
+        let attributes = self.store.attributes.get_mut(&id).expect("a scheduled message has attributes");
+        let due = attributes.take_due().expect("a scheduled message has its time");
+        self.store.timers.scheduled.remove(due, id);
+        if due.is_never() {
+            self.store.blocked.remove(slot, self.store.messages[id].bytes);
+        }
+    }
+
+    /// The parts must have had their event, `Revived` or `Left`.
+    fn leave_dead(&mut self, slot: Slot, id: Index) {
+        let attributes = self.store.attributes.get_mut(&id);
+        let dead = attributes.and_then(|attributes| attributes.dead.take()).expect("a dead message has its reason");
+        let queue = &mut self.store.queues[slot];
+        queue.dead.remove(&id);
+        queue.deaths.remove(&(dead.since_ms, id));
+        self.store.gauges.dead -= 1;
+    }
+}
+
+/// From one state to another.
+impl Engine {
+    /// Makes a message ready if it is delayed.
+    pub(crate) fn end_delay(&mut self, id: Index) {
+        let slot = self.store.slot_of(id);
+        if self.store.queues[slot].delayed.contains(&id) {
+            self.leave_state(slot, id);
+            self.requeue(id, self.store.time.now);
+        }
+    }
+
+    /// Makes a message dead that no consumer has now, because it can never run.
+    pub(crate) fn reject(&mut self, id: Index, note: String, elapsed_ms: u64) {
+        self.leave_state(self.store.slot_of(id), id);
+        self.bury(id, DeadReason::Rejected, note, elapsed_ms);
+    }
+
+    /// Blocks a ready job while an earlier job with its unique key holds that key, or was cancelled and may still run.
+    pub(crate) fn block_behind_predecessor(&mut self, slot: Slot, id: Index) {
+        let queue = &self.store.queues[slot];
+        if !queue.ready.contains(id) {
+            return;
+        }
+        let is_rerun = self.jobs.unique_keys.runs_after(&self.store, id).is_some();
+        if !is_rerun {
+            let Some(held_slot) = self.jobs.held_slots.of_predecessor(&self.store, id) else { return };
+            // A job in the order of a key stays ready, because later ones would overtake a delayed one.
+            if self.store.key_of(id).is_some() && queue.policy().key_in_flight_max <= 1 {
+                return;
+            }
+            self.jobs.held_slots.set_successor(&held_slot, id);
+        }
+        self.leave_ready(slot, id);
+        let due = self.store.attributes.or_default(&id).block();
+        self.make_ready_at(slot, id, Some(due));
+    }
+
+    /// Makes a dead message ready, now or after a wait. A join waits for its members again.
+    pub(crate) fn revive(&mut self, at: At, slot: Slot, id: Index, wait_ms: u64) {
+        self.emit(JobRef { id, slot }, JobEvent::Revived);
+        if self.store.job_options.get(&id).is_some_and(|options| options.flags.cannot_move) {
+            self.store.job_options.update(&id, |options| options.flags.cannot_move = false);
+        }
+        self.leave_state(slot, id);
+        self.store.counts.redriven += 1;
+
+        // An old message would expire again at once.
+        if self.store.rules.redrive_restarts_age && self.store.queues[slot].policy().age_ms_max > 0 {
+            self.store.messages.restart_age(id, at.log_ms + wait_ms);
+        }
+        // A late acknowledgement of its last delivery must not remove it now.
+        self.store.unindex_body(slot, id);
+        let queue = &mut self.store.queues[slot];
+        if let Some(delivery) = queue.deliveries.get_mut(id) {
+            delivery.make_void();
+        }
+        let time = &self.store.time;
+        let due = if self.jobs.joins.is_waiting(id) {
+            Some(Deadline::never(time.duration_clock()))
+        } else if wait_ms > 0 {
+            Some(time.deadline_after(at.into(), wait_ms))
+        } else {
+            None
+        };
+        let attributes = self.store.attributes.get_mut(&id).expect("a message that was dead has attributes");
+        attributes.redrive(queue.delivery_count(id), due);
+        self.make_ready_at(slot, id, due);
+    }
+
+    /// Drops or buries a message that is ready or delayed, whichever the queue's policy says.
+    pub(super) fn expire_message(&mut self, id: Index, reason: DeadReason, elapsed_ms: u64) {
+        let slot = self.store.slot_of(id);
+        self.store.counts.expired += 1;
+        match self.store.queues[slot].policy().expired {
+            Expired::Drop => self.remove_message(id, JobState::Removed),
+            Expired::Bury => {
+                self.leave_state(slot, id);
+                self.bury(id, reason, String::new(), elapsed_ms);
+            }
+        }
+    }
+}
+
+/// Leaving the queue.
+impl Engine {
+    /// Removes a message for good, and its queue if that is now empty and was not declared.
+    pub(crate) fn remove_message(&mut self, id: Index, end: JobState) {
+        let message = self.store.messages[id];
+        let slot = message.slot;
+        let was_dead = self.store.queues[slot].dead.contains(&id);
+        self.ended.push((id, end));
+        self.emit(JobRef { id, slot }, JobEvent::Left { end, was_dead });
+        self.monitor.ended(&mut self.store, slot, id, end, end == JobState::Done);
+        self.monitor.changes.forget(id);
+        self.store.unindex_body(slot, id);
+        self.leave_state(slot, id);
+        self.order().uncount_message(slot, id);
+
+        let store = &mut self.store;
+        store.messages.remove(id);
+        store.refund_message(id, message.bytes);
+        let queue = &mut store.queues[slot];
+        queue.deliveries.remove(id);
+        queue.bytes -= u64::from(message.bytes);
+        store.gauges.bytes -= u64::from(message.bytes);
+        store.job_options.remove(&id);
+        store.positions.remove(&id);
+        if let Some(expiry) = store.attributes.remove(&id).and_then(|attributes| attributes.expiry()) {
+            store.timers.expiries.remove(expiry, id);
+        }
+        store.close_queue_if_drained(slot);
+        self.removed.push(id);
+    }
+
+    /// Removes a message without its worker's word. If it is in flight under a limit, it keeps holding its slot.
+    pub(crate) fn revoke(&mut self, id: Index, end: JobState) {
+        if let Some(held) = HeldSlot::of(&self.store, id) {
+            if let Some(evicted) = self.jobs.held_slots.next_to_evict() {
+                self.release_slot(&evicted);
+            }
+            let key = HeldSlotKey { queue: self.store.queue_of(id).name.to_string(), id };
+            self.jobs.held_slots.insert(key, held);
+        }
+        self.remove_message(id, end);
+    }
+
+    /// Removes a job because a new one with its unique key takes over.
+    pub(crate) fn replace(&mut self, old: Index, new: Index) {
+        self.remove_message(old, JobState::Replaced);
+        self.jobs.tombstones.set_replaced_by(old, new);
+        self.store.counts.replaced += 1;
+    }
+}

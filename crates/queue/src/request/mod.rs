@@ -1,0 +1,41 @@
+//! The queue's own request types.
+//!
+//! A released wire struct cannot gain fields, so some options travel in a header, as a reserved receipt, or as a
+//! reserved number. This module decodes each of them once, into a field that says what it means. The rest of the crate
+//! never looks at those encodings.
+//!
+//! | on the wire | here |
+//! | --- | --- |
+//! | the header `trine:again` | [`UniqueKey::rerun`] |
+//! | a delay of `u64::MAX` | [`Delay::UntilReleased`] |
+//! | a receipt with the token `ANY_TOKEN` | [`Acknowledgement::any_delivery`] |
+//! | the first receipt is [`ONLY_UNREPEATED`] | [`Return::only_unrepeated`] |
+//! | the prefix of a deduplication id, and the headers that a move writes | [`MovedCopy`] |
+
+mod moved_copy;
+mod receipts;
+mod send;
+
+pub(crate) use moved_copy::{CopyKind, MovedCopy, TASK_PREFIX, steps_header};
+pub use receipts::ONLY_UNREPEATED;
+pub(crate) use receipts::{Acknowledgement, Return};
+pub(crate) use send::{Delay, MessageOptions, NewJob, NewMessage, UniqueKey, check_body, dedup_id_of, job_of_batch};
+use serde::{Deserialize, Serialize};
+use trine_base::ids::Index;
+
+/// How far a command has come that needs several entries, such as a purge or a redrive. Sessions store it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The id of its first entry. Messages that came later have higher ids.
+    pub(crate) began: Index,
+    /// The last message that it has scanned.
+    pub(crate) through: Index,
+    /// How many messages it has taken.
+    pub(crate) messages: u32,
+}
+
+impl Progress {
+    pub(crate) fn new(began: Index) -> Self {
+        Self { began, through: 0, messages: 0 }
+    }
+}

@@ -1,0 +1,92 @@
+//! The copy of a message that moves here from another queue.
+//!
+//! A mover sends copies in an ordinary batch. The prefix of the deduplication id marks a message as a copy, and its
+//! headers carry the job's past.
+
+use trine_base::record;
+use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX};
+use trine_protocol::queue::{BatchMessage, Header, JobPlace, JobSteps};
+
+use super::send::dedup_id_of;
+use crate::rules::Rules;
+
+/// Begins the deduplication id of a copy that a move task has made. A header could not say that, because a message may
+/// have no room for one more.
+pub(crate) const TASK_PREFIX: &str = "trine:moved:task:";
+/// A dead letter that has moved so often in a row stays where it dies next.
+const DEATHS_MAX: u32 = 100;
+
+/// Why a message moves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CopyKind {
+    /// It has died in a queue with `dead_to`.
+    DeadLetter,
+    /// A move task takes it.
+    Task,
+}
+
+impl CopyKind {
+    /// None if the message is not a copy.
+    pub(crate) fn of(message: &BatchMessage, rules: &Rules) -> Option<Self> {
+        if !rules.moves_keep_jobs || !message.has_moved() {
+            return None;
+        }
+        Some(if dedup_id_of(message).starts_with(TASK_PREFIX) { Self::Task } else { Self::DeadLetter })
+    }
+}
+
+/// What a copy brings along, beside its message.
+#[derive(Clone, Debug)]
+pub(crate) struct MovedCopy<'a> {
+    /// The unique key that it takes here. A dead letter takes its key only in the queue that it was first sent to.
+    pub(crate) unique_key: Option<&'a str>,
+    /// Whether it is refused if it cannot have that key. Otherwise it is then stored as a dead job.
+    pub(crate) requires_key: bool,
+    /// The ids that the job had before, newest first.
+    pub(crate) previous_ids: Vec<JobPlace>,
+    /// How long the job's tombstone is kept.
+    pub(crate) keep_ms: u64,
+    /// Whether it must not move again as a dead letter, because it could circle for ever.
+    pub(crate) is_last_move: bool,
+    pub(crate) steps: Option<JobSteps>,
+}
+
+impl<'a> MovedCopy<'a> {
+    pub(crate) fn decode(queue: &str, message: &'a BatchMessage, kind: CopyKind) -> Self {
+        let header = |name| Header::find(&message.headers, name);
+        let job = message.job.as_deref();
+
+        let required_key = job.and_then(|job| job.unique.as_ref()).map(|unique| unique.key.as_str());
+        let first_queue = header(Header::FIRST_ID).and_then(|id| id.split_once('@')).map(|(_, queue)| queue);
+        let key_of_dead_letter = if first_queue == Some(queue) { header(Header::UNIQUE) } else { None };
+
+        let is_last_move = match header(Header::DEATHS).and_then(|count| count.parse::<u32>().ok()) {
+            Some(deaths) => deaths >= DEATHS_MAX,
+            // Without room for the header, nothing would count its moves.
+            None => kind == CopyKind::DeadLetter && !has_room_for_headers(message),
+        };
+        Self {
+            unique_key: required_key.or(key_of_dead_letter),
+            requires_key: required_key.is_some(),
+            previous_ids: JobPlace::earlier(&message.headers).collect(),
+            keep_ms: job.map_or(0, |job| job.keep_ms),
+            is_last_move,
+            steps: header(Header::STEPS).and_then(decode_steps),
+        }
+    }
+}
+
+fn has_room_for_headers(message: &BatchMessage) -> bool {
+    message.headers.len() < HEADERS_MAX && message.payload_bytes() + HEADERS_BYTES_MAX <= ENQUEUE_BATCH_BYTES_MAX
+}
+
+/// The header in which steps travel with a copy: their record, with one character for each byte.
+pub(crate) fn steps_header(steps: &JobSteps) -> Header {
+    let text: String = record::encode(steps).into_iter().map(char::from).collect();
+    Header::new(Header::STEPS, text)
+}
+
+fn decode_steps(text: &str) -> Option<JobSteps> {
+    let bytes: Vec<u8> = text.chars().map(|character| character as u8).collect();
+    record::decode(&[], &bytes).ok()
+}

@@ -1,0 +1,116 @@
+//! The rules that differ between feature levels.
+//!
+//! A replica must give an old log entry the result that it had when it was written, or replicas of different versions
+//! would diverge. So a release never changes a rule in place. It adds a field here, which is false below the new
+//! level, and the code asks for that field by name.
+//!
+//! # Invariants
+//! - No derived index depends on the rules, so nothing has to be rebuilt when a group reaches a new level.
+
+use trine_base::level;
+
+/// The rules for the entries of a group at one feature level. Each field says what happens if it is true.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// An entry does a bounded part of a purge, a redrive, a change of policy or the timeouts that are due, and leaves
+    /// the rest to later entries.
+    pub(crate) budgeted: bool,
+
+    // The order of deliveries.
+    /// Tenants of a fair queue take turns in each lane. Otherwise they are ordered by `legacy::passes`.
+    pub(crate) tenant_turns: bool,
+    /// A message does not raise the priority of its lane while a limit blocks its tenant.
+    pub(crate) ageing_ignores_blocked_tenants: bool,
+    /// In a `Receive`, a message without a tenant waits for no later message.
+    pub(crate) receive_serves_untenanted_by_age: bool,
+    /// A message that keeps failing goes to the back of its queue.
+    pub(crate) retries_go_to_back: bool,
+    /// If a key may have several messages in flight, a message in back-off does not count as one of them.
+    pub(crate) back_off_frees_key: bool,
+
+    // Deliveries and receipts.
+    /// A delivery tells its consumer the limits that apply to it.
+    pub(crate) reports_delivery_limits: bool,
+    /// A delivery records whether its receive was repeated, so that a node can give back only those that were not.
+    pub(crate) tracks_repeated_receives: bool,
+    /// An acknowledgement may name a message instead of one delivery of it.
+    pub(crate) acks_any_delivery: bool,
+    /// A job that is cancelled while it runs counts in the limits until its worker has stopped.
+    pub(crate) cancelled_jobs_hold_slots: bool,
+
+    // Rates and quotas.
+    /// A delivery that is given back unseen does not use up the rate.
+    pub(crate) refunds_rate: bool,
+    /// A key or tenant waits while its sender has no quota for one more rate limiter.
+    pub(crate) limiters_keep_to_quota: bool,
+    /// A schedule sends under the current quotas of its identity, not those from when it was put.
+    pub(crate) schedules_use_current_quotas: bool,
+
+    // Unique jobs and joins.
+    /// A unique job can ask to run once more after the holder of its key.
+    pub(crate) reruns: bool,
+    /// A job needs free space only for what it has more than the job that it replaces.
+    pub(crate) replacement_reuses_space: bool,
+    /// A replacement marks the older jobs with its key as outdated, so that a redrive does not run them after it.
+    pub(crate) outdates_older_jobs: bool,
+    /// `DropOldest` does not drop a job that waits for other jobs.
+    pub(crate) spares_blocked_jobs: bool,
+    /// The age and the time to live of a job do not count while it waits for other jobs or for its steps.
+    pub(crate) blocked_jobs_do_not_age: bool,
+
+    // Dead messages.
+    /// A redrive restarts the age of a message.
+    pub(crate) redrive_restarts_age: bool,
+    /// A redrive leaves a join dead if a member that it needs is gone.
+    pub(crate) redrive_skips_broken_joins: bool,
+    /// Dead messages are grouped by the cause in their note, not by the note's exact text.
+    pub(crate) groups_dead_by_cause: bool,
+    /// A job that moves to another queue keeps its unique key, its steps and its previous ids.
+    pub(crate) moves_keep_jobs: bool,
+
+    // Settings.
+    /// A declaration records when its queue was paused.
+    pub(crate) records_pause_time: bool,
+    /// Settings and options are refused if together they could only lose the message.
+    pub(crate) refuses_contradictions: bool,
+}
+
+impl Rules {
+    /// The rules of a feature level.
+    pub const fn at(feature_level: u32) -> Self {
+        let from_level_4 = feature_level >= level::QUEUE_RULES_V4;
+        Self {
+            budgeted: feature_level >= level::GRADUAL,
+            tenant_turns: from_level_4,
+            ageing_ignores_blocked_tenants: from_level_4,
+            receive_serves_untenanted_by_age: from_level_4,
+            retries_go_to_back: from_level_4,
+            back_off_frees_key: from_level_4,
+            reports_delivery_limits: from_level_4,
+            tracks_repeated_receives: from_level_4,
+            acks_any_delivery: from_level_4,
+            cancelled_jobs_hold_slots: from_level_4,
+            refunds_rate: from_level_4,
+            limiters_keep_to_quota: from_level_4,
+            schedules_use_current_quotas: from_level_4,
+            reruns: from_level_4,
+            replacement_reuses_space: from_level_4,
+            outdates_older_jobs: from_level_4,
+            spares_blocked_jobs: from_level_4,
+            blocked_jobs_do_not_age: from_level_4,
+            redrive_restarts_age: from_level_4,
+            redrive_skips_broken_joins: from_level_4,
+            groups_dead_by_cause: from_level_4,
+            moves_keep_jobs: from_level_4,
+            records_pause_time: from_level_4,
+            refuses_contradictions: from_level_4,
+        }
+    }
+}
+
+/// The rules of the newest level.
+impl Default for Rules {
+    fn default() -> Self {
+        Self { budgeted: false, ..Self::at(level::HIGHEST) }
+    }
+}

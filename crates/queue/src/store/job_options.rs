@@ -1,0 +1,55 @@
+//! The options of a message that was sent as a job. The parts in `jobs` read them to learn which of them a job uses.
+
+use serde::{Deserialize, Serialize};
+use trine_base::ids::Index;
+
+use super::side_table::Row;
+
+/// A record stores the fields by their positions, so a new one goes last, with a default that is left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobOptions {
+    /// Its unique key; empty for none.
+    pub(crate) unique: String,
+    /// The log time at which it was sent. A job that replaces another one inherits this time.
+    pub(crate) first_ms: u64,
+    /// How long its tombstone is kept.
+    pub(crate) keep_ms: u64,
+    /// The join that it is a member of.
+    pub(crate) member: Option<MemberKey>,
+    #[serde(default, skip_serializing_if = "DeadFlags::is_default")]
+    pub(crate) flags: DeadFlags,
+}
+
+/// Names one member of a join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct MemberKey {
+    pub(crate) join: Index,
+    /// Its index among the members, from 0.
+    pub(crate) index: u32,
+}
+
+/// Why a job stays where it is once it is dead, from feature level 4.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeadFlags {
+    /// A job with its unique key and `replace` was stored while this one was dead or ran. A redrive takes it only if
+    /// it names its id.
+    pub(crate) outdated: bool,
+    /// It has circled through dead-letter queues, or is too large for the next one. A redrive clears this.
+    pub(crate) cannot_move: bool,
+}
+
+impl DeadFlags {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl JobOptions {
+    pub(crate) fn unique_key(&self) -> Option<&str> {
+        if self.unique.is_empty() { None } else { Some(&self.unique) }
+    }
+}
+
+impl Row for JobOptions {
+    const LETTER: u8 = b'j';
+}

@@ -1,0 +1,208 @@
+//! Facts about one message, and the small changes to it that affect no other.
+//!
+//! Unless a function says otherwise, the message must be in a queue.
+
+use std::collections::BTreeSet;
+
+use trine_base::bugs::{self, Bug};
+use trine_base::ids::Index;
+use trine_protocol::queue::{Attempt, AttemptEnd, BackOff, DeadLetter, DeliveryTerms, JobState};
+
+use super::Store;
+use super::delivery::{BodyKey, Delivery};
+use super::positions::Position;
+use super::queues::Queue;
+use super::table::Slot;
+use crate::time::{Deadline, Instants};
+
+impl Store {
+    /// Whether a message is in a queue.
+    pub(crate) fn is_live(&self, id: Index) -> bool {
+        self.messages.get(id).is_some()
+    }
+
+    pub(crate) fn slot_of(&self, id: Index) -> Slot {
+        self.messages[id].slot
+    }
+
+    pub(crate) fn queue_of(&self, id: Index) -> &Queue {
+        &self.queues[self.slot_of(id)]
+    }
+
+    /// The state of a message; None if it is in no queue.
+    pub(crate) fn state_of(&self, id: Index) -> Option<JobState> {
+        let message = self.messages.get(id)?;
+        self.queues[message.slot].state_of(id).map(JobState::from)
+    }
+
+    /// The newest delivery of a message, if it was ever delivered.
+    pub(crate) fn delivery_of(&self, id: Index) -> Option<&Delivery> {
+        self.queue_of(id).deliveries.get(id)
+    }
+
+    pub(crate) fn priority_of(&self, id: Index) -> u8 {
+        self.attributes.get(&id).map_or(0, |attributes| attributes.priority)
+    }
+
+    /// The ordering key of a message, if it has one.
+    pub(crate) fn key_of(&self, id: Index) -> Option<&str> {
+        let key = &self.attributes.get(&id)?.key;
+        if key.is_empty() { None } else { Some(key) }
+    }
+
+    /// The tenant of a message. Messages that name none share the tenant with the empty name.
+    pub(crate) fn tenant_of(&self, id: Index) -> &str {
+        self.attributes.get(&id).map_or("", |attributes| &attributes.tenant)
+    }
+
+    /// The unique key of a job, if it has one. A dead job keeps its key, although it does not hold it.
+    pub(crate) fn unique_key_of(&self, id: Index) -> Option<&str> {
+        self.job_options.get(&id)?.unique_key()
+    }
+
+    /// Whether a newer job with the same unique key was sent to replace this one while it was dead or ran.
+    pub(crate) fn is_outdated(&self, id: Index) -> bool {
+        self.job_options.get(&id).is_some_and(|options| options.flags.outdated)
+    }
+
+    /// Why a dead message has died.
+    pub(crate) fn dead_letter(&self, id: Index) -> &DeadLetter {
+        let attributes = self.attributes.get(&id);
+        attributes.and_then(|attributes| attributes.dead.as_ref()).expect("a dead message has its reason")
+    }
+
+    /// Where a message stands among the ready ones of its queue.
+    pub(crate) fn position_of(&self, id: Index) -> Position {
+        self.positions.get(&id).copied().unwrap_or(Position::of(id))
+    }
+
+    /// For how long a message has stood at its position.
+    pub(crate) fn waited_ms(&self, position: Position, log_ms: u64) -> u64 {
+        let since_ms = self.messages[position.id].enqueued_ms.max(position.since_ms);
+        log_ms.saturating_sub(since_ms)
+    }
+
+    /// Whether a message is delayed until other jobs release it. False if it is in no queue.
+    pub(crate) fn is_blocked(&self, id: Index) -> bool {
+        let due = self.attributes.get(&id).and_then(|attributes| attributes.due());
+        due.is_some_and(Deadline::is_never)
+    }
+
+    /// Whether the time to live of a message is over.
+    pub(crate) fn is_expired(&self, id: Index, now: Instants) -> bool {
+        let expiry = self.attributes.get(&id).and_then(|attributes| attributes.expiry());
+        expiry.is_some_and(|expiry| expiry.ms <= self.time.read(expiry.clock, now))
+    }
+
+    /// The number of deliveries after which a message is dead: its own limit, or else that of its queue. 0 for none.
+    pub(crate) fn max_deliveries(&self, queue: &Queue, id: Index) -> u32 {
+        match self.attributes.get(&id) {
+            Some(attributes) if attributes.max_deliveries > 0 => attributes.max_deliveries,
+            _ => queue.policy().max_deliveries,
+        }
+    }
+
+    /// The deliveries of a message since its last redrive.
+    pub(crate) fn counted_deliveries(&self, queue: &Queue, id: Index) -> u32 {
+        let forgiven = self.attributes.get(&id).map_or(0, |attributes| attributes.forgiven);
+        queue.delivery_count(id).saturating_sub(forgiven)
+    }
+
+    /// Whether a message has been delivered as often as it may be.
+    pub(crate) fn deliveries_exhausted(&self, id: Index) -> bool {
+        let queue = self.queue_of(id);
+        let max = self.max_deliveries(queue, id);
+        max > 0 && self.counted_deliveries(queue, id) >= max && !bugs::has(Bug::DeliveriesNotCounted)
+    }
+
+    /// The limits of a message's newest delivery: its own, or else those of its queue.
+    pub(crate) fn delivery_terms(&self, queue: &Queue, id: Index) -> DeliveryTerms {
+        let policy = queue.policy();
+        let attributes = self.attributes.get(&id);
+        let forgiven = attributes.map_or(0, |attributes| attributes.forgiven);
+        let back_off = match attributes.and_then(|attributes| attributes.back_off) {
+            Some(own) => Some(own),
+            None if policy.back_off == BackOff::None => None,
+            None => Some(policy.back_off),
+        };
+        let back_off_ms = back_off.and_then(|back_off| {
+            let delivery = queue.deliveries.get(id)?;
+            Some(back_off.wait_ms(id, delivery.token, delivery.count.saturating_sub(forgiven)))
+        });
+        let max_deliveries = self.max_deliveries(queue, id);
+        DeliveryTerms { visibility_ms: policy.visibility_ms, max_deliveries, back_off_ms, forgiven }
+    }
+
+    /// Adds a delivery to the history of a message. To save memory, this is skipped if the message has no attributes
+    /// yet, its queue has no maximum of deliveries, and the consumer gave no reason.
+    pub(crate) fn record_attempt(&mut self, id: Index, attempt: Attempt) {
+        let may_die = self.queue_of(id).policy().max_deliveries > 0;
+        let has_attributes = self.attributes.contains_key(&id);
+        let has_reason = matches!(&attempt.end, AttemptEnd::GivenBack(reason) if !reason.is_empty());
+        if may_die || has_attributes || has_reason {
+            self.attributes.or_default(&id).record_attempt(attempt);
+        }
+    }
+
+    /// Lets the visibility timeout or the back-off of a message end at another log time.
+    pub(crate) fn move_timeout(&mut self, slot: Slot, id: Index, deadline_ms: u64) {
+        self.mark_dirty(id);
+        let delivery = self.queues[slot].deliveries.get_mut(id).expect("it was delivered");
+        let previous_ms = delivery.deadline_ms.replace(deadline_ms).expect("it is in flight or backs off");
+        self.timers.timeouts.remove(previous_ms, id);
+        self.timers.timeouts.insert(deadline_ms, id);
+    }
+
+    /// Restarts the age of a job that has waited for other jobs or for its steps. With `ttl_ms`, its time to live
+    /// begins too.
+    pub(crate) fn restart_clocks(&mut self, id: Index, ttl_ms: Option<u64>) {
+        if !self.rules.blocked_jobs_do_not_age {
+            return;
+        }
+        let now = self.time.now;
+        self.mark_dirty(id);
+        self.messages.restart_age(id, now.log_ms);
+        if let Some(ttl_ms) = ttl_ms {
+            let attributes = self.attributes.get_mut(&id).expect("a join has attributes");
+            let expiry = attributes.start_ttl(&self.time, ttl_ms);
+            self.timers.expiries.insert(expiry, id);
+        }
+    }
+
+    /// Lets a message live for ever.
+    pub(crate) fn clear_ttl(&mut self, id: Index) {
+        if let Some(expiry) = self.attributes.get(&id).and_then(|attributes| attributes.expiry()) {
+            self.timers.expiries.remove(expiry, id);
+            self.attributes.or_default(&id).clear_expiry();
+        }
+    }
+
+    /// Takes the message's delivery, if it has one, out of the index for acknowledgements by body.
+    pub(crate) fn unindex_body(&mut self, slot: Slot, id: Index) {
+        if let Some(by_body) = &mut self.by_body
+            && let Some(delivery) = self.queues[slot].deliveries.get(id)
+            && !delivery.is_void()
+        {
+            by_body.remove(&BodyKey::new(id, &self.messages[id], delivery));
+        }
+    }
+
+    /// Builds the index for acknowledgements by body from all deliveries.
+    pub(crate) fn body_index(&self) -> BTreeSet<BodyKey> {
+        let deliveries = self.queues.iter().flat_map(|(_, queue)| queue.deliveries.iter());
+        let valid = deliveries.filter(|(_, delivery)| !delivery.is_void());
+        valid.map(|(id, delivery)| BodyKey::new(id, &self.messages[id], delivery)).collect()
+    }
+
+    /// Takes the mark of its named receive off a delivery, so that this receive can no longer be repeated.
+    pub(crate) fn forget_attempt(&mut self, slot: Slot, id: Index) {
+        if self.by_attempt.is_empty() {
+            return;
+        }
+        self.mark_dirty(id);
+        let delivery = self.queues[slot].deliveries.get_mut(id);
+        if let Some(mark) = delivery.and_then(Delivery::take_attempt) {
+            self.by_attempt.remove(&(slot, mark.attempt, id));
+        }
+    }
+}

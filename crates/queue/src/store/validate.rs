@@ -1,0 +1,57 @@
+//! Refuses settings and options that contradict each other, because the queue could only lose the message or never
+//! take it. [`QueueLimits::check`](trine_protocol::queue::QueueLimits::check) has those that every feature level
+//! refuses.
+
+use trine_base::refusal::{invalid, too_large};
+use trine_protocol::Error;
+use trine_protocol::queue::{Expired, Policy};
+use trine_protocol::words::span;
+
+use super::Store;
+use crate::request::{Delay, NewMessage};
+
+/// Checks a new policy for a queue.
+pub(crate) fn check_policy(store: &Store, queue: &str, policy: &Policy) -> Result<(), Error> {
+    // A queue that has such settings from an older version may keep them, because programs declare at each start.
+    let is_grandfathered = store.declarations.get(queue).is_some_and(|old| check_back_off(&old.policy).is_err());
+    if !store.rules.refuses_contradictions || is_grandfathered {
+        return Ok(());
+    }
+    check_back_off(policy)
+}
+
+/// Checks a new message against the policy of its queue.
+pub(crate) fn check_message(store: &Store, message: &NewMessage<'_>, policy: &Policy) -> Result<(), Error> {
+    let Some(options) = &message.options else { return Ok(()) };
+    if !store.rules.refuses_contradictions {
+        return Ok(());
+    }
+    // A client gives up at its deadline, but a move would wait for free space for ever.
+    let never_fits = policy.bytes_max > 0 && message.body.len() as u64 > policy.bytes_max;
+    if options.is_copy && never_fits {
+        return Err(too_large("body", message.body.len(), policy.bytes_max as usize));
+    }
+    // A job does not age while it waits for others.
+    let Delay::Ms(delay_ms) = options.delay else { return Ok(()) };
+    let wall_ms = store.time.known_wall_ms(store.time.now);
+    let until_date_ms = wall_ms.map_or(0, |wall_ms| options.at_ms.saturating_sub(wall_ms));
+    check_wait(policy, "delay", delay_ms.max(until_date_ms))
+}
+
+fn check_back_off(policy: &Policy) -> Result<(), Error> {
+    let first_ms = if policy.max_deliveries == 1 { 0 } else { policy.back_off.wait_ms(0, 0, 1) };
+    check_wait(policy, "back-off", first_ms.into())
+}
+
+/// Refuses a wait after which the age limit drops a message at once.
+fn check_wait(policy: &Policy, what: &str, wait_ms: u64) -> Result<(), Error> {
+    let outlasts_age_limit = policy.age_ms_max > 0 && wait_ms >= policy.age_ms_max;
+    if policy.expired == Expired::Bury || !outlasts_age_limit {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "the queue drops messages at an age of {}, so none runs after a {what} of {}: shorten the {what}, or raise age_ms_max",
+        span(policy.age_ms_max),
+        span(wait_ms)
+    )))
+}
