@@ -72,7 +72,7 @@ pub fn introduction_of_sender(frame: &Frame) -> Result<String, Error> {
     }
 }
 
-/// Fields are told apart by their place, so only the last ones can be left out.
+/// Fields are told apart by their position, so only the last ones can be left out.
 fn before(introduction: &str, lives: Vec<Life>) -> Option<Vec<Life>> {
     (!lives.is_empty() || !introduction.is_empty()).then_some(lives)
 }

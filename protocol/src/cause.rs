@@ -17,16 +17,16 @@ const CUT_BYTES_MIN: usize = REASON_BYTES_MAX - 6;
 /// The words that count of such a reason.
 const CUT_WORDS: usize = 12;
 
-/// The class and the place of a reason that names both. Otherwise the reason without its numbers, ids and quoted names.
+/// The class and the source location of a reason that names both. Otherwise the reason without its numbers, ids and quoted names.
 pub fn cause_of(reason: &str) -> String {
     let framed = reason.strip_suffix(']').and_then(|rest| rest.rsplit_once(" [at "));
     let mut cause = match framed.and_then(|(text, frames)| Some((class_of(text)?, text, frames))) {
         Some((class, text, frames)) => {
-            let place = frames.split_once(", from ").map_or(frames, |(innermost, _)| innermost);
-            // The class and the place of a wrapper are the same for all that it wraps.
+            let location = frames.split_once(", from ").map_or(frames, |(innermost, _)| innermost);
+            // The class and the source location of a wrapper are the same for all that it wraps.
             match text.split_once("(caused by ").and_then(|(_, inner)| class_of(inner)) {
-                Some(inner) => format!("{class}: * (caused by {inner}: *) [at {place}]"),
-                None => format!("{class}: * [at {place}]"),
+                Some(inner) => format!("{class}: * (caused by {inner}: *) [at {location}]"),
+                None => format!("{class}: * [at {location}]"),
             }
         }
         None if reason.len() >= CUT_BYTES_MIN => {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::limits::REASON_BYTES_MAX;
 use crate::needs::Need;
-use crate::spec::{Effect, Place, Spec};
+use crate::spec::{Effect, Routing, Spec};
 use crate::{cache, cluster, codec, lock, queue};
 
 /// The highest feature level whose commands and fields this version knows.
@@ -45,7 +45,7 @@ impl Request {
         self.effect().if_token
     }
 
-    /// The rights that a client must have for it, all of them. See [`crate::needs`].
+    /// All permissions that a client must have for it. See [`crate::needs`].
     pub fn needs(&self) -> Vec<Need<'_>> {
         let mut needs = Vec::new();
         self.each_need(&mut |need| needs.push(need));
@@ -232,7 +232,7 @@ macro_rules! commands {
             #[doc(hidden)]
             pub fn effect(&self) -> Effect<'_> { match self { $(Self::$name(it) => it.effect()),* } }
 
-            pub(crate) fn place(&self) -> Place { match self { $(Self::$name(it) => it.place()),* } }
+            pub(crate) fn routing(&self) -> Routing { match self { $(Self::$name(it) => it.routing()),* } }
 
             fn level_of_fields(&self) -> u32 { match self { $(Self::$name(it) => Spec::level(it)),* } }
 
@@ -350,6 +350,7 @@ commands! {
         0x024a Signal: queue -> Signalled, InSession, level 4;
         0x024c PutScheduleWithin: queue -> SchedulePutWithin, InSession, level 4;
         0x0236 ChangeMessages: queue -> MessagesChanged, InSession, level 4;
+        0x024d SendJob: queue -> JobSent, InSession, level 5;
     }
     // The same for locks.
     Lock by Log {

@@ -60,7 +60,7 @@ errors! {
     9 TooManyInFlight NotDone "The connection has reached its maximum number of unanswered requests.";
     10 Unreachable NotDone "The client has no connection to a node, so it did not send the request. Only clients report this.";
     11 LostData Refused "The node had another data directory before. What it had promised is lost with it, so it must be added to the cluster again.";
-    12 Forbidden Refused "The client's grants do not allow the request; the message says which it has.";
+    12 Forbidden Refused "The client's permissions do not allow the request; the message says which it has.";
     20 InvalidArgument Refused "A field is outside its range.";
     21 TooLarge Refused "A name, key or value is over its limit, or a table is full that does not empty by itself; the hint then names the table.";
     22 NotColocated Refused "The names belong to different groups and one command cannot span them.";
@@ -81,7 +81,7 @@ errors! {
     45 NoSuchJob Refused "The queue has no such job; the hint has its last state, such as `done` or `gone`.";
     46 NoSuchSchedule Refused "The queue has no schedule of this name.";
     47 UniqueHeld Refused "Another job holds the unique key of this dead one; the hint has its id.";
-    48 NoSuchQueue Refused "The command demands a declared queue, and this one is not declared.";
+    48 NoSuchQueue Refused "The command requires a declared queue, and this one is not declared.";
     50 LockHeld Refused "Another grant of the lock is active.";
     51 LockNotHeld Refused "Nobody holds the lock.";
     52 LockHeldByOther Refused "Another client holds the lock.";
@@ -95,7 +95,7 @@ errors! {
     62 NotWrittenHere Refused "This node was not the last to write the line.";
     63 ConditionFailed Refused "The key does not meet the condition of the write; the hint has its current version.";
     64 NotANumber Refused "The key's value is not a 64-bit decimal number, or the sum would overflow.";
-    65 StaleFill Refused "The right to fill this key has expired, or somebody has written the key.";
+    65 StaleFill Refused "The fill lease of this key has expired, or somebody has written the key.";
     66 MainMemoryAway NotDone "Redis, which stores the values, is unreachable or does not return the key. Cached values are still served, and written ones are kept.";
     99 Internal Unknown "The node failed to handle the request; see its log.";
 }

@@ -20,7 +20,7 @@ limits! {
     KEY_BYTES_MAX: usize = 1024, "Bytes of a cache key; above it `TooLarge`.";
     CONTENT_TYPE_BYTES_MAX: usize = 127, "Bytes of a cache value's content type; above it `TooLarge`.";
     TTL_MS_MAX: u64 = 315_360_000_000, "Longest time to live of a cache key or a fence in milliseconds, ten years; above it `InvalidArgument`.";
-    FILL_MS_MAX: u32 = 300_000, "Longest right to fill a cache key in milliseconds; above it `InvalidArgument`.";
+    FILL_MS_MAX: u32 = 300_000, "Longest fill lease of a cache key in milliseconds; above it `InvalidArgument`.";
     MULTI_MAX: usize = 256, "Keys of one multi-get or multi-put; above it `InvalidArgument`.";
     MULTI_BYTES_MAX: usize = 2 * 1024 * 1024, "Bytes of all values in the answer to a multi-get or in a multi-put. A multi-put above it gets `TooLarge`, and so does each key of a multi-get whose value no longer fits. Half a frame.";
     KEYS_MAX: usize = 1_000, "Keys in one answer to a listing.";
@@ -66,10 +66,10 @@ limits! {
     PURGE_MAX: u32 = 10_000, "Messages that one purge removes.";
     REDRIVE_MAX: u32 = 10_000, "Dead messages that one redrive makes ready; above it `InvalidArgument`.";
     QUEUES_LISTED_MAX: usize = 1_000, "Queues in one answer to a listing.";
-    QUEUES_RANKED_MAX: usize = 8_192, "Queues that one request for a ranking looks at. Its answer names the next one.";
-    MESSAGES_EXAMINED_MAX: usize = 10_000, "Messages that one request looks at to count or find dead messages, or to list consumers.";
+    QUEUES_RANKED_MAX: usize = 8_192, "Queues that one request for a ranking scans. Its answer names the next one.";
+    MESSAGES_EXAMINED_MAX: usize = 10_000, "Messages that one request scans to count or find dead messages, or to list consumers.";
     DEAD_GROUPS_MAX: usize = 100, "Groups in one count of dead messages.";
-    SEARCH_LOOKS_MAX: usize = 1_024, "Messages that one request of a search looks at. Its answer says where to go on.";
+    SEARCH_LOOKS_MAX: usize = 1_024, "Messages that one request of a search scans. Its answer says where to go on.";
     HISTORIES_MAX: usize = 1_000, "Queues of a group that surely keep their history: those that were used last. Twice as many may.";
     FINISHED_MAX: usize = 100, "Finished jobs in the history of a queue; the oldest are dropped.";
     TASKS_MAX: usize = 64, "Tasks with figures of their own in the history of a queue; further ones count together.";
@@ -91,7 +91,7 @@ limits! {
     MOVES_KEPT_MAX: usize = 10, "Moves that a queue remembers; the oldest are dropped.";
     BACK_OFF_MS_MAX: u32 = 3_888_000_000, "Longest back-off, or delay of a nack, in milliseconds, 45 days; above it `InvalidArgument`. More than 12 hours need feature level 4.";
     RATE_COUNT_MAX: u32 = 100_000, "Deliveries in one period of a rate; above it `InvalidArgument`.";
-    RATE_PERIOD_MS_MIN: u32 = 1_000, "Shortest period of a rate in milliseconds; below it `InvalidArgument`. A leader looks at its timers each 20 ms.";
+    RATE_PERIOD_MS_MIN: u32 = 1_000, "Shortest period of a rate in milliseconds; below it `InvalidArgument`. A leader checks its timers every 20 ms.";
     RATE_PERIOD_MS_MAX: u32 = 2_678_400_000, "Longest period of a rate in milliseconds, 31 days; above it `InvalidArgument`.";
     SCHEDULE_NAME_BYTES_MAX: usize = 200, "Bytes of a schedule's name; above it `TooLarge`. The name fits into a unique key.";
     SCHEDULE_BODY_BYTES_MAX: usize = 16 * 1024, "Bytes of the body that a schedule sends; above it `TooLarge`. Every replica keeps it in memory.";

@@ -1,6 +1,6 @@
-//! The rights that a client needs for each request.
+//! The permissions that a client needs for each request.
 //!
-//! A node with an access file compares these needs with the client's grants before it executes a request. The needs of
+//! A node with an access file compares these needs with the client's permissions before it executes a request. The needs of
 //! a request follow from its fields alone, so they are the same on every node.
 //!
 //! # Invariants
@@ -13,7 +13,7 @@ use Need::{On, OnAll, Session, Somewhere};
 
 macro_rules! actions {
     ($($service:literal $action:literal $name:ident $meaning:literal;)*) => {
-        /// A grant's actions.
+        /// The actions that a permission can allow.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Action { $(#[doc = $meaning] $name,)* }
 
@@ -65,10 +65,10 @@ impl fmt::Display for Action {
     }
 }
 
-/// One thing that a client must have the right to do.
+/// One thing that a client must have permission to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need<'a> {
-    /// Have a session: whoever may use or manage anything has that right.
+    /// Have a session: whoever may use or manage anything has that permission.
     Session,
     /// The action, on whatever name.
     Somewhere(Action),

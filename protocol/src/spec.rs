@@ -1,6 +1,6 @@
 //! The facts of a request that depend on its fields. Each request states all of them with `specs!`, beside its struct.
 //!
-//! Validation, rights, the group, colocation and the limits on waiting requests follow from here. This module is for
+//! Validation, permissions, the group, colocation and the limits on waiting requests follow from here. This module is for
 //! Trine's own crates, and may change in any release.
 
 use crate::error::Error;
@@ -16,11 +16,11 @@ pub trait Spec {
     /// `TooLarge`, `InvalidArgument`.
     fn check(&self) -> Result<(), Error>;
 
-    /// Visits each right that a client needs, with the name that it is needed for.
+    /// Visits each permission that a client needs, with the name that it is needed for.
     fn each_need<'a>(&'a self, visit: &mut dyn FnMut(Need<'a>));
 
     /// The group that the request goes to.
-    fn place(&self) -> Place;
+    fn routing(&self) -> Routing;
 
     /// Its effects on a node and a group.
     fn effect(&self) -> Effect<'_>;
@@ -33,7 +33,7 @@ pub trait Spec {
 
 /// The group that a request goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Routing {
     /// The group of the first name among its needs. All other names must be in that group too.
     Names,
     /// The same, but the other names may be in any group.
@@ -57,7 +57,7 @@ pub struct Effect<'a> {
     pub grows: Option<Growth>,
     /// The deliveries that it ends.
     pub settles: Settles<'a>,
-    /// It starts something that lasts for a span of time: a delay, a time to live, a deduplication window.
+    /// It starts something that lasts for a duration: a delay, a time to live, a deduplication window.
     pub has_spans: bool,
 }
 
@@ -148,7 +148,7 @@ impl<'a> Needs<'a> for &'a Option<IfToken> {
 
 /// Implements [`Spec`]. Each request lists all its fields, so a new field does not compile before its rules are
 /// decided. The expressions see the fields, `limits`, `validate`, and the cases of [`Action`], [`Need`] and
-/// [`Place`].
+/// [`Routing`].
 macro_rules! specs {
     (@level $fields:tt) => {};
     (@level $fields:tt $level:expr) => {
@@ -160,7 +160,7 @@ macro_rules! specs {
     ($($request:ident { $($field:ident),* } {
         check: [$($check:expr),* $(,)?],
         needs: [$($need:expr),* $(,)?],
-        place: $place:expr,
+        routing: $routing:expr,
         effect: $effect:expr,
         $(level: $level:expr,)?
     })*) => {
@@ -169,7 +169,7 @@ macro_rules! specs {
             use $crate::limits::*;
             use $crate::needs::{Action::{self, CacheCopy, CacheLook, CacheRead, ClusterAccess, ClusterBackup, ClusterChange}, Need::*};
             use $crate::needs::Action::{LockForce, LockHold, LockLook, NodeMetrics, QueueLook, QueueManage, QueueSend, QueueTake};
-            use $crate::spec::{Effect, Growth, Needs, Place::*, Settles};
+            use $crate::spec::{Effect, Growth, Needs, Routing::*, Settles};
             use $crate::validate::{self, at_most, count, in_range, name, not_empty};
 
             $(impl $request {
@@ -194,9 +194,9 @@ macro_rules! specs {
                     $(Needs::visit($need, visit);)*
                 }
 
-                fn place(&self) -> $crate::spec::Place {
+                fn routing(&self) -> $crate::spec::Routing {
                     let Self { $($field),* } = self;
-                    $place
+                    $routing
                 }
 
                 fn effect(&self) -> Effect<'_> {

@@ -76,9 +76,9 @@ fn new_node(new: &NewNode) -> Result<(), Error> {
 pub(crate) fn locks(lock: &str, also: &[String]) -> Result<(), Error> {
     name("lock", lock)?;
     count("also", also, 0, LOCKS_TOGETHER_MAX - 1)?;
-    for (place, other) in also.iter().enumerate() {
+    for (index, other) in also.iter().enumerate() {
         name("lock", other)?;
-        if other == lock || also[..place].contains(other) {
+        if other == lock || also[..index].contains(other) {
             return Err(wrong(format!("lock '{other}' is named twice, once is allowed")));
         }
     }
@@ -130,10 +130,10 @@ pub(crate) fn policy(policy: &Policy) -> Result<(), Error> {
     crate::table::Home::Policy.check_numbers(policy, &Default::default())?;
     in_range("partitions", policy.partitions, 0, PARTITIONS_MAX)?;
     count("weights", &policy.weights, 0, WEIGHTS_MAX)?;
-    for (place, weight) in policy.weights.iter().enumerate() {
+    for (index, weight) in policy.weights.iter().enumerate() {
         at_most("tenant", weight.tenant.len(), TENANT_BYTES_MAX)?;
         in_range("weight", weight.weight, 1, WEIGHT_MAX)?;
-        if policy.weights[..place].iter().any(|other| other.tenant == weight.tenant) {
+        if policy.weights[..index].iter().any(|other| other.tenant == weight.tenant) {
             return Err(wrong(format!("tenant '{}' has two weights, one is allowed", weight.tenant)));
         }
     }
@@ -162,9 +162,9 @@ pub(crate) fn headers_within(headers: &[Header], bytes_max: usize) -> Result<(),
     }
     count("the number of headers", headers, 0, HEADERS_MAX)?;
     at_most("the list of headers", Header::bytes(headers), bytes_max)?;
-    for (place, Header { name, .. }) in headers.iter().enumerate() {
+    for (index, Header { name, .. }) in headers.iter().enumerate() {
         not_empty("the name of a header", name)?;
-        if headers[..place].iter().any(|earlier| earlier.name == *name) {
+        if headers[..index].iter().any(|earlier| earlier.name == *name) {
             return Err(wrong(format!("header {name:?} is given twice: each name may have one value")));
         }
     }

@@ -21,14 +21,14 @@ const EVENTS_MAX: usize = 512;
 /// The starts of the names of the commands that applications send to queues, locks and the cache.
 const SERVICES: [&[&str]; 3] = [
     &[
-        "Enqueue", "Submit", "Dequeue", "Receive", "Ack", "Nack", "Extend", "HandOff", "Transact", "Snooze",
+        "Enqueue", "Submit", "SendJob", "Dequeue", "Receive", "Ack", "Nack", "Extend", "HandOff", "Transact", "Snooze",
         "GiveBack", "TakeStep", "Signal",
     ],
     &["Acquire", "Renew", "Release", "Fence"],
     &["Get", "Put", "SetTtl", "Delete", "Add", "Multi", "WriteKeys"],
 ];
 /// Those that wait for the log and for nothing else.
-const WRITES: &[&str] = &["Enqueue", "Submit", "Ack", "Nack", "HandOff", "Transact", "Renew", "Release"];
+const WRITES: &[&str] = &["Enqueue", "Submit", "SendJob", "Ack", "Nack", "HandOff", "Transact", "Renew", "Release"];
 
 #[derive(Debug, Default)]
 pub(super) struct Recorder {

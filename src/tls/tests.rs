@@ -209,5 +209,5 @@ fn a_dropped_authority_loses_its_connections_in_both_directions() {
     fs::write(&file, new.node(NODE)).unwrap();
     assert_eq!(look(&tls), Ok(true));
     assert!(kept.iter().all(|pass| pass.check(&cx).is_ok()));
-    assert!(dropped.iter().all(|pass| pass.check(&cx).unwrap_err().message.contains("not signed by an authority")));
+    assert!(dropped.iter().all(|pass| pass.check(&cx).unwrap_err().message.contains("not signed by a CA")));
 }

@@ -2,9 +2,9 @@
 
 use trine_protocol::cache::{Got, Source};
 use trine_protocol::lock::AcquireInLine;
-use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
-use super::checker::{Check, Verdict, work_queue};
+use super::checker::{Check, Operation, Verdict, work_queue};
 use super::cluster::{CLIENT_US, Cluster, Event, Phase, debug_short};
 use super::flights::{Sending, Step};
 use super::hazards::LATE_TASK;
@@ -71,6 +71,7 @@ impl Cluster {
     pub(crate) fn answer_client(&mut self, id: RequestId, result: Result<Response, Error>) {
         let result = match result {
             Ok(Response::AcquireInLine(granted)) => Ok(Response::Acquire(granted)),
+            Ok(Response::SendJob(sent)) => Ok(Response::Submit(sent.job)),
             other => other,
         };
         if self.is_undelivered(id, &result) {
@@ -136,6 +137,18 @@ impl Cluster {
         }
     }
 
+    /// Whether a client sends this operation as a `SendJob`. It does so with about half of its `Submit`s, once its node
+    /// knows that the cluster has the feature level. [`Self::answer_client`] unwraps the answer, so the checkers see a
+    /// `Submit`.
+    fn uses_send_job(&self, operation: &Operation) -> bool {
+        if operation.request.command() != Command::Submit || !operation.number.is_multiple_of(2) {
+            return false;
+        }
+        let node = &self.nodes[self.workload.place(operation.client)];
+        let replica = node.replicas.get(&operation.group);
+        replica.is_some_and(|replica| replica.roster().level() >= Command::SendJob.level())
+    }
+
     /// In every third seed the clients have an identity, so that the ledgers count. It has no quotas.
     fn payer(&self) -> Payer {
         let terms = || Terms { identity: Identity::named("team"), administers: true, ..Terms::default() };
@@ -184,6 +197,9 @@ impl Cluster {
         let operation = self.flights.begin(now_us, client, planned.group, request, planned.session);
         self.note(|| format!("c{client} begins o{} {}", operation.number, debug_short(&operation.request)));
         self.services.sent(&operation);
+        if self.uses_send_job(&operation) {
+            self.flights.use_send_job(operation.number);
+        }
         self.hang_ups.planned.extend(hangs_up.then_some(operation.number));
         if let Request::GetCopy(get) = &operation.request
             && let Some(copy) = self.near.read(now_us, client, &get.key)

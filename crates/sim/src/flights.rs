@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use trine_protocol::error::Outcome;
+use trine_protocol::queue::SendJob;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::checker::{Operation, Verdict};
@@ -49,6 +50,8 @@ struct Flight {
     sends: u32,
     /// An earlier send may have been executed, or may still be.
     maybe_executed: bool,
+    /// The operation is a `Submit`, and every send wraps it in a `SendJob`.
+    is_send_job: bool,
 }
 
 /// All operations without a verdict.
@@ -81,9 +84,16 @@ impl Flights {
             from_us: now_us,
             waiting_us: None,
         };
-        let flight = Flight { operation: operation.clone(), session, sends: 0, maybe_executed: false };
+        let flight =
+            Flight { operation: operation.clone(), session, sends: 0, maybe_executed: false, is_send_job: false };
         self.flights.insert(operation.number, flight);
         operation
+    }
+
+    /// Makes a `Submit` travel as a `SendJob`. Call it before the first send: a session refuses a resend that differs
+    /// from the original.
+    pub(crate) fn use_send_job(&mut self, number: u64) {
+        self.flights.get_mut(&number).expect("an operation without a verdict").is_send_job = true;
     }
 
     /// Sends an operation for the first time, or resends it.
@@ -94,7 +104,11 @@ impl Flights {
         let id = RequestId(self.requests);
         self.sends.insert(id, (number, place, now_us));
         let Operation { group, request, .. } = &flight.operation;
-        Sending { id, number, place, group: *group, session: flight.session, request: request.clone() }
+        let request = match request.clone() {
+            Request::Submit(job) if flight.is_send_job => SendJob::new(job).into(),
+            other => other,
+        };
+        Sending { id, number, place, group: *group, session: flight.session, request }
     }
 
     /// The client abandons the operation of this request: it is not sent again.

@@ -77,7 +77,7 @@ impl KeyWrite {
             Self::Put(put) => put.check(),
             Self::Delete(delete) => delete.check(),
         };
-        // Not its place: a client may have split its caller's list. The key is cut, because it may be too long.
+        // Not its index: a client may have split its caller's list. The key is cut, because it may be too long.
         checked.map_err(|error| Error { message: format!("key '{:.64}': {}", self.key(), error.message), ..error })
     }
 }
@@ -91,7 +91,7 @@ impl From<KeyWrite> for crate::Request {
     }
 }
 
-/// Checks the number of writes, and that no key is written twice, as one entry demands.
+/// Checks the number of writes, and that no key is written twice, as one entry requires.
 ///
 /// # Errors
 /// `InvalidArgument`.
@@ -131,7 +131,7 @@ specs! {
             if *atomic { check_distinct(writes) } else { Ok(()) },
         ],
         needs: [Each(writes)],
-        place: if *atomic { Names } else { Node },
+        routing: if *atomic { Names } else { Node },
         effect: Effect {
             payload_bytes: value_bytes(writes),
             grows: writes.iter().any(|write| write.put().is_some()).then_some(Growth::Other),

@@ -112,14 +112,14 @@ specs! {
     GetCopy { key, copies } {
         check: [validate::key(key), validate::copies(*copies)],
         needs: [On(CacheRead, key), On(CacheCopy, key)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     // These two are about copies that the client has already.
     KeepCopies { group, copies, number } {
         check: [validate::copies(*copies)],
         needs: [Somewhere(CacheCopy)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     ReportCopies { group, copies, keys, found, missing } {
@@ -129,13 +129,13 @@ specs! {
             keys.iter().try_for_each(|key| validate::key(key))
         ],
         needs: [Somewhere(CacheCopy)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     DropCopies { group, copies, notice } {
         check: [validate::copies(*copies)],
         needs: [Somewhere(CacheCopy)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
 }

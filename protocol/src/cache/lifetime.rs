@@ -99,13 +99,13 @@ specs! {
     GetTtl { key } {
         check: [validate::key(key)],
         needs: [On(CacheRead, key)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     SetTtl { key, ttl_ms, if_version, if_token } {
         check: [validate::key(key), in_range("ttl_ms", *ttl_ms, 0, TTL_MS_MAX), validate::if_token(if_token.as_ref())],
         needs: [On(Action::CacheWrite, key), if_token],
-        place: Names,
+        routing: Names,
         effect: Effect { if_token: if_token.as_ref(), ..Effect::NONE },
     }
     PutEphemeral { key, value, ends_with, only_if, content_type } {
@@ -116,7 +116,7 @@ specs! {
             at_most("content_type", content_type.len(), CONTENT_TYPE_BYTES_MAX),
         ],
         needs: [On(Action::CacheWrite, key), On(LockHold, &ends_with.lock)],
-        place: Names,
+        routing: Names,
         effect: Effect {
             if_token: Some(ends_with),
             payload_bytes: value.len(),
@@ -127,7 +127,7 @@ specs! {
     WatchKey { key, seen, wait_ms } {
         check: [validate::key(key), in_range("wait_ms", *wait_ms, 0, WAIT_MS_MAX)],
         needs: [On(CacheRead, key)],
-        place: Names,
+        routing: Names,
         effect: Effect { waits: true, ..Effect::NONE },
     }
 }

@@ -126,7 +126,7 @@ pub struct Put {
     /// The content type, for readers; at most [`crate::limits::CONTENT_TYPE_BYTES_MAX`] bytes, or empty.
     #[serde(default)]
     pub content_type: String,
-    /// The token of the right to fill under which the value was computed, see [`GetOrFill`]; 0 for none.
+    /// The token of the fill lease under which the value was computed, see [`GetOrFill`]; 0 for none.
     #[serde(default)]
     pub fill: u64,
     /// The lock grant that must be active, if any. A write with one is a write-through.
@@ -196,9 +196,9 @@ pub struct Added {
     pub version: Version,
 }
 
-/// Reads a key. If it does not exist, asks for the right to fill it. One caller in the cluster gets that right; the
-/// others wait, each on the node that it asked, until the key is written or the right passes to them. So the deadline
-/// must be longer than a fill takes. The right ends after `lease_ms`, with any write of the key, with its connection,
+/// Reads a key. If it does not exist, asks for its fill lease. One caller in the cluster gets that lease; the
+/// others wait, each on the node that it asked, until the key is written or the lease passes to them. So the deadline
+/// must be longer than a fill takes. The lease ends after `lease_ms`, with any write of the key, with its connection,
 /// and with the term of the key's home; a late [`Put`] under it gets `StaleFill`.
 ///
 /// Errors: `OwnerAway`, `BusLeaseLapsed`.
@@ -206,7 +206,7 @@ pub struct Added {
 pub struct GetOrFill {
     /// 1 to [`crate::limits::KEY_BYTES_MAX`] bytes.
     pub key: String,
-    /// Duration of the right in milliseconds, 1 to [`crate::limits::FILL_MS_MAX`]. Then it passes to the next waiter.
+    /// Duration of the lease in milliseconds, 1 to [`crate::limits::FILL_MS_MAX`]. Then it passes to the next waiter.
     pub lease_ms: u32,
 }
 
@@ -290,7 +290,7 @@ pub struct Keys {
 }
 
 /// Deletes all keys with a prefix in all groups, each as if by its own write-through [`Delete`], also if its owner is
-/// away. A key written in the meantime may remain. From feature level 4, the rights to fill such keys end too.
+/// away. A key written in the meantime may remain. From feature level 4, the fill leases of such keys end too.
 ///
 /// Errors: those of [`Delete`]. If one deletion fails, the others are done all the same. `DeadlineExceeded` has the
 /// number of deleted keys as its hint: the same request then goes on with the rest.
@@ -301,7 +301,7 @@ pub struct DeletePrefix {
 }
 
 /// A step of [`DeletePrefix`], which the node takes by itself. Lists the keys of one group that are to be deleted:
-/// those of [`ListKeys`], and those with a change under way. The first page ends all rights to fill with the prefix.
+/// those of [`ListKeys`], and those with a change under way. The first page ends all fill leases with the prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct EndFills {
     /// The group, 0 to groups - 1.
@@ -446,7 +446,7 @@ specs! {
     Get { key } {
         check: [validate::key(key)],
         needs: [On(CacheRead, key)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     Put { key, value, only_if, ttl_ms, through, content_type, fill, if_token } {
@@ -458,7 +458,7 @@ specs! {
             in_range("ttl_ms", *ttl_ms, 0, TTL_MS_MAX),
         ],
         needs: [On(Action::CacheWrite, key), if_token],
-        place: Names,
+        routing: Names,
         effect: Effect {
             if_token: if_token.as_ref(),
             payload_bytes: value.len(),
@@ -469,33 +469,33 @@ specs! {
     Delete { key, only_if, through, if_token } {
         check: [validate::key(key), validate::if_token(if_token.as_ref())],
         needs: [On(Action::CacheWrite, key), if_token],
-        place: Names,
+        routing: Names,
         effect: Effect { if_token: if_token.as_ref(), ..Effect::NONE },
     }
     // The answer has the sum.
     Add { key, by, through, if_token } {
         check: [validate::key(key), validate::if_token(if_token.as_ref())],
         needs: [On(CacheRead, key), On(Action::CacheWrite, key), if_token],
-        place: Names,
+        routing: Names,
         effect: Effect { if_token: if_token.as_ref(), grows: Some(Growth::Other), ..Effect::NONE },
     }
     AddExpiring { key, by, ttl_ms, if_token } {
         check: [validate::key(key), in_range("ttl_ms", *ttl_ms, 1, TTL_MS_MAX), validate::if_token(if_token.as_ref())],
         needs: [On(CacheRead, key), On(Action::CacheWrite, key), if_token],
-        place: Names,
+        routing: Names,
         effect: Effect { if_token: if_token.as_ref(), grows: Some(Growth::Other), ..Effect::NONE },
     }
     // A client that fills a key makes others wait for it.
     GetOrFill { key, lease_ms } {
         check: [validate::key(key), in_range("lease_ms", *lease_ms, 1, FILL_MS_MAX)],
         needs: [On(CacheRead, key), On(Action::CacheWrite, key)],
-        place: Names,
+        routing: Names,
         effect: Effect { waits: true, ..Effect::NONE },
     }
     MultiGet { keys } {
         check: [count("keys", keys, 1, MULTI_MAX), keys.iter().try_for_each(|key| validate::key(key))],
         needs: [(CacheRead, keys)],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
     MultiPut { puts } {
@@ -505,7 +505,7 @@ specs! {
             at_most("values", puts.iter().map(|put| put.value.len()).sum(), MULTI_BYTES_MAX),
         ],
         needs: [puts.as_slice()],
-        place: Node,
+        routing: Node,
         effect: Effect {
             payload_bytes: puts.iter().map(|put| put.value.len()).sum(),
             grows: Some(Growth::Other),
@@ -515,43 +515,43 @@ specs! {
     ListKeys { group, prefix, after } {
         check: [at_most("prefix", prefix.len(), KEY_BYTES_MAX), at_most("after", after.len(), KEY_BYTES_MAX)],
         needs: [OnAll(CacheLook, prefix)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     EndFills { group, prefix, after } {
         check: [at_most("prefix", prefix.len(), KEY_BYTES_MAX), at_most("after", after.len(), KEY_BYTES_MAX)],
         needs: [OnAll(Action::CacheWrite, prefix), OnAll(CacheLook, prefix)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     DeletePrefix { prefix } {
         check: [not_empty("prefix", prefix), at_most("prefix", prefix.len(), KEY_BYTES_MAX)],
         needs: [OnAll(Action::CacheWrite, prefix)],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
     WriteBack { key } {
         check: [validate::key(key)],
         needs: [On(Action::CacheWrite, key)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     WriteBackAll { group } {
         check: [],
         needs: [OnAll(Action::CacheWrite, "")],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     Explain { key } {
         check: [validate::key(key)],
         needs: [On(CacheLook, key)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     Evacuate { group, node } {
         check: [name("node", node)],
         needs: [Somewhere(ClusterChange)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
 }

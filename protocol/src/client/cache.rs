@@ -11,7 +11,7 @@ use super::call::Call;
 use super::lock::Guard;
 use super::{Client, answer, clock};
 
-/// How long the first request for a change waits, and each later one. A request keeps its place on the connection when
+/// How long the first request for a change waits, and each later one. A request keeps its slot on the connection when
 /// its caller gives up, and callers that give up soon do so often.
 const WATCH_MS: (u32, u32) = (1_000, 10_000);
 /// Requests for one prefix: writers may bring new keys as fast as they go.
@@ -22,7 +22,7 @@ impl Client {
     /// answer. The wait has no limit, and goes on while the cluster is away.
     ///
     /// # Errors
-    /// If the cluster refuses the request; `Overloaded` if it has no place for the watch for a whole deadline.
+    /// If the cluster refuses the request; `Overloaded` if it has no slot for the watch for a whole deadline.
     pub async fn changed(&self, key: impl Into<String>, seen: Option<Version>) -> Result<Got, Error> {
         let mut watch = WatchKey { key: key.into(), seen, wait_ms: WATCH_MS.0 };
         watch.check()?;
@@ -64,7 +64,7 @@ impl Client {
         }
     }
 
-    /// Deletes all keys with a prefix, and ends the rights to fill them. Goes on beyond the deadline for as long as each
+    /// Deletes all keys with a prefix, and ends their fill leases. Goes on beyond the deadline for as long as each
     /// request deletes some, up to 200 requests.
     ///
     /// # Errors

@@ -24,7 +24,7 @@ use super::{Tls, clock};
 pub(super) struct Endpoint {
     address: String,
     connection: Mutex<Option<Arc<Connection>>>,
-    /// The connections that have brought a right to fill, each with the end of its last lease.
+    /// The connections that have brought a fill lease, each with the end of its last lease.
     filling: Mutex<Vec<(Arc<Connection>, Instant)>>,
     connecting: AsyncMutex<Failures>,
     pub(super) health: Arc<Health>,
@@ -56,7 +56,7 @@ struct Failures {
 }
 
 /// How long a connection is kept at least, so that a cluster without a leader does not get a new one with each request.
-const KEPT_FOR: Duration = Duration::from_secs(1);
+const CONNECTION_AGE_MIN: Duration = Duration::from_secs(1);
 
 impl Endpoint {
     pub(super) fn new(address: &str) -> Arc<Self> {
@@ -125,18 +125,18 @@ impl Endpoint {
 
     /// Lets the next request open a new connection, which a load balancer may give to another node. Requests in flight keep the old one.
     pub(super) fn retire_connection(&self) {
-        if self.behind.lock().opened_at.is_some_and(|opened_at| clock::now() >= opened_at + KEPT_FOR) {
+        if self.behind.lock().opened_at.is_some_and(|opened_at| clock::now() >= opened_at + CONNECTION_AGE_MIN) {
             self.connection.lock().take();
         }
     }
 
-    /// Keeps a connection open for a lease even if it is retired, because a right to fill ends with its connection. The first call after
+    /// Keeps a connection open for a lease even if it is retired, because a fill lease ends with its connection. The first call after
     /// that lease lets go of the connection.
     pub(super) fn keep_open(&self, connection: Arc<Connection>, lease: Duration) {
         let now = clock::now();
         let mut filling = self.filling.lock();
-        filling.retain(|(kept, until)| now < *until && kept.is_open());
-        match filling.iter_mut().find(|(kept, _)| Arc::ptr_eq(kept, &connection)) {
+        filling.retain(|(retained, until)| now < *until && retained.is_open());
+        match filling.iter_mut().find(|(retained, _)| Arc::ptr_eq(retained, &connection)) {
             Some((_, until)) => *until = (now + lease).max(*until),
             None => filling.push((connection, now + lease)),
         }

@@ -24,12 +24,12 @@
 //! ```
 //!
 //! It is built from plain cache keys. The value lives for `fresh_ms + stale_ms`. An empty key with [`FRESH_SUFFIX`] lives for `fresh_ms` and
-//! marks it as fresh. A key with [`REFRESH_SUFFIX`] lives as long as the right to refresh it, which belongs to the caller that created the
+//! marks it as fresh. A key with [`REFRESH_SUFFIX`] lives as long as the lease to refresh it, which belongs to the caller that created the
 //! key. So reading a fresh value takes two hits in the node's cache, and a stale one three.
 //!
 //! # Guarantees
-//! - One caller at a time has the right to refresh a stale value, and nobody waits for it. If there is no value, one caller has the right to
-//!   fill it and the others wait, as with [`crate::cache::GetOrFill`].
+//! - One caller at a time has the lease to refresh a stale value, and nobody waits for it. If there is no value, one caller has the fill
+//!   lease and the others wait, as with [`crate::cache::GetOrFill`].
 //! - A late caller overwrites nothing: if somebody else has written the value, the error is `ConditionFailed` or `StaleFill`.
 //!
 //! # Caveats
@@ -45,7 +45,7 @@ use super::Client;
 
 /// Suffix of the key that marks a value as fresh.
 pub const FRESH_SUFFIX: &str = ":fresh";
-/// Suffix of the key that reserves the right to refresh a value.
+/// Suffix of the key that holds the lease to refresh a value.
 pub const REFRESH_SUFFIX: &str = ":renews";
 
 /// How long a value can be used.
@@ -57,16 +57,16 @@ pub struct Keep {
     pub stale_ms: u64,
 }
 
-/// The right to write a key's next value. One caller has it at a time.
+/// A lease to write a key's next value. One caller has it at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Right(Made);
+pub struct Right(Lease);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Made {
+enum Lease {
     /// There was no value. Has the token of the fill lease.
-    First(u64),
+    Fill(u64),
     /// There was a value with this version.
-    After(Version),
+    Refresh(Version),
 }
 
 /// The result of [`Client::get_fresh`].
@@ -74,11 +74,11 @@ enum Made {
 pub enum Fetched {
     /// A fresh value.
     Fresh(Got),
-    /// A stale value. If there is a right, this caller refreshes it; otherwise another one does.
+    /// A stale value. If `right` has a lease, this caller refreshes it; otherwise another one does.
     Stale {
         /// The value.
         got: Got,
-        /// The right for [`Client::put_fresh`].
+        /// The lease for [`Client::put_fresh`].
         right: Option<Right>,
     },
     /// No value. This caller fills it.
@@ -86,13 +86,13 @@ pub enum Fetched {
 }
 
 impl Client {
-    /// Reads a key that is refreshed from time to time. A right lasts `lease_ms` and then passes to another caller.
+    /// Reads a key that is refreshed from time to time. A lease lasts `lease_ms` and then passes to another caller.
     ///
     /// # Errors
     /// Those of `GetOrFill`.
     pub async fn get_fresh(&self, key: &str, lease_ms: u32) -> Result<Fetched, Error> {
         let filling = self.get_or_fill(key, lease_ms).await?;
-        let Some(got) = filling.found else { return Ok(Fetched::Missing(Right(Made::First(filling.token)))) };
+        let Some(got) = filling.found else { return Ok(Fetched::Missing(Right(Lease::Fill(filling.token)))) };
         if self.get(format!("{key}{FRESH_SUFFIX}")).await?.value.is_some() {
             return Ok(Fetched::Fresh(got));
         }
@@ -101,14 +101,14 @@ impl Client {
             Some(_) => None,
             None => {
                 let claim = Put { only_if: OnlyIf::Absent, ttl_ms: lease_ms.into(), ..mark(name) };
-                // The caller gets the value even if claiming the right fails.
-                self.call(claim).await.is_ok().then_some(Right(Made::After(got.version)))
+                // The caller gets the value even if claiming the lease fails.
+                self.call(claim).await.is_ok().then_some(Right(Lease::Refresh(got.version)))
             }
         };
         Ok(Fetched::Stale { got, right })
     }
 
-    /// Writes a key's next value with the right to do so.
+    /// Writes a key's next value under the lease for it.
     ///
     /// # Errors
     /// Those of a put; `ConditionFailed` or `StaleFill` if somebody else has written the key; `InvalidArgument` if `fresh_ms` is 0.
@@ -123,15 +123,15 @@ impl Client {
             return Err(Error::new(ErrorCode::InvalidArgument, "fresh_ms is 0, at least 1 is allowed"));
         }
         let (only_if, fill) = match right.0 {
-            Made::First(token) => (OnlyIf::Anything, token),
-            Made::After(version) => (OnlyIf::Version(version), 0),
+            Lease::Fill(token) => (OnlyIf::Anything, token),
+            Lease::Refresh(version) => (OnlyIf::Version(version), 0),
         };
         let ttl_ms = keep.fresh_ms.saturating_add(keep.stale_ms);
         let put = Put { key: key.to_owned(), value: value.into(), only_if, ttl_ms, fill, ..Put::default() };
         let fresh = Put { ttl_ms: keep.fresh_ms, ..mark(format!("{key}{FRESH_SUFFIX}")) };
         // Whoever waits for a first value must find it marked as fresh, so the mark comes first. For a later value it comes last, because it
-        // would apply to the old value until then, and nobody else has the right anyway.
-        let first = matches!(right.0, Made::First(_));
+        // would apply to the old value until then, and nobody else has the lease anyway.
+        let first = matches!(right.0, Lease::Fill(_));
         if first {
             self.call(fresh.clone()).await?;
         }

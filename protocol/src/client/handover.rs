@@ -35,8 +35,8 @@ use super::shared::Shared;
 
 /// The longest time for which enqueues are held. They also keep three quarters of their deadline.
 const HELD_FOR_MAX: Duration = Duration::from_secs(1);
-/// Time between two looks at the enqueues in flight. A signal would cost every enqueue something.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+/// Interval between polls of the enqueues in flight. A signal would cost every enqueue something.
+const POLL_EVERY: Duration = Duration::from_millis(1);
 /// The time after a handover that has failed in which no other begins.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
@@ -106,7 +106,7 @@ async fn hand_over(shared: Arc<Shared>, group: u32, mut held: mpsc::UnboundedRec
         if has_followed || clock::now() >= until {
             break has_followed;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
     };
     // Locked while the enqueues are sent, so that no later one overtakes them.
     let mut state = shared.handovers.state.lock();

@@ -14,8 +14,8 @@ use super::mutex::Mutex;
 
 /// How long hints about a leader that is gone are ignored. Perhaps only nodes can reach its address.
 const IGNORED_FOR: Duration = Duration::from_secs(30);
-/// Time between two looks at the status of a node that is avoided.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Interval between polls of the status of a node that is avoided.
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// Shared by an endpoint and its connections.
 #[derive(Default)]
@@ -29,7 +29,7 @@ pub(super) struct Health {
 
 struct Avoided {
     failed_at: Instant,
-    look_at: Instant,
+    poll_at: Instant,
 }
 
 impl Health {
@@ -62,7 +62,7 @@ impl Health {
 
     pub(super) fn avoid(&self) {
         let (mut avoided, now) = (self.avoided.lock(), clock::now());
-        avoided.get_or_insert(Avoided { failed_at: now, look_at: now + LOOK_EVERY }).failed_at = now;
+        avoided.get_or_insert(Avoided { failed_at: now, poll_at: now + POLL_EVERY }).failed_at = now;
         self.is_avoided.store(true, Ordering::Relaxed);
     }
 
@@ -77,7 +77,7 @@ impl Health {
 
     pub(super) fn note_ready(&self) {
         let mut avoided = self.avoided.lock();
-        // Another connection may have failed meanwhile, and only a node that is avoided is looked at again.
+        // Another connection may have failed meanwhile, and only a node that is avoided is polled again.
         if !self.is_gone() {
             *avoided = None;
             self.is_avoided.store(false, Ordering::Relaxed);
@@ -85,10 +85,10 @@ impl Health {
     }
 
     /// Whether it is time to ask for the node's status. If so, the caller does.
-    pub(super) fn wants_look(&self) -> bool {
+    pub(super) fn is_poll_due(&self) -> bool {
         let (mut avoided, now) = (self.avoided.lock(), clock::now());
-        let Some(avoided) = avoided.as_mut().filter(|avoided| now >= avoided.look_at) else { return false };
-        avoided.look_at = now + LOOK_EVERY;
+        let Some(avoided) = avoided.as_mut().filter(|avoided| now >= avoided.poll_at) else { return false };
+        avoided.poll_at = now + POLL_EVERY;
         true
     }
 }

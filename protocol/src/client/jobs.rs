@@ -13,7 +13,8 @@ use crate::error::Error;
 use crate::operations::{self, Deleted, Found, Job, Joined, Queue, Scheduled, Sent};
 use crate::queue::{
     Amended, Held, Hold, JobCancelled, JobReadied, ListMembers, ListSchedules, MemberLine, PutSchedule, QueueReceipt,
-    Receipt, Schedule, ScheduleChange, ScheduleLine, ScheduleShown, Setting, Snooze, Snoozed, Submit, WhichJob,
+    Receipt, Schedule, ScheduleChange, ScheduleLine, ScheduleShown, SendJob, Setting, Snooze, Snoozed, Submit,
+    WhichJob,
 };
 
 /// The client with the cache of any node: the record of a job must not depend on the node that a program has chosen.
@@ -42,6 +43,14 @@ impl Client {
     /// Those of [`Submit`].
     pub async fn submit(&self, job: Submit) -> Result<Sent, Error> {
         Queue::new(job.enqueue.queue.as_str()).submit(self, &job).await
+    }
+
+    /// Sends a job with further options, such as a fence. Needs feature level 5.
+    ///
+    /// # Errors
+    /// Those of [`SendJob`].
+    pub async fn send_job(&self, send: SendJob) -> Result<Sent, Error> {
+        Queue::new(send.job.enqueue.queue.as_str()).send_job(self, &send).await
     }
 
     /// Sends a job that runs when these members are done, and the members.

@@ -302,11 +302,11 @@ answers! {
     set_ttl(key: impl Into<String>, ttl_ms: u64) -> Written {
         SetTtl { key: key.into(), ttl_ms, ..SetTtl::default() }
     }
-    /// Reads a key, or gets the right to fill it, or waits for whoever has that right.
+    /// Reads a key, or gets its fill lease, or waits for whoever has that lease.
     get_or_fill(key: impl Into<String>, lease_ms: u32) -> Filling {
         GetOrFill { key: key.into(), lease_ms }
     }
-    /// Writes a key under the right to fill it.
+    /// Writes a key under its fill lease.
     fill(key: impl Into<String>, value: impl Into<Bytes>, token: u64) -> Written {
         Put { key: key.into(), value: value.into(), fill: token, ..Put::default() }
     }

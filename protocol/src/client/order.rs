@@ -4,7 +4,8 @@
 //! line, and later enqueues to that queue wait behind it. If a later one was in flight already and is taken, the earlier one returns its error.
 //!
 //! # Caveats
-//! - Only `Enqueue`, `EnqueueBatch` and `Submit` take part, and only a stored error starts a line. A retry after another failure may still change the order.
+//! - Only `Enqueue`, `EnqueueBatch`, `Submit` and `SendJob` take part, and only a stored error starts a line. A retry
+//!   after another failure may still change the order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,8 +52,8 @@ impl Line {
     }
 }
 
-/// The place of one enqueue, until it is dropped.
-pub(super) struct Place<'a> {
+/// The position of one enqueue in the order of its queue, until it is dropped.
+pub(super) struct Position<'a> {
     order: &'a Order,
     queue: u64,
     number: u64,
@@ -63,7 +64,7 @@ pub(super) struct Place<'a> {
 
 impl Order {
     /// Numbers an enqueue that starts now.
-    pub(super) fn enter(&self, queue: &str, group: Option<u32>) -> Place<'_> {
+    pub(super) fn enter(&self, queue: &str, group: Option<u32>) -> Position<'_> {
         let queue = xxhash_rust::xxh64::xxh64(queue.as_bytes(), 0);
         let (number, wake) = self.with(queue, |line| {
             line.group = group;
@@ -74,7 +75,7 @@ impl Order {
             }
             (line.started, Some(line.waiting.entry(line.started).or_default().clone()))
         });
-        Place { order: self, queue, number, may_be_in: wake.is_none(), wake }
+        Position { order: self, queue, number, may_be_in: wake.is_none(), wake }
     }
 
     /// Whether an enqueue to a queue of this group could be overtaken. One in a line cannot, because later ones wait behind it.
@@ -93,8 +94,8 @@ impl Order {
     }
 }
 
-impl Place<'_> {
-    /// Whether [`Place::turn`] comes before the next attempt.
+impl Position<'_> {
+    /// Whether [`Position::turn`] comes before the next attempt.
     pub(super) fn must_wait(&self) -> bool {
         self.wake.is_some()
     }
@@ -150,7 +151,7 @@ fn may_go(line: &mut Line, number: u64, is_late: bool) -> Result<bool, Error> {
     Ok(true)
 }
 
-impl Drop for Place<'_> {
+impl Drop for Position<'_> {
     fn drop(&mut self) {
         self.order.with(self.queue, |line| {
             if line.waiting.remove(&self.number).is_none() {

@@ -14,7 +14,7 @@ use super::{Client, clock};
 use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode};
 use crate::operations::{self, Call, Queue, Sent, Taken};
-use crate::queue::{Delivery, Dequeue, Enqueue, EnqueueOptions, Enqueued, Policy, Receipt, Submit, Transact};
+use crate::queue::{Delivery, Dequeue, Enqueue, EnqueueOptions, Enqueued, Policy, Receipt, SendJob, Submit, Transact};
 
 /// Longest single wait at all partitions, so that a consumer that gives up leaves few requests behind.
 const ROUND: Duration = Duration::from_secs(2);
@@ -165,6 +165,15 @@ impl Partitioned {
     /// Those of `submit`.
     pub async fn submit(&self, job: &Submit) -> Result<Sent, Error> {
         self.queue.submit(&self.client, job).await
+    }
+
+    /// Sends a job with further options to its partition. Ignores the name of the queue in the job. A job that has a
+    /// fence and no key goes to the first partition.
+    ///
+    /// # Errors
+    /// Those of `send_job`.
+    pub async fn send_job(&self, send: &SendJob) -> Result<Sent, Error> {
+        self.queue.send_job(&self.client, send).await
     }
 
     /// Takes messages from one partition and returns its name with them: see [`Queue::receive`].

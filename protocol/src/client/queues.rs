@@ -143,10 +143,10 @@ impl Client {
             answer.as_ref().err().is_none_or(|error| error.code.outcome() == Outcome::Unknown)
         };
         let taken = answers.iter().enumerate().filter(|(_, answer)| may_be_in(answer));
-        let mut last: BTreeMap<&str, usize> = taken.map(|(place, _)| (queue_of(&requests[place]), place)).collect();
-        for (place, (request, answer)) in requests.iter().zip(&mut answers).enumerate() {
+        let mut last: BTreeMap<&str, usize> = taken.map(|(index, _)| (queue_of(&requests[index]), index)).collect();
+        for (index, (request, answer)) in requests.iter().zip(&mut answers).enumerate() {
             let Some(error) = answer.as_ref().err().filter(|error| error.is_stored()) else { continue };
-            if !self.shared.config.retry || last.get(queue_of(request)).is_some_and(|last| *last > place) {
+            if !self.shared.config.retry || last.get(queue_of(request)).is_some_and(|last| *last > index) {
                 *answer = Err(error.clone().without_stored());
                 continue;
             }

@@ -201,10 +201,10 @@ impl Routes {
     /// The endpoint that worked last, or the next one that is not gone.
     pub(super) fn preferred(&self) -> Arc<Endpoint> {
         let (last, count) = (self.preferred.load(Ordering::Relaxed), self.configured.len());
-        let mut places = (last..last + count).map(|place| place % count);
-        let place = places.find(|place| !self.configured[*place].is_gone()).unwrap_or(last);
-        let _ = self.preferred.compare_exchange(last, place, Ordering::Relaxed, Ordering::Relaxed);
-        let configured = &self.configured[place];
+        let mut indexes = (last..last + count).map(|index| index % count);
+        let index = indexes.find(|index| !self.configured[*index].is_gone()).unwrap_or(last);
+        let _ = self.preferred.compare_exchange(last, index, Ordering::Relaxed, Ordering::Relaxed);
+        let configured = &self.configured[index];
         let stand_in = configured.is_gone().then(|| self.stand_in.lock().clone()).flatten();
         stand_in.unwrap_or_else(|| configured.clone())
     }
@@ -270,7 +270,7 @@ impl Routes {
         let members = self.members.lock();
         let others = members.values().map(|member| &member.endpoint).filter(|other| !self.is_configured(other));
         let mut nodes = Vec::from_iter(self.configured.iter().chain(others));
-        let next = nodes.iter().position(|node| Arc::ptr_eq(node, endpoint)).map_or(0, |place| place + 1);
+        let next = nodes.iter().position(|node| Arc::ptr_eq(node, endpoint)).map_or(0, |index| index + 1);
         nodes.rotate_left(next);
         nodes.into_iter().find(|node| !node.is_gone()).unwrap_or(endpoint).clone()
     }
@@ -278,9 +278,9 @@ impl Routes {
     fn next_stand_in(&self) -> Option<Arc<Endpoint>> {
         let members = self.members.lock();
         let others = members.values().map(|member| &member.endpoint).filter(|other| !self.is_configured(other));
-        let hopeful: Vec<_> = others.filter(|other| !other.health.failed_recently()).collect();
-        let place = self.turns.fetch_add(1, Ordering::Relaxed).checked_rem(hopeful.len())?;
-        Some(hopeful[place].clone())
+        let candidates: Vec<_> = others.filter(|other| !other.health.failed_recently()).collect();
+        let index = self.turns.fetch_add(1, Ordering::Relaxed).checked_rem(candidates.len())?;
+        Some(candidates[index].clone())
     }
 
     /// Records the leader of a group, by its advertised address.

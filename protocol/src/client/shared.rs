@@ -33,8 +33,8 @@ const KEEP_ALIVES_PER_TIMEOUT: u32 = 3;
 /// session that waited for it would not survive the loss of two in a row.
 const ATTEMPTS_PER_KEEP_ALIVE: u32 = 8;
 
-/// Time between two looks at the list of nodes, by which even an idle client follows nodes that move one after the other.
-const FOLLOW_EVERY: Duration = Duration::from_secs(5);
+/// Interval between polls of the list of nodes, by which even an idle client follows nodes that move one after the other.
+const POLL_MEMBERS_EVERY: Duration = Duration::from_secs(5);
 
 /// The longest wait for another node to show that it is alive.
 const DOUBT_FOR: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ const DOUBT_FOR: Duration = Duration::from_secs(1);
 const BALANCER_ATTEMPTS_MAX: usize = 8;
 
 /// A node's answer when asked for the leaders.
-enum Said {
+enum LeadersReply {
     Nothing,
     Leaders,
     /// The node takes no part in the cluster.
@@ -71,7 +71,7 @@ struct Cluster {
     ring: &'static Ring,
 }
 
-/// The ring of a cluster with this number of groups. All clients of a process share it, which keeps it in the processor's cache.
+/// The ring of a cluster with this number of groups. All clients of a process share it, which keeps it in the CPU cache.
 fn shared_ring(groups: u32) -> Result<&'static Ring, Error> {
     static RINGS: Mutex<BTreeMap<u32, &'static Ring>> = Mutex::new(BTreeMap::new());
     let mut rings = RINGS.lock();
@@ -136,8 +136,8 @@ impl Shared {
 
     /// The end of the time for connecting to an endpoint. It may swallow packets, and has to leave time for the others.
     pub(super) fn share(&self, endpoint: &Endpoint, until: Instant) -> Instant {
-        let is_hopeful = |other: &Arc<Endpoint>| other.address() != endpoint.address() && !other.is_gone();
-        let has_others = !self.routes.is_configured(endpoint) || self.routes.configured().iter().any(is_hopeful);
+        let is_candidate = |other: &Arc<Endpoint>| other.address() != endpoint.address() && !other.is_gone();
+        let has_others = !self.routes.is_configured(endpoint) || self.routes.configured().iter().any(is_candidate);
         if has_others { until - until.saturating_duration_since(clock::now()) / 2 } else { until }
     }
 
@@ -200,7 +200,7 @@ impl Shared {
 
     /// Finds out in the background whether a node that is avoided is ready again.
     fn try_again(self: &Arc<Self>, endpoint: &Arc<Endpoint>) {
-        if !endpoint.health.wants_look() {
+        if !endpoint.health.is_poll_due() {
             return;
         }
         let (shared, endpoint) = (self.clone(), endpoint.clone());
@@ -226,23 +226,23 @@ impl Shared {
         loop {
             let mut errors = Vec::new();
             let mut outsider = None;
-            for (place, endpoint) in self.routes.configured().iter().enumerate() {
+            for (index, endpoint) in self.routes.configured().iter().enumerate() {
                 match self.meet(endpoint, until).await {
-                    Ok(Said::Nothing | Said::Leaders) => {
-                        self.start_following();
+                    Ok(LeadersReply::Nothing | LeadersReply::Leaders) => {
+                        self.start_polling_members();
                         return Ok(());
                     }
-                    Ok(Said::Outside(status)) => outsider = outsider.or(Some((place, status))),
+                    Ok(LeadersReply::Outside(status)) => outsider = outsider.or(Some((index, status))),
                     Err(error) => errors.push(error),
                 }
                 self.routes.forget(None, endpoint);
             }
-            if let Some((place, status)) = outsider {
-                for down in &self.routes.configured()[..place] {
+            if let Some((index, status)) = outsider {
+                for down in &self.routes.configured()[..index] {
                     self.routes.forget(None, down);
                 }
-                self.routes.learn_all(&status, &self.routes.configured()[place]);
-                self.start_following();
+                self.routes.learn_all(&status, &self.routes.configured()[index]);
+                self.start_polling_members();
                 return Ok(());
             }
             let refused = errors.iter().find(|error| error.code.outcome() == Outcome::Refused);
@@ -257,38 +257,38 @@ impl Shared {
         }
     }
 
-    fn start_following(self: &Arc<Self>) {
+    fn start_polling_members(self: &Arc<Self>) {
         if self.config.retry && self.routes.members() > 0 {
-            tokio::spawn(follow(Arc::downgrade(self)));
+            tokio::spawn(poll_members(Arc::downgrade(self)));
         }
     }
 
     /// Asks at an endpoint for the leaders. If its node takes no part and has another address, a load balancer may have a better node.
-    async fn meet(&self, endpoint: &Arc<Endpoint>, until: Instant) -> Result<Said, Error> {
-        let mut said = self.ask_for_leaders(endpoint, until).await?;
+    async fn meet(&self, endpoint: &Arc<Endpoint>, until: Instant) -> Result<LeadersReply, Error> {
+        let mut reply = self.ask_for_leaders(endpoint, until).await?;
         for _ in 1..BALANCER_ATTEMPTS_MAX {
-            let Said::Outside(status) = &said else { break };
+            let LeadersReply::Outside(status) = &reply else { break };
             if !self.config.retry || status.nodes.iter().any(|listed| listed.client == endpoint.address()) {
                 break;
             }
             if let Ok(next) = self.ask_for_leaders(endpoint, until).await {
-                said = next;
+                reply = next;
             }
         }
-        Ok(said)
+        Ok(reply)
     }
 
     /// Without the leaders, requests take one more hop: any node forwards them.
-    async fn ask_for_leaders(&self, endpoint: &Arc<Endpoint>, until: Instant) -> Result<Said, Error> {
+    async fn ask_for_leaders(&self, endpoint: &Arc<Endpoint>, until: Instant) -> Result<LeadersReply, Error> {
         let connection = self.connection(endpoint, until).await?;
         let answer = connection.call(RequestHeader::default(), &Status {}.into(), self.share(endpoint, until)).await;
-        let Ok(Response::Status(status)) = answer else { return Ok(Said::Nothing) };
+        let Ok(Response::Status(status)) = answer else { return Ok(LeadersReply::Nothing) };
         if !status.outside.is_empty() {
             endpoint.leave_outsider();
-            return Ok(Said::Outside(Box::new(status)));
+            return Ok(LeadersReply::Outside(Box::new(status)));
         }
         self.routes.learn_all(&status, endpoint);
-        Ok(Said::Leaders)
+        Ok(LeadersReply::Leaders)
     }
 
     /// Asks for the nodes and leaders. With `retry`, it goes on to other nodes until one answers that takes part.
@@ -296,7 +296,7 @@ impl Shared {
         let until = clock::now() + self.config.deadline;
         for _ in 0..self.routes.configured().len() + 2 * self.routes.members() {
             let endpoint = self.routes.preferred();
-            let answered = matches!(self.ask_for_leaders(&endpoint, until).await, Ok(Said::Leaders));
+            let answered = matches!(self.ask_for_leaders(&endpoint, until).await, Ok(LeadersReply::Leaders));
             if answered || !self.config.retry || clock::now() >= until {
                 return;
             }
@@ -368,9 +368,9 @@ impl Shared {
 }
 
 /// Keeps the list of nodes up to date until the client is dropped.
-async fn follow(shared: Weak<Shared>) {
+async fn poll_members(shared: Weak<Shared>) {
     loop {
-        tokio::time::sleep(FOLLOW_EVERY).await;
+        tokio::time::sleep(POLL_MEMBERS_EVERY).await;
         let Some(shared) = shared.upgrade() else { return };
         shared.refresh_members();
     }
@@ -393,11 +393,11 @@ async fn keep_alive(shared: Weak<Shared>, session: Weak<Session>, group: u32, pu
         let until = next;
         let number = session.begin_beyond_window();
         let endpoint = shared.routes.leader_or_preferred(Some(group));
-        let kept = match shared.connection(&endpoint, until).await {
+        let result = match shared.connection(&endpoint, until).await {
             Ok(connection) => connection.call(number.header(), &KeepAlive { group }.into(), until).await,
             Err(error) => Err(Failure::NotSent(error)),
         };
-        match kept {
+        match result {
             Ok(_) => {
                 session.renew(sent);
                 backoff = Backoff::default();

@@ -48,8 +48,8 @@ use crate::queue::{
 
 /// How long an acknowledgement waits for others to share its command.
 const COALESCE: Duration = Duration::from_millis(2);
-/// Time between two looks at the status of the subscription's node.
-const LOOK_EVERY: Duration = Duration::from_millis(400);
+/// Interval between polls of the status of the subscription's node.
+const POLL_EVERY: Duration = Duration::from_millis(400);
 
 /// How a subscription behaves.
 #[derive(Clone, Debug)]
@@ -301,7 +301,7 @@ impl Worker {
     }
 
     /// The visibility timeout in the policy of the queue. The extensions depend on it, and a delivery does not tell it. The default, if
-    /// this client may not look at the queue.
+    /// this client lacks the permission `queue:look`.
     async fn visibility_ms_of_queue(&self, connection: &Connection, until: Instant) -> Result<u32, Failure> {
         let show = ShowQueue { queue: self.queue.clone() }.into();
         let policy = match connection.call(RequestHeader::default(), &show, until).await {
@@ -459,9 +459,9 @@ impl Worker {
         self.settling.spawn(async move {
             let result = client.ack_many(queue, receipts).await;
             drop(held);
-            for (place, (receipt, reply)) in acks.into_iter().enumerate() {
+            for (index, (receipt, reply)) in acks.into_iter().enumerate() {
                 let answer = match &result {
-                    Ok(acked) => refusal(&acked.refused, place, receipt),
+                    Ok(acked) => refusal(&acked.refused, index, receipt),
                     Err(error) => Err(error.clone()),
                 };
                 let _ = reply.send(answer);
@@ -519,7 +519,7 @@ async fn stranded(shared: &Shared, endpoint: Arc<Endpoint>, connection: Arc<Conn
     }
     let (mut other, mut better) = (endpoint.clone(), None::<Arc<NodeStatus>>);
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
         if shared.routes.members() < 2 {
             continue;
         }
@@ -528,7 +528,7 @@ async fn stranded(shared: &Shared, endpoint: Arc<Endpoint>, connection: Arc<Conn
             better = None;
             continue;
         };
-        // It takes a second look: after an election, nodes get ready one by one.
+        // It takes a second poll: after an election, nodes get ready one by one.
         if let Some(status) = better {
             shared.routes.forget(group, &endpoint);
             shared.routes.learn_all(&status, &other);
@@ -543,8 +543,8 @@ async fn stranded(shared: &Shared, endpoint: Arc<Endpoint>, connection: Arc<Conn
     }
 }
 
-fn refusal(refused: &[RefusedReceipt], place: usize, receipt: Receipt) -> Result<(), Error> {
-    match refused.iter().find(|refused| refused.place as usize == place) {
+fn refusal(refused: &[RefusedReceipt], index: usize, receipt: Receipt) -> Result<(), Error> {
+    match refused.iter().find(|refused| refused.place as usize == index) {
         None => Ok(()),
         Some(refused) => {
             let message =

@@ -246,7 +246,7 @@ pub struct RefusalView {
     pub at_ms: u64,
     /// The client's name in the access file.
     pub identity: String,
-    /// The right that the client lacks.
+    /// The permission that the client lacks.
     pub need: String,
     /// How often it was refused within that minute.
     pub times: u64,
@@ -478,80 +478,80 @@ specs! {
             if *timeout_ms == 0 { Ok(()) } else { in_range("timeout_ms", *timeout_ms, SESSION_MS_MIN, SESSION_MS_MAX) },
         ],
         needs: [Session],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     KeepAlive { group } {
         check: [],
         needs: [Session],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
-    // A client without any grant can still ask whether a node is there.
+    // A client without any permission can still ask whether a node is there.
     Status {} {
         check: [],
         needs: [],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
     Survey {} {
         check: [],
         needs: [],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
     Examine {} {
         check: [],
         needs: [Somewhere(NodeMetrics)],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
     NoteBackup { every_ms } {
         check: [],
         needs: [Somewhere(ClusterBackup)],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
     HoldMoves { backup, first_group } {
         check: [],
         needs: [Somewhere(ClusterBackup)],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
     Reshape { change, at_version } {
         check: [validate::reshaping(change)],
         needs: [Somewhere(ClusterChange)],
-        place: Group(0),
+        routing: Group(0),
         effect: Effect::NONE,
     }
     Transfer { group, node } {
         check: [name("node", node)],
         needs: [Somewhere(ClusterChange)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     Backup { group } {
         check: [],
         needs: [Somewhere(ClusterBackup)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     BackupReplica { group, stale } {
         check: [],
         needs: [Somewhere(ClusterBackup)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     BackupRead { backup, part } {
         check: [],
         needs: [Somewhere(ClusterBackup)],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
     ListRefusals {} {
         check: [],
         needs: [Somewhere(ClusterAccess)],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
 }

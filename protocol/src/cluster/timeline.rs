@@ -76,7 +76,7 @@ specs! {
     ShowTimeline { since_ms } {
         check: [],
         needs: [Somewhere(NodeMetrics)],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
 }

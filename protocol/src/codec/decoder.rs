@@ -22,7 +22,7 @@ use serde::de::{
     Visitor,
 };
 
-use super::malformed::{COMPLAINT_CHARACTERS_MAX, Field, Malformed};
+use super::malformed::{DETAIL_CHARACTERS_MAX, Field, Malformed};
 use crate::limits::{BODY_DEPTH_MAX, LIST_MAX};
 
 /// First bytes of values.
@@ -114,7 +114,7 @@ impl<'de> Decoder<'de> {
         }
         match self.next()? {
             Item::Array(length) => Ok(length),
-            other => Err(other.misfit(&"an array")),
+            other => Err(other.type_mismatch(&"an array")),
         }
     }
 
@@ -254,7 +254,7 @@ impl<'de> Decoder<'de> {
     fn peek(&self, expected: &dyn Expected) -> Result<u8, Malformed> {
         match self.rest.first() {
             None => Err(too_short()),
-            Some(number) if self.after_bin.is_some() => Err(Item::Unsigned((*number).into()).misfit(expected)),
+            Some(number) if self.after_bin.is_some() => Err(Item::Unsigned((*number).into()).type_mismatch(expected)),
             Some(first) => Ok(*first),
         }
     }
@@ -310,8 +310,8 @@ impl<'de> Decoder<'de> {
                 self.after_bin = Some(std::mem::replace(&mut self.rest, bytes));
                 bytes.len()
             }
-            Item::Map(_) if is_struct => return Err(head.misfit(&"an array of the fields in their order")),
-            _ => return Err(head.misfit(expected)),
+            Item::Map(_) if is_struct => return Err(head.type_mismatch(&"an array of the fields in their order")),
+            _ => return Err(head.type_mismatch(expected)),
         };
         self.descend()?;
         Ok(length)
@@ -421,7 +421,7 @@ fn too_long(expected: usize) -> Malformed {
 
 impl Item<'_> {
     #[cold]
-    fn misfit(&self, expected: &dyn Expected) -> Malformed {
+    fn type_mismatch(&self, expected: &dyn Expected) -> Malformed {
         let found = match *self {
             Item::Nil => Unexpected::Unit,
             Item::Bool(value) => Unexpected::Bool(value),
@@ -470,7 +470,7 @@ macro_rules! take_items {
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
             match self.next()? {
                 $(Item::$item(value) => visitor.$visit(value),)*
-                other => Err(other.misfit(&visitor)),
+                other => Err(other.type_mismatch(&visitor)),
             }
         })*
     };
@@ -496,7 +496,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
         match self.short(FALSE, 1) {
             Some(number) => visitor.visit_bool(number == 1),
-            None => Err(self.next()?.misfit(&visitor)),
+            None => Err(self.next()?.type_mismatch(&visitor)),
         }
     }
 
@@ -514,7 +514,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
             Item::Str([]) => visitor.visit_borrowed_str(""),
             Item::Str(bytes) => visit_str(bytes, visitor),
             Item::Bin(bytes) => visitor.visit_borrowed_bytes(bytes),
-            other => Err(other.misfit(&visitor)),
+            other => Err(other.type_mismatch(&visitor)),
         }
     }
 
@@ -537,7 +537,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
         match self.short_text().map_or_else(|| self.next(), |text| Ok(Item::Str(text)))? {
             // Serde would copy the name for its error.
-            Item::Str(bytes) | Item::Bin(bytes) if bytes.len() > COMPLAINT_CHARACTERS_MAX => {
+            Item::Str(bytes) | Item::Bin(bytes) if bytes.len() > DETAIL_CHARACTERS_MAX => {
                 Err(Malformed::new(format!("no case has a name of {} bytes", bytes.len())))
             }
             // A name that matches is UTF-8, so only another one needs that check.
@@ -546,7 +546,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
                 .map_err(|error| std::str::from_utf8(bytes).map_or_else(not_utf8, |_| error)),
             Item::Bin(bytes) => visitor.visit_borrowed_bytes(bytes),
             Item::Unsigned(index) => visitor.visit_u64(index),
-            other => Err(other.misfit(&visitor)),
+            other => Err(other.type_mismatch(&visitor)),
         }
     }
 
@@ -573,14 +573,14 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
         match self.next()? {
             Item::Nil => visitor.visit_unit(),
-            other => Err(other.misfit(&visitor)),
+            other => Err(other.type_mismatch(&visitor)),
         }
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Malformed> {
         match self.next()? {
             Item::Nil | Item::Array(0) => visitor.visit_unit(),
-            other => Err(other.misfit(&visitor)),
+            other => Err(other.type_mismatch(&visitor)),
         }
     }
 
@@ -621,7 +621,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
         match self.next_list()? {
             Item::Map(length) => self.map(length, visitor),
-            other => Err(other.misfit(&visitor)),
+            other => Err(other.type_mismatch(&visitor)),
         }
     }
 
@@ -754,7 +754,7 @@ impl<'de> VariantAccess<'de> for Case<'_, 'de> {
         }
         match self.decoder.next()? {
             Item::Nil => Ok(()),
-            other => Err(other.misfit(&"nil")),
+            other => Err(other.type_mismatch(&"nil")),
         }
     }
 

@@ -6,17 +6,17 @@ use serde::de;
 
 use crate::error::{Error, ErrorCode};
 
-/// Characters of a complaint that travel back; it may quote what it complains about.
-pub(super) const COMPLAINT_CHARACTERS_MAX: usize = 200;
+/// How many characters of the detail are sent back. It may quote the malformed input.
+pub(super) const DETAIL_CHARACTERS_MAX: usize = 200;
 
 /// The defect of a value, and its field.
 ///
 /// Boxed: every function that decodes hands results on, and most of them hold nothing bigger than a pointer.
 #[derive(Debug)]
-pub(super) struct Malformed(Box<Complaint>);
+pub(super) struct Malformed(Box<Detail>);
 
 #[derive(Debug)]
-struct Complaint {
+struct Detail {
     code: ErrorCode,
     what: String,
     field: Option<Field>,
@@ -32,14 +32,14 @@ pub(super) struct Field {
 impl Malformed {
     #[cold]
     pub(super) fn new(what: impl Into<String>) -> Self {
-        Self(Box::new(Complaint { code: ErrorCode::MalformedBody, what: what.into(), field: None }))
+        Self(Box::new(Detail { code: ErrorCode::MalformedBody, what: what.into(), field: None }))
     }
 
     /// A list that is too long. It gets the same code as one that is only over the limit of its own field.
     #[cold]
     pub(super) fn too_many(items: usize, items_max: usize) -> Self {
         let what = format!("the list has {items} items, and no list of a request may have more than {items_max}");
-        Self(Box::new(Complaint { code: ErrorCode::InvalidArgument, what, field: None }))
+        Self(Box::new(Detail { code: ErrorCode::InvalidArgument, what, field: None }))
     }
 
     /// Says where it is, unless that is known more closely.
@@ -50,28 +50,28 @@ impl Malformed {
 
     /// The error that travels; `what` names the message.
     pub(super) fn to_error(&self, what: &str) -> Error {
-        let place = self.0.field.map(|Field { owner, name }| format!(" in {owner}.{name}")).unwrap_or_default();
-        Error::new(self.0.code, format!("{what}{place}: {}", self.0.what))
+        let location = self.0.field.map(|Field { owner, name }| format!(" in {owner}.{name}")).unwrap_or_default();
+        Error::new(self.0.code, format!("{what}{location}: {}", self.0.what))
     }
 }
 
 impl de::Error for Malformed {
     #[cold]
     fn custom<T: fmt::Display>(what: T) -> Self {
-        let mut beginning = Beginning { text: String::new(), characters_left: COMPLAINT_CHARACTERS_MAX };
+        let mut truncating = Truncating { text: String::new(), characters_left: DETAIL_CHARACTERS_MAX };
         // This fails where the text is cut.
-        let _ = write!(beginning, "{what}");
-        Self::new(beginning.text)
+        let _ = write!(truncating, "{what}");
+        Self::new(truncating.text)
     }
 }
 
 /// Takes the first characters of a text and stops its formatting, which could take six times the size of a frame.
-struct Beginning {
+struct Truncating {
     text: String,
     characters_left: usize,
 }
 
-impl Write for Beginning {
+impl Write for Truncating {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for character in text.chars() {
             self.characters_left = self.characters_left.checked_sub(1).ok_or(fmt::Error)?;

@@ -74,16 +74,16 @@ pub fn encode_to_vec<T: Serialize>(message: &T) -> Vec<u8> {
     with_encoded(message, |bytes| if bytes.len() > SCRATCH_BYTES_MAX { std::mem::take(bytes) } else { bytes.clone() })
 }
 
-/// Shows the bytes of a message to `look`, without an allocation.
+/// Passes the bytes of a message to `inspect`, without an allocation.
 #[doc(hidden)]
-pub fn with_encoded<T: Serialize, R>(message: &T, look: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+pub fn with_encoded<T: Serialize, R>(message: &T, inspect: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     let mut scratch = SCRATCH.try_with(Cell::take).unwrap_or_default();
     encode_into(message, &mut scratch);
-    let (is_small, seen) = (scratch.len() <= SCRATCH_BYTES_MAX, look(&mut scratch));
+    let (is_small, seen) = (scratch.len() <= SCRATCH_BYTES_MAX, inspect(&mut scratch));
     if is_small {
         scratch.clear();
         // This fails only while the thread ends.
-        let _ = SCRATCH.try_with(|kept| kept.set(scratch));
+        let _ = SCRATCH.try_with(|cell| cell.set(scratch));
     }
     seen
 }

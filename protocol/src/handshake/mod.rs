@@ -102,7 +102,7 @@ pub struct Welcome {
     pub incarnation: u64,
     /// A random number, fixed when the cluster is created; never 0.
     pub cluster_id: u64,
-    /// The number of groups, 1 to [`limits::GROUPS_MAX`]. It never changes. A client needs it to place names.
+    /// The number of groups, 1 to [`limits::GROUPS_MAX`]. It never changes. A client needs it to route names to groups.
     pub groups: u32,
     /// The node's limits.
     pub limits: Limits,

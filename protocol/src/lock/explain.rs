@@ -185,26 +185,26 @@ specs! {
     ExplainLock { lock } {
         check: [name("lock", lock)],
         needs: [On(LockLook, lock)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     // A client may hold locks of any name.
     ExplainClient { group, client } {
         check: [name("client", client)],
         needs: [OnAll(LockLook, "")],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     ListLocks { group, prefix, after } {
         check: [at_most("prefix", prefix.len(), NAME_BYTES_MAX), at_most("after", after.len(), NAME_BYTES_MAX)],
         needs: [OnAll(LockLook, prefix)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     Observe { lock, seen } {
         check: [name("lock", lock)],
         needs: [On(LockLook, lock)],
-        place: Names,
+        routing: Names,
         effect: Effect { waits: true, ..Effect::NONE },
     }
 }

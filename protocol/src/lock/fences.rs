@@ -104,25 +104,25 @@ specs! {
     FenceFor { resource, token, ttl_ms } {
         check: [name("resource", resource), validate::token(*token), in_range("ttl_ms", *ttl_ms, 0, TTL_MS_MAX)],
         needs: [On(LockHold, resource)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     Unfence { resource, token } {
         check: [name("resource", resource)],
         needs: [On(if *token == 0 { LockForce } else { LockHold }, resource)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     UnfencePrefix { group, prefix } {
         check: [name("prefix", prefix)],
         needs: [OnAll(LockForce, prefix)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     ListFences { group, prefix, after } {
         check: [at_most("prefix", prefix.len(), NAME_BYTES_MAX), at_most("after", after.len(), NAME_BYTES_MAX)],
         needs: [OnAll(LockLook, prefix)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
 }

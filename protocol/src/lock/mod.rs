@@ -193,7 +193,7 @@ pub struct Renew {
     pub also: Vec<String>,
 }
 
-/// Sets the least holding time of an exclusive grant: no acquire gets its locks until so long after the grant, even if
+/// Sets the minimum hold time of an exclusive grant: no acquire gets its locks until so long after the grant, even if
 /// the holder releases them or dies. Only [`ForceRelease`] ends that time early. Needs feature level 4.
 ///
 /// Errors: `LockNotHeld`, `LockHeldByOther` and `StaleToken` as for [`Renew`]; `InvalidArgument` for another mode.
@@ -338,7 +338,7 @@ impl ForceReleaseSeen {
 /// group cannot have issued; `TooLarge` with the hint `fences` if the group has no room for the fence of one more resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
-    /// Name of the resource, 1 to [`crate::limits::NAME_BYTES_MAX`] bytes. It is placed like a lock, and tokens are
+    /// Name of the resource, 1 to [`crate::limits::NAME_BYTES_MAX`] bytes. It is routed like a lock, and tokens are
     /// comparable only within one group, so it should have the namespace of the lock that protects it.
     pub resource: String,
     /// The token of the grant, at least 1.
@@ -390,25 +390,25 @@ specs! {
             ),
         ],
         needs: [On(LockHold, lock), (LockHold, also)],
-        place: Names,
+        routing: Names,
         effect: Effect { waits: *wait_ms > 0, ..Effect::NONE },
     }
     AcquireInLine { acquire, keep_ms } {
         check: [acquire.check(), in_range("keep_ms", *keep_ms, 0, crate::limits::PLACE_MS_MAX)],
         needs: [&**acquire],
-        place: Names,
+        routing: Names,
         effect: crate::spec::Spec::effect(&**acquire),
     }
     Release { lock, client, token, left, also } {
         check: [validate::locks(lock, also), name("client", client), at_most("left", left.len(), LEFT_BYTES_MAX)],
         needs: [On(LockHold, lock), (LockHold, also)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     Renew { lock, client, token, lease_ms, also } {
         check: [validate::locks(lock, also), name("client", client), in_range("lease_ms", *lease_ms, 1, LEASE_MS_MAX)],
         needs: [On(LockHold, lock), (LockHold, also)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     HoldAtLeast { lock, client, token, at_least_ms, also } {
@@ -418,43 +418,43 @@ specs! {
             in_range("at_least_ms", *at_least_ms, 0, LEASE_MS_MAX),
         ],
         needs: [On(LockHold, lock), (LockHold, also)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     KeepPlace { lock, client, keep_ms } {
         check: [name("lock", lock), name("client", client), in_range("keep_ms", *keep_ms, 0, crate::limits::PLACE_MS_MAX)],
         needs: [On(LockHold, lock)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     Cancel { lock, sequence, client, give_back, also } {
         check: [validate::locks(lock, also), name("client", client)],
         needs: [On(LockHold, lock), (LockHold, also)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     Inspect { lock } {
         check: [name("lock", lock)],
         needs: [On(LockLook, lock)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     ForceRelease { lock } {
         check: [name("lock", lock)],
         needs: [On(LockForce, lock)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     ForceReleaseSeen { lock, through_token } {
         check: [name("lock", lock), validate::token(*through_token)],
         needs: [On(LockForce, lock)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     Fence { resource, token } {
         check: [name("resource", resource), validate::token(*token)],
         needs: [On(LockHold, resource)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
 }

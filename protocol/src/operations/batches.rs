@@ -35,7 +35,7 @@ pub type Each<T> = Vec<Result<T, Error>>;
 struct Part {
     partition: Option<u32>,
     /// Their positions in the whole batch.
-    places: Vec<usize>,
+    indexes: Vec<usize>,
     bytes: usize,
 }
 
@@ -69,9 +69,9 @@ impl Queue {
         let answers = node.call_all(parts.iter().skip(1).map(request).collect()).await;
         for (part, answer) in parts.iter().skip(1).zip(answers) {
             let of_part = answer.and_then(|response| self.results(part, response));
-            results.extend(of_part.unwrap_or_else(|error| vec![Err(error); part.places.len()]));
+            results.extend(of_part.unwrap_or_else(|error| vec![Err(error); part.indexes.len()]));
         }
-        Ok(in_order(parts.iter().flat_map(|part| &part.places), results))
+        Ok(in_order(parts.iter().flat_map(|part| &part.indexes), results))
     }
 
     /// As [`Queue::submit`], but only if the queue is declared. Needs feature level 3.
@@ -102,19 +102,19 @@ impl Queue {
                 let why = "the keys of this atomic batch belong to several partitions: send a batch for each key";
                 return Err(Error::new(ErrorCode::NotColocated, why));
             }
-            return Ok(vec![Part { partition, places: (0..batch.messages.len()).collect(), bytes: 0 }]);
+            return Ok(vec![Part { partition, indexes: (0..batch.messages.len()).collect(), bytes: 0 }]);
         }
         let (mut parts, mut newest) = (Vec::<Part>::new(), BTreeMap::new());
-        for (place, message) in batch.messages.iter().enumerate() {
+        for (index, message) in batch.messages.iter().enumerate() {
             let partition = partition_of(message).or_else(|| self.choose(None, count));
             let bytes = message.payload_bytes();
-            let fits = |at: &usize| has_batches && has_room(parts[*at].places.len(), parts[*at].bytes, bytes);
+            let fits = |at: &usize| has_batches && has_room(parts[*at].indexes.len(), parts[*at].bytes, bytes);
             let at = newest.get(&partition).copied().filter(fits).unwrap_or(parts.len());
             if at == parts.len() {
                 parts.push(Part { partition, ..Part::default() });
                 newest.insert(partition, at);
             }
-            parts[at].places.push(place);
+            parts[at].indexes.push(index);
             parts[at].bytes += bytes;
         }
         Ok(parts)
@@ -125,7 +125,7 @@ impl Queue {
         let mut batch = EnqueueBatch {
             if_queue: *if_queue,
             queue: self.name_of(part.partition),
-            messages: part.places.iter().map(|place| messages[*place].clone()).collect(),
+            messages: part.indexes.iter().map(|index| messages[*index].clone()).collect(),
             atomic: *atomic,
             if_token: if_token.clone(),
             if_delivery: if_delivery.clone(),
@@ -143,7 +143,7 @@ impl Queue {
 
     fn results(&self, part: &Part, response: Response) -> Result<Each<Sent>, Error> {
         let (results, reached) = match response {
-            Response::EnqueueBatch(batch) => (batch.results(part.places.len()), batch.reached),
+            Response::EnqueueBatch(batch) => (batch.results(part.indexes.len()), batch.reached),
             Response::Submit(submitted) => (vec![Ok(submitted)], None),
             Response::Enqueue(Enqueued { id, duplicate, reached })
             | Response::Transact(Transacted { enqueued: Some(Enqueued { id, duplicate, reached }), .. }) => {
@@ -178,15 +178,15 @@ impl Queue {
         let results = match &mut batches(acks)?[..] {
             [] => return Ok((Vec::new(), self.receive(node, dequeue).await?)),
             // Taking from the partition of the receipts each time would starve the other partitions.
-            [(places, ack)] if ack.queue == self.name && self.partitions.load(Relaxed) == 1 && node.has_batches() => {
+            [(indexes, ack)] if ack.queue == self.name && self.partitions.load(Relaxed) == 1 && node.has_batches() => {
                 let step =
                     AckAndDequeue { ack: std::mem::take(ack), dequeue: Dequeue { wait_ms: 0, ..dequeue.clone() } };
                 let done = ask(node, step).await?;
                 received.deliveries = done.deliveries;
                 if !received.deliveries.is_empty() || dequeue.wait_ms == 0 {
-                    return Ok((done.acked.results(places.len()), received));
+                    return Ok((done.acked.results(indexes.len()), received));
                 }
-                done.acked.results(places.len())
+                done.acked.results(indexes.len())
             }
             _ => ack_all(node, acks).await?,
         };
@@ -200,7 +200,7 @@ impl Queue {
 /// That of the commands, if all fail alike; `NotColocated` if an atomic batch has several partitions.
 pub async fn ack_all(node: &dyn Call, acks: &Acks) -> Result<Each<()>, Error> {
     let has_batches = acks.atomic || node.has_batches();
-    let (places, batches): (Vec<_>, Vec<_>) = batches(acks)?.into_iter().unzip();
+    let (indexes, batches): (Vec<_>, Vec<_>) = batches(acks)?.into_iter().unzip();
     let request = |batch: AckBatch| match has_batches {
         true => batch.into(),
         false => AckMany { queue: batch.queue, receipts: batch.receipts, if_token: batch.if_token }.into(),
@@ -211,32 +211,32 @@ pub async fn ack_all(node: &dyn Call, acks: &Acks) -> Result<Each<()>, Error> {
     {
         return Err(first.clone());
     }
-    let results = places.iter().zip(answers).flat_map(|(places, answer)| match answer.and_then(acked) {
-        Ok(acked) => acked.results(places.len()),
-        Err(error) => vec![Err(error); places.len()],
+    let results = indexes.iter().zip(answers).flat_map(|(indexes, answer)| match answer.and_then(acked) {
+        Ok(acked) => acked.results(indexes.len()),
+        Err(error) => vec![Err(error); indexes.len()],
     });
-    Ok(in_order(places.iter().flatten(), results))
+    Ok(in_order(indexes.iter().flatten(), results))
 }
 
 /// The commands for these deliveries, each with the positions of its receipts.
 fn batches(Acks { deliveries, atomic, if_token }: &Acks) -> Result<Vec<(Vec<usize>, AckBatch)>, Error> {
     let mut queues = BTreeMap::<&str, Vec<usize>>::new();
-    for (place, delivery) in deliveries.iter().enumerate() {
-        queues.entry(&delivery.queue).or_default().push(place);
+    for (index, delivery) in deliveries.iter().enumerate() {
+        queues.entry(&delivery.queue).or_default().push(index);
     }
     if *atomic && queues.len() > 1 {
         let why = "the receipts of this atomic batch belong to several partitions: send a batch for each";
         return Err(Error::new(ErrorCode::NotColocated, why));
     }
     let count_max = if *atomic { usize::MAX } else { BATCH_MAX as usize };
-    let batch = |queue: &str, places: &[usize]| {
-        let receipts = places.iter().map(|place| deliveries[*place].receipt).collect();
+    let batch = |queue: &str, indexes: &[usize]| {
+        let receipts = indexes.iter().map(|index| deliveries[*index].receipt).collect();
         (
-            places.to_vec(),
+            indexes.to_vec(),
             AckBatch { queue: queue.to_owned(), receipts, atomic: *atomic, if_token: if_token.clone(), in_time: false },
         )
     };
-    Ok(queues.iter().flat_map(|(queue, places)| places.chunks(count_max).map(|part| batch(queue, part))).collect())
+    Ok(queues.iter().flat_map(|(queue, indexes)| indexes.chunks(count_max).map(|part| batch(queue, part))).collect())
 }
 
 fn acked(response: Response) -> Result<AckedBatch, Error> {
@@ -250,8 +250,8 @@ fn acked(response: Response) -> Result<AckedBatch, Error> {
 }
 
 /// Sorts results by their positions.
-fn in_order<'a, T>(places: impl Iterator<Item = &'a usize>, results: impl IntoIterator<Item = T>) -> Vec<T> {
-    let mut placed: Vec<_> = places.zip(results).collect();
-    placed.sort_by_key(|(place, _)| **place);
-    placed.into_iter().map(|(_, result)| result).collect()
+fn in_order<'a, T>(indexes: impl Iterator<Item = &'a usize>, results: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut indexed: Vec<_> = indexes.zip(results).collect();
+    indexed.sort_by_key(|(index, _)| **index);
+    indexed.into_iter().map(|(_, result)| result).collect()
 }

@@ -3,7 +3,7 @@
 //! # The record of a job
 //! The cache key [`Ring::record_key`] holds the progress of a job, and in the end its result; the content type tells
 //! which. Only the present delivery may write the key, and the result is written by the acknowledgement. So a stored
-//! result means that the job is done, even if the queue has no trace of it.
+//! result means that the job is done, even if the queue has no record of it.
 
 use std::collections::BTreeMap;
 
@@ -61,16 +61,16 @@ pub struct Job {
 pub struct Joined {
     /// The job that waits.
     pub join: Sent,
-    /// The members, by place.
+    /// The members, by index.
     pub members: Vec<Sent>,
 }
 
 /// A page of the members of a join.
 #[derive(Clone, Debug, Default)]
 pub struct MemberPage {
-    /// Each member with its result, by place.
+    /// Each member with its result, by index.
     pub members: Vec<(MemberLine, Option<Bytes>)>,
-    /// The first place of the next page, if more may follow.
+    /// The first index of the next page, if more may follow.
     pub next: Option<u32>,
 }
 
@@ -259,11 +259,11 @@ pub async fn join(node: &dyn Call, ring: &Ring, mut job: Submit, mut members: Ve
     let count = u32::try_from(members.len()).unwrap_or(JOIN_MEMBERS_MAX + 1);
     job.join = Some(Join { members: count, ..job.join.unwrap_or_default() });
     // A member that is bound to be refused must not leave a join behind.
-    for (place, member) in (0..).zip(&mut members) {
-        member.member = Some(Member { queue: job.enqueue.queue.clone(), id: 0, place });
+    for (index, member) in (0..).zip(&mut members) {
+        member.member = Some(Member { queue: job.enqueue.queue.clone(), id: 0, place: index });
         let request = Request::from(member.clone());
         let checked = request.check().and_then(|()| ring.check_colocated(&request));
-        checked.map_err(|error| Error { message: format!("member {place}: {}", error.message), ..error })?;
+        checked.map_err(|error| Error { message: format!("member {index}: {}", error.message), ..error })?;
     }
     let join = Queue::new(job.enqueue.queue.as_str()).submit(node, &job).await?;
     for member in members.iter_mut().filter_map(|member| member.member.as_mut()) {
@@ -284,11 +284,11 @@ async fn send_members(node: &dyn Call, members: &[Submit]) -> Result<Vec<Sent>, 
         (&job.enqueue.queue, &job.enqueue.if_token, &job.if_delivery)
     }
     let mut queues = BTreeMap::<&str, Vec<Vec<usize>>>::new();
-    for (place, member) in members.iter().enumerate() {
+    for (index, member) in members.iter().enumerate() {
         let runs = queues.entry(&member.enqueue.queue).or_default();
         match runs.last_mut().filter(|run| head(&members[run[0]]) == head(member)) {
-            Some(run) => run.push(place),
-            None => runs.push(vec![place]),
+            Some(run) => run.push(index),
+            None => runs.push(vec![index]),
         }
     }
     let mut all = BTreeMap::new();
@@ -297,17 +297,17 @@ async fn send_members(node: &dyn Call, members: &[Submit]) -> Result<Vec<Sent>, 
         let queue = Queue::new(enqueue.queue.as_str());
         // A part at a time, so that each has a deadline of its own.
         for part in run.chunks(BATCH_MAX as usize) {
-            let messages = part.iter().map(|place| members[*place].clone().into()).collect();
+            let messages = part.iter().map(|index| members[*index].clone().into()).collect();
             let (if_token, if_delivery) = (enqueue.if_token.clone(), if_delivery.clone());
             let batch = EnqueueBatch { messages, if_token, if_delivery, ..EnqueueBatch::default() };
             let mut results = queue.send_batch(node, &batch).await.unwrap_or_default().into_iter();
-            for place in part {
+            for index in part {
                 let sent = match results.next() {
                     Some(Ok(sent)) => sent,
-                    // Its place makes a second attempt safe, which also waits for room.
-                    _ => queue.submit(node, &members[*place]).await?,
+                    // Its index in the join makes a second attempt safe, which also waits for room.
+                    _ => queue.submit(node, &members[*index]).await?,
                 };
-                all.insert(*place, sent);
+                all.insert(*index, sent);
             }
         }
     }

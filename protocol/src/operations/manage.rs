@@ -16,7 +16,7 @@ use crate::validate;
 pub struct Replaced {
     /// False if the queue was declared before.
     pub made: bool,
-    /// The queue before the change, or `Forbidden` for a client without the grant `queue:look`.
+    /// The queue before the change, or `Forbidden` for a client without the permission `queue:look`.
     pub before: Result<QueueShown, Error>,
 }
 
@@ -188,7 +188,7 @@ pub async fn check_empty(node: &dyn Call, queue: &str, count: u32) -> Result<(),
     Ok(())
 }
 
-/// The number of partitions, for a client that manages the queue and may lack the grant to show it.
+/// The number of partitions, for a client that manages the queue and may lack the permission to show it.
 async fn managed_count(node: &dyn Call, queue: &str, shown: &Result<QueueShown, Error>) -> Result<u32, Error> {
     match shown {
         Ok(shown) => Ok(count_of(shown)),

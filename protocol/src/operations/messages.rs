@@ -10,7 +10,8 @@ use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode};
 use crate::placement::{partition, partition_name, partition_of};
 use crate::queue::{
-    Ack, AckWhich, Acked, CacheWrite, Delivery, Dequeue, Durability, Enqueued, Submit, Submitted, Transact, Transacted,
+    Ack, AckWhich, Acked, CacheWrite, Delivery, Dequeue, Durability, Enqueued, SendJob, Submit, Submitted, Transact,
+    Transacted,
 };
 
 /// How often an operation starts over with another number of partitions. One change of that number takes two.
@@ -47,7 +48,7 @@ impl Executed {
     }
 }
 
-/// The result of [`Queue::submit`].
+/// The result of [`Queue::submit`] and [`Queue::send_job`].
 #[derive(Clone, Debug)]
 pub struct Sent {
     /// The queue or partition that the job's id belongs to.
@@ -163,6 +164,24 @@ impl Queue {
             let (job, partition) = self.address_job(job);
             let queue = job.enqueue.queue.clone();
             async move { ask(node, job).await.map(|submitted| Sent { queue, partition, submitted, reached: None }) }
+        };
+        self.with_count(node, attempt).await
+    }
+
+    /// Sends a job with the options of [`SendJob`] to this queue. Needs feature level 5.
+    ///
+    /// # Errors
+    /// Those of `SendJob`.
+    pub async fn send_job(&self, node: &dyn Call, send: &SendJob) -> Result<Sent, Error> {
+        let attempt = move |count: u32| {
+            let partition = self.choose(send.partition_key(), count);
+            let queue = self.name_of(partition);
+            let mut send = send.clone();
+            send.job.enqueue.queue.clone_from(&queue);
+            async move {
+                let sent = ask(node, send).await?;
+                Ok(Sent { queue, partition, submitted: sent.job, reached: None })
+            }
         };
         self.with_count(node, attempt).await
     }

@@ -7,7 +7,7 @@
 //! The queue `orders` with 3 partitions consists of the queues `orders#0`, `orders#1` and `orders#2`, which belong to
 //! consecutive groups (see [`crate::placement`]). `orders` itself holds no message and refuses most commands with
 //! `QueuePartitioned`. The hint of that error has the number of partitions, so an operation learns the number without
-//! the grant `queue:look`.
+//! the permission `queue:look`.
 //!
 //! | file | operations |
 //! | --- | --- |

@@ -70,7 +70,7 @@ impl Explanation {
     }
 }
 
-/// Shows a queue, with the messages of all its partitions counted. Its profile has the trouble of the first partition
+/// Shows a queue, with the messages of all its partitions counted. Its profile has the last error of the first partition
 /// that has any, and its limits are None if all are the default.
 ///
 /// # Errors

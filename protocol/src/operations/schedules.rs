@@ -1,7 +1,7 @@
 //! Schedules by their name alone. All need feature level 3.
 //!
 //! The cluster identifies a schedule by its name and its queue. An operation without a queue looks for the name in all
-//! groups, among the queues that the client may look at.
+//! groups, among the queues for which the client has `queue:look`.
 
 use super::{Call, Queue, Sent, ask};
 use crate::error::{Error, ErrorCode};

@@ -20,7 +20,7 @@ use crate::queue::{
     SearchMessages, SearchPlace, SearchState, ShowHistory, TaskFigures, TrafficSample, Wanted,
 };
 
-/// The place of a partition that has no more messages. No message has the id 0.
+/// The position of a partition that has no more messages. No message has the id 0.
 const END: SearchPlace = SearchPlace { order: 1, id: 0 };
 
 /// How far a search has come in each partition, and the moments at which it began there. The default is a new search.
@@ -35,7 +35,7 @@ pub struct Cursor {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Part {
     as_of: Moment,
-    place: SearchPlace,
+    position: SearchPlace,
 }
 
 impl Cursor {
@@ -45,7 +45,7 @@ impl Cursor {
         let number = |digits: &str| digits.parse::<u64>().ok().filter(|_| is_number(digits));
         let part = |text: &str| match text.split('.').map(number).collect::<Option<Vec<_>>>()?[..] {
             [id, token, order, last] => {
-                Some(Part { as_of: Moment { id, token }, place: SearchPlace { order, id: last } })
+                Some(Part { as_of: Moment { id, token }, position: SearchPlace { order, id: last } })
             }
             _ => None,
         };
@@ -56,13 +56,13 @@ impl Cursor {
 
     /// This cursor, unless the search has ended.
     pub fn next(&self) -> Option<&Self> {
-        (self.parts.is_empty() || self.parts.iter().any(|part| part.place != END)).then_some(self)
+        (self.parts.is_empty() || self.parts.iter().any(|part| part.position != END)).then_some(self)
     }
 
     /// A cursor that starts again, and finds only messages that are unchanged since this search.
     pub fn as_of(&self) -> Self {
         let again =
-            |part: &Part| Part { place: if part.as_of.id == 0 { END } else { SearchPlace::default() }, ..*part };
+            |part: &Part| Part { position: if part.as_of.id == 0 { END } else { SearchPlace::default() }, ..*part };
         Self { changed: 0, parts: self.parts.iter().map(again).collect() }
     }
 
@@ -76,7 +76,7 @@ impl Cursor {
 
     /// The first partition from this one on that has more messages. A new search begins with the queue itself.
     fn open_part(&self, from: usize) -> Option<usize> {
-        (from..self.parts.len().max(1)).find(|number| self.parts.get(*number).is_none_or(|part| part.place != END))
+        (from..self.parts.len().max(1)).find(|number| self.parts.get(*number).is_none_or(|part| part.position != END))
     }
 
     /// Takes one step in a partition. The first step of a search finds out how many there are.
@@ -87,17 +87,18 @@ impl Cursor {
                 let why = format!("an id belongs to one partition: name it, such as '{}'", self.name(&search.queue, 0));
                 return Err(Error::new(ErrorCode::QueuePartitioned, why).with_hint(self.parts.len().to_string()));
             }
-            let Part { as_of, place } = self.parts.get(number).copied().unwrap_or_default();
+            let Part { as_of, position } = self.parts.get(number).copied().unwrap_or_default();
             let began = Some(as_of).filter(|as_of| as_of.id > 0);
             // A list shows the messages as they are now.
             let as_of = began.filter(|_| search.wants != Wanted::Messages);
-            let after = Some(place).filter(|place| *place != SearchPlace::default());
+            let after = Some(position).filter(|position| *position != SearchPlace::default());
             let request = SearchMessages { queue: self.name(&search.queue, number), after, as_of, ..search.clone() };
             match ask(node, request).await {
                 Ok(found) => {
                     self.parts.resize(self.parts.len().max(1), Part::default());
                     // A later moment would cover messages that have come behind the search's back.
-                    self.parts[number] = Part { as_of: began.unwrap_or(found.as_of), place: found.next.unwrap_or(END) };
+                    self.parts[number] =
+                        Part { as_of: began.unwrap_or(found.as_of), position: found.next.unwrap_or(END) };
                     return Ok(found);
                 }
                 Err(error) => {
@@ -112,8 +113,8 @@ impl Cursor {
 impl fmt::Display for Cursor {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}", self.changed)?;
-        let part = |Part { as_of, place }: &Part| {
-            write!(formatter, "_{}.{}.{}.{}", as_of.id, as_of.token, place.order, place.id)
+        let part = |Part { as_of, position }: &Part| {
+            write!(formatter, "_{}.{}.{}.{}", as_of.id, as_of.token, position.order, position.id)
         };
         self.parts.iter().try_for_each(part)
     }
@@ -126,11 +127,11 @@ pub struct Searched {
     pub messages: Vec<(FoundMessage, Option<u32>)>,
     /// The largest first; at most [`DEAD_GROUPS_MAX`].
     pub causes: Vec<(CauseGroup, Option<u32>)>,
-    /// Messages that match, of those that were looked at.
+    /// Messages that match, of those that were scanned.
     pub matched: u64,
-    /// Messages that were looked at.
+    /// Messages that were scanned.
     pub examined: u64,
-    /// Messages that the whole search looks at, in the partitions that it had not finished before.
+    /// Messages that the whole search scans, in the partitions that it had not finished before.
     pub total: u64,
     /// Where the search has stopped.
     pub cursor: Cursor,
@@ -167,7 +168,7 @@ pub async fn search(
             }
             page.parts.entry(number).or_default().extend(found.messages);
             while let Some((number, SearchPlace { order, id })) = page.drop_surplus() {
-                all.cursor.parts[number].place = SearchPlace { order, id: id + 1 };
+                all.cursor.parts[number].position = SearchPlace { order, id: id + 1 };
                 (all.matched, all.examined) = (all.matched - 1, all.examined - 1);
             }
             next = all.cursor.open_part(number + 1);
@@ -199,7 +200,7 @@ impl Page {
         (death.map_or(0, |dead| dead.since_ms), Reverse(found.message.age_ms))
     }
 
-    /// Removes the oldest message of a page that has too much, and returns its partition and place.
+    /// Removes the oldest message of a page that has too much, and returns its partition and position.
     fn drop_surplus(&mut self) -> Option<(usize, SearchPlace)> {
         let messages = || self.parts.values().flatten().map(|found| &found.message);
         let bytes: usize = messages().map(|it| it.body.len() + Header::bytes(&it.attributes.headers)).sum();
@@ -273,7 +274,7 @@ impl Changed {
         let picks = self.cursor.step(node, search, number).await?.picks;
         let (queue, chosen) = (self.cursor.name(&search.queue, number), !search.filter.ids.is_empty());
         let (picked, earlier) = (picks.len() as u64, self.cursor.changed.try_into().unwrap_or(u32::MAX));
-        // The last step asks in any case, so that a missing grant is refused also if nothing matches.
+        // The last step asks in any case, so that a missing permission is refused also if nothing matches.
         if picked > 0 || self.cursor.next().is_none() {
             let retry = per_second.map(|per_second| RetryPace { per_second, earlier, chosen });
             let changed = u64::from(ask(node, ChangeMessages::new(queue, picks, retry)).await?.messages);

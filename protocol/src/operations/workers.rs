@@ -42,7 +42,7 @@ impl Default for Retries {
 
 /// How long a worker has to keep the result of a delivery, if a step or a join waits for it.
 pub fn result_wanted_ms(delivery: &Delivery) -> Option<u64> {
-    let of_join = delivery.header(MEMBER_HEADER).filter(|place| place.ends_with(MEMBER_KEEPS));
+    let of_join = delivery.header(MEMBER_HEADER).filter(|member| member.ends_with(MEMBER_KEEPS));
     delivery.header(CALLER_HEADER).or(of_join).map(|_| CALLED_MS)
 }
 
@@ -74,8 +74,8 @@ pub async fn call(
     validate::holds(!has_key, "a called job has no unique key and no dedup_id: the step sends it once")?;
     let mut taken = ask(node, TakeStep::new(&of.queue, of.receipt, name, StepAction::Calling)).await?;
     let mut line = taken.steps.pop().ok_or_else(no_step)?;
-    if let (Some(place), StepState::Waiting) = (&line.job, line.state) {
-        line = step(node, of, name, look(node, ring, place).await?).await?;
+    if let (Some(called), StepState::Waiting) = (&line.job, line.state) {
+        line = step(node, of, name, poll_called_job(node, ring, called).await?).await?;
         if let (Some(JobPlace { queue, id }), StepState::Done) = (&line.job, line.state) {
             // The result expires if this fails.
             let _ = ask(node, Delete { key: ring.record_key(queue, *id), through: true, ..Delete::default() }).await;
@@ -106,14 +106,14 @@ pub async fn call(
 }
 
 /// What the step has to note of the job that it has called.
-async fn look(node: &dyn Call, ring: &Ring, place: &JobPlace) -> Result<StepAction, Error> {
+async fn poll_called_job(node: &dyn Call, ring: &Ring, called: &JobPlace) -> Result<StepAction, Error> {
     let jobs::Job { queue, shown, result, .. } =
-        jobs::await_job(node, ring, &place.queue, &place.id.into(), &|| 0).await?;
+        jobs::await_job(node, ring, &called.queue, &called.id.into(), &|| 0).await?;
     let moved = shown.moves.and_then(|moves| moves.to).filter(|_| shown.state == JobState::Removed);
-    let why = || format!("job {} of queue '{}' has no result: {}", place.id, place.queue, shown.summary);
+    let why = || format!("job {} of queue '{}' has no result: {}", called.id, called.queue, shown.summary);
     Ok(match (result, moved) {
         (Some(result), _) => StepAction::Called(String::from_utf8_lossy(&result).into()),
-        (None, Some(place)) => StepAction::Call(place),
+        (None, Some(moved_to)) => StepAction::Call(moved_to),
         (None, None) if shown.state == JobState::Dead => StepAction::CallFailed(why()),
         (None, None) if shown.state.has_ended() => StepAction::CallLost(why()),
         (None, None) => StepAction::Call(JobPlace { queue, id: shown.id }),

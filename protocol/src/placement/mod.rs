@@ -25,7 +25,7 @@ use crate::command::Request;
 use crate::error::{Error, ErrorCode};
 use crate::limits::{GROUPS_MAX, PARTITIONS_MAX};
 use crate::needs::{Action, Need};
-use crate::spec::Place;
+use crate::spec::Routing;
 
 /// Points of each group on the ring.
 pub const POINTS_PER_GROUP: u32 = 256;
@@ -80,7 +80,7 @@ pub struct Ring {
     /// Position and group, ordered by position; each position occurs once.
     points: Vec<(u64, u32)>,
     /// For each value of a position's first byte, the number of points before it. A search over all points would miss
-    /// the processor's cache at every step.
+    /// the CPU cache at every step.
     starts: Vec<usize>,
 }
 
@@ -112,8 +112,8 @@ impl Ring {
     pub fn group_of(&self, placement_key: &str) -> u32 {
         let position = hash(placement_key.as_bytes());
         let byte = (position >> 56) as usize;
-        let near = &self.points[self.starts[byte]..self.starts[byte + 1]];
-        let next = self.starts[byte] + near.partition_point(|(point, _)| *point < position);
+        let nearby = &self.points[self.starts[byte]..self.starts[byte + 1]];
+        let next = self.starts[byte] + nearby.partition_point(|(point, _)| *point < position);
         self.points[next % self.points.len()].1
     }
 
@@ -150,10 +150,10 @@ impl Ring {
 
     /// The group of a request. None if the request concerns only the node, or names a group that does not exist.
     pub fn group_of_request(&self, request: &Request) -> Option<u32> {
-        match request.place() {
-            Place::Node => None,
-            Place::Group(group) => (group < self.groups).then_some(group),
-            Place::Names | Place::FirstName => {
+        match request.routing() {
+            Routing::Node => None,
+            Routing::Group(group) => (group < self.groups).then_some(group),
+            Routing::Names | Routing::FirstName => {
                 let mut group = None;
                 each_name(request, |action, name| group = group.or_else(|| Some(self.group_of_name(action, name))));
                 group
@@ -175,7 +175,7 @@ impl Ring {
     /// `NotColocated`, with the first name that belongs to another group.
     pub fn check_colocated(&self, request: &Request) -> Result<(), Error> {
         let (mut first, mut stray) = (None, None);
-        if request.place() == Place::Names {
+        if request.routing() == Routing::Names {
             each_name(request, |action, name| match first {
                 // Most requests have one name, which need not be hashed for this.
                 None => first = Some((action, name)),

@@ -155,26 +155,26 @@ specs! {
     Declare { queue, policy } {
         check: [name("queue", queue), validate::policy(policy)],
         needs: [On(QueueManage, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
         level: policy.back_off.level(),
     }
     Undeclare { queue } {
         check: [name("queue", queue)],
         needs: [On(QueueManage, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     SetFlow { queue, flow } {
         check: [name("queue", queue)],
         needs: [On(QueueManage, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     Purge { queue, state } {
         check: [name("queue", queue)],
         needs: [On(QueueManage, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     Redrive { queue, filter, count_max, per_second } {
@@ -184,7 +184,7 @@ specs! {
             filter.as_ref().map_or(Ok(()), validate::redrive_filter),
         ],
         needs: [On(QueueManage, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect { has_spans: *per_second > 0, ..Effect::NONE },
     }
 }

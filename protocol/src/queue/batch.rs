@@ -92,7 +92,7 @@ pub struct EnqueuedBatch {
     pub reached: Option<Durability>,
 }
 
-/// A message of a batch that has met an earlier one with its deduplication id, its unique key or its place in a join.
+/// A message of a batch that has met an earlier one with its deduplication id, its unique key or its index in a join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MatchedMessage {
     /// Its position in the request, from 0.
@@ -233,7 +233,7 @@ fn payload_bytes(messages: &[BatchMessage]) -> usize {
 impl EnqueuedBatch {
     /// The answer of each message of a batch with so many.
     pub fn results(&self, count: usize) -> Vec<Result<Submitted, Error>> {
-        let stored = |place| Ok(Submitted { id: self.first_id.saturating_add(place), ..Submitted::default() });
+        let stored = |index| Ok(Submitted { id: self.first_id.saturating_add(index), ..Submitted::default() });
         let mut results: Vec<_> = (0..count as u64).map(stored).collect();
         for MatchedMessage { place, submitted } in &self.matched {
             results.iter_mut().skip(*place as usize).take(1).for_each(|result| *result = Ok(*submitted));
@@ -268,12 +268,12 @@ impl RefusedMessages {
 }
 
 fn check_messages(messages: &[BatchMessage], atomic: bool) -> Result<(), Error> {
-    for (place, message) in messages.iter().enumerate() {
+    for (index, message) in messages.iter().enumerate() {
         let meets_jobs = |job: &BatchJob| job.unique.is_some() || job.join.is_some() || job.member.is_some();
         let fits = !(atomic && message.job.as_deref().is_some_and(meets_jobs));
         let why = "an atomic batch has no unique job, no join and no member of one: leave atomic out";
         let checked = message.check().and_then(|()| validate::holds(fits, why));
-        checked.map_err(|error| Error { message: format!("message {place}: {}", error.message), ..error })?;
+        checked.map_err(|error| Error { message: format!("message {index}: {}", error.message), ..error })?;
     }
     Ok(())
 }
@@ -297,7 +297,7 @@ specs! {
             at_most("the batch", payload_bytes(messages), ENQUEUE_BATCH_BYTES_MAX),
         ],
         needs: [On(QueueSend, queue), if_token, if_delivery.as_ref(), messages],
-        place: Names,
+        routing: Names,
         effect: Effect {
             if_token: if_token.as_ref(),
             payload_bytes: payload_bytes(messages),
@@ -314,7 +314,7 @@ specs! {
             count("receipts", receipts, 1, BATCH_MAX as usize),
         ],
         needs: [On(QueueTake, queue), if_token],
-        place: Names,
+        routing: Names,
         effect: Effect { if_token: if_token.as_ref(), settles: Settles::Many(receipts), ..Effect::NONE },
     }
     AckAndDequeue { ack, dequeue } {
@@ -324,7 +324,7 @@ specs! {
             validate::holds(dequeue.wait_ms == 0, "this step does not wait: set wait_ms to 0, and wait with a Dequeue"),
         ],
         needs: [ack, dequeue],
-        place: Names,
+        routing: Names,
         effect: crate::spec::Spec::effect(ack),
     }
 }

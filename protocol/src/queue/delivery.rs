@@ -90,7 +90,7 @@ pub struct Nacked {
     pub state: MessageState,
 }
 
-/// Returns deliveries that no consumer has seen: the messages are back at their places at once. The deliveries do not
+/// Returns deliveries that no consumer has seen: the messages are back at their positions at once. The deliveries do not
 /// count towards the maximum, and are not in the history. Needs feature level 2; below it, use [`Nack`].
 ///
 /// Errors: `InvalidArgument` at feature level 1; `UnknownCommand` if the node has version 0.1.0.
@@ -102,7 +102,7 @@ pub struct GiveBack {
     pub receipts: Vec<Receipt>,
 }
 
-/// Answer to [`GiveBack`]. Every message that is not listed is back at its place.
+/// Answer to [`GiveBack`]. Every message that is not listed is back at its position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GivenBack {
     /// The rejected receipts, in the order of the request.
@@ -141,7 +141,7 @@ specs! {
     Extend { queue, receipt, visibility_ms } {
         check: [name("queue", queue), in_range("visibility_ms", *visibility_ms, 0, VISIBILITY_MS_MAX)],
         needs: [On(QueueTake, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     Nack { queue, receipt, delay_ms, reason, reject, if_token } {
@@ -152,7 +152,7 @@ specs! {
             at_most("reason", reason.len(), REASON_BYTES_MAX),
         ],
         needs: [On(QueueTake, queue), if_token],
-        place: Names,
+        routing: Names,
         effect: Effect { if_token: if_token.as_ref(), settles: Settles::One(*receipt), ..Effect::NONE },
         level: super::policy::level_of_wait(delay_ms.unwrap_or(0)),
     }
@@ -163,13 +163,13 @@ specs! {
             count("receipts", receipts, 1, BATCH_MAX as usize),
         ],
         needs: [On(QueueTake, queue), if_token],
-        place: Names,
+        routing: Names,
         effect: Effect { if_token: if_token.as_ref(), settles: Settles::Many(receipts), ..Effect::NONE },
     }
     GiveBack { queue, receipts } {
         check: [name("queue", queue), count("receipts", receipts, 1, BATCH_MAX as usize)],
         needs: [On(QueueTake, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect { settles: Settles::Many(receipts), ..Effect::NONE },
     }
 }

@@ -1,6 +1,6 @@
 //! Figures for a person who watches queues: their traffic, a ranking, the causes of death, and the consumers.
 //!
-//! Each read looks at a bounded number of queues or messages, so none holds up its group for long.
+//! Each read scans a bounded number of queues or messages, so none holds up its group for long.
 
 use std::cmp::Ordering;
 
@@ -60,7 +60,7 @@ impl QueueLine {
 }
 
 /// Sums up the queues of a group, and returns the first ones in an order. Queues that became empty a short while ago
-/// are among them. One request looks at [`crate::limits::QUEUES_RANKED_MAX`] names: repeat it with `from` for the rest.
+/// are among them. One request scans [`crate::limits::QUEUES_RANKED_MAX`] names: repeat it with `from` for the rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RankQueues {
     /// The group.
@@ -77,7 +77,7 @@ pub struct RankQueues {
     /// Whether the highest rank comes first, or the last name.
     #[serde(default)]
     pub descending: bool,
-    /// Returns only queues behind this place: for the next page, that of the last queue of the previous one.
+    /// Returns only queues after this position: for the next page, that of the last queue of the previous one.
     #[serde(default)]
     pub after: Option<RankPlace>,
     /// Maximum number of queues, up to [`crate::limits::QUEUES_LISTED_MAX`]; 0 for the sums alone.
@@ -146,7 +146,7 @@ pub enum RankBy {
     Scheduled,
 }
 
-/// A place in a ranking.
+/// A position in a ranking.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RankPlace {
     /// The `rank` of a [`RankedQueue`].
@@ -166,7 +166,7 @@ pub struct QueueRanking {
     pub total: u64,
     /// Their numbers added up, with the highest age.
     pub sums: QueueLine,
-    /// The first name that was not looked at; empty if there is none.
+    /// The first name that was not scanned; empty if there is none.
     pub rest: String,
     /// The log time for which ages were ranked.
     pub as_of_ms: u64,
@@ -240,7 +240,7 @@ pub struct DeadGroup {
     pub ids: Vec<u64>,
 }
 
-/// Finds dead messages by reason and note. Looks at [`crate::limits::MESSAGES_EXAMINED_MAX`] at most.
+/// Finds dead messages by reason and note. Scans [`crate::limits::MESSAGES_EXAMINED_MAX`] at most.
 ///
 /// Errors: `QueuePartitioned`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -266,7 +266,7 @@ pub struct FindDead {
 pub struct DeadFound {
     /// In ascending order.
     pub ids: Vec<u64>,
-    /// The last id that was looked at, if more dead messages follow.
+    /// The last id that was scanned, if more dead messages follow.
     pub next: Option<u64>,
 }
 
@@ -290,7 +290,7 @@ pub struct NotedRedriven {
     pub more: bool,
 }
 
-/// Lists the consumers that hold messages of a queue or wait for some. Looks at
+/// Lists the consumers that hold messages of a queue or wait for some. Scans
 /// [`crate::limits::MESSAGES_EXAMINED_MAX`] deliveries at most.
 ///
 /// Errors: `QueuePartitioned`.
@@ -333,38 +333,38 @@ specs! {
         check: [
             name_or_empty("within", within.as_ref().map(QueueNames::start)),
             name_or_empty("contains", Some(contains)),
-            name_or_empty("after", after.as_ref().map(|place| place.queue.as_str())),
+            name_or_empty("after", after.as_ref().map(|position| position.queue.as_str())),
             name_or_empty("from", Some(from)),
             in_range("count_max", *count_max, 0, QUEUES_LISTED_MAX as u32),
         ],
         needs: [need_of(within.as_ref())],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
         level: if matches!(by, RankBy::Retrying | RankBy::Scheduled) { 4 } else { 1 },
     }
     CountDead { queue } {
         check: [name("queue", queue)],
         needs: [On(QueueLook, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     // Its use is to peek at what it finds.
     FindDead { queue, reason, note, after, count_max } {
         check: [name("queue", queue), note_fits(note.as_deref()), in_range("count_max", *count_max, 0, BATCH_MAX)],
         needs: [On(QueueTake, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     RedriveNoted { redrive, note } {
         check: [redrive.check(), note_fits(Some(note))],
         needs: [redrive],
-        place: Names,
+        routing: Names,
         effect: crate::spec::Spec::effect(redrive),
     }
     ListConsumers { queue } {
         check: [name("queue", queue)],
         needs: [On(QueueLook, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
 }

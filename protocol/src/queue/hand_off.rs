@@ -100,7 +100,7 @@ specs! {
             lock.as_ref(),
             (ack.is_none() && enqueue.is_none() && lock.is_none()).then_some(Session),
         ],
-        place: Names,
+        routing: Names,
         effect: Effect { settles: settles(ack.as_ref()), ..enqueue.as_ref().map_or(Effect::NONE, Spec::effect) },
         level: enqueue.as_ref().map_or(1, Spec::level),
     }

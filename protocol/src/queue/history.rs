@@ -157,7 +157,7 @@ impl TaskFigures {
 }
 
 impl QueueHealth {
-    /// Adds another queue. Of two troubles the older one stays.
+    /// Adds another queue. If both have an error, the older one stays.
     pub fn add(&mut self, other: &Self) {
         self.retrying += other.retrying;
         self.failing = self.failing.take().into_iter().chain(other.failing.clone()).max_by_key(|it| it.for_ms);
@@ -186,7 +186,7 @@ specs! {
     ShowHistory { queue, jobs } {
         check: [name("queue", queue)],
         needs: [On(if *jobs { QueueTake } else { QueueLook }, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
 }

@@ -37,7 +37,7 @@ pub struct Submit {
     /// Makes the job wait until other jobs, its members, are done. Send it first, and the members with its id.
     #[serde(default)]
     pub join: Option<Join>,
-    /// Makes the job a member of a join. A member has neither `unique` nor a `dedup_id`: its place serves as both.
+    /// Makes the job a member of a join. A member has neither `unique` nor a `dedup_id`: its index in the join serves as both.
     #[serde(default)]
     pub member: Option<Member>,
 }
@@ -51,12 +51,12 @@ pub struct Submit {
 pub struct Unique {
     /// 1 to [`crate::limits::UNIQUE_KEY_BYTES_MAX`] bytes.
     pub key: String,
-    /// If the holder is waiting or delayed, this job takes its place under a new id. A running job and a join are not
+    /// If the holder is waiting or delayed, this job replaces it under a new id. A running job and a join are not
     /// replaced.
     #[serde(default)]
     pub replace: bool,
     /// With `replace`: `delay_ms` ends at most this many milliseconds after the first of the replaced jobs was sent.
-    /// From then on, the holder is replaced only if that costs it no place in the queue. 0 for ten times `delay_ms`,
+    /// From then on, the holder is replaced only if that does not move it back in the queue. 0 for ten times `delay_ms`,
     /// and at least a minute.
     #[serde(default)]
     pub latest_ms: u64,
@@ -102,14 +102,14 @@ pub enum OnCancelled {
     Count,
 }
 
-/// A place in a join. A second job for the same place is a duplicate, so a sender can start over.
+/// A slot in a join. A second job for the same slot is a duplicate, so a sender can start over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The queue of the job that waits. It must be in the group of the member's queue.
     pub queue: String,
     /// The id of that job.
     pub id: u64,
-    /// From 0, below [`Join::members`].
+    /// The index of the member, from 0, below [`Join::members`].
     pub place: u32,
 }
 
@@ -118,7 +118,7 @@ pub struct Member {
 pub struct Submitted {
     /// The job's id. If `duplicate`, the id of the first job.
     pub id: u64,
-    /// Another job has this unique key, deduplication id or place, so this one was not stored.
+    /// Another job has this unique key, deduplication id or slot in a join, so this one was not stored.
     pub duplicate: bool,
     /// That other job is running, so it may have read its data before this request.
     pub running: bool,
@@ -150,11 +150,11 @@ pub enum JobState {
     Done,
     /// It was cancelled.
     Cancelled,
-    /// A later job with its unique key has taken its place.
+    /// A later job with its unique key has replaced it.
     Replaced,
     /// It has expired, or was dropped, purged or moved.
     Removed,
-    /// The group has no trace of it: it never existed, or its end is not remembered.
+    /// The group has no record of it: it never existed, or its end is not remembered.
     #[default]
     Gone,
 }
@@ -172,7 +172,7 @@ pub struct ShowJob {
     /// A request that is waiting at that moment learns the end even without [`Submit::keep_ms`].
     #[serde(default)]
     pub wait_ms: u32,
-    /// The client is the job's consumer, so it needs the grant `queue:take` in place of `queue:look`.
+    /// The client is the job's consumer, so it needs the permission `queue:take` instead of `queue:look`.
     #[serde(default)]
     pub as_consumer: bool,
 }
@@ -238,7 +238,7 @@ pub struct JoinLine {
 pub struct CancelJob {
     /// Name of the queue.
     pub queue: String,
-    /// The job. An id needs the grant `queue:manage`, a unique key `queue:send`.
+    /// The job. An id needs the permission `queue:manage`, a unique key `queue:send`.
     pub job: WhichJob,
 }
 
@@ -259,7 +259,7 @@ pub struct JobCancelled {
 pub struct RunJob {
     /// Name of the queue.
     pub queue: String,
-    /// The job. An id needs the grant `queue:manage`, a unique key `queue:send`.
+    /// The job. An id needs the permission `queue:manage`, a unique key `queue:send`.
     pub job: WhichJob,
 }
 
@@ -272,7 +272,7 @@ pub struct JobReadied {
     pub was: JobState,
 }
 
-/// Lists the members of a join by place, for as long as its job is in the queue. Needs feature level 3.
+/// Lists the members of a join by index, for as long as its job is in the queue. Needs feature level 3.
 ///
 /// Errors: `NoSuchJob`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -281,7 +281,7 @@ pub struct ListMembers {
     pub queue: String,
     /// The id of that job.
     pub id: u64,
-    /// The first place: for the next page, one more than the last place of the previous one.
+    /// The first index: for the next page, one more than the last index of the previous one.
     #[serde(default)]
     pub from: u32,
 }
@@ -298,7 +298,7 @@ pub struct Members {
 /// A member of a join.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberLine {
-    /// Its place.
+    /// Its index in the join.
     pub place: u32,
     /// Its queue.
     pub queue: String,
@@ -398,9 +398,11 @@ impl Header {
     /// Lets a [`Unique`] job run once more after a holder that has begun, whatever its value. Needs feature level 4.
     // A header, because programs fill in `Unique` and each struct around it, so that none can get a field.
     pub const AGAIN: &str = "trine:again";
+    /// The value that this crate gives that header.
+    pub(super) const AGAIN_VALUE: &str = "1";
 }
 
-/// Whether a job follows a holder of its unique key that has begun.
+/// Whether a job becomes a rerun if the holder of its unique key has begun.
 pub(super) fn runs_again(unique: Option<&Unique>, headers: &[Header]) -> bool {
     unique.is_some() && Header::find(headers, Header::AGAIN).is_some()
 }
@@ -409,7 +411,7 @@ impl Submit {
     /// The same unique job, which runs once more if the holder of its key has begun. Needs feature level 4.
     pub fn again(mut self) -> Self {
         if Header::find(&self.headers, Header::AGAIN).is_none() {
-            self.headers.push(Header::new(Header::AGAIN, "1"));
+            self.headers.push(Header::new(Header::AGAIN, Header::AGAIN_VALUE));
         }
         self
     }
@@ -479,32 +481,32 @@ specs! {
             check_parts(enqueue.options.as_deref(), headers, unique.as_ref(), join.as_ref(), member.as_ref()),
         ],
         needs: [enqueue, if_delivery.as_ref(), member.as_ref().map(|member| On(QueueSend, &member.queue))],
-        place: Names,
+        routing: Names,
         effect: Effect { payload_bytes: enqueue.body.len() + Header::bytes(headers), ..enqueue.effect() },
         level: if runs_again(unique.as_ref(), headers) { 4 } else { Spec::level(enqueue) },
     }
     ShowJob { queue, job, wait_ms, as_consumer } {
         check: [name("queue", queue), job.check(), in_range("wait_ms", *wait_ms, 0, WAIT_MS_MAX)],
         needs: [On(if *as_consumer { QueueTake } else { QueueLook }, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect { waits: *wait_ms > 0, ..Effect::NONE },
     }
     CancelJob { queue, job } {
         check: [name("queue", queue), job.check()],
         needs: [On(job.action(), queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     RunJob { queue, job } {
         check: [name("queue", queue), job.check()],
         needs: [On(job.action(), queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     ListMembers { queue, id, from } {
         check: [name("queue", queue)],
         needs: [On(QueueTake, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
 }

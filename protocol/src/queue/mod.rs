@@ -3,8 +3,9 @@
 //! This file has the three commands that every user needs. The others are grouped by subject: a queue's [`Policy`], one
 //! delivery ([`Extend`], [`Nack`]), many deliveries ([`AckMany`], [`GiveBack`]), a whole queue ([`SetFlow`], [`Purge`],
 //! [`Redrive`]), inspection ([`Peek`], [`ShowQueue`], [`ExplainQueue`]), subscriptions ([`Subscribe`]), jobs
-//! ([`Submit`], [`ShowJob`], [`CancelJob`]), limits ([`Amend`], [`Snooze`]), schedules ([`PutSchedule`]), batches
-//! ([`EnqueueBatch`], [`AckBatch`], [`AckAndDequeue`]), and several steps in one log entry ([`HandOff`], [`Transact`]).
+//! ([`SendJob`], [`Submit`], [`ShowJob`], [`CancelJob`]), limits ([`Amend`], [`Snooze`]), schedules ([`PutSchedule`]),
+//! batches ([`EnqueueBatch`], [`AckBatch`], [`AckAndDequeue`]), and several steps in one log entry ([`HandOff`],
+//! [`Transact`]).
 
 mod admin;
 mod batch;
@@ -22,6 +23,7 @@ mod receive;
 mod repartition;
 mod schedule;
 mod search;
+mod send;
 mod settings;
 mod steps;
 mod throttle;
@@ -49,6 +51,7 @@ pub use receive::*;
 pub use repartition::{Repartition, RepartitionStep, Repartitioned};
 pub use schedule::*;
 pub use search::*;
+pub use send::*;
 pub use settings::*;
 pub use steps::*;
 pub use throttle::*;
@@ -141,7 +144,7 @@ pub struct Durability {
 }
 
 /// Takes messages from the front of a queue and hides them from others. A message that is returned, or whose visibility
-/// timeout expires, becomes ready again: at its old place, or behind the others if that happens often. If none is ready
+/// timeout expires, becomes ready again: at its old position, or behind the others if that happens often. If none is ready
 /// or the queue is paused, the answer is empty: at once, or after `wait_ms`.
 ///
 /// Errors: `QueuePartitioned`; `Overloaded` if the maximum number of requests is waiting at the leader.
@@ -318,7 +321,7 @@ specs! {
             options.as_deref().map_or(Ok(()), validate::options),
         ],
         needs: [On(QueueSend, queue), if_token],
-        place: Names,
+        routing: Names,
         effect: Effect {
             if_token: if_token.as_ref(),
             payload_bytes: body.len(),
@@ -337,7 +340,7 @@ specs! {
             at_most("consumer", consumer.len(), CONSUMER_BYTES_MAX),
         ],
         needs: [On(QueueTake, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect { waits: *wait_ms > 0, ..Effect::NONE },
     }
     Ack { queue, which, if_token } {
@@ -347,7 +350,7 @@ specs! {
             at_most("body", which.body_bytes(), VALUE_BYTES_MAX),
         ],
         needs: [On(QueueTake, queue), if_token],
-        place: Names,
+        routing: Names,
         effect: Effect {
             if_token: if_token.as_ref(),
             payload_bytes: which.body_bytes(),

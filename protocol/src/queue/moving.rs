@@ -124,7 +124,7 @@ impl RecordMove {
 }
 
 impl JobPlace {
-    /// The places in the header [`Header::EARLIER`].
+    /// The earlier queues and ids in the header [`Header::EARLIER`].
     pub fn earlier(headers: &[Header]) -> impl Iterator<Item = Self> {
         let read = |line: &str| {
             let (id, queue) = line.split_once('@')?;
@@ -171,6 +171,7 @@ impl Request {
         match self {
             Self::Submit(submit) => drop(&mut submit.headers),
             Self::SubmitFenced(fenced) => drop(&mut fenced.job.headers),
+            Self::SendJob(send) => drop(&mut send.job.headers),
             Self::Transact(transact) => drop(&mut transact.headers),
             Self::EnqueueBatch(batch) => batch.messages.iter_mut().for_each(|message| drop(&mut message.headers)),
             Self::PutSchedule(put) | Self::PutScheduleWithin(super::PutScheduleWithin { put, .. }) => {
@@ -185,7 +186,7 @@ specs! {
     PeekMove { queue, task, count_max } {
         check: [name("queue", queue), in_range("count_max", *count_max, 1, BATCH_MAX)],
         needs: [On(QueueTake, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     RecordMove { queue, task, to, moved, stays_through, begins, unwanted } {
@@ -196,7 +197,7 @@ specs! {
             count("moved", moved, 0, BATCH_MAX as usize),
         ],
         needs: [On(QueueManage, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
 }

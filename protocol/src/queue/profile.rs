@@ -11,9 +11,9 @@ use crate::spec::specs;
 pub struct Profile {
     /// Rises with each amendment, and is never used again, not even by a later queue of the same name.
     pub version: u64,
-    /// The date of the first version, in milliseconds since 1970.
+    /// The wall-clock time of the first version, in milliseconds since 1970.
     pub created_ms: u64,
-    /// The date of this version.
+    /// The wall-clock time of this version.
     pub changed_ms: u64,
     /// Text for clients, ordered by name. The cluster only stores it.
     pub attributes: Vec<Header>,
@@ -210,7 +210,7 @@ impl Header {
     pub const DIED_OF: &str = "trine:died_of";
     /// The first id and queue of such a message, as `ID@QUEUE`.
     pub const FIRST_ID: &str = "trine:first_id";
-    /// The date of its first delivery, if a [`super::Receive`] made that.
+    /// The wall-clock time of its first delivery, if a [`super::Receive`] made that.
     pub const FIRST_DELIVERY_MS: &str = "trine:first_delivery_ms";
     /// Its deliveries in the queues before.
     pub const DELIVERIES: &str = "trine:deliveries";
@@ -229,19 +229,19 @@ specs! {
             validate::holds(to != queue, "messages cannot move to their own queue: name another one"),
         ],
         needs: [On(QueueManage, queue), On(QueueTake, queue), (!to.is_empty()).then_some(On(QueueSend, to))],
-        place: FirstName,
+        routing: FirstName,
         effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
     }
     StartMoveByCause { start, cause } {
         check: [start.check(), at_most("cause", cause.len(), REASON_BYTES_MAX)],
         needs: [start],
-        place: FirstName,
+        routing: FirstName,
         effect: crate::spec::Spec::effect(start),
     }
     CancelMove { queue, task } {
         check: [name("queue", queue)],
         needs: [On(QueueManage, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     SettleMove { queue, task, ids, trouble, ends } {
@@ -251,13 +251,13 @@ specs! {
             at_most("trouble", trouble.len(), REASON_BYTES_MAX),
         ],
         needs: [On(QueueManage, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     ListSources { group, queue, after } {
         check: [name("queue", queue), at_most("after", after.len(), NAME_BYTES_MAX)],
         needs: [On(QueueLook, queue)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
 }

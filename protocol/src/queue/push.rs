@@ -78,20 +78,20 @@ specs! {
             in_range("visibility_ms", *visibility_ms, 0, VISIBILITY_MS_MAX),
         ],
         needs: [On(QueueTake, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     // These two only reach subscriptions of the same connection.
     Credit { subscription, more } {
         check: [],
         needs: [],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
     Unsubscribe { subscription } {
         check: [],
         needs: [],
-        place: Node,
+        routing: Node,
         effect: Effect::NONE,
     }
 }

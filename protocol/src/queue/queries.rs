@@ -327,25 +327,25 @@ specs! {
     Peek { queue, state, after, count_max } {
         check: [name("queue", queue), in_range("count_max", *count_max, 0, BATCH_MAX)],
         needs: [On(QueueTake, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     ListQueues { group, after } {
         check: [at_most("after", after.len(), NAME_BYTES_MAX)],
         needs: [OnAll(QueueLook, "")],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
     ShowQueue { queue } {
         check: [name("queue", queue)],
         needs: [On(QueueLook, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     ExplainQueue { queue, about } {
         check: [name("queue", queue), validate::about(about)],
         needs: [On(QueueLook, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
 }

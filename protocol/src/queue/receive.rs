@@ -37,13 +37,13 @@ pub struct Receive {
 pub struct ReceivedMessages {
     /// As in [`super::Dequeued::deliveries`].
     pub deliveries: Vec<Delivery>,
-    /// The dates of those messages.
+    /// The timestamps of those messages.
     pub dates: Vec<MessageDates>,
     /// The messages that had no delivery left, and now move to [`super::Profile::dead_to`].
     pub died: u32,
 }
 
-/// The dates of a message, in milliseconds since 1970.
+/// The wall-clock times of a message, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageDates {
     /// The message's id.
@@ -94,7 +94,7 @@ specs! {
     Receive { dequeue, if_queue, visible, runs, attempt } {
         check: [dequeue.check(), at_most("attempt", attempt.len(), DEDUP_ID_BYTES_MAX)],
         needs: [dequeue],
-        place: Names,
+        routing: Names,
         effect: crate::spec::Spec::effect(dequeue),
     }
     Retime { queue, timeouts } {
@@ -104,7 +104,7 @@ specs! {
             timeouts.iter().try_for_each(|it| in_range("visibility_ms", it.visibility_ms, 0, VISIBILITY_MS_MAX)),
         ],
         needs: [On(QueueTake, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
 }

@@ -71,9 +71,9 @@ specs! {
                 RepartitionStep::Close { .. } | RepartitionStep::Allow { .. } | RepartitionStep::End { .. } => Ok(()),
             },
         ],
-        // A step with an invented token could close a partition for good, so the queue's grant is not enough.
+        // A step with an invented token could close a partition for good, so a permission for the queue is not enough.
         needs: [On(QueueManage, queue), Somewhere(ClusterChange)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
 }

@@ -343,7 +343,7 @@ specs! {
     PutSchedule { queue, schedule, definition } {
         check: [name("queue", queue), schedule_name(schedule), definition.check(queue, schedule)],
         needs: [On(QueueManage, queue), On(QueueSend, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect {
             payload_bytes: definition.body.len() + Header::bytes(&definition.headers),
             grows: Some(Growth::Other),
@@ -355,20 +355,20 @@ specs! {
     PutScheduleWithin { put, window } {
         check: [put.check(), window.check()],
         needs: [put],
-        place: Names,
+        routing: Names,
         effect: Spec::effect(put),
     }
     ChangeSchedule { queue, schedule, change } {
         check: [name("queue", queue), schedule_name(schedule)],
         needs: [On(QueueManage, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect { has_spans: true, ..Effect::NONE },
     }
-    // It shows a body that senders write, and a run by hand needs no other grant.
+    // It shows a body that senders write, and a run by hand needs no other permission.
     ShowSchedule { queue, schedule } {
         check: [name("queue", queue), schedule_name(schedule)],
         needs: [On(QueueSend, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     ListSchedules { group, schedule, queue_prefix, after_schedule, after_queue } {
@@ -379,7 +379,7 @@ specs! {
             at_most("after_queue", after_queue.len(), NAME_BYTES_MAX),
         ],
         needs: [OnAll(QueueLook, queue_prefix)],
-        place: Group(*group),
+        routing: Group(*group),
         effect: Effect::NONE,
     }
 }

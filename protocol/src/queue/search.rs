@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{MessageState, PeekedMessage};
 use crate::spec::specs;
 
-/// Looks at the next [`crate::limits::SEARCH_LOOKS_MAX`] messages of a queue, and at fewer if it reads their bodies.
+/// Scans the next [`crate::limits::SEARCH_LOOKS_MAX`] messages of a queue, and fewer if it reads their bodies.
 /// Repeat it with `after` for the rest. Needs feature level 4.
 ///
 /// Errors: `QueuePartitioned`; `VersionMismatch` if the leader has restarted since `as_of`, or if that has not come yet.
@@ -104,7 +104,7 @@ pub enum Wanted {
 pub struct SearchPlace {
     /// A number that goes before the id in the search's order.
     pub order: u64,
-    /// The id of the last message that was looked at.
+    /// The id of the last message that was scanned.
     pub id: u64,
 }
 
@@ -126,11 +126,11 @@ pub struct MessagesFound {
     pub causes: Vec<CauseGroup>,
     /// If they are wanted.
     pub picks: Vec<Pick>,
-    /// Messages that match, of those that were looked at.
+    /// Messages that match, of those that were scanned.
     pub matched: u64,
-    /// Messages that were looked at.
+    /// Messages that were scanned.
     pub examined: u64,
-    /// Messages that the whole search looks at, as the queue is now.
+    /// Messages that the whole search scans, as the queue is now.
     pub total: u64,
     /// Where to go on; nil at the end.
     pub next: Option<SearchPlace>,
@@ -143,7 +143,7 @@ pub struct MessagesFound {
 pub struct FoundMessage {
     /// The message.
     pub message: PeekedMessage,
-    /// Its place in the search.
+    /// Its position in the search.
     pub place: SearchPlace,
     /// Whether it is delayed because of a failure.
     pub retrying: bool,
@@ -288,13 +288,13 @@ specs! {
             true => On(QueueTake, queue),
             false => On(QueueLook, queue),
         }],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
     ChangeMessages { queue, picks, retry } {
         check: [name("queue", queue), count("picks", picks, 0, BATCH_MAX as usize)],
         needs: [On(QueueManage, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect { has_spans: retry.is_some_and(|pace| pace.per_second > 0), ..Effect::NONE },
     }
 }

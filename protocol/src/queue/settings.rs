@@ -256,8 +256,8 @@ impl Setting {
         match self {
             Self::DeadTo(to) => (profile.dead_to, profile.trouble) = (to.clone(), String::new()),
             Self::Attribute(new) => match profile.attributes.binary_search_by(|it| it.name.cmp(&new.name)) {
-                Ok(place) => profile.attributes[place] = new.clone(),
-                Err(place) => profile.attributes.insert(place, new.clone()),
+                Ok(index) => profile.attributes[index] = new.clone(),
+                Err(index) => profile.attributes.insert(index, new.clone()),
             },
             Self::NoAttribute(name) => profile.attributes.retain(|it| it.name != *name),
             _ => {}

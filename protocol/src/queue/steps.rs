@@ -43,7 +43,7 @@ pub enum StepAction {
     Sleep(u64),
     /// Waits for a [`Signal`] for so many milliseconds from its first use, up to [`crate::limits::TTL_MS_MAX`].
     Wait(u64),
-    /// Waits for the end of another job, at the place that it has now. For a job of another group, the step is due again after a quarter of its age,
+    /// Waits for the end of another job, under its current queue and id. For a job of another group, the step is due again after a quarter of its age,
     /// and within a minute.
     Call(JobPlace),
     /// Stores the result of the job that `Call` has named.
@@ -123,7 +123,7 @@ pub enum StepState {
 
 /// Ends a job's wait with this name, also one that the job has not reached yet. Needs feature level 4.
 ///
-/// Errors: `NoSuchJob`; `QueuePartitioned`; `Overloaded` while the job moves; `UniqueHeld` while it follows another;
+/// Errors: `NoSuchJob`; `QueuePartitioned`; `Overloaded` while the job moves; `UniqueHeld` while it is a rerun that waits for another job;
 /// `TooLarge` above
 /// [`crate::limits::SIGNALS_BYTES_MAX`]; the limits of [`TakeStep`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -221,14 +221,14 @@ specs! {
             On(QueueTake, queue),
             if let StepAction::Call(job) = action { Some(On(QueueSend, &job.queue)) } else { None },
         ],
-        place: FirstName,
+        routing: FirstName,
         // It does not count as growth: a job frees its room only by finishing its steps.
         effect: Effect { payload_bytes: action.value().len(), ..Effect::NONE },
     }
     Signal { queue, job, name, value } {
         check: [validate::name("queue", queue), job.check(), check_step(name, value)],
         needs: [On(QueueSend, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect { payload_bytes: value.len(), ..Effect::NONE },
     }
 }

@@ -146,7 +146,7 @@ specs! {
             dead_to(settings).map(|_| On(QueueTake, queue)),
             dead_to(settings).map(|to| On(QueueSend, to)),
         ],
-        place: FirstName,
+        routing: FirstName,
         // It can make room: it shortens the stay of dead messages, or lifts a rate.
         effect: Effect::NONE,
         level: settings.iter().map(Setting::level).fold(1, u32::max),
@@ -154,7 +154,7 @@ specs! {
     Snooze { queue, receipt, delay_ms, hold } {
         check: [name("queue", queue), in_range("delay_ms", *delay_ms, 0, TTL_MS_MAX)],
         needs: [On(QueueTake, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect { settles: Settles::One(*receipt), ..Effect::NONE },
     }
     Hold { queue, by, subject, for_ms } {
@@ -168,7 +168,7 @@ specs! {
             at_most("subject", subject.len(), if *by == LimitBy::Key { ORDER_KEY_BYTES_MAX } else { TENANT_BYTES_MAX }),
         ],
         needs: [On(QueueTake, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect { grows: (*for_ms > 0).then_some(Growth::Other), ..Effect::NONE },
     }
     DeleteQueue { queue, if_queue, keeps_declaration } {
@@ -177,7 +177,7 @@ specs! {
             validate::holds(!keeps_declaration || if_queue.is_some(), "keeps_declaration needs if_queue: give Declared"),
         ],
         needs: [On(QueueManage, queue)],
-        place: Names,
+        routing: Names,
         effect: Effect::NONE,
     }
 }

@@ -175,7 +175,7 @@ specs! {
     SubmitFenced { job, fence } {
         check: [job.check(), fence.check()],
         needs: [&**job, fence],
-        place: Names,
+        routing: Names,
         effect: job.effect(),
     }
     Transact { if_delivery, ack, enqueue, headers, lock, fence, write } {
@@ -203,7 +203,7 @@ specs! {
             (if_delivery.as_ref().or(ack.as_ref()).is_none() && enqueue.is_none()
                 && lock.is_none() && fence.is_none() && write.is_none()).then_some(Session),
         ],
-        place: Names,
+        routing: Names,
         effect: {
             let sent = enqueue.as_deref().map_or(Effect::NONE, Spec::effect);
             let written = write.as_deref().map_or(Effect::NONE, |write| write.spec().effect());

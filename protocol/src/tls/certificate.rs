@@ -8,7 +8,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use super::fields::Fields;
 
-/// The domain whose names say who somebody is. `internal` belongs to nobody, so no public authority signs for it.
+/// The domain whose names say who somebody is. `internal` belongs to nobody, so no public CA signs for it.
 pub const DOMAIN: &str = "trine.internal";
 
 /// Whom a certificate names.
@@ -51,7 +51,7 @@ pub struct Certificate {
     pub begins: u64,
     /// When it ends, in seconds since 1970.
     pub ends: u64,
-    /// Whether it is the certificate of an authority that has signed itself.
+    /// Whether it is the certificate of a root CA, which has signed itself.
     pub is_root: bool,
 }
 
@@ -67,14 +67,14 @@ impl Certificate {
             names: fields.dns_names.iter().map(|name| name.to_ascii_lowercase()).collect(),
             begins: fields.begins,
             ends: fields.ends,
-            is_root: fields.is_authority && fields.subject == fields.issuer,
+            is_root: fields.is_ca && fields.subject == fields.issuer,
         })
     }
 
     /// Whether one certificate says that the owner of the other has signed it. This checks the names, and no signature.
-    pub fn names_as_issuer(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> bool {
-        match (Fields::read(certificate), Fields::read(authority)) {
-            (Ok(certificate), Ok(authority)) => certificate.issuer == authority.subject,
+    pub fn names_as_issuer(certificate: &CertificateDer<'_>, ca: &CertificateDer<'_>) -> bool {
+        match (Fields::read(certificate), Fields::read(ca)) {
+            (Ok(certificate), Ok(ca)) => certificate.issuer == ca.subject,
             _ => false,
         }
     }

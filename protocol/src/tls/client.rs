@@ -28,7 +28,7 @@ struct Shared {
 }
 
 impl Tls {
-    /// Reads the certificates in a file or a directory: see [`Files`]. A client that has only the authority's checks
+    /// Reads the certificates in a file or a directory: see [`Files`]. A client that has only the CA's certificate checks
     /// the nodes, and does not prove who it is.
     ///
     /// # Errors

@@ -27,7 +27,7 @@ pub(super) struct Fields<'a> {
     /// In seconds since 1970.
     pub(super) begins: u64,
     pub(super) ends: u64,
-    pub(super) is_authority: bool,
+    pub(super) is_ca: bool,
 }
 
 impl<'a> Fields<'a> {
@@ -76,7 +76,7 @@ impl<'a> Fields<'a> {
             }
             BASIC_CONSTRAINTS => {
                 let mut constraints = inside(AnyRef::from_der(value.value())?)?;
-                self.is_authority =
+                self.is_ca =
                     Tag::peek(&constraints).is_ok_and(|tag| tag == Tag::Boolean) && bool::decode(&mut constraints)?;
             }
             _ => {}

@@ -2,10 +2,10 @@
 //!
 //! | files | from |
 //! | --- | --- |
-//! | one, with certificate, key and authority | `trine cert` |
+//! | one, with certificate, key and CA | `trine cert` |
 //! | `tls.crt`, `tls.key` and `ca.crt` in one directory | cert-manager |
 //!
-//! Without a certificate and a key, the authority alone is enough to connect. Files that have only a part of an
+//! Without a certificate and a key, the CA alone is enough to connect. Files that have only a part of an
 //! identity are an error: their client would be taken for anyone.
 
 use std::fmt;
@@ -32,11 +32,11 @@ const KEY: &str = "PRIVATE KEY-----";
 /// The contents of the files. Two are equal if nothing has changed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Files {
-    /// The own certificate, and those between it and the authority.
+    /// The own certificate, and those between it and the CA.
     chain: Vec<u8>,
     key: Vec<u8>,
-    /// None if the authority stands in the same text as the chain.
-    authorities: Option<Vec<u8>>,
+    /// None if the CA stands in the same text as the chain.
+    ca_certificates: Option<Vec<u8>>,
 }
 
 impl Files {
@@ -48,8 +48,8 @@ impl Files {
         if !path.is_dir() {
             return Ok(Self::in_one(contents(path)?));
         }
-        let authority = path.join("ca.crt");
-        if !authority.exists() {
+        let ca_path = path.join("ca.crt");
+        if !ca_path.exists() {
             return Ok(Self::in_one(contents(&the_only_pem(path)?)?));
         }
         let if_there = |name: &str, label: &str, what: &str| {
@@ -68,14 +68,14 @@ impl Files {
         Ok(Self {
             chain: if_there("tls.crt", "BEGIN CERTIFICATE", "certificate")?,
             key: if_there("tls.key", KEY, "key")?,
-            authorities: Some(saved::pem(contents(&authority)?).into_bytes()),
+            ca_certificates: Some(saved::pem(contents(&ca_path)?).into_bytes()),
         })
     }
 
-    /// Certificate, key and authority in one PEM text.
+    /// Certificate, key and CA in one PEM text.
     pub fn in_one(text: impl Into<Vec<u8>>) -> Self {
         let chain = saved::pem(text.into()).into_bytes();
-        Self { key: chain.clone(), chain, authorities: None }
+        Self { key: chain.clone(), chain, ca_certificates: None }
     }
 
     /// The certificates in the files.
@@ -83,27 +83,27 @@ impl Files {
     /// # Errors
     /// One line, if they cannot be used.
     pub fn certificates(&self) -> Result<Certificates, String> {
-        let (mut authorities, mut chain) = (Vec::new(), Vec::new());
+        let (mut ca_certificates, mut chain) = (Vec::new(), Vec::new());
         for certificate in parse(&self.chain)? {
             match Certificate::read(&certificate)?.is_root {
-                true => authorities.push(certificate),
+                true => ca_certificates.push(certificate),
                 false => chain.push(certificate),
             }
         }
-        let is_an_authority = self.has_the_key_of(&authorities);
-        if let Some(trusted) = &self.authorities {
-            authorities = parse(trusted)?;
+        let has_ca_key = self.has_the_key_of(&ca_certificates);
+        if let Some(trusted) = &self.ca_certificates {
+            ca_certificates = parse(trusted)?;
         }
-        // The file of an authority may have a link to the one before it, which is nobody's own certificate.
-        if chain.iter().all(|certificate| Fields::read(certificate).is_ok_and(|fields| fields.is_authority)) {
-            if String::from_utf8_lossy(&self.key).contains(KEY) && !is_an_authority {
+        // The file of a CA may have a link to the one before it, which is nobody's own certificate.
+        if chain.iter().all(|certificate| Fields::read(certificate).is_ok_and(|fields| fields.is_ca)) {
+            if String::from_utf8_lossy(&self.key).contains(KEY) && !has_ca_key {
                 return Err("there is a key, but no certificate of a node or client for it".to_owned());
             }
-            return Certificates::new(authorities, None);
+            return Certificates::new(ca_certificates, None);
         }
         let key = PrivateKeyDer::from_pem_slice(&self.key)
             .map_err(|_| format!("there is no key for the certificate: {}", saved::PEM_EXPECTED))?;
-        Certificates::new(authorities, Some((chain, key)))
+        Certificates::new(ca_certificates, Some((chain, key)))
     }
 
     /// Whether the key belongs to one of these certificates.

@@ -12,8 +12,8 @@ use tokio_rustls::rustls::{DigitallySignedStruct, DistinguishedName, Error, Sign
 #[derive(Debug)]
 pub(super) struct KeyProof {
     pub(super) provider: Arc<CryptoProvider>,
-    /// The authorities whose certificates are asked for: a browser offers its user no others.
-    pub(super) authorities: Vec<DistinguishedName>,
+    /// The CAs whose certificates are asked for: a browser offers its user no others.
+    pub(super) ca_names: Vec<DistinguishedName>,
 }
 
 /// The methods that both verifiers have.
@@ -64,7 +64,7 @@ impl ClientCertVerifier for KeyProof {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.authorities
+        &self.ca_names
     }
 
     fn verify_client_cert(

@@ -22,7 +22,7 @@
 //!
 //! # Caveats
 //! - A connection outlives the certificates with which it was made.
-//! - Only nodes know which keys are revoked. For a client, a certificate ends by itself or with its authority.
+//! - Only nodes know which keys are revoked. For a client, a certificate ends by itself or with its CA.
 
 mod certificate;
 mod client;
@@ -61,10 +61,10 @@ pub enum Side {
     Listens,
 }
 
-/// The authorities that one side of a connection trusts, and its own certificate if it has one.
+/// The CAs that one side of a connection trusts, and its own certificate if it has one.
 pub struct Certificates {
     provider: Arc<CryptoProvider>,
-    authorities: Arc<RootCertStore>,
+    trusted: Arc<RootCertStore>,
     /// Their certificates, with the dates that the store lacks.
     roots: Vec<CertificateDer<'static>>,
     /// Checks who signed the certificate of a side that connects.
@@ -73,7 +73,7 @@ pub struct Certificates {
 }
 
 struct Own {
-    /// The certificate, and those between it and the authority.
+    /// The certificate, and those between it and the CA.
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     /// None if the certificate names nobody: whether that is enough is for others to say.
@@ -86,13 +86,13 @@ impl Certificates {
         own: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
     ) -> Result<Self, String> {
         let mut trusted = RootCertStore::empty();
-        for authority in roots.iter().cloned() {
-            trusted.add(authority).map_err(|error| format!("an authority's certificate is not valid: {error}"))?;
+        for root in roots.iter().cloned() {
+            trusted.add(root).map_err(|error| format!("a CA's certificate is not valid: {error}"))?;
         }
         let provider = Arc::new(ring::default_provider());
-        let authorities = Arc::new(trusted);
-        let connecting = WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), Arc::clone(&provider));
-        let connecting = connecting.build().map_err(|_| "there is no certificate of an authority".to_owned())?;
+        let trusted = Arc::new(trusted);
+        let connecting = WebPkiClientVerifier::builder_with_provider(Arc::clone(&trusted), Arc::clone(&provider));
+        let connecting = connecting.build().map_err(|_| "there is no certificate of a CA".to_owned())?;
         let own = match own {
             Some((chain, key)) => {
                 let identity = Certificate::read(&chain[0])?.identity().ok();
@@ -100,7 +100,7 @@ impl Certificates {
             }
             None => None,
         };
-        Ok(Self { provider, authorities, roots, connecting, own })
+        Ok(Self { provider, trusted, roots, connecting, own })
     }
 
     /// Whom the own certificate names; None if there is none, or if it names nobody.
@@ -108,7 +108,7 @@ impl Certificates {
         self.own.as_ref()?.identity.as_ref()
     }
 
-    /// The own certificate, and those between it and the authority.
+    /// The own certificate, and those between it and the CA.
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         match &self.own {
             Some(own) => &own.chain,
@@ -156,7 +156,7 @@ impl Certificates {
         }
         let Err(error) = self.check_signatures(leaf, others, side, now) else { return Ok(()) };
         let issuers = || others.iter().filter_map(|other| Certificate::read(other).ok());
-        let by_date = match &error {
+        let by_validity = match &error {
             rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
                 issuers().find(|it| it.ends < now).map(|it| (it.subject, "ended", it.ends))
             }
@@ -165,16 +165,14 @@ impl Certificates {
             ) => issuers().find(|it| now < it.begins).map(|it| (it.subject, "begins", it.begins)),
             _ => None,
         };
-        match by_date {
-            Some((name, what, time)) => {
-                wrong(&format!("depends on the authority '{name}', which {what} on {}", date(time)))
-            }
+        match by_validity {
+            Some((name, what, time)) => wrong(&format!("depends on the CA '{name}', which {what} on {}", date(time))),
             None => wrong(&explained(&error, side)),
         }
     }
 
     /// When a chain that is valid `now` ends for this side, in seconds since 1970: the first expiry that leaves no path
-    /// to an authority. The authority's own expiry counts, as it does for OpenSSL.
+    /// to a CA. The CA's own expiry counts, as it does for OpenSSL.
     pub fn ends(&self, shown: &[CertificateDer<'_>], side: Side, now: u64) -> u64 {
         let Some((leaf, others)) = shown.split_first() else { return 0 };
         let end = |certificate: &CertificateDer<'_>| Certificate::read(certificate).map_or(0, |it| it.ends);
@@ -201,7 +199,7 @@ impl Certificates {
             Side::Listens => {
                 let leaf = ParsedCertificate::try_from(leaf)?;
                 let algorithms = self.provider.signature_verification_algorithms.all;
-                verify_server_cert_signed_by_trust_anchor(&leaf, &self.authorities, others, now, algorithms)
+                verify_server_cert_signed_by_trust_anchor(&leaf, &self.trusted, others, now, algorithms)
             }
         }
     }
@@ -244,7 +242,7 @@ impl Certificates {
     }
 
     fn key_proof(&self) -> Arc<KeyProof> {
-        Arc::new(KeyProof { provider: Arc::clone(&self.provider), authorities: self.authorities.subjects() })
+        Arc::new(KeyProof { provider: Arc::clone(&self.provider), ca_names: self.trusted.subjects() })
     }
 }
 
@@ -260,7 +258,7 @@ fn unusable(error: rustls::Error) -> String {
 fn explained(error: &rustls::Error, side: Side) -> String {
     match error {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "is not signed by an authority that this side trusts".to_owned()
+            "is not signed by a CA that this side trusts".to_owned()
         }
         rustls::Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },

@@ -1,4 +1,4 @@
-//! The near cache, which has a connection of its own.
+//! The client-side cache, which has a connection of its own.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use trine_protocol::{ErrorCode, Request, Response};
 use super::server::{CLUSTER_ID, Manner, Server, config};
 
 #[tokio::test]
-async fn the_connection_of_a_near_cache_names_the_cluster_too() {
+async fn the_connection_of_a_client_side_cache_names_the_cluster_too() {
     let mut server = Server::start(Manner::default()).await;
     let client = Client::connect(config(&[&server])).await.unwrap();
     let near = client.near_cache(1_000_000);

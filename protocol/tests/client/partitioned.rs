@@ -3,7 +3,12 @@
 use std::task::{Context, Waker};
 
 use trine_protocol::client::{Client, Partitioned};
-use trine_protocol::queue::{Delivery, Dequeue, Dequeued, EnqueueOptions, Enqueued, GivenBack, Policy, QueueShown};
+use trine_protocol::lock::Fence;
+use trine_protocol::placement::partition_of;
+use trine_protocol::queue::{
+    Delivery, Dequeue, Dequeued, Enqueue, EnqueueOptions, Enqueued, GivenBack, JobSent, Policy, QueueShown, SendJob,
+    Submit, Unique,
+};
 use trine_protocol::{Request, Response};
 
 use super::server::{Manner, Server, config};
@@ -39,6 +44,27 @@ async fn messages_without_a_key_take_turns_although_the_same_program_receives_so
         taken.unwrap().expect("a message");
     }
     assert_eq!(partitions, ["q#0", "q#1", "q#0", "q#1"]);
+}
+
+#[tokio::test]
+async fn send_job_chooses_the_partition_of_the_unique_key_or_of_the_fence() {
+    let mut server = Server::start(Manner::default()).await;
+    let queue = open(&mut server).await;
+    let job = Submit::new(Enqueue::default());
+    let key = (0..).map(|number| format!("k{number}")).find(|key| partition_of(key, 2) == 1).unwrap();
+    let unique = SendJob::new(Submit { unique: Some(Unique { key, ..Unique::default() }), ..job.clone() }).again();
+    let fenced = SendJob::new(job).fence(Fence { resource: "{q}row".into(), token: 7 });
+    // Each is sent twice, because round robin would alternate.
+    for (send, partition) in [(&unique, "q#1"), (&unique, "q#1"), (&fenced, "q#0"), (&fenced, "q#0")] {
+        let mut expected = send.clone();
+        expected.job.enqueue.queue = partition.into();
+        let (sent, ()) = tokio::join!(queue.send_job(send), async {
+            let incoming = server.next().await;
+            assert_eq!(incoming.request, expected.into());
+            incoming.answer(Response::SendJob(JobSent::default()));
+        });
+        assert_eq!(sent.unwrap().queue, partition);
+    }
 }
 
 #[tokio::test]

@@ -238,7 +238,7 @@ async fn a_subscription_behind_a_load_balancer_gets_a_new_connection_too() {
 }
 
 #[tokio::test]
-async fn a_retired_connection_stays_open_for_its_right_to_fill() {
+async fn a_retired_connection_stays_open_for_its_fill_lease() {
     let lists = vec![("node1", "127.0.0.1:1".into(), 1)];
     let mut balancer = Server::start(Manner { lists, ..Manner::default() }).await;
     let client = Client::connect(config(&[&balancer])).await.unwrap();

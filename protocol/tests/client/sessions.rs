@@ -182,9 +182,9 @@ async fn a_session_is_kept_alive_and_opened_anew_when_it_has_ended() {
     });
     result.unwrap();
     for sequence in 2..5 {
-        let kept = server.next().await;
-        assert_eq!((kept.request.command(), header(&kept)), (Command::KeepAlive, (7, sequence, sequence)));
-        kept.answer(Response::KeepAlive(Kept {}));
+        let keep_alive = server.next().await;
+        assert_eq!((keep_alive.request.command(), header(&keep_alive)), (Command::KeepAlive, (7, sequence, sequence)));
+        keep_alive.answer(Response::KeepAlive(Kept {}));
     }
     let ended = server.next().await;
     ended.send(Frame::error(ended.id(), Command::KeepAlive.code(), &Error::new(ErrorCode::SessionExpired, "")));
@@ -434,11 +434,11 @@ async fn a_long_wait_for_a_lock_holds_up_no_other_one() {
 
 #[tokio::test]
 async fn waits_leave_room_on_the_connection() {
-    const PLACES: u32 = 8;
-    let mut server = Server::start(Manner { in_flight_max: PLACES, ..Manner::default() }).await;
+    const SLOTS: u32 = 8;
+    let mut server = Server::start(Manner { in_flight_max: SLOTS, ..Manner::default() }).await;
     let client = Client::connect(config(&[&server])).await.unwrap();
     let mut waits = tokio::task::JoinSet::new();
-    for _ in 0..2 * PLACES {
+    for _ in 0..2 * SLOTS {
         let request = client.lock("held").lease(Duration::from_secs(60));
         waits.spawn(async move { drop(request.acquire().await) });
     }

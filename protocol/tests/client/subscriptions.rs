@@ -94,7 +94,7 @@ async fn the_visibility_timeout_is_that_of_the_queue() {
     let extension = server.next().await.request;
     assert!(matches!(&extension, Request::Extend(extend) if extend.visibility_ms == 600), "{extension:?}");
 
-    // A client may have the right to take messages and not to look at the queue.
+    // A client may have the permission `queue:take` without `queue:look`.
     let mut server = Server::start(Manner::default()).await;
     let client = Client::connect(config(&[&server])).await.unwrap();
     let _subscription = client.subscribe("q", own).unwrap();

@@ -114,8 +114,8 @@ proptest! {
         damage in proptest::collection::vec((any::<proptest::sample::Index>(), any::<u8>(), 0..3_u8), 1..6),
     ) {
         let mut bytes = samples::all()[sample].frame.to_bytes().unwrap().to_vec();
-        for (place, byte, how) in damage {
-            let at = place.index(bytes.len());
+        for (position, byte, how) in damage {
+            let at = position.index(bytes.len());
             match how {
                 0 => bytes[at] = byte,
                 1 => bytes.insert(at, byte),

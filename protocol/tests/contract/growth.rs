@@ -14,7 +14,7 @@ use super::schema;
 fn arrays(frame: &Frame) -> Vec<usize> {
     match frame.kind {
         // A feature level may stand before them.
-        Kind::Request => elements(&frame.body, 0).iter().rev().take(2).rev().map(|place| place.start).collect(),
+        Kind::Request => elements(&frame.body, 0).iter().rev().take(2).rev().map(|range| range.start).collect(),
         Kind::Push if Push::ALL.iter().any(|(code, ..)| *code == frame.command) => vec![0],
         Kind::Push | Kind::Ping | Kind::Pong | Kind::Peer => vec![],
         _ => vec![0],

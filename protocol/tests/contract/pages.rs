@@ -34,8 +34,8 @@ static PAGES: LazyLock<BTreeMap<&str, String>> = LazyLock::new(|| {
         let text = pages.entry(page).or_insert_with(|| std::fs::read_to_string(path).expect(page));
         let find = |marker: &str| text.find(marker).unwrap_or_else(|| panic!("{page} lacks {marker}"));
         let begin = format!("<!-- begin {block} -->\n");
-        let place = find(&begin) + begin.len()..find(&format!("<!-- end {block} -->\n"));
-        text.replace_range(place, &parts.join("\n"));
+        let range = find(&begin) + begin.len()..find(&format!("<!-- end {block} -->\n"));
+        text.replace_range(range, &parts.join("\n"));
     }
     pages
 });

@@ -19,7 +19,7 @@ fn number(bytes: &[u8], at: usize, width: usize) -> usize {
     bytes[at..at + width].iter().fold(0, |value, byte| value << 8 | usize::from(*byte))
 }
 
-/// The type of the value at a place, where its content starts, and how many bytes that has.
+/// The type of the value at an offset, where its content starts, and how many bytes that has.
 pub(crate) fn head(bytes: &[u8], at: usize) -> (Type, usize, usize) {
     let wide = |width: usize| (number(bytes, at + 1, width), at + 1 + width);
     let first = bytes[at];
@@ -43,7 +43,7 @@ pub(crate) fn head(bytes: &[u8], at: usize) -> (Type, usize, usize) {
     }
 }
 
-/// Where the value at a place ends.
+/// Where the value at an offset ends.
 pub(crate) fn end(bytes: &[u8], at: usize) -> usize {
     let (kind, start, length) = head(bytes, at);
     let inner = match kind {
@@ -54,21 +54,21 @@ pub(crate) fn end(bytes: &[u8], at: usize) -> usize {
     (0..inner).fold(start + length, |at, _| end(bytes, at))
 }
 
-/// The places of the elements of the array at a place.
+/// The byte ranges of the elements of the array at an offset.
 pub(crate) fn elements(bytes: &[u8], at: usize) -> Vec<Range<usize>> {
     let (Type::Array(count), mut start, _) = head(bytes, at) else { panic!("no array at {at} of {bytes:x?}") };
     let element = |_| {
-        let place = start..end(bytes, start);
-        start = place.end;
-        place
+        let range = start..end(bytes, start);
+        start = range.end;
+        range
     };
     (0..count).map(element).collect()
 }
 
 /// The same array with its elements from `keep` on replaced by these bytes, `more` of them.
 pub(crate) fn with_elements(bytes: &[u8], at: usize, keep: usize, more: usize, elements_more: &[u8]) -> Vec<u8> {
-    let places = elements(bytes, at);
-    let cut = if keep == 0 { at + 1 } else { places[keep - 1].end };
+    let ranges = elements(bytes, at);
+    let cut = if keep == 0 { at + 1 } else { ranges[keep - 1].end };
     let count = u8::try_from(keep + more).unwrap();
     assert!(count < 16, "a short array is one byte long");
     [&bytes[..at], &[0x90 | count], &bytes[at + 1..cut], elements_more, &bytes[end(bytes, at)..]].concat()

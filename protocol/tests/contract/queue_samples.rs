@@ -30,7 +30,7 @@ fn two() -> Vec<Receipt> {
     vec![RECEIPT, Receipt { id: 42, token: 45 }]
 }
 
-fn demand() -> Option<IfToken> {
+fn if_token() -> Option<IfToken> {
     Some(IfToken { lock: "{a}7".into(), token: 44 })
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn requests() -> Vec<(&'static str, Request)> {
         reject: true,
         if_token: None,
     };
-    let fenced = Nack { if_token: demand(), ..nack.clone() };
+    let fenced = Nack { if_token: if_token(), ..nack.clone() };
     let with_options = Enqueue {
         queue: queue(),
         body: Bytes::from_static(b"hello"),
@@ -143,7 +143,7 @@ pub(crate) fn requests() -> Vec<(&'static str, Request)> {
         ("nack: rejected", nack.into()),
         ("nack: everything", fenced.into()),
         ("ack many", AckMany { queue: queue(), receipts: two(), if_token: None }.into()),
-        ("ack many: everything", AckMany { queue: queue(), receipts: two(), if_token: demand() }.into()),
+        ("ack many: everything", AckMany { queue: queue(), receipts: two(), if_token: if_token() }.into()),
         ("give back", GiveBack { queue: queue(), receipts: two() }.into()),
         ("declare", Declare { queue: queue(), policy: Policy::default() }.into()),
         ("declare: everything", Declare { queue: queue(), policy: policy() }.into()),

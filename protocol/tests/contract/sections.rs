@@ -10,7 +10,7 @@ use super::schema::{Case, Content, Definition, Field, Shape, TYPES, Type, defini
 
 pub(crate) const README: &str = "README.md";
 
-/// A place in the contract, with the types that are defined there.
+/// A section of the contract, with the types that are defined there.
 pub(crate) struct Section {
     /// The path of its page from the root of the crate.
     pub(crate) page: String,
@@ -45,21 +45,21 @@ pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
         let types = vec![definition(module, name)];
         sections.push(of_service(module, format!("{code:#06x} {name}"), Command::from_code(code), types));
     }
-    let mut placed: BTreeSet<_> = sections.iter().map(|section| key(section.types[0])).collect();
+    let mut assigned: BTreeSet<_> = sections.iter().map(|section| key(section.types[0])).collect();
     for section in &mut sections {
         let mut next = section.types[0].parts();
         next.extend(section.command.map(|command| (command.module(), command.answer_name())));
         next.reverse();
         while let Some((module, name)) = next.pop() {
             let is_service = Command::ALL.iter().any(|command| command.module() == module);
-            if (!is_service || page_of(module) == section.page) && placed.insert((module, name)) {
+            if (!is_service || page_of(module) == section.page) && assigned.insert((module, name)) {
                 section.types.push(definition(module, name));
                 next.extend(definition(module, name).parts().into_iter().rev());
             }
         }
     }
     // Only other services use these.
-    for left in TYPES.iter().filter(|known| !placed.contains(&key(known))) {
+    for left in TYPES.iter().filter(|known| !assigned.contains(&key(known))) {
         sections.push(of_service(&left.module, left.name.clone(), None, vec![left]));
     }
     sections

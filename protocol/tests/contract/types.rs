@@ -7,12 +7,12 @@ use super::samples;
 use super::schema::{Content, Field, Shape, Type, definition, fields_in};
 
 fn fields_fit(fields: &[Field], bytes: &[u8], at: usize) -> bool {
-    let places = elements(bytes, at);
-    fields.get(places.len()..).is_some_and(|missing| missing.iter().all(|field| field.left_out_if_empty))
-        && fields.iter().zip(places).all(|(field, place)| fits(&field.kind, bytes, place.start))
+    let ranges = elements(bytes, at);
+    fields.get(ranges.len()..).is_some_and(|missing| missing.iter().all(|field| field.left_out_if_empty))
+        && fields.iter().zip(ranges).all(|(field, range)| fits(&field.kind, bytes, range.start))
 }
 
-/// The name of the case at a place, and the place of its content if it has one.
+/// The name of the case at an offset, and the offset of its content if it has one.
 fn case(bytes: &[u8], at: usize) -> (&[u8], Option<usize>) {
     match head(bytes, at) {
         (pieces::Type::Text, start, length) => (&bytes[start..start + length], None),
@@ -31,7 +31,7 @@ fn fits(kind: &Type, bytes: &[u8], at: usize) -> bool {
             _ => found == pieces::Type::Integer,
         },
         Type::Optional { optional } => found == pieces::Type::Nil || fits(optional, bytes, at),
-        Type::List { list } => elements(bytes, at).iter().all(|place| fits(list, bytes, place.start)),
+        Type::List { list } => elements(bytes, at).iter().all(|range| fits(list, bytes, range.start)),
         Type::Result { ok, err } => match case(bytes, at) {
             (b"Ok", Some(at)) => fits(ok, bytes, at),
             (b"Err", Some(at)) => fits(err, bytes, at),

@@ -239,7 +239,7 @@ async fn a_dropped_authority_loses_its_connections_and_what_they_held() {
     node.poll(&mut polling, "").await;
 
     std::fs::write(&own, new.node("node1")).unwrap();
-    let words = "client a of cluster main is not signed by an authority that this side trusts now";
+    let words = "client a of cluster main is not signed by a CA that this side trusts now";
     let (why, answer) = (raw.goodbye().await, rest_of(polling).await);
     assert!(why.message.contains(words) && answer.contains(words), "{why}; {answer}");
     node.until_all_is_free().await;

@@ -8,8 +8,8 @@ use trine_protocol::client::{Client, SubscriptionConfig};
 use trine_protocol::limits::{HEADERS_BYTES_MAX, HEADERS_MAX, VALUE_BYTES_MAX};
 use trine_protocol::lock::{Fence, IfToken, Release};
 use trine_protocol::queue::{
-    CacheWrite, Delivery, Dequeue, Enqueue, Header, LockStep, MessageState, QueueReceipt, Redrive, Submit,
-    SubmitFenced, Transact,
+    CacheWrite, Delivery, Dequeue, Enqueue, Header, LockStep, MessageState, QueueReceipt, Redrive, SendJob, Submit,
+    SubmitFenced, Transact, Unique,
 };
 use trine_testkit::clients::{bodies, drain, name_where};
 use trine_testkit::cluster::Cluster;
@@ -229,4 +229,35 @@ async fn a_job_and_its_fence_take_effect_together() {
     let delivery = take(&client, LONG_MS).await;
     assert_eq!((delivery.id, &delivery.body[..], delivery.headers()), (id, &b"body"[..], &job.headers[..1]));
     assert_eq!(client.show_queue(QUEUE).await.unwrap().line.ready, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_job_presents_its_fence_and_runs_a_unique_job_again() {
+    let (_cluster, client) = start().await;
+    let headers = vec![Header::new("a", "b"), Header::new(Header::SQS_SENDER, "forged")];
+    let unique = Some(Unique { key: "digest".into(), ..Unique::default() });
+    let job = Submit { headers, unique, ..Submit::new(message(QUEUE)) };
+    let fenced = |job: &Submit, token| SendJob::new(job.clone()).fence(fence(token).unwrap());
+
+    // A job that is refused does not raise the fence, and a stale token stores no job.
+    let late =
+        Submit { if_delivery: Some(QueueReceipt { queue: QUEUE.into(), ..QueueReceipt::default() }), ..job.clone() };
+    assert_eq!(client.send_job(fenced(&late, 9)).await.unwrap_err().code, ErrorCode::StaleReceipt);
+    let first = client.send_job(fenced(&job, 7)).await.unwrap().submitted;
+    let not_unique = Submit::new(message(QUEUE));
+    assert_eq!(client.send_job(fenced(&not_unique, 6)).await.unwrap_err().code, ErrorCode::StaleToken);
+    let running = take(&client, LONG_MS).await;
+    assert_eq!((running.id, &running.body[..], running.headers()), (first.id, &b"body"[..], &job.headers[..1]));
+
+    // While the first job runs, only a job with `again` is stored, and it waits for the first.
+    let duplicate = client.send_job(SendJob::new(job.clone())).await.unwrap().submitted;
+    assert_eq!((duplicate.id, duplicate.duplicate, duplicate.running), (first.id, true, true));
+    let rerun = client.send_job(SendJob::new(job.clone()).again()).await.unwrap().submitted;
+    assert!(!rerun.duplicate, "{rerun:?}");
+    assert_eq!(client.show_queue(QUEUE).await.unwrap().line.ready, 0);
+
+    client.transact(Transact { ack: of(&running), ..Transact::default() }).await.unwrap();
+    let delivery = take(&client, LONG_MS).await;
+    assert_eq!(delivery.id, rerun.id);
+    assert_eq!(delivery.headers(), [Header::new("a", "b"), Header::new(Header::AGAIN, "1")]);
 }

@@ -110,7 +110,7 @@ class LostData(Refused):
 
 
 class Forbidden(Refused):
-    """The client's grants do not allow the request; the message says which it has."""
+    """The client's permissions do not allow the request; the message says which it has."""
 
     code = 12
 
@@ -236,7 +236,7 @@ class UniqueHeld(Refused):
 
 
 class NoSuchQueue(Refused):
-    """The command demands a declared queue, and this one is not declared."""
+    """The command requires a declared queue, and this one is not declared."""
 
     code = 48
 
@@ -320,7 +320,7 @@ class NotANumber(Refused):
 
 
 class StaleFill(Refused):
-    """The right to fill this key has expired, or somebody has written the key."""
+    """The fill lease of this key has expired, or somebody has written the key."""
 
     code = 65
 

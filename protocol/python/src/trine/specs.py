@@ -94,6 +94,7 @@ SPECS: dict[type, Spec] = {
     wire.Signal: Spec("Log", True, (), names=(("queue", ("queue",)),)),
     wire.SubmitFenced: Spec("Log", True, (), names=(("queue", ("job", "enqueue", "queue")), ("lock", ("job", "enqueue", "if_token", "lock")), ("queue", ("job", "if_delivery", "queue")), ("queue", ("job", "member", "queue")), ("lock", ("fence", "resource")))),
     wire.PutScheduleWithin: Spec("Log", True, (), names=(("queue", ("put", "queue")),)),
+    wire.SendJob: Spec("Log", True, (), names=(("queue", ("job", "enqueue", "queue")), ("lock", ("job", "enqueue", "if_token", "lock")), ("queue", ("job", "if_delivery", "queue")), ("queue", ("job", "member", "queue")), ("lock", ("fence", "resource")))),
     wire.Acquire: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Release: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Renew: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),

@@ -27,7 +27,7 @@ KEY_BYTES_MAX = 1_024
 CONTENT_TYPE_BYTES_MAX = 127
 # Longest time to live of a cache key or a fence in milliseconds, ten years; above it InvalidArgument.
 TTL_MS_MAX = 315_360_000_000
-# Longest right to fill a cache key in milliseconds; above it InvalidArgument.
+# Longest fill lease of a cache key in milliseconds; above it InvalidArgument.
 FILL_MS_MAX = 300_000
 # Keys of one multi-get or multi-put; above it InvalidArgument.
 MULTI_MAX = 256
@@ -125,13 +125,13 @@ PURGE_MAX = 10_000
 REDRIVE_MAX = 10_000
 # Queues in one answer to a listing.
 QUEUES_LISTED_MAX = 1_000
-# Queues that one request for a ranking looks at. Its answer names the next one.
+# Queues that one request for a ranking scans. Its answer names the next one.
 QUEUES_RANKED_MAX = 8_192
-# Messages that one request looks at to count or find dead messages, or to list consumers.
+# Messages that one request scans to count or find dead messages, or to list consumers.
 MESSAGES_EXAMINED_MAX = 10_000
 # Groups in one count of dead messages.
 DEAD_GROUPS_MAX = 100
-# Messages that one request of a search looks at. Its answer says where to go on.
+# Messages that one request of a search scans. Its answer says where to go on.
 SEARCH_LOOKS_MAX = 1_024
 # Queues of a group that surely keep their history: those that were used last. Twice as many may.
 HISTORIES_MAX = 1_000
@@ -177,7 +177,7 @@ MOVES_KEPT_MAX = 10
 BACK_OFF_MS_MAX = 3_888_000_000
 # Deliveries in one period of a rate; above it InvalidArgument.
 RATE_COUNT_MAX = 100_000
-# Shortest period of a rate in milliseconds; below it InvalidArgument. A leader looks at its timers each 20 ms.
+# Shortest period of a rate in milliseconds; below it InvalidArgument. A leader checks its timers every 20 ms.
 RATE_PERIOD_MS_MIN = 1_000
 # Longest period of a rate in milliseconds, 31 days; above it InvalidArgument.
 RATE_PERIOD_MS_MAX = 2_678_400_000
@@ -356,7 +356,7 @@ class Welcome(NamedTuple):
     node: The node's name.
     incarnation: A random number, new with each data directory of the node.
     cluster_id: A random number, fixed when the cluster is created; never 0.
-    groups: The number of groups, 1 to GROUPS_MAX. It never changes. A client needs it to place names.
+    groups: The number of groups, 1 to GROUPS_MAX. It never changes. A client needs it to route names to groups.
     limits: The node's limits.
     """
 
@@ -739,7 +739,7 @@ class RefusalView(NamedTuple):
 
     at_ms: When the first of them came, in milliseconds since 1970.
     identity: The client's name in the access file.
-    need: The right that the client lacks.
+    need: The permission that the client lacks.
     times: How often it was refused within that minute.
     refused: False if the access file only observes, so that the request was executed.
     """
@@ -1042,7 +1042,7 @@ class Enqueued(NamedTuple):
 
 class Dequeue(NamedTuple):
     """Takes messages from the front of a queue and hides them from others. A message that is returned, or whose
-    visibility timeout expires, becomes ready again: at its old place, or behind the others if that happens often. If
+    visibility timeout expires, becomes ready again: at its old position, or behind the others if that happens often. If
     none is ready or the queue is paused, the answer is empty: at once, or after wait_ms.
 
     queue: Name of the queue.
@@ -1765,8 +1765,8 @@ class Profile(NamedTuple):
     has a condition, gives a queue its profile. A Declare only raises its version.
 
     version: Rises with each amendment, and is never used again, not even by a later queue of the same name.
-    created_ms: The date of the first version, in milliseconds since 1970.
-    changed_ms: The date of this version.
+    created_ms: The wall-clock time of the first version, in milliseconds since 1970.
+    changed_ms: The wall-clock time of this version.
     attributes: Text for clients, ordered by name. The cluster only stores it.
     dead_to: The declared queue to which dead messages move; empty if they stay.
     trouble: Why that queue has refused the last dead message; empty if it has not.
@@ -2003,7 +2003,7 @@ class Unsubscribed(NamedTuple):
 
 
 class GiveBack(NamedTuple):
-    """Returns deliveries that no consumer has seen: the messages are back at their places at once. The deliveries do
+    """Returns deliveries that no consumer has seen: the messages are back at their positions at once. The deliveries do
     not count towards the maximum, and are not in the history. Needs feature level 2; below it, use Nack.
 
     queue: Name of the queue.
@@ -2020,7 +2020,7 @@ class GiveBack(NamedTuple):
 
 
 class GivenBack(NamedTuple):
-    """Answer to GiveBack. Every message that is not listed is back at its place.
+    """Answer to GiveBack. Every message that is not listed is back at its position.
 
     refused: The rejected receipts, in the order of the request.
     """
@@ -2032,7 +2032,7 @@ class Fence(NamedTuple):
     """Presents a token for a resource that cannot store tokens itself. The cluster stores the highest one for it and
     rejects lower ones. The check and the write after it are two steps, so a resource that checks tokens is safer.
 
-    resource: Name of the resource, 1 to NAME_BYTES_MAX bytes. It is placed like a lock, and tokens are comparable only
+    resource: Name of the resource, 1 to NAME_BYTES_MAX bytes. It is routed like a lock, and tokens are comparable only
         within one group, so it should have the namespace of the lock that protects it.
     token: The token of the grant, at least 1.
     """
@@ -2086,7 +2086,7 @@ class Put(NamedTuple):
     through: Whether the acknowledgement waits for a majority (write-through) or only for the disk of the asked node
         (write-back).
     content_type: The content type, for readers; at most CONTENT_TYPE_BYTES_MAX bytes, or empty.
-    fill: The token of the right to fill under which the value was computed, see GetOrFill; 0 for none.
+    fill: The token of the fill lease under which the value was computed, see GetOrFill; 0 for none.
     if_token: The lock grant that must be active, if any. A write with one is a write-through.
     """
 
@@ -2219,11 +2219,11 @@ class Unique(NamedTuple):
     """A key that one job of a queue holds until it is done, dead or cancelled.
 
     key: 1 to UNIQUE_KEY_BYTES_MAX bytes.
-    replace: If the holder is waiting or delayed, this job takes its place under a new id. A running job and a join are
-        not replaced.
+    replace: If the holder is waiting or delayed, this job replaces it under a new id. A running job and a join are not
+        replaced.
     latest_ms: With replace: delay_ms ends at most this many milliseconds after the first of the replaced jobs was sent.
-        From then on, the holder is replaced only if that costs it no place in the queue. 0 for ten times delay_ms, and
-        at least a minute.
+        From then on, the holder is replaced only if that does not move it back in the queue. 0 for ten times delay_ms,
+        and at least a minute.
     """
 
     key: str
@@ -2249,11 +2249,11 @@ class Join(NamedTuple):
 
 
 class Member(NamedTuple):
-    """A place in a join. A second job for the same place is a duplicate, so a sender can start over.
+    """A slot in a join. A second job for the same slot is a duplicate, so a sender can start over.
 
     queue: The queue of the job that waits. It must be in the group of the member's queue.
     id: The id of that job.
-    place: From 0, below Join.members.
+    place: The index of the member, from 0, below Join.members.
     """
 
     queue: str
@@ -2271,7 +2271,8 @@ class Submit(NamedTuple):
     keep_ms: How long ShowJob tells how the job has ended, in milliseconds of log time, up to TTL_MS_MAX. With 0, only a
         job that was cancelled or replaced is remembered, for ENDING_MS_DEFAULT.
     join: Makes the job wait until other jobs, its members, are done. Send it first, and the members with its id.
-    member: Makes the job a member of a join. A member has neither unique nor a dedup_id: its place serves as both.
+    member: Makes the job a member of a join. A member has neither unique nor a dedup_id: its index in the join serves
+        as both.
     """
 
     enqueue: Enqueue
@@ -2292,7 +2293,7 @@ class Submitted(NamedTuple):
     """Answer to Submit.
 
     id: The job's id. If duplicate, the id of the first job.
-    duplicate: Another job has this unique key, deduplication id or place, so this one was not stored.
+    duplicate: Another job has this unique key, deduplication id or slot in a join, so this one was not stored.
     running: That other job is running, so it may have read its data before this request.
     replaced: The id of the job that this one has replaced; 0 for none.
     """
@@ -2310,7 +2311,7 @@ class ShowJob(NamedTuple):
     job: The job.
     wait_ms: Waits this many milliseconds, 0 to WAIT_MS_MAX, until the job is dead or has left its queue. A request that
         is waiting at that moment learns the end even without Submit.keep_ms.
-    as_consumer: The client is the job's consumer, so it needs the grant queue:take in place of queue:look.
+    as_consumer: The client is the job's consumer, so it needs the permission queue:take instead of queue:look.
     """
 
     queue: str
@@ -2430,7 +2431,7 @@ class CancelJob(NamedTuple):
     Cancelling it again succeeds while its end is remembered. Needs feature level 3.
 
     queue: Name of the queue.
-    job: The job. An id needs the grant queue:manage, a unique key queue:send.
+    job: The job. An id needs the permission queue:manage, a unique key queue:send.
     """
 
     queue: str
@@ -2458,7 +2459,7 @@ class RunJob(NamedTuple):
     it is. Needs feature level 3.
 
     queue: Name of the queue.
-    job: The job. An id needs the grant queue:manage, a unique key queue:send.
+    job: The job. An id needs the permission queue:manage, a unique key queue:send.
     """
 
     queue: str
@@ -2482,11 +2483,11 @@ class JobReadied(NamedTuple):
 
 
 class ListMembers(NamedTuple):
-    """Lists the members of a join by place, for as long as its job is in the queue. Needs feature level 3.
+    """Lists the members of a join by index, for as long as its job is in the queue. Needs feature level 3.
 
     queue: The queue of the job that waits.
     id: The id of that job.
-    from_: The first place: for the next page, one more than the last place of the previous one.
+    from_: The first index: for the next page, one more than the last index of the previous one.
     """
 
     queue: str
@@ -2502,7 +2503,7 @@ class ListMembers(NamedTuple):
 class MemberLine(NamedTuple):
     """A member of a join.
 
-    place: Its place.
+    place: Its index in the join.
     queue: Its queue.
     id: Its id.
     state: Its state.
@@ -2925,7 +2926,7 @@ class EnqueueBatch(NamedTuple):
 
 
 class MatchedMessage(NamedTuple):
-    """A message of a batch that has met an earlier one with its deduplication id, its unique key or its place in a
+    """A message of a batch that has met an earlier one with its deduplication id, its unique key or its index in a
     join.
 
     place: Its position in the request, from 0.
@@ -3028,7 +3029,7 @@ class AckedAndDequeued(NamedTuple):
 
 
 class RankPlace(NamedTuple):
-    """A place in a ranking.
+    """A position in a ranking.
 
     rank: The rank of a RankedQueue.
     queue: Its name.
@@ -3040,14 +3041,14 @@ class RankPlace(NamedTuple):
 
 class RankQueues(NamedTuple):
     """Sums up the queues of a group, and returns the first ones in an order. Queues that became empty a short while ago
-    are among them. One request looks at QUEUES_RANKED_MAX names: repeat it with from for the rest.
+    are among them. One request scans QUEUES_RANKED_MAX names: repeat it with from for the rest.
 
     group: The group.
     within: Only these queues; nil for all.
     contains: Only queues whose names contain this text.
     by: The order. Queues with the same rank are ordered by name, ascending.
     descending: Whether the highest rank comes first, or the last name.
-    after: Returns only queues behind this place: for the next page, that of the last queue of the previous one.
+    after: Returns only queues after this position: for the next page, that of the last queue of the previous one.
     count_max: Maximum number of queues, up to QUEUES_LISTED_MAX; 0 for the sums alone.
     from_: rest of the answer before; empty at first.
     as_of_ms: as_of_ms of the group's first answer, so that ages keep their rank from page to page; 0 at first.
@@ -3087,7 +3088,7 @@ class QueueRanking(NamedTuple):
     more: Whether more queues follow in that order.
     total: Number of queues that match, on all pages.
     sums: Their numbers added up, with the highest age.
-    rest: The first name that was not looked at; empty if there is none.
+    rest: The first name that was not scanned; empty if there is none.
     as_of_ms: The log time for which ages were ranked.
     """
 
@@ -3142,7 +3143,7 @@ class DeadCounted(NamedTuple):
 
 
 class FindDead(NamedTuple):
-    """Finds dead messages by reason and note. Looks at MESSAGES_EXAMINED_MAX at most.
+    """Finds dead messages by reason and note. Scans MESSAGES_EXAMINED_MAX at most.
 
     queue: Name of the queue.
     reason: Only those that died of this; nil for any.
@@ -3167,7 +3168,7 @@ class DeadFound(NamedTuple):
     """Answer to FindDead.
 
     ids: In ascending order.
-    next: The last id that was looked at, if more dead messages follow.
+    next: The last id that was scanned, if more dead messages follow.
     """
 
     ids: Sequence[int]
@@ -3202,7 +3203,7 @@ class NotedRedriven(NamedTuple):
 
 
 class ListConsumers(NamedTuple):
-    """Lists the consumers that hold messages of a queue or wait for some. Looks at MESSAGES_EXAMINED_MAX deliveries at
+    """Lists the consumers that hold messages of a queue or wait for some. Scans MESSAGES_EXAMINED_MAX deliveries at
     most.
 
     queue: Name of the queue.
@@ -3267,7 +3268,7 @@ class SearchPlace(NamedTuple):
     """How far a search has come.
 
     order: A number that goes before the id in the search's order.
-    id: The id of the last message that was looked at.
+    id: The id of the last message that was scanned.
     """
 
     order: int
@@ -3286,8 +3287,8 @@ class Moment(NamedTuple):
 
 
 class SearchMessages(NamedTuple):
-    """Looks at the next SEARCH_LOOKS_MAX messages of a queue, and at fewer if it reads their bodies. Repeat it with
-    after for the rest. Needs feature level 4.
+    """Scans the next SEARCH_LOOKS_MAX messages of a queue, and fewer if it reads their bodies. Repeat it with after for
+    the rest. Needs feature level 4.
 
     queue: Name of the queue.
     filter: The messages to find.
@@ -3325,7 +3326,7 @@ class FoundMessage(NamedTuple):
     """A message that a search has found.
 
     message: The message.
-    place: Its place in the search.
+    place: Its position in the search.
     retrying: Whether it is delayed because of a failure.
     unique: Its unique key; empty for none.
     task: Its task; empty for none.
@@ -3376,9 +3377,9 @@ class MessagesFound(NamedTuple):
     messages: If they are wanted.
     causes: If they are wanted.
     picks: If they are wanted.
-    matched: Messages that match, of those that were looked at.
-    examined: Messages that were looked at.
-    total: Messages that the whole search looks at, as the queue is now.
+    matched: Messages that match, of those that were scanned.
+    examined: Messages that were scanned.
+    total: Messages that the whole search scans, as the queue is now.
     next: Where to go on; nil at the end.
     as_of: The moment of the request if it has one, otherwise that of this answer.
     """
@@ -3551,7 +3552,7 @@ class Receive(NamedTuple):
 
 
 class MessageDates(NamedTuple):
-    """The dates of a message, in milliseconds since 1970.
+    """The wall-clock times of a message, in milliseconds since 1970.
 
     id: The message's id.
     sent_ms: Its arrival in the queue. Too late by the time for which the whole group was down before the first
@@ -3568,7 +3569,7 @@ class ReceivedMessages(NamedTuple):
     """Answer to Receive.
 
     deliveries: As in Dequeued.deliveries.
-    dates: The dates of those messages.
+    dates: The timestamps of those messages.
     died: The messages that had no delivery left, and now move to Profile.dead_to.
     """
 
@@ -3973,6 +3974,37 @@ class SchedulePutWithin(NamedTuple):
     """
 
     put: SchedulePut
+
+
+class SendJob(NamedTuple):
+    """Sends a job, as Submit does, with further options. New options of a send are added here, as fields at the end.
+    Needs feature level 5.
+
+    job: The job.
+    fence: A token to present in the same log entry, as in SubmitFenced: either both the job and the fence take effect,
+        or neither does. The resource must be in the group of the queue.
+    again: If the holder of the job's Unique key has begun, the job runs after it instead of being a duplicate. The job
+        must be unique, and must not be a join. This has the same effect as the header trine:again in job. The job is
+        stored with that header, which counts toward the limits on headers.
+    """
+
+    job: Submit
+    fence: Fence | None = None
+    again: bool = False
+
+    def answer(self, raw: object) -> JobSent:
+        """Reads the answer to this command."""
+        answer: JobSent = READERS[JobSent](raw)
+        return answer
+
+
+class JobSent(NamedTuple):
+    """Answer to SendJob.
+
+    job: The answer for the job.
+    """
+
+    job: Submitted
 
 
 class Acquire(NamedTuple):
@@ -4484,7 +4516,7 @@ class FencePage(NamedTuple):
 
 
 class HoldAtLeast(NamedTuple):
-    """Sets the least holding time of an exclusive grant: no acquire gets its locks until so long after the grant, even
+    """Sets the minimum hold time of an exclusive grant: no acquire gets its locks until so long after the grant, even
     if the holder releases them or dies. Only ForceRelease ends that time early. Needs feature level 4.
 
     lock: Name of the lock.
@@ -4686,13 +4718,13 @@ class Added(NamedTuple):
 
 
 class GetOrFill(NamedTuple):
-    """Reads a key. If it does not exist, asks for the right to fill it. One caller in the cluster gets that right; the
-    others wait, each on the node that it asked, until the key is written or the right passes to them. So the deadline
-    must be longer than a fill takes. The right ends after lease_ms, with any write of the key, with its connection, and
-    with the term of the key's home; a late Put under it gets StaleFill.
+    """Reads a key. If it does not exist, asks for its fill lease. One caller in the cluster gets that lease; the others
+    wait, each on the node that it asked, until the key is written or the lease passes to them. So the deadline must be
+    longer than a fill takes. The lease ends after lease_ms, with any write of the key, with its connection, and with
+    the term of the key's home; a late Put under it gets StaleFill.
 
     key: 1 to KEY_BYTES_MAX bytes.
-    lease_ms: Duration of the right in milliseconds, 1 to FILL_MS_MAX. Then it passes to the next waiter.
+    lease_ms: Duration of the lease in milliseconds, 1 to FILL_MS_MAX. Then it passes to the next waiter.
     """
 
     key: str
@@ -4794,7 +4826,7 @@ class Keys(NamedTuple):
 
 class DeletePrefix(NamedTuple):
     """Deletes all keys with a prefix in all groups, each as if by its own write-through Delete, also if its owner is
-    away. A key written in the meantime may remain. From feature level 4, the rights to fill such keys end too.
+    away. A key written in the meantime may remain. From feature level 4, the fill leases of such keys end too.
 
     prefix: 1 to KEY_BYTES_MAX bytes.
     """
@@ -5068,7 +5100,7 @@ class KeysWritten(NamedTuple):
 
 class EndFills(NamedTuple):
     """A step of DeletePrefix, which the node takes by itself. Lists the keys of one group that are to be deleted: those
-    of ListKeys, and those with a change under way. The first page ends all rights to fill with the prefix.
+    of ListKeys, and those with a change under way. The first page ends all fill leases with the prefix.
 
     group: The group, 0 to groups - 1.
     prefix: DeletePrefix.prefix.
@@ -5473,6 +5505,8 @@ READERS[SubmitFenced] = struct(SubmitFenced, READERS[Submit], READERS[Fence])
 READERS[FencedSubmitted] = struct(FencedSubmitted, READERS[Submitted])
 READERS[PutScheduleWithin] = struct(PutScheduleWithin, READERS[PutSchedule], READERS[ScheduleWindow])
 READERS[SchedulePutWithin] = struct(SchedulePutWithin, READERS[SchedulePut])
+READERS[SendJob] = struct(SendJob, READERS[Submit], optional(READERS[Fence]), boolean)
+READERS[JobSent] = struct(JobSent, READERS[Submitted])
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -5642,6 +5676,7 @@ COMMANDS: dict[type, Command] = {
     Signal: Command(0x024a, "Signal", "queue", "InSession"),
     SubmitFenced: Command(0x024b, "SubmitFenced", "queue", "InSession"),
     PutScheduleWithin: Command(0x024c, "PutScheduleWithin", "queue", "InSession"),
+    SendJob: Command(0x024d, "SendJob", "queue", "InSession"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

@@ -33,7 +33,7 @@ use super::clock;
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
 use super::handover;
-use super::order::Place;
+use super::order::Position;
 use super::route::{self, Chosen, Routes};
 use super::session::{Purpose, Sequenced};
 use super::shared::Shared;
@@ -130,6 +130,7 @@ fn ordered_queue(request: &Request) -> Option<&str> {
     match request {
         Request::Enqueue(Enqueue { queue, .. }) | Request::EnqueueBatch(EnqueueBatch { queue, .. }) => Some(queue),
         Request::Submit(submit) => Some(&submit.enqueue.queue),
+        Request::SendJob(send) => Some(&send.job.enqueue.queue),
         _ => None,
     }
 }
@@ -218,13 +219,13 @@ impl<'a> Call<'a> {
     /// Like [`Call::run`], but does not wait for a handover.
     pub(super) async fn run_unheld(&mut self) -> Result<Response, Error> {
         let (shared, request) = (self.shared, self.request);
-        let mut place = ordered_queue(request).map(|queue| shared.order.enter(queue, self.group));
-        let may_join = !self.in_batch && !place.as_ref().is_some_and(Place::must_wait);
+        let mut position = ordered_queue(request).map(|queue| shared.order.enter(queue, self.group));
+        let may_join = !self.in_batch && !position.as_ref().is_some_and(Position::must_wait);
         let flight = shared.batching.begin(request).filter(|_| may_join);
         let joined =
             flight.as_ref().and_then(|flight| flight.join(shared, self.chosen, (self.group?, self.until), request));
         let ended = match joined {
-            Some(joined) => self.in_batched(joined, &mut place).await,
+            Some(joined) => self.in_batched(joined, &mut position).await,
             None => {
                 self.group.into_iter().for_each(|group| batching::send_open(shared, group));
                 None
@@ -232,29 +233,33 @@ impl<'a> Call<'a> {
         };
         let result = match ended {
             Some(result) => result,
-            None => self.attempts(&mut place).await,
+            None => self.attempts(&mut position).await,
         };
-        if let (Some(place), Err(error)) = (&mut place, &result) {
-            place.failed(error);
+        if let (Some(position), Err(error)) = (&mut position, &result) {
+            position.failed(error);
         }
         result
     }
 
-    /// Runs a batch of joined calls. Each of those has its place in the order, and handles a stored error.
+    /// Runs a batch of joined calls. Each of those has its position in the order, and handles a stored error.
     pub(super) async fn run_batched(&mut self, until: Instant) -> Result<Response, Error> {
         (self.until, self.in_batch) = (until, true);
         self.attempts(&mut None).await
     }
 
     /// The result of a call that has joined others. None if nothing was done, and the call goes on alone.
-    async fn in_batched(&mut self, joined: Batched, place: &mut Option<Place<'a>>) -> Option<Result<Response, Error>> {
+    async fn in_batched(
+        &mut self,
+        joined: Batched,
+        position: &mut Option<Position<'a>>,
+    ) -> Option<Result<Response, Error>> {
         let error = match joined.result().await {
             // The node has not yet heard of the cluster's feature level.
             Err(error) if matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::InvalidArgument) => return None,
             Err(error) if error.is_stored() => error,
             result => return Some(result),
         };
-        place.iter_mut().for_each(|place| place.refused(&error));
+        position.iter_mut().for_each(|position| position.refused(&error));
         let resume = clock::now() + self.backoff.next().max(Duration::from_millis(error.retry_after_ms.into()));
         if !self.shared.config.retry || resume >= self.until {
             return Some(Err(error.without_stored()));
@@ -263,12 +268,12 @@ impl<'a> Call<'a> {
         None
     }
 
-    async fn attempts(&mut self, place: &mut Option<Place<'a>>) -> Result<Response, Error> {
+    async fn attempts(&mut self, position: &mut Option<Position<'a>>) -> Result<Response, Error> {
         loop {
-            if let Some(place) = place.as_mut()
-                && place.must_wait()
+            if let Some(position) = position.as_mut()
+                && position.must_wait()
             {
-                Box::pin(place.turn(self.until)).await?;
+                Box::pin(position.turn(self.until)).await?;
             }
             let target = self.target();
             if self.cache.is_none() {
@@ -283,8 +288,8 @@ impl<'a> Call<'a> {
                 if self.in_batch {
                     return Err(failure.into_error());
                 }
-                if let (Some(place), Failure::Node(error)) = (place.as_mut(), &failure) {
-                    place.refused(error);
+                if let (Some(position), Failure::Node(error)) = (position.as_mut(), &failure) {
+                    position.refused(error);
                 }
                 (self.sequenced, self.maybe_done) = (None, false);
             }
@@ -295,7 +300,7 @@ impl<'a> Call<'a> {
             };
             self.maybe_done |= may_be_done(&failure);
             if !self.shared.config.retry {
-                return Err(self.last_word(failure));
+                return Err(self.final_error(failure));
             }
             if self.cache.is_some() && self.fails_over && may_be_of_another_node(&failure) {
                 Box::pin(self.shared.check_others(&target, self.until)).await;
@@ -304,14 +309,14 @@ impl<'a> Call<'a> {
             let wait = self.reroute(&target, &failure);
             let verdict = judge(case, &failure);
             if verdict == Verdict::GiveUp {
-                return Err(self.last_word(failure));
+                return Err(self.final_error(failure));
             }
             if verdict == Verdict::AgainInNewSession {
                 Box::pin(self.leave_session()).await;
             }
             let resume = clock::now() + wait;
             if resume >= self.until {
-                return Err(self.last_word(failure));
+                return Err(self.final_error(failure));
             }
             Box::pin(sleep_until(resume)).await;
         }
@@ -458,10 +463,10 @@ impl<'a> Call<'a> {
     }
 
     /// The error for the caller. If an earlier attempt may have been executed, the failure of the last one does not settle the outcome.
-    fn last_word(&self, failure: Failure) -> Error {
+    fn final_error(&self, failure: Failure) -> Error {
         let answered = matches!(&failure, Failure::Node(error) if error.code.outcome() == Outcome::Refused);
         let error = failure.into_error().without_stored();
-        // A node may give these before it looks into the session. A wait that ends so is cancelled.
+        // A node may give these before it checks the session. A wait that ends so is cancelled.
         let is_early =
             matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::Forbidden | ErrorCode::InvalidArgument);
         let answered = answered && (!is_early || Purpose::of(self.request) == Purpose::Waits);

@@ -43,7 +43,7 @@ pub(crate) struct Waited {
 }
 
 /// Cancels a wait if it is dropped before the wait has a result.
-struct TakeBack {
+struct CancelOnDrop {
     shared: Arc<Shared>,
     group: u32,
     cancel: Cancel,
@@ -51,7 +51,7 @@ struct TakeBack {
     sequenced: Option<Sequenced>,
 }
 
-impl Drop for TakeBack {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         let Some(sequenced) = self.sequenced.take() else { return };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -61,7 +61,7 @@ impl Drop for TakeBack {
 }
 
 /// Drops a wait that has ended without cancelling it, so that the next attempt gets a sequence of its own.
-fn forget(back: &mut Option<TakeBack>) -> Option<Sequenced> {
+fn forget(back: &mut Option<CancelOnDrop>) -> Option<Sequenced> {
     back.take()?.sequenced.take()
 }
 
@@ -122,7 +122,7 @@ impl Call<'_> {
             let verdict = match &failure {
                 Failure::Node(error) if error.code == ErrorCode::StillWaiting => {
                     (after, self.maybe_done) = (sent, true);
-                    if let Some(sequenced) = back.as_ref().and_then(|back: &TakeBack| back.sequenced.as_ref()) {
+                    if let Some(sequenced) = back.as_ref().and_then(|back: &CancelOnDrop| back.sequenced.as_ref()) {
                         sequenced.session().renew(sent);
                     }
                     self.backoff = Default::default();
@@ -168,7 +168,7 @@ impl Call<'_> {
                 if matches!(&failure, Failure::Node(error) if error.code.outcome() == Outcome::Refused) {
                     forget(&mut back);
                 }
-                return Err(self.last_word(failure));
+                return Err(self.final_error(failure));
             }
             sleep_until(resume).await;
         }
@@ -179,14 +179,14 @@ impl Call<'_> {
         target: &Arc<Endpoint>,
         slice: Duration,
         acquire: &Acquire,
-        back: &mut Option<TakeBack>,
+        back: &mut Option<CancelOnDrop>,
     ) -> Result<Response, Failure> {
         // Of this, one among several endpoints gets a half.
         let until = self.until.min(clock::now() + 2 * slice);
         let connection = self.shared.connection(target, until).await.map_err(Failure::NotSent)?;
         if back.is_none() {
             self.header(&connection).await?;
-            *back = self.sequenced.take().zip(self.group).map(|(sequenced, group)| TakeBack {
+            *back = self.sequenced.take().zip(self.group).map(|(sequenced, group)| CancelOnDrop {
                 shared: self.shared.clone(),
                 group,
                 cancel: Cancel {

@@ -28,7 +28,7 @@ use super::{Failure, Pushes};
 const CONTROLS_MAX: usize = 16;
 
 type Outcome = Result<Response, Failure>;
-/// A request's place among all requests in flight, and among those that may take long.
+/// A request's slot among all requests in flight, and among those that may take long.
 pub(super) type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 /// State shared by callers and the connection's tasks.
@@ -172,7 +172,7 @@ impl InFlight {
         }
     }
 
-    /// Returns when to look again.
+    /// Returns when to check again.
     fn expire_at(&self, now: Instant) -> Option<Instant> {
         let mut requests = self.requests.lock();
         if requests.timer.is_some_and(|timer| timer <= now) {
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_request_expires_at_its_own_time_and_keeps_its_place() {
+    async fn each_request_expires_at_its_own_time_and_keeps_its_slot() {
         let in_flight = Arc::new(InFlight::default());
         let shared = in_flight.clone();
         tokio::spawn(async move { shared.expire().await });

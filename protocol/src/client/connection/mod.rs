@@ -6,7 +6,7 @@
 //!     +----- one-shot ------- requests in flight <--- reader task <--- socket
 //! ```
 //!
-//! A request that waits for an event, such as an acquire, may take long. All of these together get only a part of the places for requests
+//! A request that waits for an event, such as an acquire, may take long. All of these together get only a part of the slots for requests
 //! in flight, so that other requests find room at any time.
 //!
 //! # Caveats
@@ -42,7 +42,7 @@ use tasks::{Read, Reader, Write};
 const GRACE: Duration = Duration::from_millis(100);
 
 /// For this long, all subscriptions on a connection share one status of its node.
-const STATUS_KEPT_FOR: Duration = Duration::from_millis(250);
+const STATUS_CACHED_FOR: Duration = Duration::from_millis(250);
 
 /// Handles pushes.
 pub(super) type OnPush = Box<dyn Fn(Push) + Send + Sync>;
@@ -66,7 +66,7 @@ pub(super) struct Connection {
     permits: Arc<Semaphore>,
     /// For requests that may take long, in addition to the other permit.
     long_permits: Arc<Semaphore>,
-    /// For watches, in addition to both, so that they leave places to the waits for messages and locks.
+    /// For watches, in addition to both, so that they leave slots to the waits for messages and locks.
     watch_permits: Arc<Semaphore>,
     in_flight_max: usize,
     in_flight: Arc<InFlight>,
@@ -166,12 +166,12 @@ impl Connection {
 
     /// The node's status of a moment ago. None if it gives none.
     pub(super) async fn recent_status(&self, until: Instant) -> Option<Arc<NodeStatus>> {
-        let mut kept = timeout_at(until, self.status.lock()).await.ok()?;
-        if kept.as_ref().is_none_or(|(at, _)| clock::now() >= *at + STATUS_KEPT_FOR) {
+        let mut cached = timeout_at(until, self.status.lock()).await.ok()?;
+        if cached.as_ref().is_none_or(|(at, _)| clock::now() >= *at + STATUS_CACHED_FOR) {
             let response = self.call(RequestHeader::default(), &Status {}.into(), until).await.ok()?;
-            *kept = Some((clock::now(), Arc::new(super::answer::<Status>(response).ok()?)));
+            *cached = Some((clock::now(), Arc::new(super::answer::<Status>(response).ok()?)));
         }
-        kept.as_ref().map(|(_, status)| status.clone())
+        cached.as_ref().map(|(_, status)| status.clone())
     }
 
     /// The node's answer to the hello.
@@ -245,7 +245,7 @@ impl Connection {
             let message = format!("{} requests are in flight on this connection", self.in_flight_max);
             Failure::NotSent(Error::new(ErrorCode::TooManyInFlight, message))
         };
-        // In this order: a long request that waits for a place must not hold one that others could use.
+        // In this order: a long request that waits for a slot must not hold one that others could use.
         let _watch_permit = match request {
             Request::WatchKey(_) => Some(take_permit(&self.watch_permits, until).await.ok_or_else(full)?),
             _ => None,

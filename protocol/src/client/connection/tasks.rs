@@ -31,7 +31,7 @@ const QUIETS_MAX: u32 = 12;
 const READ_BYTES_MIN: usize = 1024;
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// A write buffer that has grown beyond this size is freed.
-const KEPT_BYTES_MAX: usize = 256 * 1024;
+const RETAINED_BYTES_MAX: usize = 256 * 1024;
 
 /// The receiving half of a stream.
 pub(super) type Read = Box<dyn AsyncRead + Send + Unpin>;
@@ -40,7 +40,7 @@ pub(super) type Write = Box<dyn AsyncWrite + Send + Unpin>;
 
 /// Starts the tasks. They end when `in_flight` is closed.
 pub(super) fn start(reader: Reader, write: Write, in_flight: &Arc<InFlight>, on_push: Option<OnPush>) {
-    let (writing, reading) = (Closes(in_flight.clone()), Closes(in_flight.clone()));
+    let (writing, reading) = (CloseOnDrop(in_flight.clone()), CloseOnDrop(in_flight.clone()));
     let tasks = [tokio::spawn(write_all(write, writing)), tokio::spawn(read_all(reader, reading, on_push))];
     let in_flight = in_flight.clone();
     tokio::spawn(async move {
@@ -50,9 +50,9 @@ pub(super) fn start(reader: Reader, write: Write, in_flight: &Arc<InFlight>, on_
 }
 
 /// Closes the connection if a task is dropped with its runtime: callers on other runtimes have no timers of their own.
-struct Closes(Arc<InFlight>);
+struct CloseOnDrop(Arc<InFlight>);
 
-impl Drop for Closes {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.close(lost("its runtime has ended"));
     }
@@ -131,7 +131,7 @@ impl Reader {
     }
 }
 
-async fn write_all(mut write: Write, closes: Closes) {
+async fn write_all(mut write: Write, closes: CloseOnDrop) {
     let in_flight = &closes.0;
     let mut batch = Vec::new();
     loop {
@@ -149,11 +149,11 @@ async fn write_all(mut write: Write, closes: Closes) {
             return in_flight.close(lost(error));
         }
         batch.clear();
-        batch.shrink_to(KEPT_BYTES_MAX);
+        batch.shrink_to(RETAINED_BYTES_MAX);
     }
 }
 
-async fn read_all(mut reader: Reader, closes: Closes, on_push: Option<OnPush>) {
+async fn read_all(mut reader: Reader, closes: CloseOnDrop, on_push: Option<OnPush>) {
     let in_flight = &closes.0;
     // Silent intervals in which the node owed an answer, if only to a ping, and those before.
     let (mut silences, mut quiets) = (0, 0);

@@ -239,8 +239,8 @@ impl Guard {
                 return self.held.lost(format!("its lease ends in {notice:?}, and could not be renewed"));
             }
             // A session does not signal that it is still alive, and a timer does not see that the machine has slept.
-            let look_every = Duration::from_millis(if self.held.acquire.through_session { 50 } else { 1_000 });
-            let _ = timeout_at(at.min(clock::now() + look_every), changes.changed()).await;
+            let poll_every = Duration::from_millis(if self.held.acquire.through_session { 50 } else { 1_000 });
+            let _ = timeout_at(at.min(clock::now() + poll_every), changes.changed()).await;
         }
     }
 

@@ -171,7 +171,7 @@ impl LockRequest {
         let Self { client, acquire, renew, at_least_ms, .. } = self;
         let request: Request = acquire.clone().into();
         request.check()?;
-        let least = (at_least_ms > 0).then(|| least_time(&acquire, at_least_ms)).transpose()?;
+        let least = (at_least_ms > 0).then(|| minimum_hold(&acquire, at_least_ms)).transpose()?;
         client.ring().check_colocated(&request)?;
         let session_timeout = client.shared.config.session_timeout;
         let lease = match acquire.through_session {
@@ -199,10 +199,10 @@ impl LockRequest {
     }
 }
 
-/// The request for a least holding time, without its token. A mistake shows before the wait for the lock.
-fn least_time(acquire: &Acquire, at_least_ms: u32) -> Result<HoldAtLeast, Error> {
+/// The request for a minimum hold time, without its token. A mistake shows before the wait for the lock.
+fn minimum_hold(acquire: &Acquire, at_least_ms: u32) -> Result<HoldAtLeast, Error> {
     let Acquire { lock, client, also, mode, .. } = acquire.clone();
-    crate::validate::holds(mode == Mode::Exclusive, "only an exclusive lock has a least holding time")?;
+    crate::validate::holds(mode == Mode::Exclusive, "only an exclusive lock has a minimum hold time")?;
     let least = HoldAtLeast { lock, client, token: 0, at_least_ms, also };
     least.check().map(|()| least)
 }

@@ -1,4 +1,4 @@
-//! The near cache: copies of values in this process, which are read without a request and are never stale.
+//! The client-side cache: copies of values in this process, which are read without a request and are never stale.
 //!
 //! ```no_run
 //! # async fn example(client: trine_protocol::client::Client) -> Result<(), trine_protocol::Error> {
@@ -23,7 +23,7 @@
 //! - While the node grants no lease, because it has none itself or this process has too many copies, reads go to the node.
 //! - After a failed attempt to open the connection, reads do not wait for the next one. They are ordinary reads until it is open.
 
-mod kept;
+mod store;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -47,14 +47,14 @@ use super::connection::Connection;
 use super::endpoint::Endpoint;
 use super::{Client, answer, clock};
 
-pub use kept::{Kept, Ticket};
+pub use store::{Kept, Ticket};
 
 /// Interval between renewals of the leases in use. A lease survives the loss of one; after two in a row the next reads go to the node.
 const KEEP_EVERY: Duration = Duration::from_millis(COPY_LEASE_MS as u64 / 3);
 /// The pause after a report that has failed: a cluster below feature level 4 refuses them.
 const REPORT_PAUSE: Duration = Duration::from_secs(10);
 
-/// Statistics of a near cache.
+/// Statistics of a client-side cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NearStats {
     /// Reads served from this process's memory.
@@ -105,11 +105,11 @@ struct Link {
     copies: u64,
     endpoint: Arc<Endpoint>,
     connection: Connection,
-    kept: Arc<Mutex<Kept>>,
+    store: Arc<Mutex<Kept>>,
 }
 
 impl Client {
-    /// Creates a near cache of at most `bytes_max` bytes. It has copies from the node whose cache this client uses.
+    /// Creates a client-side cache of at most `bytes_max` bytes. It has copies from the node whose cache this client uses.
     pub fn near_cache(&self, bytes_max: usize) -> NearCache {
         let inner = Inner {
             client: self.clone(),
@@ -151,7 +151,7 @@ impl NearCache {
     /// Returns the statistics so far.
     pub fn stats(&self) -> NearStats {
         let Counts { hits, misses, notices } = &self.inner.counts;
-        let (copies, bytes) = self.inner.current().map_or((0, 0), |link| link.kept.lock().size());
+        let (copies, bytes) = self.inner.current().map_or((0, 0), |link| link.store.lock().size());
         NearStats {
             hits: hits.load(Ordering::Relaxed),
             misses: misses.load(Ordering::Relaxed),
@@ -174,7 +174,7 @@ impl Inner {
 
     fn hit(&self, key: &str) -> Option<Got> {
         let link = self.current()?;
-        link.kept.lock().read(key, || self.now_us())
+        link.store.lock().read(key, || self.now_us())
     }
 
     /// Requests a value to keep. None if there was no usable answer.
@@ -182,12 +182,12 @@ impl Inner {
         // A move costs all copies, so the link leaves only a node that has failed, and only for one that has not.
         self.current.lock().take_if(|link| link.endpoint.health.is_avoided() && !self.best().health.is_avoided());
         let link = self.link(until).await?;
-        let reading = Reading { kept: &link.kept, ticket: link.kept.lock().ask(key) };
+        let reading = Reading { store: &link.store, ticket: link.store.lock().ask(key) };
         let sent_us = self.now_us();
         let request = GetCopy { key: key.to_owned(), copies: link.copies }.into();
         match link.connection.call(RequestHeader::default(), &request, until).await {
             Ok(Response::GetCopy(answer)) => {
-                link.kept.lock().got(reading.ticket, sent_us, &answer);
+                link.store.lock().got(reading.ticket, sent_us, &answer);
                 Some(answer.got)
             }
             Err(failure) if is_of_endpoint(&failure) => {
@@ -242,13 +242,13 @@ impl Inner {
     async fn open(self: &Arc<Self>, until: Instant) -> Option<Arc<Link>> {
         let shared = &self.client.shared;
         let copies = getrandom::u64().ok()? | 1;
-        let kept = Arc::new(Mutex::new(Kept::new(self.bytes_max)));
+        let store = Arc::new(Mutex::new(Kept::new(self.bytes_max)));
         let (notices, mut to_answer) = tokio::sync::mpsc::unbounded_channel();
-        let told = kept.clone();
+        let notified = store.clone();
         let counted = Arc::downgrade(self);
         let on_push = move |push: Push| {
             if let Push::CopiesGone(gone) = push {
-                told.lock().gone(&gone);
+                notified.lock().gone(&gone);
                 if let Some(inner) = counted.upgrade() {
                     inner.counts.notices.fetch_add(1, Ordering::Relaxed);
                 }
@@ -262,7 +262,7 @@ impl Inner {
             endpoint.health.note_gone();
         }
         let connection = opened.ok()?;
-        let link = Arc::new(Link { copies, endpoint, connection, kept });
+        let link = Arc::new(Link { copies, endpoint, connection, store });
         let weak = Arc::downgrade(&link);
         tokio::spawn(async move {
             while let Some(gone) = to_answer.recv().await {
@@ -270,7 +270,7 @@ impl Inner {
                 link.answer(&gone).await;
             }
         });
-        tokio::spawn(keep(Arc::downgrade(self), Arc::downgrade(&link)));
+        tokio::spawn(renew_leases(Arc::downgrade(self), Arc::downgrade(&link)));
         tokio::spawn(report(Arc::downgrade(&link)));
         *self.current.lock() = Some(link.clone());
         Some(link)
@@ -279,14 +279,14 @@ impl Inner {
 
 /// A read in progress. It ends when this is dropped, also if the caller gives up.
 struct Reading<'a> {
-    kept: &'a Mutex<Kept>,
+    store: &'a Mutex<Kept>,
     ticket: Ticket,
 }
 
 impl Drop for Reading<'_> {
     fn drop(&mut self) {
         // Without effect if the read has its result.
-        self.kept.lock().give_up(self.ticket);
+        self.store.lock().give_up(self.ticket);
     }
 }
 
@@ -298,23 +298,23 @@ impl Link {
     }
 }
 
-/// Renews the leases of copies in use, until the connection or the near cache is gone.
-async fn keep(inner: Weak<Inner>, link: Weak<Link>) {
+/// Renews the leases of copies in use, until the connection or the client-side cache is gone.
+async fn renew_leases(inner: Weak<Inner>, link: Weak<Link>) {
     loop {
         sleep(KEEP_EVERY).await;
         let (Some(inner), Some(link)) = (inner.upgrade(), link.upgrade()) else { return };
         if !link.connection.is_open() {
             return;
         }
-        let leases = link.kept.lock().to_keep();
+        let leases = link.store.lock().to_keep();
         for (group, number) in leases {
             let sent_us = inner.now_us();
             let request = KeepCopies { group, copies: link.copies, number }.into();
             let until = clock::now() + KEEP_EVERY;
-            if let Ok(Response::KeepCopies(kept)) =
+            if let Ok(Response::KeepCopies(renewed)) =
                 link.connection.call(RequestHeader::default(), &request, until).await
             {
-                link.kept.lock().kept(group, number, sent_us, kept.lease);
+                link.store.lock().kept(group, number, sent_us, renewed.lease);
             }
         }
     }
@@ -326,7 +326,7 @@ async fn report(link: Weak<Link>) {
     loop {
         sleep(std::mem::replace(&mut pause, KEEP_EVERY)).await;
         let Some(link) = link.upgrade().filter(|link| link.connection.is_open()) else { return };
-        let reports = link.kept.lock().take_reports(link.copies);
+        let reports = link.store.lock().take_reports(link.copies);
         for report in reports {
             let request = report.into();
             if link.connection.call(RequestHeader::default(), &request, clock::now() + 8 * KEEP_EVERY).await.is_err() {
@@ -389,7 +389,7 @@ mod tests {
         });
         let client = Client::connect(ClientConfig::new([address])).await.expect("a client");
         let near = client.near_cache(1_000_000);
-        let fetching = || near.inner.current().map_or(0, |link| link.kept.lock().fetching());
+        let fetching = || near.inner.current().map_or(0, |link| link.store.lock().fetching());
         for _ in 0..100 {
             let mut read = std::pin::pin!(near.get("k"));
             while fetching() == 0 {

@@ -153,7 +153,7 @@ fn answers_and_bytes_are_longer_than_the_lists_of_requests() {
 }
 
 #[test]
-fn a_complaint_does_not_send_everything_back() {
+fn an_error_does_not_quote_the_whole_input() {
     let mut body = b"\x92\xa1q\x81\xdb\0\x01\0\0".to_vec();
     body.extend(vec![b'x'; 0x10000]);
     body.push(0xc0);

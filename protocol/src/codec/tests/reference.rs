@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use trine_base::testing::short_or_full;
 
-use super::super::malformed::COMPLAINT_CHARACTERS_MAX;
+use super::super::malformed::DETAIL_CHARACTERS_MAX;
 use super::super::*;
 use super::lenient::{Lenient, Trace};
 use crate::frame::{HEADER_BYTES, Kind, LENGTH_BYTES};
@@ -28,13 +28,12 @@ fn decode_by_reference<T: DeserializeOwned>(what: &str, body: &[u8]) -> Result<T
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(body);
     // rmp-serde refuses the level at which its counter reaches zero.
     deserializer.set_max_depth(BODY_DEPTH_MAX + 1);
-    let malformed = |complaint: String| {
-        let complaint: String = complaint.chars().take(COMPLAINT_CHARACTERS_MAX).collect();
-        let place = trace.field().map(|(name, field)| format!(" in {name}.{field}")).unwrap_or_default();
-        Error::new(ErrorCode::MalformedBody, format!("{what}{place}: {complaint}"))
+    let malformed = |detail: String| {
+        let detail: String = detail.chars().take(DETAIL_CHARACTERS_MAX).collect();
+        let location = trace.field().map(|(name, field)| format!(" in {name}.{field}")).unwrap_or_default();
+        Error::new(ErrorCode::MalformedBody, format!("{what}{location}: {detail}"))
     };
-    let message =
-        T::deserialize(Lenient::new(&mut deserializer, &trace)).map_err(|error| malformed(complaint(&error)))?;
+    let message = T::deserialize(Lenient::new(&mut deserializer, &trace)).map_err(|error| malformed(detail(&error)))?;
     // A one-byte number is asked for: only where no byte is left does reading its marker fail.
     match u8::deserialize(&mut deserializer) {
         Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(message),
@@ -42,7 +41,7 @@ fn decode_by_reference<T: DeserializeOwned>(what: &str, body: &[u8]) -> Result<T
     }
 }
 
-fn complaint(error: &rmp_serde::decode::Error) -> String {
+fn detail(error: &rmp_serde::decode::Error) -> String {
     use rmp_serde::decode::Error as Cause;
     match error {
         Cause::InvalidMarkerRead(_) | Cause::InvalidDataRead(_) => "the body ends too early".into(),
@@ -54,7 +53,7 @@ fn complaint(error: &rmp_serde::decode::Error) -> String {
     }
 }
 
-/// Stands for the complaints that the decoder words in its own way.
+/// Stands for the errors that the decoder words in its own way.
 const REWORDED: &str = "reworded";
 
 /// Compares both decoders on a message and on a stored value. Returns whether the message could be read.
@@ -67,8 +66,8 @@ fn assert_same<T: DeserializeOwned + PartialEq + Debug>(body: &[u8]) -> bool {
             assert_eq!(error.code, reference.code, "{body:02x?}");
         }
         (Err(error), Err(reference)) if reference.message.ends_with(REWORDED) => {
-            let place = reference.message.strip_suffix(REWORDED).unwrap();
-            assert!(error.message.starts_with(place), "{body:02x?}: {error} instead of {reference}");
+            let location = reference.message.strip_suffix(REWORDED).unwrap();
+            assert!(error.message.starts_with(location), "{body:02x?}: {error} instead of {reference}");
         }
         _ => assert_eq!(read, expected, "{body:02x?}"),
     }
@@ -245,8 +244,8 @@ proptest! {
     ) {
         static SAMPLES: LazyLock<Vec<Sample>> = LazyLock::new(|| golden_bodies().into_iter().chain([others()]).collect());
         let (mut body, same) = sample.get(&SAMPLES).clone();
-        for (place, removed, value) in damage {
-            let start = place.index(body.len() + 1);
+        for (position, removed, value) in damage {
+            let start = position.index(body.len() + 1);
             let end = (start + removed).min(body.len());
             body.splice(start..end, value);
         }

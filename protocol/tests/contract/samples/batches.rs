@@ -8,7 +8,7 @@ use super::answers;
 
 const RECEIPT: Receipt = Receipt { id: 41, token: 45 };
 
-fn demand() -> Option<IfToken> {
+fn if_token() -> Option<IfToken> {
     Some(IfToken { lock: "{a}7".into(), token: 44 })
 }
 
@@ -39,12 +39,12 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         BatchMessage { job: Some(Box::new(member)), ..BatchMessage::new("two") },
     ];
     let if_delivery = Some(QueueReceipt { queue: "orders".into(), receipt: RECEIPT });
-    let jobs = EnqueueBatch { messages, if_token: demand(), if_delivery, ..plain.clone() };
+    let jobs = EnqueueBatch { messages, if_token: if_token(), if_delivery, ..plain.clone() };
     let dequeue = Dequeue { queue: "orders".into(), count_max: 10, ..Dequeue::default() };
     vec![
         ("enqueue a batch, all or nothing", EnqueueBatch { atomic: true, ..plain }.into()),
         ("enqueue a batch of jobs", jobs.into()),
-        ("ack a batch, all or nothing", AckBatch { atomic: true, if_token: demand(), ..ack() }.into()),
+        ("ack a batch, all or nothing", AckBatch { atomic: true, if_token: if_token(), ..ack() }.into()),
         ("ack and dequeue", AckAndDequeue { ack: ack(), dequeue }.into()),
     ]
 }

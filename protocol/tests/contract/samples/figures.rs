@@ -5,18 +5,22 @@ use trine_protocol::{Request, Response};
 
 use super::answers;
 
-const PLACE: SearchPlace = SearchPlace { order: 0, id: 40 };
+const POSITION: SearchPlace = SearchPlace { order: 0, id: 40 };
 const MOMENT: Moment = Moment { id: 50, token: 49 };
 const PICK: Pick = Pick { id: 41, token: 45, state: MessageState::Dead };
-const DATE_MS: u64 = 1_800_000_000_000;
+const WALL_MS: u64 = 1_800_000_000_000;
 
 fn found() -> MessagesFound {
-    let example = MessageFailure { reason: "order 7".into(), at_ms: DATE_MS };
-    let message =
-        FoundMessage { place: PLACE, task: "greet".into(), failure: Some(example.clone()), ..FoundMessage::default() };
-    let causes = vec![CauseGroup { cause: "order *".into(), count: 2, first_ms: DATE_MS - 9, example, id: 41 }];
+    let example = MessageFailure { reason: "order 7".into(), at_ms: WALL_MS };
+    let message = FoundMessage {
+        place: POSITION,
+        task: "greet".into(),
+        failure: Some(example.clone()),
+        ..FoundMessage::default()
+    };
+    let causes = vec![CauseGroup { cause: "order *".into(), count: 2, first_ms: WALL_MS - 9, example, id: 41 }];
     let (messages, picks) = (vec![message], vec![PICK]);
-    MessagesFound { messages, causes, picks, matched: 2, examined: 9, total: 12, next: Some(PLACE), as_of: MOMENT }
+    MessagesFound { messages, causes, picks, matched: 2, examined: 9, total: 12, next: Some(POSITION), as_of: MOMENT }
 }
 
 fn history() -> QueueHistory {
@@ -24,9 +28,9 @@ fn history() -> QueueHistory {
     let tasks =
         vec![TaskFigures { task: task.clone(), done: 1, failed: 1, dead: 0, timed: 2, total_ms: 30, longest_ms: 20 }];
     let finished =
-        vec![FinishedJob { id: 41, task, outcome, attempts: 2, duration_ms: Some(10), age_ms: 90, ended_ms: DATE_MS }];
-    let samples = vec![TrafficSample { at_ms: DATE_MS, sent: 1, acknowledged: 1, failed: 1 }];
-    QueueHistory { since_ms: DATE_MS - 90, now_ms: DATE_MS + 5, samples, finished, tasks }
+        vec![FinishedJob { id: 41, task, outcome, attempts: 2, duration_ms: Some(10), age_ms: 90, ended_ms: WALL_MS }];
+    let samples = vec![TrafficSample { at_ms: WALL_MS, sent: 1, acknowledged: 1, failed: 1 }];
+    QueueHistory { since_ms: WALL_MS - 90, now_ms: WALL_MS + 5, samples, finished, tasks }
 }
 
 fn failing() -> Queues {
@@ -74,7 +78,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
     let filter = &mut everything.filter;
     (filter.ids, filter.unique, filter.task, filter.key) = (vec![41], "u".into(), "greet".into(), "k".into());
     (filter.tenant, filter.text, filter.cause) = ("t".into(), "ada".into(), "order *".into());
-    (everything.after, everything.as_of, everything.count_max) = (Some(PLACE), Some(MOMENT), 10);
+    (everything.after, everything.as_of, everything.count_max) = (Some(POSITION), Some(MOMENT), 10);
     let pace = RetryPace { per_second: 10, earlier: 256, chosen: false };
     vec![
         ("search messages", search(SearchState::Ready, Wanted::Messages).into()),

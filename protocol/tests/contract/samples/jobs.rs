@@ -100,6 +100,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
     };
     let join = Some(Join { members: 3, on_dead: OnDead::Wait, on_cancelled: OnCancelled::Count, open_ms: 5_000 });
     let member = Some(Member { queue: mail(), id: 41, place: 2 });
+    let digest = Submit { unique: Some(Unique { key: "digest:7".into(), ..Unique::default() }), ..job() };
+    let fence = trine_protocol::lock::Fence { resource: "{mail}row".into(), token: 7 };
     let key = WhichJob::Unique("digest:7".into());
     let change = ScheduleChange::Pause;
     let list = ListSchedules {
@@ -115,10 +117,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("submit, a member", Submit { member, ..job() }.into()),
         ("show job", ShowJob { queue: mail(), job: WhichJob::Id(41), wait_ms: 20_000, as_consumer: true }.into()),
         ("cancel job", CancelJob { queue: mail(), job: key }.into()),
-        (
-            "submit fenced",
-            SubmitFenced::new(job(), trine_protocol::lock::Fence { resource: "{mail}row".into(), token: 7 }).into(),
-        ),
+        ("submit fenced", SubmitFenced::new(job(), fence.clone()).into()),
         ("take step", TakeStep::new(mail(), RECEIPT, "charge", StepAction::Run("true".into())).into()),
         ("signal", Signal::new(mail(), WhichJob::Id(41), "approved", "true").into()),
         ("run job", RunJob { queue: mail(), job: WhichJob::Id(41) }.into()),
@@ -140,11 +139,10 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
             )
             .into(),
         ),
-        (
-            "submit, again",
-            Submit { unique: Some(Unique { key: "digest:7".into(), ..Unique::default() }), ..job() }.again().into(),
-        ),
+        ("submit, again", digest.clone().again().into()),
         ("amend, a burst", Amend::new(mail(), vec![Setting::Burst(20)]).into()),
+        ("send job", SendJob::new(job()).into()),
+        ("send job, fenced and again", SendJob::new(digest).fence(fence).again().into()),
     ]
 }
 
@@ -191,5 +189,6 @@ answers! {
         ("answer to put schedule within", Response::PutScheduleWithin(SchedulePutWithin { put: SchedulePut { made: true, changed: true } })),
         ("answer to list schedules, one that has ended", Response::ListSchedules(Schedules { schedules: vec![ended], more: false })),
         ("answer to amend, a burst", Response::Amend(Amended { made: false, policy: Box::default(), limits: QueueLimits { burst: 20, ..limits() } })),
+        ("answer to send job", Response::SendJob(JobSent::new(Submitted { id: 44, duplicate: true, running: true, replaced: 0 }))),
     ]
 }

@@ -6,7 +6,7 @@ use trine_protocol::{Error, ErrorCode, Request, Response};
 use super::answers;
 
 const RECEIPT: Receipt = Receipt { id: 41, token: 45 };
-const DATE_MS: u64 = 1_800_000_000_000;
+const WALL_MS: u64 = 1_800_000_000_000;
 
 fn mail() -> String {
     "mail".to_owned()
@@ -58,7 +58,7 @@ fn profile() -> Profile {
         task: 50,
         to: "jobs".into(),
         per_second: 100,
-        started_ms: DATE_MS,
+        started_ms: WALL_MS,
         messages: 9,
         moved: 2,
         cause: None,
@@ -67,8 +67,8 @@ fn profile() -> Profile {
     };
     Profile {
         version: 30,
-        created_ms: DATE_MS,
-        changed_ms: DATE_MS + 1,
+        created_ms: WALL_MS,
+        changed_ms: WALL_MS + 1,
         attributes: vec![team()],
         dead_to: failed(),
         trouble: "draining".into(),
@@ -78,10 +78,10 @@ fn profile() -> Profile {
 
 answers! {
     let deliveries = vec![Delivery { id: 41, token: 45, deliveries: 1, body: "one".into(), attributes: None, terms: None }];
-    let dates = vec![MessageDates { id: 41, sent_ms: DATE_MS, first_delivery_ms: DATE_MS + 7 }];
+    let dates = vec![MessageDates { id: 41, sent_ms: WALL_MS, first_delivery_ms: WALL_MS + 7 }];
     let refused = vec![RefusedMessages { place: 0, count: 1, error: Error::new(ErrorCode::StaleReceipt, "too late") }];
     let shown = QueueShown { limits: Some(QueueLimits::default()), profile: Some(Box::new(profile())), ..QueueShown::default() };
-    let messages = vec![PeekedMessage { id: 41, first_delivery_ms: Some(DATE_MS), ..PeekedMessage::default() }];
+    let messages = vec![PeekedMessage { id: 41, first_delivery_ms: Some(WALL_MS), ..PeekedMessage::default() }];
     let (message, back_off) = (PeekedMessage::default(), Some(BackOff::Fixed { ms: 500 }));
     let moving = MovingMessage { message, max_deliveries: 2, back_off, keep_ms: 60_000, unique: "digest:7".into(), steps: None };
     let (to, earlier) = (Some(JobPlace { queue: failed(), id: 7 }), vec![JobPlace { queue: mail(), id: 30 }]);

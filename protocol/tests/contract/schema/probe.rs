@@ -59,7 +59,7 @@ const SIZES: &[(&str, [u64; 2])] = &[
     ("WriteKeys.atomic", [1, 1]),
 ];
 
-/// A place in a request.
+/// A part of a request: the whole, a field, or an element of a list.
 #[derive(Clone)]
 struct Part {
     /// The fields and cases that lead to it, and `*` for the elements of a list.
@@ -282,7 +282,7 @@ pub(super) fn facts(command: Command) -> serde_json::Map<String, Value> {
     let facts = [
         ("answered_by", json!(format!("{:?}", command.answered_by()))),
         ("writes", json!(writes(&usual))),
-        ("place", place(&probe, &usual)),
+        ("place", routing(&probe, &usual)),
         ("wait", json!(wait.map(|(part, _)| part.path.join(".")))),
     ];
     facts.into_iter().map(|(name, fact)| (name.to_owned(), fact)).collect()
@@ -299,7 +299,7 @@ fn writes(request: &Request) -> bool {
 }
 
 /// Null for no group, a group's number, the field that has one, or the names that are all in the group.
-fn place(probe: &Probe, usual: &Request) -> Value {
+fn routing(probe: &Probe, usual: &Request) -> Value {
     // Two names may share a group by chance, but hardly in both rings.
     static RINGS: LazyLock<[Ring; 2]> = LazyLock::new(|| [1, 2].map(|more| Ring::new(MARK as u32 + more).unwrap()));
     let Some(usual_group) = RINGS[0].group_of_request(usual) else { return Value::Null };

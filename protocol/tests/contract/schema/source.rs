@@ -103,8 +103,8 @@ impl Source {
     fn type_of(&self, module: &str, written: &syn::Type) -> Type {
         let syn::Type::Path(path) = written else { panic!("a message of {module} has a type without a name") };
         let last = path.path.segments.last().unwrap();
-        let argument = |place: usize| match &last.arguments {
-            PathArguments::AngleBracketed(arguments) => match &arguments.args[place] {
+        let argument = |index: usize| match &last.arguments {
+            PathArguments::AngleBracketed(arguments) => match &arguments.args[index] {
                 GenericArgument::Type(inner) => Box::new(self.type_of(module, inner)),
                 _ => panic!("an argument of {} is no type", last.ident),
             },

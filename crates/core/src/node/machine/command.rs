@@ -377,6 +377,7 @@ impl Operation {
             Self::Queue(queue::Command::Enqueue(enqueue)) => Some(enqueue),
             Self::Queue(queue::Command::Submit(submit)) => Some(&mut submit.enqueue),
             Self::Queue(queue::Command::SubmitFenced(fenced)) => Some(&mut fenced.job.enqueue),
+            Self::Queue(queue::Command::SendJob(send)) => Some(&mut send.job.enqueue),
             Self::HandOff(hand_off) => hand_off.enqueue.as_mut(),
             Self::Transact(transact) => transact.enqueue.as_deref_mut(),
             Self::Own(own) => own.steps.as_mut()?.0.enqueue.as_deref_mut(),

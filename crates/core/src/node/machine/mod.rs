@@ -28,6 +28,7 @@ use std::sync::Arc;
 use trine_base::refusal::invalid;
 use trine_protocol::cluster::{Reshape, Reshaping};
 use trine_protocol::lock::IfToken;
+use trine_protocol::queue::{SendJob, SubmitFenced};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
@@ -382,10 +383,13 @@ impl Machine {
     fn execute(&mut self, at: At, by: lock::Caller, operation: &Operation) -> Stored {
         self.check_demand(operation.effect().if_token)?;
         match operation {
-            Operation::Queue(command @ queue::Command::SubmitFenced(fenced)) => {
-                self.lock.check_fence(at, &fenced.fence)?;
+            Operation::Queue(
+                command @ (queue::Command::SubmitFenced(SubmitFenced { fence, .. })
+                | queue::Command::SendJob(SendJob { fence: Some(fence), .. })),
+            ) => {
+                self.lock.check_fence(at, fence)?;
                 let answer = self.queue.apply(at, command)?;
-                self.lock.apply(at, by, &lock::Command::Fence(fenced.fence.clone())).expect("its token was checked");
+                self.lock.apply(at, by, &lock::Command::Fence(fence.clone())).expect("its token was checked");
                 Ok(Answer::Queue(answer))
             }
             Operation::Queue(command) => self.queue.apply(at, command).map(Answer::Queue),

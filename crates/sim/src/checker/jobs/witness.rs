@@ -182,6 +182,16 @@ impl Witness {
 
 fn event_of(operation: Operation, answer: Result<Answer, Error>) -> Event {
     match (operation, answer) {
+        // The checkers judge a `SendJob` as the `Submit` that it equals.
+        (Operation::Queue(queue::Command::SendJob(send)), answer) => {
+            let answer = match answer {
+                Ok(Answer::Queue(queue::Answer::JobSent(sent))) => {
+                    Ok(Answer::Queue(queue::Answer::Submitted(sent.job)))
+                }
+                other => other,
+            };
+            event_of(Operation::Queue(queue::Command::Submit(send.into_job())), answer)
+        }
         (Operation::Queue(command), Err(error)) => Event::Refused(Box::new(command), error.code),
         (Operation::Queue(command), Ok(Answer::Queue(answer))) => Event::Queue(Box::new(command), answer),
         (

@@ -1,4 +1,4 @@
-//! The state of a near cache: which copies it has, and whether they are valid. It uses neither sockets nor clocks.
+//! The state of a client-side cache: which copies it has, and whether they are valid. It uses neither sockets nor clocks.
 //!
 //! # Invariants
 //! - A copy is valid only until its group's lease expires, counted from before the request for the lease was sent.
@@ -248,53 +248,53 @@ mod tests {
         CopiesGone { group: 0, notice: 1, keys: keys.iter().map(|key| (*key).to_owned()).collect() }
     }
 
-    fn fetch(kept: &mut Kept, key: &str, value: &str, number: u64, sent_us: u64) {
-        let ticket = kept.ask(key);
-        kept.got(ticket, sent_us, &answer(value, number, 400));
+    fn fetch(store: &mut Kept, key: &str, value: &str, number: u64, sent_us: u64) {
+        let ticket = store.ask(key);
+        store.got(ticket, sent_us, &answer(value, number, 400));
     }
 
-    fn read(kept: &mut Kept, key: &str, now_us: u64) -> Option<String> {
-        let got = kept.read(key, || now_us)?;
+    fn read(store: &mut Kept, key: &str, now_us: u64) -> Option<String> {
+        let got = store.read(key, || now_us)?;
         got.value.map(|value| String::from_utf8_lossy(&value).into_owned())
     }
 
     #[test]
     fn a_copy_in_use_is_reported_at_once_and_then_once_in_a_while() {
-        let mut kept = Kept::new(1_000_000);
-        ["k", "unused"].into_iter().for_each(|key| fetch(&mut kept, key, "v", 1, REPORT_US));
+        let mut store = Kept::new(1_000_000);
+        ["k", "unused"].into_iter().for_each(|key| fetch(&mut store, key, "v", 1, REPORT_US));
         for (now_us, is_reported) in [(0, true), (REPORT_US - 1, false), (REPORT_US, true)] {
-            assert!(read(&mut kept, "k", now_us).is_some());
+            assert!(read(&mut store, "k", now_us).is_some());
             let keys = Vec::from_iter(is_reported.then(|| "k".to_owned()));
-            assert_eq!(kept.take_reports(7), [ReportCopies { group: 0, copies: 7, keys, found: 1, missing: 0 }]);
-            assert_eq!(kept.take_reports(7), []);
+            assert_eq!(store.take_reports(7), [ReportCopies { group: 0, copies: 7, keys, found: 1, missing: 0 }]);
+            assert_eq!(store.take_reports(7), []);
         }
     }
 
     #[test]
     fn a_copy_is_read_until_the_lease_ends_that_counts_from_the_sending() {
-        let mut kept = Kept::new(1_000_000);
-        fetch(&mut kept, "k", "v", 1, 1_000);
-        assert_eq!(read(&mut kept, "k", 400_999), Some("v".into()));
-        assert_eq!(read(&mut kept, "k", 401_000), None);
-        assert_eq!(kept.to_keep(), [(0, 1)]);
-        kept.kept(0, 1, 500_000, Some(CopyLease { group: 0, number: 1, lease_ms: 400 }));
-        assert_eq!(read(&mut kept, "k", 899_999), Some("v".into()), "the same copy under the lease begun anew");
+        let mut store = Kept::new(1_000_000);
+        fetch(&mut store, "k", "v", 1, 1_000);
+        assert_eq!(read(&mut store, "k", 400_999), Some("v".into()));
+        assert_eq!(read(&mut store, "k", 401_000), None);
+        assert_eq!(store.to_keep(), [(0, 1)]);
+        store.kept(0, 1, 500_000, Some(CopyLease { group: 0, number: 1, lease_ms: 400 }));
+        assert_eq!(read(&mut store, "k", 899_999), Some("v".into()), "the same copy under the lease begun anew");
     }
 
     #[test]
     fn what_a_notice_overtook_is_used_and_not_kept() {
-        let mut kept = Kept::new(1_000_000);
+        let mut store = Kept::new(1_000_000);
         for keys in [&["k"][..], &[]] {
-            let ticket = kept.ask("k");
-            kept.gone(&notice(keys));
-            kept.got(ticket, 1_000, &answer("old", 1, 400));
-            assert_eq!(read(&mut kept, "k", 2_000), None, "{keys:?}");
+            let ticket = store.ask("k");
+            store.gone(&notice(keys));
+            store.got(ticket, 1_000, &answer("old", 1, 400));
+            assert_eq!(read(&mut store, "k", 2_000), None, "{keys:?}");
         }
-        let ticket = kept.ask("k");
-        kept.gone(&notice(&["other"]));
-        kept.got(ticket, 1_000, &answer("new", 1, 400));
+        let ticket = store.ask("k");
+        store.gone(&notice(&["other"]));
+        store.got(ticket, 1_000, &answer("new", 1, 400));
         assert_eq!(
-            read(&mut kept, "k", 2_000),
+            read(&mut store, "k", 2_000),
             Some("new".into()),
             "a notice about another key says nothing of this one"
         );
@@ -302,16 +302,16 @@ mod tests {
 
     #[test]
     fn a_notice_takes_its_keys_or_all() {
-        let mut kept = Kept::new(1_000_000);
-        fetch(&mut kept, "a", "1", 1, 1_000);
-        fetch(&mut kept, "b", "2", 1, 1_000);
-        kept.gone(&notice(&["a"]));
-        assert_eq!((read(&mut kept, "a", 2_000), read(&mut kept, "b", 2_000)), (None, Some("2".into())));
-        kept.gone(&notice(&[]));
-        assert_eq!(read(&mut kept, "b", 2_000), None);
-        fetch(&mut kept, "c", "3", 2, 3_000);
+        let mut store = Kept::new(1_000_000);
+        fetch(&mut store, "a", "1", 1, 1_000);
+        fetch(&mut store, "b", "2", 1, 1_000);
+        store.gone(&notice(&["a"]));
+        assert_eq!((read(&mut store, "a", 2_000), read(&mut store, "b", 2_000)), (None, Some("2".into())));
+        store.gone(&notice(&[]));
+        assert_eq!(read(&mut store, "b", 2_000), None);
+        fetch(&mut store, "c", "3", 2, 3_000);
         assert_eq!(
-            read(&mut kept, "b", 4_000),
+            read(&mut store, "b", 4_000),
             None,
             "a copy of an earlier lease does not come back with the next one"
         );
@@ -319,44 +319,44 @@ mod tests {
 
     #[test]
     fn a_lease_that_is_over_takes_its_copies_and_a_late_answer_does_not_bring_them_back() {
-        let mut kept = Kept::new(1_000_000);
-        fetch(&mut kept, "k", "old", 1, 1_000);
-        let late = kept.ask("k");
-        fetch(&mut kept, "other", "new", 2, 2_000);
-        assert_eq!(read(&mut kept, "k", 3_000), None, "its lease was replaced");
-        kept.got(late, 2_000, &answer("old", 1, 400));
-        assert_eq!(read(&mut kept, "k", 3_000), None);
-        kept.kept(0, 2, 3_000, None);
-        assert_eq!(read(&mut kept, "other", 3_000), None);
+        let mut store = Kept::new(1_000_000);
+        fetch(&mut store, "k", "old", 1, 1_000);
+        let late = store.ask("k");
+        fetch(&mut store, "other", "new", 2, 2_000);
+        assert_eq!(read(&mut store, "k", 3_000), None, "its lease was replaced");
+        store.got(late, 2_000, &answer("old", 1, 400));
+        assert_eq!(read(&mut store, "k", 3_000), None);
+        store.kept(0, 2, 3_000, None);
+        assert_eq!(read(&mut store, "other", 3_000), None);
     }
 
     #[test]
     fn a_renewal_that_a_notice_overtook_brings_no_copy_back() {
-        let mut kept = Kept::new(1_000_000);
+        let mut store = Kept::new(1_000_000);
         let renewed = |number| Some(CopyLease { group: 0, number, lease_ms: 400 });
-        fetch(&mut kept, "k", "old", 1, 1_000);
-        kept.gone(&notice(&[]));
-        kept.kept(0, 1, 2_000, renewed(1));
-        assert_eq!(read(&mut kept, "k", 3_000), None, "the copy was given up");
-        assert_eq!(kept.to_keep(), [], "there is no lease to renew");
-        fetch(&mut kept, "other", "new", 2, 4_000);
-        kept.kept(0, 1, 300_000, renewed(1));
-        assert_eq!(read(&mut kept, "k", 5_000), None);
-        assert_eq!(read(&mut kept, "other", 404_000), None, "another lease's renewal does not prolong this one");
+        fetch(&mut store, "k", "old", 1, 1_000);
+        store.gone(&notice(&[]));
+        store.kept(0, 1, 2_000, renewed(1));
+        assert_eq!(read(&mut store, "k", 3_000), None, "the copy was given up");
+        assert_eq!(store.to_keep(), [], "there is no lease to renew");
+        fetch(&mut store, "other", "new", 2, 4_000);
+        store.kept(0, 1, 300_000, renewed(1));
+        assert_eq!(read(&mut store, "k", 5_000), None);
+        assert_eq!(read(&mut store, "other", 404_000), None, "another lease's renewal does not prolong this one");
     }
 
     #[test]
     fn copies_are_bounded_by_bytes_and_those_read_last_stay() {
-        let mut kept = Kept::new(3 * (COPY_BYTES + 2));
+        let mut store = Kept::new(3 * (COPY_BYTES + 2));
         for key in ["a", "b", "c"] {
-            fetch(&mut kept, key, "v", 1, 1_000);
+            fetch(&mut store, key, "v", 1, 1_000);
         }
-        assert_eq!(read(&mut kept, "a", 2_000), Some("v".into()));
-        fetch(&mut kept, "d", "v", 1, 1_000);
-        let here: Vec<bool> = ["a", "b", "c", "d"].iter().map(|key| read(&mut kept, key, 2_000).is_some()).collect();
+        assert_eq!(read(&mut store, "a", 2_000), Some("v".into()));
+        fetch(&mut store, "d", "v", 1, 1_000);
+        let here: Vec<bool> = ["a", "b", "c", "d"].iter().map(|key| read(&mut store, key, 2_000).is_some()).collect();
         assert_eq!(here, [true, false, true, true]);
-        assert_eq!(kept.size(), (3, 3 * (COPY_BYTES + 2)));
-        fetch(&mut kept, "e", &"x".repeat(4 * COPY_BYTES), 1, 1_000);
-        assert_eq!(kept.size().0, 3, "what is larger than all room is not kept, and takes nothing along");
+        assert_eq!(store.size(), (3, 3 * (COPY_BYTES + 2)));
+        fetch(&mut store, "e", &"x".repeat(4 * COPY_BYTES), 1, 1_000);
+        assert_eq!(store.size().0, 3, "what is larger than all room is not kept, and takes nothing along");
     }
 }

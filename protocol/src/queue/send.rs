@@ -1,0 +1,191 @@
+//! The send that can gain options.
+//!
+//! Rust programs build a [`Submit`] by naming its fields, so it cannot get another one. [`SendJob`] wraps it, and both
+//! that request and its answer are `#[non_exhaustive]`.
+//!
+//! To add an option, append a field with a default to [`SendJob`], give it a builder method, and state its rules in
+//! `specs!` below. Once `SendJob` is released, a new field also needs a `level` there.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Header, Submit, Submitted};
+use crate::error::Error;
+use crate::limits::{HEADERS_BYTES_MAX, HEADERS_MAX};
+use crate::lock::Fence;
+use crate::spec::specs;
+use crate::validate::{self, holds};
+
+/// Sends a job, as [`Submit`] does, with further options. New options of a send are added here, as fields at the end.
+/// Needs feature level 5.
+///
+/// Errors: those of [`Submit`]; with `fence`, also those of [`Fence`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SendJob {
+    /// The job.
+    pub job: Box<Submit>,
+    /// A token to present in the same log entry, as in [`super::SubmitFenced`]: either both the job and the fence take
+    /// effect, or neither does. The resource must be in the group of the queue.
+    #[serde(default)]
+    pub fence: Option<Fence>,
+    /// If the holder of the job's [`super::Unique`] key has begun, the job runs after it instead of being a duplicate.
+    /// The job must be unique, and must not be a join. This has the same effect as the header `trine:again` in `job`.
+    /// The job is stored with that header, which counts toward the limits on headers.
+    #[serde(default)]
+    pub again: bool,
+}
+
+/// Answer to [`SendJob`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobSent {
+    /// The answer for the job.
+    pub job: Submitted,
+}
+
+impl SendJob {
+    /// Sends this job with no further option.
+    pub fn new(job: Submit) -> Self {
+        Self { job: Box::new(job), fence: None, again: false }
+    }
+
+    /// Presents a fencing token together with the job.
+    pub fn fence(mut self, fence: Fence) -> Self {
+        self.fence = Some(fence);
+        self
+    }
+
+    /// Lets a unique job run once more if the holder of its key has begun.
+    pub fn again(mut self) -> Self {
+        self.again = true;
+        self
+    }
+
+    /// The job as the queue stores it. `again` becomes a header, because headers stay with a job that moves to another
+    /// queue. The fence is not part of the job.
+    #[doc(hidden)]
+    pub fn into_job(self) -> Submit {
+        if self.again { self.job.again() } else { *self.job }
+    }
+
+    /// The text that chooses the partition, as in [`Submit::partition_key`].
+    pub(crate) fn partition_key(&self) -> Option<&str> {
+        match self.job.partition_key() {
+            // Only the first partition is sure to be in the group of the queue's name, and so in that of the fence.
+            None if self.fence.is_some() => Some(""),
+            key => key,
+        }
+    }
+}
+
+impl JobSent {
+    /// The answer for a job with this result.
+    pub fn new(job: Submitted) -> Self {
+        Self { job }
+    }
+}
+
+/// Checks that a job can have the option `again`.
+fn check_again(job: &Submit) -> Result<(), Error> {
+    holds(job.unique.is_some(), "again applies only to a unique job: add a unique key, or leave again out")?;
+    holds(job.join.is_none(), "a join cannot run again after a running job: leave again out")?;
+    if job.runs_again() {
+        // The job has the header already, and its own check has counted it.
+        return Ok(());
+    }
+    let count = job.headers.len() + 1;
+    validate::in_range("the number of headers, with one for again,", count, 0, HEADERS_MAX)?;
+    let bytes = Header::bytes(&job.headers) + Header::AGAIN.len() + Header::AGAIN_VALUE.len();
+    validate::at_most("the list of headers, with one for again,", bytes, HEADERS_BYTES_MAX)
+}
+
+specs! {
+    SendJob { job, fence, again } {
+        check: [
+            job.check(),
+            fence.as_ref().map_or(Ok(()), Fence::check),
+            if *again { check_again(job) } else { Ok(()) },
+        ],
+        needs: [&**job, fence.as_ref()],
+        routing: Names,
+        effect: job.effect(),
+        level: job.level(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::placement::Ring;
+    use crate::queue::{Enqueue, Join, SubmitFenced, Unique};
+    use crate::{ErrorCode, Request};
+
+    fn job() -> Submit {
+        Submit::new(Enqueue { queue: "mail".into(), ..Enqueue::default() })
+    }
+
+    fn unique_job() -> Submit {
+        Submit { unique: Some(Unique { key: "digest".into(), ..Unique::default() }), ..job() }
+    }
+
+    fn fence(resource: &str) -> Fence {
+        Fence { resource: resource.into(), token: 7 }
+    }
+
+    #[test]
+    fn again_needs_a_unique_job_that_is_not_a_join() {
+        assert_eq!(SendJob::new(unique_job()).again().check(), Ok(()));
+
+        let error = SendJob::new(job()).again().check().unwrap_err();
+        assert_eq!(error.code, ErrorCode::InvalidArgument);
+        assert!(error.message.contains("add a unique key"), "{error}");
+
+        let join = Submit { join: Some(Join::default()), ..unique_job() };
+        let error = SendJob::new(join).again().check().unwrap_err();
+        assert_eq!(error.code, ErrorCode::InvalidArgument);
+        assert!(error.message.contains("a join cannot"), "{error}");
+    }
+
+    #[test]
+    fn the_option_again_and_its_header_give_the_same_job() {
+        let with_header = unique_job().again();
+        assert_eq!(SendJob::new(unique_job()).again().into_job(), with_header);
+        assert_eq!(SendJob::new(with_header.clone()).into_job(), with_header);
+        assert_eq!(SendJob::new(with_header.clone()).again().into_job(), with_header);
+        assert_eq!(SendJob::new(unique_job()).into_job(), unique_job());
+    }
+
+    #[test]
+    fn again_is_refused_exactly_if_its_header_does_not_fit() {
+        let many = |count: usize| (0..count).map(|number| Header::new(number.to_string(), "")).collect();
+        let large = |bytes: usize| vec![Header::new("a", "x".repeat(bytes - 1))];
+        let free_bytes = HEADERS_BYTES_MAX - Header::bytes(&job().again().headers);
+        let cases = [
+            (many(HEADERS_MAX - 1), None),
+            (many(HEADERS_MAX), Some(ErrorCode::InvalidArgument)),
+            (large(free_bytes), None),
+            (large(free_bytes + 1), Some(ErrorCode::TooLarge)),
+        ];
+        for (headers, expected) in cases {
+            let job = Submit { headers, ..unique_job() };
+            let with_option = SendJob::new(job.clone()).again();
+            let with_both = SendJob::new(job.again()).again();
+            assert_eq!(with_option.check().err().map(|error| error.code), expected);
+            assert_eq!(with_both.check().err().map(|error| error.code), expected);
+        }
+    }
+
+    #[test]
+    fn permissions_and_routing_are_those_of_the_older_commands() {
+        assert_eq!(Request::from(SendJob::new(job())).needs(), Request::from(job()).needs());
+
+        let ring = Ring::new(64).unwrap();
+        for (resource, is_colocated) in [("{mail}row", true), ("{other}row", false)] {
+            let send = Request::from(SendJob::new(job()).fence(fence(resource)));
+            let older = Request::from(SubmitFenced::new(job(), fence(resource)));
+            assert_eq!(send.needs(), older.needs());
+            assert_eq!(ring.group_of_request(&send), ring.group_of_request(&older));
+            assert_eq!(ring.check_colocated(&send).is_ok(), is_colocated);
+        }
+    }
+}
