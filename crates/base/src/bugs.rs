@@ -128,7 +128,7 @@ bugs! {
         DedupLeftOutOfSnapshots,
         /// A hand-off acknowledges and enqueues although its lock is not held.
         HandOffHalfDone,
-        /// A write that depends on a delivery is executed without a look at the queue.
+        /// A write that depends on a delivery is executed without checking the queue.
         DeliveryNotDemanded,
         /// The cache write of a transaction is executed although its other steps are refused.
         WriteWithoutItsSteps,
@@ -148,7 +148,7 @@ bugs! {
 
     /// Bugs of the verbs of jobs.
     JOBS {
-        /// A schedule sends its fire times again whenever the date is set back.
+        /// A schedule sends its fire times again whenever the wall clock is set back.
         FireTimesRepeatedAfterSetBack,
         /// A job that runs does not hold its unique key.
         UniqueKeyFreedAtDelivery,
@@ -180,7 +180,7 @@ bugs! {
         SilentWaiterStays,
         /// The result of a wait is sent to the waiting node, but not stored for a repeated request.
         GrantNotKept,
-        /// A write that requires a grant is executed without a look at the lock.
+        /// A write that requires a grant is executed without checking the lock.
         TokenNotDemanded,
     }
 
@@ -276,7 +276,7 @@ bugs! {
         SoleVoterCampaignsAtOnce,
         /// A node gives up a cancellation or a release at the first `Overloaded`.
         UndoSentOnce,
-        /// A client keeps its grant, deliveries or fill right although it disconnected before the answer.
+        /// A client keeps its grant, deliveries or fill lease although it disconnected before the answer.
         GrantLeftToWhoIsGone,
         /// A reentry whose client hung up is both cancelled and released, which ends the grant that it had entered.
         ReentryUndoneTwice,
@@ -306,7 +306,7 @@ bugs! {
         ReadHidesOutsideWrite,
         /// Values that others set in Redis get the applied index as their version.
         OutsideVersionRepeats,
-        /// Deletions do not reach a full Redis, because refused values take all places.
+        /// Deletions do not reach a full Redis, because refused values take all slots.
         DeletionsWaitBehindValues,
         /// A checkpoint that the state store has refused counts as written.
         CheckpointErrorSwallowed,

@@ -41,11 +41,11 @@ pub const LOWEST: u32 = FIRST;
 pub const GIVES_BACK: u32 = Command::GiveBack.level();
 /// From here on, the leader takes back a grant whose client is gone.
 pub const ABANDONED_ACQUIRES: u32 = 2;
-/// From here on, the log knows the date.
-pub const DATES: u32 = 2;
+/// From here on, the log knows the wall clock's offset from elapsed time.
+pub const WALL_CLOCK: u32 = 2;
 /// From here on, a session id cannot be guessed, and encodes its owner.
 pub const OWNED_SESSIONS: u32 = 2;
-/// From here on, spans that begin right after an outage of all replicas last as long as any other.
+/// From here on, delays and times to live that begin right after an outage of all replicas last as long as any other.
 pub const COUNTS_GAPS: u32 = 2;
 /// From here on, a snapshot is sent in pieces.
 pub const PIECES: u32 = 2;
@@ -104,8 +104,8 @@ pub fn this_build(rehearses: bool) -> Build {
 
 /// The first version that reads a level, as far as this build knows.
 pub fn version_of(level: u32) -> &'static str {
-    let place = level.checked_sub(FIRST).and_then(|place| usize::try_from(place).ok());
-    place.and_then(|place| VERSIONS.get(place)).copied().unwrap_or("a newer version")
+    let index = level.checked_sub(FIRST).and_then(|index| usize::try_from(index).ok());
+    index.and_then(|index| VERSIONS.get(index)).copied().unwrap_or("a newer version")
 }
 
 /// Checks that a build can be part of a cluster of this level.

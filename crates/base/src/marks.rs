@@ -59,11 +59,11 @@ rare! {
     CompletionShortened "raft: a suffix is cut while it is being written";
     CompactionHeldBack "raft: the log is kept for a follower that is being sent a snapshot";
     ChunkLost "raft: a snapshot's chunk is lost and sent again";
-    ChunkOutOfPlace "raft: a snapshot's chunk arrives twice or too early";
+    ChunkOutOfOrder "raft: a snapshot's chunk arrives twice or too early";
     AssemblyReplaced "raft: a newer snapshot replaces a half received one";
     SnapshotSkipped "raft: a snapshot arrives that the log already covers";
     PieceLost "raft: a piece of a snapshot is lost and sent again";
-    PieceOutOfPlace "raft: a piece of a snapshot arrives twice or too early";
+    PieceOutOfOrder "raft: a piece of a snapshot arrives twice or too early";
     PiecesBegunAgain "raft: a follower has lost the pieces of a snapshot";
 
     LostTimeCounted "raft: a leader counts the time in which no replica ran";
@@ -72,7 +72,7 @@ rare! {
     LateDequeue "node: a copy of a waiting dequeue arrives after its answer";
     CommandUnderWay "node: a command arrives again before its entry is applied";
     TurnMissed "node: a waiter for a lock does not confirm its turn in time";
-    WaitTakenOver "lock: an acquire takes over its client's earlier wait or reserved place";
+    WaitTakenOver "lock: an acquire takes over its client's earlier wait or reserved position";
     SilentWaiterPassedOver "node: a grant is taken back from a waiter whose node is silent";
     GrantLeftToItsLease "node: a cancellation leaves a grant of which the client may have heard";
     CommandGivenUp "node: a late duplicate of an abandoned command arrives";
@@ -206,7 +206,8 @@ mod tests {
                 let path = entry.unwrap().path();
                 if path.is_dir() {
                     folders.push(path);
-                } else if path.extension().is_some_and(|ending| ending == "rs") && !path.ends_with("src/marks.rs") {
+                } else if path.extension().is_some_and(|extension| extension == "rs") && !path.ends_with("src/marks.rs")
+                {
                     sources.push_str(&std::fs::read_to_string(path).unwrap());
                 }
             }

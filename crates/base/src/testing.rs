@@ -17,7 +17,7 @@ pub fn short_or_full<T>(short: T, full: T) -> T {
     if std::env::var_os("TRINE_FULL_TESTS").is_some() { full } else { short }
 }
 
-/// The time that this thread has had on a processor.
+/// The CPU time that this thread has used.
 pub fn processor_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().expect("it is not negative")
 }

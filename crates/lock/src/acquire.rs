@@ -44,7 +44,7 @@ impl State {
             self.check_room(acquire)?;
             return Ok(Answer::Granted(self.grant(at, by, self.ledger.identity(), acquire)));
         };
-        if let Some(ticket) = self.place_for(at, by, acquire, options) {
+        if let Some(ticket) = self.ticket_to_resume(at, by, acquire, options) {
             return self.resume(at, by, ticket, acquire, options).ok_or(refusal);
         }
         self.counts.contended += 1;
@@ -245,7 +245,7 @@ impl State {
         available
     }
 
-    /// If this entry's token is already used up for one of the locks, schedules another look at its
+    /// If this entry's token is already used up for one of the locks, schedules another scan of its
     /// wait queue for the next entry, which has a new token.
     pub(super) fn retry_with_next_entry(&mut self, at: At, acquire: &Acquire) {
         let used = |name: &&str| self.is_token_used(at, name, &acquire.client);

@@ -26,7 +26,7 @@
 //!   considered deadlocked even if there are permits for all three.
 //! - If clients wait for shared locks and for semaphores at once, a sharer is considered blocked by all that the
 //!   sharers ahead of it wait for. An acquire may then be refused although everybody could go on.
-//! - The search assumes that every waiter waits forever, also one with a time limit or a reserved place.
+//! - The search assumes that every waiter waits forever, also one with a time limit or a reserved position.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -79,7 +79,7 @@ struct Walk {
     /// The parts of wait queues that were already walked: the lock, the ticket, and whether the
     /// walk was for a sharer. Ticket 0 stands for the holders.
     walked: BTreeSet<(Arc<str>, u64, bool)>,
-    /// The waiters still to be looked at.
+    /// The waiters still to be visited.
     tickets: VecDeque<u64>,
 }
 

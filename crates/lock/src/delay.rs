@@ -1,7 +1,7 @@
-//! Delays: times in which nobody gets a lock. A holder asks for one in case it dies, or as its least holding time.
+//! Delays: times in which nobody gets a lock. A holder asks for one in case it dies, or as its minimum hold time.
 //!
 //! # Invariants
-//! - A release by force ends a least holding time, and never the delay that protects from a holder's late requests.
+//! - A release by force ends a minimum hold time, and never the delay that protects from a holder's late requests.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ impl State {
         }
     }
 
-    /// Ends the least holding time of a lock, if it has one. The caller then serves the wait queue.
+    /// Ends the minimum hold time of a lock, if it has one. The caller then serves the wait queue.
     pub(super) fn end_least_time(&mut self, at: At, name: &Arc<str>) {
         let Some(until_ms) = self.least_times.get(name).copied() else { return };
         let payer = self.delayed_by.get(name).cloned().unwrap_or_default();

@@ -52,14 +52,14 @@ impl State {
         self.now_ms = at.log_ms;
         self.expire_fences(at);
         if sessions.is_empty() && self.retries.is_empty() && !self.is_behind() {
-            self.ending_session = None;
+            self.expiring_session = None;
             return 0;
         }
         // These cost no steps, because a restored replica has more of them than the others.
         let changed = std::mem::take(&mut self.retries).into_iter().map(|(_, lock)| lock).collect();
         let mut sweep = Sweep { steps_left: steps_max, changed };
         let ended = sessions.iter().take_while(|session| self.end_session(at, **session, &mut sweep)).count();
-        self.ending_session = sessions.get(ended).copied();
+        self.expiring_session = sessions.get(ended).copied();
         sweep.steps_left = steps_max;
         while sweep.steps_left > 0 && self.is_behind() {
             let (_, due) = self.deadlines.pop_first().expect("something is due");
@@ -91,7 +91,7 @@ impl State {
 
     /// Whether a waiter gets no lock: it is a reservation, or its wait is over and only its removal is left.
     pub(super) fn has_lapsed(&self, waiter: &Waiter) -> bool {
-        let lapsed = waiter.due_ms() <= self.now_ms || self.ending_session == Some(waiter.session);
+        let lapsed = waiter.due_ms() <= self.now_ms || self.expiring_session == Some(waiter.session);
         lapsed && !bugs::has(Bug::LapsedWaiterGranted) || waiter.is_reservation()
     }
 

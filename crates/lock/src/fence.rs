@@ -29,7 +29,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::state::State;
 use super::stored::Record;
-use super::{Caller, ENDINGS_MAX, Handle};
+use super::{Caller, EXPIRIES_MAX, Handle};
 
 /// The fence of one resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl Handle<UnfencePrefix> for State {
     fn handle(&mut self, _: At, _: Caller, request: &UnfencePrefix) -> Result<PrefixUnfenced, Error> {
         request.check()?;
         let mut named = self.fences_from(&request.prefix, "").map(|(resource, _)| Arc::clone(resource));
-        let resources: Vec<Arc<str>> = named.by_ref().take(ENDINGS_MAX).collect();
+        let resources: Vec<Arc<str>> = named.by_ref().take(EXPIRIES_MAX).collect();
         let more = named.next().is_some();
         drop(named);
         resources.iter().for_each(|resource| drop(self.remove_fence(resource)));
@@ -190,7 +190,7 @@ impl State {
 
     /// Removes fences whose time to live is over. They have a budget of their own, so many of them delay no lease.
     pub(super) fn expire_fences(&mut self, at: At) {
-        for _ in 0..ENDINGS_MAX {
+        for _ in 0..EXPIRIES_MAX {
             let due = self.fence_deadlines.first().filter(|(expires_ms, _)| *expires_ms <= at.log_ms);
             let Some((_, resource)) = due.cloned() else { return };
             self.remove_fence(&resource);

@@ -8,9 +8,9 @@
 //! # Life of a lock
 //!
 //! ```text
-//!                   Acquire: token = that of the entry, deadline = stamp + lease
+//!                   Acquire: token = that of the entry, deadline = log time + lease
 //!  (absent)  ---------------------------------------------------------------->  HELD --.
-//!       ^                                                                        |  ^  |  Renew: same token, deadline = stamp + lease
+//!       ^                                                                        |  ^  |  Renew: same token, deadline = log time + lease
 //!       |      Release by its holder, expiry of the lease in log time,           |  |  |  Acquire with the token: reenters the grant,
 //!       |      end of the session, or ForceRelease                               |  '--'  so it needs one more release
 //!       |                                                                        |
@@ -63,14 +63,14 @@
 //!
 //! # Time
 //!
-//! Leases run in log time. A lease expires with the first entry whose stamp has reached its deadline: [`State::expire`]
-//! sees each stamp before the entry is applied. Log time follows the monotonic clock of the leader and stops while
-//! there is no leader. A lease therefore lasts as long as requested, apart from clock drift, and longer during a
-//! failover. The client counts from before it sent the request, so it stops before the cluster does. Stored answers
-//! contain no remaining time, because it would be wrong when the answer is repeated.
+//! Leases run in log time. A lease expires with the first entry whose log time has reached its deadline:
+//! [`State::expire`] sees each entry's log time before the entry is applied. Log time follows the monotonic clock of
+//! the leader and stops while there is no leader. A lease therefore lasts as long as requested, apart from clock drift,
+//! and longer during a failover. The client counts from before it sent the request, so it stops before the cluster
+//! does. Stored answers contain no remaining time, because it would be wrong when the answer is repeated.
 //!
 //! For a client that waited, the lease begins with the grant. A grant never goes to a waiter that has timed out or
-//! whose session has ended. If more is due at once than [`ENDINGS_MAX`], the next entries end the rest (`expiry`).
+//! whose session has ended. If more is due at once than [`EXPIRIES_MAX`], the next entries end the rest (`expiry`).
 //!
 //! # Storage
 //!
@@ -147,7 +147,7 @@ pub const ALIVE_MS_MAX: u32 = 20_000;
 
 /// About how many leases, waits and delays one entry ends from feature level 2 on, and how many
 /// sessions. More would hold up the group. Replicas must agree on it: another number needs a new level.
-pub const ENDINGS_MAX: usize = 128;
+pub const EXPIRIES_MAX: usize = 128;
 
 /// Maximum number of measurements of grants and waits that are kept until the server collects them,
 /// which it does many times per second. Further ones are lost.

@@ -73,7 +73,7 @@ impl Handle<ForceReleaseSeen> for State {
         force.check()?;
         let grants = self.locks.get(force.lock.as_str()).map(|lock| lock.grants.as_slice()).unwrap_or_default();
         let spared = grants.iter().filter(|grant| grant.token > force.through_token).count();
-        // A least holding time may be that of a later grant, even of one that has ended.
+        // A minimum hold time may be that of a later grant, even of one that has ended.
         let holders = self.force(at, &force.lock, force.through_token, spared == 0 && !grants.is_empty());
         Ok(SeenReleased {
             holders,

@@ -43,12 +43,12 @@ pub struct State {
     /// The grants that end with a session: session, lock and token.
     pub(super) by_session: BTreeSet<(u64, Arc<str>, u64)>,
     pub(super) deadlines: BTreeSet<(u64, Due)>,
-    /// The locks whose wait queues need another look by the next entry, and since which log time.
+    /// The locks whose wait queues need another scan by the next entry, and since which log time.
     pub(super) retries: BTreeSet<(u64, Arc<str>)>,
     /// Log time of the current entry.
     pub(super) now_ms: u64,
     /// The session of whose grants and waits the current entry could not end all.
-    pub(super) ending_session: Option<u64>,
+    pub(super) expiring_session: Option<u64>,
     pub(super) waiters: Waiters,
     pub(super) previous_grants: PreviousGrants,
     pub(super) fences: BTreeMap<Arc<str>, KeptFence>,
@@ -56,7 +56,7 @@ pub struct State {
     pub(super) fence_deadlines: BTreeSet<(u64, Arc<str>)>,
     /// Who pays for each delayed lock, if an identity does.
     pub(super) delayed_by: BTreeMap<Arc<str>, Identity>,
-    /// The locks whose delay is a least holding time, each with the end of the delay that a release by force leaves.
+    /// The locks whose delay is a minimum hold time, each with the end of the delay that a release by force leaves.
     pub(super) least_times: BTreeMap<Arc<str>, u64>,
     pub(super) has_fixed_sizes: bool,
     /// An identity pays for a lock once for each of its grants, waits and delays.

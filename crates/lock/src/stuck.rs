@@ -9,7 +9,7 @@
 //! 2. The remaining holders leave room for it. Each lock keeps the sum of what they hold, and its waiters by the sum
 //!    that they need.
 //!
-//! Each waiter is looked at once for each of these, so the search takes time in proportion to the waiters and grants of
+//! Each waiter is visited once for each of these, so the search takes time in proportion to the waiters and grants of
 //! the clients, times a logarithm.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -196,7 +196,7 @@ pub(super) mod tests {
     use crate::grant::admits;
     use crate::{Answer, Caller, Command, WAITERS_PER_LOCK_MAX};
 
-    /// The same by the definition: looks at everybody again after each client that is removed.
+    /// The same by the definition: scans all clients again after each client that is removed.
     fn by_definition(state: &State, mut stuck: BTreeSet<Client>) -> BTreeSet<Client> {
         while let Some(free) = stuck.iter().find(|client| is_free(state, client, &stuck)).cloned() {
             stuck.remove(&free);
@@ -237,7 +237,7 @@ pub(super) mod tests {
         }
     }
 
-    /// The definition looks at everybody again after each client that is removed, which takes hours here.
+    /// The definition scans all clients again after each client that is removed, which takes hours here.
     #[test]
     fn the_longest_wait_queue_is_searched_at_once() {
         let mut state = State::default();

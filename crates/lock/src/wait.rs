@@ -49,7 +49,7 @@ pub(super) struct Waiter {
     /// The identity of its client, which pays for the wait.
     #[serde(default)]
     pub(super) identity: Identity,
-    /// How long its place stays reserved after its time limit.
+    /// How long its position in line stays reserved after its time limit.
     #[serde(default)]
     pub(super) keep_ms: u32,
     /// Whether it gets its locks only when its acquire is sent again.
@@ -221,7 +221,7 @@ impl State {
     fn new_waiter(&self, at: At, by: Caller, acquire: &Acquire, options: WaitOptions) -> Waiter {
         let time_limit_ms = match acquire.wait_ms {
             WAIT_MS_FOREVER => NEVER_MS,
-            // Without a wait, the acquire may still find that its reserved place has its turn.
+            // Without a wait, the acquire may still find that its reserved position has its turn.
             wait_ms => at.log_ms.saturating_add(u64::from(wait_ms.max(1))),
         };
         let silent_ms = if bugs::has(Bug::SilentWaiterStays) { NEVER_MS } else { silence_allowed_ms(acquire.lease_ms) };
@@ -246,8 +246,8 @@ impl State {
         })
     }
 
-    /// The place that is reserved for this acquire, or else the earlier wait that it repeats.
-    pub(super) fn place_for(&self, at: At, by: Caller, acquire: &Acquire, options: WaitOptions) -> Option<u64> {
+    /// The ticket of the position that is reserved for this acquire, or else the earlier wait that it repeats.
+    pub(super) fn ticket_to_resume(&self, at: At, by: Caller, acquire: &Acquire, options: WaitOptions) -> Option<u64> {
         let fits = |it: &Waiter| {
             it.due_ms() > at.log_ms && it.acquire.mode == acquire.mode && it.acquire.locks().eq(acquire.locks())
         };
@@ -260,8 +260,8 @@ impl State {
         self.find_own_waiter(&acquire.client, |it| it.keep_ms > 0 && !is_parallel(it) && fits(it))
     }
 
-    /// Lets an acquire take its place. That needs no room and closes no cycle, because the earlier waiter had both
-    /// its room and its edges. None if the acquire does not wait and has to be refused.
+    /// Lets an acquire take over that position. That needs no room and closes no cycle, because the earlier waiter had
+    /// both its room and its edges. None if the acquire does not wait and has to be refused.
     pub(super) fn resume(
         &mut self,
         at: At,
@@ -355,7 +355,7 @@ impl State {
         self.end_wait(&waiter, Err(error));
     }
 
-    /// Reserves the place of a waiter that was just removed, if it has asked for that.
+    /// Reserves the position of a waiter that was just removed, if it has asked for that.
     fn reserve(&mut self, at: At, ticket: u64, waiter: &Waiter) {
         if waiter.keep_ms > 0 {
             let until_ms = at.log_ms + u64::from(waiter.keep_ms);

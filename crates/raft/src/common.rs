@@ -107,7 +107,7 @@ impl RaftCore {
         let InitialState { hard_state, base, entries, applied } = initial;
         let initial_membership = Arc::new(Membership::initial(&config.voters));
         let log = Log::new(base, entries, initial_membership);
-        let clock = LogClock::new(now, log.last_stamps());
+        let clock = LogClock::new(now, log.last_times());
         let base = log.base().index;
         let last = log.last_index();
         assert!(base <= applied && applied <= last, "applied {applied} is outside {base}..={last}");
@@ -189,7 +189,7 @@ impl RaftCore {
 
     pub(super) fn advance(&mut self, now: Now) {
         self.now = Now { mono_us: self.now.mono_us.max(now.mono_us), wall_ms: now.wall_ms };
-        self.clock.look(self.now);
+        self.clock.poll(self.now);
     }
 
     pub(super) fn tick(&mut self, now: Now) {

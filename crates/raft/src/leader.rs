@@ -34,7 +34,7 @@ use super::ack_times::AckTimes;
 use super::common::{RaftCore, RoleState};
 use super::congestion::Congestion;
 use super::log::entry_bytes;
-use super::log_clock::Stamps;
+use super::log_clock::EntryTimes;
 use super::membership::Membership;
 use super::message::{Body, Entry, SnapshotMeta};
 use super::progress::{Progress, SendState};
@@ -165,7 +165,7 @@ impl RaftCore {
         self.leader = Some(self.id);
         self.leaderless_terms = 0;
         self.stats.saw_leader(self.hard_state.term);
-        self.clock.lead(self.now, self.hard_state.term, self.log.last_stamps());
+        self.clock.lead(self.now, self.hard_state.term, self.log.last_times());
         // The no-op: entries of earlier terms can only be committed together with one of this term.
         self.append_entry(Bytes::new(), None);
     }
@@ -196,7 +196,7 @@ impl RaftCore {
     /// Appends an entry created by this leader.
     pub(super) fn append_entry(&mut self, data: Bytes, membership: Option<Arc<Membership>>) -> Index {
         let index = self.log.last_index() + 1;
-        let Stamps { log_ms, elapsed_ms } = self.clock.stamps(self.now);
+        let EntryTimes { log_ms, elapsed_ms } = self.clock.entry_times(self.now);
         let entry = Entry { index, term: self.term(), log_ms, elapsed_ms, data, membership };
         if let RoleState::Leader(leader) = &mut self.role {
             leader.uncommitted_bytes += entry_bytes(&entry);

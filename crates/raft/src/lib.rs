@@ -58,7 +58,7 @@
 //!   heard the leader, or that restarted and may have forgotten it, refuses votes for the shortest
 //!   election timeout. The exception is an election that the leader itself requested; it gives up
 //!   its lease first.
-//! - Stamps never decrease along the log, and both of its times run no faster than the leader's
+//! - Log time and elapsed time never decrease along the log, and both run no faster than the leader's
 //!   monotonic clock, except after all replicas were down.
 //!
 //! # Where to find what
@@ -286,8 +286,8 @@ impl Raft {
         matches!(&self.core.role, RoleState::Leader(leader) if leader.sending.is_some())
     }
 
-    /// Supplies the piece that [`Ready::piece_wanted`] asked for. None if the state store has lost its place, so that
-    /// the snapshot has to begin again.
+    /// Supplies the piece that [`Ready::piece_wanted`] asked for. None if the state store has lost its position, so
+    /// that the snapshot has to begin again.
     pub fn provide_piece(&mut self, now: Now, number: u64, piece: Option<Piece>) {
         self.core.provide_piece(now, number, piece);
     }
@@ -488,7 +488,7 @@ impl Raft {
         self.core.clock.trust_wall();
     }
 
-    /// Moves log time, elapsed time and the date forward. Only for the leader of a group of one.
+    /// Moves log time, elapsed time and wall-clock time forward. Only for the leader of a group of one.
     pub fn skip_time(&mut self, ms: u64) {
         self.core.clock.skip(ms);
     }
@@ -515,25 +515,25 @@ impl Raft {
         self.core.clock.awaits_gap()
     }
 
-    /// The elapsed time at which the wall clock will show this date.
-    pub fn span_of_date_ms(&self, now: Now, date_ms: u64) -> u64 {
-        self.core.clock.span_of_date_ms(now, date_ms)
+    /// The elapsed time at which the wall clock will show this time.
+    pub fn wall_to_elapsed_ms(&self, now: Now, wall_ms: u64) -> u64 {
+        self.core.clock.wall_to_elapsed_ms(now, wall_ms)
     }
 
-    /// The date that the wall clock showed at this elapsed time.
-    pub fn date_of_elapsed_ms(&self, now: Now, elapsed_ms: u64) -> u64 {
-        self.core.clock.date_of_elapsed_ms(now, elapsed_ms)
+    /// The time that the wall clock showed at this elapsed time.
+    pub fn elapsed_to_wall_ms(&self, now: Now, elapsed_ms: u64) -> u64 {
+        self.core.clock.elapsed_to_wall_ms(now, elapsed_ms)
     }
 
-    /// By how many milliseconds this leader's date is ahead of elapsed time, once its wall clock can be
+    /// By how many milliseconds this leader's wall-clock time is ahead of elapsed time, once its wall clock can be
     /// relied on.
-    pub fn date_ahead_ms(&self, now: Now) -> Option<i64> {
-        self.core.clock.date_ahead_ms(now)
+    pub fn wall_offset_ms(&self, now: Now) -> Option<i64> {
+        self.core.clock.wall_offset_ms(now)
     }
 
-    /// Notes by how many milliseconds the date is ahead of elapsed time, as the state machine knows it.
-    pub fn set_date_ahead(&mut self, ahead_ms: i64) {
-        self.core.clock.set_date_ahead(ahead_ms);
+    /// Notes by how many milliseconds wall-clock time is ahead of elapsed time, as the state machine knows it.
+    pub fn set_wall_offset(&mut self, ahead_ms: i64) {
+        self.core.clock.set_wall_offset(ahead_ms);
     }
 
     /// Whether elapsed time has gone on by time in which no replica ran, and no entry says so yet.

@@ -227,7 +227,7 @@ impl Progress {
 }
 
 /// Hashes everything that distinguishes states for the model checker, which excludes times.
-/// `matched_in` only dates `matched`.
+/// `matched_in` only records when `matched` was confirmed.
 #[cfg(test)]
 impl std::hash::Hash for Progress {
     fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {

@@ -75,7 +75,7 @@ impl RaftCore {
             return self.send(from, Body::PieceReply { number, next_offset: None });
         }
         if offset != receiving.offset || (data.is_empty() && end.is_none()) {
-            mark(Rare::PieceOutOfPlace);
+            mark(Rare::PieceOutOfOrder);
             let next_offset = Some(receiving.offset);
             return self.send(from, Body::PieceReply { number, next_offset });
         }

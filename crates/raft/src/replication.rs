@@ -29,7 +29,7 @@ impl RaftCore {
     pub(super) fn replicate(&mut self) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
         let needs_round = leader.reads.needs_round(|| self.acknowledged_round(), leader.round);
-        let log_time_ms = self.clock.stamp(self.now);
+        let log_time_ms = self.clock.issue_log_ms(self.now);
         let term = self.term();
         let election_us = self.config.election_us_max;
         let RoleState::Leader(leader) = &mut self.role else { return false };

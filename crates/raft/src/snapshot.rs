@@ -123,7 +123,7 @@ impl RaftCore {
         if offset == have {
             assembly.data.push(&data);
         } else {
-            mark(Rare::ChunkOutOfPlace);
+            mark(Rare::ChunkOutOfOrder);
         }
         let expected = assembly.data.len();
         let complete = last && offset == have;

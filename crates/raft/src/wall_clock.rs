@@ -29,10 +29,10 @@ const BLIND_US: u64 = 3_000_000;
 pub(super) struct WallClock {
     believed: Reading,
     settled: bool,
-    looked_us: u64,
+    polled_us: u64,
     /// Another time, which the clock has not stood by for long enough.
     doubtful: Option<Reading>,
-    /// How far a test has moved the date ahead of the machine's.
+    /// How far a test has moved wall-clock time ahead of the machine's.
     skipped_ms: u64,
 }
 
@@ -46,18 +46,18 @@ struct Reading {
 impl WallClock {
     pub(super) fn new(now: Now) -> Self {
         let believed = Reading { ahead_ms: ahead_ms(now), since_us: now.mono_us };
-        Self { believed, settled: false, looked_us: now.mono_us, doubtful: None, skipped_ms: 0 }
+        Self { believed, settled: false, polled_us: now.mono_us, doubtful: None, skipped_ms: 0 }
     }
 
-    /// Looks at the clock. Call it often.
-    pub(super) fn look(&mut self, now: Now) {
+    /// Polls the clock. Call it often.
+    pub(super) fn poll(&mut self, now: Now) {
         let ahead_ms = ahead_ms(now);
         let since_us = now.mono_us;
-        if since_us.saturating_sub(self.looked_us) > BLIND_US {
+        if since_us.saturating_sub(self.polled_us) > BLIND_US {
             self.believed.since_us = since_us;
             self.doubtful = None;
         }
-        self.looked_us = since_us;
+        self.polled_us = since_us;
         if is_near(self.believed, ahead_ms) {
             self.believed.ahead_ms = ahead_ms;
             self.doubtful = None;
@@ -88,7 +88,7 @@ impl WallClock {
         self.settled = true;
     }
 
-    /// Moves the date forward. That is no leap.
+    /// Moves wall-clock time forward. That is no leap.
     pub(super) fn skip(&mut self, ms: u64) {
         self.skipped_ms = self.skipped_ms.saturating_add(ms);
     }
@@ -114,7 +114,7 @@ mod tests {
 
     /// The clock's excess, after a reading in each second from `from` to `to`.
     fn believes(clock: &mut WallClock, (from, to): (u64, u64), ahead_ms: u64) -> u64 {
-        (from..=to).for_each(|second| clock.look(at(second, ahead_ms)));
+        (from..=to).for_each(|second| clock.poll(at(second, ahead_ms)));
         clock.now_ms(at(to, ahead_ms)) - at(to, 0).wall_ms
     }
 
@@ -152,7 +152,7 @@ mod tests {
     fn absurd_times_do_not_overflow() {
         for (mono_us, wall_ms) in [(0, u64::MAX), (u64::MAX, 0), (u64::MAX, u64::MAX)] {
             let mut clock = WallClock::new(at(0, 0));
-            clock.look(Now { mono_us, wall_ms });
+            clock.poll(Now { mono_us, wall_ms });
             clock.now_ms(Now { mono_us, wall_ms });
         }
     }

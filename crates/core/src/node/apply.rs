@@ -31,7 +31,7 @@ pub(crate) enum Waiter {
     Client(ReplyTo),
     /// The cache's home.
     Home(Box<Proposal>),
-    /// The same, for the commands of one entry.
+    /// The cache's home, for several commands that share one entry.
     Batched(Vec<Proposal>),
     /// The home and the client of a batch of cache writes.
     Batch(WriteId),
@@ -52,7 +52,7 @@ pub(crate) struct Read {
 pub(crate) enum FetchFor {
     /// The bodies for an answer. `found` has those that were still in the log, because compaction may remove them
     /// before the others arrive.
-    Bodies { reply_to: ReplyTo, answer: Bodiless, found: Contents },
+    Bodies { reply_to: ReplyTo, answer: WithoutBodies, found: Contents },
     /// A large value of the cache.
     Value(cache::Filed),
     /// The oldest slabs of the cache's cells.
@@ -61,8 +61,8 @@ pub(crate) enum FetchFor {
 
 /// An answer whose messages still lack their bodies.
 #[derive(Clone, Debug)]
-pub(crate) enum Bodiless {
-    Taken(Taken),
+pub(crate) enum WithoutBodies {
+    Delivered(Delivered),
     Peeked(Peeked),
     Moving(MovePage),
     Searched(Box<queue::Scan>),
@@ -70,48 +70,54 @@ pub(crate) enum Bodiless {
 
 /// The messages that a command has delivered.
 #[derive(Clone, Debug)]
-pub(crate) struct Taken {
+pub(crate) struct Delivered {
     pub(crate) messages: Vec<queue::DeliveredMessage>,
     /// The command's answer, still without its deliveries.
     response: Box<Response>,
 }
 
-impl Bodiless {
-    /// Leaves out a message without a body: it was acknowledged meanwhile, and a repeated dequeue may still deliver it.
-    fn with_bodies(self, body: &dyn Fn(Index) -> Option<Content>) -> Response {
-        let body = |id| {
-            let mut content = body(id)?;
+impl WithoutBodies {
+    /// Builds the response. A message without a body is left out: a repeated dequeue returns its stored result, which
+    /// may name messages that were acknowledged since.
+    fn with_bodies(self, content_of: &dyn Fn(Index) -> Option<Content>) -> Response {
+        // The header with a job's steps is internal, so clients do not see it.
+        let visible_content = |id| {
+            let mut content = content_of(id)?;
             content.headers.retain(|header| header.name != trine_protocol::queue::Header::STEPS);
             Some(content)
         };
         let filled = |mut message: PeekedMessage| {
-            Content { body: message.body, headers: message.attributes.headers } = body(message.id)?;
+            let content = visible_content(message.id)?;
+            message.body = content.body;
+            message.attributes.headers = content.headers;
             Some(message)
         };
-        let Taken { messages, mut response } = match self {
-            Self::Taken(taken) => taken,
+        let Delivered { messages, mut response } = match self {
+            Self::Delivered(delivered) => delivered,
             Self::Peeked(Peeked { messages, more }) => {
-                return Response::Peek(Peeked { messages: messages.into_iter().filter_map(filled).collect(), more });
+                let messages = messages.into_iter().filter_map(filled).collect();
+                return Response::Peek(Peeked { messages, more });
             }
             Self::Searched(scan) => return Response::SearchMessages(scan.finish(&filled)),
             Self::Moving(MovePage { messages, stays_through }) => {
-                let fill = |moving: MovingMessage| Some(MovingMessage { message: filled(moving.message)?, ..moving });
+                let fill = |moving: MovingMessage| {
+                    let message = filled(moving.message)?;
+                    Some(MovingMessage { message, ..moving })
+                };
                 let messages = messages.into_iter().filter_map(fill).collect();
                 return Response::PeekMove(MovePage { messages, stays_through });
             }
         };
-        let count = messages.len();
-        let deliveries = messages.into_iter().filter_map(|message| {
-            let queue::DeliveredMessage { id, token, deliveries, mut attributes, terms } = message;
-            let Content { body, headers } = body(id)?;
-            if !headers.is_empty() {
-                attributes.get_or_insert_default().headers = headers;
+        if let Some(deliveries) = deliveries_of(&mut response) {
+            deliveries.reserve_exact(messages.len());
+            for message in messages {
+                let queue::DeliveredMessage { id, token, deliveries: count, mut attributes, terms } = message;
+                let Some(Content { body, headers }) = visible_content(id) else { continue };
+                if !headers.is_empty() {
+                    attributes.get_or_insert_default().headers = headers;
+                }
+                deliveries.push(Delivery { id, token, deliveries: count, body, attributes, terms });
             }
-            Some(Delivery { id, token, deliveries, body, attributes, terms })
-        });
-        if let Some(list) = deliveries_of(&mut response) {
-            list.reserve_exact(count);
-            list.extend(deliveries);
         }
         *response
     }
@@ -126,8 +132,8 @@ fn deliveries_of(response: &mut Response) -> Option<&mut Vec<Delivery>> {
     }
 }
 
-impl Taken {
-    /// None for the answer of a command that delivers nothing.
+impl Delivered {
+    /// Moves the messages out of an answer. Returns None if the command is not one that delivers messages.
     pub(crate) fn of(answer: &mut queue::Answer) -> Option<Self> {
         let deliveries = Vec::new();
         let (messages, response) = match answer {
@@ -156,10 +162,10 @@ impl Replica {
         let outcome = member.machine.apply(entry, command.as_ref());
         member.checkpoints.applied(entry);
         if let Some(Command::Date(ahead_ms)) = &command {
-            member.raft.set_date_ahead(*ahead_ms);
+            member.raft.set_wall_offset(*ahead_ms);
         }
         if let Some(leadership) = &mut member.leadership {
-            leadership.tick_index = leadership.tick_index.filter(|index| *index > entry.index);
+            leadership.tick_index.take_if(|index| *index <= entry.index);
         }
         if let Some(Command::Once(once) | Command::OnceBeforeGap(once, _)) = &command {
             if let Some(batch) = once.operation.batch() {
@@ -169,40 +175,16 @@ impl Replica {
                 member.last_move = entry.index;
             }
         }
-        member.checkpoints.removed(&member.batches, member.machine.queue.take_removed());
+        let removed = member.machine.queue.take_removed();
+        member.checkpoints.removed(&member.batches, removed);
         self.report_lock_changes(step);
         self.report_ended_jobs(step);
         if let Some(Command::Fire(firing)) = &command {
             self.fired(step, firing);
         }
-        self.go_on(step, entry, command.as_ref(), &outcome);
+        self.continue_unfinished_work(step, entry, command.as_ref(), &outcome);
         match self.member.take_waiter(entry.index) {
-            Some(Waiter::Client(reply_to)) => match (command, &outcome) {
-                (Some(Command::Once(once)), Outcome::Once { result: Ok(Answer::Lock(lock::Answer::Waiting)), .. }) => {
-                    self.wait_for_lock(step, reply_to, &once);
-                }
-                (
-                    Some(Command::Once(once)),
-                    Outcome::Once { result: Ok(Answer::Lock(lock::Answer::Granted(_))), repeated },
-                ) => {
-                    if let Some(leadership) = &mut self.member.leadership {
-                        leadership.lock_waits.asked.told((once.session, once.sequence), reply_to, !repeated);
-                    }
-                    match self.taken_back(&once) {
-                        None => self.client_applied(step, reply_to, outcome),
-                        Some(error) => self.answer(step, reply_to, Err(error)),
-                    }
-                }
-                (
-                    Some(Command::Once(once) | Command::OnceBeforeGap(once, _)),
-                    Outcome::Once { result: Err(error), .. },
-                ) => {
-                    let command = WriteId { session: once.session, sequence: once.sequence };
-                    let error = self.marked_if_stored(command, error.clone());
-                    self.answer(step, reply_to, Err(error));
-                }
-                _ => self.client_applied(step, reply_to, outcome),
-            },
+            Some(Waiter::Client(reply_to)) => self.client_command_applied(step, reply_to, command, outcome),
             Some(Waiter::Home(proposal)) => {
                 self.with_home(step, |home, turn| home.committed(turn, &proposal, home_result(outcome)));
             }
@@ -213,7 +195,10 @@ impl Replica {
             }
             Some(Waiter::Batch(write)) => self.batch_applied(step, write, outcome),
             Some(Waiter::Dequeue { ticket }) => match outcome {
-                Outcome::Polled(result) => self.dequeue_applied(step, ticket, result.map(|mut it| Taken::of(&mut it))),
+                Outcome::Polled(result) => {
+                    let delivered = result.map(|mut answer| Delivered::of(&mut answer));
+                    self.dequeue_applied(step, ticket, delivered);
+                }
                 _ => self.dequeue_applied(step, ticket, Ok(None)),
             },
             None => self.answer_from_log(step, command, outcome),
@@ -224,23 +209,61 @@ impl Replica {
         }
     }
 
-    /// Marks an error that invites a retry, if the session keeps it as the answer to every duplicate of this command.
-    pub(crate) fn marked_if_stored(&self, command: WriteId, error: Error) -> Error {
-        let kept = self.member.machine.sessions().result(command.session, command.sequence);
-        match error.code.outcome() == error::Outcome::NotDone && matches!(kept, Some(Err(kept)) if *kept == error) {
-            true => error.with_hint(error::STORED),
-            false => error,
+    /// Answers the client of an applied command, or lets its acquire wait.
+    fn client_command_applied(
+        &mut self,
+        step: &mut Step,
+        reply_to: ReplyTo,
+        command: Option<Command>,
+        outcome: Outcome,
+    ) {
+        let Outcome::Once { result, repeated } = &outcome else {
+            return self.answer_with_outcome(step, reply_to, outcome);
+        };
+        match (&command, result) {
+            (Some(Command::Once(once)), Ok(Answer::Lock(lock::Answer::Waiting))) => {
+                self.wait_for_lock(step, reply_to, once);
+            }
+            (Some(Command::Once(once)), Ok(Answer::Lock(lock::Answer::Granted(_)))) => {
+                if let Some(leadership) = &mut self.member.leadership {
+                    let acquire_id = (once.session, once.sequence);
+                    leadership.lock_waits.requesters.note_grant_sent(acquire_id, reply_to, !repeated);
+                }
+                match self.taken_back(once) {
+                    None => self.answer_with_outcome(step, reply_to, outcome),
+                    Some(error) => self.answer(step, reply_to, Err(error)),
+                }
+            }
+            (Some(Command::Once(once) | Command::OnceBeforeGap(once, _)), Err(error)) => {
+                let command = WriteId { session: once.session, sequence: once.sequence };
+                let error = self.marked_if_stored(command, error.clone());
+                self.answer(step, reply_to, Err(error));
+            }
+            _ => self.answer_with_outcome(step, reply_to, outcome),
         }
     }
 
-    fn client_applied(&mut self, step: &mut Step, reply_to: ReplyTo, outcome: Outcome) {
+    /// Marks a retryable error if the session has stored it. Every duplicate of the command gets the same error, so the
+    /// client must retry under a new sequence.
+    pub(crate) fn marked_if_stored(&self, command: WriteId, error: Error) -> Error {
+        let stored = self.member.machine.sessions().result(command.session, command.sequence);
+        let is_retryable = error.code.outcome() == error::Outcome::NotDone;
+        if is_retryable && matches!(stored, Some(Err(stored)) if *stored == error) {
+            return error.with_hint(error::STORED);
+        }
+        error
+    }
+
+    fn answer_with_outcome(&mut self, step: &mut Step, reply_to: ReplyTo, outcome: Outcome) {
         let result = match outcome {
             Outcome::Session(result) => result.map(|session| {
                 let timeout_ms = self.member.machine.sessions().timeout_ms(session).unwrap_or_default();
                 Response::OpenSession(SessionOpened { session, timeout_ms })
             }),
-            Outcome::Once { result: Ok(Answer::Queue(mut answer)), .. } => match Taken::of(&mut answer) {
-                Some(taken) => return self.add_bodies(step, reply_to, Bodiless::Taken(taken), &BTreeMap::new()),
+            Outcome::Once { result: Ok(Answer::Queue(mut answer)), .. } => match Delivered::of(&mut answer) {
+                Some(delivered) => {
+                    return self.add_bodies(step, reply_to, WithoutBodies::Delivered(delivered), &BTreeMap::new());
+                }
                 None => self.response(Ok(Answer::Queue(answer))),
             },
             Outcome::Once { result, .. } => self.response(result),
@@ -252,26 +275,32 @@ impl Replica {
     }
 
     /// Answers a dequeue or a peek. The bodies are in the log, or in the state store if their entries were compacted.
-    pub(crate) fn add_bodies(&mut self, step: &mut Step, reply_to: ReplyTo, answer: Bodiless, fetched: &Contents) {
+    pub(crate) fn add_bodies(&mut self, step: &mut Step, reply_to: ReplyTo, answer: WithoutBodies, fetched: &Contents) {
         let member = &self.member;
         let body = |id: Index| fetched.get(&id).cloned().or_else(|| member.content(id));
         let ids: Vec<Index> = match &answer {
-            Bodiless::Taken(taken) => taken.messages.iter().map(|message| message.id).collect(),
-            Bodiless::Peeked(peeked) => peeked.messages.iter().map(|message| message.id).collect(),
-            Bodiless::Moving(page) => page.messages.iter().map(|moving| moving.message.id).collect(),
-            Bodiless::Searched(scan) => scan.unread(),
+            WithoutBodies::Delivered(delivered) => delivered.messages.iter().map(|message| message.id).collect(),
+            WithoutBodies::Peeked(peeked) => peeked.messages.iter().map(|message| message.id).collect(),
+            WithoutBodies::Moving(page) => page.messages.iter().map(|moving| moving.message.id).collect(),
+            WithoutBodies::Searched(scan) => scan.unread(),
         };
-        let base = member.last_compacted_id();
-        let missing: Vec<Vec<u8>> =
-            ids.iter().copied().filter(|id| *id <= base && fetched.is_empty()).map(body_key).collect();
+        // The state store is read once. A body that is still missing afterwards belongs to a removed message.
+        let mut missing = Vec::new();
+        if fetched.is_empty() {
+            let last_compacted_id = member.last_compacted_id();
+            let compacted = ids.iter().copied().filter(|id| *id <= last_compacted_id);
+            missing.extend(compacted.map(body_key));
+        }
         if !missing.is_empty() {
             mark(Rare::BodyFetched);
             let found = ids.into_iter().filter_map(|id| Some((id, body(id)?))).collect();
             return self.fetch(step, missing, FetchFor::Bodies { reply_to, answer, found });
         }
         let mut response = answer.with_bodies(&body);
-        for delivery in deliveries_of(&mut response).into_iter().flatten() {
-            self.member.machine.queue.learn_task(delivery.id, &delivery.body);
+        if let Some(deliveries) = deliveries_of(&mut response) {
+            for delivery in deliveries {
+                self.member.machine.queue.learn_task(delivery.id, &delivery.body);
+            }
         }
         self.answer(step, reply_to, Ok(response));
     }
@@ -288,21 +317,27 @@ impl Replica {
     /// Continues with the records that a [`Fetch`] asked for.
     pub(crate) fn fetched(&mut self, step: &mut Step, ticket: u64, records: &[(Vec<u8>, Option<Bytes>)]) {
         let member = &mut self.member;
-        let index = |key: &[u8]| key.get(1..).and_then(|index| index.try_into().ok()).map(u64::from_be_bytes);
         let content = |(key, stored): &(Vec<u8>, Option<Bytes>)| {
-            let id = index(key).filter(|id| *id < record::BLOB_FIRST)?;
-            Some((id, Content::from_stored(stored.as_ref()?, member.machine.queue().body_bytes(id)?)?))
+            // The key is a prefix byte and the id.
+            let id = u64::from_be_bytes(key.get(1..)?.try_into().ok()?);
+            if id >= record::BLOB_FIRST {
+                return None;
+            }
+            let stored = stored.as_ref()?;
+            let body_bytes = member.machine.queue().body_bytes(id)?;
+            let content = Content::from_stored(stored, body_bytes)?;
+            Some((id, content))
         };
         let bodies: Contents = records.iter().filter_map(content).collect();
         match member.fetches.remove(&ticket) {
             Some(FetchFor::Bodies { reply_to, answer, found }) => {
                 let bodies: Contents = found.into_iter().chain(bodies).collect();
-                if bodies.is_empty() && matches!(answer, Bodiless::Searched(_)) {
+                if bodies.is_empty() && matches!(answer, WithoutBodies::Searched(_)) {
                     return self.answer(step, reply_to, Ok(answer.with_bodies(&|_| None)));
                 }
                 if bodies.is_empty() {
                     // A dequeue was executed, but a peek can simply be repeated.
-                    let code = if matches!(answer, Bodiless::Taken(_)) {
+                    let code = if matches!(answer, WithoutBodies::Delivered(_)) {
                         ErrorCode::OutcomeUnknown
                     } else {
                         ErrorCode::Overloaded
@@ -312,7 +347,10 @@ impl Replica {
                 }
                 self.add_bodies(step, reply_to, answer, &bodies);
             }
-            Some(FetchFor::Value(filed)) => self.value_read(step, filed, records.first().and_then(|it| it.1.as_ref())),
+            Some(FetchFor::Value(blob)) => {
+                let value = records.first().and_then(|(_, value)| value.as_ref());
+                self.value_read(step, blob, value);
+            }
             Some(FetchFor::Slabs) => self.slabs_read(step, records),
             None => {}
         }
@@ -320,14 +358,16 @@ impl Replica {
 
     /// Proposes an entry that only carries the time, if a deadline has passed.
     pub(crate) fn tick_log_time(&mut self, step: &mut Step) {
-        let leads = self.leads();
+        if !self.leads() {
+            return;
+        }
         let member = &mut self.member;
-        let Some(leadership) = member.leadership.as_mut().filter(|_| leads) else { return };
-        let due = member.machine.next_deadline_ms().is_some_and(|due| due <= member.raft.log_time_ms(step.now));
-        let due = due
-            || member.machine.queue.next_elapsed_ms().is_some_and(|due| due <= member.raft.elapsed_time_ms(step.now));
-        let due = due || member.raft.has_news_of_time();
-        if due && leadership.tick_index.is_none() {
+        let Some(leadership) = &mut member.leadership else { return };
+        let raft = &member.raft;
+        let is_due = member.machine.next_deadline_ms().is_some_and(|due_ms| due_ms <= raft.log_time_ms(step.now))
+            || member.machine.queue.next_elapsed_ms().is_some_and(|due_ms| due_ms <= raft.elapsed_time_ms(step.now))
+            || raft.has_news_of_time();
+        if is_due && leadership.tick_index.is_none() {
             let command = record::encode(&Command::Tick);
             leadership.tick_index = member.raft.propose(step.now, command.into()).ok();
         }
@@ -353,7 +393,8 @@ impl Replica {
         Ok(match result? {
             Answer::Queue(queue::Answer::Enqueued { id, duplicate }) => Response::Enqueue(self.enqueued(id, duplicate)),
             Answer::Queue(queue::Answer::EnqueuedBatch(batch)) => {
-                Response::EnqueueBatch(EnqueuedBatch { reached: self.enqueued(batch.first_id, false).reached, ..batch })
+                let reached = self.enqueued(batch.first_id, false).reached;
+                Response::EnqueueBatch(EnqueuedBatch { reached, ..batch })
             }
             Answer::Queue(answer) => answer.into_response().ok_or_else(internal)?,
             Answer::HandedOff { acked, enqueued } => {
@@ -374,11 +415,12 @@ impl Replica {
 
     /// The answer to an enqueue, with the number of replicas on which the entry is durable by now.
     fn enqueued(&self, id: Index, duplicate: bool) -> Enqueued {
-        let (raft, index) = (&self.member.raft, self.member.batches.entry_of(id));
-        let reached = raft
-            .durable_voters(index)
-            .zip(raft.term_at(index))
-            .map(|((replicas, voters), term)| Durability { term, index, replicas, voters, flushed: true });
+        let raft = &self.member.raft;
+        let index = self.member.batches.entry_of(id);
+        let reached = match (raft.durable_voters(index), raft.term_at(index)) {
+            (Some((replicas, voters)), Some(term)) => Some(Durability { term, index, replicas, voters, flushed: true }),
+            _ => None,
+        };
         Enqueued { id, duplicate, reached }
     }
 }

@@ -25,10 +25,10 @@ impl Replica {
         is_done || draining_us >= 2 * self.setup.timing.drain_us
     }
 
-    /// Whether the cache no longer needs this node, or waiting for that is of no more use.
+    /// Whether the cache no longer needs this node, or there is no point in waiting longer.
     fn is_cache_drained(&self, draining_us: u64) -> bool {
         let timing = &self.setup.timing;
-        // The other nodes would wait for the bus lease of a node that is gone without having left.
+        // The other nodes would wait for the bus lease of a node that stops without leaving the bus.
         let is_on_bus = match self.machine() {
             Some(machine) => machine.memory().members().contains_key(&self.setup.node),
             None => !self.agent.is_released(),

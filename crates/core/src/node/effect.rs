@@ -45,7 +45,7 @@ pub enum Input {
     Request { id: RequestId, session: Option<SessionRef>, deadline_us: u64, payer: Payer, request: Box<Request> },
     /// The client's connection has closed. The request is still answered once.
     Gone { id: RequestId },
-    /// No client received this answer. The replica gives back the messages, locks or fill right in it.
+    /// No client received this answer. The replica gives back the messages, locks or fill lease in it.
     Undelivered(Won),
     /// The write with this sequence number is durable, and so are all before it.
     Persisted { sequence: u64 },
@@ -61,8 +61,8 @@ pub enum Input {
     Roster(Box<Roster>),
     /// Another node has connected, and reports its build.
     PeerBuild { node: NodeId, build: Build },
-    /// Another node has a cluster that this one must not found a second time. If the objection `lasts`, it is not
-    /// repeated.
+    /// Another node already has a cluster, so this node must not bootstrap one. If `lasts` is set, the objection stays
+    /// in force and is not repeated.
     Objection { lasts: bool },
     /// The nodes that are short of space, this one included: all that are known, and no others.
     Shortages(Shortages),

@@ -1,8 +1,8 @@
 //! Moves the clock of an ephemeral node: the only node of a cluster for tests, which never starts again.
 //!
-//! An advance moves log time, elapsed time and the date. It leaves the monotonic clock alone, by which connections and
-//! requests time out. The clock stops at each deadline of a queue or a schedule until that deadline's entries are
-//! applied, so a back-off begins at its timeout, and a schedule sees no outage.
+//! An advance moves log time, elapsed time and wall-clock time. It does not move the monotonic clock, by which
+//! connections and requests time out. The clock stops at each deadline of a queue or a schedule until that deadline's
+//! entries are applied, so a back-off begins at its timeout, and a schedule sees no outage.
 //!
 //! # Invariants
 //! - To clients an advance is one instant. Their requests wait for its end, and so do deliveries and grants, which
@@ -17,7 +17,8 @@ use crate::ids::Now;
 use crate::node::effect::Input;
 use crate::node::{Replica, Step};
 
-/// Stops of one advance. The rest is one jump, so that a month with a schedule for every second ends soon.
+/// The most deadlines at which one advance stops. The remaining time passes in one jump, so that skipping a month is
+/// quick even if a schedule fires every second.
 const STOPS_MAX: u32 = 2_000;
 
 /// The state that only an ephemeral replica has.
@@ -69,7 +70,10 @@ impl Replica {
     }
 
     pub(super) fn hold_for_clock(&mut self, input: Input) {
-        if let Some(ephemeral) = self.ephemeral.as_mut().filter(|_| !matches!(input, Input::Tick)) {
+        // A tick is dropped, because the advance ends with one.
+        if let Some(ephemeral) = &mut self.ephemeral
+            && !matches!(input, Input::Tick)
+        {
             ephemeral.held.push(input);
         }
     }
@@ -80,14 +84,15 @@ impl Replica {
         }
     }
 
-    /// Goes on until the advance has to wait for an input.
+    /// Continues until the advance has to wait for an input.
     pub(super) fn continue_advance(&mut self, step: &mut Step) {
-        while let Some(phase) = self.ephemeral.as_ref().map(|ephemeral| ephemeral.phase)
-            && let Some(next) = self.next_phase(step, phase)
-            && let Some(ephemeral) = &mut self.ephemeral
-        {
+        while let Some(phase) = self.ephemeral.as_ref().map(|ephemeral| ephemeral.phase) {
+            let Some(next) = self.next_phase(step, phase) else { return };
+            let Some(ephemeral) = &mut self.ephemeral else { return };
             ephemeral.phase = next;
-            ephemeral.advances += u64::from(matches!(next, Phase::Idle));
+            if matches!(next, Phase::Idle) {
+                ephemeral.advances += 1;
+            }
             if let Phase::Arriving { has_moved } = phase {
                 let held = std::mem::take(&mut ephemeral.held);
                 self.serve_again(step, has_moved, held);
@@ -95,6 +100,7 @@ impl Replica {
         }
     }
 
+    /// Does the work of a phase and returns the next one. None if the phase has to wait.
     fn next_phase(&mut self, step: &mut Step, phase: Phase) -> Option<Phase> {
         let now = step.now;
         if self.clock_is_moving() && !self.apply_due(step) {
@@ -103,8 +109,8 @@ impl Replica {
         match phase {
             Phase::Idle => None,
             Phase::Asked { by_ms } => {
-                let is_ready = self.why_not_ready(now).is_none() && self.member.machine.date_ahead_ms().is_some();
-                is_ready.then_some(Phase::Leaving { by_ms })
+                let is_ready = self.why_not_ready(now).is_none() && self.member.machine.wall_offset_ms().is_some();
+                if is_ready { Some(Phase::Leaving { by_ms }) } else { None }
             }
             Phase::Leaving { by_ms: 0 } => Some(Phase::Arriving { has_moved: false }),
             Phase::Leaving { by_ms } => {
@@ -112,7 +118,8 @@ impl Replica {
                 Some(Phase::Moving { from_ms: self.member.raft.log_time_ms(now), left_ms: by_ms, stops: 0 })
             }
             Phase::Moving { from_ms, left_ms: 0, .. } => {
-                self.member.machine.resume_clients(self.member.raft.log_time_ms(now).saturating_sub(from_ms));
+                let moved_ms = self.member.raft.log_time_ms(now).saturating_sub(from_ms);
+                self.member.machine.resume_clients(moved_ms);
                 Some(Phase::Arriving { has_moved: true })
             }
             Phase::Moving { from_ms, left_ms, stops } => {
@@ -139,11 +146,13 @@ impl Replica {
 
     /// The time until the next deadline of a queue or a schedule.
     fn until_due_ms(&self, now: Now) -> Option<u64> {
-        let (raft, queues) = (&self.member.raft, self.member.machine.queue());
+        let raft = &self.member.raft;
+        let queues = self.member.machine.queue();
+        // Each deadline, with the current time of its clock.
         let deadlines = [
             queues.next_deadline_ms().zip(Some(raft.log_time_ms(now))),
             queues.next_elapsed_ms().zip(Some(raft.elapsed_time_ms(now))),
-            queues.next_schedule_ms().zip(self.firing_date_ms(now)),
+            queues.next_schedule_ms().zip(self.firing_time_ms(now)),
         ];
         deadlines.into_iter().flatten().map(|(due_ms, now_ms)| due_ms.saturating_sub(now_ms)).min()
     }

@@ -13,12 +13,12 @@
 //! A node whose disk is only slow refuses nothing. It hands over the lead (`leader::handover`) and lets the cache write
 //! through, and then no request waits for that disk.
 //!
-//! Over a congested link, the leader's answers can be too late for a bus lease, although the replica is not cut off. Only
-//! the cache is unusable then, so only its requests end.
+//! Over a congested link, the leader's answers can be too late for a bus lease, although the replica is not cut off.
+//! Only the cache is unusable then, so only its requests end.
 //!
 //! # Invariants
-//! - A replica is never unhealthy for being slow alone. Both `DiskHangs` and `Behind` need a commit that a majority made
-//!   without this replica, so if all disks are slow, the cluster is slow but serves.
+//! - A replica is never unhealthy for being slow alone. Both `DiskHangs` and `Behind` need a commit that a majority
+//!   made without this replica, so if all disks are slow, the cluster is slow but serves.
 //! - Only time in which the replica runs counts. After a pause of the process, its peers get time to answer.
 
 use std::collections::VecDeque;
@@ -43,11 +43,12 @@ const PROBE_AFTER_US: u64 = 300_000;
 const HANGS_FACTOR: u64 = 3;
 /// A write to the journal that takes this long is slow.
 const SLOW_WRITE_US: u64 = 100_000;
-/// After so many slow writes in a row, the cache writes through for [`WRITE_THROUGH_US`]. Then one more is enough.
+/// After this many slow writes in a row, the cache writes through for [`WRITE_THROUGH_US`]. After that, a single slow
+/// write starts the next such period.
 const SLOW_WRITES_MAX: u32 = 8;
 const WRITE_THROUGH_US: u64 = 30_000_000;
-/// With so many writes waiting for the disk, the cache writes through too. Raft bounds its own writes, and this bounds
-/// those of the journal when all disks hang and no replica is refused.
+/// With this many writes waiting for the disk, the cache writes through too. Raft bounds its own writes, and this
+/// bounds those of the journal when all disks hang and no replica is refused.
 pub(crate) const UNFLUSHED_WRITES_MAX: usize = 4_096;
 /// After this long without an answer, a replica asks for a bus lease only now and then.
 const UNANSWERED_US: u64 = 1_500_000;
@@ -106,15 +107,19 @@ struct JournalWrite {
 }
 
 impl Health {
-    /// Notes that the leader has answered a message of this age, which counts from its sending: behind a congested link,
-    /// late answers keep arriving. Heartbeats would not do either, because they also reach a node that cannot send.
+    /// Notes that the leader has answered a message that was sent `age_us` ago. The time of sending counts, because
+    /// behind a congested link late answers keep arriving. Heartbeats are no evidence either: they also reach a node
+    /// that cannot send.
     pub(crate) fn leader_answered(&mut self, age_us: u64) {
         self.answered_us = self.answered_us.max(self.running_us.saturating_sub(age_us));
-        self.fault.take_if(|fault| *fault == Fault::CutOff && age_us < CUT_OFF_US);
+        if self.fault == Some(Fault::CutOff) && age_us < CUT_OFF_US {
+            self.fault = None;
+        }
     }
 
     /// Gives a new leader time, because it needs a commit before it answers. A leader that was deposed while nobody
-    /// answered it waits only half as long: it may be unable to send, and its clients have already waited for the election.
+    /// answered it waits only half as long: it may be unable to send, and its clients have already waited for the
+    /// election.
     pub(crate) fn leader_changed(&mut self, was_deposed: bool) {
         self.leader_answered(if was_deposed { CUT_OFF_US / 2 } else { 0 });
     }
@@ -149,11 +154,13 @@ impl Health {
         self.current_us.is_some_and(|current_us| self.running_us - current_us <= LAG_US_MAX)
     }
 
-    /// Whether the replica may ask the home for a bus lease now. A node that can send but not receive would get one lease
-    /// after the other, and the home would wait for the keys that it owns for as long as the fault lasts. So a replica
-    /// that gets no answer leaves gaps in which its lease expires.
+    /// Whether the replica may ask the home for a bus lease now. A node that can send but not receive would get one
+    /// lease after the other, and the home would wait for the keys that it owns for as long as the fault lasts. So a
+    /// replica that gets no answer leaves gaps in which its lease expires.
     pub(crate) fn may_register(&self, lease_us: u64) -> bool {
-        let Some(unanswered_us) = (self.running_us - self.answered_us).checked_sub(UNANSWERED_US) else { return true };
+        let silent_us = self.running_us - self.answered_us;
+        let Some(unanswered_us) = silent_us.checked_sub(UNANSWERED_US) else { return true };
+        // A gap that is longer than a lease alternates with a short time of asking.
         let gap_us = lease_us + lease_us / 4;
         let asking_us = lease_us / 4;
         unanswered_us % (gap_us + asking_us) >= gap_us
@@ -192,9 +199,13 @@ impl Replica {
     /// Updates the replica's health, and ends the requests that it cannot serve any more.
     pub(crate) fn tick_health(&mut self, step: &mut Step) {
         let has_leader = self.takes_part() && self.leader().is_some();
-        let (health, raft) = (&mut self.health, &self.member.raft);
+        let health = &mut self.health;
+        let raft = &self.member.raft;
         let now_us = step.now.mono_us;
-        let elapsed_us = now_us.saturating_sub(health.ticked_us.replace(now_us).unwrap_or(now_us));
+        let last_tick_us = health.ticked_us.unwrap_or(now_us);
+        health.ticked_us = Some(now_us);
+        // The cap keeps a pause of the process from counting as running time.
+        let elapsed_us = now_us.saturating_sub(last_tick_us);
         health.running_us += elapsed_us.min(2 * self.setup.timing.heartbeat_us);
         if let Some(silent_us) = raft.majority_silent_us() {
             health.answered_us = health.answered_us.max(health.running_us.saturating_sub(silent_us));
@@ -212,8 +223,9 @@ impl Replica {
         }
         self.ping_silent_leader(step);
         self.watch_journal(step);
-        let fault = self.health.diagnose().filter(|_| !bugs::has(Bug::UnhealthyReplicaHoldsClients));
-        if std::mem::replace(&mut self.health.fault, fault) != fault {
+        let fault = if bugs::has(Bug::UnhealthyReplicaHoldsClients) { None } else { self.health.diagnose() };
+        if fault != self.health.fault {
+            self.health.fault = fault;
             match fault {
                 Some(Fault::CutOff) => self.interrupt_requests(step, &self.describe(Fault::CutOff)),
                 Some(Fault::DiskHangs) => self.give_up_ownerships(step),
@@ -240,15 +252,15 @@ impl Replica {
         is_journal_slow || self.writes.unflushed_count() >= UNFLUSHED_WRITES_MAX
     }
 
-    /// Usually the renewals of the bus lease show that the leader answers. Over a very slow link there are none, although
-    /// commands still commit.
+    /// Usually the renewals of the bus lease show that the leader answers. Over a very slow link there are none,
+    /// although commands still commit.
     fn ping_silent_leader(&mut self, step: &mut Step) {
         let is_silent = self.health.running_us - self.health.answered_us >= CUT_OFF_US / 2;
         let is_pinging = self.health.ping.is_some_and(|(id, _)| self.requests.contains(id));
         let has_session = self.requests.sessions.commands.session().is_some();
         if is_silent && !is_pinging && has_session && self.leader().is_some() && !self.leads() {
             self.health.ping = Some((self.requests.next_id(), self.health.running_us));
-            self.ask_for_itself(step, KeepAlive { group: self.setup.group.0 }.into());
+            self.send_own_request(step, KeepAlive { group: self.setup.group.0 }.into());
         }
     }
 
@@ -260,14 +272,15 @@ impl Replica {
             *watched = oldest.map(|sequence| JournalWrite { sequence, since_us: now_us, probe: None, commit_us: None });
         }
         let Some(write) = watched else { return };
-        // A probe that met a failover says too little, so it is repeated until the disk is found to hang.
+        // A probe that coincided with a failover overstates the time of a commit. So probes are repeated until the
+        // write is done, or the disk is found to hang.
         let is_due = match write.probe {
             None => now_us - write.since_us >= PROBE_AFTER_US,
             Some((id, sent_us)) => !self.requests.contains(id) && now_us - sent_us >= PROBE_AFTER_US,
         };
         if is_due && self.health.fault != Some(Fault::DiskHangs) {
             write.probe = Some((self.requests.next_id(), now_us));
-            self.ask_for_itself(step, KeepAlive { group: self.setup.group.0 }.into());
+            self.send_own_request(step, KeepAlive { group: self.setup.group.0 }.into());
         }
     }
 
@@ -280,17 +293,22 @@ impl Replica {
     pub(crate) fn why_unhealthy(&self) -> Option<String> {
         let is_proven = self.health.is_current() && self.health.current_us >= Some(self.health.leaseless_us);
         let is_catching_up = self.takes_part() && !is_proven;
-        let fault = self.health.fault.or(is_catching_up.then_some(Fault::Behind))?;
-        Some(self.describe(fault))
+        match self.health.fault {
+            Some(fault) => Some(self.describe(fault)),
+            None if is_catching_up => Some(self.describe(Fault::Behind)),
+            None => None,
+        }
     }
 
     fn describe(&self, fault: Fault) -> String {
-        let (group, node) = (self.setup.group.0, self.setup.node);
+        let group = self.setup.group.0;
+        let node = self.setup.node;
         match fault {
             Fault::CutOff => format!("group {group} has no leader that answers {node}"),
             Fault::DiskHangs => format!("group {group} waits for the disk of {node}, which does not answer"),
             Fault::Behind => {
-                let (applied, commit) = (self.member.machine.applied().index, self.member.raft.leader_commit());
+                let applied = self.member.machine.applied().index;
+                let commit = self.member.raft.leader_commit();
                 format!("group {group} has applied {applied} of {commit} entries on {node}")
             }
         }
@@ -298,7 +316,10 @@ impl Replica {
 
     /// Refuses a request that a healthier node should serve.
     pub(crate) fn check_health(&self, request: &Request) -> Result<(), Error> {
-        let Some(fault) = self.health.fault.filter(|_| !is_answered_locally(request)) else { return Ok(()) };
+        let Some(fault) = self.health.fault else { return Ok(()) };
+        if is_answered_locally(request) {
+            return Ok(());
+        }
         let code = match fault {
             Fault::CutOff if request.answered_by() == AnsweredBy::Cache => return Err(self.agent.no_lease()),
             Fault::CutOff => ErrorCode::NoLeader,

@@ -32,9 +32,10 @@ pub enum GroupMessage {
     RosterSeen(u64),
     /// To the leader of group 0: the sender is at other addresses than the list says.
     Moved(Box<Addresses>),
-    /// From the leader: the request with this [`Forward::id`] can have messages or a lock, so repeat it if it still waits.
+    /// From the leader: the request with this [`Forward::id`] can have messages or a lock, so repeat it if it still
+    /// waits.
     Probe(u64),
-    /// To the leader: what the cache's evictable values may take on the sender.
+    /// To the leader: how much room the sender has for the cache's evictable values.
     Room(Room),
     /// From the leader: how often keys of the cache are read.
     Uses(UsesNews),

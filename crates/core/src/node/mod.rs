@@ -128,8 +128,9 @@ pub struct Replica {
     spare_queues: Option<Box<step::BusQueues>>,
     /// The connection to Redis, if that holds the cache's values.
     redis: redis::Link,
-    /// The node's access file, for the schedules. Without one, they send on the terms of their put.
-    grants: Option<std::sync::Arc<dyn crate::queue::Grants>>,
+    /// The node's access file, for the schedules. Without one, they send with the permissions and quotas that applied
+    /// when they were created.
+    permissions: Option<std::sync::Arc<dyn crate::queue::Grants>>,
     /// When the last tick came. None if an input since then needs another.
     ticked_us: Option<u64>,
     /// Some on a node for tests, whose clock can be moved.
@@ -146,7 +147,7 @@ pub struct Replica {
     gathering: Gathering,
     /// The nodes that are short of space.
     shortages: Shortages,
-    /// What the cache's evictable values may take on the replicas.
+    /// How much room the replicas have for the cache's evictable values.
     rooms: bus::eviction::Rooms,
 
     // Shutdown.
@@ -205,8 +206,8 @@ impl LogState {
             return Err(BadRecord { key: Vec::new(), why });
         }
         let bodies_through = recovered.base.index;
-        // This replica may lead, and count lost time by the date, before it has applied the end of its log.
-        let date_ahead_ms = leader::dates::newest_in(&recovered.entries).or(machine.date_ahead_ms());
+        // This replica may lead, and count lost time by the wall clock, before it has applied the end of its log.
+        let wall_offset_ms = leader::wall_clock::newest_in(&recovered.entries).or(machine.wall_offset_ms());
         let applied = recovered.entries.iter().filter(|entry| entry.index <= recovered.applied.index);
         let batches = Batches::new(&machine, applied);
         let restart = InitialState {
@@ -216,7 +217,7 @@ impl LogState {
             applied: recovered.applied.index,
         };
         let mut raft = Raft::new(setup.raft(), restart, now);
-        raft.set_date_ahead(date_ahead_ms.unwrap_or(0));
+        raft.set_wall_offset(wall_offset_ms.unwrap_or(0));
         Ok(Self {
             raft,
             machine,
@@ -288,11 +289,11 @@ impl Replica {
             rooms: Default::default(),
             fatal: None,
             redis: redis::Link::default(),
-            grants: None,
+            permissions: None,
             ticked_us: None,
             ephemeral: None,
         };
-        replica.acquaint();
+        replica.update_raft_peers();
         Ok(replica)
     }
 
@@ -306,20 +307,21 @@ impl Replica {
     /// early if the write would grow too large; the caller then calls again with the rest.
     pub fn handle_all(&mut self, inputs: &mut dyn Iterator<Item = (Now, Input)>) -> Effects {
         let Some((now, input)) = inputs.next() else { return Effects::default() };
-        let mut step = Step::new(now, self.spare_queues.take().unwrap_or_default());
+        let queues = self.spare_queues.take().unwrap_or_default();
+        let mut step = Step::new(now, queues);
         let log_bytes = self.member.raft.log_bytes();
         self.take(&mut step, input);
-        while self.fatal.is_none()
-            && self.member.raft.log_bytes() < log_bytes + TOGETHER_BYTES_MAX
-            && let Some((now, input)) = inputs.next()
-        {
+        while self.fatal.is_none() && self.member.raft.log_bytes() < log_bytes + TOGETHER_BYTES_MAX {
+            let Some((now, input)) = inputs.next() else { break };
             self.settle_bus(&mut step);
             step.now = now;
             self.take(&mut step, input);
         }
         self.settle(&mut step);
         self.continue_advance(&mut step);
-        self.spare_queues = step.is_quiet().then_some(step.bus);
+        if step.is_quiet() {
+            self.spare_queues = Some(step.bus);
+        }
         step.effects.fatal = self.fatal.clone();
         step.effects
     }
@@ -342,7 +344,9 @@ impl Replica {
             Input::StateRead { snapshot } => self.state_read(step, snapshot),
             Input::SnapshotIoDone(done) => self.snapshot_io_done(step, done),
             Input::Fetched { ticket, records } => self.fetched(step, ticket, &records),
-            Input::Roster(roster) => drop(self.adopt_roster(&roster)),
+            Input::Roster(roster) => {
+                self.adopt_roster(&roster);
+            }
             Input::PeerBuild { node, build } => self.hear_build(node, build),
             Input::Objection { lasts } => self.hear_objection(step.now, lasts),
             Input::Shortages(shortages) => self.shortages = shortages,
@@ -362,9 +366,10 @@ impl Replica {
         self.member.raft.set_in_pieces(self.roster.level() >= level::PIECES);
         let machine = &self.member.machine;
         self.member.raft.set_state_bytes(machine.queue().bytes() + machine.memory().bytes() as u64);
-        match self.gathers(step.now) {
-            true => self.member.raft.postpone_election(step.now),
-            false => self.member.raft.tick(step.now),
+        if self.gathers(step.now) {
+            self.member.raft.postpone_election(step.now);
+        } else {
+            self.member.raft.tick(step.now);
         }
         self.continue_restore(step);
         self.follow_leader(step);
@@ -380,7 +385,7 @@ impl Replica {
         self.tick_moves(step);
         self.tick_upgrade(step);
         self.tick_rehearsal(step);
-        self.tick_dates(step);
+        self.tick_wall_clock(step);
         self.tick_schedules(step);
         self.tick_job_waits(step);
         self.reconcile(step);

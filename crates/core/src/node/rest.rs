@@ -9,7 +9,8 @@
 //! - A tick follows every input but the messages of raft and of the cache, whose work shows in the state.
 //!
 //! # Caveats
-//! - Upkeep that nobody waits for takes the next heartbeat: keepalives, audits, sweeps, repeated lists of nodes.
+//! - Background tasks that nobody waits for run at the next heartbeat: keepalives, audits, sweeps, repeated lists of
+//!   nodes.
 //! - A leader does not rest while a follower is away, or if the cache's values are in Redis.
 
 use crate::ids::Now;
@@ -34,7 +35,7 @@ impl Replica {
             && self.copies.rests(until_us)
             && self.watches.rests(until_us)
             && member.leadership.as_ref().is_none_or(|leadership| self.leader_rests(leadership, now, until_us));
-        rests.then_some(until_us)
+        if rests { Some(until_us) } else { None }
     }
 
     /// The first instant of the heartbeats' grid after this one.
@@ -52,7 +53,8 @@ impl Replica {
     }
 
     fn leader_rests(&self, leadership: &Leadership, now: Now, until_us: u64) -> bool {
-        let (raft, machine) = (&self.member.raft, &self.member.machine);
+        let raft = &self.member.raft;
+        let machine = &self.member.machine;
         let ahead_ms = (until_us - now.mono_us).div_ceil(1_000);
         let is_later = |due_ms: Option<u64>, now_ms: u64| due_ms.is_none_or(|due_ms| due_ms > now_ms + ahead_ms);
         is_later(machine.next_deadline_ms(), raft.log_time_ms(now))

@@ -52,8 +52,10 @@ impl Writes {
 
 impl Replica {
     pub(crate) fn persisted(&mut self, step: &mut Step, sequence: u64) {
-        while self.writes.unflushed.front().is_some_and(|write| write.sequence <= sequence) {
-            let write = self.writes.unflushed.pop_front().expect("looked at above");
+        while let Some(&write) = self.writes.unflushed.front()
+            && write.sequence <= sequence
+        {
+            self.writes.unflushed.pop_front();
             if let Some(since_us) = write.journal_since_us {
                 self.health.journal_written(write.sequence, step.now.mono_us.saturating_sub(since_us));
             }
@@ -71,7 +73,8 @@ impl Replica {
         loop {
             self.settle_bus(step);
             self.propose_batched(step);
-            if !self.raft_ready(step) && step.is_quiet() {
+            let may_have_more = self.raft_ready(step);
+            if !may_have_more && step.is_quiet() {
                 break;
             }
         }
@@ -83,11 +86,12 @@ impl Replica {
             }
         }
         // The step's last write makes all journal records so far durable.
-        if let (Some(write), Some(unflushed)) = (step.effects.persist.last(), self.writes.unflushed.back_mut())
+        if let Some(write) = step.effects.persist.last()
+            && let Some(unflushed) = self.writes.unflushed.back_mut()
             && write.sequence == unflushed.sequence
         {
             unflushed.ticket = self.agent.ticket();
-            unflushed.journal_since_us = (!write.journal.is_empty()).then_some(step.now.mono_us);
+            unflushed.journal_since_us = if write.journal.is_empty() { None } else { Some(step.now.mono_us) };
         }
         self.checkpoint_if_due(step);
     }
@@ -99,7 +103,7 @@ impl Replica {
             self.update_redis(step);
             self.deliver_bus(step);
             self.propose_for_home(step);
-            self.tend_watches(step);
+            self.serve_watches(step);
             if step.is_quiet() {
                 break;
             }
@@ -116,7 +120,7 @@ impl Replica {
         write.sequence = self.writes.last;
         let ticket = self.writes.unflushed.back().map_or(0, |unflushed| unflushed.ticket);
         self.writes.unflushed.push_back(Unflushed { sequence: self.writes.last, raft, ticket, journal_since_us: None });
-        // Room for four would be too large for the allocator's quick way.
+        // A plain `push` would allocate room for four writes, which is too large for the allocator's fast path.
         step.effects.persist.reserve_exact(1);
         step.effects.persist.push(write);
     }
@@ -129,7 +133,7 @@ impl Replica {
             let write = Write { raft: Some(persist), ..self.empty_write() };
             return self.write(step, write, Some(Durable::Writes(sequence)));
         };
-        // Taken out, because the rest is written after newer ones.
+        // The held write must not keep the term and vote: it is written later, and would overwrite newer ones.
         let hard_state = persist.hard_state.take();
         restoring.held.push(persist);
         if hard_state.is_some() {
@@ -143,7 +147,8 @@ impl Replica {
     fn raft_ready(&mut self, step: &mut Step) -> bool {
         let member = &mut self.member;
         let Some(ready) = member.raft.ready_if_any(step.now) else { return false };
-        let (only_leaves, last_index) = (ready.only_leaves(), member.raft.last_index());
+        let only_leaves = ready.only_leaves();
+        let last_index = member.raft.last_index();
         member.wants_snapshot |= ready.snapshot_wanted;
         self.begin_snapshot_io(step, ready.piece_wanted, ready.discard, ready.stage);
         step.effects.send.reserve_exact(ready.messages.len());

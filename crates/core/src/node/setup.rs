@@ -65,8 +65,8 @@ pub struct Timing {
     pub keep_alive_us: u64,
     /// Whether the first voter of a group should win its first election.
     pub first_leads: bool,
-    /// A leader that is not the group's first voter hands over to that voter once that voter has been up for this long, so
-    /// that leaders stay spread.
+    /// Once the group's first voter has been up for this long, another leader hands over to it, so that leaders stay
+    /// spread over the nodes.
     pub calm_us: u64,
     /// A draining node tries this long to write its dirty lines back. Then they stay in its journal.
     pub drain_us: u64,
@@ -142,7 +142,7 @@ impl Default for Timing {
 
 impl Timing {
     /// A node that has not resent a waiting request for this long may be down.
-    pub(crate) fn copy_overdue_us(&self) -> u64 {
+    pub(crate) fn resend_overdue_us(&self) -> u64 {
         self.resend_us + self.resend_us / 4
     }
 }
@@ -178,7 +178,7 @@ impl Setup {
             lease_us: timing.leader_lease_us,
             drift_ppm: timing.drift_ppm,
             incarnation: ReplicaId::of(self.node, self.incarnation, self.joins).incarnation,
-            preferred_leader: timing.first_leads.then(|| self.founders.first().copied()).flatten(),
+            preferred_leader: if timing.first_leads { self.founders.first().copied() } else { None },
             snapshot_chunk_bytes: timing.snapshot_chunk_bytes,
             snapshot_bytes_max: timing.snapshot_bytes_max,
             append_bytes_max: timing.append_bytes_max,

@@ -13,16 +13,16 @@ use crate::node::{Machine, Replica, Roster};
 impl Replica {
     /// Raft, if this node has a replica of the group.
     pub fn raft(&self) -> Option<&Raft> {
-        self.takes_part().then_some(&self.member.raft)
+        if self.takes_part() { Some(&self.member.raft) } else { None }
     }
 
     /// The applied state, if this node has a replica of the group.
     pub fn machine(&self) -> Option<&Machine> {
-        self.takes_part().then_some(&self.member.machine)
+        if self.takes_part() { Some(&self.member.machine) } else { None }
     }
 
-    /// The last applied entry that may have moved messages to another queue. A checkpoint or a snapshot does not tell, so
-    /// its last entry counts as one.
+    /// The last applied entry that may have moved messages to another queue. A checkpoint or a snapshot does not tell,
+    /// so its last entry counts as one.
     pub fn last_move(&self) -> Index {
         self.member.last_move
     }
@@ -47,16 +47,16 @@ impl Replica {
         self.member.machine.lock.take_waited()
     }
 
-    /// How full the group's tables are as far as this node has them, and with whose things.
+    /// How full the group's tables on this node are, by identity.
     pub fn usage(&self) -> Vec<Usage> {
         let mut usage: Vec<Usage> = self.requests.usage(self.setup.timing.pending_max).collect();
-        usage.extend(
-            self.machine().into_iter().flat_map(|machine| machine.usage(self.setup.timing.cache.memory_bytes_max)),
-        );
+        if let Some(machine) = self.machine() {
+            usage.extend(machine.usage(self.setup.timing.cache.memory_bytes_max));
+        }
         if let Some(leadership) = &self.member.leadership {
-            usage.extend(
-                leadership.dequeues.usage().chain(leadership.lock_waits.usage()).chain(leadership.job_waits.usage()),
-            );
+            usage.extend(leadership.dequeues.usage());
+            usage.extend(leadership.lock_waits.usage());
+            usage.extend(leadership.job_waits.usage());
         }
         usage
     }
@@ -90,7 +90,7 @@ impl Replica {
         }
     }
 
-    /// A sentence that begins with the group.
+    /// Why the replica is not ready, in a sentence that begins with the group. None if it is ready.
     pub(super) fn why_not_ready(&self, now: Now) -> Option<String> {
         let group = self.setup.group.0;
         if self.lacks_space() {
@@ -118,8 +118,10 @@ impl Replica {
         if self.agent.valid_tag(now.mono_us).is_none() {
             return Some(format!("group {group} has given this node no bus lease"));
         }
-        let session = self.requests.sessions.commands.session();
-        session.is_none().then(|| format!("group {group} has opened no session for this node"))
+        if self.requests.sessions.commands.session().is_none() {
+            return Some(format!("group {group} has opened no session for this node"));
+        }
+        None
     }
 }
 

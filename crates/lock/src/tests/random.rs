@@ -140,22 +140,22 @@ impl Bench {
         let locks: Vec<String> = acquire.locks().map(str::to_owned).collect();
         let index = self.at.index + 1;
         let by = Caller { session: 1 + index % 3, sequence: index };
-        // Only with an earlier place of its own may an acquire get ahead of others.
-        let own_places = self.state.waiters.table.iter().filter(|(_, it)| {
+        // Only with an earlier position of its own may an acquire get ahead of others.
+        let own_positions = self.state.waiters.table.iter().filter(|(_, it)| {
             it.keep_ms > 0
                 && it.acquire.client == acquire.client
                 && it.acquire.mode == acquire.mode
                 && it.acquire.locks().eq(acquire.locks())
         });
-        let places: Vec<u64> = own_places.map(|(ticket, _)| *ticket).chain([index]).collect();
+        let positions: Vec<u64> = own_positions.map(|(ticket, _)| *ticket).chain([index]).collect();
         match self.both(|state, at| state.apply(at, by, &command)) {
             Ok(Answer::Waiting) => {
-                let place = self.state.waiters.find_by_command(by.session, by.sequence).expect("it waits");
-                assert!(places.contains(&place), "{place} is the place of another");
-                self.waits.insert((by.session, by.sequence), (place, locks));
+                let position = self.state.waiters.find_by_command(by.session, by.sequence).expect("it waits");
+                assert!(positions.contains(&position), "{position} is the position of another");
+                self.waits.insert((by.session, by.sequence), (position, locks));
             }
             Ok(Answer::Granted(_)) => {
-                let mut ahead = self.waits.values().filter(|(place, _)| *place < places[0]);
+                let mut ahead = self.waits.values().filter(|(position, _)| *position < positions[0]);
                 let before = ahead.find(|(_, theirs)| theirs.iter().any(|lock| locks.contains(lock)));
                 assert!(before.is_none(), "{before:?} was overtaken at once");
             }

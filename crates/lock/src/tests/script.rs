@@ -180,21 +180,21 @@ struct Runner {
     disk: Disk,
     at: At,
     /// Sessions that end with the next entry.
-    ending: Vec<u64>,
+    expiring: Vec<u64>,
     payer: Option<Payer>,
 }
 
 impl Runner {
     fn new() -> Self {
         let at = At { index: 0, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
-        Self { state: State::default(), disk: Disk::default(), at, ending: Vec::new(), payer: None }
+        Self { state: State::default(), disk: Disk::default(), at, expiring: Vec::new(), payer: None }
     }
 
     /// Applies the next log entry: first its time, then its command.
     fn entry(&mut self, act: impl FnOnce(&mut State, At) -> String) -> String {
         self.at.index += 1;
         let mut output = String::new();
-        let expired = self.state.expire(self.at, &std::mem::take(&mut self.ending));
+        let expired = self.state.expire(self.at, &std::mem::take(&mut self.expiring));
         if expired > 0 {
             writeln!(output, "{}: {expired} expired", self.at.index).unwrap();
         }
@@ -219,7 +219,7 @@ impl Runner {
     }
 
     /// Runs a command that is not a log entry.
-    fn look(&mut self, step: &Step) -> Result<String, Box<dyn Error>> {
+    fn query(&mut self, step: &Step) -> Result<String, Box<dyn Error>> {
         let now_ms = self.at.log_ms;
         let reader = self.payer.as_ref().unwrap_or(Payer::NOBODY);
         Ok(match step {
@@ -272,7 +272,7 @@ impl Runner {
         match step {
             Step::Advance(ms) => self.at.log_ms += ms,
             Step::Skip(count) => self.at.index += count,
-            Step::End(session) => self.ending.push(*session),
+            Step::End(session) => self.expiring.push(*session),
             Step::Generation(generation) => self.at.generation = *generation,
             Step::Limit { locks, waiters, line, fences, past } => {
                 let bounds = &mut self.state.bounds;
@@ -448,7 +448,7 @@ impl goldenscript::Runner for Runner {
             }
             Step::Tick => Ok(self.entry(|_, _| String::new())),
             other if self.set(other) => Ok(String::new()),
-            other => self.look(other),
+            other => self.query(other),
         }
     }
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use trine_base::ids::{Index, ReplicaId, Term};
 
-use super::log_clock::Stamps;
+use super::log_clock::EntryTimes;
 use super::membership::Membership;
 use super::message::{Entry, SnapshotMeta};
 
@@ -134,12 +134,12 @@ impl Log {
         self.entries.back().map_or(self.base.term, |entry| entry.term)
     }
 
-    /// The stamps of the last entry.
-    pub(super) fn last_stamps(&self) -> Stamps {
+    /// The log time and the elapsed time of the last entry.
+    pub(super) fn last_times(&self) -> EntryTimes {
         let Self { entries, base, .. } = self;
         match entries.back() {
-            Some(last) => Stamps { log_ms: last.log_ms, elapsed_ms: last.elapsed_ms },
-            None => Stamps { log_ms: base.log_ms, elapsed_ms: base.elapsed_ms },
+            Some(last) => EntryTimes { log_ms: last.log_ms, elapsed_ms: last.elapsed_ms },
+            None => EntryTimes { log_ms: base.log_ms, elapsed_ms: base.elapsed_ms },
         }
     }
 

@@ -117,7 +117,7 @@ fn a_batch_is_bounded_by_bytes_but_never_empty() {
 }
 
 #[test]
-fn compaction_moves_the_base_and_keeps_its_term_and_stamps() {
+fn compaction_moves_the_base_and_keeps_its_term_and_times() {
     let mut log = log(&[1, 2, 2, 3]);
     log.compact(3);
     assert_eq!(*log.base(), SnapshotMeta { index: 3, term: 2, log_ms: 30, elapsed_ms: 0, membership: None });

@@ -2,8 +2,9 @@
 //! write-backs and removals of one step.
 //!
 //! # Invariants
-//! - A batch that was taken gets its answer from the log alone. Its node's stream accepts a duplicate from then on, so
-//!   "not done" could prove untrue. While the log takes no more, the batch waits and keeps its keys.
+//! - Once the leader has accepted a batch, only the log answers it. The stream of the batch's node accepts a duplicate
+//!   from then on, so the answer "not done" could turn out to be false. While the log is full, the batch waits and
+//!   keeps its keys.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,14 +24,14 @@ use crate::{level, record};
 /// Batches at one home, and their bytes; one more gets `Overloaded`.
 const BATCHES_MAX: usize = 4_096;
 const BATCH_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Commands of the home in one entry. The entry is closed, too, once it has so many bytes.
+/// Commands of the home in one entry. The entry is also closed once it has this many bytes.
 const BATCHED_MAX: usize = 1_024;
 const BATCHED_BYTES_MAX: usize = 512 * 1024;
 
-/// What waits at a leader to share an entry.
+/// The writes that wait at a leader to share an entry.
 #[derive(Debug, Default)]
 pub(crate) struct Batches {
-    askers: BTreeMap<WriteId, Asker>,
+    requesters: BTreeMap<WriteId, Requester>,
     bytes: usize,
     /// The entries of batches whose keys are held, until the log takes them.
     ready: VecDeque<(WriteId, Bytes)>,
@@ -40,7 +41,7 @@ pub(crate) struct Batches {
 
 /// The request that a batch came with.
 #[derive(Debug)]
-pub(crate) struct Asker {
+pub(crate) struct Requester {
     pub(crate) reply_to: ReplyTo,
     pub(crate) acked_below: u64,
     pub(crate) payer: Payer,
@@ -50,7 +51,8 @@ pub(crate) struct Asker {
 impl Batches {
     /// Refuses a new batch if too many wait.
     pub(crate) fn check_room(&self, write: WriteId) -> Result<(), Error> {
-        if self.askers.contains_key(&write) || (self.askers.len() < BATCHES_MAX && self.bytes < BATCH_BYTES_MAX) {
+        let has_room = self.requesters.len() < BATCHES_MAX && self.bytes < BATCH_BYTES_MAX;
+        if has_room || self.requesters.contains_key(&write) {
             return Ok(());
         }
         let what = "too many batches of writes wait at the leader of their group";
@@ -59,29 +61,31 @@ impl Batches {
 }
 
 impl Replica {
-    /// Passes a client's batch to the home. A duplicate of one that is there is answered with it.
-    pub(crate) fn take_batch(&mut self, step: &mut Step, write: WriteId, mut asker: Asker, request: WriteKeys) {
-        let Some(Batches { askers, bytes, .. }) = self.member.leadership.as_mut().map(|it| &mut it.batches) else {
-            return;
-        };
-        if askers.contains_key(&write) {
+    /// Passes a client's batch to the home. A duplicate of a pending batch is dropped, because the answer to the
+    /// original serves both.
+    pub(crate) fn take_batch(&mut self, step: &mut Step, write: WriteId, mut requester: Requester, request: WriteKeys) {
+        let Some(leadership) = &mut self.member.leadership else { return };
+        let Batches { requesters, bytes, .. } = &mut leadership.batches;
+        if requesters.contains_key(&write) {
             return mark(Rare::CommandUnderWay);
         }
         if let Err(error) = check_distinct(&request.writes) {
-            return self.answer(step, asker.reply_to, Err(error));
+            return self.answer(step, requester.reply_to, Err(error));
         }
-        let (from, payer) = (asker.reply_to.0.unwrap_or(self.setup.node), asker.payer.clone());
-        asker.bytes += request.writes.iter().map(|write| write.key().len()).sum::<usize>();
-        *bytes += asker.bytes;
-        askers.insert(write, asker);
+        let from = requester.reply_to.0.unwrap_or(self.setup.node);
+        let payer = requester.payer.clone();
+        requester.bytes += request.writes.iter().map(|write| write.key().len()).sum::<usize>();
+        *bytes += requester.bytes;
+        requesters.insert(write, requester);
         self.with_home(step, |home, turn| home.take_batch(turn, write, from, payer, request));
     }
 
     /// Proposes a batch whose keys the home holds.
     pub(super) fn propose_batch(&mut self, step: &mut Step, write: WriteId, batch: Batch) {
-        let Some(asker) = self.member.leadership.as_ref().and_then(|it| it.batches.askers.get(&write)) else { return };
-        let once = Once::new(write.session, write.sequence, asker.acked_below, Operation::Write(batch));
-        let command = self.entry_for(step.now, asker.payer.clone(), once);
+        let Some(leadership) = &self.member.leadership else { return };
+        let Some(requester) = leadership.batches.requesters.get(&write) else { return };
+        let once = Once::new(write.session, write.sequence, requester.acked_below, Operation::Write(batch));
+        let command = self.entry_for(step.now, requester.payer.clone(), once);
         if let Some(leadership) = &mut self.member.leadership {
             leadership.batches.ready.push_back((write, record::encode(&command).into()));
         }
@@ -90,9 +94,9 @@ impl Replica {
 
     fn propose_ready_batches(&mut self, step: &Step) {
         let Some(leadership) = &mut self.member.leadership else { return };
-        while let Some((write, data)) = leadership.batches.ready.front()
-            && let Ok(index) = self.member.raft.propose(step.now, data.clone())
-        {
+        while let Some((write, data)) = leadership.batches.ready.front() {
+            // If the log is full, `propose_batched` tries again.
+            let Ok(index) = self.member.raft.propose(step.now, data.clone()) else { return };
             leadership.waiting.insert(index, Waiter::Batch(*write));
             leadership.batches.ready.pop_front();
         }
@@ -100,24 +104,27 @@ impl Replica {
 
     /// Frees the keys of a batch, and answers its client.
     pub(crate) fn batch_applied(&mut self, step: &mut Step, write: WriteId, outcome: Outcome) {
-        let Some(batches) = self.member.leadership.as_mut().map(|it| &mut it.batches) else { return };
-        let (Some(asker), Outcome::Once { result, .. }) = (batches.askers.remove(&write), outcome) else { return };
-        batches.bytes -= asker.bytes;
+        let Some(leadership) = &mut self.member.leadership else { return };
+        let Some(requester) = leadership.batches.requesters.remove(&write) else { return };
+        let Outcome::Once { result, .. } = outcome else { return };
+        leadership.batches.bytes -= requester.bytes;
         let done = if let Ok(Answer::Written(done)) = &result { Some(done) } else { None };
         self.with_home(step, |home, turn| home.batch_ended(turn, write, done));
         let result = self.response(result).map_err(|error| self.marked_if_stored(write, error));
-        self.answer(step, asker.reply_to, result);
+        self.answer(step, requester.reply_to, result);
     }
 
-    /// Keeps a proposal of the home for an entry that it shares with others. Returns it if it needs its own.
+    /// Adds a proposal of the home to the next shared entry. Returns the proposal if it needs an entry of its own.
     pub(super) fn add_to_batch(&mut self, step: &mut Step, proposal: Proposal) -> Option<Proposal> {
         let bytes = match &proposal.command {
             cache::Command::WriteBack(back) => back.key.len() + back.dirty.as_ref().map_or(0, |dirty| dirty.bytes()),
             cache::Command::Remove(remove) | cache::Command::Flushed(remove) => remove.key.len(),
             _ => return Some(proposal),
         };
-        let may_batch = self.roster.level() >= level::CACHE_BATCHES;
-        let Some(leadership) = self.member.leadership.as_mut().filter(|_| may_batch) else { return Some(proposal) };
+        if self.roster.level() < level::CACHE_BATCHES {
+            return Some(proposal);
+        }
+        let Some(leadership) = &mut self.member.leadership else { return Some(proposal) };
         let batches = &mut leadership.batches;
         batches.batched.push(proposal);
         batches.batched_bytes += bytes;
@@ -127,10 +134,11 @@ impl Replica {
         None
     }
 
-    /// Proposes the commands that have gathered, and the batches that the log did not take before.
+    /// Proposes the collected commands, and the batches for which the log had no room earlier.
     pub(crate) fn propose_batched(&mut self, step: &mut Step) {
         self.propose_ready_batches(step);
-        let Some(batches) = self.member.leadership.as_mut().map(|it| &mut it.batches) else { return };
+        let Some(leadership) = &mut self.member.leadership else { return };
+        let batches = &mut leadership.batches;
         if batches.batched.is_empty() {
             return;
         }
@@ -139,7 +147,11 @@ impl Replica {
         let command = Command::Buses(proposals.iter().map(|proposal| proposal.command.clone()).collect());
         match self.member.raft.propose(step.now, record::encode(&command).into()) {
             Ok(index) => self.wait_for_entry(index, Waiter::Batched(proposals)),
-            Err(_) => self.with_home(step, |home, turn| proposals.iter().for_each(|it| home.rejected(turn, it))),
+            Err(_) => self.with_home(step, |home, turn| {
+                for proposal in &proposals {
+                    home.rejected(turn, proposal);
+                }
+            }),
         }
     }
 
@@ -149,7 +161,8 @@ impl Replica {
             mark(Rare::CommandsBatched);
         }
         self.with_home(step, |home, turn| {
-            home.all_committed(turn, proposals.iter().zip(results.into_iter().map(Committed::Applied)));
+            let results = results.into_iter().map(Committed::Applied);
+            home.all_committed(turn, proposals.iter().zip(results));
         });
     }
 }

@@ -1,4 +1,5 @@
-//! Copies of cache lines that clients keep: passed between the agent, which does not know about them, and its callers.
+//! Client-side caches: the copies of cache lines that clients keep. The agent does not know about them, so this module
+//! sits between the agent and its callers.
 
 use trine_protocol::Response;
 use trine_protocol::cache::{
@@ -56,11 +57,13 @@ impl Replica {
     /// Answers a read of a client that wants to keep a copy.
     pub(crate) fn got_copy(&mut self, step: &mut Step, client: u64, key: &str, got: Got) -> Response {
         let now_us = step.now.mono_us;
-        let stable_until_us = self.agent.stable_until_us(key, got.version).filter(|_| got.state != LineState::I);
         let left_us = self.agent.lease_left_us(now_us);
-        let lease = stable_until_us.and_then(|until_us| {
-            self.with_copies(step, |copies, _, out| copies.grant(now_us, client, key, until_us, left_us, out))
-        });
+        let lease = match self.agent.stable_until_us(key, got.version) {
+            Some(until_us) if got.state != LineState::I => {
+                self.with_copies(step, |copies, _, out| copies.grant(now_us, client, key, until_us, left_us, out))
+            }
+            _ => None,
+        };
         Response::GetCopy(CopyGot { got, lease })
     }
 

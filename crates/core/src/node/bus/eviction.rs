@@ -1,5 +1,5 @@
-//! What the replicas tell each other for eviction, from feature level 4: each tells the leader its room, and the leader
-//! tells them how often keys are read.
+//! The messages that replicas exchange for eviction, from feature level 4. Each replica reports to the leader how much
+//! room it has, and the leader reports to them how often keys are read.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use crate::level;
 use crate::node::message::GroupMessage;
 use crate::node::{Replica, Step};
 
-/// A replica repeats its room so often, and the leader forgets it after five times as long.
+/// The interval at which a replica reports its room. The leader forgets a report after five intervals.
 const REPEAT_US: u64 = 1_000_000;
 
-/// The room on this node, and on those that have told it.
+/// The room on this node, and on the nodes that have reported theirs.
 #[derive(Debug, Default)]
 pub(crate) struct Rooms {
     own: Option<Room>,
-    /// Each with the instant until which it counts.
+    /// Each report with the instant at which it expires.
     others: BTreeMap<NodeId, (Room, u64)>,
     /// When to tell the leader again.
     repeat_us: u64,
@@ -27,12 +27,15 @@ pub(crate) struct Rooms {
 impl Replica {
     pub(crate) fn set_cache_bounds(&mut self, bytes_max: usize, room: Room) {
         self.setup.timing.cache.memory_bytes_max = bytes_max;
-        (self.rooms.own, self.rooms.repeat_us) = (Some(room), 0);
+        self.rooms.own = Some(room);
+        // Report the new room with the next heartbeat.
+        self.rooms.repeat_us = 0;
     }
 
     pub(crate) fn hear_room(&mut self, step: &Step, from: NodeId, room: Room) {
         let membership = self.member.raft.membership();
-        if membership.all_voters().into_iter().chain(membership.learners.iter().copied()).any(|it| it.node == from) {
+        let mut replicas = membership.all_voters().into_iter().chain(membership.learners.iter().copied());
+        if replicas.any(|replica| replica.node == from) {
             self.rooms.others.insert(from, (room, step.now.mono_us + 5 * REPEAT_US));
         }
     }
@@ -65,10 +68,16 @@ impl Replica {
             for follower in self.member.raft.followers().iter().filter(|follower| follower.active) {
                 step.send(follower.replica.node, GroupMessage::Uses(news.clone()));
             }
-        } else if now_us >= self.rooms.repeat_us
-            // A learner that waits for its snapshot has a leader, and no membership yet.
-            && (self.takes_part() || self.lacks_space())
-            && let (Some(room), Some((leader, _))) = (self.rooms.own, self.leader())
+            return;
+        }
+        if now_us < self.rooms.repeat_us {
+            return;
+        }
+        // A learner that waits for its snapshot has a leader, and no membership yet.
+        let is_replica = self.takes_part() || self.lacks_space();
+        if is_replica
+            && let Some(room) = self.rooms.own
+            && let Some((leader, _)) = self.leader()
         {
             self.rooms.repeat_us = now_us + REPEAT_US;
             step.send(leader, GroupMessage::Room(room));

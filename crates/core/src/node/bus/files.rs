@@ -1,10 +1,11 @@
-//! Reads what the cache keeps in the body files: large values for the home, and slabs of cells that are to be cleaned.
+//! Reads what the cache keeps in the body files: blobs (large values) for the home, and slabs of cells that are to be
+//! cleaned.
 //!
 //! The home decides everything from the cells, in which a blob is empty. A message of the home that carries such
 //! a value is held back here until the value is read. To the protocol that is a delay of the network.
 //!
 //! # Invariants
-//! - No blob leaves the replica empty: a message leaves with its value, or is lost.
+//! - No message leaves the replica with an empty blob: it is sent with its value, or dropped.
 //! - A value is read once, however many messages wait for it.
 
 use std::collections::BTreeMap;
@@ -28,7 +29,8 @@ pub(crate) struct Reading {
     /// The messages that wait for each value, by its number.
     values: BTreeMap<u64, Vec<Held>>,
     bytes: u64,
-    cleans: bool,
+    /// Whether slabs are being read for cleaning.
+    is_cleaning: bool,
 }
 
 /// A message of the home that waits for its value.
@@ -41,53 +43,59 @@ enum Held {
 impl Reading {
     /// The connection to Redis has changed, and the home has forgotten its calls.
     pub(crate) fn forget_stores(&mut self) {
-        self.values.values_mut().for_each(|held| held.retain(|held| matches!(held, Held::Fill(..))));
+        for waiting in self.values.values_mut() {
+            waiting.retain(|held| matches!(held, Held::Fill(..)));
+        }
     }
 }
 
-/// Where a value is that the home has taken from a key's cell, if it is filed.
-fn filed(memory: &Memory, key: &str, value: &Versioned) -> Option<Filed> {
-    let is_of_cell = value.value.as_ref().is_some_and(Bytes::is_empty) && memory.version(key) == value.version;
-    is_of_cell.then(|| memory.filed(key)).flatten()
+/// The blob with the bytes of a value that the home has read from a key's cell. None if the value is not a blob.
+fn blob_of(memory: &Memory, key: &str, value: &Versioned) -> Option<Filed> {
+    let is_from_cell = value.value.as_ref().is_some_and(Bytes::is_empty) && memory.version(key) == value.version;
+    if is_from_cell { memory.filed(key) } else { None }
 }
 
 impl Replica {
     /// Hands out the home's messages to nodes and to Redis, each as soon as it has its value.
     pub(crate) fn send_for_home(&mut self, step: &mut Step, out: HomeOut) {
         for (node, mut message) in out.to_node {
-            if let ToNode::Filled { left_ms, .. } = &mut message {
-                left_ms.take_if(|_| self.roster.level() < level::EXACT_EXPIRY);
+            if let ToNode::Filled { left_ms, .. } = &mut message
+                && self.roster.level() < level::EXACT_EXPIRY
+            {
+                *left_ms = None;
             }
-            let filed = match &message {
-                ToNode::Filled { key, value, .. } => filed(self.member.machine.memory(), key, value),
+            let blob = match &message {
+                ToNode::Filled { key, value, .. } => blob_of(self.member.machine.memory(), key, value),
                 _ => None,
             };
-            match filed {
-                Some(filed) => self.hold(step, filed, Held::Fill(node, message)),
+            match blob {
+                Some(blob) => self.hold(step, blob, Held::Fill(node, message)),
                 None => step.bus.to_node.push_back((node, message)),
             }
         }
         let term = self.member.raft.term();
         for call in out.redis {
-            let filed = match &call {
-                RedisCall::Store { key, value } => filed(self.member.machine.memory(), key, value),
+            let blob = match &call {
+                RedisCall::Store { key, value } => blob_of(self.member.machine.memory(), key, value),
                 _ => None,
             };
-            match (filed, call) {
-                (Some(filed), RedisCall::Store { key, value }) => self.hold(step, filed, Held::Store(term, key, value)),
+            match (blob, call) {
+                (Some(blob), RedisCall::Store { key, value }) => self.hold(step, blob, Held::Store(term, key, value)),
                 (_, call) => step.effects.main_memory.push(MainMemory::Call(term, call)),
             }
         }
     }
 
-    fn hold(&mut self, step: &mut Step, filed: Filed, held: Held) {
-        if let Some(value) = self.member.machine.memory().at_hand(filed.number).cloned() {
+    fn hold(&mut self, step: &mut Step, blob: Filed, held: Held) {
+        if let Some(value) = self.member.machine.memory().at_hand(blob.number).cloned() {
             return self.release(step, held, Some(value));
         }
         let reading = &mut self.member.reading;
-        if let Some(waiting) = reading.values.get_mut(&filed.number) {
+        if let Some(waiting) = reading.values.get_mut(&blob.number) {
             // A node waits only for the answer to its newest request.
-            waiting.retain(|other| !matches!((other, &held), (Held::Fill(one, _), Held::Fill(two, _)) if one == two));
+            if let Held::Fill(node, _) = &held {
+                waiting.retain(|other| !matches!(other, Held::Fill(other_node, _) if other_node == node));
+            }
             return waiting.push(held);
         }
         // The home has a limit of its own for its calls, and does not repeat them.
@@ -95,18 +103,21 @@ impl Replica {
             return;
         }
         mark(Rare::ValueFetched);
-        reading.bytes += filed.bytes;
-        reading.values.insert(filed.number, vec![held]);
-        self.fetch(step, vec![record::body_key(record::blob_id(filed.number))], FetchFor::Value(filed));
+        reading.bytes += blob.bytes;
+        reading.values.insert(blob.number, vec![held]);
+        let key = record::body_key(record::blob_id(blob.number));
+        self.fetch(step, vec![key], FetchFor::Value(blob));
     }
 
-    /// A blob was read; None if a later write has removed it.
-    pub(crate) fn value_read(&mut self, step: &mut Step, filed: Filed, value: Option<&Bytes>) {
-        self.member.reading.bytes -= filed.bytes;
-        for held in self.member.reading.values.remove(&filed.number).unwrap_or_default() {
+    /// Sends the messages that waited for a blob. `value` is None if a later write has removed the blob.
+    pub(crate) fn value_read(&mut self, step: &mut Step, blob: Filed, value: Option<&Bytes>) {
+        self.member.reading.bytes -= blob.bytes;
+        let waiting = self.member.reading.values.remove(&blob.number).unwrap_or_default();
+        for held in waiting {
+            // If the key's cell still points to the missing blob, no write has removed it.
             if value.is_none()
                 && let Held::Fill(_, ToNode::Filled { key, .. }) | Held::Store(_, key, _) = &held
-                && self.member.machine.memory().filed(key) == Some(filed)
+                && self.member.machine.memory().filed(key) == Some(blob)
             {
                 self.fatal.get_or_insert_with(|| format!("the state store has lost the value of key '{key}'"));
             }
@@ -127,7 +138,7 @@ impl Replica {
                 let store = RedisCall::Store { key, value: Versioned { value: read, ..value } };
                 step.effects.main_memory.push(MainMemory::Call(term, store));
             }
-            // The home goes on with the key's newer value.
+            // The blob is gone. After this refusal, the home continues with the key's newer value.
             Held::Store(_, key, value) => {
                 let answer = RedisAnswer::Stored { key, version: value.version, result: Err(StoreRefusal::Key) };
                 self.with_home(step, |home, turn| home.redis_answered(turn, answer));
@@ -137,20 +148,21 @@ impl Replica {
 
     /// Reads the oldest slabs of cells back, if too many cells on disk are outdated and the next checkpoint has room.
     pub(crate) fn clean_slabs(&mut self, step: &mut Step) {
-        let (memory, timing) = (self.member.machine.memory(), &self.setup.timing);
-        if self.member.reading.cleans || memory.carried_bytes() >= timing.checkpoint_bytes {
+        let memory = self.member.machine.memory();
+        let timing = &self.setup.timing;
+        if self.member.reading.is_cleaning || memory.carried_bytes() >= timing.checkpoint_bytes {
             return;
         }
         let keys = memory.slabs_to_clean(timing.slabs_slack_bytes);
         if !keys.is_empty() {
-            self.member.reading.cleans = true;
+            self.member.reading.is_cleaning = true;
             self.fetch(step, keys, FetchFor::Slabs);
         }
     }
 
-    /// The slabs that [`Replica::clean_slabs`] asked for were read.
+    /// Cleans the slabs that [`Replica::clean_slabs`] asked for.
     pub(crate) fn slabs_read(&mut self, step: &mut Step, slabs: &[(Vec<u8>, Option<Bytes>)]) {
-        self.member.reading.cleans = false;
+        self.member.reading.is_cleaning = false;
         for (_, slab) in slabs {
             if let Err(error) = self.member.machine.memory.clean(slab.as_deref().unwrap_or_default()) {
                 self.fatal.get_or_insert_with(|| format!("the state store is damaged: {error}"));

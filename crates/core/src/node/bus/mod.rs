@@ -62,11 +62,15 @@ impl Replica {
                 _ => {}
             }
         }
-        out.retract.iter().chain(&out.publish).for_each(|change| self.watches.line_changed(change));
+        for change in out.retract.iter().chain(&out.publish) {
+            self.watches.line_changed(change);
+        }
         append(&mut step.effects.retract, out.retract);
         append(&mut step.effects.publish, out.publish);
         append(&mut step.journal, out.journal);
-        out.to_home.into_iter().for_each(|message| step.bus.to_home.push_back(message));
+        for message in out.to_home {
+            step.bus.to_home.push_back(message);
+        }
         for (caller, result) in out.reply {
             self.reply(step, caller, result);
         }
@@ -78,12 +82,14 @@ impl Replica {
         let member = &mut self.member;
         let Some(leadership) = &mut member.leadership else { return };
         let mut out = HomeOut::default();
-        act(
-            &mut leadership.home,
-            &mut HomeTurn { leader, uses: &mut self.uses, memory: member.machine.memory(), out: &mut out },
-        );
-        std::mem::take(&mut out.propose).into_iter().for_each(|proposal| step.bus.propose.push_back(proposal));
-        std::mem::take(&mut out.batches).into_iter().for_each(|batch| step.bus.batches.push_back(batch));
+        let mut turn = HomeTurn { leader, uses: &mut self.uses, memory: member.machine.memory(), out: &mut out };
+        act(&mut leadership.home, &mut turn);
+        for proposal in std::mem::take(&mut out.propose) {
+            step.bus.propose.push_back(proposal);
+        }
+        for batch in std::mem::take(&mut out.batches) {
+            step.bus.batches.push_back(batch);
+        }
         self.send_for_home(step, out);
     }
 
@@ -91,7 +97,10 @@ impl Replica {
     pub(crate) fn explain(&mut self, step: &mut Step, key: &str) -> Explained {
         let mut explained = self.agent.explain(key, step.now.mono_us);
         explained.waiting += self.watches.count(key) as u32;
-        self.with_home(step, |home, turn| explained.home = Some(Box::new(home.explain(key, turn.memory, turn.leader))));
+        self.with_home(step, |home, turn| {
+            let at_home = home.explain(key, turn.memory, turn.leader);
+            explained.home = Some(Box::new(at_home));
+        });
         explained
     }
 
@@ -104,7 +113,8 @@ impl Replica {
     }
 
     pub(crate) fn list_keys(&self, step: &Step, list: &ListKeys) -> Result<Response, Error> {
-        // Below that level, copies outlast the expiry, and the deletion of a prefix has to find their keys.
+        // Below `EXACT_EXPIRY`, copies outlive the expiry of their key. Deleting a prefix must find those keys too, so
+        // the list is made at time 0, when nothing has expired.
         let now = if self.roster.level() >= level::EXACT_EXPIRY { self.clocks(step.now) } else { Default::default() };
         self.member.machine.memory().list(&list.prefix, &list.after, now).map(Response::ListKeys)
     }
@@ -171,16 +181,18 @@ impl Replica {
         }
     }
 
-    /// Lets all nodes register with a new home, which accepts that only once the first entry of its term is committed.
-    /// The nodes without a replica get no heartbeats, so the home tells them.
+    /// Makes all nodes register with a new home. The home accepts registrations only once the first entry of its term
+    /// is committed. Nodes without a replica get no heartbeats, so the home notifies them.
     pub(crate) fn join_new_home(&mut self, step: &mut Step) {
         self.with_agent(step, |agent, turn| agent.repeat_registration(turn));
         if self.leads() {
-            let (own, raft) = (self.setup.node, &self.member.raft);
-            for outsider in
-                self.roster.replicas().into_iter().filter(|it| it.node != own && !raft.membership().contains(*it))
-            {
-                step.bus.to_node.push_back((outsider.node, ToNode::NotHome { leader: Some(own), term: raft.term() }));
+            let own = self.setup.node;
+            let raft = &self.member.raft;
+            for replica in self.roster.replicas() {
+                if replica.node != own && !raft.membership().contains(replica) {
+                    let redirect = ToNode::NotHome { leader: Some(own), term: raft.term() };
+                    step.bus.to_node.push_back((replica.node, redirect));
+                }
             }
         }
     }
@@ -261,7 +273,7 @@ impl Replica {
     }
 }
 
-/// Most lists of a step are filled once, so they need no copy.
+/// Appends `more` to `list`. Most lists of a step are filled only once, and then nothing is copied.
 fn append<T>(list: &mut Vec<T>, mut more: Vec<T>) {
     if list.is_empty() { *list = more } else { list.append(&mut more) }
 }
@@ -292,7 +304,8 @@ pub(crate) fn operation_of(request: &Request, payer: Payer) -> Option<(String, c
         }
         Request::Transact(transact) => {
             let mut steps = Box::new(transact.clone());
-            return Some(write(*steps.write.take()?, Some(Steps(steps)), payer));
+            let cache_write = steps.write.take()?;
+            return Some(write(*cache_write, Some(Steps(steps)), payer));
         }
         Request::WriteBack(write_back) => (&write_back.key, cache::CacheOperation::WriteBack),
         // `ask_cache` answers these, and the node splits the others by group.

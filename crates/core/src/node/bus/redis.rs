@@ -26,7 +26,7 @@ pub enum MainMemoryEvent {
     Lost,
     /// Redis refuses to serve this node, for this reason. The node keeps retrying.
     Refused(String),
-    /// Redis is silent, so it may have reports that do not arrive. Calls may still be answered.
+    /// Redis is silent, so its reports of changed keys may be missing. Calls may still be answered.
     Silent,
     /// Redis has answered again, on the same connection.
     Heard,
@@ -53,8 +53,10 @@ enum Connection {
 
 impl Replica {
     pub(crate) fn redis_status(&self) -> RedisStatus {
+        if !self.setup.redis {
+            return RedisStatus::None;
+        }
         match self.redis.connection {
-            _ if !self.setup.redis => RedisStatus::None,
             Connection::Ready(term) if term == self.member.raft.term() => RedisStatus::Ready,
             _ => RedisStatus::Away,
         }
@@ -65,17 +67,22 @@ impl Replica {
         if !self.setup.redis {
             return;
         }
-        let home = self.member.leadership.as_ref().map(|leadership| leadership.home.term());
-        let open = match self.redis.connection {
+        let home_term = self.member.leadership.as_ref().map(|leadership| leadership.home.term());
+        let connection_term = match self.redis.connection {
             Connection::Closed => None,
             Connection::Away(term) | Connection::Ready(term) => Some(term),
         };
-        if open == home {
+        if connection_term == home_term {
             return;
         }
         self.redis.refusal = None;
-        self.redis.connection = home.map_or(Connection::Closed, Connection::Away);
-        step.effects.main_memory.push(home.map_or(MainMemory::Close, MainMemory::Open));
+        if let Some(term) = home_term {
+            self.redis.connection = Connection::Away(term);
+            step.effects.main_memory.push(MainMemory::Open(term));
+        } else {
+            self.redis.connection = Connection::Closed;
+            step.effects.main_memory.push(MainMemory::Close);
+        }
     }
 
     /// Handles an event of the connection of this term.

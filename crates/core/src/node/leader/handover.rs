@@ -35,10 +35,14 @@ pub(crate) struct Handover {
     pub(crate) is_chosen: bool,
 }
 
-/// Whether a condition has held for `span_us`. `since_us` remembers when it began to.
-fn has_lasted(since_us: &mut Option<u64>, holds: bool, now_us: u64, span_us: u64) -> bool {
-    *since_us = holds.then(|| since_us.unwrap_or(now_us));
-    since_us.is_some_and(|since_us| now_us >= since_us + span_us)
+/// Whether a condition has held for `duration_us`. `since_us` records when it began to hold.
+fn has_lasted(since_us: &mut Option<u64>, holds: bool, now_us: u64, duration_us: u64) -> bool {
+    if !holds {
+        *since_us = None;
+        return false;
+    }
+    let began_us = *since_us.get_or_insert(now_us);
+    now_us >= began_us + duration_us
 }
 
 impl Replica {
@@ -50,6 +54,7 @@ impl Replica {
         }
     }
 
+    /// The voter that should lead instead of this node, if there is one.
     fn successor(&mut self, now_us: u64) -> Option<NodeId> {
         let handover = &mut self.member.leadership.as_mut()?.handover;
         let raft = &self.member.raft;
@@ -57,7 +62,7 @@ impl Replica {
         let mut followers = raft.followers();
         followers.retain(|follower| follower.active && !follower.lost && voters.contains(&follower.replica));
         followers.sort_by_key(|follower| follower.ack_us.unwrap_or(u64::MAX));
-        // The time until so many followers have an entry.
+        // The time until `count` followers have an entry.
         let ack_us_of = |count: usize| followers.get(count.checked_sub(1)?)?.ack_us;
         let majority = voters.len() / 2 + 1;
 
@@ -67,15 +72,20 @@ impl Replica {
             return Some(followers[0].replica.node);
         }
 
-        let first = match self.roster.version {
+        let first_node = match self.roster.version {
             0 => self.setup.founders.first().copied(),
             _ => self.roster.placement(self.setup.group, false).first().map(|replica| replica.node),
         };
-        let first = followers.iter().find(|follower| Some(follower.replica.node) == first);
+        let first = followers.iter().find(|follower| Some(follower.replica.node) == first_node);
         let is_steady = has_lasted(&mut handover.first_up_since_us, first.is_some(), now_us, self.setup.timing.calm_us);
-        let first = first.filter(|_| is_steady && !handover.is_chosen)?;
+        if !is_steady || handover.is_chosen {
+            return None;
+        }
+        let first = first?;
+        // A commit needs this leader's disk, and enough followers for a majority.
         let commit_us = raft.own_ack_us().max(ack_us_of(majority - 1))?;
-        (first.ack_us? <= FAST_FACTOR * commit_us + FAST_MARGIN_US).then_some(first.replica.node)
+        let is_fast = first.ack_us? <= FAST_FACTOR * commit_us + FAST_MARGIN_US;
+        if is_fast { Some(first.replica.node) } else { None }
     }
 
     /// Once the node that an operator has chosen leads, repeats the operator's request to it. A leader that is asked to
@@ -85,7 +95,7 @@ impl Replica {
         let Some((leader, _)) = self.leader().filter(|(_, newest)| *newest > term) else { return };
         self.upkeep.chosen_leader = None;
         if leader == chosen {
-            self.ask_for_itself(step, Transfer { group: self.setup.group.0, node: chosen.to_string() }.into());
+            self.send_own_request(step, Transfer { group: self.setup.group.0, node: chosen.to_string() }.into());
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Requests that wait at the leader until a job has ended.
 //!
-//! They wait like the observers of a lock (`lock_waits`): in the leader's memory only, and their node repeats them, so a
-//! new leader learns of them again. The entry that ends the job answers them, also if the group keeps no trace of that
-//! end.
+//! They wait like the observers of a lock (`lock_waits`): in the leader's memory only, and their node repeats them, so
+//! a new leader learns of them again. The entry that ends the job answers them, even if the group keeps no tombstone
+//! for the job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ pub const JOB_WAITS_MAX: usize = 200_000;
 /// The waiting requests.
 #[derive(Debug, Default)]
 pub(crate) struct JobWaits {
-    /// By job: its queue, when the wait is over, and who asks.
+    /// By job and request: the job's queue, the deadline of the wait, and the identity that asks.
     by_job: BTreeMap<(Index, ReplyTo), (String, u64, Identity)>,
     by_deadline: BTreeSet<(u64, Index, ReplyTo)>,
     ledger: Ledger,
@@ -47,7 +47,8 @@ impl JobWaits {
             self.ledger.check_for(payer, self.fill(), 1)?;
             self.ledger.add(Table::JobWaits, payer.identity(), 1);
             self.by_job.insert(key, (queue.to_owned(), until_us, payer.identity().clone()));
-            self.by_deadline.insert((until_us, key.0, key.1));
+            let (job, reply_to) = key;
+            self.by_deadline.insert((until_us, job, reply_to));
         }
         Ok(())
     }
@@ -65,33 +66,49 @@ impl Replica {
     /// Answers with the state of a job, or lets the request wait for its end.
     pub(super) fn show_job(&mut self, step: &mut Step, reply_to: ReplyTo, payer: &Payer, show: &ShowJob) {
         let mut result = self.member.machine.queue().show_job(self.instants(step), &show.queue, &show.job);
-        if let Some((shown, leadership)) = result.as_ref().ok().zip(self.member.leadership.as_mut())
+        if let Ok(shown) = &result
+            && let Some(leadership) = &mut self.member.leadership
             && show.wait_ms > 0
             && !shown.state.has_ended()
         {
             let until_us = step.now.mono_us + u64::from(show.wait_ms) * 1_000;
-            let waits = Error::new(ErrorCode::StillWaiting, format!("job {} is {}", shown.id, shown.state.name()));
-            result = leadership.job_waits.park((shown.id, reply_to), payer, &show.queue, until_us).and(Err(waits));
+            let what = format!("job {} is {}", shown.id, shown.state.name());
+            result = match leadership.job_waits.park((shown.id, reply_to), payer, &show.queue, until_us) {
+                Ok(()) => Err(Error::new(ErrorCode::StillWaiting, what)),
+                Err(error) => Err(error),
+            };
         }
-        self.answer_job(step, reply_to, result, show.as_consumer && show.wait_ms == 0);
+        let with_values = show.as_consumer && show.wait_ms == 0;
+        self.answer_job(step, reply_to, result, with_values);
     }
 
-    /// The values of steps are for those who may read the body.
-    fn answer_job(&mut self, step: &mut Step, reply_to: ReplyTo, mut result: Result<JobShown, Error>, values: bool) {
+    /// Answers with a job. `with_values` keeps the values of its steps, which only clients that may read the body get.
+    fn answer_job(
+        &mut self,
+        step: &mut Step,
+        reply_to: ReplyTo,
+        mut result: Result<JobShown, Error>,
+        with_values: bool,
+    ) {
         if let Ok(JobShown { message: Some(message), max_deliveries, moves, run, .. }) = &mut result {
-            run.iter_mut().filter(|_| !values).flat_map(|run| &mut run.steps).for_each(|step| step.value.clear());
-            self.date(step, message);
-            // An older node on the way could not read it.
-            *max_deliveries =
-                max_deliveries.filter(|_| moves.is_some() || self.roster.level() >= crate::level::QUEUE_RULES_V4);
+            if !with_values && let Some(run) = run {
+                for job_step in &mut run.steps {
+                    job_step.value.clear();
+                }
+            }
+            self.convert_to_wall_clock(step, message);
+            // An older node that forwards the answer could not read the field.
+            if moves.is_none() && self.roster.level() < crate::level::QUEUE_RULES_V4 {
+                *max_deliveries = None;
+            }
         }
         self.answer(step, reply_to, result.map(Response::ShowJob));
     }
 
     /// Ends a wait with the state of its job. `end` tells how the job has just ended, if it has.
     fn end_job_wait(&mut self, step: &mut Step, job: Index, reply_to: ReplyTo, end: Option<JobState>) {
-        let waits = self.member.leadership.as_mut().map(|leadership| &mut leadership.job_waits);
-        let Some(queue) = waits.and_then(|waits| waits.remove(job, reply_to)) else { return };
+        let Some(leadership) = &mut self.member.leadership else { return };
+        let Some(queue) = leadership.job_waits.remove(job, reply_to) else { return };
         let queues = self.member.machine.queue();
         let result = match end {
             Some(end) if !queues.is_live(job) => {
@@ -104,14 +121,21 @@ impl Replica {
 
     /// Answers the requests whose job has ended with the last entry.
     pub(crate) fn report_ended_jobs(&mut self, step: &mut Step) {
-        let waits = self.member.leadership.as_ref().map(|leadership| &leadership.job_waits.by_job);
-        let Some(waits) = waits.filter(|waits| !waits.is_empty()) else { return };
-        // The last end first, because a job may die and leave its queue in one entry.
-        let over = self.member.machine.queue().ended_jobs().iter().rev().flat_map(|(job, end)| {
-            let of_job = waits.range((*job, (None, 0))..).take_while(move |((other, _), _)| other == job);
-            of_job.map(move |((_, reply_to), _)| (*job, *reply_to, *end))
-        });
-        for (job, reply_to, end) in Vec::from_iter(over) {
+        let Some(leadership) = &self.member.leadership else { return };
+        let waits = &leadership.job_waits.by_job;
+        if waits.is_empty() {
+            return;
+        }
+        let mut finished = Vec::new();
+        // The last end comes first, because a job may die and leave its queue in one entry.
+        for (job, end) in self.member.machine.queue().ended_jobs().iter().rev() {
+            let first_key = (*job, (None, 0));
+            let of_job = waits.range(first_key..).take_while(|((other, _), _)| other == job);
+            for ((_, reply_to), _) in of_job {
+                finished.push((*job, *reply_to, *end));
+            }
+        }
+        for (job, reply_to, end) in finished {
             self.end_job_wait(step, job, reply_to, Some(end));
         }
     }

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A new leader does not know whom to ask, and need not: every node sends it all open requests.
-//!
-//! The leader's clock limits the turn, and not log time, so that slow commits and failovers cost no waiter its place.
+//! A turn is timed by the leader's clock rather than by log time, so that no waiter loses its position in line because
+//! of slow commits or a failover.
 //!
 //! # Invariants
 //! - The cancellation ends only a wait. If the confirmation is in the log first, its grant stays.
@@ -25,7 +25,7 @@ use crate::node::{Replica, Step, claim};
 /// The time between two probes of one waiter.
 const PROBE_AGAIN_US: u64 = CONFIRMATION_MS * 1_000;
 
-/// What a leader remembers of the waiters that have to confirm. Commands are (session, sequence).
+/// A leader's state for the waiters that have to confirm. Commands are (session, sequence).
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     open: BTreeMap<(u64, u64), OpenTurn>,
@@ -59,7 +59,8 @@ impl Turns {
         self.missing_since_us.retain(|_, since_us| now_us < *since_us + u64::from(ALIVE_MS_MAX) * 1_000);
     }
 
-    /// Whether to probe a command ahead of its turn now. Otherwise each waiter before it would cause a probe.
+    /// Whether to probe a command ahead of its turn now, which is then recorded. Without this limit, each waiter ahead
+    /// of it would cause a probe.
     fn probes_early(&mut self, command: (u64, u64), now_us: u64) -> bool {
         let is_due = self.probed_early_us.get(&command).is_none_or(|probed_us| now_us >= probed_us + PROBE_AGAIN_US);
         if is_due {
@@ -86,7 +87,10 @@ impl Replica {
         open.next_us = now_us + PROBE_AGAIN_US;
         let is_new = open.since_us == now_us;
         let since_us = turns.missing_since_us.get(&session).copied().unwrap_or(open.since_us);
-        let Some(mut turn) = self.member.machine.lock().turn(session, sequence) else { return turns.end(command) };
+        let Some(turn) = self.member.machine.lock().turn(session, sequence) else {
+            turns.end(command);
+            return;
+        };
         let keep_us = u64::from(turn.keep_ms) * 1_000;
         let silent_us = self.setup.timing.silent_us;
         let node = leadership.lock_waits.waiter(command).and_then(|(node, _)| node);
@@ -103,16 +107,24 @@ impl Replica {
             None => after(since_us, silent_us),
         };
         if now_us < until_us {
-            turn.sharers.retain(|sharer| is_new && leadership.lock_waits.turns.probes_early(*sharer, now_us));
-            for command in std::iter::once(command).chain(turn.sharers) {
-                self.probe_waiter(step, command);
+            // Waiters that would share the lock with this one are probed with it, at the start of its turn.
+            let mut sharers = Vec::new();
+            if is_new {
+                for sharer in turn.sharers {
+                    if leadership.lock_waits.turns.probes_early(sharer, now_us) {
+                        sharers.push(sharer);
+                    }
+                }
+            }
+            self.probe_waiter(step, command);
+            for sharer in sharers {
+                self.probe_waiter(step, sharer);
             }
         } else if leadership.requests_under_way(command).next().is_none() {
             mark(Rare::TurnMissed);
             let cancel = Cancel { give_back: false, ..claim::cancellation(turn.acquire, sequence) };
-            if self.cancel_for_silent_node(step, session, cancel)
-                && let Some(leadership) = &mut self.member.leadership
-            {
+            let is_proposed = self.cancel_for_silent_node(step, session, cancel);
+            if is_proposed && let Some(leadership) = &mut self.member.leadership {
                 leadership.lock_waits.turns.open.insert(command, OpenTurn { since_us, next_us: u64::MAX });
                 // A silent node is judged by its silence, so that its other waiters count again once it is heard.
                 if heard_us.is_none_or(|heard_us| now_us < heard_us.saturating_add(silent_us)) {
@@ -123,7 +135,8 @@ impl Replica {
     }
 
     fn probe_waiter(&mut self, step: &mut Step, command: (u64, u64)) {
-        match self.member.leadership.as_ref().and_then(|leadership| leadership.lock_waits.waiter(command)) {
+        let Some(leadership) = &self.member.leadership else { return };
+        match leadership.lock_waits.waiter(command) {
             Some((Some(node), id)) => step.send(node, GroupMessage::Probe(id)),
             Some((None, id)) => self.probed(step, id),
             None => {}

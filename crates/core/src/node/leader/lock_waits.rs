@@ -32,7 +32,7 @@ use trine_protocol::{Error, ErrorCode, Request, Response};
 use crate::ids::NodeId;
 use crate::ledger::{Fill, Ledger, Payer, Table, Usage};
 use crate::lock::{self, ALIVE_MS_MAX, ALIVE_MS_MIN};
-use crate::node::leader::abandoned_acquires::Asked;
+use crate::node::leader::abandoned_acquires::RecentRequesters;
 use crate::node::leader::lock_turns::Turns;
 use crate::node::machine::command::{Answer, Once};
 use crate::node::{Replica, Step, claim};
@@ -64,8 +64,8 @@ pub(super) struct Observer {
 pub(crate) struct LockWaits {
     /// Waiting acquires, by (session, sequence), each with its cancellation.
     acquires: BTreeMap<(u64, u64), (ReplyTo, Cancel)>,
-    /// The askers of the newest acquires, waiting or not.
-    pub(crate) asked: Asked,
+    /// The requesters of the newest acquires, waiting or not.
+    pub(crate) requesters: RecentRequesters,
     /// The waiters that were asked to confirm.
     pub(super) turns: Turns,
     /// Observers, by lock.
@@ -92,7 +92,8 @@ impl LockWaits {
     /// Remembers an observer, or notes that it has asked again.
     fn park(&mut self, lock: &str, reply_to: ReplyTo, observer: Observer) -> Result<(), Error> {
         if let Some(parked) = self.observers.get_mut(lock).and_then(|observers| observers.get_mut(&reply_to)) {
-            (parked.seen, parked.since_us) = (observer.seen, observer.since_us);
+            parked.seen = observer.seen;
+            parked.since_us = observer.since_us;
             return Ok(());
         }
         self.ledger.check_for(&observer.payer, self.fill(), 1)?;
@@ -105,7 +106,9 @@ impl LockWaits {
     fn take_observers(&mut self, lock: &str) -> BTreeMap<ReplyTo, Observer> {
         let observers = self.observers.remove(lock).unwrap_or_default();
         self.observing -= observers.len();
-        observers.values().for_each(|observer| self.ledger.remove(Table::Observers, observer.payer.identity(), 1));
+        for observer in observers.values() {
+            self.ledger.remove(Table::Observers, observer.payer.identity(), 1);
+        }
         observers
     }
 
@@ -114,11 +117,13 @@ impl LockWaits {
         self.swept_us = now_us;
         self.turns.sweep(now_us);
         for observers in self.observers.values_mut() {
-            observers.retain(|_, observer| {
-                let is_silent = observer.since_us + 3 * OBSERVE_AGAIN_US <= now_us;
-                self.ledger.remove(Table::Observers, observer.payer.identity(), usize::from(is_silent));
-                !is_silent
-            });
+            let is_silent = |observer: &Observer| observer.since_us + 3 * OBSERVE_AGAIN_US <= now_us;
+            for observer in observers.values() {
+                if is_silent(observer) {
+                    self.ledger.remove(Table::Observers, observer.payer.identity(), 1);
+                }
+            }
+            observers.retain(|_, observer| !is_silent(observer));
         }
         self.observers.retain(|_, observers| !observers.is_empty());
         self.observing = self.observers.values().map(BTreeMap::len).sum();
@@ -128,7 +133,11 @@ impl LockWaits {
 /// How long a node waits before it repeats a request that is known to wait.
 pub(crate) fn again_us(request: &Request) -> u64 {
     match request {
-        Request::Acquire(acquire) => u64::from(acquire.lease_ms.clamp(ALIVE_MS_MIN, ALIVE_MS_MAX)) * 1_000 / 3,
+        Request::Acquire(acquire) => {
+            // Three times before the waiter would be dropped, so that two messages may be lost.
+            let alive_ms = acquire.lease_ms.clamp(ALIVE_MS_MIN, ALIVE_MS_MAX);
+            u64::from(alive_ms) * 1_000 / 3
+        }
         _ => OBSERVE_AGAIN_US,
     }
 }
@@ -180,7 +189,8 @@ impl Replica {
                 continue;
             };
             if let Ok(Answer::Lock(lock::Answer::Granted(granted))) = &result {
-                leadership.lock_waits.asked.told((session, sequence), reply_to, true);
+                leadership.lock_waits.requesters.note_grant_sent((session, sequence), reply_to, true);
+                // A reentry is not taken back, because its client held the lock before.
                 if granted.depth <= 1 && self.take_back_from_silent_node(step, reply_to.0, session, cancel) {
                     continue;
                 }
@@ -192,11 +202,10 @@ impl Replica {
             self.follow_turn(step, command);
         }
         for lock in changed {
-            let Some(leadership) =
-                self.member.leadership.as_mut().filter(|leadership| leadership.lock_waits.observing > 0)
-            else {
+            let Some(leadership) = &mut self.member.leadership else { return };
+            if leadership.lock_waits.observing == 0 {
                 return;
-            };
+            }
             for (reply_to, observer) in leadership.lock_waits.take_observers(&lock) {
                 self.observe(step, reply_to, &lock, observer);
             }

@@ -10,11 +10,10 @@
 //! | `lock_turns` | asks whether a waiter is still there, before it gets its lock |
 //! | `schedules` | proposes the messages of schedules |
 //! | `abandoned_acquires` | cancels the acquires of clients that have disconnected |
-//! | `dates` | writes the date to the log |
+//! | `wall_clock` | writes the wall clock's offset to the log |
 //! | `handover` | passes the lead to a faster voter, or back to the first one |
 
 pub(super) mod abandoned_acquires;
-pub(super) mod dates;
 mod handover;
 pub(super) mod job_waits;
 mod lock_turns;
@@ -23,6 +22,7 @@ pub(super) mod reads;
 pub(super) mod requests;
 mod schedules;
 pub(super) mod waiting_dequeues;
+pub(super) mod wall_clock;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -108,7 +108,10 @@ impl Leadership {
 
     /// The command of the entry that is applied next, if this leader has kept it.
     pub(crate) fn take_command(&mut self, index: Index) -> Option<Command> {
-        self.commands.front().filter(|(first, _)| *first == index)?;
+        let (first_index, _) = self.commands.front()?;
+        if *first_index != index {
+            return None;
+        }
         self.commands.pop_front().map(|(_, command)| command)
     }
 
@@ -122,7 +125,7 @@ impl Leadership {
 }
 
 impl Replica {
-    /// Creates the value when this node starts to lead in a new term, and drops it when the lead is lost.
+    /// Creates the [`Leadership`] when this node starts to lead in a new term, and drops it when the lead is lost.
     pub(crate) fn update_leadership(&mut self, now: Now) {
         let member = &mut self.member;
         if member.raft.role() != Role::Leader {
@@ -135,8 +138,8 @@ impl Replica {
         let term = member.raft.term();
         if member.leadership.as_ref().is_none_or(|leadership| leadership.home.term() != term) {
             member.deposed.clear();
-            member.leadership =
-                Some(Leadership::new(Home::new(self.setup.node, term, self.setup.cache(), now.mono_us)));
+            let home = Home::new(self.setup.node, term, self.setup.cache(), now.mono_us);
+            member.leadership = Some(Leadership::new(home));
             self.begin_term(now);
         }
     }

@@ -11,8 +11,8 @@ use trine_protocol::cluster::BackupBegun;
 use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::lock::{Inspected, LockExplained, Observe, Observed};
 use trine_protocol::queue::{
-    About, Cause, ExplainQueue, ExplainedQueue, ListSchedules, Peeked, PeekedMessage, QueueLine, Queues, ShowHistory,
-    Sources,
+    About, Cause, ExplainQueue, ExplainedQueue, ListSchedules, Peek, Peeked, PeekedMessage, QueueLine, Queues,
+    ShowHistory, Sources,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
@@ -21,7 +21,7 @@ use crate::ledger::Payer;
 use crate::level;
 use crate::queue::{Demand, Instants};
 
-use crate::node::apply::{Bodiless, Read};
+use crate::node::apply::{Read, WithoutBodies};
 use crate::node::leader::lock_waits::Observer;
 use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::{Replica, Step};
@@ -43,11 +43,14 @@ impl Replica {
         Instants { log_ms: raft.log_time_ms(step.now), elapsed_ms: raft.elapsed_time_ms(step.now) }
     }
 
-    /// Converts the elapsed times that users see to dates.
-    pub(super) fn date(&self, step: &Step, message: &mut PeekedMessage) {
-        let ended = message.history.iter_mut().map(|attempt| &mut attempt.ended_ms);
-        for elapsed_ms in message.dead.iter_mut().map(|dead| &mut dead.since_ms).chain(ended) {
-            *elapsed_ms = self.member.raft.date_of_elapsed_ms(step.now, *elapsed_ms);
+    /// Converts the elapsed times that users see to wall-clock times.
+    pub(super) fn convert_to_wall_clock(&self, step: &Step, message: &mut PeekedMessage) {
+        let raft = &self.member.raft;
+        if let Some(dead) = &mut message.dead {
+            dead.since_ms = raft.elapsed_to_wall_ms(step.now, dead.since_ms);
+        }
+        for attempt in &mut message.history {
+            attempt.ended_ms = raft.elapsed_to_wall_ms(step.now, attempt.ended_ms);
         }
     }
 
@@ -56,10 +59,13 @@ impl Replica {
         let member = &mut self.member;
         member.next_ticket += 1;
         let ticket = member.next_ticket;
-        match (member.raft.read(step.now, ticket), &mut member.leadership) {
-            (Ok(()), Some(leadership)) => drop(leadership.reads.insert(ticket, read)),
-            (Ok(()), None) => {}
-            (Err(refusal), _) => {
+        match member.raft.read(step.now, ticket) {
+            Ok(()) => {
+                if let Some(leadership) = &mut member.leadership {
+                    leadership.reads.insert(ticket, read);
+                }
+            }
+            Err(refusal) => {
                 let error = Error::new(ErrorCode::Overloaded, refusal.to_string()).retry_after(50);
                 self.answer(step, read.reply_to, Err(error));
             }
@@ -71,12 +77,15 @@ impl Replica {
         let now = self.instants(step);
         let Some(leadership) = &mut self.member.leadership else { return };
         let Some(Read { reply_to, payer, request }) = leadership.reads.remove(&ticket) else { return };
-        let (dequeues, now_us, group) = (&leadership.dequeues, step.now.mono_us, self.setup.group.0);
+        let dequeues = &leadership.dequeues;
+        let group = self.setup.group.0;
         let machine = &self.member.machine;
-        let (queues, locks) = (machine.queue(), machine.lock());
+        let queues = machine.queue();
+        let locks = machine.lock();
         let waiting = |queue: &str| dequeues.count_at(queue);
-        // An older node on the way could not read it.
-        let traffic = |queue: &str| queues.traffic(now, queue).filter(|_| self.roster.level() >= level::FIGURES);
+        // Below this level, an older node that forwards the answer could not read the traffic.
+        let shows_traffic = self.roster.level() >= level::FIGURES;
+        let traffic = |queue: &str| if shows_traffic { queues.traffic(now, queue) } else { None };
         let result = match &request {
             Request::Backup(_) => Ok(Response::Backup(BackupBegun { backup: 0, index: machine.applied().index })),
             Request::ListQueues(list) => {
@@ -92,29 +101,25 @@ impl Replica {
             Request::ShowQueue(show) => {
                 let mut shown = queues.show(now, &show.queue);
                 // The line of a queue that does not exist has no name.
-                (shown.line.waiting, shown.line.traffic) = (waiting(&show.queue), traffic(&show.queue));
+                shown.line.waiting = waiting(&show.queue);
+                shown.line.traffic = traffic(&show.queue);
                 shown.group = group;
                 Ok(Response::ShowQueue(shown))
             }
             Request::ExplainQueue(explain) => {
                 let consumer = if let About::Consumer(consumer) = &explain.about { consumer.as_str() } else { "" };
-                let demand = dequeues.demand(&explain.queue, consumer, now_us);
+                let demand = dequeues.demand(&explain.queue, consumer, step.now.mono_us);
                 Ok(self.explain_queue(now, explain, demand))
             }
-            Request::Peek(peek) => match queues.peek(now, peek) {
-                Ok((mut messages, more)) => {
-                    messages.iter_mut().for_each(|message| self.date(step, message));
-                    let peeked = Bodiless::Peeked(Peeked { messages, more });
-                    return self.add_bodies(step, reply_to, peeked, &BTreeMap::new());
-                }
-                Err(error) => Err(error),
-            },
+            Request::Peek(peek) => return self.peek(step, now, reply_to, peek),
             Request::PeekMove(peek) => match queues.peek_move(now, peek) {
-                Ok(page) => return self.add_bodies(step, reply_to, Bodiless::Moving(page), &BTreeMap::new()),
+                Ok(page) => return self.add_bodies(step, reply_to, WithoutBodies::Moving(page), &BTreeMap::new()),
                 Err(error) => Err(error),
             },
-            Request::SearchMessages(search) => match queues.search(now, self.date_ahead_ms(step), search) {
-                Ok(scan) => return self.add_bodies(step, reply_to, Bodiless::Searched(scan.into()), &BTreeMap::new()),
+            Request::SearchMessages(search) => match queues.search(now, self.wall_offset_ms(step), search) {
+                Ok(scan) => {
+                    return self.add_bodies(step, reply_to, WithoutBodies::Searched(scan.into()), &BTreeMap::new());
+                }
                 Err(error) => Err(error),
             },
             Request::ShowHistory(show) => self.show_history(step, show),
@@ -122,7 +127,7 @@ impl Replica {
             Request::ListMembers(list) => queues.list_members(list).map(Response::ListMembers),
             Request::ShowSchedule(show) => {
                 let key = (show.schedule.clone(), show.queue.clone());
-                queues.show_schedule(&key, self.wall_date_ms(step)).map(Response::ShowSchedule)
+                queues.show_schedule(&key, self.wall_clock_ms(step)).map(Response::ShowSchedule)
             }
             Request::ListSchedules(list) => Ok(self.list_schedules(list, &payer)),
             Request::ListSources(list) => {
@@ -158,33 +163,50 @@ impl Replica {
         self.answer(step, reply_to, result.map(|response| self.for_level(response)));
     }
 
-    /// Leaves out the health of queues while an older node on the way could not read it.
+    fn peek(&mut self, step: &mut Step, now: Instants, reply_to: ReplyTo, peek: &Peek) {
+        let (mut messages, more) = match self.member.machine.queue().peek(now, peek) {
+            Ok(page) => page,
+            Err(error) => return self.answer(step, reply_to, Err(error)),
+        };
+        for message in &mut messages {
+            self.convert_to_wall_clock(step, message);
+        }
+        let peeked = WithoutBodies::Peeked(Peeked { messages, more });
+        self.add_bodies(step, reply_to, peeked, &BTreeMap::new());
+    }
+
+    /// Leaves out the health of queues while an older node that forwards the answer could not read it.
     fn for_level(&self, mut response: Response) -> Response {
         if self.roster.level() >= level::HEALTH {
             return response;
         }
         if let Response::ListQueues(Queues { queues, .. }) = &mut response {
-            queues.iter_mut().for_each(|line| line.health = None);
+            for line in queues {
+                line.health = None;
+            }
         } else if let Response::ShowQueue(shown) = &mut response {
             shown.line.health = None;
         } else if let Response::RankQueues(ranking) = &mut response {
-            let lines = ranking.queues.iter_mut().map(|ranked| &mut ranked.line);
-            lines.chain([&mut ranking.sums]).for_each(|line| line.health = None);
+            for ranked in &mut ranking.queues {
+                ranked.line.health = None;
+            }
+            ranking.sums.health = None;
         }
         response
     }
 
-    /// The date less elapsed time.
-    fn date_ahead_ms(&self, step: &Step) -> i64 {
+    /// Wall-clock time minus elapsed time.
+    fn wall_offset_ms(&self, step: &Step) -> i64 {
         let elapsed_ms = self.instants(step).elapsed_ms;
-        self.member.raft.date_of_elapsed_ms(step.now, elapsed_ms).wrapping_sub(elapsed_ms) as i64
+        let wall_ms = self.member.raft.elapsed_to_wall_ms(step.now, elapsed_ms);
+        wall_ms.wrapping_sub(elapsed_ms) as i64
     }
 
     fn show_history(&self, step: &Step, show: &ShowHistory) -> Result<Response, Error> {
         let mut history = self.member.machine.queue().history(self.instants(step), show)?;
         let samples = history.samples.iter_mut().map(|sample| &mut sample.at_ms);
         let ends = history.finished.iter_mut().map(|job| &mut job.ended_ms);
-        let ahead_ms = self.date_ahead_ms(step);
+        let ahead_ms = self.wall_offset_ms(step);
         for elapsed_ms in samples.chain(ends).chain([&mut history.since_ms, &mut history.now_ms]) {
             *elapsed_ms = elapsed_ms.saturating_add_signed(ahead_ms);
         }
@@ -192,8 +214,8 @@ impl Replica {
     }
 
     fn list_schedules(&self, list: &ListSchedules, payer: &Payer) -> Response {
-        // An older node on the way could not read that a schedule is foreign.
-        let asker = (self.roster.level() >= level::QUEUE_RULES_V4).then_some(payer);
+        // An older node that forwards the answer could not read that a schedule belongs to another identity.
+        let asker = if self.roster.level() >= level::QUEUE_RULES_V4 { Some(payer) } else { None };
         Response::ListSchedules(self.member.machine.queue().list_schedules(list, asker))
     }
 
@@ -209,7 +231,7 @@ impl Replica {
     fn explain_queue(&self, now: Instants, explain: &ExplainQueue, demand: Demand) -> Response {
         let mut explained = self.member.machine.queue().explain(now, &explain.queue, &explain.about, demand);
         if self.roster.level() < level::JOBS {
-            // An older node on the way could not read them.
+            // An older node that forwards the answer could not read the further causes.
             explained.further.clear();
         }
         Response::ExplainQueue(self.explain_shortage(&explain.about, explained))
@@ -218,7 +240,7 @@ impl Replica {
     fn count_dead(&self, step: &Step, queue: &str) -> Result<Response, Error> {
         let mut counted = self.member.machine.queue().count_dead(queue)?;
         for group in &mut counted.groups {
-            group.newest_ms = self.member.raft.date_of_elapsed_ms(step.now, group.newest_ms);
+            group.newest_ms = self.member.raft.elapsed_to_wall_ms(step.now, group.newest_ms);
         }
         Ok(Response::CountDead(counted))
     }
@@ -226,5 +248,7 @@ impl Replica {
 
 /// The first items, and whether there are more.
 fn page<T>(mut items: impl Iterator<Item = T>, count_max: usize) -> (Vec<T>, bool) {
-    (items.by_ref().take(count_max).collect(), items.next().is_some())
+    let first = items.by_ref().take(count_max).collect();
+    let has_more = items.next().is_some();
+    (first, has_more)
 }

@@ -1,6 +1,7 @@
 //! Requests at the leader: it proposes commands to the log, and passes reads to `reads`.
 //!
-//! A read keeps its place among the commands of its node, so a client that writes and then reads finds what it wrote.
+//! A read keeps its position among the commands of its node, so a client that writes and then reads finds what it
+//! wrote.
 //!
 //! # Invariants
 //! - A node that does not lead answers no read. It names the leader instead.
@@ -19,7 +20,7 @@ use crate::ledger::Payer;
 use crate::level;
 use crate::marks::{Rare, mark};
 use crate::node::apply::{Read, Waiter};
-use crate::node::bus::batches::Asker;
+use crate::node::bus::batches::Requester;
 use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::leader::reads::not_for_the_leader;
 use crate::node::machine::command::{Command, Once, Operation, Outcome, Sent};
@@ -44,57 +45,71 @@ impl Replica {
         let Forward { id, session, sequence, acked_below, mut request, at, payer } = forward;
         let sender = from.unwrap_or(self.setup.node);
         let checked = self.check_level_of_forwarded(&mut request);
-        if let Some(leadership) = self.member.leadership.as_mut().filter(|it| it.streams.admits(sender, at))
+        if let Some(leadership) = &mut self.member.leadership
+            && leadership.streams.admits(sender, at)
             && let Err(error) = checked.and_then(|()| leadership.batches.check_room(WriteId { session, sequence }))
         {
-            // As for a full log: no copy of a refused batch may have been taken, or be taken later.
+            // As with a full log, a batch may be refused only if no duplicate of it was accepted or will be.
             if !leadership.streams.has(sender, at) {
                 leadership.streams.close(sender, at);
                 self.answer(step, (from, id), Err(error));
             }
             return;
         }
-        if !self.take_position(step, from, id, at) {
+        if !self.accept_position(step, from, id, at) {
             return;
         }
-        let asker = Asker { reply_to: (from, id), acked_below, payer, bytes: request.effect().payload_bytes };
+        let requester = Requester { reply_to: (from, id), acked_below, payer, bytes: request.effect().payload_bytes };
         match request {
-            Request::WriteKeys(keys) => self.take_batch(step, WriteId { session, sequence }, asker, keys),
+            Request::WriteKeys(keys) => self.take_batch(step, WriteId { session, sequence }, requester, keys),
             other => self.answer(step, (from, id), Err(not_for_the_leader(&other))),
         }
     }
 
     /// Counts a request in its node's stream. Refuses it, and returns false, if this node does not lead or misses an
     /// earlier one.
-    fn take_position(&mut self, step: &mut Step, from: Option<NodeId>, id: u64, at: Position) -> bool {
+    fn accept_position(&mut self, step: &mut Step, from: Option<NodeId>, id: u64, at: Position) -> bool {
         let sender = from.unwrap_or(self.setup.node);
         let leads = self.leads();
-        let Some(leadership) = self.member.leadership.as_mut().filter(|_| leads) else {
-            self.answer(step, (from, id), Err(self.not_leader()));
-            return false;
+        let leadership = match &mut self.member.leadership {
+            Some(leadership) if leads => leadership,
+            _ => {
+                self.answer(step, (from, id), Err(self.not_leader()));
+                return false;
+            }
         };
         if !leadership.streams.admits(sender, at) {
             self.refuse_out_of_order(step, from, at.stream);
             return false;
         }
-        leadership.streams.take(sender, at);
+        leadership.streams.accept(sender, at);
         true
     }
 
-    /// The error of a leader whose log takes no more.
+    /// The error of a leader whose log is full.
     pub(crate) fn overloaded(&self) -> Error {
         mark(Rare::LeaderOverloaded);
         let what = format!("the leader of {} has too many bytes that are not committed", self.setup.group);
         Error::new(ErrorCode::Overloaded, what).retry_after(50)
     }
 
+    /// Checks a forwarded command before it enters the log.
+    fn check_command(&self, request: &mut Request) -> Result<(), Error> {
+        self.check_level_of_forwarded(request)?;
+        self.check_calendar(request)?;
+        self.member.machine.queue().check_ids_left(request)
+    }
+
     /// Proposes a client's command.
     fn propose(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
         let Forward { id, session, sequence, acked_below, mut request, at, payer } = forward;
-        let checked = self.check_level_of_forwarded(&mut request).and_then(|()| self.check_calendar(&request));
-        let checked = checked.and_then(|()| self.member.machine.queue().check_ids_left(&request));
+        let checked = self.check_command(&mut request);
         let number = self.number_in_log(step, (from, id), (session, sequence), &mut request);
-        let sequence = number.as_ref().map_or(sequence, |number| number.unwrap_or_default());
+        let sequence = match number {
+            Ok(Some(sequence_in_log)) => sequence_in_log,
+            Ok(None) => 0,
+            Err(_) => sequence,
+        };
         let rehearsed = self.rehearses();
         let level = self.roster.level();
         let command = match request {
@@ -106,10 +121,10 @@ impl Replica {
             }
             Request::OpenSession(OpenSession { timeout_ms: 0, .. }) => Some(Command::OpenSession),
             Request::OpenSession(open) => Some(Command::OpenSessionFor(open.timeout_ms)),
-            request => Operation::of(request)
-                .map(|operation| operation.at_level(level))
-                .map(|operation| Once { rehearsed, ..Once::new(session, sequence, acked_below, operation) })
-                .map(|once| self.entry_for(step.now, payer, once)),
+            request => Operation::of(request).map(|operation| {
+                let once = Once::new(session, sequence, acked_below, operation.at_level(level));
+                self.entry_for(step.now, payer, Once { rehearsed, ..once })
+            }),
         };
         let Some(command) = command else {
             return self.answer(step, (from, id), Err(not_for_a_group()));
@@ -128,36 +143,37 @@ impl Replica {
                 // This node is about to learn of the level, and would then execute a late duplicate.
                 ErrorCode::NotReady => leadership.streams.close(sender, at),
                 // The command takes its position all the same, or later commands would be out of order.
-                _ => leadership.streams.take(sender, at),
+                _ => leadership.streams.accept(sender, at),
             }
             return self.answer(step, (from, id), Err(error));
         }
+        // A node's cancellation that has nothing to cancel, or comes too early, needs no entry.
         if !matches!(number, Ok(Some(_))) {
-            leadership.streams.take(sender, at);
+            leadership.streams.accept(sender, at);
             return self.answer(step, (from, id), number.map(|_| Response::Cancel(Cancelled::default())));
         }
         if leadership.is_under_way((from, id), (session, sequence)) {
             mark(Rare::CommandUnderWay);
-            return leadership.streams.take(sender, at);
+            return leadership.streams.accept(sender, at);
         }
         if let Command::Once(Once { operation, .. }) = &command
             && operation.has_large_answer()
             && let Err(error) = member.machine.sessions().check_room(session, sequence, acked_below)
         {
-            leadership.streams.take(sender, at);
+            leadership.streams.accept(sender, at);
             return self.answer(step, (from, id), Err(error));
         }
         match member.raft.propose(step.now, record::encode(&command).into()) {
             Ok(index) => {
-                leadership.streams.take(sender, at);
+                leadership.streams.accept(sender, at);
                 leadership.proposed(index, (from, id), (session, sequence));
                 leadership.commands.push_back((index, command));
             }
             Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) => {
                 self.answer(step, (from, id), Err(self.not_leader()));
             }
-            // An earlier copy is in the log and will be answered from there. An error now would tell the client that
-            // nothing happened.
+            // An earlier duplicate is in the log and will be answered from there. An error now would tell the client
+            // that nothing happened.
             Err(ProposeError::Overloaded) if leadership.streams.has(sender, at) => {}
             Err(ProposeError::Overloaded) => {
                 leadership.streams.close(sender, at);
@@ -168,23 +184,30 @@ impl Replica {
 
     /// The entry for a session's command, with its payer, and its times converted to the log's clock.
     pub(crate) fn entry_for(&self, now: Now, payer: Payer, mut once: Once) -> Command {
-        // A node that sends a payer knows of the level before this one does.
+        // If the forwarding node sent a payer, the cluster has reached `QUOTAS`, even if this node does not know yet.
         if self.roster.level() >= level::QUOTAS || !payer.is_nobody() || once.rehearsed {
             let reached = self.roster.level().min(level::HIGHEST);
             let announces = reached >= level::QUEUE_RULES_V4 && self.member.machine.level() < reached;
-            once.sent = Some(Sent { payer, digest: None, level: if announces { reached } else { 0 } });
+            let announced_level = if announces { reached } else { 0 };
+            once.sent = Some(Sent { payer, digest: None, level: announced_level });
         }
-        let gap_ms = self.member.raft.awaits_gap().then(|| self.member.raft.uncounted_ms(now));
-        let knows = self.roster.level() >= level::COUNTS_GAPS && !bugs::has(Bug::OutageGuessed);
-        let gap_ms = gap_ms.filter(|_| knows && once.operation.effect().has_spans);
-        let has_times = |options: &&mut EnqueueOptions| {
+        // While elapsed time lacks the last outage of all replicas, the command's durations count in log time.
+        let raft = &self.member.raft;
+        let has_durations = once.operation.effect().has_spans;
+        let counts_gaps = self.roster.level() >= level::COUNTS_GAPS && !bugs::has(Bug::OutageGuessed);
+        let gap_ms =
+            if raft.awaits_gap() && counts_gaps && has_durations { Some(raft.uncounted_ms(now)) } else { None };
+        let needs_conversion = |options: &&mut EnqueueOptions| {
             let mut converted = (**options).clone();
             self.convert_times(now, &mut converted, gap_ms.is_some());
             converted != **options
         };
-        if once.operation.effect().has_spans && once.operation.options_mut().iter().any(has_times) {
-            // The next copy of this command is converted at another time.
-            once.sent = once.sent.map(|sent| Sent { digest: Some(once.operation.digest()), ..sent });
+        if has_durations && once.operation.options_mut().iter().any(needs_conversion) {
+            // A duplicate of this command is converted at another time, and so to other values. The session recognises
+            // it by the digest of the original.
+            if let Some(sent) = &mut once.sent {
+                sent.digest = Some(once.operation.digest());
+            }
             for options in once.operation.options_mut() {
                 self.convert_times(now, options, gap_ms.is_some());
             }
@@ -197,7 +220,13 @@ impl Replica {
 
     /// Proposes the next entry at once if this one has left work. The client of an unfinished command then waits for
     /// that entry.
-    pub(crate) fn go_on(&mut self, step: &mut Step, entry: &Entry, command: Option<&Command>, outcome: &Outcome) {
+    pub(crate) fn continue_unfinished_work(
+        &mut self,
+        step: &mut Step,
+        entry: &Entry,
+        command: Option<&Command>,
+        outcome: &Outcome,
+    ) {
         let member = &mut self.member;
         if let Some(leadership) = &mut member.leadership
             && let Some(Command::Once(once) | Command::OnceBeforeGap(once, _)) = command
@@ -214,12 +243,14 @@ impl Replica {
         }
     }
 
-    /// Converts the times of a message to those that its entry needs. `by_log` means that its spans count in log time.
+    /// Converts the times of a message to those that its entry needs. `by_log` means that its durations count in log
+    /// time.
     fn convert_times(&self, now: Now, options: &mut EnqueueOptions, by_log: bool) {
         let raft = &self.member.raft;
-        if options.at_ms > 0 && self.member.machine.date_ahead_ms().is_none() {
-            // Not to an elapsed time: if a `Date` entry comes first, an elapsed time is misread as a date.
-            let wait_ms = raft.span_of_date_ms(now, options.at_ms).saturating_sub(raft.elapsed_time_ms(now));
+        if options.at_ms > 0 && self.member.machine.wall_offset_ms().is_none() {
+            // Not to an elapsed time: if a `Date` entry comes first, an elapsed time is misread as a wall-clock time.
+            let due_ms = raft.wall_to_elapsed_ms(now, options.at_ms);
+            let wait_ms = due_ms.saturating_sub(raft.elapsed_time_ms(now));
             options.delay_ms = options.delay_ms.max(wait_ms);
             options.at_ms = 0;
         }
@@ -228,9 +259,9 @@ impl Replica {
         }
         // Elapsed time will advance by this much while the message waits.
         let uncounted_ms = raft.uncounted_ms(now);
-        for elapsed_ms in [&mut options.delay_ms, &mut options.ttl_ms] {
-            if *elapsed_ms > 0 {
-                *elapsed_ms = elapsed_ms.saturating_add(uncounted_ms);
+        for duration_ms in [&mut options.delay_ms, &mut options.ttl_ms] {
+            if *duration_ms > 0 {
+                *duration_ms = duration_ms.saturating_add(uncounted_ms);
             }
         }
     }
@@ -239,7 +270,7 @@ impl Replica {
     #[deny(clippy::wildcard_enum_match_arm)]
     fn answer_as_leader(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
         let Forward { id, request, at, payer, .. } = forward;
-        if !self.take_position(step, from, id, at) {
+        if !self.accept_position(step, from, id, at) {
             return;
         }
         let result = match request {

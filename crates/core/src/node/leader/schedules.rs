@@ -1,7 +1,8 @@
 //! The leader's part of schedules: it reads their calendars, and proposes an entry for each one that is due.
 //!
-//! The leader goes by the date that the log knows (`dates`), so that a wall clock counts only once it can be relied on.
-//! It sends nothing while a node of the group is short of space, which the schedules then treat as an outage.
+//! The leader uses the wall-clock time that the log knows (`wall_clock`), so that a wall clock counts only once it can
+//! be relied on. It sends nothing while a node of the group is short of space, which the schedules then treat as an
+//! outage.
 //!
 //! Identities take turns: between two firings of one that has schedules due, each other one has at most one.
 
@@ -23,16 +24,16 @@ use crate::node::{Replica, Step};
 
 /// Firings in the log that are not applied yet. The commands of clients get in between two such rounds.
 const ROUND_MAX: usize = 128;
-/// Schedules that one tick examines for a date that was set back.
+/// Schedules that one tick examines after the wall clock may have been set back.
 const EXAMINED_MAX: usize = 1_024;
-/// A leader whose own date is further from the log's than this waits until the log has it.
-const DATES_APART_MS: u64 = 1_000;
+/// A leader whose wall clock differs from the log's by more than this waits until the log has its offset.
+const OFFSETS_APART_MS: u64 = 1_000;
 
 /// The state of one leader.
 #[derive(Debug, Default)]
 pub(crate) struct Firings {
     proposed: BTreeSet<ScheduleKey>,
-    /// The dates between which this leader has been able to send without a break.
+    /// The wall-clock times between which this leader has been able to send without a break.
     awake_ms: Option<(u64, u64)>,
     /// The last schedule that was examined since that time began; None if all were.
     examined: Option<ScheduleKey>,
@@ -41,9 +42,9 @@ pub(crate) struct Firings {
 }
 
 impl Replica {
-    /// Lets schedules send under the present grants and quotas of whoever has put them.
-    pub fn set_grants(&mut self, grants: Arc<dyn Grants>) {
-        self.grants = Some(grants);
+    /// Lets schedules send under the current permissions and quotas of the identities that created them.
+    pub fn set_grants(&mut self, permissions: Arc<dyn Grants>) {
+        self.permissions = Some(permissions);
     }
 
     /// Refuses a schedule whose fire times this node cannot tell.
@@ -54,24 +55,32 @@ impl Replica {
         self.member.machine.queue().check_timing(put)
     }
 
-    /// This node's date, whether or not it can be relied on.
-    pub(super) fn wall_date_ms(&self, step: &Step) -> u64 {
+    /// This node's wall-clock time, whether or not it can be relied on.
+    pub(super) fn wall_clock_ms(&self, step: &Step) -> u64 {
         let raft = &self.member.raft;
-        raft.date_of_elapsed_ms(step.now, raft.elapsed_time_ms(step.now) + raft.uncounted_ms(step.now))
+        let elapsed_ms = raft.elapsed_time_ms(step.now) + raft.uncounted_ms(step.now);
+        raft.elapsed_to_wall_ms(step.now, elapsed_ms)
     }
 
-    /// The date of the log, if this node leads and may send by it.
-    pub(crate) fn firing_date_ms(&self, now: Now) -> Option<u64> {
-        let (raft, machine) = (&self.member.raft, &self.member.machine);
+    /// The log's wall-clock time, if this node leads and may fire schedules by that time.
+    pub(crate) fn firing_time_ms(&self, now: Now) -> Option<u64> {
+        let raft = &self.member.raft;
+        let machine = &self.member.machine;
         let is_current = self.leads() && machine.applied().term == raft.term() && !raft.awaits_gap();
-        let own_ms = raft.date_ahead_ms(now).filter(|_| is_current && self.roster.level() >= level::JOBS)?;
-        let ahead_ms = machine.date_ahead_ms().filter(|ahead_ms| ahead_ms.abs_diff(own_ms) <= DATES_APART_MS)?;
-        self.why_full().is_none().then(|| raft.elapsed_time_ms(now).saturating_add_signed(ahead_ms))
+        if !is_current || self.roster.level() < level::JOBS {
+            return None;
+        }
+        let own_offset_ms = raft.wall_offset_ms(now)?;
+        let log_offset_ms = machine.wall_offset_ms()?;
+        if log_offset_ms.abs_diff(own_offset_ms) > OFFSETS_APART_MS || self.why_full().is_some() {
+            return None;
+        }
+        Some(raft.elapsed_time_ms(now).saturating_add_signed(log_offset_ms))
     }
 
     /// Whether no schedule is to be examined, or due within this time.
     pub(crate) fn schedules_rest(&self, leadership: &Leadership, now: Now, ahead_ms: u64) -> bool {
-        self.firing_date_ms(now).is_none_or(|now_ms| {
+        self.firing_time_ms(now).is_none_or(|now_ms| {
             let mut due = self.member.machine.queue().due_schedules(now_ms + ahead_ms);
             leadership.firings.examined.is_none() && due.next().is_none()
         })
@@ -79,9 +88,11 @@ impl Replica {
 
     /// Proposes the next round of firings, if the last one is applied.
     pub(crate) fn tick_schedules(&mut self, step: &Step) {
-        let Some(now_ms) = self.member.leadership.as_ref().and_then(|_| self.firing_date_ms(step.now)) else { return };
+        let Some(now_ms) = self.firing_time_ms(step.now) else { return };
         let member = &mut self.member;
-        let Some(firings) = member.leadership.as_mut().map(|leadership| &mut leadership.firings) else { return };
+        let Some(leadership) = &mut member.leadership else { return };
+        let firings = &mut leadership.firings;
+        // After a break, the clock may have been set back, so all schedules are examined again.
         let unbroken = firings.awake_ms.filter(|(_, last_ms)| last_ms.abs_diff(now_ms) <= SCHEDULE_LATE_MS);
         let since_ms = unbroken.map_or(now_ms, |(since_ms, _)| since_ms);
         firings.awake_ms = Some((since_ms, now_ms));
@@ -102,7 +113,9 @@ impl Replica {
         if let Some(after) = firings.examined.take() {
             let mut last = None;
             for (key, is_ahead) in queues.schedules_ahead(after, now_ms).take(EXAMINED_MAX) {
-                keys.extend((is_ahead && !keys.contains(&key)).then_some(key));
+                if is_ahead && !keys.contains(&key) {
+                    keys.push(key);
+                }
                 last = Some(key);
                 if keys.len() == ROUND_MAX {
                     break;
@@ -110,13 +123,16 @@ impl Replica {
             }
             firings.examined = last.cloned();
         }
-        for mut firing in keys.into_iter().filter_map(|key| queues.plan_firing(key, now_ms, since_ms)) {
-            if let Some(grants) = &self.grants {
-                queues.authorize(&mut firing, &**grants);
+        for key in keys {
+            let Some(mut firing) = queues.plan_firing(key, now_ms, since_ms) else { continue };
+            if let Some(permissions) = &self.permissions {
+                queues.authorize(&mut firing, &**permissions);
             }
             let key = firing.key.clone();
+            let command = Command::Fire(Box::new(firing));
+            let proposed = member.raft.propose(step.now, record::encode(&command).into());
             // If the log is full, a later tick tries again.
-            if member.raft.propose(step.now, record::encode(&Command::Fire(Box::new(firing))).into()).is_err() {
+            if proposed.is_err() {
                 firings.examined.get_or_insert_default();
                 return;
             }
@@ -126,15 +142,18 @@ impl Replica {
 
     /// Notes that the clock has skipped this much without passing a fire time, so that it does not count as an outage.
     pub(crate) fn stay_awake(&mut self, skipped_ms: u64) {
-        if let Some((_, last_ms)) = self.member.leadership.as_mut().and_then(|it| it.firings.awake_ms.as_mut()) {
+        let Some(leadership) = &mut self.member.leadership else { return };
+        if let Some((_, last_ms)) = &mut leadership.firings.awake_ms {
             *last_ms = last_ms.saturating_add(skipped_ms);
         }
     }
 
-    /// Goes on at once after the last firing of a round.
+    /// Notes that a firing is applied. After the last one of a round, starts the next round at once.
     pub(crate) fn fired(&mut self, step: &Step, firing: &Firing) {
-        let Some(firings) = self.member.leadership.as_mut().map(|leadership| &mut leadership.firings) else { return };
-        if firings.proposed.remove(&firing.key) && firings.proposed.is_empty() {
+        let Some(leadership) = &mut self.member.leadership else { return };
+        let proposed = &mut leadership.firings.proposed;
+        let was_proposed = proposed.remove(&firing.key);
+        if was_proposed && proposed.is_empty() {
             self.tick_schedules(step);
         }
     }

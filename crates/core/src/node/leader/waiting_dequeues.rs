@@ -44,8 +44,7 @@ use crate::marks::{Rare, mark};
 use crate::queue::{self, Demand};
 use crate::{level, record};
 
-use crate::node::apply::{Bodiless, Taken, Waiter};
-use crate::node::leader::Leadership;
+use crate::node::apply::{Delivered, Waiter, WithoutBodies};
 use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::machine::command::Command;
 use crate::node::message::GroupMessage;
@@ -76,12 +75,15 @@ impl WaitingDequeue {
         self.request.dequeue().expect("only dequeues wait here")
     }
 
-    /// With the leader's name, the entry names the request.
+    /// The dequeue's log entry. Given this node's id as `leader`, the entry also identifies the request.
     fn entry(&self, leader: Option<NodeId>) -> Command {
-        let named = |leader, it| Command::PollFor(self.reply_to.0.unwrap_or(leader), self.reply_to.1, Box::new(it));
+        let (node, id) = self.reply_to;
+        let named = |leader, command| Command::PollFor(node.unwrap_or(leader), id, Box::new(command));
         match (&*self.request, leader) {
-            (Request::Receive(it), Some(leader)) => named(leader, queue::Command::Receive(Box::new(it.clone()))),
-            (Request::Receive(it), None) => Command::PollReceive(Box::new(it.clone())),
+            (Request::Receive(receive), Some(leader)) => {
+                named(leader, queue::Command::Receive(Box::new(receive.clone())))
+            }
+            (Request::Receive(receive), None) => Command::PollReceive(Box::new(receive.clone())),
             (_, Some(leader)) => named(leader, queue::Command::Dequeue(self.dequeue().clone())),
             (_, None) => Command::Poll(self.dequeue().clone()),
         }
@@ -178,7 +180,7 @@ impl WaitingDequeues {
 
     /// Notes that a dequeue was resent, and returns whether it was probed, or not heard since `heard_us`. None if the
     /// dequeue does not wait yet.
-    fn copied(&mut self, origin: ReplyTo, now_us: u64, until_us: u64, heard_us: u64) -> Option<bool> {
+    fn note_resend(&mut self, origin: ReplyTo, now_us: u64, until_us: u64, heard_us: u64) -> Option<bool> {
         let ticket = self.by_origin.get(&origin)?;
         let poll = self.by_ticket.get_mut(ticket).expect("what has an origin waits");
         if until_us < poll.until_us {
@@ -187,14 +189,16 @@ impl WaitingDequeues {
             poll.until_us = until_us;
         }
         let was_missed = poll.probed || !poll.is_heard(heard_us);
-        (poll.probed, poll.heard_us) = (false, now_us);
+        poll.probed = false;
+        poll.heard_us = now_us;
         Some(was_missed)
     }
 
     /// Forgets a dequeue that an earlier entry has served.
     pub(crate) fn forget_served(&mut self, origin: ReplyTo, now_us: u64) {
         self.answered.insert(origin, now_us);
-        if let Some(&ticket) = self.by_origin.get(&origin).filter(|ticket| !self.by_ticket[ticket].proposed) {
+        let Some(&ticket) = self.by_origin.get(&origin) else { return };
+        if !self.by_ticket[&ticket].proposed {
             self.remove(ticket);
         }
     }
@@ -204,7 +208,9 @@ impl WaitingDequeues {
         let silent = |poll: &WaitingDequeue| !poll.proposed && !poll.is_heard(heard_us);
         let silent: Vec<u64> =
             self.by_ticket.iter().filter(|(_, poll)| silent(poll)).map(|(ticket, _)| *ticket).collect();
-        silent.into_iter().for_each(|ticket| drop(self.remove(ticket)));
+        for ticket in silent {
+            self.remove(ticket);
+        }
     }
 
     /// Chooses the dequeues to propose at a queue with this many deliverable messages, among those resent since
@@ -218,7 +224,7 @@ impl WaitingDequeues {
         let answers_at_once = queues.answers_at_once(queue);
         for ticket in tickets {
             let poll = &self.by_ticket[ticket];
-            let needs_no_message = || matches!(&*poll.request, Request::Receive(it) if answers_at_once(it));
+            let needs_no_message = || matches!(&*poll.request, Request::Receive(receive) if answers_at_once(receive));
             if !is_served(&poll) && poll.is_heard(heard_us) && (promised < messages || needs_no_message()) {
                 promised += poll.promised();
                 chosen.push(*ticket);
@@ -241,8 +247,9 @@ impl WaitingDequeues {
     /// The dequeues that wait at a queue.
     pub(crate) fn demand(&self, queue: &str, consumer: &str, now_us: u64) -> Demand {
         let Some(tickets) = self.by_queue.get(queue) else { return Demand::default() };
-        let of_consumer = tickets.iter().map(|ticket| &self.by_ticket[ticket]);
-        let since_us = of_consumer.filter(|poll| poll.dequeue().consumer == consumer).map(|poll| poll.since_us).min();
+        let waiting = tickets.iter().map(|ticket| &self.by_ticket[ticket]);
+        let of_consumer = waiting.filter(|poll| poll.dequeue().consumer == consumer);
+        let since_us = of_consumer.map(|poll| poll.since_us).min();
         let consumer_since_ms = since_us.map(|since_us| now_us.saturating_sub(since_us) / 1_000);
         Demand { waiting: tickets.len() as u64, consumer_since_ms }
     }
@@ -251,12 +258,13 @@ impl WaitingDequeues {
 impl Replica {
     /// Lets a dequeue wait, and proposes it at once if there is a message for it.
     pub(crate) fn wait_for_messages(&mut self, step: &mut Step, reply_to: ReplyTo, payer: &Payer, request: Request) {
-        let (Some(leadership), Some(dequeue)) = (&mut self.member.leadership, request.dequeue()) else { return };
+        let Some(leadership) = &mut self.member.leadership else { return };
+        let Some(dequeue) = request.dequeue() else { return };
         let since_us = step.now.mono_us;
         // A wait of 1 ms is over at once.
         let until_us = since_us + u64::from(dequeue.wait_ms.saturating_sub(1)) * 1_000;
-        let overdue_us = since_us.saturating_sub(self.setup.timing.copy_overdue_us());
-        if let Some(was_missed) = leadership.dequeues.copied(reply_to, since_us, until_us, overdue_us) {
+        let overdue_us = since_us.saturating_sub(self.setup.timing.resend_overdue_us());
+        if let Some(was_missed) = leadership.dequeues.note_resend(reply_to, since_us, until_us, overdue_us) {
             self.end_dequeues(step);
             if was_missed {
                 self.serve_dequeues(step, &dequeue.queue);
@@ -266,18 +274,17 @@ impl Replica {
         if leadership.dequeues.is_late(reply_to, since_us) {
             return mark(Rare::LateDequeue);
         }
-        if let Some(taken) = self.requests.polls.served(reply_to, self.member.machine.queue()) {
-            return self.answer_served(step, reply_to, taken);
+        if let Some(delivered) = self.requests.polls.served(reply_to, self.member.machine.queue()) {
+            return self.answer_served(step, reply_to, delivered);
         }
         if let Err(error) = leadership.dequeues.ledger.check_for(payer, leadership.dequeues.fill(), 1) {
             return self.answer(step, reply_to, Err(error));
         }
         let queue = dequeue.queue.clone();
-        let (identity, request) = (payer.identity().clone(), Box::new(request));
         let poll = WaitingDequeue {
             reply_to,
-            identity,
-            request,
+            identity: payer.identity().clone(),
+            request: Box::new(request),
             since_us,
             until_us,
             heard_us: since_us,
@@ -291,12 +298,16 @@ impl Replica {
     /// Proposes the dequeues that wait at a queue, as many as there are messages for.
     fn serve_dequeues(&mut self, step: &mut Step, queue: &str) {
         let member = &mut self.member;
-        let is_awaited = |it: &&mut Leadership| it.dequeues.is_current && it.dequeues.by_queue.contains_key(queue);
-        let Some(leadership) = member.leadership.as_mut().filter(is_awaited) else { return };
-        let heard_us = step.now.mono_us.saturating_sub(self.setup.timing.copy_overdue_us());
-        let (queues, probes) = (member.machine.queue(), self.roster.level() >= level::PROBES);
+        let Some(leadership) = &mut member.leadership else { return };
+        if !leadership.dequeues.is_current || !leadership.dequeues.by_queue.contains_key(queue) {
+            return;
+        }
+        let heard_us = step.now.mono_us.saturating_sub(self.setup.timing.resend_overdue_us());
+        let queues = member.machine.queue();
+        let probes = self.roster.level() >= level::PROBES;
         for ticket in leadership.dequeues.to_propose(queue, queues.deliverable(queue), heard_us, queues) {
             let waiting = leadership.dequeues.by_ticket.get_mut(&ticket).expect("it waits");
+            // The dequeue of another node is proposed only at the moment at which that node sends it.
             if let (Some(node), id) = waiting.reply_to
                 && probes
                 && waiting.heard_us < step.now.mono_us
@@ -305,7 +316,8 @@ impl Replica {
                 step.send(node, GroupMessage::Probe(id));
                 continue;
             }
-            let command = waiting.entry(probes.then_some(self.setup.node));
+            let leader = if probes { Some(self.setup.node) } else { None };
+            let command = waiting.entry(leader);
             // If the log is full, the next sweep tries again.
             let Ok(index) = member.raft.propose(step.now, record::encode(&command).into()) else {
                 leadership.dequeues.unserved.insert(queue.to_owned());
@@ -321,7 +333,8 @@ impl Replica {
         if self.clock_is_moving() {
             return;
         }
-        if let Some(leadership) = self.member.leadership.as_mut().filter(|it| !it.dequeues.is_current)
+        if let Some(leadership) = &mut self.member.leadership
+            && !leadership.dequeues.is_current
             && self.member.machine.applied().term == self.member.raft.term()
         {
             leadership.dequeues.is_current = true;
@@ -336,11 +349,14 @@ impl Replica {
     }
 
     /// Answers a dequeue whose entry was applied, or keeps it waiting.
-    pub(crate) fn dequeue_applied(&mut self, step: &mut Step, ticket: u64, result: Result<Option<Taken>, Error>) {
+    pub(crate) fn dequeue_applied(&mut self, step: &mut Step, ticket: u64, result: Result<Option<Delivered>, Error>) {
         let Some(leadership) = &mut self.member.leadership else { return };
         let Some(waiting) = leadership.dequeues.by_ticket.get_mut(&ticket) else { return };
         waiting.proposed = false;
-        let took = result.iter().flatten().next().map_or(0, |taken| taken.messages.len() as u64);
+        let took = match &result {
+            Ok(Some(delivered)) => delivered.messages.len() as u64,
+            Ok(None) | Err(_) => 0,
+        };
         if result.is_ok() && took == 0 && step.now.mono_us < waiting.until_us {
             // Other consumers took the messages.
             let queue = waiting.dequeue().queue.clone();
@@ -348,15 +364,18 @@ impl Replica {
         }
         let Some(poll) = leadership.dequeues.answer(ticket, step.now.mono_us) else { return };
         match result {
-            Ok(Some(taken)) => {
-                self.requests.polls.serve(poll.reply_to, &poll.dequeue().queue, &taken, step.now.mono_us);
-                self.add_bodies(step, poll.reply_to, Bodiless::Taken(taken), &BTreeMap::new());
+            Ok(Some(delivered)) => {
+                self.requests.polls.serve(poll.reply_to, &poll.dequeue().queue, &delivered, step.now.mono_us);
+                self.add_bodies(step, poll.reply_to, WithoutBodies::Delivered(delivered), &BTreeMap::new());
             }
-            other => self.answer(step, poll.reply_to, other.map(|_| no_messages(&poll.request))),
+            Ok(None) => self.answer(step, poll.reply_to, Ok(no_messages(&poll.request))),
+            Err(error) => self.answer(step, poll.reply_to, Err(error)),
         }
-        // A pack has taken more than the one message of its key that was counted as deliverable.
+        // Messages that were promised to this dequeue may be left for others. After a receive that is always possible,
+        // because it takes several messages of a key for which only one was counted as deliverable.
         let is_rest_free = took < poll.promised() || matches!(*poll.request, Request::Receive(_));
-        // A change of the queue ends all its waits, and none of them has to walk the others again.
+        // A change to the queue ends all its waits at once. The second condition keeps each of them from scanning all
+        // the others again.
         if is_rest_free && (took > 0 || self.member.machine.queue().deliverable(&poll.dequeue().queue) > 0) {
             self.serve_dequeues(step, &poll.dequeue().queue);
         }
@@ -374,19 +393,31 @@ impl Replica {
             leadership.dequeues.forget_silent(now_us.saturating_sub(3 * resend_us));
             leadership.dequeues.answered.retain(|_, answered_us| *answered_us + 3 * resend_us > now_us);
             let unserved = std::mem::take(&mut leadership.dequeues.unserved);
-            unserved.iter().for_each(|queue| self.serve_dequeues(step, queue));
+            for queue in &unserved {
+                self.serve_dequeues(step, queue);
+            }
         }
         self.end_dequeues(step);
     }
 
     /// Answers the dequeues whose wait has expired, except for those that will be answered when their entry is applied.
     fn end_dequeues(&mut self, step: &mut Step) {
-        let Some(leadership) = self.member.leadership.as_mut().filter(|it| it.dequeues.is_current) else { return };
-        let due = leadership.dequeues.by_deadline.iter().take_while(|(until_us, _)| *until_us <= step.now.mono_us);
-        let due = due.map(|(_, ticket)| *ticket).filter(|ticket| !leadership.dequeues.by_ticket[ticket].proposed);
-        let due: Vec<u64> = due.collect();
-        let ended: Vec<WaitingDequeue> =
-            due.into_iter().filter_map(|ticket| leadership.dequeues.answer(ticket, step.now.mono_us)).collect();
+        let Some(leadership) = &mut self.member.leadership else { return };
+        let dequeues = &mut leadership.dequeues;
+        if !dequeues.is_current {
+            return;
+        }
+        let now_us = step.now.mono_us;
+        let expired = dequeues.by_deadline.iter().take_while(|(until_us, _)| *until_us <= now_us);
+        let tickets = expired.map(|(_, ticket)| *ticket);
+        let due: Vec<u64> = tickets.filter(|ticket| !dequeues.by_ticket[ticket].proposed).collect();
+        // Remove all of them first, so that none is proposed while another one is being answered.
+        let mut ended = Vec::new();
+        for ticket in due {
+            if let Some(poll) = dequeues.answer(ticket, now_us) {
+                ended.push(poll);
+            }
+        }
         for poll in ended {
             self.answer(step, poll.reply_to, Ok(no_messages(&poll.request)));
             if poll.probed {

@@ -44,7 +44,8 @@ impl Content {
         if let Operation::Queue(queue::Command::SendJob(send)) = operation {
             return Some(of_job(send.into_job()));
         }
-        let body = std::mem::take(&mut operation.enqueue_mut()?.body);
+        let enqueue = operation.enqueue_mut()?;
+        let body = std::mem::take(&mut enqueue.body);
         let headers = operation.transact().map(|transact| transact.headers.clone()).unwrap_or_default();
         Some(Self { body, headers })
     }

@@ -39,13 +39,13 @@ pub enum Command {
     Poll(Dequeue),
     /// The cluster's feature level rises to this one, in group 0.
     Upgrade(u32),
-    /// The date is ahead of elapsed time by this many milliseconds.
+    /// Wall-clock time is ahead of elapsed time by this many milliseconds.
     Date(i64),
     /// A command that only the next version reads: see [`rehearsal`](crate::node::rehearsal).
     Rehearse,
     /// Like [`Command::Once`], but elapsed time does not include the last outage of all replicas yet, so the command's
-    /// spans count in log time. The number is the leader's estimate of the outage, in milliseconds, for people who read
-    /// the log.
+    /// durations count in log time. The number is the leader's estimate of the outage, in milliseconds, for people who
+    /// read the log.
     OnceBeforeGap(Once, u64),
     /// Opens the session with this id, which expires after this many milliseconds without a command; 0 for the default.
     OpenSessionAs(u64, u32),
@@ -174,7 +174,7 @@ pub enum Outcome {
     },
     /// Result of a command of the cache's home.
     Bus(cache::Applied),
-    /// Results of several.
+    /// Results of several commands of the cache's home.
     Buses(Vec<cache::Applied>),
     /// The messages for a dequeue that waited.
     Polled(Result<queue::Answer, Error>),
@@ -213,7 +213,7 @@ impl Command {
             Self::Buses(_) => level::CACHE_BATCHES,
             Self::PollFor(.., dequeue) => level::PROBES.max(dequeue.spec().level()),
             Self::PollReceive(receive) => Row::Receive.level().max(receive.level()),
-            Self::Date(_) => level::DATES,
+            Self::Date(_) => level::WALL_CLOCK,
             Self::Rehearse => level::REHEARSAL,
             Self::Once(once) => once.level(),
             Self::OpenSessionBy(..) => level::QUOTAS,
@@ -230,9 +230,9 @@ impl Once {
         Self { session, sequence, acked_below, operation, sent: None, rehearsed: false }
     }
 
-    /// The value by which the session will recognise this command. A node never reuses a sequence, so from feature
-    /// level 3 its own sessions keep none.
-    pub(crate) fn print(&self) -> Option<u64> {
+    /// The fingerprint by which the session will recognise this command. A node never reuses a sequence, so from
+    /// feature level 3 its own sessions keep none.
+    pub(crate) fn fingerprint(&self) -> Option<u64> {
         match &self.sent {
             None => self.operation.fingerprint().map(u64::from),
             Some(_) if session_id::is_of_node(self.session) => None,
@@ -240,14 +240,17 @@ impl Once {
         }
     }
 
-    /// Whether the session's value for this sequence is known to be that of another command. The value decides by which
-    /// rule: it may be from before an upgrade.
+    /// Whether the fingerprint that the session has stored for this sequence is known to belong to another command. It
+    /// may predate an upgrade, so its form decides how this command's fingerprint is computed.
     pub(crate) fn differs_from(&self, stored: u64) -> bool {
-        let print = match fingerprint::is_digest(stored) {
-            true => self.sent.as_ref().and_then(|_| self.print()),
-            false => self.operation.fingerprint().map(u64::from),
+        let own = if !fingerprint::is_digest(stored) {
+            self.operation.fingerprint().map(u64::from)
+        } else if self.sent.is_some() {
+            self.fingerprint()
+        } else {
+            None
         };
-        print.is_some_and(|print| print != stored)
+        own.is_some_and(|own| own != stored)
     }
 
     fn level(&self) -> u32 {
@@ -284,7 +287,9 @@ impl Operation {
             Request::AcquireInLine(in_line) => Some(Self::Lock(lock::Command::AcquireInLine(in_line))),
             Request::Renew(renew) => Some(Self::Lock(lock::Command::Renew(renew))),
             Request::HandOff(hand_off) => Some(Self::HandOff(hand_off)),
-            Request::Transact(transact) => transact.write.is_none().then_some(Self::Transact(transact)),
+            Request::Transact(transact) if transact.write.is_none() => Some(Self::Transact(transact)),
+            // A transaction with a cache write goes through the cache.
+            Request::Transact(_) => None,
             Request::KeepAlive(_) => Some(Self::KeepAlive),
             Request::Reshape(reshape) => Some(Self::Reshape(reshape)),
             Request::OpenSession(_) | Request::WriteKeys(_) | requests!(Read, Leader, Cache, Node, Connection) => None,
@@ -315,30 +320,37 @@ impl Operation {
             return Self::Lock(lock::Command::AcquireInLine(in_line)).digest();
         }
         if let Self::Write(batch) = self {
-            // The rest is the home's, and may differ between two copies.
+            // The home adds the other fields, which may differ between duplicates.
             return fingerprint::digest(&batch.request);
         }
         fingerprint::digest(self)
     }
 
-    /// The fingerprint of a client's command below feature level 3. None for a cache write: its node numbers the write, and changes it until
-    /// it succeeds.
+    /// The fingerprint of a client's command below feature level 3. None for a cache write: its node numbers the write,
+    /// and changes it until it succeeds.
     pub(crate) fn fingerprint(&self) -> Option<u32> {
-        let print = match self {
+        let hash = match self {
             Self::Own(_) | Self::Write(_) => return None,
             Self::Queue(command) => command.fingerprint(),
             Self::Lock(command) => command.fingerprint(),
             Self::KeepAlive => Fingerprint::of(Row::KeepAlive),
             Self::Reshape(reshape) => Fingerprint::of(Row::Reshape).all(reshape),
             Self::HandOff(HandOff { ack, enqueue, lock }) => {
-                enqueue.iter().fold(Fingerprint::of(Row::HandOff).all(ack).all(lock), Fingerprint::enqueue)
+                let steps = Fingerprint::of(Row::HandOff).all(ack).all(lock);
+                match enqueue {
+                    Some(enqueue) => steps.enqueue(enqueue),
+                    None => steps,
+                }
             }
             Self::Transact(Transact { if_delivery, ack, enqueue, headers, lock, fence, write: _ }) => {
-                let print = Fingerprint::of(Row::Transact).all(&(if_delivery, ack, headers, lock, fence));
-                enqueue.as_deref().into_iter().fold(print, Fingerprint::enqueue)
+                let steps = Fingerprint::of(Row::Transact).all(&(if_delivery, ack, headers, lock, fence));
+                match enqueue {
+                    Some(enqueue) => steps.enqueue(enqueue),
+                    None => steps,
+                }
             }
         };
-        Some(print.finish())
+        Some(hash.finish())
     }
 
     /// Whether a stored answer can belong to this command.
@@ -414,7 +426,7 @@ impl Operation {
         )
     }
 
-    /// The effects of its request that the log needs: the grant that it demands, and whether it has spans.
+    /// The effects of its request that the log needs: the lock grant that it requires, and whether it has durations.
     pub(crate) fn effect(&self) -> Effect<'_> {
         match self {
             Self::Queue(command) => command.spec().effect(),

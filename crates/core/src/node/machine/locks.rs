@@ -1,4 +1,4 @@
-//! What the locks mean for the rest of the state: the stored answers of sessions, and the cache's ephemeral values.
+//! The effects of locks on the rest of the state: the stored answers of sessions, and the cache's ephemeral values.
 
 use std::collections::BTreeSet;
 
@@ -56,9 +56,12 @@ impl Machine {
         self.sessions.result(by.session, by.sequence).cloned().unwrap_or(waiting)
     }
 
-    /// Replaces the stored answer `Waiting` of each wait that has ended, and ends the values of each grant that has.
+    /// Replaces the stored answer `Waiting` of each wait that has ended, and removes the ephemeral values of each grant
+    /// that has ended.
     pub(super) fn follow_locks(&mut self) {
-        self.lock.take_ended_tokens().for_each(|(lock, token)| self.memory.grant_ended(&lock, token));
+        for (lock, token) in self.lock.take_ended_tokens() {
+            self.memory.grant_ended(&lock, token);
+        }
         for lock::EndedWait { session, sequence, result } in self.lock.take_ended_waits() {
             let result = result.map(Answer::Lock);
             if !bugs::has(Bug::GrantNotKept) {
@@ -90,7 +93,7 @@ impl Machine {
         }
     }
 
-    /// The grants that have ended and still have values, counted from the start.
+    /// The grants that have ended and still have values, computed from scratch.
     pub(super) fn ended_grants(&self) -> BTreeSet<u64> {
         self.memory.ended_among(self.lock.grants().map(|(lock, grant)| (lock, grant.token)))
     }

@@ -10,7 +10,7 @@
 //! | `command` | the commands in the log, and their results |
 //! | `session`, [`session_id`] | execute each command once, and tie a session to its owner |
 //! | `transaction` | changes queues, locks and the cache atomically |
-//! | `locks` | what the locks mean for sessions and for ephemeral values |
+//! | `locks` | the effects of locks on sessions and on ephemeral values |
 //! | `body` | message bodies, which stay on disk |
 //! | [`rehearsal`] | a feature level for testing the next upgrade |
 
@@ -34,7 +34,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::ledger::{Payer, Usage};
-use crate::node::leader::dates;
+use crate::node::leader::wall_clock;
 use crate::node::machine::command::{Answer, Command, Once, Operation, Outcome, Stored};
 use crate::node::machine::session::{Admission, Sessions};
 use crate::node::membership::bootstrap::TOKEN_FLOOR_MAX;
@@ -61,8 +61,8 @@ pub struct Machine {
     finished_waits: Vec<(u64, u64, Stored)>,
     /// Number of applied entries of the level [`level::REHEARSAL`].
     rehearsals: u64,
-    /// By how many milliseconds the date is ahead of elapsed time, once the log knows it.
-    date_ahead_ms: Option<i64>,
+    /// By how many milliseconds wall-clock time is ahead of elapsed time, once the log knows it.
+    wall_offset_ms: Option<i64>,
     /// The keys of the [`Machine::own_records`] that changed since the last checkpoint.
     changed: BTreeSet<&'static [u8]>,
     /// Whether no session and no lock expires, because the clock of an ephemeral node is moving.
@@ -111,7 +111,7 @@ impl Machine {
             }
             _ if key == TOKEN_FLOOR_KEY => self.token_floor = record::decode::<u64>(key, value)?.min(TOKEN_FLOOR_MAX),
             _ if key == LEVEL_KEY => self.announced_level = record::decode(key, value)?,
-            _ if key == dates::KEY => self.date_ahead_ms = Some(record::decode(key, value)?),
+            _ if key == wall_clock::KEY => self.wall_offset_ms = Some(record::decode(key, value)?),
             _ if key == rehearsal::KEY => self.rehearsals = record::decode(key, value)?,
             _ if key.starts_with(queue::TRANSITION_PREFIX) => self.queue.restore(key, value)?,
             Some(&prefix::SESSION) => self.sessions.restore(key, value)?,
@@ -132,7 +132,7 @@ impl Machine {
         finishing: &mut queue::Finishing,
         messages_max: usize,
     ) -> Result<bool, BadRecord> {
-        if let Some(ahead_ms) = self.date_ahead_ms {
+        if let Some(ahead_ms) = self.wall_offset_ms {
             self.queue.set_date_ahead(ahead_ms);
         }
         self.queue.set_old_rules(self.level() < level::QUEUE_RULES_V4);
@@ -155,7 +155,8 @@ impl Machine {
         self.applied = SnapshotMeta { index, term, log_ms, elapsed_ms, membership };
         let log_ms = if bugs::has(Bug::LeasesByWallClock) { elapsed_ms } else { log_ms };
         let at = At { index, log_ms, elapsed_ms, generation: self.generation, token_floor: self.token_floor };
-        self.memory.begin_entry(index, command.is_some_and(|command| command.level() >= level::PACKED_CELLS));
+        let packs_cells = command.is_some_and(|command| command.level() >= level::PACKED_CELLS);
+        self.memory.begin_entry(index, packs_cells);
         self.note_level(command);
         let level = self.level();
         self.expire(at, level);
@@ -170,7 +171,8 @@ impl Machine {
             }
             Command::OpenSessionAs(id, timeout_ms) => Outcome::Session(self.sessions.open(at, *id, *timeout_ms, true)),
             Command::OpenSessionBy(id, timeout_ms, payer) => {
-                Outcome::Session(self.paid_by(Some(payer), |machine| machine.sessions.open(at, *id, *timeout_ms, true)))
+                let opened = self.paid_by(Some(payer), |machine| machine.sessions.open(at, *id, *timeout_ms, true));
+                Outcome::Session(opened)
             }
             Command::Once(once) => self.once(at, once),
             Command::OnceBeforeGap(once, _) => {
@@ -179,17 +181,25 @@ impl Machine {
                 self.queue.expect_gap(false);
                 outcome
             }
-            Command::Poll(it) => Outcome::Polled(self.queue.apply(at, &queue::Command::Dequeue(it.clone()))),
-            Command::PollReceive(it) => Outcome::Polled(self.queue.apply(at, &queue::Command::Receive(it.clone()))),
+            Command::Poll(dequeue) => {
+                let dequeue = queue::Command::Dequeue(dequeue.clone());
+                Outcome::Polled(self.queue.apply(at, &dequeue))
+            }
+            Command::PollReceive(receive) => {
+                let receive = queue::Command::Receive(receive.clone());
+                Outcome::Polled(self.queue.apply(at, &receive))
+            }
             Command::PollFor(.., dequeue) => Outcome::Polled(self.queue.apply(at, dequeue)),
             Command::Bus(command) => Outcome::Bus(self.memory.apply(at, command)),
-            Command::Buses(commands) => Outcome::Buses(commands.iter().map(|it| self.memory.apply(at, it)).collect()),
-            Command::Found(roster) => {
-                if self.roster.version == 0 {
-                    self.roster = Roster { version: at.index, ..roster.clone() };
-                    self.changed.insert(ROSTER_KEY);
-                    self.raise_token_floor(roster.token_floor);
+            Command::Buses(commands) => {
+                let mut results = Vec::with_capacity(commands.len());
+                for command in commands {
+                    results.push(self.memory.apply(at, command));
                 }
+                Outcome::Buses(results)
+            }
+            Command::Found(roster) => {
+                self.set_first_roster(at, roster);
                 Outcome::Nothing
             }
             Command::TokenFloor(floor) => {
@@ -208,8 +218,8 @@ impl Machine {
                 Outcome::Nothing
             }
             Command::Date(ahead_ms) => {
-                self.date_ahead_ms = Some(*ahead_ms);
-                self.changed.insert(dates::KEY);
+                self.wall_offset_ms = Some(*ahead_ms);
+                self.changed.insert(wall_clock::KEY);
                 self.queue.set_date_ahead(*ahead_ms);
                 Outcome::Nothing
             }
@@ -234,6 +244,15 @@ impl Machine {
         }
     }
 
+    /// Stores the list of nodes that the cluster was created with. Only the first such list counts.
+    fn set_first_roster(&mut self, at: At, roster: &Roster) {
+        if self.roster.version == 0 {
+            self.roster = Roster { version: at.index, ..roster.clone() };
+            self.changed.insert(ROSTER_KEY);
+            self.raise_token_floor(roster.token_floor);
+        }
+    }
+
     fn raise_token_floor(&mut self, floor: u64) {
         if floor > self.token_floor {
             self.token_floor = floor.min(TOKEN_FLOOR_MAX);
@@ -246,7 +265,7 @@ impl Machine {
         self.changed.insert(rehearsal::KEY);
     }
 
-    /// Expires everything that is due. The state's level decides the budget, so all replicas begin to keep it at the
+    /// Expires everything that is due. The state's level decides the budget, so all replicas start to enforce it at the
     /// same entry.
     fn expire(&mut self, at: At, level: u32) {
         let budgeted = level >= level::GRADUAL;
@@ -258,7 +277,7 @@ impl Machine {
         if self.spares_clients {
             return;
         }
-        let steps_max = if budgeted { lock::ENDINGS_MAX } else { usize::MAX };
+        let steps_max = if budgeted { lock::EXPIRIES_MAX } else { usize::MAX };
         let due = self.sessions.due(at.log_ms, steps_max);
         let ended = self.lock.expire_part(at, &due, steps_max);
         self.sessions.end(&due[..ended]);
@@ -288,14 +307,16 @@ impl Machine {
     /// Resumes a repeated command if it is unfinished, and returns its new result.
     fn resume(&mut self, at: At, once: &Once) -> Option<Stored> {
         let Once { session, sequence, operation: Operation::Queue(command), .. } = once else { return None };
-        let answer = self.queue.resume(at, command, self.sessions.unfinished(*session, *sequence)?);
+        let progress = self.sessions.unfinished(*session, *sequence)?;
+        let answer = self.queue.resume(at, command, progress);
         self.sessions.set_unfinished(*session, *sequence, self.queue.take_unfinished());
         let result = Ok(Answer::Queue(answer.ok()?));
         self.sessions.replace_result(*session, *sequence, result.clone());
         Some(result)
     }
 
-    /// Executes an entry for its payer; None if the entry is from below feature level 3.
+    /// Runs `execute`, and charges what it adds to `payer`. There is no payer if the entry is from below feature level
+    /// 3.
     fn paid_by<T>(&mut self, payer: Option<&Payer>, execute: impl FnOnce(&mut Self) -> T) -> T {
         self.set_payer(payer);
         let result = execute(self);
@@ -309,15 +330,16 @@ impl Machine {
         }
     }
 
-    /// How full the tables are, and with whose things. The cache's main memory may hold so many bytes.
+    /// How full the tables are, by identity. `memory_bytes_max` is the limit of the cache's main memory.
     pub fn usage(&self, memory_bytes_max: usize) -> impl Iterator<Item = Usage> {
         let memory = self.memory.usage(memory_bytes_max);
         self.queue.usage().chain(self.lock.usage()).chain(self.sessions.usage()).chain(memory)
     }
 
     fn once(&mut self, at: At, once: &Once) -> Outcome {
-        let outcome =
-            self.paid_by(once.sent.as_ref().map(|sent| &sent.payer), |machine| machine.execute_once(at, once));
+        let payer = once.sent.as_ref().map(|sent| &sent.payer);
+        let outcome = self.paid_by(payer, |machine| machine.execute_once(at, once));
+        // A batch uses its ids even if it is refused or repeated, so that ids follow from the log alone.
         if let Some(batch) = once.operation.batch() {
             self.queue.use_ids(batch);
         }
@@ -346,12 +368,13 @@ impl Machine {
                 if result == Ok(Answer::Lock(lock::Answer::Waiting)) {
                     self.lock.keep_alive(at, by);
                 }
-                // A refusal changes the answer, and not the state: a version that does not check may apply the same
-                // entry.
-                let print = self.sessions.print(once.session, once.sequence);
+                // Refusing a reused sequence changes only the answer, never the state, because a version without this
+                // check may apply the same entry.
+                let stored = self.sessions.fingerprint(once.session, once.sequence);
+                let is_other_command = stored.is_some_and(|stored| once.differs_from(stored));
                 let result = match result {
-                    _ if print.is_some_and(|print| once.differs_from(print)) => Err(another_has_it(once)),
-                    Ok(answer) if !once.operation.can_have(&answer) => Err(another_has_it(once)),
+                    _ if is_other_command => Err(sequence_reused(once)),
+                    Ok(answer) if !once.operation.can_have(&answer) => Err(sequence_reused(once)),
                     Ok(Answer::Lock(lock::Answer::Waiting)) => self.repeat_wait(at, by, &once.operation),
                     result => self.resume(at, once).unwrap_or(result),
                 };
@@ -362,7 +385,7 @@ impl Machine {
                 // Void means that the line had changed, so nothing happened. The writer may retry under the same
                 // number.
                 if result != Ok(Answer::Own(cache::Applied::Void)) {
-                    self.sessions.store_result(once.session, once.sequence, result.clone(), || once.print());
+                    self.sessions.store_result(once.session, once.sequence, result.clone(), || once.fingerprint());
                 }
                 if let Some(progress) = self.queue.take_unfinished() {
                     self.sessions.set_unfinished(once.session, once.sequence, Some(progress));
@@ -375,13 +398,15 @@ impl Machine {
     }
 
     /// Refuses a write whose lock grant is not active.
-    pub(crate) fn check_demand(&self, demanded: Option<&IfToken>) -> Result<(), Error> {
-        let demanded = demanded.filter(|_| !bugs::has(Bug::TokenNotDemanded));
-        demanded.map_or(Ok(()), |grant| self.lock.check_token(&grant.lock, grant.token))
+    pub(crate) fn check_required_token(&self, required: Option<&IfToken>) -> Result<(), Error> {
+        match required {
+            Some(grant) if !bugs::has(Bug::TokenNotDemanded) => self.lock.check_token(&grant.lock, grant.token),
+            _ => Ok(()),
+        }
     }
 
     fn execute(&mut self, at: At, by: lock::Caller, operation: &Operation) -> Stored {
-        self.check_demand(operation.effect().if_token)?;
+        self.check_required_token(operation.effect().if_token)?;
         match operation {
             Operation::Queue(
                 command @ (queue::Command::SubmitFenced(SubmitFenced { fence, .. })
@@ -423,20 +448,25 @@ impl Machine {
     /// The lowest feature level that has all of this state.
     pub fn level(&self) -> u32 {
         let uses = [
-            (self.date_ahead_ms.is_some(), level::DATES),
+            (self.wall_offset_ms.is_some(), level::WALL_CLOCK),
             (self.token_floor > 0, level::TOKEN_FLOOR),
             (self.queue.has_jobs(), level::JOBS),
             (self.memory.is_packed(), level::PACKED_CELLS),
             (self.queue.id_offset() > 0, level::BATCHES),
             (self.rehearsals > 0, level::REHEARSAL),
         ];
-        let known = self.roster.level().max(self.announced_level);
-        uses.into_iter().filter_map(|(is_used, level)| is_used.then_some(level)).fold(known, u32::max)
+        let mut needed = self.roster.level().max(self.announced_level);
+        for (is_used, level) in uses {
+            if is_used {
+                needed = needed.max(level);
+            }
+        }
+        needed
     }
 
-    /// By how many milliseconds the date is ahead of elapsed time, if the log knows that.
-    pub fn date_ahead_ms(&self) -> Option<i64> {
-        self.date_ahead_ms
+    /// By how many milliseconds wall-clock time is ahead of elapsed time, if the log knows that.
+    pub fn wall_offset_ms(&self) -> Option<i64> {
+        self.wall_offset_ms
     }
 
     /// The top bits of every token, which a restore sets.
@@ -514,7 +544,7 @@ impl Machine {
     fn own_records(&self) -> [(&'static [u8], bool, Vec<u8>); 6] {
         [
             (rehearsal::KEY, self.rehearsals > 0, record::encode(&self.rehearsals)),
-            (dates::KEY, self.date_ahead_ms.is_some(), record::encode(&self.date_ahead_ms)),
+            (wall_clock::KEY, self.wall_offset_ms.is_some(), record::encode(&self.wall_offset_ms)),
             (TOKEN_FLOOR_KEY, self.token_floor > 0, record::encode(&self.token_floor)),
             (GENERATION_KEY, self.restored, record::encode(&self.generation)),
             (LEVEL_KEY, self.announced_level > 0, record::encode(&self.announced_level)),
@@ -539,7 +569,7 @@ impl Machine {
 
 /// The error for a command that reuses another command's sequence. The stored answer would claim that this one was
 /// executed.
-fn another_has_it(once: &Once) -> Error {
+fn sequence_reused(once: &Once) -> Error {
     let Once { session, sequence, .. } = once;
     let what = format!("sequence {sequence} of session {session} belongs to another command, which was executed");
     invalid(what)
@@ -549,7 +579,7 @@ fn another_has_it(once: &Once) -> Error {
 /// metadata.
 pub const GENERATION_KEY: &[u8] = &[prefix::META, b'g', b'e', b'n'];
 
-/// Key of the number above which tokens begin. It sorts between the date and the generation.
+/// Key of the number above which tokens begin. It sorts between the wall clock's offset and the generation.
 pub const TOKEN_FLOOR_KEY: &[u8] = &[prefix::META, b'f', b'l', b'o', b'o', b'r'];
 
 /// Key of the announced feature level. It sorts between the generation and the cache's metadata.

@@ -4,7 +4,7 @@
 //! build has one more level, [`level::REHEARSAL`], without any function. Only a node that is set to rehearse writes it.
 //! Tests and the simulator run such nodes beside others, and raise the level.
 //!
-//! | new | place |
+//! | new | where |
 //! | --- | --- |
 //! | a command | [`Command::Rehearse`], from each leader every half second |
 //! | a field | [`Once::rehearsed`](crate::node::Once), in each command of a session |

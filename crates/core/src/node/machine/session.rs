@@ -2,19 +2,19 @@
 //! once.
 //!
 //! Every command carries (session, sequence). The table keeps its result until the client confirms by `acked_below`
-//! that the result has arrived, and a repeated command gets that result again. A late copy of a command below
+//! that the result has arrived, and a repeated command gets that result again. A late duplicate of a command below
 //! `acked_below` is rejected, because its sender has abandoned it. Sessions expire by log time, at the same entry on
 //! every replica.
 //!
 //! An error with the outcome `NotDone`, such as `QueueFull`, is kept like any result: its client may have reported it,
-//! so a late copy must not succeed. The answer says so ([`STORED`](trine_protocol::error::STORED)), and the client
+//! so a late duplicate must not succeed. The answer says so ([`STORED`](trine_protocol::error::STORED)), and the client
 //! tries again under a new sequence.
 //!
 //! A purge or a redrive can take several entries. The table keeps its progress, and each repetition resumes from there.
 //!
 //! # Caveats
-//! - If many sessions are due at once, they expire one after the other, and a command still renews one whose turn has
-//!   not come.
+//! - If many sessions are due at once, they expire one after the other, and a command still renews any of them but the
+//!   oldest.
 //! - If a client uses a sequence for two commands, the second is refused: the table keeps a digest of the first. A
 //!   session from before feature level 2 has none, and refuses the second only if the result cannot be its own
 //!   (`Operation::can_have`).
@@ -47,8 +47,8 @@ pub const WINDOW_MAX: usize = 65_536;
 const KEPT_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Bytes of the results kept for the sessions of all identities. Sessions without an identity do not count.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// A session with fewer bytes of results takes small commands even if its identity has its quota. So a client that
-/// acknowledges its answers keeps its session and its locks.
+/// A session with fewer bytes of results accepts small commands even if its identity has used up its quota. So a client
+/// that acknowledges its answers keeps its session and its locks.
 const FEW_BYTES: usize = 4096;
 /// The fixed cost of a result, besides its contents.
 const RESULT_BYTES: usize = 64;
@@ -71,9 +71,9 @@ struct Session {
     /// The session expires after this many milliseconds without a command.
     #[serde(default = "usual_timeout_ms")]
     timeout_ms: u32,
-    /// The commands of these results, by `Once::print`. None in a session from before feature level 2.
+    /// The fingerprint of each result's command (`Once::fingerprint`). None in a session from before feature level 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    prints: Option<BTreeMap<u64, u64>>,
+    fingerprints: Option<BTreeMap<u64, u64>>,
     /// The commands whose results are not final. See [`Session::encode`].
     #[serde(default, skip_serializing)]
     unfinished: BTreeMap<u64, queue::Progress>,
@@ -90,15 +90,15 @@ fn usual_timeout_ms() -> u32 {
 }
 
 impl Session {
-    /// A record knows its fields by their positions, so `prints` cannot be left out if `unfinished` follows.
+    /// The fields of a record are identified by position, so `fingerprints` cannot be left out if `unfinished` follows.
     fn encode(&self) -> Vec<u8> {
-        let Self { used_ms, acked_below, results, timeout_ms, prints, unfinished, identity, bytes: _ } = self;
-        match unfinished.is_empty() {
-            _ if !identity.is_nobody() => {
-                record::encode(&(used_ms, acked_below, results, timeout_ms, prints, unfinished, identity))
-            }
-            true => record::encode(self),
-            false => record::encode(&(used_ms, acked_below, results, timeout_ms, prints, unfinished)),
+        let Self { used_ms, acked_below, results, timeout_ms, fingerprints, unfinished, identity, bytes: _ } = self;
+        if !identity.is_nobody() {
+            record::encode(&(used_ms, acked_below, results, timeout_ms, fingerprints, unfinished, identity))
+        } else if !unfinished.is_empty() {
+            record::encode(&(used_ms, acked_below, results, timeout_ms, fingerprints, unfinished))
+        } else {
+            record::encode(self)
         }
     }
 
@@ -116,15 +116,15 @@ impl Session {
     }
 }
 
-/// About how much memory a result takes. Replicas refuse commands by this number, so it must be the same in every build:
-/// it uses neither the size of a type nor the wording of an error, and another rule needs a new feature level.
+/// About how much memory a result takes. Replicas refuse commands by this number, so it must be the same in every
+/// build: it uses neither the size of a type nor the wording of an error, and another rule needs a new feature level.
 fn bytes_of(result: &Stored) -> usize {
     let delivered = |messages: &[queue::DeliveredMessage]| {
         let attributes = messages.iter().filter_map(|message| message.attributes.as_ref());
-        let attributes = attributes.map(|it| DETAILS_BYTES + it.key.len() + it.tenant.len());
-        messages.len() * ITEM_BYTES + attributes.sum::<usize>()
+        let details = attributes.map(|attributes| DETAILS_BYTES + attributes.key.len() + attributes.tenant.len());
+        messages.len() * ITEM_BYTES + details.sum::<usize>()
     };
-    // By item, because the wording decides which errors form a run.
+    // Each refused item counts, not each run of equal errors, because the runs depend on the wording.
     let errors =
         |refused: &[RefusedMessages]| refused.iter().map(|run| run.count as usize * MESSAGE_BYTES).sum::<usize>();
     let variable = match result {
@@ -132,9 +132,11 @@ fn bytes_of(result: &Stored) -> usize {
         Ok(Answer::Queue(queue::Answer::EnqueuedBatch(batch))) => {
             batch.matched.len() * ITEM_BYTES + errors(&batch.refused)
         }
-        Ok(Answer::Queue(queue::Answer::Received(it))) => delivered(&it.messages) + it.dates.len() * ITEM_BYTES,
-        Ok(Answer::Queue(queue::Answer::JobSteps(it))) => {
-            it.steps.iter().map(|step| DETAILS_BYTES + step.name.len() + step.value.len()).sum()
+        Ok(Answer::Queue(queue::Answer::Received(received))) => {
+            delivered(&received.messages) + received.dates.len() * ITEM_BYTES
+        }
+        Ok(Answer::Queue(queue::Answer::JobSteps(job))) => {
+            job.steps.iter().map(|step| DETAILS_BYTES + step.name.len() + step.value.len()).sum()
         }
         Ok(Answer::Queue(queue::Answer::Retimed(retimed))) => errors(&retimed.refused),
         Ok(Answer::Queue(queue::Answer::AckedBatch(acked))) => errors(&acked.refused),
@@ -147,7 +149,7 @@ fn bytes_of(result: &Stored) -> usize {
         Ok(Answer::Written(done)) => done.failed.len() * MESSAGE_BYTES,
         Ok(Answer::Lock(lock::Answer::Granted(granted))) => {
             let previous = granted.previous.iter();
-            previous.map(|it| DETAILS_BYTES + it.lock.len() + it.client.len() + it.left.len()).sum()
+            previous.map(|grant| DETAILS_BYTES + grant.lock.len() + grant.client.len() + grant.left.len()).sum()
         }
         Ok(Answer::Lock(lock::Answer::ForceReleased(forced))) => {
             forced.holders.iter().map(|holder| ITEM_BYTES + holder.len()).sum()
@@ -183,13 +185,13 @@ pub enum Admission {
 
 impl Sessions {
     /// Opens a session that expires after this many milliseconds without a command; 0 for the default. A repeated
-    /// request finds the session open. With `prints`, the session detects a reused sequence.
+    /// request finds the session open. With `fingerprints`, the session detects a reused sequence.
     ///
     /// # Errors
     /// `Overloaded` if there are too many sessions, `NotReady` if a random id is taken.
-    pub fn open(&mut self, at: At, id: u64, timeout_ms: u32, prints: bool) -> Result<u64, Error> {
+    pub fn open(&mut self, at: At, id: u64, timeout_ms: u32, fingerprints: bool) -> Result<u64, Error> {
         if let Some(session) = self.table.get(&id) {
-            if session.prints.is_some() && (session.acked_below > 1 || !session.results.is_empty()) {
+            if session.fingerprints.is_some() && (session.acked_below > 1 || !session.results.is_empty()) {
                 let what = format!("session {id} is in use: open one with another number");
                 return Err(Error::new(ErrorCode::NotReady, what).retry_after(1));
             }
@@ -202,9 +204,9 @@ impl Sessions {
         let identity = self.ledger.identity();
         self.ledger.add(Table::Sessions, &identity, 1);
         let timeout_ms = if timeout_ms == 0 { SESSION_TIMEOUT_MS } else { timeout_ms };
-        let prints = prints.then(BTreeMap::new);
+        let fingerprints = if fingerprints { Some(BTreeMap::new()) } else { None };
         let session =
-            Session { used_ms: at.log_ms, acked_below: 1, timeout_ms, prints, identity, ..Session::default() };
+            Session { used_ms: at.log_ms, acked_below: 1, timeout_ms, fingerprints, identity, ..Session::default() };
         self.by_end.insert((session.ends_ms(), id));
         self.table.insert(id, session);
         self.changed.insert(id);
@@ -214,9 +216,10 @@ impl Sessions {
     /// Decides whether a command is executed, and keeps its session alive.
     pub fn admit(&mut self, at: At, id: u64, sequence: u64, acked_below: u64) -> Admission {
         // The first session that is due may have lost some of its locks already.
-        let is_ending = self.by_end.first().is_some_and(|(ends_ms, first)| *first == id && *ends_ms <= at.log_ms);
-        let Some(session) = self.table.get_mut(&id).filter(|_| !is_ending) else {
-            return Admission::Refused(session_id::expired(id));
+        let is_expiring = self.by_end.first().is_some_and(|(ends_ms, first)| *first == id && *ends_ms <= at.log_ms);
+        let session = match self.table.get_mut(&id) {
+            Some(session) if !is_expiring => session,
+            _ => return Admission::Refused(session_id::expired(id)),
         };
         if session.used_ms != at.log_ms {
             self.by_end.remove(&(session.ends_ms(), id));
@@ -236,10 +239,11 @@ impl Sessions {
                 }
             };
             while let Some(first) = session.results.first_entry().filter(|first| *first.key() < acked_below) {
-                forget(*first.key(), &first.remove());
+                let (sequence, stored) = first.remove_entry();
+                forget(sequence, &stored);
             }
-            if let Some(prints) = &mut session.prints {
-                while let Some(first) = prints.first_entry().filter(|first| *first.key() < acked_below) {
+            if let Some(fingerprints) = &mut session.fingerprints {
+                while let Some(first) = fingerprints.first_entry().filter(|first| *first.key() < acked_below) {
                     first.remove();
                 }
                 // The commands that nodes added are dropped with the client's commands to which they belong.
@@ -268,13 +272,13 @@ impl Sessions {
     }
 
     /// Stores the result of a new command, and its fingerprint.
-    pub fn store_result(&mut self, id: u64, sequence: u64, result: Stored, print: impl FnOnce() -> Option<u64>) {
+    pub fn store_result(&mut self, id: u64, sequence: u64, result: Stored, fingerprint: impl FnOnce() -> Option<u64>) {
         let Some(session) = self.table.get_mut(&id) else { return };
         session.store(&mut self.ledger, sequence, result);
-        if let Some(prints) = &mut session.prints
-            && let Some(print) = print()
+        if let Some(fingerprints) = &mut session.fingerprints
+            && let Some(fingerprint) = fingerprint()
         {
-            prints.insert(sequence, print);
+            fingerprints.insert(sequence, fingerprint);
         }
     }
 
@@ -293,8 +297,8 @@ impl Sessions {
     }
 
     /// The fingerprint of the command that has this sequence, if the session keeps one.
-    pub fn print(&self, id: u64, sequence: u64) -> Option<u64> {
-        self.table.get(&id)?.prints.as_ref()?.get(&sequence).copied()
+    pub fn fingerprint(&self, id: u64, sequence: u64) -> Option<u64> {
+        self.table.get(&id)?.fingerprints.as_ref()?.get(&sequence).copied()
     }
 
     fn fill(&self) -> Fill {
@@ -305,7 +309,7 @@ impl Sessions {
         Fill { table: Table::AnswerBytes, used: self.ledger.sum(Table::AnswerBytes), max: ANSWER_BYTES_MAX as u64 }
     }
 
-    /// How full the tables are, and with whose things.
+    /// How full the tables are, by identity.
     pub fn usage(&self) -> impl Iterator<Item = Usage> {
         [self.fill(), self.answers_fill()].into_iter().flat_map(|fill| self.ledger.usage(fill))
     }
@@ -383,9 +387,11 @@ impl Sessions {
         due
     }
 
-    /// Gives every session so much more time.
+    /// Postpones the expiry of every session by `ms`.
     pub(super) fn postpone(&mut self, ms: u64) {
-        self.table.values_mut().for_each(|session| session.used_ms = session.used_ms.saturating_add(ms));
+        for session in self.table.values_mut() {
+            session.used_ms = session.used_ms.saturating_add(ms);
+        }
         self.by_end = self.table.iter().map(|(id, session)| (session.ends_ms(), *id)).collect();
         self.changed.extend(self.table.keys());
     }

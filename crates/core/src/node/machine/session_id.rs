@@ -55,11 +55,14 @@ impl Owner {
     /// # Errors
     /// `SessionExpired`, as if the session did not exist.
     pub fn check(self, session: u64) -> Result<(), Error> {
-        let may_use = match (self, session & ((1 << OWNER_BITS) - 1)) {
+        let owner_bits = session & ((1 << OWNER_BITS) - 1);
+        let may_use = match (self, owner_bits) {
             (_, OF_UNKNOWN) if session >= WIDE => true,
             (_, OF_NODE) if session >= WIDE => self == Self::Node,
             (Self::Named(hash), owner) if session >= WIDE => {
-                owner == (hash >> (u64::BITS - OWNER_BITS)).max(OF_NODE + 1)
+                // The top bits of the hash, raised above the two reserved values.
+                let hash_bits = hash >> (u64::BITS - OWNER_BITS);
+                owner == hash_bits.max(OF_NODE + 1)
             }
             (Self::Named(_), _) if session >= SEALED => session == new(session, self),
             _ => true,
@@ -75,7 +78,8 @@ pub fn new(random: u64, owner: Owner) -> u64 {
         Owner::Node => WIDE | (random << OWNER_BITS) | OF_NODE,
         Owner::Named(hash) => {
             let number = SEALED | (random & (SEALED - 1) & !SEAL_MASK);
-            number | (xxh3_64_with_seed(&number.to_be_bytes(), hash) & SEAL_MASK)
+            let seal = xxh3_64_with_seed(&number.to_be_bytes(), hash) & SEAL_MASK;
+            number | seal
         }
     }
 }

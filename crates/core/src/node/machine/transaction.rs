@@ -29,18 +29,21 @@ impl Machine {
     /// Executes a cache write together with its steps. A void write is proposed again, so its steps wait for the retry.
     pub(crate) fn write(&mut self, at: At, by: lock::Caller, own: &Own) -> Result<Applied, Error> {
         // Holders that are let in together share a token, so the value of a dead one would stay.
-        if own.ends_with().and_then(|lock| self.lock.holder(lock)).is_some_and(|grant| grant.mode != Mode::Exclusive) {
+        let grant = own.ends_with().and_then(|lock| self.lock.holder(lock));
+        if grant.is_some_and(|grant| grant.mode != Mode::Exclusive) {
             return Err(invalid("only an exclusive lock can have ephemeral keys: give each holder a lock of its own"));
         }
         let write = cache::Command::Own(own.clone());
-        let Some(Steps(transact)) = own.steps.as_ref().filter(|_| !self.memory.is_void(own)) else {
-            return Ok(self.memory.apply(at, &write));
+        let transact = match &own.steps {
+            Some(Steps(transact)) if !self.memory.is_void(own) => transact,
+            _ => return Ok(self.memory.apply(at, &write)),
         };
         let steps = self.transact(at, by, transact);
         if steps.is_ok() || bugs::has(Bug::WriteWithoutItsSteps) {
             self.memory.apply(at, &write);
         }
-        Ok(Applied::Transacted(WriteDone { epoch: at.index, sum: own.sum, steps: Some(steps?) }))
+        let steps = steps?;
+        Ok(Applied::Transacted(WriteDone { epoch: at.index, sum: own.sum, steps: Some(steps) }))
     }
 
     /// Executes the steps of a transaction other than its cache write.
@@ -54,14 +57,20 @@ impl Machine {
         {
             self.queue.check_delivery(delivery)?;
         }
-        self.check_demand(enqueue.as_ref().and_then(|enqueue| enqueue.if_token.as_ref()))?;
+        if let Some(enqueue) = enqueue {
+            self.check_required_token(enqueue.if_token.as_ref())?;
+        }
         if let Some(ack) = ack {
             self.queue.check_receipt(&ack.queue, ack.receipt)?;
         }
         if let Some(enqueue) = enqueue {
             self.queue.check_enqueue(enqueue)?;
         }
-        let fenced = fence.as_ref().map(|fence| self.lock.check_fence(at, fence)).transpose()?;
+        let fenced = match fence {
+            Some(fence) => Some(self.lock.check_fence(at, fence)?),
+            None => None,
+        };
+        // The lock step is the last one that can fail, and the first one that changes anything.
         if let Some(step) = lock {
             let done = self.step_lock(at, by, step);
             if !bugs::has(Bug::HandOffHalfDone) {
@@ -73,9 +82,14 @@ impl Machine {
         }
         // If the acknowledgement removes the queue, the enqueue creates that queue again.
         self.queue.ledger().waive_quotas();
-        let acked = ack.as_ref().map(|ack| self.queue.acknowledge(ack.receipt));
-        let enqueued = enqueue.as_deref().map(|enqueue| self.queue.enqueue_one(at, enqueue).expect("it was checked"));
-        Ok(StepsDone { acked, enqueued, fenced })
+        let mut done = StepsDone { acked: None, enqueued: None, fenced };
+        if let Some(ack) = ack {
+            done.acked = Some(self.queue.acknowledge(ack.receipt));
+        }
+        if let Some(enqueue) = enqueue {
+            done.enqueued = Some(self.queue.enqueue_one(at, enqueue).expect("it was checked"));
+        }
+        Ok(done)
     }
 
     /// Releases or renews locks, if exactly the given grant holds them. The next waiter gets a released lock in the

@@ -65,7 +65,7 @@ pub(crate) struct Gathering {
 }
 
 impl Replica {
-    /// A peer has a cluster already, or other settings for it, so this node bootstraps none.
+    /// Notes that a peer already has a cluster, or other settings for it, so this node must not bootstrap one.
     pub(crate) fn hear_objection(&mut self, now: Now, lasts: bool) {
         self.gathering.objected_until_us = now.mono_us + OBJECTION_US;
         self.gathering.defers |= lasts;
@@ -83,6 +83,7 @@ impl Replica {
         (self.setup.bootstraps || self.roster.is_restored()) && self.roster.version == 0
     }
 
+    /// What this node waits for before it may stand for election, if anything.
     fn waits_for(&mut self, now: Now) -> Option<String> {
         if self.setup.group.0 != 0 {
             return Some("group 0 to bootstrap the cluster".to_owned());
@@ -110,7 +111,10 @@ impl Replica {
         if self.bootstrap_level() < level::TOKEN_FLOOR && !self.has_found_entry() {
             return Some(format!("{}: below feature level 3, all founders are needed", list(&absent)));
         }
-        (now.mono_us < since_us + timing.gather_us).then(|| list(&absent))
+        if now.mono_us < since_us + timing.gather_us {
+            return Some(list(&absent));
+        }
+        None
     }
 
     fn absent_founders(&self) -> Vec<NodeId> {
@@ -119,13 +123,16 @@ impl Replica {
 
     /// The highest feature level that all founders who have met can read.
     fn bootstrap_level(&self) -> u32 {
-        let read = self.roster.names().into_iter().filter_map(|node| self.level_read_by(node)).min();
-        read.filter(|_| self.setup.timing.auto_upgrade_us.is_some()).unwrap_or(level::FIRST)
+        if self.setup.timing.auto_upgrade_us.is_none() {
+            return level::FIRST;
+        }
+        let levels = self.roster.names().into_iter().filter_map(|node| self.level_read_by(node));
+        levels.min().unwrap_or(level::FIRST)
     }
 
     /// The first list of nodes, as this node would bootstrap the cluster now.
     pub(crate) fn first_roster(&self, now: Now) -> Roster {
-        // From the state, which also a blank node has once it has caught up with a restored one.
+        // Read from the machine, because a blank node has the restored list there too once it has caught up.
         let restored = self.member.machine.roster();
         if restored.is_restored() {
             // The logs of all groups begin at the same index.
@@ -145,7 +152,7 @@ impl Replica {
         if !is_whole && level >= level::TOKEN_FLOOR && !bugs::has(Bug::TokensBeginAgain) {
             let seconds = match now.wall_ms.saturating_sub(EPOCH_MS) / 1_000 {
                 // The clock is not set. A random floor at least keeps tokens from repeating.
-                0 => 1 << 25 | self.setup.seed >> 39,
+                0 => (1 << 25) | (self.setup.seed >> 39),
                 seconds => seconds,
             };
             roster.token_floor = seconds.min(TOKEN_FLOOR_MAX >> TOKEN_FLOOR_BITS) << TOKEN_FLOOR_BITS;

@@ -47,7 +47,8 @@ impl History {
     /// Adds the cluster that a restore has read.
     pub fn add(&mut self, ancestor: Ancestor) {
         self.ancestors.push(ancestor);
-        self.ancestors.drain(..self.ancestors.len().saturating_sub(ANCESTORS_MAX));
+        let excess = self.ancestors.len().saturating_sub(ANCESTORS_MAX);
+        self.ancestors.drain(..excess);
     }
 
     /// The ancestor that gave this id to a message or a move; None if the id is one of the cluster's own.

@@ -4,8 +4,8 @@
 //! until the list agrees. No node reports for another, so an outdated flag of a peer moves nothing back.
 //!
 //! # Caveats
-//! - Below feature level [`level::ADDRESS_CHANGES`] the list stays as it is. Nodes then know each other's addresses from their
-//!   handshakes alone.
+//! - Below feature level [`level::ADDRESS_CHANGES`] the list stays as it is. Nodes then know each other's addresses
+//!   from their handshakes alone.
 
 use crate::ids::NodeId;
 use crate::{level, record};
@@ -19,16 +19,20 @@ impl Replica {
     /// Reports this node's addresses to the leader of group 0, if the list of nodes has others.
     pub(crate) fn tick_moves(&mut self, step: &mut Step) {
         let own = self.member.raft.replica();
-        let is_due = self.setup.group.0 == 0 && step.now.mono_us >= self.upkeep.moved_us;
-        let Some(addresses) = self.setup.addresses.as_ref().filter(|_| is_due) else { return };
+        if self.setup.group.0 != 0 || step.now.mono_us < self.upkeep.moved_us {
+            return;
+        }
+        let Some(addresses) = &self.setup.addresses else { return };
         if self.roster.replica(own.node) != Some(own) || !self.is_move(own.node, addresses) {
             return;
         }
-        let (Some((leader, _)), addresses) = (self.leader(), addresses.clone()) else { return };
+        let Some((leader, _)) = self.leader() else { return };
+        let addresses = addresses.clone();
         self.upkeep.moved_us = step.now.mono_us + self.setup.timing.resend_us;
-        match leader == own.node {
-            true => self.hear_of_move(step, own.node, addresses),
-            false => step.send(leader, GroupMessage::Moved(Box::new(addresses))),
+        if leader == own.node {
+            self.hear_of_move(step, own.node, addresses);
+        } else {
+            step.send(leader, GroupMessage::Moved(Box::new(addresses)));
         }
     }
 

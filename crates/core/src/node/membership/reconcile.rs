@@ -31,7 +31,7 @@ use crate::node::machine::command::Command;
 use crate::node::message::GroupMessage;
 use crate::node::{Replica, Step};
 
-/// How many entries behind a learner may become a voter: a fraction of a second in a busy group.
+/// A learner may become a voter if it is at most this many entries behind: a fraction of a second in a busy group.
 const LAG_MAX: u64 = 1_000;
 /// What a change waits for after the leader has proposed it.
 const WAITS_FOR_COMMIT: &str = "both majorities to commit the change";
@@ -45,8 +45,8 @@ pub(crate) struct Upkeep {
     bootstrap_us: u64,
     /// When a leader rehearses the next version again.
     pub(crate) rehearsal_us: u64,
-    /// When a leader may propose the date again.
-    pub(crate) dates_us: u64,
+    /// When a leader may propose the wall clock's offset again.
+    pub(crate) wall_clock_us: u64,
     /// When this node may report its move again.
     pub(crate) moved_us: u64,
     /// When to propose again that a node leaves the bus.
@@ -96,18 +96,18 @@ impl Replica {
     pub(crate) fn adopt_roster(&mut self, roster: &crate::node::Roster) -> bool {
         let own = self.member.raft.replica();
         let waits = self.setup.joins && self.roster.version == 0 && roster.replica(own.node) != Some(own);
-        let news = roster.version > self.roster.version && !waits;
-        if news {
+        let is_newer = roster.version > self.roster.version && !waits;
+        if is_newer {
             self.check_level(roster);
             self.roster = roster.clone();
-            self.acquaint();
+            self.update_raft_peers();
             self.upkeep.change_waits_for = "a look at the new list of nodes".into();
         }
-        news
+        is_newer
     }
 
     /// Tells raft about all listed replicas. Any of them may lead by now, so raft asks them all if it hears no leader.
-    pub(crate) fn acquaint(&mut self) {
+    pub(crate) fn update_raft_peers(&mut self) {
         self.member.raft.set_extra_peers(self.roster.replicas());
     }
 
@@ -161,45 +161,57 @@ impl Replica {
 
     /// The listed replicas that, as this leader knows, have lost entries which they had confirmed.
     pub fn lost_entries(&self) -> Vec<ReplicaId> {
-        let lost = self.member.raft.followers().into_iter().filter(|it| it.lost).map(|it| it.replica);
-        lost.filter(|replica| self.roster.replica(replica.node) == Some(*replica)).collect()
+        let lost = self.member.raft.followers().into_iter().filter(|follower| follower.lost);
+        let replicas = lost.map(|follower| follower.replica);
+        replicas.filter(|replica| self.roster.replica(replica.node) == Some(*replica)).collect()
     }
 
+    /// Takes the next of steps 1 to 3 in the module's description.
+    ///
     /// # Errors
     /// The reason why the change waits.
     fn take_reconcile_step(&mut self, step: &mut Step) -> Result<(), String> {
         let group = self.setup.group;
         let own = self.member.raft.replica();
-        let want: BTreeSet<ReplicaId> = self.roster.placement(group, false).into_iter().collect();
-        let wish: BTreeSet<ReplicaId> = self.roster.placement(group, true).into_iter().collect();
+        let wanted: BTreeSet<ReplicaId> = self.roster.placement(group, false).into_iter().collect();
+        // The voters once the nodes that are listed as learners have been promoted.
+        let future: BTreeSet<ReplicaId> = self.roster.placement(group, true).into_iter().collect();
         let current = self.member.raft.membership().clone();
         let learners: BTreeSet<ReplicaId> =
-            want.union(&wish).copied().filter(|id| !current.voters.contains(id)).collect();
+            wanted.union(&future).copied().filter(|id| !current.voters.contains(id)).collect();
         let followers = self.member.raft.followers();
-        let followers: BTreeMap<ReplicaId, FollowerStatus> = followers.into_iter().map(|it| (it.replica, it)).collect();
-        let last = self.member.raft.last_index();
-        let fit =
-            |id: &ReplicaId| followers.get(id).is_some_and(|it| it.active && !it.lost && it.matched + LAG_MAX >= last);
-        if want == current.voters || want.is_empty() {
+        let followers: BTreeMap<ReplicaId, FollowerStatus> =
+            followers.into_iter().map(|follower| (follower.replica, follower)).collect();
+        let last_index = self.member.raft.last_index();
+        let is_active = |id: &ReplicaId| followers.get(id).is_some_and(|follower| follower.active);
+        let has_caught_up = |id: &ReplicaId| {
+            let Some(follower) = followers.get(id) else { return false };
+            follower.active && !follower.lost && follower.matched + LAG_MAX >= last_index
+        };
+
+        // The voters stay as they are, and only the learners may change.
+        if wanted == current.voters || wanted.is_empty() {
             return self.change(step, &current.voters, &learners, &current);
         }
-        if let Some(late) = want.iter().find(|id| !current.voters.contains(id) && !fit(id)) {
+        // A new voter catches up as a learner first.
+        if let Some(late) = wanted.iter().find(|id| !current.voters.contains(id) && !has_caught_up(id)) {
             self.change(step, &current.voters, &learners, &current)?;
             return Err(format!("{late} to catch up"));
         }
-        let answering = want.iter().filter(|id| **id == own || followers.get(id).is_some_and(|it| it.active)).count();
-        if answering <= want.len() / 2 {
-            return Err(format!("a majority of the new voters to answer: {answering} of {} do", want.len()));
+        let answering = wanted.iter().filter(|id| **id == own || is_active(id)).count();
+        if answering <= wanted.len() / 2 {
+            return Err(format!("a majority of the new voters to answer: {answering} of {} do", wanted.len()));
         }
-        if !want.contains(&own) {
-            let stays = |id: &&ReplicaId| current.voters.contains(id) && fit(id);
-            if let Some(successor) = want.iter().find(stays) {
+        // A leader that is to be removed hands over first, if one of the remaining voters is ready.
+        if !wanted.contains(&own) {
+            let stays = |id: &&ReplicaId| current.voters.contains(id) && has_caught_up(id);
+            if let Some(successor) = wanted.iter().find(stays) {
                 self.member.raft.transfer_to(step.now, successor.node);
                 return Err(format!("{successor} to take over the lead"));
             }
         }
-        let learners = wish.difference(&want).copied().collect();
-        self.change(step, &want, &learners, &current)
+        let learners = future.difference(&wanted).copied().collect();
+        self.change(step, &wanted, &learners, &current)
     }
 
     fn change(
@@ -210,7 +222,7 @@ impl Replica {
         current: &crate::raft::Membership,
     ) -> Result<(), String> {
         let is_on_its_way = current.is_joint() && bugs::has(Bug::ChangeDuringAChange);
-        if (voters, learners) == (&current.voters, &current.learners) && !is_on_its_way {
+        if *voters == current.voters && *learners == current.learners && !is_on_its_way {
             return Ok(());
         }
         let changed = self.member.raft.change_membership(step.now, voters.clone(), learners.clone());
@@ -221,12 +233,14 @@ impl Replica {
     /// home then need not wait for it.
     fn remove_from_bus(&mut self, step: &mut Step) {
         let member = &self.member;
-        let Some(home) = member.leadership.as_ref().map(|leadership| &leadership.home) else { return };
+        let Some(leadership) = &member.leadership else { return };
+        let home = &leadership.home;
         let listed = |node: &NodeId, incarnation| match self.roster.nodes.get(node) {
             None => false,
             Some(listed) => listed.incarnation.is_none_or(|known| known == incarnation),
         };
-        let mut gone = member.machine.memory().members().iter().filter(|(node, life)| !listed(node, **life));
+        let bus_members = member.machine.memory().members();
+        let mut gone = bus_members.iter().filter(|(node, incarnation)| !listed(node, **incarnation));
         let Some((node, incarnation)) = gone.find(|(node, _)| !home.has_lease(**node, step.now.mono_us)) else {
             return;
         };

@@ -129,7 +129,7 @@ pub struct Roster {
 }
 
 /// Older versions do not know the last fields, so these are left out while they have their defaults. MessagePack finds
-/// a field by its place: a field stays if a later one does.
+/// a field by its position, so a field is written whenever a later one is.
 impl Serialize for Roster {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let has_history = self.history != History::default();
@@ -165,7 +165,10 @@ pub struct Raised {
 impl Raised {
     /// None for the first level.
     pub fn to(level: u32) -> Option<Self> {
-        (level > level::FIRST).then(|| Self { level, version: level::version_of(level).to_owned() })
+        if level <= level::FIRST {
+            return None;
+        }
+        Some(Self { level, version: level::version_of(level).to_owned() })
     }
 }
 
@@ -180,7 +183,7 @@ impl Roster {
         self.raised.as_ref().map_or(level::version_of(level::FIRST), |raised| &raised.version)
     }
 
-    /// Whether a restore or a recovery has made the cluster. One of a version before 0.3.0 leaves no such trace.
+    /// Whether a restore or a recovery has made the cluster. Versions before 0.3.0 did not record that.
     pub fn is_restored(&self) -> bool {
         !self.history.ancestors.is_empty()
     }
@@ -227,7 +230,8 @@ impl Roster {
             NodeStanding::Learner => learners,
             NodeStanding::Leaving => false,
         };
-        let nodes: Vec<NodeId> = self.nodes.iter().filter(|(_, it)| takes_part(it)).map(|(node, _)| *node).collect();
+        let eligible = self.nodes.iter().filter(|(_, listed)| takes_part(listed));
+        let nodes: Vec<NodeId> = eligible.map(|(node, _)| *node).collect();
         let count = nodes.len();
         let start = group.0 as usize;
         let chosen = (0..count.min(self.replicas as usize)).map(|offset| nodes[(start + offset) % count]);
@@ -244,7 +248,7 @@ impl Roster {
     }
 
     /// Applies a node's new addresses in the entry at `index`. Another node may still be listed there, if the two have
-    /// swapped places.
+    /// swapped addresses.
     pub(crate) fn move_node(&mut self, index: Index, node: NodeId, to: &Addresses) {
         if let Some(listed) = self.nodes.get_mut(&node).filter(|listed| !listed.is_at(to)) {
             listed.move_to(to.clone());
@@ -317,9 +321,10 @@ impl Roster {
     }
 
     fn check_addresses(&self, node: NodeId, new: &Listed) -> Result<(), Error> {
-        let addresses = |it: &Listed| BTreeSet::from([it.client.clone(), it.peer.clone(), it.http.clone()]);
-        let taken = self.nodes.iter().filter(|(name, _)| **name != node);
-        for (name, listed) in taken {
+        let addresses =
+            |listed: &Listed| BTreeSet::from([listed.client.clone(), listed.peer.clone(), listed.http.clone()]);
+        let others = self.nodes.iter().filter(|(name, _)| **name != node);
+        for (name, listed) in others {
             if let Some(address) = addresses(new).intersection(&addresses(listed)).next() {
                 return Err(invalid(format!("{address} is an address of {name}")));
             }
@@ -350,7 +355,9 @@ impl Roster {
                 "without {node} there are {left} nodes for {replicas} replicas, so fewer may fail: add a node first, replace this one, or use --force"
             )));
         }
-        self.history.wants_replicas |= voted && left < replicas && self.level() >= level::HISTORY;
+        if voted && left < replicas && self.level() >= level::HISTORY {
+            self.history.wants_replicas = true;
+        }
         Ok(())
     }
 

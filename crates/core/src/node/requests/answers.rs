@@ -57,8 +57,9 @@ impl Replica {
         let own_session = sent.own_session && sent.slot.is_some();
         let sent_once = sent.sends <= 1 && !must_succeed;
         match next(result.as_ref().err(), sent.own_session, sent_once) {
+            // This node has cancelled the wait itself, so the client is told to ask another node.
             Next::Reply
-                if sent.is_interrupted && result.as_ref().is_err_and(|it| it.code == ErrorCode::WaitCancelled) =>
+                if sent.is_interrupted && matches!(&result, Err(error) if error.code == ErrorCode::WaitCancelled) =>
             {
                 return self.reply(step, id, Err(waits::interrupted()));
             }
@@ -86,6 +87,7 @@ impl Replica {
         if let Ok(Response::OpenSession(opened)) = &result {
             self.requests.sessions.opened(id, opened.session, now_us);
             self.reply(step, id, result);
+            // Send the requests that were waiting for a session.
             return self.dispatch_each(step, |sent| sent.slot.is_none());
         }
         self.reply(step, id, result.map_err(Error::without_stored));
@@ -101,7 +103,7 @@ impl Replica {
         // them. Acquires that wait have no such order.
         let overtaken = current.is_some() && current != session && !waits::waits_for_lock(&sent.request);
         let is_cancel = matches!(sent.request, Request::Cancel(_));
-        let result = if sent.sends > 1 || is_cancel {
+        let error = if sent.sends > 1 || is_cancel {
             let what = "this node's session ended while the command was on its way";
             Some(Error::new(ErrorCode::OutcomeUnknown, what))
         } else if overtaken {
@@ -116,7 +118,7 @@ impl Replica {
         if let Some(session) = session {
             self.requests.sessions.ended(session);
         }
-        match result {
+        match error {
             Some(error) => self.reply(step, id, Err(error)),
             None => self.requests.table.send_at(id, step.now.mono_us),
         }

@@ -15,11 +15,11 @@ use crate::node::effect::SessionRef;
 pub enum Claim {
     /// Messages of this queue.
     Messages { queue: String },
-    /// The same for a named receive, whose client may have these very deliveries from a repeat.
+    /// The same for a named receive, whose client may have received the same deliveries through a retry.
     Named { queue: String },
     /// Locks.
     Locks { lock: String, also: Vec<String>, client: String },
-    /// The right to fill this key.
+    /// The fill lease of this key.
     Fill { key: String },
 }
 
@@ -86,7 +86,7 @@ pub enum Won {
     Named { queue: String, receipts: Vec<Receipt> },
     /// Locks, with the command that releases them.
     Locks(Release),
-    /// The right to fill this key.
+    /// The fill lease of this key.
     Fill { key: String, token: u64 },
 }
 

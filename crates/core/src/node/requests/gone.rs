@@ -53,19 +53,21 @@ impl ClientRequests {
         self.table.has_client(id) && self.table.for_leader(id).is_some_and(|sent| sent.sends > 0 && wins_once(sent))
     }
 
-    /// Keeps a request without a client that may leave messages hidden, until it has had a leader for [`UNDO_US`].
-    /// Returns whether its deadline has moved.
+    /// Extends the deadline of a request that has no client and may leave messages invisible, until the group has had a
+    /// leader for [`UNDO_US`]. Returns whether the deadline was extended.
     pub(super) fn outlasts_outage(&mut self, id: u64, now_us: u64) -> bool {
-        let Some(until_us) = self.leaderless_us.map(|at_us| at_us + UNDO_US).filter(|it| *it > now_us) else {
+        let Some(leaderless_us) = self.leaderless_us else { return false };
+        let until_us = leaderless_us + UNDO_US;
+        if until_us <= now_us || self.table.has_client(id) {
             return false;
-        };
-        let hides =
-            |it: &Request| it.dequeue().is_some() || matches!(it, Request::AckAndDequeue(_) | Request::GiveBack(_));
-        let stays = !self.table.has_client(id) && self.table.for_leader(id).is_some_and(|sent| hides(&sent.request));
-        if stays {
+        }
+        let Some(LeaderRequest { request, .. }) = self.table.for_leader(id) else { return false };
+        let hides_messages =
+            request.dequeue().is_some() || matches!(request, Request::AckAndDequeue(_) | Request::GiveBack(_));
+        if hides_messages {
             self.table.set_deadline(id, until_us);
         }
-        stays
+        hides_messages
     }
 
     fn is_abandoned(&self, id: u64) -> bool {
@@ -100,8 +102,11 @@ impl Replica {
 
     /// Notes a grant in a client's own session, in case the answer is undelivered.
     pub(super) fn note_grant(&mut self, client: RequestId, entry: &Entry, result: &Result<Response, Error>) {
-        if let (Kind::Leader(sent), Ok(Response::Acquire(_))) = (&entry.kind, result)
-            && let (Request::Acquire(acquire), Some(slot), false) = (&sent.request, sent.slot, sent.own_session)
+        if let Kind::Leader(sent) = &entry.kind
+            && !sent.own_session
+            && matches!(result, Ok(Response::Acquire(_)))
+            && let Request::Acquire(acquire) = &sent.request
+            && let Some(slot) = sent.slot
         {
             let cancel = claim::cancellation(acquire, slot.sequence);
             self.requests.abandoned_acquires.granted(client, Acquired { session: slot.session, cancel });
@@ -115,8 +120,8 @@ impl Replica {
         self.end_wait(step, id);
     }
 
-    /// Asks the leader to end the wait of an abandoned request. A reentry never waits, and is not cancelled: together
-    /// with the release that follows its answer, that would end the grant which its client still holds.
+    /// Asks the leader to end the wait of an abandoned request. A reentry never waits, and is not cancelled. Its answer
+    /// is followed by a release, and the two together would end the grant that its client still holds.
     fn end_wait(&mut self, step: &mut Step, id: u64) {
         let Some(sent) = self.requests.table.for_leader_mut(id) else { return };
         if sent.sends == 0 {
@@ -129,7 +134,7 @@ impl Replica {
             dequeue.wait_ms = LAST_WAIT_MS;
             self.dispatch(step, id);
         } else if sent.is_interrupted && sent.keep_ms.is_some() {
-            // Unlike a cancellation, its next send keeps the client's place in line.
+            // Unlike a cancellation, its next send keeps the client's position in line.
             self.requests.table.send_at(id, step.now.mono_us);
         } else if let Some(slot) = sent.slot
             && let Request::Acquire(acquire) = &sent.request
@@ -153,9 +158,9 @@ impl Replica {
             return true;
         }
         let next_leader_knows = error.code == ErrorCode::NotLeader && self.roster.level() >= level::PROBES;
-        // There is no duplicate that could win something.
-        let settled =
-            sent.sends <= 1 || error.is_stored() || (waits::dequeue_wait_ms(&sent.request) > 0 && !next_leader_knows);
+        let is_forgotten_dequeue = waits::dequeue_wait_ms(&sent.request) > 0 && !next_leader_knows;
+        // The request is settled if no duplicate of it could still win something.
+        let settled = sent.sends <= 1 || error.is_stored() || is_forgotten_dequeue;
         if settled {
             self.reply(step, id, Err(error.clone()));
         }
@@ -167,7 +172,7 @@ impl Replica {
         if self.roster.level() >= level::PROBES {
             return;
         }
-        for id in self.requests.table.chosen(|sent| waits::dequeue_wait_ms(&sent.request) > 0) {
+        for id in self.requests.table.matching(|sent| waits::dequeue_wait_ms(&sent.request) > 0) {
             if self.requests.is_abandoned(id) {
                 self.reply(step, id, Err(Error::new(ErrorCode::NoLeader, "the leader has changed")));
             }
@@ -179,21 +184,21 @@ impl Replica {
         match won {
             _ if bugs::has(Bug::GrantLeftToWhoIsGone) => {}
             Won::Messages { queue, receipts } if self.roster.level() >= level::GIVES_BACK => {
-                self.ask_for_itself(step, GiveBack { queue, receipts }.into());
+                self.send_own_request(step, GiveBack { queue, receipts }.into());
             }
             Won::Messages { queue, receipts } => {
                 for receipt in receipts {
-                    self.ask_for_itself(step, claim::nack(&queue, receipt));
+                    self.send_own_request(step, claim::nack(&queue, receipt));
                 }
             }
             Won::Named { queue, receipts } if self.roster.level() >= level::QUEUE_RULES_V4 => {
                 for receipts in receipts.chunks(BATCH_MAX as usize - 1) {
                     let receipts = [&[ONLY_UNREPEATED], receipts].concat();
-                    self.ask_for_itself(step, GiveBack { queue: queue.clone(), receipts }.into());
+                    self.send_own_request(step, GiveBack { queue: queue.clone(), receipts }.into());
                 }
             }
             Won::Named { .. } => {}
-            Won::Locks(release) => self.ask_for_itself(step, release.into()),
+            Won::Locks(release) => self.send_own_request(step, release.into()),
             Won::Fill { key, token } => self.with_agent(step, |agent, turn| agent.return_fill(turn, &key, token)),
         }
     }
@@ -213,7 +218,7 @@ impl Replica {
                 if error.code == ErrorCode::OutcomeUnknown
                     && matches!(sent.request, Request::GiveBack(_) | Request::Nack(_)) =>
             {
-                self.ask_for_itself(step, sent.request);
+                self.send_own_request(step, sent.request);
             }
             Err(_) => {}
         }

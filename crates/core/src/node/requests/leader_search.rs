@@ -78,7 +78,7 @@ impl Replica {
         }
         let names = self.roster.names();
         self.leader_search.guess = self.leader_search.guess.wrapping_add(1);
-        let guess = self.leader_search.guess.checked_rem(names.len())?;
-        names.get(guess).copied()
+        let position = self.leader_search.guess.checked_rem(names.len())?;
+        names.get(position).copied()
     }
 }

@@ -115,8 +115,8 @@ impl ClientRequests {
     }
 
     /// Adds the node's own read of a watched key.
-    pub(crate) fn insert_look(&mut self, key: Arc<str>, now_us: u64) -> u64 {
-        self.table.insert(None, Payer::default(), now_us + LOOK_US_MAX, Kind::Cache(CacheReply::Look(key)))
+    pub(crate) fn insert_watch_read(&mut self, key: Arc<str>, now_us: u64) -> u64 {
+        self.table.insert(None, Payer::default(), now_us + LOOK_US_MAX, Kind::Cache(CacheReply::WatchRead(key)))
     }
 
     fn remove(&mut self, id: u64) -> Option<Entry> {
@@ -164,10 +164,8 @@ impl Replica {
         }
         if let Err(error) = self.check_health(&request) {
             let explains = matches!(request, Request::ExplainQueue(_));
-            return step
-                .effects
-                .reply
-                .push((client, if explains { Ok(no_quorum(self.setup.group)) } else { Err(error) }));
+            let result = if explains { Ok(no_quorum(self.setup.group)) } else { Err(error) };
+            return step.effects.reply.push((client, result));
         }
         waits::cap(&mut request, deadline_us.saturating_sub(step.now.mono_us));
         let asked = match request.answered_by() {
@@ -186,11 +184,14 @@ impl Replica {
             return Err(Error::new(ErrorCode::ShuttingDown, format!("{} is about to stop", self.setup.node)));
         }
         let room = self.requests.table.check_room(payer, request, self.setup.timing.pending_max);
-        room.inspect_err(|_| mark(Rare::NodeOverloaded))
+        if room.is_err() {
+            mark(Rare::NodeOverloaded);
+        }
+        room
     }
 
-    /// The payer as other nodes are told: below feature level 3 some of them cannot read one.
-    fn to_send(&self, payer: &Payer) -> Payer {
+    /// The payer to send to other nodes. Below feature level 3 that is nobody, because some nodes cannot read a payer.
+    fn payer_to_send(&self, payer: &Payer) -> Payer {
         if self.roster.level() >= level::QUOTAS { payer.clone() } else { Payer::default() }
     }
 
@@ -210,10 +211,13 @@ impl Replica {
             Request::DropCopies(drop) => self.drop_copies(step, drop),
             Request::Explain(explain) => Response::Explain(self.explain(step, &explain.key)),
             Request::WatchKey(watch) => {
-                self.agent.valid_tag(step.now.mono_us).ok_or_else(|| self.agent.no_lease())?;
+                if self.agent.valid_tag(step.now.mono_us).is_none() {
+                    return Err(self.agent.no_lease());
+                }
                 let caller =
                     self.requests.table.insert(Some(client), payer, deadline_us, Kind::Cache(CacheReply::Watch));
-                self.watches.add(caller, &watch.key, watch.seen, step.now.mono_us + u64::from(watch.wait_ms) * 1_000);
+                let until_us = step.now.mono_us + u64::from(watch.wait_ms) * 1_000;
+                self.watches.add(caller, &watch.key, watch.seen, until_us);
                 return Ok(());
             }
             Request::WriteBackAll(_) => {
@@ -223,7 +227,8 @@ impl Replica {
                 return Ok(());
             }
             _ => {
-                let (key, mut operation) = operation_of(&request, self.to_send(&payer)).ok_or_else(not_for_a_group)?;
+                let (key, mut operation) =
+                    operation_of(&request, self.payer_to_send(&payer)).ok_or_else(not_for_a_group)?;
                 if let CacheOperation::Write(mutation) = &mut operation {
                     mutation.through |= self.must_write_through();
                 }
@@ -259,21 +264,22 @@ impl Replica {
         if session.is_none() {
             check_without_session(&mut request, deadline_us.saturating_sub(now_us))?;
         }
-        let (slot, own_session) = match session {
+        let is_sessionless = waits::is_sessionless(&request);
+        let own_session = session.is_none() && !is_sessionless;
+        let slot = match session {
+            // The slot carries the id of the session to open.
             Some(SessionRef { session, .. }) if self.chooses_session(&request) => {
-                (Some(SessionSlot { session, ..SessionSlot::default() }), false)
+                Some(SessionSlot { session, ..SessionSlot::default() })
             }
-            _ if waits::is_sessionless(&request) => (Some(SessionSlot::default()), false),
-            Some(SessionRef { session, sequence, acked_below }) => {
-                (Some(SessionSlot { session, sequence, acked_below }), false)
-            }
-            None => (self.requests.sessions.take(waits::waits_for_lock(&request), now_us), true),
+            _ if is_sessionless => Some(SessionSlot::default()),
+            Some(SessionRef { session, sequence, acked_below }) => Some(SessionSlot { session, sequence, acked_below }),
+            None => self.requests.sessions.take(waits::waits_for_lock(&request), now_us),
         };
-        let clients_acquire = session.filter(|_| matches!(request, Request::Acquire(_)));
+        let is_acquire = matches!(request, Request::Acquire(_));
         let mut sent = LeaderRequest::new(request, slot, own_session, now_us);
         sent.keep_ms = keep_ms;
         let id = self.requests.table.insert(Some(client), payer, deadline_us, Kind::Leader(sent));
-        if let Some(SessionRef { session, sequence, .. }) = clients_acquire {
+        if is_acquire && let Some(SessionRef { session, sequence, .. }) = session {
             self.requests.abandoned_acquires.asked((session, sequence));
         }
         self.dispatch(step, id);
@@ -288,7 +294,7 @@ impl Replica {
         self.requests.polls.ended(id, &entry, &result, step.now.mono_us);
         match &entry.kind {
             Kind::Cache(CacheReply::Watch) => self.watches.remove(id),
-            Kind::Cache(CacheReply::Look(key)) => return self.looked(step, id, key, result),
+            Kind::Cache(CacheReply::WatchRead(key)) => return self.watch_read_done(step, id, key, result),
             _ => {}
         }
         let Some(client) = entry.client else {
@@ -298,6 +304,8 @@ impl Replica {
             return self.settle_own(step, entry, result);
         };
         self.note_grant(client, &entry, &result);
+        // The cache and the log give several kinds of request the same response. Convert it to the one that the client
+        // expects.
         let result = match (result, &entry.kind) {
             (Ok(Response::Put(written)), Kind::Cache(CacheReply::Written(answer))) => Ok(answer(written)),
             (Ok(Response::Add(added)), Kind::Cache(CacheReply::AddExpiring)) => Ok(Response::AddExpiring(added)),
@@ -339,19 +347,22 @@ impl Replica {
     }
 
     fn interrupt(&mut self, step: &mut Step, id: u64, why: &str) {
-        if let Some(sent) = self.requests.table.for_leader_mut(id) {
-            sent.is_interrupted |= sent.waits_at_leader && sent.own_session && sent.keep_ms.is_some();
+        if let Some(sent) = self.requests.table.for_leader_mut(id)
+            && sent.waits_at_leader
+            && sent.own_session
+            && sent.keep_ms.is_some()
+        {
+            sent.is_interrupted = true;
         }
         match self.requests.table.for_leader(id) {
             // This node gives back what the dequeue still wins, so the client need not deal with an unknown outcome.
             Some(sent) if waits::dequeue_wait_ms(&sent.request) > 0 => {
                 self.abandon(step, id, Ok(claim::no_messages(&sent.request)))
             }
-            _ => self.give_up(
-                step,
-                id,
-                Error::new(ErrorCode::OutcomeUnknown, format!("{why}; the request may still be executed")),
-            ),
+            _ => {
+                let what = format!("{why}; the request may still be executed");
+                self.give_up(step, id, Error::new(ErrorCode::OutcomeUnknown, what));
+            }
         }
     }
 
@@ -367,11 +378,13 @@ impl Replica {
                 Err(unknown)
             }
             Kind::Cache(reply) => {
-                if !self.copies.abandon(id) {
+                // An operation that still waits for clients to drop their copies has not reached the agent.
+                let was_held_back = self.copies.abandon(id);
+                if !was_held_back {
                     self.with_agent(step, |agent, turn| agent.abandon(turn, id));
                 }
-                if let CacheReply::Look(key) = reply {
-                    self.looked(step, id, key, Err(unknown.clone()));
+                if let CacheReply::WatchRead(key) = reply {
+                    self.watch_read_done(step, id, key, Err(unknown.clone()));
                 }
                 Err(unknown)
             }
@@ -404,7 +417,8 @@ impl Replica {
             let what = format!("group {} has had no leader for the whole time of the request", self.setup.group.0);
             return Err(Error::new(ErrorCode::NoLeader, what).retry_after(500));
         }
-        if let Some(slot) = sent.slot.filter(|_| sent.own_session)
+        if sent.own_session
+            && let Some(slot) = sent.slot
             && let Request::Acquire(acquire) = request
         {
             self.cancel_wait(step, slot.session, cancellation(acquire, slot.sequence).into());

@@ -30,7 +30,7 @@ pub(crate) struct OwnSessions {
     waits: WaitSessions,
 }
 
-/// A command's place in a session.
+/// A command's slot in a session.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SessionSlot {
     pub(super) session: u64,
@@ -45,14 +45,16 @@ impl OwnSessions {
         if waits_for_lock && !bugs::has(Bug::WaitHoldsTheWindow) {
             return self.waits.take(now_us);
         }
-        self.commands.take().map(|(session, sequence)| SessionSlot { session, sequence, acked_below: 0 })
+        let (session, sequence) = self.commands.take()?;
+        Some(SessionSlot { session, sequence, acked_below: 0 })
     }
 
     /// The next slot in the session with this id. None if that session has expired.
     pub(super) fn take_in(&mut self, session: u64, now_us: u64) -> Option<SessionSlot> {
-        match self.commands.session() == Some(session) {
-            true => self.take(false, now_us),
-            false => self.waits.take_in(session, now_us),
+        if self.commands.session() == Some(session) {
+            self.take(false, now_us)
+        } else {
+            self.waits.take_in(session, now_us)
         }
     }
 
@@ -62,7 +64,7 @@ impl OwnSessions {
         self.waits.done(slot);
     }
 
-    /// All sequences of this session below the result are done.
+    /// The sequence below which all commands of this session are done.
     pub(super) fn acked_below(&self, session: u64) -> u64 {
         self.waits.acked_below(session).unwrap_or_else(|| self.commands.acked_below())
     }
@@ -87,7 +89,9 @@ impl OwnSessions {
     /// Notes that a request is no longer in flight. It may have been one that opens a session.
     pub(super) fn removed(&mut self, id: u64) {
         for opening in [&mut self.opening, &mut self.waits.opening] {
-            opening.take_if(|opening| *opening == id);
+            if *opening == Some(id) {
+                *opening = None;
+            }
         }
     }
 }
@@ -109,7 +113,7 @@ impl Replica {
             self.dispatch(step, id);
         } else if now_us >= sessions.kept_us + keep_alive_us {
             sessions.kept_us = now_us;
-            self.ask_for_itself(step, Request::KeepAlive(KeepAlive { group: self.setup.group.0 }));
+            self.send_own_request(step, Request::KeepAlive(KeepAlive { group: self.setup.group.0 }));
         }
     }
 
@@ -126,7 +130,8 @@ impl Replica {
         let request = Request::OpenSession(OpenSession { group: self.setup.group.0, timeout_ms: 0 });
         let mut slot = SessionSlot::default();
         if self.chooses_session(&request) {
-            let random = split_mix(&mut (self.setup.seed ^ self.requests.table.next_id()));
+            let mut seed = self.setup.seed ^ self.requests.table.next_id();
+            let random = split_mix(&mut seed);
             slot.session = session_id::new(random, Owner::Node);
         }
         self.insert_own(step, request, Some(slot))

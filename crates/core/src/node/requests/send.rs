@@ -24,8 +24,10 @@ impl ClientRequests {
             sent.slot = self.sessions.take(waits_for_lock(&sent.request), now_us).or(sent.slot);
         }
         let slot = sent.slot?;
-        let stream = &mut self.stream;
-        sent.position = sent.position.filter(|position| stream.is_current(*position)).or_else(|| stream.next());
+        // A resend keeps its position, unless a new stream has begun.
+        if !sent.position.is_some_and(|position| self.stream.is_current(position)) {
+            sent.position = self.stream.next();
+        }
         let at = sent.position?;
         let again_us = now_us + resend_us(sent, shortest_us);
         sent.sends += 1;
@@ -43,7 +45,7 @@ impl Replica {
     pub(super) fn dispatch(&mut self, step: &mut Step, id: u64) {
         let Some((leader, _)) = self.leader() else { return };
         let shortest_us = self.setup.timing.resend_us;
-        let payer = self.to_send(self.requests.table.payer(id));
+        let payer = self.payer_to_send(self.requests.table.payer(id));
         let Some(forward) = self.requests.forward(id, payer, step.now.mono_us, shortest_us, self.roster.level()) else {
             return;
         };
@@ -72,7 +74,8 @@ impl Replica {
     /// Schedules a new stream, because the leader misses a command of this one. The pause lets an overloaded leader
     /// catch up.
     pub(crate) fn out_of_order(&mut self, step: &Step, stream: u64) {
-        self.requests.stream.lost(stream, step.now.mono_us, self.setup.timing.resend_us / 50);
+        let pause_us = self.setup.timing.resend_us / 50;
+        self.requests.stream.lost(stream, step.now.mono_us, pause_us);
     }
 
     /// Sends every request without an answer again, in the order of arrival.
@@ -87,7 +90,7 @@ impl Replica {
 
     /// Dispatches the matching requests, in the order of arrival.
     pub(super) fn dispatch_each(&mut self, step: &mut Step, which: fn(&LeaderRequest) -> bool) {
-        for id in self.requests.table.chosen(which) {
+        for id in self.requests.table.matching(which) {
             self.dispatch(step, id);
         }
     }
@@ -114,7 +117,7 @@ impl Replica {
 
     /// Sends a command on behalf of this node itself. A cancellation belongs to the session of its acquire: see
     /// [`Self::cancel_wait`].
-    pub(crate) fn ask_for_itself(&mut self, step: &mut Step, request: Request) {
+    pub(crate) fn send_own_request(&mut self, step: &mut Step, request: Request) {
         if bugs::EXTRA_CHECKS {
             assert!(!matches!(request, Request::Cancel(_)), "in this session, it would cancel another command");
         }
@@ -124,7 +127,7 @@ impl Replica {
     }
 
     /// Sends a command that belongs in the session of a client that is gone. The leader chooses its sequence.
-    pub(crate) fn ask_in_session_of(&mut self, step: &mut Step, session: u64, request: Request) {
+    pub(crate) fn send_in_client_session(&mut self, step: &mut Step, session: u64, request: Request) {
         let slot = SessionSlot { session, sequence: 0, acked_below: 0 };
         let sent = LeaderRequest::new(request, Some(slot), false, step.now.mono_us);
         let id = self.requests.table.insert(None, Payer::default(), step.now.mono_us + UNDO_US, Kind::Leader(sent));

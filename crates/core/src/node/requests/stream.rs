@@ -92,7 +92,8 @@ impl Outgoing {
         }
         let short = now_us < self.began_us + SHORT_LIFE_PAUSES * pause_us;
         self.short_lived = if short { (self.short_lived + 1).min(DOUBLINGS_MAX + 1) } else { 0 };
-        self.restart_us = Some(now_us + (pause_us << self.short_lived.saturating_sub(1)));
+        let doublings = self.short_lived.saturating_sub(1);
+        self.restart_us = Some(now_us + (pause_us << doublings));
     }
 
     /// Whether it is time to start the next stream.
@@ -108,7 +109,7 @@ const CLOSED_MAX: usize = 16;
 /// The leader's side: how far the leader has accepted each node's stream.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming {
-    taken: BTreeMap<NodeId, Position>,
+    accepted: BTreeMap<NodeId, Position>,
     /// The last streams of each node in which a command was rejected for good.
     closed: BTreeMap<NodeId, VecDeque<u64>>,
 }
@@ -116,26 +117,28 @@ pub(crate) struct Incoming {
 impl Incoming {
     /// Whether a command can be accepted now.
     pub(crate) fn admits(&self, from: NodeId, at: Position) -> bool {
-        let taken = self.taken.get(&from).filter(|taken| taken.stream == at.stream);
+        let accepted = self.accepted.get(&from).filter(|accepted| accepted.stream == at.stream);
         let closed = self.closed.get(&from).is_some_and(|streams| streams.contains(&at.stream));
-        let next = taken.map_or(0, |taken| taken.position) + u64::from(!closed);
-        bugs::has(Bug::CommandsTakenOutOfOrder) || at.position <= next
+        let last_accepted = accepted.map_or(0, |accepted| accepted.position);
+        // A closed stream accepts only duplicates.
+        let position_max = if closed { last_accepted } else { last_accepted + 1 };
+        bugs::has(Bug::CommandsTakenOutOfOrder) || at.position <= position_max
     }
 
     /// Whether this command was accepted before, and so is in the log.
     pub(crate) fn has(&self, from: NodeId, at: Position) -> bool {
-        let taken = self.taken.get(&from).filter(|taken| taken.stream == at.stream);
-        taken.is_some_and(|taken| (1..=taken.position).contains(&at.position))
+        let accepted = self.accepted.get(&from).filter(|accepted| accepted.stream == at.stream);
+        accepted.is_some_and(|accepted| (1..=accepted.position).contains(&at.position))
     }
 
     /// Notes that a command is in the log.
-    pub(crate) fn take(&mut self, from: NodeId, at: Position) {
+    pub(crate) fn accept(&mut self, from: NodeId, at: Position) {
         if at.position == 0 {
             return;
         }
-        let taken = self.taken.entry(from).or_default();
-        if taken.stream != at.stream || taken.position < at.position {
-            *taken = at;
+        let accepted = self.accepted.entry(from).or_default();
+        if accepted.stream != at.stream || accepted.position < at.position {
+            *accepted = at;
         }
     }
 
@@ -170,12 +173,12 @@ mod tests {
     #[test]
     fn after_a_refusal_a_stream_takes_nothing_new_and_the_next_does() {
         let mut incoming = Incoming::default();
-        incoming.take(node(), at(7, 1));
+        incoming.accept(node(), at(7, 1));
         incoming.close(node(), at(7, 2));
         assert!(!incoming.admits(node(), at(7, 2)), "a late duplicate");
         assert!(incoming.admits(node(), at(7, 1)), "it is in the log");
         assert!(incoming.admits(node(), at(8, 1)));
-        incoming.take(node(), at(8, 1));
+        incoming.accept(node(), at(8, 1));
         incoming.close(node(), at(9, 1));
         assert!(!incoming.admits(node(), at(9, 1)), "a late duplicate of a stream's first");
         assert!(!incoming.admits(node(), at(7, 1)), "of a stream before the last");
@@ -191,14 +194,14 @@ mod tests {
         assert!(!incoming.admits(node(), at(7, 2)));
         for position in 1..=3 {
             assert!(incoming.admits(node(), at(7, position)));
-            incoming.take(node(), at(7, position));
+            incoming.accept(node(), at(7, position));
         }
         assert!(incoming.admits(node(), at(7, 1)));
-        incoming.take(node(), at(7, 1));
+        incoming.accept(node(), at(7, 1));
         assert!(incoming.has(node(), at(7, 3)) && !incoming.has(node(), at(7, 4)) && !incoming.has(node(), at(6, 1)));
         assert!(incoming.admits(node(), at(7, 4)) && !incoming.admits(node(), at(7, 5)));
         assert!(incoming.admits(node(), at(0, 0)));
-        incoming.take(node(), at(0, 0));
+        incoming.accept(node(), at(0, 0));
         assert!(incoming.admits(node(), at(7, 4)));
         incoming = Incoming::default();
         assert!(!incoming.admits(node(), at(7, 4)));
@@ -207,10 +210,10 @@ mod tests {
     #[test]
     fn a_new_stream_begins_at_its_first_position() {
         let mut incoming = Incoming::default();
-        incoming.take(node(), at(7, 1));
+        incoming.accept(node(), at(7, 1));
         assert!(!incoming.admits(node(), at(8, 2)));
         assert!(incoming.admits(node(), at(8, 1)));
-        incoming.take(node(), at(8, 1));
+        incoming.accept(node(), at(8, 1));
         assert!(!incoming.admits(node(), at(7, 2)));
     }
 

@@ -20,8 +20,9 @@ pub(super) struct Table {
     last_id: u64,
     /// How many of them may wait for long.
     long: usize,
-    /// How many are looks. They take no place: their watches have one, and after a failover all of them look at once.
-    looks: usize,
+    /// How many are this node's reads of watched keys. They do not count against the limit: their watches already do,
+    /// and after a failover all watched keys are read at once.
+    watch_reads: usize,
     by_deadline: BTreeSet<(u64, u64)>,
     /// Those for the leader, by the time at which they are sent (again).
     by_send: BTreeSet<(u64, u64)>,
@@ -56,8 +57,8 @@ impl Kind {
         }
     }
 
-    fn is_look(&self) -> bool {
-        matches!(self, Self::Cache(CacheReply::Look(_)))
+    fn is_watch_read(&self) -> bool {
+        matches!(self, Self::Cache(CacheReply::WatchRead(_)))
     }
 
     fn table(&self) -> ledger::Table {
@@ -84,12 +85,12 @@ pub(super) enum CacheReply {
     Written(fn(Written) -> Response),
     /// A read by the client with this number, which wants to keep a copy.
     Copy { client: u64, key: String },
-    /// Unchanged, and it may be the right to fill a key.
+    /// Unchanged, and it may carry a fill lease.
     Fill,
     /// Unchanged, and it comes when the key differs.
     Watch,
     /// A read of the node itself, for the watchers of this key.
-    Look(Arc<str>),
+    WatchRead(Arc<str>),
 }
 
 impl CacheReply {
@@ -160,16 +161,16 @@ impl Table {
         })
     }
 
-    /// The long waits, and the other requests. Each have a limit of their own.
+    /// The long waits, and the other requests. Each kind has a limit of its own.
     fn fills(&self, max: usize) -> [Fill; 2] {
         [
             ledger::Table::Waits.at(self.long, max),
-            ledger::Table::Requests.at(self.entries.len() - self.long - self.looks, max),
+            ledger::Table::Requests.at(self.entries.len() - self.long - self.watch_reads, max),
         ]
     }
 
     pub(super) fn check_room(&self, payer: &Payer, request: &Request, max: usize) -> Result<(), Error> {
-        // Watches leave places to the waits for messages and locks.
+        // Watches leave a quarter of the slots to the waits for messages and locks.
         let max = if matches!(request, Request::WatchKey(_)) { max - max / 4 } else { max };
         let [waits, others] = self.fills(max);
         let is_long = request.effect().waits && !matches!(request, Request::GetOrFill(_));
@@ -200,8 +201,10 @@ impl Table {
             self.by_send.insert((sent.send_us, id));
         }
         self.long += usize::from(kind.is_long());
-        self.looks += usize::from(kind.is_look());
-        if let Some(client) = client.filter(|_| kind.follows_client()) {
+        self.watch_reads += usize::from(kind.is_watch_read());
+        if let Some(client) = client
+            && kind.follows_client()
+        {
             self.by_client.insert(client, id);
         }
         self.entries.insert(id, Box::new(Entry { client, payer, deadline_us, kind }));
@@ -216,7 +219,7 @@ impl Table {
             self.by_send.remove(&(sent.send_us, id));
         }
         self.long -= usize::from(entry.kind.is_long());
-        self.looks -= usize::from(entry.kind.is_look());
+        self.watch_reads -= usize::from(entry.kind.is_watch_read());
         if let Some(client) = entry.client {
             self.by_client.remove(&client);
         }
@@ -233,7 +236,8 @@ impl Table {
 
     pub(super) fn set_deadline(&mut self, id: u64, deadline_us: u64) {
         if let Some(entry) = self.entries.get_mut(&id) {
-            self.by_deadline.remove(&(std::mem::replace(&mut entry.deadline_us, deadline_us), id));
+            self.by_deadline.remove(&(entry.deadline_us, id));
+            entry.deadline_us = deadline_us;
             self.by_deadline.insert((deadline_us, id));
         }
     }
@@ -248,7 +252,7 @@ impl Table {
         self.entries.iter().filter(|(_, entry)| entry.client.is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// Those of them that the cache answers, except watches, which outlast a bus lease.
+    /// The requests of clients that the cache answers, except watches, which outlast a bus lease.
     pub(super) fn of_cache_clients(&self) -> Vec<u64> {
         let is_meant = |entry: &Entry| matches!(entry.kind, Kind::Cache(_)) && !entry.kind.is_long();
         self.of_clients().into_iter().filter(|id| is_meant(&self.entries[id])).collect()
@@ -267,7 +271,7 @@ impl Table {
         }
     }
 
-    /// The same, mutable.
+    /// Like [`Self::for_leader`], but mutable.
     pub(super) fn for_leader_mut(&mut self, id: u64) -> Option<&mut LeaderRequest> {
         match &mut self.entries.get_mut(&id)?.kind {
             Kind::Leader(sent) => Some(sent),
@@ -302,8 +306,8 @@ impl Table {
     }
 
     /// The matching requests for the leader, in the order of arrival.
-    pub(super) fn chosen(&self, which: fn(&LeaderRequest) -> bool) -> Vec<u64> {
-        let is_chosen = |entry: &Entry| matches!(&entry.kind, Kind::Leader(sent) if which(sent));
-        self.entries.iter().filter(|(_, entry)| is_chosen(entry)).map(|(id, _)| *id).collect()
+    pub(super) fn matching(&self, which: fn(&LeaderRequest) -> bool) -> Vec<u64> {
+        let matches = |entry: &Entry| matches!(&entry.kind, Kind::Leader(sent) if which(sent));
+        self.entries.iter().filter(|(_, entry)| matches(entry)).map(|(id, _)| *id).collect()
     }
 }

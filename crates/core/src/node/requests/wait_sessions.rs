@@ -17,8 +17,8 @@
 use super::own_sessions::SessionSlot;
 use crate::sequence::Sequences;
 
-/// The distance from the lowest sequence in use at which a session takes no more acquires. The cluster keeps more
-/// results than that, so there is always room for the cancellation of each.
+/// A session accepts no more acquires once its next sequence is this far ahead of the lowest one in use. The cluster
+/// keeps more results than that, so there is always room for the cancellation of each.
 const SPAN_MAX: u64 = 16_384;
 
 #[derive(Debug, Default)]
@@ -40,25 +40,32 @@ struct WaitSession {
 impl WaitSessions {
     /// The next slot for an acquire. None if a session has to be opened for it.
     pub(super) fn take(&mut self, now_us: u64) -> Option<SessionSlot> {
-        let last = self.open.last_mut().filter(|last| last.numbers.span() < SPAN_MAX);
-        self.wanted |= last.is_none();
-        last?.take(now_us)
+        match self.open.last_mut() {
+            Some(last) if last.numbers.span() < SPAN_MAX => last.take(now_us),
+            _ => {
+                self.wanted = true;
+                None
+            }
+        }
     }
 
     /// The next slot in this session, for a command that cancels another one. None if the session is not one of these.
     pub(super) fn take_in(&mut self, session: u64, now_us: u64) -> Option<SessionSlot> {
-        self.open.iter_mut().find(|open| open.numbers.session() == Some(session))?.take(now_us)
+        let open = self.open.iter_mut().find(|open| open.numbers.session() == Some(session))?;
+        open.take(now_us)
     }
 
     /// Notes that a command was answered or abandoned.
     pub(super) fn done(&mut self, slot: SessionSlot) {
-        self.open.iter_mut().for_each(|open| open.numbers.done(slot.session, slot.sequence));
+        for open in &mut self.open {
+            open.numbers.done(slot.session, slot.sequence);
+        }
     }
 
-    /// All sequences of this session below the result are done. None if the session is not one of these.
+    /// The sequence below which all commands of this session are done. None if the session is not one of these.
     pub(super) fn acked_below(&self, session: u64) -> Option<u64> {
-        let numbers = self.open.iter().map(|open| &open.numbers);
-        numbers.filter(|numbers| numbers.session() == Some(session)).map(Sequences::acked_below).next()
+        let open = self.open.iter().find(|open| open.numbers.session() == Some(session))?;
+        Some(open.numbers.acked_below())
     }
 
     /// Whether a session has to be opened now.
@@ -88,7 +95,8 @@ impl WaitSessions {
 impl WaitSession {
     fn take(&mut self, now_us: u64) -> Option<SessionSlot> {
         self.used_us = now_us;
-        self.numbers.take().map(|(session, sequence)| SessionSlot { session, sequence, acked_below: 0 })
+        let (session, sequence) = self.numbers.take()?;
+        Some(SessionSlot { session, sequence, acked_below: 0 })
     }
 }
 

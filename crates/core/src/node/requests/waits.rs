@@ -48,7 +48,9 @@ pub(super) fn cap(request: &mut Request, left_us: u64) {
         Request::WatchKey(watch) => &mut watch.wait_ms,
         _ => return,
     };
-    *wait_ms = u32::try_from(left_us.saturating_sub(MARGIN_US) / 1_000).unwrap_or(u32::MAX).min(*wait_ms);
+    let available_ms = left_us.saturating_sub(MARGIN_US) / 1_000;
+    let wait_ms_max = u32::try_from(available_ms).unwrap_or(u32::MAX);
+    *wait_ms = wait_ms_max.min(*wait_ms);
 }
 
 /// Whether the client can continue the wait through another node.
@@ -69,7 +71,8 @@ pub(super) fn unwrap_acquire(request: &mut Request) -> Option<u32> {
 pub(super) fn for_leader(sent: &LeaderRequest, has_client: bool, level: u32) -> Request {
     let Request::Acquire(acquire) = &sent.request else { return sent.request.clone() };
     let confirms = sent.own_session && acquire.wait_ms > 0 && level >= level::CONFIRMED_WAITS;
-    match sent.keep_ms.or(confirms.then_some(0)) {
+    let keep_ms = if confirms { Some(sent.keep_ms.unwrap_or(0)) } else { sent.keep_ms };
+    match keep_ms {
         Some(keep_ms) if sent.is_interrupted => {
             AcquireInLine::new(Acquire { wait_ms: 0, ..acquire.clone() }, keep_ms).into()
         }
@@ -95,7 +98,11 @@ impl Replica {
             let what = "this node is about to stop; send the same (session, sequence) to another one";
             return self.reply(step, id, Err(Error::new(ErrorCode::StillWaiting, what)));
         }
-        let (Request::Acquire(acquire), Some(slot), true) = (&sent.request, sent.slot, has_client) else { return };
+        if !has_client {
+            return;
+        }
+        let Request::Acquire(acquire) = &sent.request else { return };
+        let Some(slot) = sent.slot else { return };
         sent.is_interrupted = true;
         if sent.keep_ms.is_some() {
             return self.dispatch(step, id);
@@ -107,7 +114,7 @@ impl Replica {
     /// Answers the interrupted acquires without the leader, if it takes too long.
     pub(super) fn abandon_interrupted(&mut self, step: &mut Step) {
         if self.draining_since_us.is_some_and(|since_us| step.now.mono_us >= since_us + self.setup.timing.resend_us) {
-            for id in self.requests.table.chosen(|sent| sent.is_interrupted) {
+            for id in self.requests.table.matching(|sent| sent.is_interrupted) {
                 self.abandon(step, id, Err(interrupted()));
             }
         }
@@ -120,18 +127,18 @@ impl Replica {
             let what = "this node is about to stop; watch the key at another one";
             self.reply(step, id, Err(Error::new(ErrorCode::ShuttingDown, what)));
         }
-        for id in self.requests.table.chosen(|sent| sent.waits_at_leader) {
+        for id in self.requests.table.matching(|sent| sent.waits_at_leader) {
             self.interrupt_wait(step, id);
         }
-        for id in
-            self.requests.table.chosen(|sent| sent.own_session && sent.sends == 0 && waits_for_lock(&sent.request))
-        {
+        let is_unsent_acquire =
+            |sent: &LeaderRequest| sent.own_session && sent.sends == 0 && waits_for_lock(&sent.request);
+        for id in self.requests.table.matching(is_unsent_acquire) {
             self.reply(step, id, Err(interrupted()));
         }
-        for id in self.requests.table.chosen(|sent| dequeue_wait_ms(&sent.request) > 0) {
-            if let Some(none) = self.requests.table.for_leader(id).map(|sent| no_messages(&sent.request)) {
-                self.abandon(step, id, Ok(none));
-            }
+        for id in self.requests.table.matching(|sent| dequeue_wait_ms(&sent.request) > 0) {
+            let Some(sent) = self.requests.table.for_leader(id) else { continue };
+            let empty = no_messages(&sent.request);
+            self.abandon(step, id, Ok(empty));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The way from a message's id to its body in the log.
 //!
 //! An entry has one id, and a batch has one for each of its messages (`queue::batch`). So a replica lists the batches
-//! in its log. The list is not stored: a start derives it from the entries, backwards from the skew of the state.
+//! in its log. The list is not stored: a start derives it from the entries, backwards from the id offset of the state.
 //!
 //! The first read of a batch notes where each body lies in the entry. From then on a body is a slice of the entry, so
 //! a dequeue of one message neither decodes the others nor copies anything.
@@ -24,7 +24,7 @@ use crate::record;
 use crate::node::machine::body::Content;
 use crate::node::{LogState, Machine};
 
-/// In MessagePack.
+/// An empty list in MessagePack.
 const EMPTY_LIST: u8 = 0x90;
 
 /// The batches of messages in a replica's log.
@@ -48,12 +48,22 @@ struct Batch {
 impl Batches {
     /// The batches in these entries, the last of which is the last one that the machine has applied.
     pub(crate) fn new<'a>(machine: &Machine, entries: impl Iterator<Item = &'a Entry>) -> Self {
-        let entries = entries.filter(|_| !bugs::has(Bug::BatchesForgottenAtRestart));
-        let found: Vec<_> = entries.filter_map(|entry| Some((entry.index, messages_in(entry)?.len()))).collect();
-        let used: u64 = found.iter().map(|(_, count)| count.saturating_sub(1) as u64).sum();
-        let mut batches =
-            Self { id_offset_before: machine.queue().id_offset().saturating_sub(used), batches: VecDeque::new() };
-        found.into_iter().for_each(|(index, count)| batches.push(index, count));
+        // The index and the number of messages of each batch.
+        let mut found = Vec::new();
+        if !bugs::has(Bug::BatchesForgottenAtRestart) {
+            for entry in entries {
+                if let Some(messages) = messages_in(entry) {
+                    found.push((entry.index, messages.len()));
+                }
+            }
+        }
+        // Each message of a batch but the first has raised the id offset by one.
+        let extra_ids: u64 = found.iter().map(|(_, count)| count.saturating_sub(1) as u64).sum();
+        let id_offset_before = machine.queue().id_offset().saturating_sub(extra_ids);
+        let mut batches = Self { id_offset_before, batches: VecDeque::new() };
+        for (index, count) in found {
+            batches.push(index, count);
+        }
         batches
     }
 
@@ -73,7 +83,8 @@ impl Batches {
 
     /// The highest id of the entries up to this one, which must not be before the last compacted one.
     pub(crate) fn last_id(&self, index: Index) -> Index {
-        index + self.id_offset_after(self.batches.partition_point(|batch| batch.index <= index))
+        let count = self.batches.partition_point(|batch| batch.index <= index);
+        index + self.id_offset_after(count)
     }
 
     /// The entry with this id. If that is compacted, some entry that is compacted too.
@@ -87,11 +98,12 @@ impl Batches {
         let entry = entry(index)?;
         let Some(batch) = batch else { return Content::of(entry) };
         let bodies = batch.bodies.get_or_init(|| {
-            let place = |message: &Message<'_>| {
+            // A decoded body borrows from the entry, so its address gives its position there.
+            let range_of = |message: &Message<'_>| {
                 let start = message.body.as_ptr().addr() - entry.data.as_ptr().addr();
                 (start as u32, (start + message.body.len()) as u32)
             };
-            messages_in(entry).unwrap_or_default().iter().map(place).collect()
+            messages_in(entry).unwrap_or_default().iter().map(range_of).collect()
         });
         let (start, end) = *bodies.get((id - batch.first_id) as usize)?;
         let headers = match &entry.data[end as usize..] {
@@ -101,6 +113,7 @@ impl Batches {
         Some(Content { body: entry.data.slice(start as usize..end as usize), headers })
     }
 
+    /// The index of the entry with this id, and its batch if it is one.
     fn find(&self, id: Index) -> (Index, Option<&Batch>) {
         let before = self.batches.partition_point(|batch| batch.last_id < id);
         match self.batches.get(before).filter(|batch| batch.first_id <= id) {
@@ -109,9 +122,13 @@ impl Batches {
         }
     }
 
-    /// The skew after so many of the batches.
+    /// The id offset after the first `count` batches.
     fn id_offset_after(&self, count: usize) -> u64 {
-        count.checked_sub(1).map_or(self.id_offset_before, |last| self.batches[last].last_id - self.batches[last].index)
+        if count == 0 {
+            return self.id_offset_before;
+        }
+        let last = &self.batches[count - 1];
+        last.last_id - last.index
     }
 }
 

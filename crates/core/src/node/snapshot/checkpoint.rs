@@ -35,8 +35,8 @@ use crate::node::machine::body::{Content, body_key};
 use crate::node::snapshot::batches::Batches;
 use crate::node::{Replica, Step};
 
-/// The work of a checkpoint grows with the messages, and a batch has many in one entry. So a checkpoint covers, and the
-/// log retains, at most this many ids for each entry that it may.
+/// The work of a checkpoint grows with the messages, and a batch has many in one entry. So the limits on how many
+/// entries a checkpoint covers, and how many the log retains, also apply to ids, multiplied by this factor.
 const IDS_PER_ENTRY: u64 = 8;
 
 /// The changes since the last checkpoint.
@@ -92,50 +92,70 @@ impl Replica {
 
     /// Starts a checkpoint if one is due.
     pub(crate) fn checkpoint_if_due(&mut self, step: &mut Step) {
-        let leads = self.leads();
-        let timing = &self.setup.timing;
-        let member = &mut self.member;
-        if member.restoring.is_some() {
+        if self.member.restoring.is_some() {
             // The log begins after the snapshot already, but the machine is still the old one.
             return;
         }
-        let entries = member.machine.applied().index - member.checkpoints.index;
         // Only a leader has followers.
-        member.wants_snapshot &= leads;
-        member.first_piece = member.first_piece.take().filter(|_| leads);
-        let whole = member.checkpoints.whole_wanted || member.wants_snapshot || member.first_piece.is_some();
-        let body_bytes = member.machine.queue().bytes();
-        let removed = member.checkpoints.body_bytes.saturating_sub(body_bytes);
-        let has_waste = member.machine.memory().has_waste(timing.slabs_slack_bytes);
-        if has_waste || !member.checkpoints.dead_bodies.is_empty() {
-            member.checkpoints.dead_since_us.get_or_insert(step.now.mono_us);
+        if !self.leads() {
+            self.member.wants_snapshot = false;
+            self.member.first_piece = None;
         }
-        let waited = member.checkpoints.dead_since_us.is_some_and(|since| step.now.mono_us >= since + timing.remove_us);
-        let bytes = member.checkpoints.bytes.max(usize::try_from(removed).unwrap_or(usize::MAX));
-        let bytes = bytes.max(member.machine.memory().turnover_bytes());
-        // Without a new entry, the last write may be that of a snapshot, which the state store needs first.
-        let has_work = entries > 0 || (has_waste && self.writes.are_durable());
-        let ids_max = timing.checkpoint_entries.saturating_mul(IDS_PER_ENTRY);
-        let due = whole
-            || member.machine.last_id() - member.batches.last_id(member.checkpoints.index) >= ids_max
-            || entries >= timing.checkpoint_entries
-            || (has_work && (waited || bytes >= timing.checkpoint_bytes));
-        if !due || member.checkpoints.in_flight.is_some() {
+        let timing = &self.setup.timing;
+        let member = &mut self.member;
+        let has_waste = member.machine.memory().has_waste(timing.slabs_slack_bytes);
+        let checkpoints = &mut member.checkpoints;
+        if has_waste || !checkpoints.dead_bodies.is_empty() {
+            checkpoints.dead_since_us.get_or_insert(step.now.mono_us);
+        }
+        if checkpoints.in_flight.is_some() {
             return;
         }
-        // The pieces of a snapshot are read from a complete state store.
-        let whole = whole || member.raft.sends_pieces();
+        let whole = checkpoints.whole_wanted || member.wants_snapshot || member.first_piece.is_some();
+
+        let entries = member.machine.applied().index - checkpoints.index;
+        let ids = member.machine.last_id() - member.batches.last_id(checkpoints.index);
+        let ids_max = timing.checkpoint_entries.saturating_mul(IDS_PER_ENTRY);
+        let is_due_by_count = entries >= timing.checkpoint_entries || ids >= ids_max;
+
+        let removed_bytes = checkpoints.body_bytes.saturating_sub(member.machine.queue().bytes());
+        let removed_bytes = usize::try_from(removed_bytes).unwrap_or(usize::MAX);
+        let bytes = checkpoints.bytes.max(removed_bytes).max(member.machine.memory().turnover_bytes());
+        let has_waited =
+            checkpoints.dead_since_us.is_some_and(|since_us| step.now.mono_us >= since_us + timing.remove_us);
+        // Without a new entry, the last write may be that of a snapshot, which the state store needs first.
+        let has_work = entries > 0 || (has_waste && self.writes.are_durable());
+        let is_due_by_space = has_work && (has_waited || bytes >= timing.checkpoint_bytes);
+
+        if whole || is_due_by_count || is_due_by_space {
+            // The pieces of a snapshot are read from a complete state store.
+            let whole = whole || member.raft.sends_pieces();
+            self.start_checkpoint(step, whole, ids_max);
+        }
+    }
+
+    /// Hands the changed records to the state store. A `whole` checkpoint includes the bodies of all messages. The log
+    /// retains about `ids_max` ids at most.
+    fn start_checkpoint(&mut self, step: &mut Step, whole: bool, ids_max: u64) {
+        let timing = &self.setup.timing;
+        let member = &mut self.member;
+        let body_bytes = member.machine.queue().bytes();
         let applied = member.machine.applied().clone();
-        let compact_to = compact_to(&member.raft, applied.index, timing.retain_bytes, timing.checkpoint_entries);
-        let compact_to = compact_to.max(member.batches.entry_of(member.machine.last_id().saturating_sub(ids_max)));
+        let by_entries = compact_to(&member.raft, applied.index, timing.retain_bytes, timing.checkpoint_entries);
+        let by_ids = member.batches.entry_of(member.machine.last_id().saturating_sub(ids_max));
+        let compact_to = by_entries.max(by_ids);
+
         let mut changes = member.machine.take_changes();
-        let body = |id: Index| member.content(id).map(Content::into_stored);
+        // Copy the bodies that the log is about to drop, and delete those of removed messages.
         let bodies_to = if whole { applied.index } else { compact_to };
-        let [after, through] = [member.checkpoints.bodies_through, bodies_to].map(|it| member.batches.last_id(it));
-        let overtaken = member.machine.queue().live_bodies(after, through);
-        changes.extend(overtaken.into_iter().map(|id| Change { key: body_key(id), value: body(id) }));
+        let after_id = member.batches.last_id(member.checkpoints.bodies_through);
+        let through_id = member.batches.last_id(bodies_to);
+        let live = member.machine.queue().live_bodies(after_id, through_id);
+        let body = |id: Index| member.content(id).map(Content::into_stored);
+        changes.extend(live.into_iter().map(|id| Change { key: body_key(id), value: body(id) }));
         let dead = std::mem::take(&mut member.checkpoints.dead_bodies);
-        changes.extend(dead.into_iter().map(|index| Change { key: body_key(index), value: None }));
+        changes.extend(dead.into_iter().map(|id| Change { key: body_key(id), value: None }));
+
         let bodies_through = member.checkpoints.bodies_through.max(bodies_to);
         member.checkpoints = Checkpoints {
             in_flight: Some((applied.index, compact_to)),
@@ -146,12 +166,13 @@ impl Replica {
         if bugs::has(Bug::SnapshotMadeInOneTurn) && (member.wants_snapshot || member.first_piece.is_some()) {
             drop(member.machine.records());
         }
-        let snapshot_bytes_max = member.wants_snapshot.then_some(timing.snapshot_bytes_max);
+        let snapshot_bytes_max = if member.wants_snapshot { Some(timing.snapshot_bytes_max) } else { None };
         member.wants_snapshot = false;
         let group = self.setup.group;
         step.effects.checkpoint.push(Checkpoint { group, meta: applied, changes, whole, snapshot_bytes_max });
-        let first = member.first_piece.take();
-        step.effects.snapshot_io.extend(first.map(|wanted| (group, SnapshotIo::Read(wanted))));
+        if let Some(wanted) = member.first_piece.take() {
+            step.effects.snapshot_io.push((group, SnapshotIo::Read(wanted)));
+        }
     }
 
     /// Compacts the log once a checkpoint is durable.
@@ -192,7 +213,8 @@ fn with_planted_bugs(snapshot: Snapshot) -> Snapshot {
     }
     let mut records = record::decode_records(&snapshot.data).expect("it was just written");
     records.retain(|(key, _)| {
-        let forgotten = sessions && key.first() == Some(&record::prefix::SESSION) || dedup && queue::is_dedup(key);
+        let is_session = key.first() == Some(&record::prefix::SESSION);
+        let forgotten = (sessions && is_session) || (dedup && queue::is_dedup(key));
         !forgotten
     });
     let data = record::encode_records(records.iter().map(|(key, value)| (key.as_slice(), value.as_ref())));

@@ -26,12 +26,17 @@ impl Replica {
     ) {
         let group = self.setup.group;
         match wanted {
-            // After a checkpoint that completes the state store.
+            // The first piece is read only after a checkpoint that completes the state store.
             Some(wanted) if wanted.first => self.member.first_piece = Some(wanted),
-            wanted => step.effects.snapshot_io.extend(wanted.map(|wanted| (group, SnapshotIo::Read(wanted)))),
+            Some(wanted) => step.effects.snapshot_io.push((group, SnapshotIo::Read(wanted))),
+            None => {}
         }
-        step.effects.snapshot_io.extend(discard.then_some((group, SnapshotIo::Discard)));
-        step.effects.snapshot_io.extend(stage.map(|stage| (group, SnapshotIo::Stage(stage))));
+        if discard {
+            step.effects.snapshot_io.push((group, SnapshotIo::Discard));
+        }
+        if let Some(stage) = stage {
+            step.effects.snapshot_io.push((group, SnapshotIo::Stage(stage)));
+        }
     }
 
     /// Whether this replica is stalled because the last snapshot did not fit on its disk.

@@ -62,7 +62,10 @@ impl Source {
     fn next(&mut self) -> Option<Result<(Bytes, Bytes), BadRecord>> {
         match self {
             Self::Whole(records) => records.next(),
-            Self::Staged(loading) => loading.records.pop_front().map(|(key, value)| Ok((key.into(), value))),
+            Self::Staged(loading) => {
+                let (key, value) = loading.records.pop_front()?;
+                Some(Ok((key.into(), value)))
+            }
         }
     }
 
@@ -86,9 +89,10 @@ pub(crate) struct Restoring {
 
 impl Restoring {
     fn new(setup: &Setup, snapshot: &Snapshot) -> Result<Self, BadRecord> {
-        let records = match snapshot.staged {
-            true => Source::Staged(Loading::default()),
-            false => Source::Whole(Decoder::new(snapshot.data.clone())?),
+        let records = if snapshot.staged {
+            Source::Staged(Loading::default())
+        } else {
+            Source::Whole(Decoder::new(snapshot.data.clone())?)
         };
         let mut machine = Machine::unrestored(setup.generation, snapshot.meta.clone());
         machine.memory.set_evictable(&setup.timing.cache.evictable);
@@ -126,9 +130,11 @@ impl Restoring {
     /// The next load for the state store, if few records are left.
     fn load(&mut self, bytes_max: usize) -> Option<SnapshotIo> {
         let Source::Staged(loading) = &mut self.records else { return None };
-        let is_ahead = loading.records.len() > RECORDS_AHEAD
-            || loading.records.iter().map(|(_, value)| value.len()).sum::<usize>() > bytes_max.saturating_mul(4);
-        if loading.asked || loading.ended || is_ahead {
+        if loading.asked || loading.ended || loading.records.len() > RECORDS_AHEAD {
+            return None;
+        }
+        let loaded_bytes: usize = loading.records.iter().map(|(_, value)| value.len()).sum();
+        if loaded_bytes > bytes_max.saturating_mul(4) {
             return None;
         }
         loading.asked = true;
@@ -138,7 +144,7 @@ impl Restoring {
 
 /// With this many loaded records left, the state store is asked for more: about as many as one tick restores.
 const RECORDS_AHEAD: usize = 4096;
-/// The weight of a message when its place in the order of its queue is derived.
+/// The weight of a message when its position in the order of its queue is derived.
 const MESSAGE_WEIGHT: usize = 64;
 
 /// The cost of restoring a record, in bytes of a queue's index that take the same time.
@@ -176,7 +182,9 @@ impl Replica {
         let at_once = bugs::has(Bug::SnapshotRestoredInOneTurn);
         let bytes_max = if at_once { usize::MAX } else { self.setup.timing.restore_bytes_max };
         let advanced = restoring.advance(bytes_max);
-        step.effects.snapshot_io.extend(restoring.load(bytes_max).map(|load| (self.setup.group, load)));
+        if let Some(load) = restoring.load(bytes_max) {
+            step.effects.snapshot_io.push((self.setup.group, load));
+        }
         match advanced {
             Ok(true) => self.finish_restore(step),
             Ok(false) => mark(Rare::RestoredInParts),
@@ -191,11 +199,13 @@ impl Replica {
             self.fatal.get_or_insert_with(|| "the snapshot from the leader is from a newer version".to_owned());
             return;
         }
-        self.member.raft.set_date_ahead(machine.date_ahead_ms().unwrap_or(0));
+        self.member.raft.set_wall_offset(machine.wall_offset_ms().unwrap_or(0));
         self.member.batches = Batches::new(&machine, [].iter());
         self.member.last_move = machine.applied().index;
         self.member.machine = machine;
-        held.into_iter().for_each(|persist| self.write_raft(step, persist));
+        for persist in held {
+            self.write_raft(step, persist);
+        }
     }
 
     fn cannot_restore(&mut self, error: &BadRecord) {

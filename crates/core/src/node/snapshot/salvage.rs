@@ -45,8 +45,12 @@ impl Recovered {
     /// The term and the index of this replica's last entry: the replica with the greatest pair has the newest data.
     /// None if the replica has no data, or only what it had when it was removed from the group.
     pub fn newness(&self, replica: ReplicaId) -> Option<(Term, Index)> {
-        let last = self.entries.last().map_or((self.applied.term, self.applied.index), |last| (last.term, last.index));
-        (last.1 > 0 && self.membership().is_none_or(|members| members.contains(replica))).then_some(last)
+        let (term, index) = match self.entries.last() {
+            Some(last) => (last.term, last.index),
+            None => (self.applied.term, self.applied.index),
+        };
+        let is_member = self.membership().is_none_or(|members| members.contains(replica));
+        if index > 0 && is_member { Some((term, index)) } else { None }
     }
 }
 
@@ -58,10 +62,12 @@ impl<'a> Salvaged<'a> {
     pub fn new(found: &'a Recovered, records: &mut dyn Iterator<Item = (Vec<u8>, Bytes)>) -> Result<Self, BadRecord> {
         let mut machine = Machine::restore(0, found.applied.clone(), records)?;
         for entry in found.entries.iter().filter(|entry| entry.index > found.applied.index) {
-            machine.apply(entry, Command::read(entry, level::HIGHEST)?.as_ref());
+            let command = Command::read(entry, level::HIGHEST)?;
+            machine.apply(entry, command.as_ref());
         }
         let batches = Batches::new(&machine, found.entries.iter());
-        Ok(Self { machine, batches, entries: found.entries.iter().map(|entry| (entry.index, entry)).collect() })
+        let entries = found.entries.iter().map(|entry| (entry.index, entry)).collect();
+        Ok(Self { machine, batches, entries })
     }
 
     /// Applies the values in a node's journal, as far as that node still owns their keys.
@@ -77,8 +83,9 @@ impl<'a> Salvaged<'a> {
         };
         for record in journal {
             let JournalRecord::Written { key, dirty } = record else { continue };
-            let (key, epoch, dirty) = (key.clone(), dirty.version.epoch, Some(dirty.clone()));
-            let write_back = WriteBack { key, node, incarnation, epoch, dirty, end: false };
+            let epoch = dirty.version.epoch;
+            let write_back =
+                WriteBack { key: key.clone(), node, incarnation, epoch, dirty: Some(dirty.clone()), end: false };
             self.machine.memory.apply(at, &cache::Command::WriteBack(write_back));
         }
     }

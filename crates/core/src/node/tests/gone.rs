@@ -128,7 +128,7 @@ fn a_client_that_does_not_return_within_half_a_second_waits_for_nothing() {
 }
 
 #[test]
-fn a_client_that_returns_through_another_connection_keeps_its_place() {
+fn a_client_that_returns_through_another_connection_keeps_its_position() {
     let mut alone = Alone::new();
     let session = alone.session(1);
     alone.request(2, acquire("holder", 0));
@@ -213,7 +213,7 @@ fn a_node_that_sends_no_copies_gets_no_messages() {
     let other = NodeId::numbered(2);
     let mut step = Step::new(alone.now, Box::default());
     alone.replica.handle_forward(&mut step, forward.clone(), Some(other));
-    alone.now.mono_us += alone.replica.setup.timing.copy_overdue_us() + 1;
+    alone.now.mono_us += alone.replica.setup.timing.resend_overdue_us() + 1;
     alone.enqueue(1, "q", "body");
     alone.request(2, dequeue(LONG_MS));
     assert_eq!(alone.delivered(2)[0].deliveries, 1);
@@ -242,8 +242,8 @@ fn a_cancellation_that_an_overloaded_leader_refuses_is_sent_again() {
     let mut effects = follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     for round in 2..5 {
         let cancel = &sent(&effects, cancels)[0];
-        let place = (cancel.session, cancel.sequence, cancel.acked_below);
-        assert_eq!(place, (77, 2, 1), "the acquire's result is kept until its cancellation is done");
+        let slot = (cancel.session, cancel.sequence, cancel.acked_below);
+        assert_eq!(slot, (77, 2, 1), "the acquire's result is kept until its cancellation is done");
         follower.receive(answer(cancel.id, Err(Error::new(ErrorCode::Overloaded, ""))));
         follower.hear(round);
         follower.now.mono_us += Timing::default().resend_us;

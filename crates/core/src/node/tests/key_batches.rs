@@ -1,4 +1,4 @@
-//! Entries that many keys of the cache share, and a main memory with more keys than one step looks at.
+//! Entries that many keys of the cache share, and a main memory with more keys than one step scans.
 
 use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
 
@@ -125,7 +125,7 @@ fn no_late_duplicate_is_taken_of_a_batch_that_was_one_too_many() {
 }
 
 #[test]
-fn a_forwarded_batch_with_more_writes_than_places_is_refused() {
+fn a_forwarded_batch_with_too_many_writes_is_refused() {
     let mut alone = Alone::new();
     let mut step = Step::new(alone.now, Box::default());
     let (at, request) = (Position { stream: 7, position: 1 }, batch('a', 0, 1 << 16, 0).into());

@@ -196,7 +196,7 @@ fn a_grant_that_crosses_the_drain_is_either_delivered_and_kept_or_never_made() {
 }
 
 #[test]
-fn a_place_is_kept_for_keep_ms_after_its_node_has_stopped_or_died() {
+fn a_position_is_kept_for_keep_ms_after_its_node_has_stopped_or_died() {
     for (at, drains) in [(0, true), (1, true), (0, false), (1, false)] {
         for returns in [true, false] {
             let mut group = Group::with_held_lock();
@@ -221,7 +221,7 @@ fn a_place_is_kept_for_keep_ms_after_its_node_has_stopped_or_died() {
 }
 
 #[test]
-fn a_wait_is_taken_over_only_if_both_requests_keep_their_place_and_want_the_same() {
+fn a_wait_is_taken_over_only_if_both_requests_keep_their_position_and_want_the_same() {
     let in_mode = |mode| AcquireInLine::new(Acquire { mode, ..acquire("c") }, KEEP_MS);
     let permit = || in_mode(Mode::Permits { count: 1, of: 2 });
     let taken_over = [Some(Err(ErrorCode::WaitCancelled)), None];

@@ -350,7 +350,7 @@ impl Alone {
     }
 }
 
-/// Enqueues a message. Returns the end of its delay, its expiry and its date, as its entry has them.
+/// Enqueues a message. Returns the end of its delay, its expiry and its wall-clock time, as its entry has them.
 fn times_in_log(alone: &mut Alone, options: EnqueueOptions) -> (u64, u64, u64) {
     // Uncommitted entries stay in the log.
     alone.hanging = Some(Vec::new());
@@ -368,7 +368,7 @@ fn times_in_log(alone: &mut Alone, options: EnqueueOptions) -> (u64, u64, u64) {
 }
 
 #[test]
-fn the_date_of_a_message_is_a_delay_while_the_log_knows_no_date() {
+fn a_wall_clock_time_becomes_a_delay_while_the_log_lacks_the_offset() {
     let mut alone = Alone::unsettled(Recovered::default(), 7_000_000);
     let at_ms = alone.now.wall_ms + 5_000;
     let (ready_ms, _, date_ms) = times_in_log(&mut alone, EnqueueOptions { at_ms, ..EnqueueOptions::default() });
@@ -390,7 +390,7 @@ fn a_command_is_recognised_although_the_leader_converts_its_times_anew() {
         }
     });
     assert_ne!(first.operation, second.operation);
-    assert!(!second.differs_from(first.print().expect("a digest")));
+    assert!(!second.differs_from(first.fingerprint().expect("a digest")));
 }
 
 /// A leader that has just started after an hour in which it was down.
@@ -403,7 +403,7 @@ fn after_an_outage() -> Alone {
 }
 
 #[test]
-fn a_span_that_begins_right_after_every_replica_was_down_is_marked() {
+fn a_delay_that_begins_right_after_every_replica_was_down_is_marked() {
     let id = EnqueueOptions { dedup_id: "id".into(), ..EnqueueOptions::default() };
     let delay = EnqueueOptions { delay_ms: 60_000, ..EnqueueOptions::default() };
     let priority = EnqueueOptions { priority: 1, ..EnqueueOptions::default() };
@@ -424,7 +424,7 @@ fn a_span_that_begins_right_after_every_replica_was_down_is_marked() {
 }
 
 #[test]
-fn at_the_first_level_a_span_is_longer_by_the_time_that_every_replica_was_down() {
+fn at_the_first_level_a_delay_is_longer_by_the_time_that_every_replica_was_down() {
     let mut alone = after_an_outage();
     alone.replica.roster.raised = Some(roster::Raised { level: 1, version: String::new() });
     let now_ms = alone.now.wall_ms;

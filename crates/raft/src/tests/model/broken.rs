@@ -42,7 +42,7 @@ macro_rules! found {
 found! {
     a_second_vote_in_a_term_is_found: SecondVoteInATerm from Fresh violates ELECTION_SAFETY;
     a_vote_that_is_not_persisted_is_found: VoteNotPersisted from SlowVotes violates ELECTION_SAFETY;
-    a_vote_without_a_look_at_the_log_is_found: VoteWithoutLogCheck from Fresh violates LEADER_COMPLETENESS;
+    a_vote_without_a_check_of_the_log_is_found: VoteWithoutLogCheck from Fresh violates LEADER_COMPLETENESS;
     a_leader_that_counts_itself_early_is_found: LeaderCountsItselfEarly from SlowDisks violates LEADER_COMPLETENESS;
     an_append_that_is_acknowledged_early_is_found: AppendAcknowledgedEarly from SlowDisks violates LEADER_COMPLETENESS;
     figure_eight_is_found: EarlierTermCommittedByCount from FigureEight violates LEADER_COMPLETENESS;

@@ -10,7 +10,7 @@
 //!
 //! # Time
 //! If clocks ran, every state would be unique. All times are therefore shorter than the millisecond
-//! resolution of stamps, and a clock moves only when an action requires it. An election timeout can
+//! resolution of log time, and a clock moves only when an action requires it. An election timeout can
 //! run out at any time, and by then no other node has heard a leader for as long. Real clocks allow
 //! fewer behaviours, so the search remains sound. The leader lease depends on real clocks and is
 //! left to the random runs.

@@ -17,7 +17,7 @@ use crate::tests::trace;
 use crate::{Body, Config, Entry, InitialState, Persist, Raft, Role};
 
 /// So short that a whole path through the model takes less than a millisecond, which keeps all
-/// stamps at 0. Both election timeouts are equal, so nothing is random.
+/// log times at 0. Both election timeouts are equal, so nothing is random.
 pub(super) const ELECTION_US: u64 = 20;
 pub(super) const HEARTBEAT_US: u64 = 1;
 
@@ -159,7 +159,7 @@ impl World {
         let member = Arc::make_mut(&mut self.members[number - 1]);
         let mut sent = Vec::new();
         let now = Now { mono_us: member.now_us, wall_ms: 0 };
-        assert!(now.mono_us < 1_000, "a stamp would be part of the state");
+        assert!(now.mono_us < 1_000, "log time would be part of the state");
         let result = act(&mut member.raft, now);
         loop {
             member.raft.check_invariants();

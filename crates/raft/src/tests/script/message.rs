@@ -30,8 +30,11 @@ fn position(text: &str) -> Result<(Index, Term)> {
 pub(super) fn message(arguments: &mut ArgumentConsumer<'_>) -> Result<Message> {
     let term = key(arguments, "term")?.ok_or("term=")?;
     let round = key(arguments, "round")?.unwrap_or(0);
-    let mut place = |name: &str| arguments.take_key(name).map_or(Ok((0, 0)), position);
-    let (prev, last, hint, meta) = (place("prev")?, place("last")?, place("hint")?, place("meta")?);
+    let mut position_of = |name: &str| arguments.take_key(name).map_or(Ok((0, 0)), position);
+    let prev = position_of("prev")?;
+    let last = position_of("last")?;
+    let hint = position_of("hint")?;
+    let meta = position_of("meta")?;
     let mut log = arguments.take_key("log").map_or(Ok(Vec::new()), |terms| entries(prev.0 + 1, terms))?;
     let (log_ms, elapsed_ms) = (key(arguments, "stamp")?.unwrap_or(0), key(arguments, "wall")?.unwrap_or(0));
     for entry in &mut log {

@@ -1,7 +1,7 @@
 //! Acquires in a client's own session whose connection has closed. For all other requests see `node::requests::gone`.
 //!
 //! The client may be alive, and ask again under the same (session, sequence) through another connection. So its node
-//! waits a moment, and then asks the leader to cancel. The leader decides the effect: see `askers`.
+//! waits a moment, and then asks the leader to cancel. The leader decides the effect: see `requesters`.
 //!
 //! ```text
 //!   connection closes ─▶ node waits 500 ms ──▶ Cancel, sequence 0 ──▶ leader ──▶ nothing, or the log: Cancel in the client's session
@@ -25,8 +25,8 @@
 //! - A grant is sent to a node that died less than [`Timing::silent_us`](crate::node::Timing::silent_us) before. The
 //!   client may have received the grant, so it stays until it expires.
 
-mod askers;
 mod recent;
+mod requesters;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -41,18 +41,18 @@ use crate::node::effect::RequestId;
 use crate::node::machine::command::{Answer, Command, Once, Operation};
 use crate::node::{Replica, Step};
 
-pub(crate) use askers::Asked;
 use recent::Recent;
+pub(crate) use requesters::RecentRequesters;
 
 /// How long a client may take to ask again through another connection.
 const RETURN_US: u64 = 500_000;
 /// Set in the sequence of a command that a node adds to a client's session.
 pub(crate) const BY_NODE: u64 = 1 << 63;
-/// Grants whose request a node remembers, until their answers are known to be delivered or undelivered.
+/// How many grants a node remembers, in case their answers turn out to be undelivered.
 const GRANTED_MAX: usize = 1_024;
 
-/// A command of a client: session and sequence.
-type Place = (u64, u64);
+/// Identifies a client's acquire: its session and its sequence.
+type AcquireId = (u64, u64);
 
 /// An acquire in a client's own session.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ pub(crate) struct Acquired {
 }
 
 impl Acquired {
-    fn place(&self) -> Place {
+    fn acquire_id(&self) -> AcquireId {
         (self.session, self.cancel.sequence)
     }
 }
@@ -71,7 +71,7 @@ impl Acquired {
 #[derive(Debug, Default)]
 pub(crate) struct AbandonedAcquires {
     /// Each with the time at which it is cancelled.
-    abandoned: BTreeMap<Place, (u64, Acquired)>,
+    abandoned: BTreeMap<AcquireId, (u64, Acquired)>,
     /// How many of this node's requests for each acquire are open, or have brought its grant to a connection. Their
     /// order means nothing: a node that was paused reads its connections in any order.
     claims: Recent<u32>,
@@ -81,26 +81,26 @@ pub(crate) struct AbandonedAcquires {
 
 impl AbandonedAcquires {
     /// A client asks, or asks again.
-    pub(crate) fn asked(&mut self, place: Place) {
-        self.abandoned.remove(&place);
-        self.claims.update(place, |claims| *claims += 1);
+    pub(crate) fn asked(&mut self, acquire_id: AcquireId) {
+        self.abandoned.remove(&acquire_id);
+        self.claims.update(acquire_id, |claims| *claims += 1);
     }
 
     /// A request for the acquire was answered, with any result.
-    pub(crate) fn ended(&mut self, place: Place) {
-        if let Some(claims) = self.claims.get_mut(place) {
+    pub(crate) fn ended(&mut self, acquire_id: AcquireId) {
+        if let Some(claims) = self.claims.get_mut(acquire_id) {
             *claims = claims.saturating_sub(1);
         }
     }
 
     /// The connection closed before the answer.
     pub(crate) fn abandon(&mut self, acquired: Acquired, now_us: u64) {
-        self.abandoned.insert(acquired.place(), (now_us + RETURN_US, acquired));
+        self.abandoned.insert(acquired.acquire_id(), (now_us + RETURN_US, acquired));
     }
 
     /// The lock was granted, and the answer is on its way to the connection.
     pub(crate) fn granted(&mut self, client: RequestId, acquired: Acquired) {
-        self.claims.update(acquired.place(), |claims| *claims += 1);
+        self.claims.update(acquired.acquire_id(), |claims| *claims += 1);
         if self.granted.len() >= GRANTED_MAX {
             self.granted.pop_front();
         }
@@ -109,10 +109,9 @@ impl AbandonedAcquires {
 
     /// The answer with the grant was not delivered.
     pub(crate) fn undelivered(&mut self, client: RequestId, now_us: u64) {
-        if let Some(place) = self.granted.iter().rposition(|(other, _)| *other == client)
-            && let Some((_, acquired)) = self.granted.remove(place)
-        {
-            self.ended(acquired.place());
+        let Some(position) = self.granted.iter().rposition(|(other, _)| *other == client) else { return };
+        if let Some((_, acquired)) = self.granted.remove(position) {
+            self.ended(acquired.acquire_id());
             self.abandon(acquired, now_us);
         }
     }
@@ -124,9 +123,15 @@ impl AbandonedAcquires {
     /// Removes the acquires whose clients have had their time to return. Returns those that no request here claims.
     fn take_due(&mut self, now_us: u64) -> Vec<Acquired> {
         let due = self.abandoned.iter().filter(|(_, (due_us, _))| *due_us <= now_us);
-        let due: Vec<Place> = due.map(|(place, _)| *place).collect();
-        let due = due.into_iter().filter_map(|place| Some(self.abandoned.remove(&place)?.1));
-        due.filter(|acquired| self.claims.get(acquired.place()) == Some(&0)).collect()
+        let due: Vec<AcquireId> = due.map(|(acquire_id, _)| *acquire_id).collect();
+        let mut unclaimed = Vec::new();
+        for acquire_id in due {
+            let Some((_, acquired)) = self.abandoned.remove(&acquire_id) else { continue };
+            if self.claims.get(acquire_id) == Some(&0) {
+                unclaimed.push(acquired);
+            }
+        }
+        unclaimed
     }
 }
 
@@ -134,7 +139,7 @@ impl Replica {
     /// Asks the leader to cancel the acquires whose clients have not returned.
     pub(crate) fn tick_abandoned_acquires(&mut self, step: &mut Step) {
         for Acquired { session, cancel } in self.requests.abandoned_acquires.take_due(step.now.mono_us) {
-            self.ask_in_session_of(step, session, Cancel { give_back: false, ..cancel }.into());
+            self.send_in_client_session(step, session, Cancel { give_back: false, ..cancel }.into());
         }
     }
 
@@ -147,14 +152,18 @@ impl Replica {
         session: u64,
         cancel: Cancel,
     ) -> bool {
-        let (Some(node), Some(leadership)) = (node, &self.member.leadership) else { return false };
+        let Some(node) = node else { return false };
+        let Some(leadership) = &self.member.leadership else { return false };
         let heard_us = leadership.heard_us.get(&node).copied().unwrap_or_default();
-        if step.now.mono_us.saturating_sub(heard_us) < self.setup.timing.silent_us
-            // A leader of the first release would answer a repeated acquire with the stored grant.
-            || self.roster.level() < level::ABANDONED_ACQUIRES
-            // So does this leader, if the repetition is in the log before the cancellation.
-            || leadership.requests_under_way((session, cancel.sequence)).next().is_some()
-        {
+        if step.now.mono_us.saturating_sub(heard_us) < self.setup.timing.silent_us {
+            return false;
+        }
+        // A leader of the first release would answer a repeated acquire with the stored grant.
+        if self.roster.level() < level::ABANDONED_ACQUIRES {
+            return false;
+        }
+        // This leader would too, if the repeated acquire is in the log before the cancellation.
+        if leadership.requests_under_way((session, cancel.sequence)).next().is_some() {
             return false;
         }
         self.cancel_for_silent_node(step, session, cancel)

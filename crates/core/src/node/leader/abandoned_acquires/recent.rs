@@ -4,48 +4,51 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
-use super::Place;
+use super::AcquireId;
 
-/// Acquires for which a node and a leader remember the askers.
+/// Acquires for which a node and a leader remember the requesters.
 const RECENT_MAX: usize = 16_384;
 
 /// The newest [`RECENT_MAX`] acquires. Every acquire passes through here, so each costs one insertion and one removal.
 #[derive(Debug, Default)]
 pub(super) struct Recent<T> {
-    /// Each with its last turn.
-    by_place: BTreeMap<Place, (u64, T)>,
-    /// Oldest first. A turn is outdated if its acquire has had a later one.
-    turns: VecDeque<(u64, Place)>,
-    turn: u64,
+    /// Each with the number of its last update.
+    by_id: BTreeMap<AcquireId, (u64, T)>,
+    /// The updates, oldest first. An update is outdated if its acquire has had a later one.
+    updates: VecDeque<(u64, AcquireId)>,
+    /// The number of the last update.
+    update_number: u64,
 }
 
 impl<T: Default> Recent<T> {
-    pub(super) fn get(&self, place: Place) -> Option<&T> {
-        self.by_place.get(&place).map(|(_, about)| about)
+    pub(super) fn get(&self, acquire_id: AcquireId) -> Option<&T> {
+        self.by_id.get(&acquire_id).map(|(_, value)| value)
     }
 
-    pub(super) fn get_mut(&mut self, place: Place) -> Option<&mut T> {
-        self.by_place.get_mut(&place).map(|(_, about)| about)
+    pub(super) fn get_mut(&mut self, acquire_id: AcquireId) -> Option<&mut T> {
+        self.by_id.get_mut(&acquire_id).map(|(_, value)| value)
     }
 
     /// Makes an acquire the newest, and updates its value.
-    pub(super) fn update(&mut self, place: Place, change: impl FnOnce(&mut T)) {
-        self.turn += 1;
-        let (turn, about) = self.by_place.entry(place).or_default();
-        *turn = self.turn;
-        change(about);
-        self.turns.push_back((self.turn, place));
-        while self.by_place.len() > RECENT_MAX
-            && let Some((turn, oldest)) = self.turns.pop_front()
-        {
-            if let Entry::Occupied(known) = self.by_place.entry(oldest)
-                && known.get().0 == turn
+    pub(super) fn update(&mut self, acquire_id: AcquireId, change: impl FnOnce(&mut T)) {
+        self.update_number += 1;
+        let (update_number, value) = self.by_id.entry(acquire_id).or_default();
+        *update_number = self.update_number;
+        change(value);
+        self.updates.push_back((self.update_number, acquire_id));
+        while self.by_id.len() > RECENT_MAX {
+            let Some((update_number, oldest)) = self.updates.pop_front() else { break };
+            if let Entry::Occupied(known) = self.by_id.entry(oldest)
+                && known.get().0 == update_number
             {
                 known.remove();
             }
         }
-        if self.turns.len() >= 2 * RECENT_MAX {
-            self.turns.retain(|(turn, place)| self.by_place.get(place).is_some_and(|(last, _)| last == turn));
+        // Repeated acquires add updates without evicting any, so the outdated ones are dropped here.
+        if self.updates.len() >= 2 * RECENT_MAX {
+            self.updates.retain(|(update_number, acquire_id)| {
+                self.by_id.get(acquire_id).is_some_and(|(last, _)| last == update_number)
+            });
         }
     }
 }
@@ -54,7 +57,7 @@ impl<T: Default> Recent<T> {
 mod tests {
     use super::*;
 
-    const WAITER: Place = (1, 1);
+    const WAITER: AcquireId = (1, 1);
 
     #[test]
     fn an_acquire_that_is_asked_for_again_outlives_newer_ones() {
@@ -67,7 +70,7 @@ mod tests {
         assert_eq!((recent.get(WAITER), recent.get((2, 1)), recent.get((2, 2))), (Some(&2), None, Some(&0)));
         (1..count).for_each(|sequence| recent.update((3, sequence), |_| ()));
         assert_eq!(recent.get(WAITER), None);
-        assert_eq!(recent.by_place.len(), RECENT_MAX);
+        assert_eq!(recent.by_id.len(), RECENT_MAX);
     }
 
     #[test]
@@ -75,7 +78,7 @@ mod tests {
         let mut recent = Recent::<u64>::default();
         recent.update((2, 1), |_| ());
         (0..10 * RECENT_MAX).for_each(|_| recent.update(WAITER, |_| ()));
-        assert!(recent.turns.len() < 2 * RECENT_MAX);
-        assert_eq!(recent.turns.front(), Some(&(1, (2, 1))), "the other one keeps its turn");
+        assert!(recent.updates.len() < 2 * RECENT_MAX);
+        assert_eq!(recent.updates.front(), Some(&(1, (2, 1))), "the other one keeps its position");
     }
 }

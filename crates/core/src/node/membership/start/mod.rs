@@ -5,7 +5,7 @@
 //!   flags, disk ──▶ plan ──▶ Start: the bootstrap, the voters of each group, whether the node joins
 //!         ▲                    │
 //!         │                    ▼
-//!         └─ StartAgain ──── Peers: whom the node accepts, and what their words mean for it
+//!         └─ StartAgain ──── Peers: whom the node accepts, and how it reacts to their introductions
 //! ```
 //!
 //! A node is **blank** while its disk has no entry and no list of nodes. A blank node cannot tell a first start from
@@ -137,13 +137,15 @@ pub fn plan(flags: Flags, disk: Disk<'_>, heard: Option<&Introduction>, now_ms: 
     let is_restored = disk.bootstrap.as_ref().is_some_and(|bootstrap| bootstrap.made_by == MadeBy::Restore);
     let has_entries = disk.logs.values().any(|log| log.base.index > 0 || !log.entries.is_empty());
     let is_blank = !has_entries && disk.roster.is_none() && !is_restored;
-    let heard = heard.filter(|_| is_blank && !disk.joins);
+    // Only a blank node that has not decided to join yet learns from a peer how to start.
+    let heard = if is_blank && !disk.joins { heard } else { None };
     let was_known = heard.is_some_and(|heard| heard.makes_join(disk.incarnation));
     let joins = disk.joins || was_known || (is_blank && flags.join);
     let waits = joins && disk.roster.is_none();
     let of_flags = Bootstrap { roster: flags.roster.clone(), made_by: MadeBy::Start, made_ms: now_ms };
     let bootstrap = match disk.bootstrap.clone() {
         Some(stored) if waits || bugs::has(Bug::FoundersFromFlags) => Bootstrap { roster: of_flags.roster, ..stored },
+        // The flags may still change, because no peer has seen the stored bootstrap.
         Some(stored) if is_blank && disk.known.is_empty() => Bootstrap { roster: of_flags.roster, ..stored },
         Some(stored) => stored,
         None if is_blank => of_flags,
@@ -158,7 +160,8 @@ pub fn plan(flags: Flags, disk: Disk<'_>, heard: Option<&Introduction>, now_ms: 
     let roster = disk.roster.unwrap_or_else(|| bootstrap.roster.at_addresses_of(&flags.roster));
     let ignored = if joins { Vec::new() } else { ignored(&flags, &bootstrap, &roster, is_blank) };
     let ran_before = joins || disk.logs.values().any(|log| log.hard_state.term > 0);
-    let (incarnation, has_heard) = (disk.incarnation, heard.is_some());
+    let incarnation = disk.incarnation;
+    let has_heard = heard.is_some();
     Ok(Start { flags, incarnation, joins, bootstrap, known, roster, is_blank, ignored, ran_before, has_heard })
 }
 
@@ -181,12 +184,18 @@ fn derive(flags: &Flags, disk: &Disk<'_>) -> Result<Roster, String> {
             _ => Ok(flags.roster.clone()),
         };
     };
-    let logged = disk.logs.values().flat_map(|log| {
-        log.base.membership.iter().chain(log.entries.iter().filter_map(|entry| entry.membership.as_ref()))
+    // The `Found` entry is compacted, so collect every founder that the disk still mentions.
+    let memberships = disk.logs.values().flat_map(|log| {
+        let in_entries = log.entries.iter().filter_map(|entry| entry.membership.as_ref());
+        log.base.membership.iter().chain(in_entries)
     });
-    let replicas = logged.flat_map(|membership| membership.replicas()).chain(newest.replicas());
-    let named = replicas.filter(|replica| *replica == ReplicaId::founder(replica.node)).map(|replica| replica.node);
-    let founders: BTreeSet<NodeId> = named.chain(disk.known.keys().copied()).chain([flags.node]).collect();
+    let mut founders: BTreeSet<NodeId> = disk.known.keys().copied().collect();
+    founders.insert(flags.node);
+    for replica in memberships.flat_map(|membership| membership.replicas()).chain(newest.replicas()) {
+        if replica == ReplicaId::founder(replica.node) {
+            founders.insert(replica.node);
+        }
+    }
     let founder = |node: NodeId| {
         let addresses = newest.nodes.get(&node).map(Listed::addresses).unwrap_or_default();
         (node, Listed::at(addresses, None, NodeStanding::Voter))
@@ -240,8 +249,11 @@ impl Start {
     /// The addresses in the flags at which others reach this node. None for a wildcard address, which no peer can dial.
     pub fn addresses(&self) -> Option<Addresses> {
         let own = self.flags.roster.nodes.get(&self.flags.node)?.addresses();
-        let is_any = |address: &&String| address.starts_with("0.0.0.0:") || address.starts_with("[::]:");
-        (![&own.client, &own.peer, &own.http].iter().any(is_any)).then_some(own)
+        let is_wildcard = |address: &&String| address.starts_with("0.0.0.0:") || address.starts_with("[::]:");
+        if [&own.client, &own.peer, &own.http].iter().any(is_wildcard) {
+            return None;
+        }
+        Some(own)
     }
 }
 

@@ -67,10 +67,12 @@ impl Peers {
 
     /// How far this node has come, by whether any of its logs has an entry, and whether it knows a leader of group 0.
     pub fn progress(&self, roster: &Roster, has_entries: bool, has_leader: bool) -> Progress {
-        match (self.start.is_blank && roster.version == 0 && !has_entries, has_leader) {
-            (true, _) => Progress::Blank,
-            (false, false) => Progress::HasData,
-            (false, true) => Progress::Serves,
+        if self.start.is_blank && roster.version == 0 && !has_entries {
+            Progress::Blank
+        } else if has_leader {
+            Progress::Serves
+        } else {
+            Progress::HasData
         }
     }
 
@@ -81,7 +83,7 @@ impl Peers {
             incarnation: Some(self.start.incarnation),
             to: Some(to),
             lacks: roster.version > 0 && !roster.nodes.contains_key(&to),
-            knows_as: self.incarnation_of(to, roster).filter(|_| !waits),
+            knows_as: if waits { None } else { self.incarnation_of(to, roster) },
             as_joined: roster.nodes.get(&to).is_some_and(|listed| !listed.is_founder()),
             joins: self.start.joins,
             shape: self.shape(),
@@ -116,23 +118,29 @@ impl Peers {
             // founders counts.
             if let Some(heard) = heard.filter(|heard| heard.progress > Progress::Blank) {
                 self.start.known.extend(heard.known.iter().filter(|(node, _)| **node != own));
-                self.start.known = std::mem::take(&mut self.start.known).into_iter().take(NODES_MAX).collect();
+                while self.start.known.len() > NODES_MAX {
+                    self.start.known.pop_last();
+                }
                 self.note_addresses(node, None, heard);
             }
             return Ok(());
         }
-        let Some(listed) = listed.filter(|_| node != own) else {
-            return Err(stranger(format!("{node} is not among the other members of this cluster")));
+        let listed = match listed {
+            Some(listed) if node != own => listed,
+            _ => return Err(stranger(format!("{node} is not among the other members of this cluster"))),
         };
         let is_founder = listed.incarnation.is_none();
         if is_founder && heard.is_some_and(|heard| heard.joins) {
             // The peer was blank when it was met as a founder, and has learnt since that it had lost a disk.
-            self.start.known.retain(|known, life| (*known, *life) != (node, incarnation));
+            if self.start.known.get(&node) == Some(&incarnation) {
+                self.start.known.remove(&node);
+            }
             return Err(lost_data(node));
         }
         // The operator let the peer in before the peer knew that it is no founder. It must not vote as one.
-        let poses = !is_founder && heard.is_some_and(|heard| !heard.joins && heard.progress == Progress::Blank);
-        if poses || self.incarnation_of(node, roster).is_some_and(|known| known != incarnation) {
+        let poses_as_founder =
+            !is_founder && heard.is_some_and(|heard| !heard.joins && heard.progress == Progress::Blank);
+        if poses_as_founder || self.incarnation_of(node, roster).is_some_and(|known| known != incarnation) {
             return Err(lost_data(node));
         }
         if is_founder {
@@ -153,7 +161,8 @@ impl Peers {
         for (founder, incarnation) in heard.known.iter().filter(|(founder, _)| is_founder(founder)) {
             self.start.known.entry(*founder).or_insert(*incarnation);
         }
-        self.note_addresses(node, (roster.version > 0).then(|| listed.addresses()), heard);
+        let listed_at = if roster.version > 0 { Some(listed.addresses()) } else { None };
+        self.note_addresses(node, listed_at, heard);
     }
 
     fn note_addresses(&mut self, node: NodeId, listed_at: Option<Addresses>, heard: &Introduction) {
@@ -176,10 +185,10 @@ impl Peers {
         let was_known = !self.start.joins && heard.knew_other_than(self.start.incarnation);
         let has_data = heard.progress > Progress::Blank;
         if progress == Progress::Blank {
-            return match heard.makes_join(self.start.incarnation) {
-                true => Some(Reaction::StartAgain),
-                false => self.react_as_blank(node, heard, roster),
-            };
+            if heard.makes_join(self.start.incarnation) {
+                return Some(Reaction::StartAgain);
+            }
+            return self.react_as_blank(node, heard, roster);
         }
         let knows_other =
             self.incarnation_of(node, roster).zip(heard.incarnation).is_some_and(|(known, present)| known != present);
@@ -189,20 +198,22 @@ impl Peers {
                 "{node} runs a cluster that knew {own} with another data directory, and {own} has bootstrapped a second one beside it"
             )));
         }
-        let why = match was_known {
-            true => format!("{node} knows {own} with another data directory"),
-            false => self.difference(node, heard, roster)?,
+        let why = if was_known {
+            format!("{node} knows {own} with another data directory")
+        } else {
+            self.difference(node, heard, roster)?
         };
         if progress == Progress::Serves && heard.progress == Progress::HasData {
             return Some(Reaction::Apart(format!(
                 "{node} has the data of another cluster: {why}. Its log says what to do"
             )));
         }
-        has_data.then(|| {
-            Reaction::Apart(format!(
-                "{own} and {node} have the same cluster id, but not the same data: {why}. {own} keeps its data. To go on with that data, stop all nodes and run `trine recover --accept-loss` on {own}. To go on with the data of {node}, move the data directory of {own} away, start {own}, and run `trine cluster replace {own}`"
-            ))
-        })
+        if !has_data {
+            return None;
+        }
+        Some(Reaction::Apart(format!(
+            "{own} and {node} have the same cluster id, but not the same data: {why}. {own} keeps its data. To go on with that data, stop all nodes and run `trine recover --accept-loss` on {own}. To go on with the data of {node}, move the data directory of {own} away, start {own}, and run `trine cluster replace {own}`"
+        )))
     }
 
     fn react_as_blank(&self, node: NodeId, heard: &Introduction, roster: &Roster) -> Option<Reaction> {
@@ -225,16 +236,21 @@ impl Peers {
         // Of two blank nodes one has to give in. A node gives in once, so that two clusters cannot pass it back and
         // forth.
         let gives_in = (has_data || node < own) && !self.start.has_heard;
-        match self.disputed(heard, roster) {
-            Some(_) if gives_in => Some(Reaction::StartAgain),
-            _ => has_data.then_some(Reaction::Defers),
+        if gives_in && self.disputed(heard, roster).is_some() {
+            Some(Reaction::StartAgain)
+        } else if has_data {
+            Some(Reaction::Defers)
+        } else {
+            None
         }
     }
 
     /// The reaction to a peer that has data and does not count this node in, if the peer reports nothing more.
     pub fn react_to_cluster_at(&self, node: NodeId, roster: &Roster, progress: Progress) -> Option<Reaction> {
-        (progress == Progress::Blank && !self.waits(roster))
-            .then(|| Reaction::Waits(beside(self.start.flags.node, node)))
+        if progress != Progress::Blank || self.waits(roster) {
+            return None;
+        }
+        Some(Reaction::Waits(beside(self.start.flags.node, node)))
     }
 
     /// Why a peer comes from another bootstrap, if it does.
@@ -262,22 +278,31 @@ impl Peers {
     /// when it is replaced.
     fn founders(&self, roster: &Roster) -> Known {
         let Start { flags, incarnation, joins, known, .. } = &self.start;
-        let all =
-            known.iter().map(|(node, known)| (*node, *known)).chain((!joins).then_some((flags.node, *incarnation)));
-        all.filter(|(node, _)| roster.nodes.get(node).is_some_and(Listed::is_founder)).collect()
+        let mut founders = known.clone();
+        if !joins {
+            founders.insert(flags.node, *incarnation);
+        }
+        founders.retain(|node, _| roster.nodes.get(node).is_some_and(Listed::is_founder));
+        founders
     }
 
     /// The settings that a peer was bootstrapped with, if they are not this node's. Two derived bootstraps may differ
     /// in one cluster.
     fn other_shape<'a>(&self, heard: &'a Introduction) -> Option<&'a Shape> {
-        let own = self.shape().filter(|_| !(heard.is_derived && self.is_derived()))?;
+        if heard.is_derived && self.is_derived() {
+            return None;
+        }
+        let own = self.shape()?;
         heard.shape.as_ref().filter(|shape| **shape != own)
     }
 
     fn token_floor(&self, roster: &Roster) -> Option<u64> {
+        let is_bootstrapped = roster.version > 0 || self.start.bootstrap.made_by == MadeBy::Restore;
+        if !is_bootstrapped {
+            return None;
+        }
         // The nodes of a restored cluster learn its floor one after the other.
-        let floor = if roster.is_restored() { 0 } else { roster.token_floor };
-        (roster.version > 0 || self.start.bootstrap.made_by == MadeBy::Restore).then_some(floor)
+        Some(if roster.is_restored() { 0 } else { roster.token_floor })
     }
 
     fn is_derived(&self) -> bool {
@@ -286,7 +311,10 @@ impl Peers {
 
     fn shape(&self) -> Option<Shape> {
         let Start { flags, joins, bootstrap, .. } = &self.start;
-        (!joins).then(|| Shape {
+        if *joins {
+            return None;
+        }
+        Some(Shape {
             founders: bootstrap.roster.nodes.keys().copied().collect(),
             replicas: bootstrap.roster.replicas,
             groups: flags.groups,
@@ -329,14 +357,27 @@ impl Peers {
         let has_moved = own.is_some_and(|(addresses, listed)| addresses.peer != listed.peer);
         let trusts_list = !has_moved || !flags.nodes.contains_key(&node);
         let located = self.locate(roster);
-        let sources = [(&located, trusts_list || self.moved.contains_key(&node)), (flags, true), (roster, trusts_list)];
         let mut ways: Vec<String> = Vec::new();
-        for (source, _) in sources.into_iter().filter(|(_, counts)| *counts) {
-            let address = source.nodes.get(&node).map(|listed| listed.peer.clone());
-            ways.extend(address.filter(|address| !ways.contains(address)));
+        let mut add = |address: &String| {
+            if !ways.contains(address) {
+                ways.push(address.clone());
+            }
+        };
+        if (trusts_list || self.moved.contains_key(&node))
+            && let Some(listed) = located.nodes.get(&node)
+        {
+            add(&listed.peer);
         }
-        // A list that comes after the peer's own word may still be older: that of an earlier move.
-        ways.extend(self.moved.get(&node).map(|(_, said)| said.peer.clone()).filter(|address| !ways.contains(address)));
+        if let Some(listed) = flags.nodes.get(&node) {
+            add(&listed.peer);
+        }
+        if trusts_list && let Some(listed) = roster.nodes.get(&node) {
+            add(&listed.peer);
+        }
+        // A list that arrives after the peer's own announcement may still be older, and show an earlier move.
+        if let Some((_, announced)) = self.moved.get(&node) {
+            add(&announced.peer);
+        }
         ways
     }
 }

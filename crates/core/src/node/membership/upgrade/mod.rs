@@ -10,8 +10,9 @@
 //!   all of them.
 //! - A new leader does not know for how long all nodes have been able to read the next level, so that time starts
 //!   again.
-//! - A follower that has missed both the new level and a command's entry, and hears its leader all the same, refuses a
-//!   repetition of that command as if it was never executed. Our clients report an unknown outcome then.
+//! - Suppose that a follower hears its leader, but has missed both the new level and the entry of a command. It then
+//!   refuses a retry of that command as if the command had never been executed. Our clients report an unknown outcome
+//!   in that case.
 
 use std::collections::BTreeMap;
 
@@ -82,8 +83,9 @@ impl Replica {
         )))
     }
 
-    /// The same for a command that may have been executed through another node, which knows of a higher level. A final
-    /// refusal would tell the client that the command was not executed, so only a node that is up to date gives one.
+    /// Like [`Self::check_level_of`], for a command that may have been executed through another node, which knows of a
+    /// higher level. A final refusal would tell the client that the command was not executed, so only a node that is up
+    /// to date gives one.
     ///
     /// # Errors
     /// Those of [`Self::check_level_of`], and `NotReady` if this node may be behind.
@@ -99,7 +101,8 @@ impl Replica {
         self.check_level_of(request)
     }
 
-    /// The same at the leader. The node that forwarded the request has checked it, and levels never fall.
+    /// Like [`Self::check_level_of`], at the leader. The node that forwarded the request has checked it, and levels
+    /// never fall.
     ///
     /// # Errors
     /// Those of [`Self::check_level_of`], and `NotReady` if this node is behind that one.
@@ -127,8 +130,10 @@ impl Replica {
         }
         if *level > common {
             let behind = self.builds.nodes.iter().find(|(_, build)| build.level_max < *level);
-            let (node, build) = behind.map_or((&self.setup.node, &self.setup.build), |behind| behind);
-            let (version, reads, needed) = (&build.version, build.level_max, level::version_of(*level));
+            let (node, build) = behind.unwrap_or((&self.setup.node, &self.setup.build));
+            let version = &build.version;
+            let reads = build.level_max;
+            let needed = level::version_of(*level);
             return Err(invalid(format!(
                 "{node} runs Trine {version}, which reads up to feature level {reads}: level {level} needs {needed} or later on every node"
             )));
@@ -138,11 +143,17 @@ impl Replica {
 
     /// Raises the level once all nodes have been able to read the next one for long enough.
     pub(crate) fn tick_upgrade(&mut self, step: &mut Step) {
-        let Some(after_us) = self.setup.timing.auto_upgrade_us.filter(|_| self.setup.group.0 == 0) else { return };
-        let next = self.common_level().ok().filter(|common| *common > self.roster.level());
-        let Some(next) = next.filter(|_| self.roster.version > 0 && self.leads()) else {
-            self.builds.ready = None;
+        let Some(after_us) = self.setup.timing.auto_upgrade_us else { return };
+        if self.setup.group.0 != 0 {
             return;
+        }
+        let may_raise = self.roster.version > 0 && self.leads();
+        let next = match self.common_level() {
+            Ok(common) if may_raise && common > self.roster.level() => common,
+            _ => {
+                self.builds.ready = None;
+                return;
+            }
         };
         let (ready, since_us) = self.builds.ready.unwrap_or((0, 0));
         if ready != next {
@@ -161,10 +172,12 @@ impl Replica {
         }
     }
 
-    /// The command in an entry. Stops the replica if a newer version wrote it, because a replica that skips an entry
-    /// diverges.
+    /// The command in an entry, or `Some(None)` if it has none. If a newer version wrote the entry, this returns None
+    /// and stops the replica, because a replica that skips an entry diverges.
     pub(crate) fn read_command(&mut self, entry: &Entry) -> Option<Option<Command>> {
-        if let Some(command) = self.member.leadership.as_mut().and_then(|it| it.take_command(entry.index))
+        // A leader keeps the commands that it has proposed, so that it need not decode them.
+        if let Some(leadership) = &mut self.member.leadership
+            && let Some(command) = leadership.take_command(entry.index)
             && command.level() <= self.setup.build.level_max
         {
             if crate::bugs::EXTRA_CHECKS {
@@ -177,9 +190,10 @@ impl Replica {
             Ok(command) => Some(command),
             Err(why) => {
                 mark(Rare::NewerEntryRefused);
-                let needed = match self.roster.level() > self.setup.build.level_max {
-                    true => format!("Trine {} or later", self.roster.version_needed()),
-                    false => "a newer version".to_owned(),
+                let needed = if self.roster.level() > self.setup.build.level_max {
+                    format!("Trine {} or later", self.roster.version_needed())
+                } else {
+                    "a newer version".to_owned()
                 };
                 let version = &self.setup.build.version;
                 self.fatal.get_or_insert(format!(

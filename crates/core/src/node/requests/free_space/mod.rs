@@ -109,15 +109,17 @@ impl Replica {
             return None;
         }
         let membership = self.member.raft.membership();
-        let holds = |node: NodeId| match self.takes_part() {
-            true => {
-                membership.all_voters().into_iter().chain(membership.learners.iter().copied()).any(|it| it.node == node)
+        let holds_group = |node: NodeId| {
+            if self.takes_part() {
+                let mut replicas = membership.all_voters().into_iter().chain(membership.learners.iter().copied());
+                replicas.any(|replica| replica.node == node)
+            } else {
+                self.roster.placement(self.setup.group, true).iter().any(|replica| replica.node == node)
             }
-            false => self.roster.placement(self.setup.group, true).iter().any(|it| it.node == node),
         };
         let short = self.shortages.iter().map(|(node, shortage)| (*node, shortage));
-        let counting = short.filter(|(node, _)| *node == self.setup.node || holds(*node));
-        counting.min_by_key(|(_, shortage)| !shortage.is_dire())
+        let relevant = short.filter(|(node, _)| *node == self.setup.node || holds_group(*node));
+        relevant.min_by_key(|(_, shortage)| !shortage.is_dire())
     }
 }
 

@@ -70,9 +70,9 @@ fn probe() -> u64 {
     let settings = vec![Setting::Rate(Rate { count: 1, per_ms: 10_000 }), Setting::LimitBy(LimitBy::Key)];
     full.queue("amend", queue::Command::Amend(Amend { queue: "limited".into(), settings, if_queue: None }));
     (0..2 * LIMITED_KEYS).for_each(|number| full.put("limited", format!("customer:{:07}", number / 2), ""));
-    let gate = full.bytes_of(LIMITED_KEYS, Full::use_rates);
+    let limiter = full.bytes_of(LIMITED_KEYS, Full::use_rates);
     assert_eq!(full.machine.queue().totals().jobs.gates, LIMITED_KEYS);
-    full.pass("open gates", 11_000);
+    full.pass("reopen rate limiters", 11_000);
     full.use_rates();
     full.fire_all(2 * 3_600_000);
     assert_eq!(full.machine.queue().totals().counts.schedule_sent, SCHEDULES);
@@ -84,14 +84,14 @@ fn probe() -> u64 {
     full.queue("delete", queue::Command::DeleteQueue(DeleteQueue::new("unique")));
     full.pass("go on deleting", 0);
     let mut longest = Duration::ZERO;
-    eprintln!("bytes: {schedule} a schedule, {key} a unique job, {gate} a limited key");
+    eprintln!("bytes: {schedule} a schedule, {key} a unique job, {limiter} a limited key");
     for (kind, mut times) in full.times {
         times.sort();
         let (median, last) = (times[times.len() / 2], times[times.len() - 1]);
         eprintln!("{kind}: median {median:?}, longest {last:?}");
         longest = longest.max(median);
     }
-    assert!(schedule < 2_000 && key < 600 && gate < 800);
+    assert!(schedule < 2_000 && key < 600 && limiter < 800);
     longest.as_micros() as u64
 }
 

@@ -65,7 +65,7 @@ fn what_is_due_at_once_ends_in_several_entries_as_it_does_in_one_of_the_first_le
         assert_eq!((machine.lock().stats().held, machine.queue().totals().ready), (0, MANY));
         (entries, [machine.lock().records(), machine.queue().records(), machine.sessions().records()])
     });
-    assert_eq!((first.0, later.0), (1, (2 * MANY as usize).div_ceil(lock::ENDINGS_MAX)));
+    assert_eq!((first.0, later.0), (1, (2 * MANY as usize).div_ceil(lock::EXPIRIES_MAX)));
     assert!(first.1 == later.1, "two levels, two states");
 }
 
@@ -77,7 +77,7 @@ fn a_session_that_has_lost_some_of_its_locks_cannot_be_kept_alive() {
     let once = Once::new(session, MANY + 1, 1, Operation::KeepAlive);
     let (outcome, _) = group.apply(&Command::Once(once));
     assert!(matches!(outcome, Outcome::Once { result: Err(error), .. } if error.code == ErrorCode::SessionExpired));
-    assert_eq!(group.machine.lock().stats().held, MANY - lock::ENDINGS_MAX as u64);
+    assert_eq!(group.machine.lock().stats().held, MANY - lock::EXPIRIES_MAX as u64);
     group.catch_up();
     assert_eq!((group.machine.lock().stats().held, group.machine.sessions().timeout_ms(session)), (0, None));
 }

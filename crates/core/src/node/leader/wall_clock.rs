@@ -1,4 +1,4 @@
-//! Writes the date to the log, for messages that are scheduled for a date.
+//! Writes the wall clock's offset to the log, for messages that are scheduled for a wall-clock time.
 //!
 //! Entries carry elapsed time, which setting a clock cannot change (`raft::log_clock`). So the leader of each group
 //! proposes the offset of its wall clock from elapsed time: once, and again when the offset has changed.
@@ -6,11 +6,12 @@
 //! # Invariants
 //! - If a wall clock jumps, the log learns of it only after the clock has kept the new time for a while
 //!   (`raft::wall_clock`).
-//! - Nothing of this is written before the cluster has feature level [`level::DATES`]. Until the log knows the date,
-//!   the leader turns the date of a message into a delay, on which a clock that is set later has no effect.
+//! - Nothing of this is written before the cluster has feature level [`level::WALL_CLOCK`]. Until the log knows the
+//!   offset, the leader converts a message's wall-clock time to a delay. Setting the clock later has no effect on that
+//!   delay.
 //!
 //! # Caveats
-//! - If the clocks of two leaders differ, so do their dates.
+//! - If the clocks of two leaders differ, so do their offsets.
 
 use crate::level;
 use crate::raft::Entry;
@@ -27,27 +28,33 @@ const NEAR_MS: u64 = 20;
 /// Largest size of a `Date` entry.
 const ENTRY_BYTES_MAX: usize = 32;
 
-/// The date in the newest of these entries that has one.
+/// The offset in the newest of these entries that has one.
 pub(crate) fn newest_in(entries: &[Entry]) -> Option<i64> {
-    let short = entries.iter().rev().filter(|entry| entry.data.len() <= ENTRY_BYTES_MAX);
-    let mut dates = short.filter_map(|entry| match record::decode(&[], &entry.data) {
+    // Longer entries need not be decoded.
+    let mut short = entries.iter().rev().filter(|entry| entry.data.len() <= ENTRY_BYTES_MAX);
+    short.find_map(|entry| match record::decode(&[], &entry.data) {
         Ok(Command::Date(ahead_ms)) => Some(ahead_ms),
         _ => None,
-    });
-    dates.next()
+    })
 }
 
 impl Replica {
-    /// Proposes the date's offset from elapsed time, if this node leads and the log lacks it.
-    pub(crate) fn tick_dates(&mut self, step: &mut Step) {
+    /// Proposes the wall clock's offset from elapsed time, if this node leads and the log lacks it.
+    pub(crate) fn tick_wall_clock(&mut self, step: &mut Step) {
         let now_us = step.now.mono_us;
-        if self.roster.level() < level::DATES || now_us < self.upkeep.dates_us || !self.leader_view(step.now).settled {
+        if self.roster.level() < level::WALL_CLOCK
+            || now_us < self.upkeep.wall_clock_us
+            || !self.leader_view(step.now).settled
+        {
             return;
         }
-        let Some(ahead_ms) = self.member.raft.date_ahead_ms(step.now).filter(|_| self.leads()) else { return };
-        let known_ms = self.member.machine.date_ahead_ms();
+        if !self.leads() {
+            return;
+        }
+        let Some(ahead_ms) = self.member.raft.wall_offset_ms(step.now) else { return };
+        let known_ms = self.member.machine.wall_offset_ms();
         if known_ms.is_none_or(|known_ms| known_ms.abs_diff(ahead_ms) > NEAR_MS) {
-            self.upkeep.dates_us = now_us + self.setup.timing.resend_us;
+            self.upkeep.wall_clock_us = now_us + self.setup.timing.resend_us;
             // If the log is full, a later tick tries again.
             let _ = self.member.raft.propose(step.now, record::encode(&Command::Date(ahead_ms)).into());
         }
@@ -59,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_date_in_a_log_counts() {
+    fn the_newest_offset_in_a_log_counts() {
         let commands = [Command::Date(i64::MIN), Command::Date(7), Command::Tick];
         let entry = |(index, command): (u64, &Command)| {
             let data = record::encode(command).into();
