@@ -1,14 +1,14 @@
 //! The clocks by which values expire.
 //!
-//! A value's expiry is one number. From [`SPAN_BASE_MS`] on it is an instant of elapsed time, which counts the outages of
-//! all replicas. A lower one is an instant of log time: the value was written below feature level 4, or before its
-//! leader knew the length of the last outage. From [`EPHEMERAL_BASE`] on the number is no instant, but stands for the
-//! grant of a lock with which the value ends.
+//! A value's expiry is one number. From [`ELAPSED_BASE_MS`] on it is an instant of elapsed time, which counts the
+//! outages of all replicas. A lower one is an instant of log time: the value was written below feature level 4, or
+//! before its leader knew the length of the last outage. From [`EPHEMERAL_BASE`] on the number is no instant, but
+//! stands for the grant of a lock with which the value ends.
 
 use std::collections::BTreeSet;
 
 /// Log time and the longest time to live stay far below this: 8,900 years.
-pub(super) const SPAN_BASE_MS: u64 = 1 << 48;
+pub(super) const ELAPSED_BASE_MS: u64 = 1 << 48;
 /// Elapsed time stays far below this.
 pub(super) const EPHEMERAL_BASE: u64 = 1 << 63;
 
@@ -38,8 +38,8 @@ impl Clocks {
     pub(super) fn left_ms(self, expires_ms: u64) -> Option<u64> {
         match expires_ms {
             0 | EPHEMERAL_BASE.. => None,
-            1..SPAN_BASE_MS => Some(expires_ms.saturating_sub(self.log_ms)),
-            _ => Some((expires_ms - SPAN_BASE_MS).saturating_sub(self.elapsed_ms)),
+            1..ELAPSED_BASE_MS => Some(expires_ms.saturating_sub(self.log_ms)),
+            _ => Some((expires_ms - ELAPSED_BASE_MS).saturating_sub(self.elapsed_ms)),
         }
     }
 
@@ -50,7 +50,7 @@ impl Clocks {
 
     /// The keys among these that have expired.
     pub(super) fn overdue(self, expiring: &BTreeSet<(u64, String)>) -> impl Iterator<Item = &String> {
-        let base = (SPAN_BASE_MS, String::new());
+        let base = (ELAPSED_BASE_MS, String::new());
         let by_clock = [expiring.range(..&base), expiring.range(&base..)].into_iter();
         by_clock
             .flat_map(move |keys| keys.take_while(move |(expires_ms, _)| self.is_past(*expires_ms)))

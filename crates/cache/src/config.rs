@@ -1,6 +1,6 @@
 //! The cache's times and bounds.
 
-/// Memory that a line takes beside its key and value: its slot, its place in the readers' table and in the order of
+/// Memory that a line takes beside its key and value: its slot, its entry in the readers' table and in the order of
 /// eviction, and a ghost. All of them share one copy of the key.
 pub const LINE_OVERHEAD_BYTES: usize = 736;
 
@@ -27,7 +27,7 @@ pub struct Config {
     pub lines_bytes_max: usize,
     /// The size charged to a line beside its key and value. A node sets [`LINE_OVERHEAD_BYTES`].
     pub line_overhead_bytes: usize,
-    /// Requests that may wait for one key at one place; one more gets `Overloaded`.
+    /// Requests that may wait for one key at one node or home; one more gets `Overloaded`.
     pub waiting_max: usize,
     /// Keys for which one home knows transactions or sharers. Beyond it, readers may not keep what they read.
     pub directory_max: usize,

@@ -42,7 +42,7 @@
 //! - *Late message of a node that left*: a node that leaves the bus takes no lease until its process restarts, and a
 //!   home grants it none while the log is about to say that it has left. So every later home waits for every valid
 //!   lease.
-//! - *Two batches cross*: each takes its places at all its keys in one step, so one is ahead of the other at every key.
+//! - *Two batches cross*: each joins the queues of all its keys in one step, so one is ahead at every key.
 //! - *Batch meets an owner*: the owner's value goes to main memory first, where the log checks conditions against it.
 //!   If the owner is away, a write with a condition fails and any other one replaces the value.
 //! - *Eviction crosses a write*: the removal names the victim's version, and is void once the key has another one.

@@ -52,7 +52,7 @@ pub enum LineChange {
 #[derive(Clone, Debug, Default)]
 pub struct Lines {
     lease: Option<(LeaseTag, u64)>,
-    /// Boxed, because about half of the places in a tree are empty.
+    /// Boxed, because about half of the slots in a tree's nodes are empty.
     lines: BTreeMap<Arc<str>, Box<Line>>,
     counts: ByState,
 }

@@ -95,10 +95,10 @@ pub enum ToHome {
     /// The newest value of an owned line; `end` ends the ownership with it. Without `dirty`, main memory has the value
     /// already.
     WriteBack { request: u64, key: String, epoch: Index, dirty: Option<Versioned>, end: bool, tag: LeaseTag },
-    /// A client here wants the right to fill that key, which does not exist, for so long. Sent again until it is
+    /// A client here wants the fill lease of that key, which does not exist, for so long. Sent again until it is
     /// answered.
     FillLease { request: u64, key: String, lease_ms: u32, tag: LeaseTag },
-    /// Returns that right to fill: no local client uses it.
+    /// Returns that fill lease: no local client uses it.
     FillReturn { key: String, token: u64, tag: LeaseTag },
     /// Asks for the newest version of a key, for the auditor, which has checked a copy here.
     Audit { request: u64, key: String, tag: LeaseTag },
@@ -224,10 +224,10 @@ impl ToNode {
     }
 }
 
-/// The home's answer to a request for the right to fill a key.
+/// The home's answer to a request for the fill lease of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FillAnswer {
-    /// The node's client has the right.
+    /// The node's client has the fill lease.
     Yours { token: u64 },
     /// The key was written: read it.
     Written,

@@ -18,7 +18,7 @@ use super::memory::expiry_of_grant;
 use super::message::Versioned;
 use super::steps::Steps;
 
-/// Bytes by which even the smallest owned value may grow without a look at the quota.
+/// Bytes by which even the smallest owned value may grow without a check of the quota.
 const FREE_GROWTH_BYTES: usize = 256;
 
 /// A client's write of a key.
@@ -30,7 +30,7 @@ pub struct Mutation {
     pub only_if: OnlyIf,
     /// Main memory has the value before the write is acknowledged, and the key has no owner afterwards.
     pub through: bool,
-    /// The right to fill under which the value was made; 0 for none.
+    /// The fill lease under which the value was made; 0 for none.
     pub fill: u64,
     /// The grant of a lock that the write depends on.
     pub if_token: Option<IfToken>,
@@ -234,7 +234,7 @@ impl Mutation {
 
 /// Checks a condition against a key's version, which is None if the key does not exist.
 pub(super) fn check_condition(only_if: OnlyIf, key: &dyn Display, current: Option<Version>) -> Result<(), Error> {
-    let demanded = match (only_if, current) {
+    let required = match (only_if, current) {
         (OnlyIf::Anything, _) | (OnlyIf::Absent, None) | (OnlyIf::Present, Some(_)) => return Ok(()),
         (OnlyIf::Version(version), Some(current)) if version == current => return Ok(()),
         (OnlyIf::Absent, _) => "that it does not".to_owned(),
@@ -242,7 +242,7 @@ pub(super) fn check_condition(only_if: OnlyIf, key: &dyn Display, current: Optio
         (OnlyIf::Version(version), _) => format!("version {version}"),
     };
     let is = current.map_or("does not exist".to_owned(), |version| format!("exists, with version {version}"));
-    let error = Error::new(ErrorCode::ConditionFailed, format!("{key} {is}; the write demands {demanded}"));
+    let error = Error::new(ErrorCode::ConditionFailed, format!("{key} {is}; the write demands {required}"));
     Err(error.with_hint(current.map(|version| version.to_string()).unwrap_or_default()))
 }
 

@@ -120,7 +120,7 @@ impl Uses {
         (self.untold, self.unknown) = (self.buckets.len(), self.buckets.len());
     }
 
-    /// The next counts for the followers. If they are lost, the next read of each key or its halving mends that.
+    /// The next counts for the followers. If they are lost, the next read of each key or its halving fixes that.
     pub fn take_news(&mut self) -> Option<UsesNews> {
         let mut counts = Vec::new();
         for _ in 0..self.untold.min(TOLD_MAX) {
@@ -147,8 +147,8 @@ impl Uses {
 
     fn bucket(&self, fingerprint: u64) -> usize {
         let whole = self.buckets.len().next_power_of_two();
-        let place = fingerprint as usize & (whole - 1);
-        if place < self.buckets.len() { place } else { place - whole / 2 }
+        let index = fingerprint as usize & (whole - 1);
+        if index < self.buckets.len() { index } else { index - whole / 2 }
     }
 
     fn stored(&self, fingerprint: u64) -> u8 {
@@ -157,8 +157,8 @@ impl Uses {
     }
 
     fn set(&mut self, fingerprint: u64, count: u8, is_news: bool) {
-        let place = self.bucket(fingerprint);
-        let slots = &mut self.buckets[place];
+        let index = self.bucket(fingerprint);
+        let slots = &mut self.buckets[index];
         // The search begins anywhere, or each new key would replace the one before it.
         let lowest = || {
             (0..SLOTS).map(|at| (at + (fingerprint >> 31) as usize % SLOTS) % SLOTS).min_by_key(|at| slots[*at].count())

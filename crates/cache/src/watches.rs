@@ -1,15 +1,15 @@
 //! Clients that wait until a key differs from what they have seen.
 //!
 //! The node keeps a line of each watched key. No write is answered while that line is valid, so the bus already tells
-//! of every change. When the line changes or goes, the node *looks*: it reads the key once, for all its watchers. The
+//! of every change. When the line changes or goes, the node *polls*: it reads the key once, for all its watchers. The
 //! home and the log know nothing of watches.
 //!
 //! # Invariants
-//! - An answer comes from a line that is valid now, or from a look that began after its watcher came.
+//! - An answer comes from a line that is valid now, or from a poll that began after its watcher came.
 //! - A watcher hears "unchanged" only if the key was as seen after the end of its wait.
 //!
 //! # Caveats
-//! - A node without room for the line looks again and again, in the end every [`PAUSE_US_MAX`].
+//! - A node without room for the line polls again and again, in the end every [`PAUSE_US_MAX`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -21,16 +21,16 @@ use trine_protocol::{Error, Response};
 
 use super::LineChange;
 
-/// For so long a look may fail before its watchers hear of it. A failover takes less.
+/// For so long a poll may fail before its watchers hear of it. A failover takes less.
 pub const LOOK_US_MAX: u64 = 3_000_000;
-/// The longest time between two looks that find nothing new.
+/// The longest time between two polls that find nothing new.
 const PAUSE_US_MAX: u64 = 250_000;
 
 type Seen = Option<Version>;
 /// Answers by caller.
 type Answers = Vec<(u64, Result<Response, Error>)>;
 
-/// The watches of one group on one node. Callers and looks have numbers from one rising sequence.
+/// The watches of one group on one node. Callers and polls have numbers from one rising sequence.
 #[derive(Debug, Default)]
 pub struct Watches {
     keys: BTreeMap<Arc<str>, Watched>,
@@ -55,11 +55,11 @@ struct Watched {
     ended: Vec<u64>,
     /// The node's line, and the instant from which its value may have expired.
     line: Option<(Got, u64)>,
-    /// The look under way, and the callers whose wait was over before it.
-    look: Option<(u64, Vec<u64>)>,
-    /// The looks in quick succession that have answered nobody, and the end of the last one.
+    /// The poll under way, and the callers whose wait was over before it.
+    poll: Option<(u64, Vec<u64>)>,
+    /// The polls in quick succession that have answered nobody, and the end of the last one.
     fruitless: u32,
-    looked_us: u64,
+    polled_us: u64,
     failing_since_us: Option<u64>,
     due_us: u64,
 }
@@ -83,10 +83,10 @@ impl Watched {
         changed.chain(same).map(|(caller, changed)| (caller, Ok(Response::WatchKey(KeyWatched { changed })))).collect()
     }
 
-    /// The earliest time for the next look. Lines that evict each other would otherwise keep the bus busy.
-    fn next_look_us(&self) -> u64 {
+    /// The earliest time for the next poll. Lines that evict each other would otherwise keep the bus busy.
+    fn next_poll_us(&self) -> u64 {
         let pause_us = self.fruitless.checked_sub(3).map_or(0, |more| (5_000 << more.min(8)).min(PAUSE_US_MAX));
-        self.looked_us + pause_us
+        self.polled_us + pause_us
     }
 }
 
@@ -140,12 +140,12 @@ impl Watches {
     fn doubt(&mut self, key: &Arc<str>) {
         let Some(watched) = self.keys.get_mut(key) else { return };
         watched.line = None;
-        let due_us = watched.next_look_us().min(watched.due_us);
+        let due_us = watched.next_poll_us().min(watched.due_us);
         self.schedule(key, due_us);
     }
 
-    /// The next step that is due. `look` is the number that a look would get.
-    pub fn next(&mut self, now_us: u64, has_lease: bool, look: u64) -> Option<WatchStep> {
+    /// The next step that is due. `poll` is the number that a poll would get.
+    pub fn next(&mut self, now_us: u64, has_lease: bool, poll: u64) -> Option<WatchStep> {
         while let Some((_, caller)) = self.ends.first().copied().filter(|(end_us, _)| *end_us <= now_us) {
             self.ends.pop_first();
             let key = Arc::clone(&self.watchers[&caller].key);
@@ -154,15 +154,15 @@ impl Watches {
         }
         let key = self.due.first().filter(|(due_us, _)| *due_us <= now_us).map(|(_, key)| Arc::clone(key))?;
         let watched = self.keys.get_mut(&key).expect("only a watched key is due");
-        let (step, due_us) = if watched.look.is_some() {
+        let (step, due_us) = if watched.poll.is_some() {
             (WatchStep::Answer(Vec::new()), u64::MAX)
         } else {
             let ended = std::mem::take(&mut watched.ended);
             watched.line.take_if(|(_, until_us)| !has_lease || now_us >= *until_us);
             match &watched.line {
-                Some((got, until_us)) => (WatchStep::Answer(watched.answers(got, look, ended)), *until_us),
+                Some((got, until_us)) => (WatchStep::Answer(watched.answers(got, poll, ended)), *until_us),
                 None => {
-                    watched.look = Some((look, ended));
+                    watched.poll = Some((poll, ended));
                     (WatchStep::Look(Arc::clone(&key)), u64::MAX)
                 }
             }
@@ -171,19 +171,19 @@ impl Watches {
         Some(step)
     }
 
-    /// A look has ended. `until_us` is there if the node now has a line with what the look has read.
+    /// A poll has ended. `until_us` is there if the node now has a line with what the poll has read.
     pub fn looked(
         &mut self,
         now_us: u64,
-        (key, look): (&Arc<str>, u64),
+        (key, poll): (&Arc<str>, u64),
         read: Result<Got, Error>,
         until_us: Option<u64>,
     ) -> Answers {
         let Some(watched) = self.keys.get_mut(key) else { return Vec::new() };
-        let Some((_, mut ended)) = watched.look.take_if(|(number, _)| *number == look) else { return Vec::new() };
+        let Some((_, mut ended)) = watched.poll.take_if(|(number, _)| *number == poll) else { return Vec::new() };
         let answers: Answers = match read {
             Ok(got) => {
-                let answers = watched.answers(&got, look, ended);
+                let answers = watched.answers(&got, poll, ended);
                 watched.failing_since_us = None;
                 watched.line = until_us.filter(|until_us| now_us < *until_us).map(|until_us| (got, until_us));
                 answers
@@ -195,10 +195,10 @@ impl Watches {
                 ended.into_iter().map(|caller| (caller, Err(error.clone()))).collect()
             }
         };
-        let is_fruitless = answers.is_empty() && now_us < watched.looked_us + 4 * PAUSE_US_MAX;
+        let is_fruitless = answers.is_empty() && now_us < watched.polled_us + 4 * PAUSE_US_MAX;
         watched.fruitless = if is_fruitless { watched.fruitless.saturating_add(1) } else { 0 };
-        watched.looked_us = now_us;
-        let due_us = if watched.ended.is_empty() { watched.next_look_us() } else { 0 };
+        watched.polled_us = now_us;
+        let due_us = if watched.ended.is_empty() { watched.next_poll_us() } else { 0 };
         self.schedule(key, due_us);
         answers
     }
@@ -224,39 +224,39 @@ mod tests {
         Got { value: Some("v".into()), version, state: LineState::S, source: Source::MainMemory, content_type }
     }
 
-    /// Lets every look of ten seconds end so. Returns their number, and when the watcher got an answer.
-    fn looks(read: &Result<Got, Error>, until_us: Option<u64>) -> (u64, Option<u64>) {
-        let (mut watches, mut looks) = (Watches::default(), 0);
+    /// Lets every poll of ten seconds end so. Returns their number, and when the watcher got an answer.
+    fn polls(read: &Result<Got, Error>, until_us: Option<u64>) -> (u64, Option<u64>) {
+        let (mut watches, mut polls) = (Watches::default(), 0);
         watches.add(1, "k", got(5).seen(), HOUR_US);
         for now_us in (0..10_000_000).step_by(1_000) {
-            while let Some(step) = watches.next(now_us, true, looks + 2) {
+            while let Some(step) = watches.next(now_us, true, polls + 2) {
                 let WatchStep::Look(key) = step else { continue };
-                looks += 1;
-                if !watches.looked(now_us, (&key, looks + 1), read.clone(), until_us).is_empty() {
-                    return (looks, Some(now_us));
+                polls += 1;
+                if !watches.looked(now_us, (&key, polls + 1), read.clone(), until_us).is_empty() {
+                    return (polls, Some(now_us));
                 }
             }
         }
-        (looks, None)
+        (polls, None)
     }
 
     #[test]
-    fn a_line_saves_all_further_looks_and_without_one_they_slow_down() {
-        assert_eq!(looks(&Ok(got(5)), Some(u64::MAX)), (1, None));
-        assert!(matches!(looks(&Ok(got(5)), None), (40..50, None)));
+    fn a_line_saves_all_further_polls_and_without_one_they_slow_down() {
+        assert_eq!(polls(&Ok(got(5)), Some(u64::MAX)), (1, None));
+        assert!(matches!(polls(&Ok(got(5)), None), (40..50, None)));
     }
 
     #[test]
     fn a_watcher_hears_only_of_an_error_that_outlasts_a_failover() {
-        let (_, answered_us) = looks(&Err(Error::new(ErrorCode::BusLeaseLapsed, "")), None);
+        let (_, answered_us) = polls(&Err(Error::new(ErrorCode::BusLeaseLapsed, "")), None);
         assert!((LOOK_US_MAX..=LOOK_US_MAX + PAUSE_US_MAX).contains(&answered_us.unwrap()));
     }
 
     #[test]
-    fn an_earlier_look_does_not_answer_a_later_watcher() {
+    fn an_earlier_poll_does_not_answer_a_later_watcher() {
         let mut watches = Watches::default();
         watches.add(1, "k", got(4).seen(), HOUR_US);
-        let Some(WatchStep::Look(key)) = watches.next(0, true, 2) else { panic!("it looks") };
+        let Some(WatchStep::Look(key)) = watches.next(0, true, 2) else { panic!("it polls") };
         watches.add(3, "k", got(6).seen(), HOUR_US);
         assert!(matches!(watches.looked(0, (&key, 2), Ok(got(5)), None)[..], [(1, Ok(_))]));
         watches.remove(1);

@@ -310,8 +310,8 @@ impl DataDirectory {
     /// If the disk fails.
     pub fn keep_bootstrap(&mut self, bootstrap: &Bootstrap) -> Result<(), StorageError> {
         self.raise_format(&bootstrap.roster)?;
-        let kept = KeptBootstrap { incarnation: self.identity.incarnation, bootstrap: bootstrap.clone() };
-        write_json(&self.path.join("founding"), &kept)
+        let file = BootstrapFile { incarnation: self.identity.incarnation, bootstrap: bootstrap.clone() };
+        write_json(&self.path.join("founding"), &file)
     }
 
     /// Returns the newest stored list of nodes.
@@ -361,13 +361,13 @@ impl DataDirectory {
 
 /// See [`DataDirectory::founding`].
 pub(super) fn stored_bootstrap(path: &Path, identity: &Identity) -> Result<Option<Bootstrap>, StorageError> {
-    let kept: Option<KeptBootstrap> = read_json(&path.join("founding"), "founding")?;
-    Ok(kept.filter(|kept| kept.incarnation == identity.incarnation).map(|kept| kept.bootstrap))
+    let file: Option<BootstrapFile> = read_json(&path.join("founding"), "founding")?;
+    Ok(file.filter(|file| file.incarnation == identity.incarnation).map(|file| file.bootstrap))
 }
 
 /// The content of `<data>/founding`.
 #[derive(Serialize, Deserialize)]
-struct KeptBootstrap {
+struct BootstrapFile {
     /// The data directory that it was written for.
     incarnation: Incarnation,
     #[serde(rename = "founding")]

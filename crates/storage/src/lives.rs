@@ -51,7 +51,7 @@ struct PeerLife {
 
 /// The content of `<data>/lives`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Kept {
+struct LivesFile {
     /// This node's lives, the present one last.
     own: Vec<Life>,
     #[serde(default)]
@@ -83,24 +83,24 @@ pub enum Outdated {
 #[derive(Debug)]
 pub struct Lives {
     path: PathBuf,
-    kept: Kept,
+    file: LivesFile,
 }
 
 impl Lives {
     /// Reads the file in a data directory.
     pub(super) fn read(directory: &Path) -> Result<Self, StorageError> {
         let path = directory.join("lives");
-        let kept = read_json(&path, "lives")?.unwrap_or_default();
-        Ok(Self { path, kept })
+        let file = read_json(&path, "lives")?.unwrap_or_default();
+        Ok(Self { path, file })
     }
 
     fn write(&self) -> Result<(), StorageError> {
-        replace(&self.path, &serde_json::to_vec(&self.kept).expect("names and numbers have a JSON form"))
+        replace(&self.path, &serde_json::to_vec(&self.file).expect("names and numbers have a JSON form"))
     }
 
     /// This node's lives, the present one last.
     pub fn own(&self) -> &[Life] {
-        &self.kept.own
+        &self.file.own
     }
 
     /// Begins a new life, durably. Call it at each start, before a peer hears of this node.
@@ -108,13 +108,13 @@ impl Lives {
     /// # Errors
     /// If the disk fails, or the operating system gives no randomness. The last life then goes on.
     pub fn begin(&mut self) -> Result<(), StorageError> {
-        let before = self.kept.own.clone();
+        let before = self.file.own.clone();
         let id = getrandom::u32().map_err(no_randomness("draw the id of a life"))?;
-        let number = self.kept.own.last().map_or(1, |last| last.number + 1);
-        let forgotten = (self.kept.own.len() + 1).saturating_sub(LIVES_MAX);
-        self.kept.own.drain(..forgotten);
-        self.kept.own.push(Life { number, id, age: 0 });
-        self.write().inspect_err(|_| self.kept.own = before)
+        let number = self.file.own.last().map_or(1, |last| last.number + 1);
+        let forgotten = (self.file.own.len() + 1).saturating_sub(LIVES_MAX);
+        self.file.own.drain(..forgotten);
+        self.file.own.push(Life { number, id, age: 0 });
+        self.write().inspect_err(|_| self.file.own = before)
     }
 
     /// Raises the age of the present life, durably, together with what was heard of the peers.
@@ -122,11 +122,11 @@ impl Lives {
     /// # Errors
     /// If the disk fails. The age is then as before.
     pub fn grow_older(&mut self) -> Result<(), StorageError> {
-        let Some(life) = self.kept.own.last_mut() else { return Ok(()) };
+        let Some(life) = self.file.own.last_mut() else { return Ok(()) };
         let before = *life;
         life.age = life.age.saturating_add(1);
         self.write().inspect_err(|_| {
-            if let Some(life) = self.kept.own.last_mut() {
+            if let Some(life) = self.file.own.last_mut() {
                 *life = before;
             }
         })
@@ -138,7 +138,7 @@ impl Lives {
     /// [`Outdated`]: what the peer acknowledged may be missing on its disk.
     pub fn check_peer(&self, node: NodeId, incarnation: Incarnation, told: &[Life]) -> Result<(), Outdated> {
         let counts = |known: &&PeerLife| known.incarnation == incarnation && !known.forgiven;
-        let Some(known) = self.kept.peers.get(&node).filter(counts) else { return Ok(()) };
+        let Some(known) = self.file.peers.get(&node).filter(counts) else { return Ok(()) };
         if known.lost {
             return Err(Outdated::LostEntries);
         }
@@ -156,17 +156,17 @@ impl Lives {
         let Some(life) = told.last().copied() else { return Ok(()) };
         let is_known =
             |known: &&mut PeerLife| known.incarnation == incarnation && known.life.id == life.id && !known.forgiven;
-        if let Some(known) = self.kept.peers.get_mut(&node).filter(is_known) {
+        if let Some(known) = self.file.peers.get_mut(&node).filter(is_known) {
             known.life.age = known.life.age.max(life.age);
             return Ok(());
         }
-        self.kept.peers.insert(node, PeerLife { incarnation, life, lost: false, forgiven: false });
+        self.file.peers.insert(node, PeerLife { incarnation, life, lost: false, forgiven: false });
         self.write()
     }
 
     /// Notes the age of a peer's life. It is on disk with this node's own next age.
     pub fn hear_of_age(&mut self, node: NodeId, id: u32, age: u32) {
-        if let Some(known) = self.kept.peers.get_mut(&node).filter(|known| known.life.id == id) {
+        if let Some(known) = self.file.peers.get_mut(&node).filter(|known| known.life.id == id) {
             known.life.age = known.life.age.max(age);
         }
     }
@@ -177,7 +177,7 @@ impl Lives {
     /// # Errors
     /// If the disk fails.
     pub fn lost_entries(&mut self, node: NodeId) -> Result<bool, StorageError> {
-        let Some(known) = self.kept.peers.get_mut(&node) else { return Ok(false) };
+        let Some(known) = self.file.peers.get_mut(&node) else { return Ok(false) };
         if !known.lost {
             known.lost = true;
             self.write()?;
@@ -189,10 +189,10 @@ impl Lives {
     /// starts in a row the first one counts, because a flag that stays in the environment would switch the check off
     /// for good. Returns whether this one does. It is on disk with the next life.
     pub fn accept_old_copies(&mut self, accepts: bool) -> bool {
-        let counts = accepts && !self.kept.accepts_old_copies;
-        self.kept.accepts_old_copies = accepts;
+        let counts = accepts && !self.file.accepts_old_copies;
+        self.file.accepts_old_copies = accepts;
         if counts {
-            self.kept.peers.values_mut().for_each(|known| known.forgiven = true);
+            self.file.peers.values_mut().for_each(|known| known.forgiven = true);
         }
         counts
     }
@@ -202,7 +202,7 @@ impl Lives {
     /// # Errors
     /// If the disk fails.
     pub fn forget_peers(&mut self) -> Result<(), StorageError> {
-        self.kept.peers.clear();
+        self.file.peers.clear();
         self.write()
     }
 }
@@ -214,8 +214,8 @@ pub fn follows(told: &[Life], known: Life) -> bool {
     }
     match told.iter().position(|life| life.number == known.number) {
         // The present life has perhaps grown older since the node told it, and a ping has said so already.
-        Some(place) if place + 1 == told.len() => told[place].id == known.id,
-        Some(place) => told[place].id == known.id && told[place].age >= known.age,
+        Some(index) if index + 1 == told.len() => told[index].id == known.id,
+        Some(index) => told[index].id == known.id && told[index].age >= known.age,
         None => told.first().is_some_and(|oldest| known.number < oldest.number),
     }
 }

@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_exclusive_and_needs_the_right_to_write() {
+    fn a_lock_is_exclusive_and_needs_write_permission() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("lock");
         let first = File::create(&path).unwrap();

@@ -30,8 +30,8 @@ use super::{Claim, Restoring, StorageError, lock_file, outdated};
 
 const PLAN: &str = "recovering";
 
-/// The target of a recovery. The old data, from which this is derived, may be gone from its place when the command is
-/// repeated.
+/// The target of a recovery. The old data, from which this is derived, may be gone from its directory when the command
+/// is repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// The id of the restore.

@@ -122,7 +122,7 @@ impl Agent {
             if slot.waiting.front().is_none_or(|(_, operation)| !operation.reads()) {
                 break;
             }
-            let (caller, operation) = slot.waiting.pop_front().expect("looked at above");
+            let (caller, operation) = slot.waiting.pop_front().expect("checked above");
             if operation == CacheOperation::WriteBack {
                 let answer = self.written_last(key, fill.writer, kept);
                 self.reply(turn, caller, answer);

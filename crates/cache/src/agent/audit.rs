@@ -14,7 +14,7 @@ use super::{Agent, AgentTurn};
 use crate::message::{LeaseTag, ToHome, Versioned};
 
 /// Slots that one audit searches for a clean line.
-const LOOKED_AT_MAX: usize = 64;
+const SCAN_MAX: usize = 64;
 
 /// The state of the auditor.
 #[derive(Clone, Debug, Default)]
@@ -65,7 +65,7 @@ impl Agent {
         let range = (Bound::Excluded(self.audit.after.as_str()), Bound::Unbounded);
         let mut last = String::new();
         let mut found = None;
-        for (key, slot) in self.slots.range::<str, _>(range).take(LOOKED_AT_MAX) {
+        for (key, slot) in self.slots.range::<str, _>(range).take(SCAN_MAX) {
             (**key).clone_into(&mut last);
             if let State::Clean(clean) = &slot.state {
                 found = Some((key.to_string(), clean.value.version, checksum(&clean.value)));

@@ -7,40 +7,40 @@ use trine_base::bugs::{self, Bug};
 
 use super::slot::{Slot, State};
 use super::{Agent, AgentTurn};
-use crate::eviction::LOOKS_MAX;
+use crate::eviction::SCAN_MAX;
 
-/// Lines that are looked at in one step when all of them may take less: a few milliseconds' worth.
-const LOOKS_TO_SHRINK: usize = 4_096;
+/// Lines that one step scans after their bound was lowered: a few milliseconds' worth.
+const SCAN_TO_SHRINK_MAX: usize = 4_096;
 
 impl Agent {
-    /// Evicts lines until there is room. If that takes more looks than one step may, the next step that adds a line
+    /// Evicts lines until there is room. If one step may not scan enough of them, the next step that adds a line
     /// goes on.
     pub(super) fn evict(&mut self, turn: &mut AgentTurn<'_>) {
-        self.evict_within(turn, LOOKS_MAX);
+        self.evict_within(turn, SCAN_MAX);
     }
 
     /// Changes how many bytes the lines may take, and begins to make room. The next call goes on.
     pub fn limit_lines(&mut self, turn: &mut AgentTurn<'_>, bytes_max: usize) {
         self.config.lines_bytes_max = bytes_max;
         self.order.limit(bytes_max);
-        self.evict_within(turn, LOOKS_TO_SHRINK.min(self.order.lines()));
+        self.evict_within(turn, SCAN_TO_SHRINK_MAX.min(self.order.lines()));
     }
 
-    fn evict_within(&mut self, turn: &mut AgentTurn<'_>, mut looks: usize) {
+    fn evict_within(&mut self, turn: &mut AgentTurn<'_>, mut budget: usize) {
         while self.order.bytes() > self.config.lines_bytes_max {
-            let Some((place, key)) = self.order.victim(&mut looks) else { return };
+            let Some((index, key)) = self.order.victim(&mut budget) else { return };
             let key = key.to_owned();
             let slot = self.slots.get_mut(key.as_str()).expect("every line in the order has a slot");
             let may_go = matches!(slot.state, State::Clean(_)) || bugs::has(Bug::DirtyLineEvicted);
             if !may_go {
-                self.order.spare(place);
+                self.order.spare(index);
                 self.leave(turn, &key, None);
                 continue;
             }
-            slot.place = None;
+            slot.line_index = None;
             self.set_cause(turn, "others need its room");
             self.counts.evictions += 1;
-            self.order.evict(place);
+            self.order.evict(index);
             turn.out.retract(&key);
             self.set(&key, State::Invalid);
             self.serve_waiting(turn, &key);
@@ -50,8 +50,8 @@ impl Agent {
 
     /// Counts a hit that the agent served itself; readers count theirs in the table of lines.
     pub(super) fn count_visit(&self, slot: &Slot) {
-        if let Some(place) = slot.place {
-            self.order.visits(place).bump();
+        if let Some(index) = slot.line_index {
+            self.order.visits(index).bump();
         }
     }
 }
@@ -172,7 +172,7 @@ mod tests {
         node.scan(0..10);
         for _ in 0..2 {
             assert!(node.lines.find("scan0003").is_some(), "a reader hits it, and the agent does not hear of it");
-            assert!(node.lines.peek("scan0004").is_some(), "whoever only looks is no reader");
+            assert!(node.lines.peek("scan0004").is_some(), "a peek is not a visit");
             assert_eq!(node.ask("scan0005", CacheOperation::Get).reply.len(), 1, "a hit that the agent serves");
         }
         node.scan(10..40);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_was_wanted_keeps_its_place_when_it_is_written_back() {
+    fn a_line_that_was_wanted_keeps_its_position_when_it_is_written_back() {
         let mut node = Node::new(100);
         for key in ["wanted", "unused"] {
             node.own(key, 4);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_looks_at_a_bounded_number_of_lines() {
+    fn a_step_scans_a_bounded_number_of_lines() {
         let mut node = Node::new(1_000);
         for n in 0..40 {
             node.own(&format!("dirty{n:02}"), 13);
@@ -270,7 +270,7 @@ mod tests {
         let before = node.bytes();
         assert_eq!(before, 800);
         let out = node.fill("much", 900);
-        assert_eq!(written_back(&out).len(), LOOKS_MAX);
-        assert_eq!(written_back(&node.fill("more", 0)).len(), LOOKS_MAX, "the next one goes on");
+        assert_eq!(written_back(&out).len(), SCAN_MAX);
+        assert_eq!(written_back(&node.fill("more", 0)).len(), SCAN_MAX, "the next one goes on");
     }
 }

@@ -440,9 +440,9 @@ mod tests {
         assert!(!later.reply.iter().any(|(caller, _)| *caller == 3), "{later:?}");
     }
 
-    /// Sends a write twice, and then hears that the log has refused the request of that place. Returns the answers to
+    /// Sends a write twice, and then hears that the log has refused the request at that index. Returns the answers to
     /// the caller.
-    fn replies_if_refused(place: usize) -> usize {
+    fn replies_if_refused(index: usize) -> usize {
         let mut scene = Scene::new(Config::default());
         let write = CacheOperation::Write(Mutation::put("new".into()));
         let mut sent = scene.act(|agent, turn| agent.operation(turn, 1, "k", write)).to_home;
@@ -455,7 +455,7 @@ mod tests {
             )
             .collect();
         assert_eq!(requests.len(), 2, "{sent:?}");
-        let (request, write) = requests[place];
+        let (request, write) = requests[index];
         let error = trine_protocol::Error::new(ErrorCode::ConditionFailed, "");
         let failed = ToNode::WriteFailed { request, write, key: "k".into(), error, stored: false };
         scene.act(|agent, turn| agent.handle(turn, failed)).reply.len()

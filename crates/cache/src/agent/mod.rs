@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Every input is a method of [`Agent`] and appends its effects to an [`AgentOut`]. `serve` has the clients' operations
-//! and is the place to start; `answer` handles the home's answers and `snoop` its questions. `lease` keeps the bus
+//! and is where to start; `answer` handles the home's answers and `snoop` its questions. `lease` keeps the bus
 //! lease, `evict` makes room. `slot` has the states.
 //!
 //! Invariants:
@@ -37,7 +37,7 @@ mod audit;
 #[cfg(test)]
 mod digest;
 mod evict;
-mod fill_rights;
+mod fill_leases;
 mod history;
 mod large;
 mod lease;
@@ -57,7 +57,7 @@ use std::sync::Arc;
 
 use audit::Audit;
 pub(super) use audit::checksum;
-use fill_rights::FillWaiters;
+use fill_leases::FillWaiters;
 use history::History;
 use lease::BusLease;
 pub use slot::CacheOperation;
@@ -131,9 +131,9 @@ pub struct Agent {
     incarnation: Incarnation,
     config: Config,
     lease: BusLease,
-    /// Boxed, because about half of the places in a tree are empty.
+    /// Boxed, because about half of the slots in a tree's nodes are empty.
     slots: BTreeMap<Arc<str>, Box<Slot>>,
-    /// When to look at which slot again.
+    /// When each slot is to be checked again.
     due: BTreeSet<(u64, String)>,
     /// The key that each waiting client asked for.
     callers: BTreeMap<u64, String>,
@@ -148,9 +148,9 @@ pub struct Agent {
     draining: bool,
     full_write_backs: Vec<FullWriteBack>,
     fill_waiters: BTreeMap<String, FillWaiters>,
-    /// Tokens of the rights to fill that clients of this node were given last.
+    /// Tokens of the fill leases that clients of this node were given last.
     granted_fills: VecDeque<u64>,
-    /// Unused rights to fill, by key, until there is a bus lease under which they can be returned.
+    /// Unused fill leases, by key, until there is a bus lease under which they can be returned.
     unused_fills: BTreeMap<String, u64>,
     /// The home knows that this node owns nothing any more, and the node has left the bus for good. Only while it
     /// drains.
@@ -277,7 +277,7 @@ impl Agent {
         self.slots.iter().filter(|(_, slot)| wanted(&slot.state)).map(|(key, _)| Arc::clone(key)).collect()
     }
 
-    /// The one allocation of a key that its slot, its place in the order and its line share.
+    /// The one allocation of a key that its slot, its entry in the order and its line share.
     fn shared_key(&self, key: &str) -> Arc<str> {
         self.slots.get_key_value(key).map_or_else(|| key.into(), |(key, _)| Arc::clone(key))
     }
@@ -289,19 +289,19 @@ impl Agent {
         self.owning = self.owning + usize::from(state.may_own()) - usize::from(slot.state.may_own());
         self.dirty.change(slot.state.dirty_value(), state.dirty_value());
         self.history.note(key, slot.state.name(), state.name());
-        match (slot.place, state.line_bytes(key, &self.config)) {
-            (None, Some(bytes)) => slot.place = Some(self.order.insert(shared, bytes)),
-            (Some(place), Some(bytes)) => self.order.resize(place, bytes),
-            (Some(place), None) => {
-                slot.place = None;
-                self.order.remove(place);
+        match (slot.line_index, state.line_bytes(key, &self.config)) {
+            (None, Some(bytes)) => slot.line_index = Some(self.order.insert(shared, bytes)),
+            (Some(index), Some(bytes)) => self.order.resize(index, bytes),
+            (Some(index), None) => {
+                slot.line_index = None;
+                self.order.remove(index);
             }
             (None, None) => {}
         }
         std::mem::replace(&mut slot.state, state)
     }
 
-    /// Takes a key's state, and leaves I. The slot keeps its place in the order of eviction, so [`Agent::set`] must
+    /// Takes a key's state, and leaves I. The slot keeps its position in the order of eviction, so [`Agent::set`] must
     /// follow in the same step.
     fn take(&mut self, key: &str) -> State {
         let Some(slot) = self.slots.get_mut(key) else { return State::Invalid };
@@ -326,7 +326,7 @@ impl Agent {
         }
     }
 
-    /// Sets when to look at the key again, instead of the time that was set before.
+    /// Sets when to check the key again, instead of the time that was set before.
     fn schedule(&mut self, key: &str, due_us: Option<u64>) {
         let Some(slot) = self.slots.get_mut(key) else { return };
         if let Some(old) = slot.due_us.take() {

@@ -6,8 +6,8 @@ use crate::message::{ToHome, fingerprint};
 
 /// Evicted keys in one report.
 const EVICTED_MAX: usize = 256;
-/// Lines that one report looks at for hits.
-const LOOKS_MAX: usize = 2_048;
+/// Lines that one report scans for hits.
+const SCAN_MAX: usize = 2_048;
 
 /// What the next report says.
 #[derive(Clone, Debug, Default, Hash)]
@@ -15,7 +15,7 @@ pub(super) struct Report {
     /// Every home of the cluster reads reports.
     is_read: bool,
     evicted: Vec<String>,
-    /// The place in the order of eviction at which the search for hits goes on.
+    /// The index in the table of eviction at which the search for hits goes on.
     hand: usize,
 }
 
@@ -46,7 +46,8 @@ impl Agent {
         let Some(tag) = self.valid_tag(turn.now_us).filter(|_| self.report.is_read) else { return };
         // Without a slot the node takes no copy but by a later request than this report.
         evicted.retain(|key| !self.slots.contains_key(key.as_str()));
-        let used: Vec<u64> = self.order.take_hits(&mut self.report.hand, LOOKS_MAX).map(fingerprint).collect();
+        let mut used = Vec::new();
+        self.order.take_hits(&mut self.report.hand, SCAN_MAX, |key| used.push(fingerprint(key)));
         if !evicted.is_empty() || !used.is_empty() {
             let request = self.next_request();
             turn.out.to_home.push(ToHome::Report { request, tag, evicted, used });

@@ -53,10 +53,10 @@ impl Agent {
         self.abandon_fill(caller);
         let Some(key) = self.callers.remove(&caller) else { return };
         let Some(slot) = self.slots.get_mut(key.as_str()) else { return };
-        if let Some(place) = slot.waiting.iter().position(|(other, _)| *other == caller) {
-            slot.waiting.remove(place);
+        if let Some(position) = slot.waiting.iter().position(|(other, _)| *other == caller) {
+            slot.waiting.remove(position);
             if let State::Reading(reading) = &mut slot.state {
-                reading.usable -= usize::from(place < reading.usable);
+                reading.usable -= usize::from(position < reading.usable);
             }
         }
         if let State::Writing(writing) = &slot.state
@@ -89,7 +89,7 @@ impl Agent {
         }
         self.set_cause(turn, "the journal is on disk");
         while self.flushing.front().is_some_and(|(flushed, _)| *flushed <= ticket) {
-            let (ticket, key) = self.flushing.pop_front().expect("looked at above");
+            let (ticket, key) = self.flushing.pop_front().expect("checked above");
             self.show_flushed(turn, &key, ticket);
         }
         // The new values may take more room than the old ones.
@@ -104,7 +104,7 @@ impl Agent {
         if owned.unflushed.front().is_none_or(|write| write.ticket != ticket) {
             return;
         }
-        let write = owned.unflushed.pop_front().expect("looked at above");
+        let write = owned.unflushed.pop_front().expect("checked above");
         if !owned.is_dirty() {
             owned.dirty_since_us = turn.now_us;
         }
@@ -113,8 +113,8 @@ impl Agent {
         let leaves = owned.leaving && owned.unflushed.is_empty();
         let leaving_for = owned.leaving_for;
         self.dirty.change(dirty_before, slot.state.dirty_value());
-        if let (Some(place), Some(bytes)) = (slot.place, slot.state.line_bytes(key, &self.config)) {
-            self.order.resize(place, bytes);
+        if let (Some(index), Some(bytes)) = (slot.line_index, slot.state.line_bytes(key, &self.config)) {
+            self.order.resize(index, bytes);
         }
         self.publish(turn, key);
         self.reply(turn, write.caller, Ok(written(version, write.sum)));
@@ -428,7 +428,7 @@ impl Agent {
             State::Clean(clean) => (clean.state, clean.value.clone(), clean.until_us),
             _ => return,
         };
-        let visits = slot.place.map(|place| self.order.visits(place).clone()).unwrap_or_default();
+        let visits = slot.line_index.map(|index| self.order.visits(index).clone()).unwrap_or_default();
         turn.out.publish(Arc::clone(key), Line { state, value, tag, until_us, visits });
     }
 

@@ -8,7 +8,7 @@ use trine_base::ids::{Index, NodeId};
 use trine_protocol::cache::{LineState, Version};
 
 use crate::Config;
-use crate::eviction::Place;
+use crate::eviction::LineIndex;
 use crate::message::{Versioned, WriteId};
 use crate::mutation::Mutation;
 
@@ -17,7 +17,7 @@ use crate::mutation::Mutation;
 pub enum CacheOperation {
     /// Read the key.
     Get,
-    /// Read the key, or get the right to fill it for so many milliseconds if it does not exist.
+    /// Read the key, or get its fill lease for so many milliseconds if it does not exist.
     GetOrFill(u32),
     /// Read when the key ends.
     GetTtl,
@@ -50,10 +50,10 @@ pub(super) struct Slot {
     pub(super) state: State,
     /// Operations that wait for the line to be stable, oldest first.
     pub(super) waiting: VecDeque<(u64, CacheOperation)>,
-    /// When to look at the slot again.
+    /// When to check the slot again.
     pub(super) due_us: Option<u64>,
-    /// The line's place in the order of eviction.
-    pub(super) place: Option<Place>,
+    /// The line's index in the table of eviction.
+    pub(super) line_index: Option<LineIndex>,
 }
 
 /// State of a line. I, E, S and M are stable; the others wait for the home. Most lines are clean, so

@@ -111,7 +111,7 @@ impl Agent {
         for (key, slot) in &self.slots {
             dirty.change(None, slot.state.dirty_value());
             let line = slot.state.line_bytes(key, &self.config).map(|bytes| (&**key, bytes));
-            assert_eq!(slot.place.map(|place| self.order.line(place)), line, "its place");
+            assert_eq!(slot.line_index.map(|index| self.order.line(index)), line, "its line in the order of eviction");
             if let Some((_, line_bytes)) = line {
                 lines += 1;
                 bytes += line_bytes;

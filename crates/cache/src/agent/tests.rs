@@ -21,7 +21,7 @@ fn with_copies(config: Config, count: usize) -> (Scene, Lines) {
     (scene, lines)
 }
 
-/// Processor time for what a node asks of an agent with so many lines at each tick, the least of some runs.
+/// CPU time for what a node asks of an agent with so many lines at each tick, the least of some runs.
 fn tick_time(lines: usize) -> Duration {
     let (mut scene, _) = with_copies(Config::default(), lines);
     let run = |_| {

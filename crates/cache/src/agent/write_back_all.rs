@@ -1,7 +1,7 @@
 //! Write-back of all dirty lines at once: a client asks for it before it takes a backup, so that main memory has
 //! everything that this node has acknowledged.
 //!
-//! The agent notes the version of every dirty line and looks at them with every tick. A line is through when main
+//! The agent notes the version of every dirty line and checks them at every tick. A line is through when main
 //! memory has that version, or when the line has left this node, since it was handed over with its value. The lines
 //! stay owned, except deleted ones. Later writes are not awaited, so the operation completes under load too.
 

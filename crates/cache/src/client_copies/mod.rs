@@ -124,19 +124,19 @@ pub struct ClientCopies {
 }
 
 /// The copies that must go before a message may leave for the home.
-enum Gate<'a> {
+enum Barrier<'a> {
     None,
     OfKey(&'a str),
     All,
 }
 
-fn gate(message: &ToHome) -> Gate<'_> {
+fn barrier(message: &ToHome) -> Barrier<'_> {
     match message {
-        ToHome::Register { .. } | ToHome::Release { .. } | ToHome::Leave { .. } => Gate::All,
-        ToHome::BusRd { key, .. } | ToHome::BusRdX { key, .. } | ToHome::SnoopAck { key, .. } => Gate::OfKey(key),
-        ToHome::WriteBack { key, end: true, .. } => Gate::OfKey(key),
-        ToHome::WriteBack { .. } | ToHome::Renew { .. } | ToHome::Audit { .. } => Gate::None,
-        ToHome::FillLease { .. } | ToHome::FillReturn { .. } | ToHome::Report { .. } => Gate::None,
+        ToHome::Register { .. } | ToHome::Release { .. } | ToHome::Leave { .. } => Barrier::All,
+        ToHome::BusRd { key, .. } | ToHome::BusRdX { key, .. } | ToHome::SnoopAck { key, .. } => Barrier::OfKey(key),
+        ToHome::WriteBack { key, end: true, .. } => Barrier::OfKey(key),
+        ToHome::WriteBack { .. } | ToHome::Renew { .. } | ToHome::Audit { .. } => Barrier::None,
+        ToHome::FillLease { .. } | ToHome::FillReturn { .. } | ToHome::Report { .. } => Barrier::None,
     }
 }
 
@@ -182,7 +182,7 @@ impl ClientCopies {
         out: &mut ClientCopiesOut,
     ) -> Option<CopyLease> {
         self.expire(now_us);
-        let closing = self.held.iter().any(|message| matches!(gate(message), Gate::All));
+        let closing = self.held.iter().any(|message| matches!(barrier(message), Barrier::All));
         if closing || self.waiting.contains_key(key) || until_us <= now_us + EXPIRY_LEAD_US {
             return None;
         }
@@ -296,10 +296,10 @@ impl ClientCopies {
         if self.is_open(now_us, &message) || bugs::has(Bug::ClientCopiesNotWaitedFor) {
             return Some(message);
         }
-        match gate(&message) {
-            Gate::None => return Some(message),
-            Gate::OfKey(key) => self.notify(key, out),
-            Gate::All => self.notify_all(out),
+        match barrier(&message) {
+            Barrier::None => return Some(message),
+            Barrier::OfKey(key) => self.notify(key, out),
+            Barrier::All => self.notify_all(out),
         }
         if matches!(message, ToHome::Register { .. }) {
             // Only the newest registration counts: the lease starts when that was sent.
@@ -312,10 +312,10 @@ impl ClientCopies {
     }
 
     fn is_open(&self, now_us: u64, message: &ToHome) -> bool {
-        match gate(message) {
-            Gate::None => true,
-            Gate::OfKey(key) => !self.holders_by_key.contains_key(key) && now_us >= self.unknown_until_us,
-            Gate::All => self.holders.is_empty() && now_us >= self.unknown_until_us,
+        match barrier(message) {
+            Barrier::None => true,
+            Barrier::OfKey(key) => !self.holders_by_key.contains_key(key) && now_us >= self.unknown_until_us,
+            Barrier::All => self.holders.is_empty() && now_us >= self.unknown_until_us,
         }
     }
 

@@ -7,7 +7,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Fingerprints by age, without their keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ghosts {
+    /// The fingerprints by their sequence number, oldest first.
     by_age: BTreeMap<u64, u64>,
+    /// The sequence number of each fingerprint.
     ages: BTreeMap<u64, u64>,
     next: u64,
 }
@@ -30,8 +32,9 @@ impl Ghosts {
 
     /// Forgets a key. Returns whether it was remembered.
     pub(super) fn take(&mut self, key: &str) -> bool {
-        let age = self.ages.remove(&xxh3_64(key.as_bytes()));
-        age.is_some_and(|age| self.by_age.remove(&age).is_some())
+        let fingerprint = xxh3_64(key.as_bytes());
+        let Some(age) = self.ages.remove(&fingerprint) else { return false };
+        self.by_age.remove(&age).is_some()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -59,7 +62,9 @@ mod tests {
     #[test]
     fn more_than_one_goes_where_the_bound_has_shrunk() {
         let mut ghosts = Ghosts::default();
-        (0..10).for_each(|n| ghosts.note(&n.to_string(), 10));
+        for number in 0..10 {
+            ghosts.note(&number.to_string(), 10);
+        }
         ghosts.note("last", 2);
         assert_eq!(ghosts.len(), 2);
         assert!(ghosts.take("9") && ghosts.take("last"));

@@ -35,10 +35,9 @@
 //!
 //! - Each line is in one of two queues, whose bytes are the sum of their lines' bytes ([`S3Fifo::check`]).
 //! - An operation on one line takes a bounded number of steps, apart from the ghosts' two ordered maps. The search for
-//!   a victim looks at [`LOOKS_MAX`] lines at most; the last line that it looks at in the main queue goes, visited or
-//!   not.
-//! - A line that was removed leaves a place that another line takes, and at most a fingerprint. There are at most nine
-//!   fingerprints for ten lines, which is the main queue's share when it is full, and at most [`GHOSTS_MAX`].
+//!   a victim scans [`SCAN_MAX`] lines at most; the last line that it scans in the main queue goes, visited or not.
+//! - A line that was removed leaves an index for another line to reuse, and at most a fingerprint. There are at most
+//!   nine fingerprints for ten lines, which is the main queue's share when it is full, and at most [`GHOSTS_MAX`].
 //! - The result depends only on the calls and the visits: there is no clock and no randomness.
 //!
 //! # Departures from the paper
@@ -55,7 +54,7 @@
 //!   in vain.
 //! - Two readers at once may count as one visit.
 //! - When all lines go together, with their lease, the ghosts go too: the queues start empty with the next home.
-//! - The table of places does not shrink until there are no lines.
+//! - The table of lines does not shrink until there are no lines.
 //! - Two keys with the same fingerprint of 64 bits are mistaken for each other: one of them goes to the wrong queue.
 
 mod ghosts;
@@ -68,7 +67,7 @@ mod tests;
 use std::sync::Arc;
 
 use ghosts::Ghosts;
-pub(crate) use queues::Place;
+pub(crate) use queues::LineIndex;
 use queues::{End, Queues, Which};
 pub use visits::Visits;
 
@@ -78,8 +77,8 @@ const SMALL_PART: usize = 10;
 const VISITS_TO_STAY: u8 = 2;
 /// Ghosts that are remembered at most, however many lines there are: about 25 MB.
 const GHOSTS_MAX: usize = 500_000;
-/// Lines that one step looks at to make room, so that it takes a bounded time.
-pub(crate) const LOOKS_MAX: usize = 16;
+/// Lines that one step scans to make room, so that it takes a bounded time.
+pub(crate) const SCAN_MAX: usize = 16;
 
 /// As many ghosts as the main queue has lines when it is full. Its present lines do not count: a young cache would
 /// forget the keys that could fill it.
@@ -107,41 +106,42 @@ impl S3Fifo {
     }
 
     /// Adds a line.
-    pub(crate) fn insert(&mut self, key: Arc<str>, bytes: usize) -> Place {
+    pub(crate) fn insert(&mut self, key: Arc<str>, bytes: usize) -> LineIndex {
         let which = if self.ghosts.take(&key) { Which::Main } else { Which::Small };
-        let place = self.queues.push(which, key, bytes);
-        self.goes_first_if_oversize(place);
-        place
+        let index = self.queues.push(which, key, bytes);
+        self.goes_first_if_oversize(index);
+        index
     }
 
     /// Changes a line's size.
-    pub(crate) fn resize(&mut self, place: Place, bytes: usize) {
-        self.queues.resize(place, bytes);
-        self.goes_first_if_oversize(place);
+    pub(crate) fn resize(&mut self, index: LineIndex, bytes: usize) {
+        self.queues.resize(index, bytes);
+        self.goes_first_if_oversize(index);
     }
 
-    /// No other line need go for one that would not fit even if it were alone.
-    fn goes_first_if_oversize(&mut self, place: Place) {
-        if self.is_oversize(place) {
-            self.queues.shift(place, Which::Small, End::Oldest);
+    /// Makes a line the next victim if it is larger than the whole cache, so that no other line is evicted for it.
+    fn goes_first_if_oversize(&mut self, index: LineIndex) {
+        if self.is_oversize(index) {
+            self.queues.shift(index, Which::Small, End::Oldest);
         }
     }
 
-    fn is_oversize(&self, place: Place) -> bool {
-        self.queues.entry(place).bytes > self.bytes_max
+    fn is_oversize(&self, index: LineIndex) -> bool {
+        self.queues.entry(index).bytes > self.bytes_max
     }
 
-    /// Removes a line for another reason than lack of room. One of the main queue will come back there.
-    pub(crate) fn remove(&mut self, place: Place) {
-        let entry = self.queues.remove(place);
+    /// Removes a line for another reason than lack of room. If it was in the main queue, it returns there when it is
+    /// added again.
+    pub(crate) fn remove(&mut self, index: LineIndex) {
+        let entry = self.queues.remove(index);
         if entry.which == Which::Main {
             self.note(&entry.key);
         }
     }
 
     /// Evicts the line that [`S3Fifo::victim`] chose.
-    pub(crate) fn evict(&mut self, place: Place) {
-        let entry = self.queues.remove(place);
+    pub(crate) fn evict(&mut self, index: LineIndex) {
+        let entry = self.queues.remove(index);
         if entry.which == Which::Small {
             self.note(&entry.key);
         }
@@ -153,46 +153,54 @@ impl S3Fifo {
 
     /// Keeps the line that [`S3Fifo::victim`] chose, because it cannot go yet. Its turn comes again after all others of
     /// its queue.
-    pub(crate) fn spare(&mut self, place: Place) {
-        let which = self.queues.entry(place).which;
-        self.queues.shift(place, which, End::Youngest);
+    pub(crate) fn spare(&mut self, index: LineIndex) {
+        let which = self.queues.entry(index).which;
+        self.queues.shift(index, which, End::Youngest);
     }
 
-    /// Chooses the next line to go. Each line that it looks at takes one from `looks`; None if there are none left.
-    pub(crate) fn victim(&mut self, looks: &mut usize) -> Option<(Place, &str)> {
-        while *looks > 0 {
-            *looks -= 1;
+    /// Chooses the next line to evict. Each line that it scans takes one from `budget`; None if that runs out.
+    pub(crate) fn victim(&mut self, budget: &mut usize) -> Option<(LineIndex, &str)> {
+        while *budget > 0 {
+            *budget -= 1;
             let small = self.queues.queue(Which::Small);
             let main = self.queues.queue(Which::Main);
             let from_main = small.bytes <= self.bytes_max / SMALL_PART && main.lines > 0;
-            let place = if from_main { main.oldest } else { small.oldest }?;
-            let visits = &self.queues.entry(place).visits;
-            if from_main && visits.get() > 0 && *looks > 0 {
+            let queue = if from_main { main } else { small };
+            let index = queue.oldest?;
+            let visits = &self.queues.entry(index).visits;
+            if from_main && visits.get() > 0 && *budget > 0 {
+                // A visited line gets another round, unless it is the last one that this step may scan.
                 visits.lower();
-                self.queues.shift(place, Which::Main, End::Youngest);
-            } else if !from_main && visits.get() >= VISITS_TO_STAY && !self.is_oversize(place) {
+                self.queues.shift(index, Which::Main, End::Youngest);
+            } else if !from_main && visits.get() >= VISITS_TO_STAY && !self.is_oversize(index) {
+                // The line has been read often enough to be promoted.
                 visits.clear();
-                self.queues.shift(place, Which::Main, End::Youngest);
+                self.queues.shift(index, Which::Main, End::Youngest);
             } else {
-                return Some((place, &*self.queues.entry(place).key));
+                return Some((index, &*self.queues.entry(index).key));
             }
         }
         None
     }
 
-    /// The keys among the next so many lines that were hit since the hand passed them last.
-    pub(crate) fn take_hits<'a>(&'a self, hand: &mut usize, lines: usize) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.queues.walk(hand, lines).filter(|entry| entry.visits.take_hit()).map(|entry| &*entry.key)
+    /// Scans the next `lines` lines from `hand` on, and calls `on_hit` with the key of each one that was hit since its
+    /// last scan.
+    pub(crate) fn take_hits(&self, hand: &mut usize, lines: usize, mut on_hit: impl FnMut(&str)) {
+        for entry in self.queues.walk(hand, lines) {
+            if entry.visits.take_hit() {
+                on_hit(&entry.key);
+            }
+        }
     }
 
     /// The count of a line's visits.
-    pub(crate) fn visits(&self, place: Place) -> &Visits {
-        &self.queues.entry(place).visits
+    pub(crate) fn visits(&self, index: LineIndex) -> &Visits {
+        &self.queues.entry(index).visits
     }
 
     /// A line's key and bytes.
-    pub(crate) fn line(&self, place: Place) -> (&str, usize) {
-        let entry = self.queues.entry(place);
+    pub(crate) fn line(&self, index: LineIndex) -> (&str, usize) {
+        let entry = self.queues.entry(index);
         (&*entry.key, entry.bytes)
     }
 

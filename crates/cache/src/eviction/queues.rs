@@ -6,7 +6,7 @@ use super::Visits;
 
 /// A line's index in the table, valid until the line is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place(u32);
+pub(crate) struct LineIndex(u32);
 
 /// One of the two queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,15 +24,15 @@ pub(super) struct Entry {
     pub(super) bytes: usize,
     pub(super) visits: Visits,
     pub(super) which: Which,
-    older: Option<Place>,
-    younger: Option<Place>,
+    older: Option<LineIndex>,
+    younger: Option<LineIndex>,
 }
 
 /// The ends and the sums of a queue.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queue {
-    pub(super) oldest: Option<Place>,
-    youngest: Option<Place>,
+    pub(super) oldest: Option<LineIndex>,
+    youngest: Option<LineIndex>,
     pub(super) lines: usize,
     pub(super) bytes: usize,
 }
@@ -50,7 +50,7 @@ pub(super) enum End {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queues {
     entries: Vec<Option<Entry>>,
-    free: Vec<Place>,
+    free: Vec<LineIndex>,
     /// By [`Which`].
     queues: [Queue; 2],
 }
@@ -64,43 +64,48 @@ impl Queues {
         &mut self.queues[which as usize]
     }
 
-    /// The line at a place.
+    /// The line at an index.
     ///
     /// # Panics
-    /// If there is none: a place is invalid after [`Queues::remove`].
-    pub(super) fn entry(&self, place: Place) -> &Entry {
-        self.entries[place.0 as usize].as_ref().expect("a place has a line until that is removed")
+    /// If there is none: an index is invalid after [`Queues::remove`].
+    pub(super) fn entry(&self, index: LineIndex) -> &Entry {
+        self.entries[index.0 as usize].as_ref().expect("an index has a line until that is removed")
     }
 
-    fn entry_mut(&mut self, place: Place) -> &mut Entry {
-        self.entries[place.0 as usize].as_mut().expect("a place has a line until that is removed")
+    fn entry_mut(&mut self, index: LineIndex) -> &mut Entry {
+        self.entries[index.0 as usize].as_mut().expect("an index has a line until that is removed")
     }
 
-    /// The lines at so many places of the table, from `hand` on. Moves the hand, at the end to the beginning.
-    pub(super) fn walk<'a>(&'a self, hand: &mut usize, places: usize) -> impl Iterator<Item = &'a Entry> + use<'a> {
+    /// The lines in the next `count` slots of the table, from `hand` on. Advances the hand, which wraps around at the
+    /// end.
+    pub(super) fn walk<'a>(&'a self, hand: &mut usize, count: usize) -> impl Iterator<Item = &'a Entry> + use<'a> {
         let from = *hand;
-        *hand = if from + places < self.entries.len() { from + places } else { 0 };
-        self.entries.iter().skip(from).take(places).flatten()
+        *hand = if from + count < self.entries.len() { from + count } else { 0 };
+        self.entries.iter().skip(from).take(count).flatten()
     }
 
     /// Adds a line at the young end.
-    pub(super) fn push(&mut self, which: Which, key: Arc<str>, bytes: usize) -> Place {
+    pub(super) fn push(&mut self, which: Which, key: Arc<str>, bytes: usize) -> LineIndex {
         let visits = Visits::counted();
         let entry = Entry { key, bytes, visits, which, older: None, younger: None };
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.entries.push(None);
-            Place(u32::try_from(self.entries.len() - 1).expect("fewer lines than 2^32"))
-        });
-        self.entries[place.0 as usize] = Some(entry);
-        self.link(place, which, End::Youngest);
-        place
+        let index = match self.free.pop() {
+            Some(free) => free,
+            None => {
+                let next = u32::try_from(self.entries.len()).expect("fewer lines than 2^32");
+                self.entries.push(None);
+                LineIndex(next)
+            }
+        };
+        self.entries[index.0 as usize] = Some(entry);
+        self.link(index, which, End::Youngest);
+        index
     }
 
-    /// Removes a line. Another one may get its place.
-    pub(super) fn remove(&mut self, place: Place) -> Entry {
-        self.unlink(place);
-        let entry = self.entries[place.0 as usize].take().expect("a place has a line until that is removed");
-        self.free.push(place);
+    /// Removes a line. Another one may get its index.
+    pub(super) fn remove(&mut self, index: LineIndex) -> Entry {
+        self.unlink(index);
+        let entry = self.entries[index.0 as usize].take().expect("an index has a line until that is removed");
+        self.free.push(index);
         if self.queues.iter().all(|queue| queue.lines == 0) {
             // All lines go together when their lease expires, and should give back their memory then.
             self.entries = Vec::new();
@@ -110,48 +115,49 @@ impl Queues {
     }
 
     /// Moves a line to an end of a queue.
-    pub(super) fn shift(&mut self, place: Place, which: Which, end: End) {
-        self.unlink(place);
-        self.link(place, which, end);
+    pub(super) fn shift(&mut self, index: LineIndex, which: Which, end: End) {
+        self.unlink(index);
+        self.link(index, which, end);
     }
 
-    pub(super) fn resize(&mut self, place: Place, bytes: usize) {
-        let entry = self.entry_mut(place);
+    pub(super) fn resize(&mut self, index: LineIndex, bytes: usize) {
+        let entry = self.entry_mut(index);
         let which = entry.which;
         let before = std::mem::replace(&mut entry.bytes, bytes);
         let queue = self.queue_mut(which);
         queue.bytes = queue.bytes - before + bytes;
     }
 
-    fn link(&mut self, place: Place, which: Which, end: End) {
+    fn link(&mut self, index: LineIndex, which: Which, end: End) {
         let queue = self.queue_mut(which);
         let neighbour = match end {
-            End::Oldest => queue.oldest.replace(place),
-            End::Youngest => queue.youngest.replace(place),
+            End::Oldest => queue.oldest.replace(index),
+            End::Youngest => queue.youngest.replace(index),
         };
         if neighbour.is_none() {
-            queue.oldest = Some(place);
-            queue.youngest = Some(place);
+            queue.oldest = Some(index);
+            queue.youngest = Some(index);
         }
-        let (older, younger) = if end == End::Oldest { (None, neighbour) } else { (neighbour, None) };
-        let entry = self.entry_mut(place);
+        let older = if end == End::Youngest { neighbour } else { None };
+        let younger = if end == End::Oldest { neighbour } else { None };
+        let entry = self.entry_mut(index);
         entry.which = which;
         entry.older = older;
         entry.younger = younger;
         let bytes = entry.bytes;
         if let Some(older) = older {
-            self.entry_mut(older).younger = Some(place);
+            self.entry_mut(older).younger = Some(index);
         }
         if let Some(younger) = younger {
-            self.entry_mut(younger).older = Some(place);
+            self.entry_mut(younger).older = Some(index);
         }
         let queue = self.queue_mut(which);
         queue.lines += 1;
         queue.bytes += bytes;
     }
 
-    fn unlink(&mut self, place: Place) {
-        let entry = self.entry_mut(place);
+    fn unlink(&mut self, index: LineIndex) {
+        let entry = self.entry_mut(index);
         let which = entry.which;
         let bytes = entry.bytes;
         let older = entry.older.take();
@@ -171,13 +177,13 @@ impl Queues {
 
     /// The lines of a queue, oldest first.
     pub(super) fn iter(&self, which: Which) -> impl Iterator<Item = &Entry> {
-        let next = |entry: &&Entry| entry.younger.map(|place| self.entry(place));
-        std::iter::successors(self.queue(which).oldest.map(|place| self.entry(place)), next)
+        let next = |entry: &&Entry| entry.younger.map(|index| self.entry(index));
+        std::iter::successors(self.queue(which).oldest.map(|index| self.entry(index)), next)
     }
 
-    /// The size of the table, free places included.
+    /// The size of the table, free slots included.
     #[cfg(test)]
-    pub(super) fn places(&self) -> usize {
+    pub(super) fn table_len(&self) -> usize {
         self.entries.len()
     }
 }

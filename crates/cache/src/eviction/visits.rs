@@ -27,8 +27,11 @@ impl Visits {
     pub fn bump(&self) {
         if let Some(counter) = &self.0 {
             let visits = counter.load(Ordering::Relaxed);
-            if visits < HIT | VISITS_MAX {
-                counter.store(HIT | ((visits & VISITS_MAX) + 1).min(VISITS_MAX), Ordering::Relaxed);
+            // A hot line is saturated, so its readers do not write to the shared counter.
+            let saturated = HIT | VISITS_MAX;
+            if visits < saturated {
+                let count = ((visits & VISITS_MAX) + 1).min(VISITS_MAX);
+                counter.store(HIT | count, Ordering::Relaxed);
             }
         }
     }
@@ -40,14 +43,20 @@ impl Visits {
 
     /// Whether there was a visit since the last call.
     pub(super) fn take_hit(&self) -> bool {
-        let was_hit = |counter: &&Arc<AtomicU8>| counter.load(Ordering::Relaxed) & HIT != 0;
-        self.0.as_ref().filter(was_hit).map(|counter| counter.fetch_and(!HIT, Ordering::Relaxed)).is_some()
+        let Some(counter) = &self.0 else { return false };
+        let was_hit = counter.load(Ordering::Relaxed) & HIT != 0;
+        if was_hit {
+            counter.fetch_and(!HIT, Ordering::Relaxed);
+        }
+        was_hit
     }
 
     /// Takes one visit away, the price of another round in the queue.
     pub(super) fn lower(&self) {
         if let Some(counter) = &self.0 {
-            counter.store(counter.load(Ordering::Relaxed) & HIT | self.get().saturating_sub(1), Ordering::Relaxed);
+            let hit = counter.load(Ordering::Relaxed) & HIT;
+            let count = self.get().saturating_sub(1);
+            counter.store(hit | count, Ordering::Relaxed);
         }
     }
 
@@ -75,15 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_count_in_one_place_and_stop_at_three() {
+    fn clones_share_one_count_that_stops_at_three() {
         let visits = Visits::counted();
         let reader = visits.clone();
-        let counted: Vec<u8> = (0..5)
-            .map(|_| {
-                reader.bump();
-                visits.get()
-            })
-            .collect();
+        let mut counted = Vec::new();
+        for _ in 0..5 {
+            reader.bump();
+            counted.push(visits.get());
+        }
         assert_eq!(counted, [1, 2, 3, 3, 3]);
         visits.lower();
         assert_eq!(reader.get(), 2);

@@ -9,7 +9,7 @@
 //! # Invariants
 //! - No node serves a copy of a held key, and none gets one. So a batch takes effect at the instant of its commit, all
 //!   keys at once, and whichever home answers it.
-//! - A batch takes its places at all its keys in one step. So no two wait for each other.
+//! - A batch is *admitted* by joining the queues of all its keys in one step. So no two batches wait for each other.
 //! - No node repeats a `Hold`, so the home never drops one.
 //! - A batch for which the home has found space keeps that space: the log does not check again, as for a single write.
 //!   The log checks the other batches, write by write.
@@ -35,14 +35,14 @@ use crate::message::WriteId;
 /// The batches of a home.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Batches {
-    /// Those that have no places yet, oldest first.
+    /// Those that are not admitted yet, oldest first.
     arrived: VecDeque<(WriteId, Batch, Payer)>,
-    placed: BTreeMap<WriteId, Placed>,
-    /// What the placed ones may add, by who pays.
+    admitted: BTreeMap<WriteId, Admitted>,
+    /// The space reserved for the admitted batches, by the identity that pays for it.
     reserved: BTreeMap<Identity, Reserved>,
 }
 
-/// The most that some placed batches add to main memory.
+/// The most that some admitted batches add to main memory.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct Reserved {
     pub(super) bytes: u64,
@@ -78,10 +78,11 @@ impl Batches {
     }
 }
 
+/// A batch that holds each of its keys, or waits in the key's queue.
 #[derive(Clone, Debug, Hash)]
-struct Placed {
+struct Admitted {
     keys: Vec<Arc<str>>,
-    /// The keys that are not held yet.
+    /// How many keys are not held yet.
     missing: usize,
     identity: Identity,
     reserved: Reserved,
@@ -96,32 +97,35 @@ impl Home {
         let bytes_max = Some(self.config.memory_bytes_max as u64);
         let batch = Batch { request, writer: from, bytes_max, stale_fills: Vec::new() };
         self.batches.arrived.push_back((id, batch, payer));
-        self.place_batches(turn);
+        self.admit_batches(turn);
         self.tend_eviction(turn, false);
     }
 
-    /// Gives the batches their places, as far as main memory has space for them or will not get any.
-    pub(super) fn place_batches(&mut self, turn: &mut HomeTurn<'_>) {
+    /// Admits the batches for which main memory has space, and those for which eviction cannot make any. The others
+    /// wait.
+    pub(super) fn admit_batches(&mut self, turn: &mut HomeTurn<'_>) {
         if self.batches.arrived.is_empty() || !self.is_serving(turn) {
             return;
         }
         // One identity at its quota holds up no other, and no batch that needs no space.
         let mut waiting: Vec<Payer> = Vec::new();
         for (id, batch, payer) in std::mem::take(&mut self.batches.arrived) {
+            let writes = &batch.request.writes;
             let growth = |write: &KeyWrite| turn.memory.growth(write.key(), size_of(write), &payer).more;
-            if waiting.contains(&payer) && batch.request.writes.iter().any(|write| growth(write) > 0) {
+            if waiting.contains(&payer) && writes.iter().any(|write| growth(write) > 0) {
                 self.batches.arrived.push_back((id, batch, payer));
                 continue;
             }
             // The exact growth costs a search for each key, and matters only near the bound.
-            let most = batch.request.writes.iter().map(size_of).sum();
-            let has_plenty = self.has_plenty_of_space(turn.memory, &payer, most);
-            let more = if has_plenty { most } else { batch.request.writes.iter().map(growth).sum() };
-            let has_prefix = |write: &KeyWrite| turn.memory.evictable().has_prefix_of(write.key());
-            let is_evictable = batch.request.evictable || batch.request.writes.iter().any(has_prefix);
+            let growth_max = writes.iter().map(size_of).sum();
+            let has_plenty = self.has_plenty_of_space(turn.memory, &payer, growth_max);
+            let more = if has_plenty { growth_max } else { writes.iter().map(growth).sum() };
+            let has_evictable_prefix = |write: &KeyWrite| turn.memory.evictable().has_prefix_of(write.key());
+            let is_evictable = batch.request.evictable || writes.iter().any(has_evictable_prefix);
             match self.ask_for_space(turn, &payer, more, is_evictable) {
-                Fits::Now => self.place(turn, id, Batch { bytes_max: None, ..batch }, &payer),
-                Fits::Never => self.place(turn, id, batch, &payer),
+                Fits::Now => self.admit(turn, id, Batch { bytes_max: None, ..batch }, &payer),
+                // The batch keeps its bound, so the log refuses the writes that do not fit.
+                Fits::Never => self.admit(turn, id, batch, &payer),
                 Fits::AfterEviction => {
                     waiting.push(payer.clone());
                     self.batches.arrived.push_back((id, batch, payer));
@@ -130,36 +134,40 @@ impl Home {
         }
     }
 
-    fn place(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, batch: Batch, payer: &Payer) {
+    /// Reserves space for a batch, and holds each of its keys or queues a hold for it.
+    fn admit(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, batch: Batch, payer: &Payer) {
         let keys: Vec<Arc<str>> = batch.request.writes.iter().map(|write| write.key().into()).collect();
         // The whole values count, because those that they replace may be gone by then.
-        let reserve = |write: &KeyWrite| {
+        let mut reserved = Reserved::default();
+        for write in &batch.request.writes {
             let bytes = size_of(write) as u64;
-            let is_evictable = batch.request.evictable || turn.memory.evictable().has_prefix_of(write.key());
-            Reserved { bytes, evictable_bytes: if is_evictable { bytes } else { 0 } }
-        };
-        let reserved = batch.request.writes.iter().map(reserve).fold(Reserved::default(), Reserved::plus);
+            reserved.bytes += bytes;
+            if batch.request.evictable || turn.memory.evictable().has_prefix_of(write.key()) {
+                reserved.evictable_bytes += bytes;
+            }
+        }
         let identity = payer.identity().clone();
         let sum = self.batches.reserved_by(&identity).plus(reserved);
         self.batches.set_reserved(identity.clone(), sum);
         let has_conditions = batch.request.writes.iter().any(|write| write.only_if() != OnlyIf::Anything);
-        // Until the end of this function, one more key than there are is missing.
-        let placed = Placed { keys: Vec::new(), missing: keys.len() + 1, identity, reserved, batch: Some(batch) };
-        self.batches.placed.insert(id, placed);
+        // One extra key counts as missing until this function ends, so that the loop below cannot propose the batch.
+        let admitted = Admitted { keys: Vec::new(), missing: keys.len() + 1, identity, reserved, batch: Some(batch) };
+        self.batches.admitted.insert(id, admitted);
         let request = BusRequest::of_home(self.node, RequestKind::Hold(id));
         // No message names this transaction, so it takes an id that none has.
         let hold = Arc::new(Transaction { id: u64::MAX, request, phase: Phase::Held, sent_us: turn.now_us() });
         for key in &keys {
             let has_expired = has_conditions && expiry::meets_expired(turn, key, &hold.request);
-            if has_expired || turn.memory.owner(key).is_some() || !self.directory.hold(key, &hold) {
+            let needs_transaction = has_expired || turn.memory.owner(key).is_some();
+            if !needs_transaction && self.directory.try_hold(key, &hold) {
+                self.key_is_held(turn, id);
+            } else {
                 mark(Rare::BatchMeetsLine);
                 self.directory.entry(key).waiting.push_back(hold.request.clone());
                 self.advance(turn, key);
-            } else {
-                self.key_is_held(turn, id);
             }
         }
-        self.batches.placed.get_mut(&id).expect("inserted above").keys = keys;
+        self.batches.admitted.get_mut(&id).expect("inserted above").keys = keys;
         self.key_is_held(turn, id);
     }
 
@@ -167,8 +175,7 @@ impl Home {
     pub(super) fn hold(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
         self.invalidate(turn, key, request, None);
         if bugs::has(Bug::BatchBeforeCopiesAreGone)
-            && let Some(transaction) = self.directory.get_mut(key).and_then(|entry| entry.transaction.as_mut())
-            && let Phase::Commit { copies, .. } = &mut transaction.phase
+            && let Some(Phase::Commit { copies, .. }) = self.directory.phase_mut(key)
         {
             copies.clear();
         }
@@ -177,12 +184,18 @@ impl Home {
 
     /// One more key of a batch is held. Hands the batch out if that was the last one.
     pub(super) fn key_is_held(&mut self, turn: &mut HomeTurn<'_>, id: WriteId) {
-        let placed = self.batches.placed.get_mut(&id).expect("a batch ends after all its keys are held");
-        placed.missing -= 1;
-        let Some(mut batch) = placed.batch.take_if(|_| placed.missing == 0) else { return };
-        for (place, write) in (0..).zip(&batch.request.writes) {
-            if write.put().is_some_and(|put| self.check_fill_right(turn.leader, &put.key, put.fill).is_err()) {
-                batch.stale_fills.push(place);
+        let admitted = self.batches.admitted.get_mut(&id).expect("a batch ends after all its keys are held");
+        admitted.missing -= 1;
+        if admitted.missing > 0 {
+            return;
+        }
+        let Some(mut batch) = admitted.batch.take() else { return };
+        // Fill leases are not replicated, so the entry has to say which of them are over.
+        for (index, write) in (0..).zip(&batch.request.writes) {
+            if let Some(put) = write.put()
+                && self.check_fill_lease(turn.leader, &put.key, put.fill).is_err()
+            {
+                batch.stale_fills.push(index);
             }
         }
         turn.out.batches.push((id, batch));
@@ -190,21 +203,23 @@ impl Home {
 
     /// The log has applied a batch with this result; None if it wrote nothing, or did not get into the log.
     pub fn batch_ended(&mut self, turn: &mut HomeTurn<'_>, id: WriteId, done: Option<&BatchDone>) {
-        let Some(placed) = self.batches.placed.remove(&id) else { return };
-        let mut left = self.batches.reserved_by(&placed.identity);
-        left.bytes -= placed.reserved.bytes;
-        left.evictable_bytes -= placed.reserved.evictable_bytes;
-        self.batches.set_reserved(placed.identity, left);
-        for (place, key) in placed.keys.iter().enumerate() {
-            if self.directory.release(key) {
+        let Some(admitted) = self.batches.admitted.remove(&id) else { return };
+        let mut left = self.batches.reserved_by(&admitted.identity);
+        left.bytes -= admitted.reserved.bytes;
+        left.evictable_bytes -= admitted.reserved.evictable_bytes;
+        self.batches.set_reserved(admitted.identity, left);
+        for (index, key) in admitted.keys.iter().enumerate() {
+            // A key that was only held has no waiting request and no fill lease.
+            let was_only_held = self.directory.release(key);
+            if was_only_held {
                 continue;
             }
             if let Some(entry) = self.directory.get_mut(key) {
                 entry.transaction = None;
                 entry.copied = None;
             }
-            if done.is_some_and(|done| done.has_written(place)) {
-                self.end_fill_right(turn, key);
+            if done.is_some_and(|done| done.has_written(index)) {
+                self.end_fill_lease(turn, key);
             }
             self.advance(turn, key);
         }

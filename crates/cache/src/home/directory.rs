@@ -6,7 +6,7 @@ use trine_base::ids::{Index, NodeId};
 use trine_protocol::Error;
 use trine_protocol::cache::Version;
 
-use super::fill_rights::FillRight;
+use super::fill_leases::FillLease;
 use super::redis::CopiedValue;
 use crate::memory::{Own, Owner, WriteDone};
 use crate::message::{LeaseTag, Versioned, WriteId};
@@ -22,7 +22,7 @@ pub(super) struct DirectoryEntry {
     pub(super) transaction: Option<Box<Transaction>>,
     /// Requests that wait for the transaction to end, oldest first.
     pub(super) waiting: VecDeque<BusRequest>,
-    pub(super) fill_right: Option<FillRight>,
+    pub(super) fill_lease: Option<FillLease>,
     /// The value that the sharers have. An absence, and a value that another client wrote to Redis, keeps one version
     /// while there are copies.
     pub(super) copied: Option<CopiedValue>,
@@ -65,18 +65,19 @@ pub(super) enum RequestKind {
         dirty: Option<Versioned>,
         end: bool,
     },
-    /// The right to fill a key that does not exist.
-    FillRight {
+    /// A request for the fill lease of a key that does not exist.
+    FillLease {
         lease_ms: u32,
     },
-    /// The home's own: the value of that version has expired, or is evicted. `left_redis`: Redis does not have it any more.
+    /// The home's own: the value of that version has expired, or is evicted.
     Expire {
         version: Version,
+        /// The value has been deleted in Redis already.
         left_redis: bool,
     },
     /// The home's own: Redis may have another value than the copies.
     Refresh,
-    /// The home's own: the directory needs room, or main memory needs that of a value with an owner.
+    /// The home's own: the directory needs room, or a value that is to be evicted has an owner.
     Recall,
     /// The home's own: this batch is about to write the key.
     Hold(WriteId),
@@ -110,7 +111,7 @@ pub(super) enum Phase {
     },
     /// Redis' answer; `poisoned` if the key was written there since the fetch began.
     Redis { poisoned: bool },
-    /// The log's word on a write that is not allowed now, with this error, but may have been done before.
+    /// The log's decision on a write that fails with this error, but may have been executed before.
     Refusal(Error),
     /// The end of the batch that holds the key. No copy is left.
     Held,
@@ -136,12 +137,22 @@ pub(super) enum Done {
 }
 
 impl DirectoryEntry {
-    /// Takes the transaction if it waits for Redis and, with a ticket, is the one that has it.
+    /// The request of the transaction, and then those that wait.
+    pub(super) fn requests(&self) -> impl Iterator<Item = &BusRequest> {
+        let current = self.transaction.iter().map(|transaction| &transaction.request);
+        current.chain(&self.waiting)
+    }
+
+    /// Takes the transaction if it waits for Redis. If a ticket is given, it must be the transaction's id.
     pub(super) fn take_redis_transaction(&mut self, ticket: Option<u64>) -> Option<Transaction> {
-        let is_meant = |id| ticket.is_none_or(|ticket| ticket == id);
-        let taken =
-            self.transaction.take_if(|current| matches!(current.phase, Phase::Redis { .. }) && is_meant(current.id));
-        taken.map(|transaction| *transaction)
+        let current = self.transaction.as_deref()?;
+        let waits_for_redis = matches!(current.phase, Phase::Redis { .. });
+        let has_ticket = ticket.is_none_or(|ticket| ticket == current.id);
+        if !waits_for_redis || !has_ticket {
+            return None;
+        }
+        let transaction = self.transaction.take()?;
+        Some(*transaction)
     }
 
     /// Takes the transaction's request back. Copies whose invalidation is not acknowledged are sharers again.
@@ -162,19 +173,21 @@ impl BusRequest {
 
     /// Whether both ask for the same: a node repeats what is not answered.
     pub(super) fn repeats(&self, other: &Self) -> bool {
-        self.node == other.node
-            && match (&self.kind, &other.kind) {
-                (RequestKind::FillRight { .. }, RequestKind::FillRight { .. }) => self.number == other.number,
-                (RequestKind::Read, RequestKind::Read)
-                | (RequestKind::Expire { .. }, RequestKind::Expire { .. })
-                | (RequestKind::Refresh, RequestKind::Refresh) => true,
-                (RequestKind::Write { write, .. }, RequestKind::Write { write: other, .. }) => write == other,
-                (
-                    RequestKind::WriteBack { epoch, end, .. },
-                    RequestKind::WriteBack { epoch: other, end: other_end, .. },
-                ) => epoch == other && end == other_end,
-                _ => false,
-            }
+        if self.node != other.node {
+            return false;
+        }
+        match (&self.kind, &other.kind) {
+            (RequestKind::FillLease { .. }, RequestKind::FillLease { .. }) => self.number == other.number,
+            (RequestKind::Read, RequestKind::Read)
+            | (RequestKind::Expire { .. }, RequestKind::Expire { .. })
+            | (RequestKind::Refresh, RequestKind::Refresh) => true,
+            (RequestKind::Write { write, .. }, RequestKind::Write { write: other, .. }) => write == other,
+            (
+                RequestKind::WriteBack { epoch, end, .. },
+                RequestKind::WriteBack { epoch: other, end: other_end, .. },
+            ) => epoch == other && end == other_end,
+            _ => false,
+        }
     }
 
     /// Answers a newer duplicate of this request instead of this one.
@@ -185,10 +198,10 @@ impl BusRequest {
         self.number = newer.number;
         self.tag = newer.tag;
         // There is a duplicate now, so only the log can say what becomes of the write.
-        if let (RequestKind::Write { again, .. }, RequestKind::Write { again: newer, .. }) =
-            (&mut self.kind, &newer.kind)
+        if let RequestKind::Write { again, .. } = &mut self.kind
+            && matches!(newer.kind, RequestKind::Write { again: true, .. })
         {
-            *again |= newer;
+            *again = true;
         }
     }
 }

@@ -11,7 +11,7 @@
 //!   stay.
 //! - Far above a bound, a write waits only until twice its own size is evicted.
 //! - A victim that has an owner is taken back from it first: an owner may never give it back by itself.
-//! - One step looks at a bounded number of keys.
+//! - One step scans a bounded number of keys.
 //!
 //! # Caveats
 //! - With Redis as main memory nothing is evicted here: the values leave for Redis.
@@ -30,12 +30,13 @@ use super::{Home, HomeTurn};
 use crate::memory::{Memory, Summary};
 use crate::message::fingerprint;
 
-/// Keys that the hand passes in one step, and at a tick.
-const LOOKS_MAX: usize = 8_192;
-const LOOKS_AT_TICK_MAX: usize = 32_768;
-/// If a victim would take more looks than this, a round evicts a larger part.
-const LOOKS_PER_VICTIM: u64 = 128;
-/// Values whose removal is under way.
+/// The most keys that the hands scan in one step.
+const SCAN_MAX: usize = 8_192;
+/// The same at a tick.
+const SCAN_AT_TICK_MAX: usize = 32_768;
+/// If finding a victim would mean scanning more keys than this, a round evicts a larger part of the values.
+const SCAN_PER_VICTIM: u64 = 128;
+/// The most values that one sweep chooses for removal.
 const VICTIMS_MAX: usize = 512;
 
 /// The state of eviction at a home.
@@ -43,8 +44,10 @@ const VICTIMS_MAX: usize = 512;
 pub(super) struct Eviction {
     /// The evictable bytes that fit on every replica, if that is known.
     pub(super) room_bytes: Option<u64>,
+    /// The scopes that need space.
     wants: BTreeMap<Scope, Want>,
     hands: BTreeMap<Scope, Hand>,
+    /// The victims whose removal has begun, each with its cell as the hand saw it.
     under_way: Vec<(Scope, String, Summary)>,
     /// Values that this home has evicted.
     evicted: u64,
@@ -61,7 +64,7 @@ impl Hash for Eviction {
 /// Whether main memory has space for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fits {
-    /// It fits, also when all placed batches are applied, or it takes the place of evicted values.
+    /// It fits, also when all admitted batches are applied, or it replaces evicted values.
     Now,
     /// Eviction is about to free the space.
     AfterEviction,
@@ -69,13 +72,14 @@ pub(super) enum Fits {
     Never,
 }
 
-/// The reason for which a hand moves.
+/// A scope's need for space. Its hand moves while this exists.
 #[derive(Clone, Debug, Default, Hash)]
 struct Want {
     payer: Payer,
     /// Bytes of the largest write that waits.
     waiting: u64,
-    /// Half of the evicted bytes, less what was written since.
+    /// Bytes that may be written while the scope is above its bound: half of the evicted bytes, less what was written
+    /// since.
     credit: u64,
 }
 
@@ -91,13 +95,13 @@ impl Home {
         self.eviction.evicted
     }
 
-    /// Whether so many more bytes neither begin an eviction nor meet one.
+    /// Whether no eviction is under way, and `more` bytes would not start one.
     pub(super) fn has_plenty_of_space(&self, memory: &Memory, payer: &Payer, more: usize) -> bool {
         let is_ample = |space: Space| space.excess(more as u64, 1) == 0;
         self.eviction.rests() && is_ample(self.space(memory, payer, 0)) && is_ample(self.room(memory))
     }
 
-    /// Whether a write that adds so many bytes has space. Lets eviction begin if little would be left.
+    /// Whether there is space for a write that adds `more` bytes. Requests eviction if little would be left.
     pub(super) fn ask_for_space(
         &mut self,
         turn: &HomeTurn<'_>,
@@ -109,58 +113,89 @@ impl Home {
         if more == 0 {
             return Fits::Now;
         }
-        let fits = self.ask(turn, &self.space(turn.memory, payer, 0), payer, more);
-        if fits == Fits::Now
-            && is_evictable
-            && self.ask(turn, &self.room(turn.memory), payer, more) == Fits::AfterEviction
-        {
-            return Fits::AfterEviction;
+        let space = self.space(turn.memory, payer, 0);
+        let fits = self.ask(turn, &space, payer, more);
+        if fits == Fits::Now && is_evictable {
+            // The room on the replicas can delay a write, but never refuses one.
+            let room = self.room(turn.memory);
+            if self.ask(turn, &room, payer, more) == Fits::AfterEviction {
+                return Fits::AfterEviction;
+            }
         }
         if fits != Fits::AfterEviction {
-            self.eviction.wants.values_mut().for_each(|want| want.credit = want.credit.saturating_sub(more));
+            for want in self.eviction.wants.values_mut() {
+                want.credit = want.credit.saturating_sub(more);
+            }
         }
         fits
     }
 
-    /// The same for one bound.
+    /// Like [`Home::ask_for_space`], for one bound.
     fn ask(&mut self, turn: &HomeTurn<'_>, space: &Space, payer: &Payer, more: u64) -> Fits {
-        let (memory, scope) = (turn.memory, &space.scope);
+        let memory = turn.memory;
+        let scope = &space.scope;
         let may_fit = more <= space.limit_max && !memory.is_backed_by_redis();
-        let least = space.least_to_evict(more).saturating_sub(space.reserved.evictable_bytes);
-        let evicts = may_fit && space.excess(more, 1) > 0 && self.can_evict(turn, scope, least);
+        // The evictable values of admitted batches can be evicted as soon as they are written.
+        let needed = space.least_to_evict(more).saturating_sub(space.reserved.evictable_bytes);
+        let is_tight = space.excess(more, 1) > 0;
+        let evicts = may_fit && is_tight && self.can_evict(turn, scope, needed);
         if evicts {
-            self.eviction.wants.entry(scope.clone()).or_default().payer = payer.clone();
+            let want = self.eviction.wants.entry(scope.clone()).or_default();
+            want.payer = payer.clone();
         }
+
         let mut has_space = space.excess(more, 0) == 0;
         if let Some(want) = self.eviction.wants.get_mut(scope) {
-            has_space |= evicts && want.credit >= more && space.may_replace(more);
-            match has_space {
-                // The write counts among the reserved or the stored bytes from now on.
-                true if want.waiting == more => want.waiting = 0,
-                false if evicts => want.waiting = want.waiting.max(more),
-                _ => {}
+            // Far above the bound, the write need not wait until the whole excess is evicted.
+            if evicts && want.credit >= more && space.may_replace(more) {
+                has_space = true;
+            }
+            if has_space && want.waiting == more {
+                // The write counts among the reserved or the stored bytes from here on.
+                want.waiting = 0;
+            } else if !has_space && evicts {
+                want.waiting = want.waiting.max(more);
             }
         }
-        let expires = || memory.expired(turn.leader.clocks).take(VICTIMS_MAX).any(|key| scope.covers(memory, key));
-        match has_space {
-            true => Fits::Now,
-            false if evicts || (may_fit && expires()) => Fits::AfterEviction,
-            false => Fits::Never,
+
+        if has_space {
+            return Fits::Now;
         }
+        if evicts {
+            return Fits::AfterEviction;
+        }
+        // The removal of expired values frees space too.
+        if may_fit && memory.expired(turn.leader.clocks).take(VICTIMS_MAX).any(|key| scope.covers(memory, key)) {
+            return Fits::AfterEviction;
+        }
+        Fits::Never
     }
 
-    /// Whether so many bytes are evictable, and not with an owner that is away.
+    /// Whether the scope has `bytes` to evict. A value whose owner is away does not count, because it cannot be
+    /// recalled.
     fn can_evict(&self, turn: &HomeTurn<'_>, scope: &Scope, bytes: u64) -> bool {
         let memory = turn.memory;
         let Some(spare) = scope.evictable_bytes(memory).checked_sub(bytes) else { return false };
-        let away = memory.owners().filter(|(_, owner)| !self.leases.is_present(owner, turn.now_us()));
-        let away = away.filter_map(|(key, _)| memory.summary(key).filter(|cell| scope.may_evict(memory, key, cell)));
-        memory.evictable().owned_bytes <= spare || away.map(|cell| cell.size as u64).sum::<u64>() <= spare
+        // If there is enough without any owned value, the owners need not be scanned.
+        if memory.evictable().owned_bytes <= spare {
+            return true;
+        }
+        let mut away_bytes = 0;
+        for (key, owner) in memory.owners() {
+            if !self.leases.is_present(owner, turn.now_us())
+                && let Some(cell) = memory.summary(key)
+                && scope.may_evict(memory, key, &cell)
+            {
+                away_bytes += cell.size as u64;
+            }
+        }
+        away_bytes <= spare
     }
 
     /// Lets eviction begin without a write, if a bound has fallen or owners have let their values grow.
     pub(super) fn keep_bounds(&mut self, turn: &HomeTurn<'_>) {
         for space in [self.space(turn.memory, Payer::NOBODY, 0), self.room(turn.memory)] {
+            // The excess includes what is reserved for batches, and those have asked for their space already.
             if space.excess(0, 0) > space.reserved.bytes {
                 self.ask(turn, &space, Payer::NOBODY, 0);
             }
@@ -171,12 +206,17 @@ impl Home {
     pub(super) fn count_evicted(&mut self, memory: &Memory) -> bool {
         let Eviction { wants, under_way, evicted, .. } = &mut self.eviction;
         while let Some((scope, key, cell)) = under_way.last() {
-            if memory.version(key) != cell.version {
+            let has_changed = memory.version(key) != cell.version;
+            if has_changed {
                 *evicted += 1;
-                if let Some(want) = wants.get_mut(scope).filter(|_| memory.summary(key).is_none()) {
+                // A victim that was written again has freed nothing.
+                if let Some(want) = wants.get_mut(scope)
+                    && memory.summary(key).is_none()
+                {
                     want.credit += cell.size as u64 / 2;
                 }
             } else if self.busy.contains(key) {
+                // Its removal is still under way.
                 return false;
             }
             under_way.pop();
@@ -184,66 +224,91 @@ impl Home {
         true
     }
 
-    /// Moves the hands of those that need space, and begins to remove their victims.
+    /// Moves the hand of each scope that needs space, and begins to remove its victims.
     pub(super) fn tend_eviction(&mut self, turn: &mut HomeTurn<'_>, at_tick: bool) {
-        if !self.count_evicted(turn.memory) || self.eviction.wants.is_empty() || !self.is_serving(turn) {
+        let victims_are_gone = self.count_evicted(turn.memory);
+        if !victims_are_gone || self.eviction.wants.is_empty() || !self.is_serving(turn) {
             return;
         }
-        let looks = if at_tick { LOOKS_AT_TICK_MAX } else { LOOKS_MAX }.div_ceil(self.eviction.wants.len());
+        let scan_max = if at_tick { SCAN_AT_TICK_MAX } else { SCAN_MAX };
+        let budget = scan_max.div_ceil(self.eviction.wants.len());
         for (scope, want) in self.eviction.wants.clone() {
-            let space = |spare_parts| match scope {
-                Scope::Room => self.room(turn.memory),
-                _ => self.space(turn.memory, &want.payer, spare_parts),
-            };
-            let (space, goal) = (space(0), space(1));
-            let excess = goal.crowding + goal.excess(want.waiting, 2);
-            if space.scope != scope || excess == 0 || !self.can_evict(turn, &scope, space.least_to_evict(want.waiting))
-            {
+            let Some(excess) = self.bytes_to_evict(turn, &scope, &want) else {
                 self.eviction.wants.remove(&scope);
                 continue;
-            }
+            };
             let mut hand = self.eviction.hands.remove(&scope).unwrap_or_default();
             if want.waiting > 0 {
                 hand.hurry();
             }
-            for (key, cell) in self.sweep(turn, &scope, &mut hand, excess, looks) {
-                let kind = if turn.memory.owner(&key).is_some() {
-                    RequestKind::Recall
-                } else {
-                    mark(Rare::ValueEvicted);
-                    self.eviction.under_way.push((scope.clone(), key.clone(), cell));
-                    RequestKind::Expire { version: cell.version, left_redis: false }
-                };
-                self.directory.entry(&key).waiting.push_back(BusRequest::of_home(self.node, kind));
-                self.advance(turn, &key);
+            let victims = self.sweep(turn, &scope, &mut hand, excess, budget);
+            for (key, cell) in victims {
+                self.begin_eviction(turn, &scope, &key, cell);
             }
             self.eviction.hands.insert(scope, hand);
         }
     }
 
-    /// Moves a hand until it has enough victims. Stops at the end of a round that has some, so that none is chosen twice.
+    /// The bytes that the scope should still evict. None if it has enough space, or if eviction cannot help it.
+    fn bytes_to_evict(&self, turn: &HomeTurn<'_>, scope: &Scope, want: &Want) -> Option<u64> {
+        let space_with = |spare_parts| match scope {
+            Scope::Room => self.room(turn.memory),
+            _ => self.space(turn.memory, &want.payer, spare_parts),
+        };
+        let space = space_with(0);
+        let goal = space_with(1);
+        // Eviction begins at one free part and goes on until there are two, so that it does not begin again at once.
+        let excess = goal.crowding + goal.excess(want.waiting, 2);
+        // A payer's scope changes when other identities begin or cease to limit its quota.
+        if space.scope != *scope || excess == 0 {
+            return None;
+        }
+        let needed = space.least_to_evict(want.waiting);
+        if self.can_evict(turn, scope, needed) { Some(excess) } else { None }
+    }
+
+    /// Queues the removal of a victim. One that has an owner is only recalled, and a later round can evict it.
+    fn begin_eviction(&mut self, turn: &mut HomeTurn<'_>, scope: &Scope, key: &str, cell: Summary) {
+        let kind = if turn.memory.owner(key).is_some() {
+            RequestKind::Recall
+        } else {
+            mark(Rare::ValueEvicted);
+            self.eviction.under_way.push((scope.clone(), key.to_owned(), cell));
+            RequestKind::Expire { version: cell.version, left_redis: false }
+        };
+        let request = BusRequest::of_home(self.node, kind);
+        self.directory.entry(key).waiting.push_back(request);
+        self.advance(turn, key);
+    }
+
+    /// Moves a hand until its victims have `excess` bytes, or it has scanned `budget` keys. Stops at the end of a round
+    /// that has found victims, so that none is chosen twice.
     fn sweep(
         &self,
         turn: &HomeTurn<'_>,
         scope: &Scope,
         hand: &mut Hand,
         mut excess: u64,
-        mut looks: usize,
+        mut budget: usize,
     ) -> Vec<(String, Summary)> {
-        let (memory, mut victims) = (turn.memory, Vec::new());
+        let memory = turn.memory;
+        let mut victims = Vec::new();
         // The rest of a round, one that only samples, and one that evicts.
         for _ in 0..3 {
-            for (key, cell) in memory.walk(&std::mem::take(&mut hand.key)) {
-                if looks == 0 || excess == 0 || victims.len() == VICTIMS_MAX {
+            let start = std::mem::take(&mut hand.key);
+            for (key, cell) in memory.walk(&start) {
+                if budget == 0 || excess == 0 || victims.len() == VICTIMS_MAX {
                     key.clone_into(&mut hand.key);
                     return victims;
                 }
-                looks -= 1;
+                budget -= 1;
                 if !scope.may_evict(memory, key, &cell) {
                     continue;
                 }
                 hand.met_bytes += cell.size as u64;
-                if memory.owner(key).is_some_and(|owner| !self.leases.is_present(owner, turn.now_us())) {
+                let owner_is_away =
+                    memory.owner(key).is_some_and(|owner| !self.leases.is_present(owner, turn.now_us()));
+                if owner_is_away {
                     continue;
                 }
                 let rank = Rank { reads: turn.uses.count(fingerprint(key)), written: cell.version.epoch };
@@ -254,9 +319,13 @@ impl Home {
                     hand.spare(rank);
                 }
             }
+            // The next round evicts one value in `part`. It takes more of them if few keys are evictable, so that the
+            // scan stays short, or if the excess is a large share of the evictable bytes.
             let bytes = scope.evictable_bytes(memory);
-            let part_for_looks = LOOKS_PER_VICTIM * memory.evictable().count / memory.count().max(1) as u64;
-            hand.end_round(bytes, part_for_looks.min(2 * bytes / excess.max(1)));
+            let part_for_scan = SCAN_PER_VICTIM * memory.evictable().count / memory.count().max(1) as u64;
+            let part_for_excess = 2 * bytes / excess.max(1);
+            let part = part_for_scan.min(part_for_excess);
+            hand.end_round(bytes, part);
             if !victims.is_empty() {
                 break;
             }

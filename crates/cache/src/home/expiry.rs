@@ -24,13 +24,13 @@ const BACKLOG_MIN: usize = 64;
 const BACKLOG_EXPIRIES_MAX: usize = 4_096;
 /// With so many transactions, a backlog waits for the ticks: each removal may wait for a node that is silent.
 const BUSY_MAX: usize = 32_768;
-/// Keys that one page of a list looks at: some milliseconds' worth.
-const LIST_LOOKS_MAX: usize = 131_072;
+/// Keys that one page of a list scans: some milliseconds' worth.
+const LIST_SCAN_MAX: usize = 131_072;
 
 /// Whether a request would see a value that has expired, at least if the wall clock is right.
 pub(super) fn meets_expired(turn: &HomeTurn<'_>, key: &str, request: &BusRequest) -> bool {
-    let looks = match &request.kind {
-        RequestKind::Read | RequestKind::FillRight { .. } => true,
+    let reads_value = match &request.kind {
+        RequestKind::Read | RequestKind::FillLease { .. } => true,
         RequestKind::Write { mutation, .. } => mutation.depends_on_value(),
         // With Redis, a batch has no conditions.
         RequestKind::Hold(_) => !turn.memory.is_backed_by_redis(),
@@ -38,25 +38,27 @@ pub(super) fn meets_expired(turn: &HomeTurn<'_>, key: &str, request: &BusRequest
             false
         }
     };
-    looks
-        && turn.memory.has_expired(key, turn.leader.clocks.with_outage())
-        && (turn.leader.redis == RedisStatus::Ready || turn.memory.is_authoritative(key))
-        && !bugs::has(Bug::ExpiryWaitsItsTurn)
+    if !reads_value || !turn.memory.has_expired(key, turn.leader.clocks.with_outage()) {
+        return false;
+    }
+    // While Redis is away, a value that only Redis has can be neither removed nor read.
+    let can_remove = turn.leader.redis == RedisStatus::Ready || turn.memory.is_authoritative(key);
+    can_remove && !bugs::has(Bug::ExpiryWaitsItsTurn)
 }
 
 impl Memory {
     /// A page of [`Memory::keys`], without those that have expired.
     ///
     /// # Errors
-    /// `Overloaded` while the page begins with more expired keys than one step may look at.
+    /// `Overloaded` while the page begins with more expired keys than one step may scan.
     pub fn list(&self, prefix: &str, after: &str, now: Clocks) -> Result<Keys, Error> {
         let mut all = self.keys(prefix, after);
-        let live =
-            all.by_ref().take(LIST_LOOKS_MAX).filter(|(_, cell)| !self.is_over(cell.expires_ms, now.with_outage()));
+        let scanned = all.by_ref().take(LIST_SCAN_MAX);
+        let live = scanned.filter(|(_, cell)| !self.is_over(cell.expires_ms, now.with_outage()));
         let keys: Vec<String> = live.take(KEYS_MAX).map(|(key, _)| key.to_owned()).collect();
         let more = all.next().is_some();
         if more && keys.is_empty() {
-            let what = "the keys at this place of the list have expired, and are being removed: ask again";
+            let what = "the keys at this position of the list have expired, and are being removed: ask again";
             return Err(Error::new(ErrorCode::Overloaded, what).retry_after(250));
         }
         Ok(Keys { keys, more })
@@ -64,7 +66,8 @@ impl Memory {
 }
 
 impl Home {
-    /// Begins to remove the value that a key's next request must not see. If it is too early, a tick comes back.
+    /// Begins to remove the value that a key's next request must not see. If the value has expired only by the wall
+    /// clock, the key stays busy, and a later tick checks it again.
     pub(super) fn remove_first(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
         self.busy.insert(key.to_owned());
         if turn.memory.has_expired(key, turn.leader.clocks) {
@@ -74,7 +77,8 @@ impl Home {
         }
     }
 
-    /// Goes on after an entry with so many removals. Ticks alone remove fewer keys than batches can bring.
+    /// Begins more removals after an entry that has removed many keys. Batches can add keys faster than ticks alone
+    /// remove them.
     pub(super) fn remove_backlog(&mut self, turn: &mut HomeTurn<'_>, removed: usize) {
         if removed >= BACKLOG_MIN && self.busy.len() < BUSY_MAX {
             self.remove_oldest_expired(turn, BACKLOG_EXPIRIES_MAX);
@@ -100,8 +104,8 @@ impl Home {
             let kind = RequestKind::Expire { version: turn.memory.version(&key), left_redis: false };
             let request = BusRequest::of_home(self.node, kind);
             let entry = self.directory.entry(&key);
-            let current = entry.transaction.iter().map(|transaction| &transaction.request);
-            if !current.chain(&entry.waiting).any(|other| other.repeats(&request)) {
+            let is_queued = entry.requests().any(|other| other.repeats(&request));
+            if !is_queued {
                 mark(Rare::KeyExpires);
                 entry.waiting.push_back(request);
                 self.advance(turn, &key);

@@ -1,8 +1,9 @@
 //! Which values go first: the least read, and among equals the oldest.
 //!
-//! A hand goes round the keys in their order, so main memory needs no second order and no bytes for one. Each round
-//! samples the values that it leaves, and the next round evicts those that rank among the lowest sixteenth. The newest
-//! values stay until they have had a chance to be read, as in the window of Caffeine or the small queue of S3-FIFO.
+//! As in the CLOCK algorithm, a *hand* goes round the keys. It follows the key order, so main memory needs no extra
+//! index for eviction. Each round samples the values that it does not evict, and the next round evicts those that rank
+//! among the lowest sixteenth. The newest values stay until they have had a chance to be read, as in the window of
+//! Caffeine or the small queue of S3-FIFO.
 //!
 //! # Caveats
 //! - The hand passes the keys that are not evictable too. If those are nearly all of millions, writes wait for it.
@@ -11,27 +12,28 @@ use trine_base::ids::Index;
 
 use crate::uses::UNREAD;
 
-/// Samples of one round: beyond it, every second one is dropped.
+/// The most samples of one round. Beyond it, every second sample is dropped.
 const SAMPLES_MAX: usize = 2_048;
-/// A round evicts this part of the values, unless there is a hurry.
+/// A round evicts one value in this many, unless more space is needed quickly.
 const LOWEST_PART: u64 = 16;
-/// This part of the values is too new to go.
+/// The newest values, one in this many, are not evicted.
 const NEWEST_PART: usize = 32;
 
-/// The lowest goes first.
+/// The order of eviction: the lowest rank goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Rank {
     pub(super) reads: u8,
     pub(super) written: Index,
 }
 
+/// A value is evicted if it is within both limits.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Cutoff {
     rank_max: Rank,
     written_max: Index,
 }
 
-/// One round.
+/// The state of the hand's current round.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Hand {
     /// The next key.
@@ -41,18 +43,23 @@ pub(super) struct Hand {
     /// None in a round that only samples.
     cutoff: Option<Cutoff>,
     samples: Vec<Rank>,
-    /// One value in 2 to this power is a sample.
+    /// How often the samples were halved. One in `2^thinned` spared values is sampled.
     thinned: u32,
+    /// The number of values that this round has passed without evicting them.
     spared: u64,
 }
 
 impl Hand {
+    /// Whether this round evicts a value of this rank.
     pub(super) fn takes(&self, rank: Rank) -> bool {
         self.cutoff.is_some_and(|cutoff| rank <= cutoff.rank_max && rank.written <= cutoff.written_max)
     }
 
+    /// Records that a value stays, and samples it for the next round's cutoff.
     pub(super) fn spare(&mut self, rank: Rank) {
-        if self.spared.trailing_zeros() >= self.thinned {
+        // Holds for every multiple of `2^thinned`.
+        let is_sampled = self.spared.trailing_zeros() >= self.thinned;
+        if is_sampled {
             self.samples.push(rank);
         }
         self.spared += 1;
@@ -62,31 +69,39 @@ impl Hand {
         }
     }
 
-    /// A write waits for a long round that only samples. Its samples may all be of one hot prefix, so until its end only
-    /// unread values go.
+    /// Lets a long round that only samples begin to evict, because a write is waiting. The samples so far may all come
+    /// from one hot prefix, so the rest of the round evicts only unread values.
     pub(super) fn hurry(&mut self) {
-        if self.cutoff.is_none()
-            && self.thinned > 0
-            && let Some(Cutoff { rank_max, .. }) = self.lowest(LOWEST_PART)
-        {
-            let rank_max = rank_max.min(Rank { reads: UNREAD, written: Index::MAX });
-            self.cutoff = Some(Cutoff { rank_max, written_max: Index::MAX });
+        let is_long = self.thinned > 0;
+        if self.cutoff.is_some() || !is_long {
+            return;
         }
+        let Some(sampled) = self.lowest(LOWEST_PART) else { return };
+        let highest_unread = Rank { reads: UNREAD, written: Index::MAX };
+        let rank_max = sampled.rank_max.min(highest_unread);
+        self.cutoff = Some(Cutoff { rank_max, written_max: Index::MAX });
     }
 
-    /// Begins the next round, which evicts one value in `part`, within bounds. It only samples if this round has missed
-    /// many of the evictable bytes, because they came behind the hand.
+    /// Begins the next round, which evicts one value in `part`: at most a half, and at least one in [`LOWEST_PART`].
     pub(super) fn end_round(&mut self, evictable_bytes: u64, part: u64) {
-        let is_fair = self.met_bytes >= evictable_bytes - evictable_bytes / 4;
-        *self = Self { cutoff: self.lowest(part.clamp(2, LOWEST_PART)).filter(|_| is_fair), ..Self::default() };
+        // Values that were written behind the hand were not sampled. If they are more than a quarter of the evictable
+        // bytes, the samples are not representative, and the next round only samples.
+        let is_representative = self.met_bytes >= evictable_bytes - evictable_bytes / 4;
+        let cutoff = if is_representative { self.lowest(part.clamp(2, LOWEST_PART)) } else { None };
+        *self = Self { cutoff, ..Self::default() };
     }
 
+    /// The cutoff that selects the lowest-ranked samples, one in `part`. None if there are no samples.
     fn lowest(&self, part: u64) -> Option<Cutoff> {
+        // Leave out the newest values, which have had no chance to be read.
         let mut samples = self.samples.clone();
         samples.sort_unstable_by_key(|rank| (rank.written, rank.reads));
-        samples.truncate(samples.len() - samples.len() / NEWEST_PART);
+        let too_new = samples.len() / NEWEST_PART;
+        samples.truncate(samples.len() - too_new);
         let written_max = samples.last()?.written;
+
         samples.sort_unstable();
-        Some(Cutoff { rank_max: samples[(samples.len() - 1) / part as usize], written_max })
+        let quantile = (samples.len() - 1) / part as usize;
+        Some(Cutoff { rank_max: samples[quantile], written_max })
     }
 }

@@ -6,7 +6,7 @@ use trine_base::bugs::{self, Bug};
 use trine_base::ids::{Incarnation, NodeId, Term};
 use trine_base::marks::{Rare, mark};
 
-use super::directory::{BusRequest, DirectoryEntry};
+use super::directory::BusRequest;
 use super::{Home, HomeTurn};
 use crate::memory::{Command, Memory, Owner};
 use crate::message::{LeaseTag, ToNode};
@@ -39,7 +39,8 @@ impl Leases {
 
     /// The number of the node's lease, if it is valid.
     pub(super) fn valid(&self, node: NodeId, now_us: u64) -> Option<u64> {
-        self.get(node).filter(|lease| lease.until_us > now_us).map(|lease| lease.number)
+        let lease = self.get(node)?;
+        if lease.until_us > now_us { Some(lease.number) } else { None }
     }
 
     /// Whether the node may still serve lines that depend on the lease of that number.
@@ -59,8 +60,8 @@ impl Leases {
 
     /// Whether the owner can be asked: it has a lease, and the disk that its journal is on.
     pub(super) fn is_present(&self, owner: &Owner, now_us: u64) -> bool {
-        (self.has_registered(owner.node, owner.incarnation) || bugs::has(Bug::OwnerByName))
-            && self.valid(owner.node, now_us).is_some()
+        let has_its_disk = self.has_registered(owner.node, owner.incarnation) || bugs::has(Bug::OwnerByName);
+        has_its_disk && self.valid(owner.node, now_us).is_some()
     }
 
     /// Notes that a request was taken under the node's lease.
@@ -73,7 +74,9 @@ impl Leases {
     /// Notes that a request was refused. Only the lease that it came under counts: nothing is taken under an earlier
     /// one anyway, and a restarted process counts its requests from 1 again.
     pub(super) fn note_refused(&mut self, request: &BusRequest) {
-        if let Some(lease) = self.by_node.get_mut(&request.node).filter(|lease| lease.number == request.tag.number) {
+        if let Some(lease) = self.by_node.get_mut(&request.node)
+            && lease.number == request.tag.number
+        {
             lease.newest_refused = lease.newest_refused.max(request.number);
         }
     }
@@ -104,16 +107,24 @@ impl Home {
         if known.is_some_and(|lease| self.is_late(&lease, round, now_us)) {
             return;
         }
-        if turn.memory.members().get(&from) != Some(&incarnation) && !bugs::has(Bug::LeaseBeforeJoin) {
+        let is_on_the_bus = turn.memory.members().get(&from) == Some(&incarnation);
+        if !is_on_the_bus && !bugs::has(Bug::LeaseBeforeJoin) {
             // The node asks again until it is on the bus.
-            if self.joining.insert(from, incarnation) != Some(incarnation) {
+            let already_joining = self.joining.insert(from, incarnation);
+            if already_joining != Some(incarnation) {
                 turn.propose_standalone(Command::Join { node: from, incarnation });
             }
             return;
         }
+        // A duplicate of a registration gets the same lease again.
         let repeated = known.filter(|lease| lease.round == round || bugs::has(Bug::LeasesNotNumbered));
-        self.last_lease += u64::from(repeated.is_none());
-        let number = repeated.map_or(self.last_lease, |lease| lease.number);
+        let number = match repeated {
+            Some(lease) => lease.number,
+            None => {
+                self.last_lease += 1;
+                self.last_lease
+            }
+        };
         let lease = NodeLease {
             incarnation,
             number,
@@ -162,15 +173,16 @@ impl Home {
             return;
         }
         let now_us = turn.now_us();
-        let current = |lease: &&mut NodeLease| tag.number == lease.number && !lease.left;
-        let valid = |lease: &&mut NodeLease| lease.until_us > now_us || bugs::has(Bug::LapsedLeaseRenewed);
-        let lease = self.leases.by_node.get_mut(&from).filter(|_| tag.term == self.term);
-        match lease.filter(current).filter(valid) {
-            Some(lease) => {
+        let may_renew = |lease: &NodeLease| {
+            let is_current = tag.term == self.term && tag.number == lease.number && !lease.left;
+            is_current && (lease.until_us > now_us || bugs::has(Bug::LapsedLeaseRenewed))
+        };
+        match self.leases.by_node.get_mut(&from) {
+            Some(lease) if may_renew(lease) => {
                 lease.until_us = now_us + self.config.home_lease_us();
                 turn.send(from, ToNode::Renewed { tag, round });
             }
-            None => turn.send(from, ToNode::Lapsed { tag }),
+            _ => turn.send(from, ToNode::Lapsed { tag }),
         }
     }
 
@@ -183,20 +195,32 @@ impl Home {
             return turn.send(from, ToNode::Lapsed { tag });
         }
         // A write of this node that is still in progress here would begin an ownership afterwards.
-        let wants = |entry: &DirectoryEntry| {
-            let current = entry.transaction.iter().map(|transaction| &transaction.request);
-            current.chain(&entry.waiting).any(|request| request.node == from && request.number > 0)
-        };
-        if self.busy.iter().filter_map(|key| self.directory.get(key)).any(wants) {
+        if self.has_pending_request(from) {
             return;
         }
         if turn.memory.owned_by(from, incarnation).next().is_none() {
             return turn.send(from, ToNode::Released { tag });
         }
-        if self.releasing.insert(from) {
+        if !self.releasing.contains(&from) {
             mark(Rare::OwnershipsReleased);
-            turn.propose_standalone(Command::Release { node: from, incarnation });
         }
+        self.propose_release(turn, from, incarnation);
+    }
+
+    /// Proposes the end of a node's ownerships, unless such a proposal is on its way into the log.
+    pub(super) fn propose_release(&mut self, turn: &mut HomeTurn<'_>, node: NodeId, incarnation: Incarnation) {
+        let is_new = self.releasing.insert(node);
+        if is_new {
+            turn.propose_standalone(Command::Release { node, incarnation });
+        }
+    }
+
+    /// Whether a request from the node is in a transaction, or waits for one.
+    fn has_pending_request(&self, node: NodeId) -> bool {
+        // The requests that the home makes itself name its node too, but have number 0.
+        let is_from_node = |request: &BusRequest| request.node == node && request.number > 0;
+        let mut entries = self.busy.iter().filter_map(|key| self.directory.get(key));
+        entries.any(|entry| entry.requests().any(is_from_node))
     }
 
     /// A node has dropped its lines and serves nothing until its process restarts: its lease is released, and no later
@@ -208,7 +232,8 @@ impl Home {
         }
         lease.until_us = lease.until_us.min(turn.now_us());
         lease.left = true;
-        if self.leaving.insert(from) {
+        let is_new = self.leaving.insert(from);
+        if is_new {
             turn.propose_standalone(Command::Leave { node: from, incarnation });
         }
     }

@@ -44,7 +44,7 @@ mod digest;
 mod directory;
 mod evict;
 mod expiry;
-mod fill_rights;
+mod fill_leases;
 mod hand;
 mod leases;
 mod owner;
@@ -195,21 +195,21 @@ pub struct Home {
     elected_us: u64,
     /// The number of the newest bus lease.
     last_lease: u64,
-    /// The number of the newest transaction, or right to fill.
+    /// The newest transaction id or fill lease token. Both come from this counter.
     last_transaction: u64,
     leases: Leases,
     /// Nodes whose `Join` is on its way into the log.
     joining: BTreeMap<NodeId, Incarnation>,
-    /// Nodes whose `Release` is.
+    /// Nodes whose `Release` is on its way into the log.
     releasing: BTreeSet<NodeId>,
-    /// Nodes whose `Leave` is: they get no lease until it is applied.
+    /// Nodes whose `Leave` is on its way into the log. They get no lease until it is applied.
     leaving: BTreeSet<NodeId>,
     directory: Directory,
     /// The last key whose copies were taken back to make room.
     last_recalled: String,
     /// Keys with a transaction or waiting requests, except those that a batch only holds.
     busy: BTreeSet<String>,
-    /// When each right to fill ends.
+    /// When each fill lease expires, with its key.
     fill_deadlines: BTreeSet<(u64, String)>,
     redis: RedisTraffic,
     batches: batch::Batches,
@@ -261,15 +261,16 @@ impl Home {
             ToHome::Leave { incarnation, tag } => self.leave(turn, from, incarnation, tag),
             ToHome::SnoopAck { request, transaction, key, tag, snooped, incarnation } => {
                 if self.leases.is_current(from, incarnation) {
-                    let copy = (tag.term == self.term).then_some(Sharer { lease: tag.number, request });
+                    // A lease from another home does not allow the node to keep a copy.
+                    let copy = if tag.term == self.term { Some(Sharer { lease: tag.number, request }) } else { None };
                     self.snoop_answered(turn, &key, transaction, SnoopAnswer { from, copy, snooped });
                 }
             }
             ToHome::Report { request, tag, evicted, used } => {
-                self.take_report(turn, from, (request, tag), &evicted, &used)
+                self.take_report(turn, from, request, tag, &evicted, &used)
             }
             ToHome::Audit { request, key, tag } => self.audit(turn, from, request, &key, tag),
-            ToHome::FillReturn { key, token, .. } => self.return_fill_right(turn, &key, token),
+            ToHome::FillReturn { key, token, .. } => self.return_fill_lease(turn, &key, token),
             ToHome::BusRd { request: number, key, tag } => {
                 self.take_request(turn, &key, request(number, tag, RequestKind::Read));
             }
@@ -278,7 +279,7 @@ impl Home {
                 self.take_request(turn, &key, request(number, tag, kind));
             }
             ToHome::FillLease { request: number, key, lease_ms, tag } => {
-                self.take_request(turn, &key, request(number, tag, RequestKind::FillRight { lease_ms }));
+                self.take_request(turn, &key, request(number, tag, RequestKind::FillLease { lease_ms }));
             }
             ToHome::WriteBack { request: number, key, epoch, dirty, end, tag } => {
                 self.take_request(turn, &key, request(number, tag, RequestKind::WriteBack { epoch, dirty, end }));
@@ -286,9 +287,10 @@ impl Home {
         }
     }
 
-    /// Whether no tick until this instant has work.
+    /// Whether ticks up to `until_us` would have nothing to do.
     pub fn rests(&self, leader: LeaderView, memory: &Memory, until_us: u64) -> bool {
-        let until = leader.clocks.after(until_us.saturating_sub(leader.now_us).div_ceil(1_000));
+        let ahead_ms = until_us.saturating_sub(leader.now_us).div_ceil(1_000);
+        let until = leader.clocks.after(ahead_ms);
         leader.redis == RedisStatus::None
             && self.busy.is_empty()
             && self.fill_deadlines.first().is_none_or(|(due_us, _)| *due_us > until_us)
@@ -297,10 +299,11 @@ impl Home {
             && self.eviction.rests()
     }
 
-    /// Handles the passing of time: repeats snoops, counts out leases that have expired, removes expired keys.
+    /// Handles the passing of time: repeats snoops, stops waiting for nodes whose lease has expired, and removes
+    /// expired keys.
     pub fn tick(&mut self, turn: &mut HomeTurn<'_>) {
         self.remove_expired(turn);
-        self.expire_fill_rights(turn);
+        self.expire_fill_leases(turn);
         self.tend_redis(turn);
         for key in self.busy.clone() {
             self.repeat(turn, &key);
@@ -308,7 +311,7 @@ impl Home {
         }
         self.keep_bounds(turn);
         self.tend_eviction(turn, true);
-        self.place_batches(turn);
+        self.admit_batches(turn);
     }
 
     /// Whether it may answer bus requests now.
@@ -319,11 +322,14 @@ impl Home {
     /// A new home answers no bus request until every node on the bus has registered with it, and so has dropped what
     /// older homes gave it, or until the longest lease of an older home has expired.
     fn is_active(&self, memory: &Memory, leader: LeaderView) -> bool {
-        leader.settled
-            && self.knows_where_values_are(memory, leader)
-            && (bugs::has(Bug::NewHomeNotSilent)
-                || leader.now_us >= self.elected_us + self.config.home_lease_us()
-                || memory.members().iter().all(|(node, incarnation)| self.leases.has_registered(*node, *incarnation)))
+        if !leader.settled || !self.knows_where_values_are(memory, leader) {
+            return false;
+        }
+        let old_leases_expired = leader.now_us >= self.elected_us + self.config.home_lease_us();
+        if old_leases_expired || bugs::has(Bug::NewHomeNotSilent) {
+            return true;
+        }
+        memory.members().iter().all(|(node, incarnation)| self.leases.has_registered(*node, *incarnation))
     }
 
     /// Whether it answers bus requests.
@@ -334,14 +340,12 @@ impl Home {
         if !leader.settled {
             return Err(format!("{} has not applied the entries of earlier terms", self.node));
         }
-        match (memory.is_backed_by_redis(), leader.redis) {
-            (true, RedisStatus::None) => {
-                return Err(
-                    "values of this group are in Redis, and this node was started without --main-memory".to_owned()
-                );
-            }
-            (_, RedisStatus::Away) => return Err("Redis, which has the values, cannot be reached".to_owned()),
-            _ => {}
+        if memory.is_backed_by_redis() && leader.redis == RedisStatus::None {
+            let what = "values of this group are in Redis, and this node was started without --main-memory";
+            return Err(what.to_owned());
+        }
+        if leader.redis == RedisStatus::Away {
+            return Err("Redis, which has the values, cannot be reached".to_owned());
         }
         if !self.is_active(memory, leader) {
             return Err(format!("{} waits for the bus leases of the home before it", self.node));

@@ -43,7 +43,7 @@ impl Home {
     pub(super) fn send_owner_snoop(&self, turn: &mut HomeTurn<'_>, key: &str, transaction: u64, owner: &Owner) {
         let current = self.directory.get(key).and_then(|entry| entry.transaction.as_ref());
         let reads = current
-            .is_some_and(|current| matches!(current.request.kind, RequestKind::Read | RequestKind::FillRight { .. }));
+            .is_some_and(|current| matches!(current.request.kind, RequestKind::Read | RequestKind::FillLease { .. }));
         let key = key.to_owned();
         let mark = Some(owner.mark());
         let snoop = if reads {
@@ -63,13 +63,15 @@ impl Home {
         if let RequestKind::Write { mutation, .. } = &request.kind
             && !mutation.depends_on_value()
         {
-            return match mutation.apply_to(key, &turn.memory.stored(key)) {
+            let stored = turn.memory.stored(key);
+            match mutation.apply_to(key, &stored) {
                 Ok(new) => {
                     let ending = EndingOwnership { owner, copy: None };
                     self.invalidate_and_own(turn, key, request, new, Some(ending));
                 }
                 Err(error) => self.refuse(turn, key, &request, error),
-            };
+            }
+            return;
         }
         if bugs::has(Bug::OldValueWhileOwnerIsAway) && matches!(request.kind, RequestKind::Read) {
             return self.answer_read(turn, key, &request);
@@ -103,6 +105,7 @@ impl Home {
                     let dirty = match answer.snooped {
                         Snooped::Dirty(value) if value.version.epoch == owner.epoch => Some(value),
                         Snooped::Clean => None,
+                        // These answers say nothing about this ownership. The snoop is repeated.
                         Snooped::Dirty(_) | Snooped::Gone => return,
                     };
                     self.owner_answered(turn, key, EndingOwnership { owner, copy: answer.copy }, dirty);
@@ -134,13 +137,13 @@ impl Home {
                 && !matches!(mutation.kind, MutationKind::SetTtl(_))
                 && mutation.fill == 0
             {
-                let request = entry.transaction.take().expect("looked at above").request;
+                let request = entry.transaction.take().expect("checked above").request;
                 return self.invalidate_and_own(turn, key, request, new, Some(ending));
             }
         }
         // A batch or an eviction would invalidate the copy at once.
-        let copy =
-            ending.copy.filter(|_| !matches!(transaction.request.kind, RequestKind::Hold(_) | RequestKind::Recall));
+        let keeps_no_copy = matches!(transaction.request.kind, RequestKind::Hold(_) | RequestKind::Recall);
+        let copy = if keeps_no_copy { None } else { ending.copy };
         transaction.phase = Phase::commit(Some(EndingOwnership { copy, ..ending }), BTreeMap::new());
         let id = transaction.id;
         self.propose_write_back(turn, key, id, &ending.owner, dirty, true);
@@ -163,11 +166,13 @@ impl Home {
 
     /// Main memory has the owner's value, and the ownership is over if the command said so.
     pub(super) fn written_back(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
-        let Some(transaction) = self.directory.get_mut(key).and_then(|entry| entry.transaction.take()) else { return };
+        let Some(entry) = self.directory.get_mut(key) else { return };
+        let Some(transaction) = entry.transaction.take() else { return };
         let Transaction { request, phase: Phase::Commit { ending: Some(ending), .. }, .. } = *transaction else {
             return;
         };
         let epoch = ending.owner.epoch;
+        // The owner has only saved its value, and stays the owner.
         if let RequestKind::WriteBack { end: false, .. } = request.kind {
             let written_back = ToNode::WrittenBack {
                 key: key.to_owned(),
@@ -187,7 +192,8 @@ impl Home {
         turn.send(ending.owner.node, written_back);
         match &request.kind {
             RequestKind::Read if turn.leader.may_act() => self.answer_read(turn, key, &request),
-            RequestKind::Write { .. } | RequestKind::FillRight { .. } | RequestKind::Hold(_) => {
+            // These start again, on a key that has no owner any more.
+            RequestKind::Write { .. } | RequestKind::FillLease { .. } | RequestKind::Hold(_) => {
                 if let Some(entry) = self.directory.get_mut(key) {
                     entry.waiting.push_front(request);
                 }
@@ -234,7 +240,10 @@ impl Home {
 
     /// Tells a node that its ownership is over and that it keeps no copy.
     pub(super) fn ownership_ended(&self, memory: &Memory, key: &str, epoch: Index) -> ToNode {
-        let version = memory.cell(key).map_or_else(|| memory.stored(key).version, |cell| cell.stored.version);
+        let version = match memory.cell(key) {
+            Some(cell) => cell.stored.version,
+            None => memory.stored(key).version,
+        };
         let tag = LeaseTag { term: self.term, number: 0 };
         ToNode::WrittenBack { key: key.to_owned(), epoch, version, ended: true, state: LineState::I, tag }
     }

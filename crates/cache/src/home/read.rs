@@ -15,8 +15,10 @@ impl Home {
         // The value is read before the clock: `turn.leader` is of this very step.
         let mut value = self.newest(turn.memory, key);
         // The value in Redis may have been replaced since that node wrote.
-        let cell = turn.memory.cell(key).filter(|cell| !cell.flushed || cell.stored.version == value.version);
-        let writer = cell.map(|cell| cell.writer);
+        let writer = match turn.memory.cell(key) {
+            Some(cell) if !cell.flushed || cell.stored.version == value.version => Some(cell.writer),
+            _ => None,
+        };
         if !self.holds_lease(request.node, request.tag, turn.now_us()) {
             return turn.send(request.node, ToNode::Lapsed { tag: request.tag });
         }
@@ -24,10 +26,13 @@ impl Home {
         let copy = Sharer { lease: request.tag.number, request: request.number };
         let state = self.share(turn, key, request.node, copy);
         if let Some(entry) = self.directory.get_mut(key) {
-            let new = CopiedValue::sent(turn.memory, key, &value);
-            match entry.copied.filter(|copied| value.value.is_none() && copied.checksum == new.checksum) {
-                Some(copied) => value.version = copied.version,
-                None => entry.copied = Some(new),
+            let sent = CopiedValue::sent(turn.memory, key, &value);
+            match entry.copied {
+                // The version of an absence grows with the log. All its copies get the version that the first one got.
+                Some(copied) if value.value.is_none() && copied.checksum == sent.checksum => {
+                    value.version = copied.version;
+                }
+                _ => entry.copied = Some(sent),
             }
         }
         let left_ms = turn.leader.clocks.with_outage().left_ms(value.expires_ms);
@@ -45,19 +50,21 @@ impl Home {
         }
         let now_us = turn.now_us();
         let entry = self.directory.entry(key);
-        let shared = entry
-            .sharers
-            .iter()
-            .any(|(other, copy)| *other != node && self.leases.may_serve(*other, copy.lease, now_us));
+        let mut others = entry.sharers.iter().filter(|(other, _)| **other != node);
+        let is_shared = others.any(|(other, copy)| self.leases.may_serve(*other, copy.lease, now_us));
         // A later request may have been answered under the same lease already: the highest number counts.
-        let earlier = entry.sharers.get(&node).filter(|earlier| earlier.lease == copy.lease);
-        let request = earlier.map_or(copy.request, |earlier| earlier.request.max(copy.request));
+        let request = match entry.sharers.get(&node) {
+            Some(previous) if previous.lease == copy.lease => previous.request.max(copy.request),
+            _ => copy.request,
+        };
         entry.sharers.insert(node, Sharer { request, ..copy });
-        if !shared {
+        if !is_shared {
             entry.exclusive = Some(node);
             return LineState::E;
         }
-        if let Some(exclusive) = entry.exclusive.take().filter(|exclusive| *exclusive != node) {
+        if let Some(exclusive) = entry.exclusive.take()
+            && exclusive != node
+        {
             turn.send(exclusive, ToNode::SnoopRd { transaction: 0, key: key.to_owned(), owner: None });
         }
         LineState::S

@@ -13,22 +13,26 @@ use super::directory::{BusRequest, RequestKind};
 use super::{Home, HomeTurn};
 use crate::message::LeaseTag;
 
-/// The part of the directory that is kept free, so that a new entry rarely has to wait for room.
+/// One entry in this many is kept free, so that a new entry rarely has to wait for room.
 const FREE_PART: usize = 64;
 
 impl Home {
     /// Whether a key without copies may get an entry. Takes back the copies of other keys if there is little room.
     pub(super) fn has_room_for(&mut self, turn: &mut HomeTurn<'_>, key: &str) -> bool {
         let directory_max = self.config.directory_max;
-        // The key itself may have an entry already, for the request that is being answered.
-        let others = self.directory.len() - usize::from(self.directory.contains(key));
-        if others + directory_max / FREE_PART < directory_max {
+        let headroom = directory_max / FREE_PART;
+        if self.entries_other_than(key) + headroom < directory_max {
             return true;
         }
         if !bugs::has(Bug::DirectoryNeverEmptied) {
             self.recall(turn);
         }
-        self.directory.len() - usize::from(self.directory.contains(key)) < directory_max
+        self.entries_other_than(key) < directory_max
+    }
+
+    /// Counts the directory's entries without that of `key`, which may have one for the request being answered.
+    fn entries_other_than(&self, key: &str) -> usize {
+        self.directory.len() - usize::from(self.directory.contains(key))
     }
 
     /// Takes back the copies of one idle key. The key that needs the room has a request, and so is not idle.
@@ -39,12 +43,14 @@ impl Home {
         self.last_recalled = key;
     }
 
-    /// A node has evicted these keys before that request, and its readers have hit the keys with those fingerprints.
+    /// Handles a node's report. It evicted the keys in `evicted` before it sent request number `request`, and its
+    /// readers have hit the keys whose fingerprints are in `used`.
     pub(super) fn take_report(
         &mut self,
         turn: &mut HomeTurn<'_>,
         from: NodeId,
-        (request, tag): (u64, LeaseTag),
+        request: u64,
+        tag: LeaseTag,
         evicted: &[String],
         used: &[u64],
     ) {
@@ -56,11 +62,14 @@ impl Home {
         }
         for key in evicted {
             let entry = self.directory.entry(key);
+            // A copy that answered a later request was made after the eviction, so the node still has it.
             let is_older = entry.sharers.get(&from).is_some_and(|copy| copy.request < request);
             if is_older || bugs::has(Bug::LateReportCounts) {
                 mark(Rare::EvictionReported);
                 entry.sharers.remove(&from);
-                entry.exclusive.take_if(|exclusive| *exclusive == from);
+                if entry.exclusive == Some(from) {
+                    entry.exclusive = None;
+                }
             }
             self.advance(turn, key);
         }

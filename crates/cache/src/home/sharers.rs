@@ -1,4 +1,4 @@
-//! The directory as a table: whole entries for the keys with a request or a right to fill, and 16 bytes for each key
+//! The directory as a table: whole entries for the keys with a request or a fill lease, and 16 bytes for each key
 //! that only has copies.
 //!
 //! An *idle* key has a bit for each node with a copy. The lease of the copy, and a bound on the number of its request,
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use trine_base::ids::NodeId;
 
-use super::directory::{DirectoryEntry, Sharer, Transaction};
+use super::directory::{DirectoryEntry, Phase, Sharer, Transaction};
 use super::redis::CopiedValue;
 
 /// The keys that a home knows more about than the log does.
@@ -24,18 +24,19 @@ pub(super) struct Directory {
     idle: BTreeMap<Box<str>, Idle>,
     /// The keys of a batch share their transaction.
     held: BTreeMap<Arc<str>, Arc<Transaction>>,
-    /// The values of idle keys that main memory does not tell: absences, and those in Redis.
+    /// What the copies of idle keys have, where main memory cannot tell: for absences, and for values in Redis.
     copied: BTreeMap<Box<str>, CopiedValue>,
     /// The meaning of each bit.
     bits: Vec<Bit>,
-    /// Counts the leases that the bits have stood for.
+    /// Grows each time that a bit begins to stand for a newer lease of its node.
     generation: u32,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
 struct Idle {
+    /// Bit `n` stands for a copy at the node of `Directory::bits[n]`.
     sharers: u64,
-    /// When the bits were set.
+    /// The directory's generation when the bits were set.
     generation: u32,
     /// The bit of the node that was told that it has the only copy.
     exclusive: Option<u8>,
@@ -64,12 +65,12 @@ impl Directory {
     }
 
     /// Holds a key. Returns false, and changes nothing, if the directory has the key.
-    pub(super) fn hold(&mut self, key: &Arc<str>, hold: &Arc<Transaction>) -> bool {
+    pub(super) fn try_hold(&mut self, key: &Arc<str>, hold: &Arc<Transaction>) -> bool {
         if self.active.contains_key(&**key) || self.idle.contains_key(&**key) {
             return false;
         }
-        let Entry::Vacant(place) = self.held.entry(Arc::clone(key)) else { return false };
-        place.insert(Arc::clone(hold));
+        let Entry::Vacant(vacant) = self.held.entry(Arc::clone(key)) else { return false };
+        vacant.insert(Arc::clone(hold));
         true
     }
 
@@ -98,72 +99,106 @@ impl Directory {
         self.active.get_mut(key)
     }
 
+    /// The phase of the key's transaction, if the key has a whole entry and a transaction.
+    pub(super) fn phase_mut(&mut self, key: &str) -> Option<&mut Phase> {
+        let transaction = self.get_mut(key)?.transaction.as_deref_mut()?;
+        Some(&mut transaction.phase)
+    }
+
     /// The entry of any key.
     pub(super) fn view(&self, key: &str) -> Option<Cow<'_, DirectoryEntry>> {
-        let idle = || self.idle.get(key).map(|idle| Cow::Owned(self.unfold(*idle, self.copied.get(key).copied())));
-        let held = || self.held.get(key).map(|hold| Cow::Owned(entry_of(hold)));
-        self.active.get(key).map(Cow::Borrowed).or_else(idle).or_else(held)
+        if let Some(entry) = self.active.get(key) {
+            return Some(Cow::Borrowed(entry));
+        }
+        if let Some(idle) = self.idle.get(key) {
+            let copied = self.copied.get(key).copied();
+            return Some(Cow::Owned(self.unfold(*idle, copied)));
+        }
+        let hold = self.held.get(key)?;
+        Some(Cow::Owned(entry_of(hold)))
     }
 
     /// The entry of any key, or a new one. It stays whole until [`Directory::settle`].
     pub(super) fn entry(&mut self, key: &str) -> &mut DirectoryEntry {
-        let woken = self.idle.remove(key).map(|idle| (idle, self.copied.remove(key)));
-        let woken = woken.map(|(idle, copied)| self.unfold(idle, copied));
-        let woken = woken.or_else(|| self.held.remove(key).as_deref().map(entry_of));
-        self.active.entry(key.to_owned()).or_insert_with(|| woken.unwrap_or_default())
+        let unfolded = if let Some(idle) = self.idle.remove(key) {
+            let copied = self.copied.remove(key);
+            Some(self.unfold(idle, copied))
+        } else {
+            let hold = self.held.remove(key);
+            hold.as_deref().map(entry_of)
+        };
+        self.active.entry(key.to_owned()).or_insert_with(|| unfolded.unwrap_or_default())
     }
 
-    /// A key has no request any more. `in_redis`: main memory may not have the value that its copies have.
+    /// Shrinks or removes the entry of a key that has no more requests. `in_redis` means that main memory may lack the
+    /// value that the key's copies have.
     pub(super) fn settle(&mut self, key: &str, in_redis: bool) {
         let Some((key, mut entry)) = self.active.remove_entry(key) else { return };
-        if entry.fill_right.is_none()
-            && let Some(idle) = self.fold(&entry)
-        {
-            if idle.sharers == 0 {
-                return;
-            }
-            if let Some(copied) = entry.copied.filter(|copied| in_redis || copied.is_absence()) {
-                self.copied.insert(key.as_str().into(), copied);
-            }
-            self.idle.insert(key.into_boxed_str(), idle);
-        } else {
-            // The room for requests would take more memory than the rest of the entry.
+        let idle = if entry.fill_lease.is_none() { self.fold(&entry) } else { None };
+        let Some(idle) = idle else {
+            // The entry stays whole. Its empty queue would take more memory than the rest of it.
             entry.waiting.shrink_to_fit();
             self.active.insert(key, entry);
+            return;
+        };
+        if idle.sharers == 0 {
+            return;
         }
+        if let Some(copied) = entry.copied
+            && (in_redis || copied.is_absence())
+        {
+            self.copied.insert(key.as_str().into(), copied);
+        }
+        self.idle.insert(key.into_boxed_str(), idle);
     }
 
-    /// None if there are more nodes than bits.
+    /// Converts an entry's sharers to bits. None if there are more nodes than bits.
     fn fold(&mut self, entry: &DirectoryEntry) -> Option<Idle> {
-        let (mut sharers, mut exclusive) = (0, None);
+        let mut sharers = 0;
+        let mut exclusive = None;
         for (node, copy) in &entry.sharers {
-            let place = self.bits.iter().position(|bit| bit.node == *node).unwrap_or(self.bits.len());
-            let mask = 1_u64.checked_shl(place as u32)?;
-            match self.bits.get_mut(place) {
+            // A node without a bit gets the next one.
+            let index = self.bits.iter().position(|bit| bit.node == *node).unwrap_or(self.bits.len());
+            let mask = 1_u64.checked_shl(index as u32)?;
+            match self.bits.get_mut(index) {
                 None => self.bits.push(Bit { node: *node, copy: *copy, since: 0 }),
+                // The node has a newer lease, so it has dropped this copy.
                 Some(bit) if copy.lease < bit.copy.lease => continue,
                 Some(bit) if copy.lease == bit.copy.lease => bit.copy.request = bit.copy.request.max(copy.request),
                 Some(bit) => {
+                    // A new lease. The new generation voids this bit in all idle keys, without visiting them.
                     self.generation += 1;
-                    (bit.copy, bit.since) = (*copy, self.generation);
+                    bit.copy = *copy;
+                    bit.since = self.generation;
                 }
             }
             sharers |= mask;
-            exclusive = exclusive.or((entry.exclusive == Some(*node)).then_some(place as u8));
+            if entry.exclusive == Some(*node) {
+                exclusive = Some(index as u8);
+            }
         }
         Some(Idle { sharers, generation: self.generation, exclusive })
     }
 
+    /// Builds the whole entry of an idle key, without the copies of earlier leases.
     fn unfold(&self, idle: Idle, copied: Option<CopiedValue>) -> DirectoryEntry {
-        let is_set = |(place, bit): &(usize, &Bit)| idle.sharers >> place & 1 == 1 && idle.generation >= bit.since;
-        let sharers: BTreeMap<NodeId, Sharer> =
-            self.bits.iter().enumerate().filter(is_set).map(|(_, bit)| (bit.node, bit.copy)).collect();
-        let exclusive = idle.exclusive.map(|place| self.bits[usize::from(place)].node);
-        let exclusive = exclusive.filter(|node| sharers.contains_key(node));
+        let mut sharers = BTreeMap::new();
+        let mut exclusive = None;
+        for (index, bit) in self.bits.iter().enumerate() {
+            let is_set = idle.sharers & (1 << index) != 0;
+            let is_current_lease = idle.generation >= bit.since;
+            if is_set && is_current_lease {
+                sharers.insert(bit.node, bit.copy);
+                if idle.exclusive == Some(index as u8) {
+                    exclusive = Some(bit.node);
+                }
+            }
+        }
         DirectoryEntry { sharers, exclusive, copied, ..DirectoryEntry::default() }
     }
 }
 
+/// Builds the whole entry of a held key.
 fn entry_of(hold: &Transaction) -> DirectoryEntry {
     DirectoryEntry { transaction: Some(Box::new(hold.clone())), ..DirectoryEntry::default() }
 }
@@ -198,7 +233,9 @@ mod tests {
     #[test]
     fn a_node_beyond_the_bits_keeps_its_whole_entry() {
         let mut directory = Directory::default();
-        (0..=64).for_each(|node| share(&mut directory, "a", &format!("n{node}"), node, 1));
+        for node in 0..=64 {
+            share(&mut directory, "a", &format!("n{node}"), node, 1);
+        }
         assert_eq!((sharers(&directory, "a").len(), directory.active.len()), (65, 1));
     }
 }

@@ -11,7 +11,8 @@ use super::batch::Reserved;
 use crate::memory::{Evictable, Memory, Summary};
 use crate::uses;
 
-/// Eviction begins when less than this part of the evictable values' space is free, and ends when twice as much is.
+/// The space for evictable values is divided into this many *parts*. Eviction begins when less than one part is free,
+/// and ends when two are.
 const FREE_PART: u64 = 32;
 /// What a cell takes on disk beside its key and value.
 const STORED_OVERHEAD_BYTES: u64 = 32;
@@ -26,22 +27,28 @@ pub struct Room {
 }
 
 impl Room {
-    /// The bytes of keys and values that fit, if they are like these.
+    /// The bytes of keys and values that fit, if they have the same overhead per byte as `values`.
     pub fn bytes_for(self, values: &Evictable) -> u64 {
-        let fit = |room: u64, taken: u64| match (u128::from(room) * u128::from(values.bytes)).checked_div(taken.into())
-        {
-            Some(bytes) => u64::try_from(bytes).unwrap_or(u64::MAX),
-            None => room,
+        // `values.bytes` of keys and values take `taken` bytes with their overhead. Scale that to the room.
+        let fit = |room: u64, taken: u64| {
+            if taken == 0 {
+                return room;
+            }
+            let bytes = u128::from(room) * u128::from(values.bytes) / u128::from(taken);
+            u64::try_from(bytes).unwrap_or(u64::MAX)
         };
-        let in_memory = fit(self.memory_bytes, values.footprint + values.count * uses::BYTES_PER_KEY);
-        in_memory.min(fit(self.disk_bytes, values.bytes + values.count * STORED_OVERHEAD_BYTES))
+        let taken_in_memory = values.footprint + values.count * uses::BYTES_PER_KEY;
+        let taken_on_disk = values.bytes + values.count * STORED_OVERHEAD_BYTES;
+        fit(self.memory_bytes, taken_in_memory).min(fit(self.disk_bytes, taken_on_disk))
     }
 }
 
 /// Whose values may go, and for which bound.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Scope {
+    /// Everybody's, for the bound of the whole main memory.
     All,
+    /// An identity's own, for its quota.
     Own(Identity),
     /// Everybody's, for an identity whose quota is limited by what the others use.
     AllFor(Identity),
@@ -50,13 +57,18 @@ pub(super) enum Scope {
 }
 
 impl Scope {
+    /// Whether the key belongs to this scope.
     pub(super) fn covers(&self, memory: &Memory, key: &str) -> bool {
-        !matches!(self, Self::Own(own) if memory.identity(key) != *own)
+        match self {
+            Self::Own(identity) => memory.identity(key) == *identity,
+            Self::All | Self::AllFor(_) | Self::Room => true,
+        }
     }
 
     pub(super) fn may_evict(&self, memory: &Memory, key: &str, cell: &Summary) -> bool {
-        (memory.evictable().has(key, cell) || (cell.has_value && bugs::has(Bug::UnevictableValueEvicted)))
-            && self.covers(memory, key)
+        let is_evictable =
+            memory.evictable().has(key, cell) || (cell.has_value && bugs::has(Bug::UnevictableValueEvicted));
+        is_evictable && self.covers(memory, key)
     }
 
     pub(super) fn evictable_bytes(&self, memory: &Memory) -> u64 {
@@ -71,37 +83,46 @@ impl Scope {
 /// How much counts against one bound, and how much may.
 pub(super) struct Space {
     pub(super) scope: Scope,
-    own: u64,
-    /// The part of that which is not evictable.
+    /// The stored bytes that count against the limit.
+    used: u64,
+    /// The part of `used` that is not evictable.
     fixed: u64,
     limit: u64,
     /// The limit in an empty main memory.
     pub(super) limit_max: u64,
-    /// The bytes of the placed batches that count against the limit.
+    /// The bytes of the admitted batches that count against the limit.
     pub(super) reserved: Reserved,
     /// The bytes of others that have to go before the limit rises above 0.
     pub(super) crowding: u64,
 }
 
 impl Space {
-    /// The bytes that have to go, so that so many parts are free after the placed batches and a write.
+    /// The bytes to evict so that `free_parts` parts are free after the admitted batches and a write of `more` bytes.
     pub(super) fn excess(&self, more: u64, free_parts: u64) -> u64 {
-        let free = self.limit.saturating_sub(self.fixed) / FREE_PART * free_parts;
-        (self.own + self.reserved.bytes + more).saturating_sub(self.limit - free)
+        let evictable_space = self.limit.saturating_sub(self.fixed);
+        let free = evictable_space / FREE_PART * free_parts;
+        let needed = self.used + self.reserved.bytes + more;
+        needed.saturating_sub(self.limit - free)
     }
 
-    /// The bytes that have to go even if the placed batches add nothing. At least one, or nothing can be evicted.
+    /// The bytes to evict for a write of `more` bytes, even if the admitted batches add nothing. It is at least 1, so
+    /// that a scope without evictable values never has enough.
     pub(super) fn least_to_evict(&self, more: u64) -> u64 {
         // Where no write can be refused, every byte helps.
         if self.scope == Scope::Room || (self.scope == Scope::All && more == 0) {
             return 1;
         }
-        (self.crowding + self.own + more).saturating_sub(self.limit).max(1)
+        let needed = self.crowding + self.used + more;
+        needed.saturating_sub(self.limit).max(1)
     }
 
-    /// Whether a write may take the place of evicted values. Those of others let no identity exceed its whole quota.
+    /// Whether a write may use the space of evicted values. Evicting the values of others must not take an identity
+    /// beyond its full quota.
     pub(super) fn may_replace(&self, more: u64) -> bool {
-        !matches!(self.scope, Scope::AllFor(_)) || self.own + self.reserved.bytes + more <= self.limit_max
+        match self.scope {
+            Scope::AllFor(_) => self.used + self.reserved.bytes + more <= self.limit_max,
+            Scope::All | Scope::Own(_) | Scope::Room => true,
+        }
     }
 }
 
@@ -109,51 +130,58 @@ impl Home {
     /// Sets the bytes of keys and values that main memory may hold, and those of them that fit on every replica if they
     /// are evictable.
     pub fn set_bounds(&mut self, bytes_max: usize, room_bytes: Option<u64>) {
-        (self.config.memory_bytes_max, self.eviction.room_bytes) = (bytes_max, room_bytes);
+        self.config.memory_bytes_max = bytes_max;
+        self.eviction.room_bytes = room_bytes;
     }
 
+    /// The bound that the replicas' machines put on the evictable values.
     pub(super) fn room(&self, memory: &Memory) -> Space {
-        let (limit, bytes) = (self.eviction.room_bytes.unwrap_or(u64::MAX), self.batches.reserved().evictable_bytes);
-        let (own, reserved) = (memory.evictable().bytes, Reserved { bytes, evictable_bytes: bytes });
-        Space { scope: Scope::Room, own, fixed: 0, limit, limit_max: limit, reserved, crowding: 0 }
+        let limit = self.eviction.room_bytes.unwrap_or(u64::MAX);
+        let used = memory.evictable().bytes;
+        let reserved_bytes = self.batches.reserved().evictable_bytes;
+        let reserved = Reserved { bytes: reserved_bytes, evictable_bytes: reserved_bytes };
+        Space { scope: Scope::Room, used, fixed: 0, limit, limit_max: limit, reserved, crowding: 0 }
     }
 
-    /// A payer's bound. If other identities limit its quota, so many spare parts count as theirs. Otherwise their next
-    /// write would take the space that eviction has freed.
+    /// The bound on a payer's writes. If other identities limit its quota, `spare_parts` parts count as used by them.
+    /// Otherwise their next write would take the space that eviction has freed.
     pub(super) fn space(&self, memory: &Memory, payer: &Payer, spare_parts: u64) -> Space {
         let fill = Table::CacheBytes.at(memory.bytes(), self.config.memory_bytes_max);
-        let (all, all_fixed) = (self.batches.reserved(), fill.used - memory.evictable().bytes);
+        let all_reserved = self.batches.reserved();
+        let all_fixed = fill.used - memory.evictable().bytes;
+
+        // A payer without a quota is bounded only by the size of main memory.
         if !payer.is_limited_in(Table::CacheBytes) {
-            let Fill { used: own, max: limit, .. } = fill;
             return Space {
                 scope: Scope::All,
-                own,
+                used: fill.used,
                 fixed: all_fixed,
-                limit,
-                limit_max: limit,
-                reserved: all,
+                limit: fill.max,
+                limit_max: fill.max,
+                reserved: all_reserved,
                 crowding: 0,
             };
         }
+
         let identity = payer.identity().clone();
-        let (own, reserved) = (memory.ledger.of(Table::CacheBytes, &identity), self.batches.reserved_by(&identity));
-        let fixed = own.saturating_sub(memory.evictable().bytes_of(&identity));
-        let fill = Fill { used: fill.used + all.bytes - reserved.bytes, ..fill };
+        let used = memory.ledger.of(Table::CacheBytes, &identity);
+        let reserved = self.batches.reserved_by(&identity);
+        let fixed = used.saturating_sub(memory.evictable().bytes_of(&identity));
+        // The batches of other identities count as if they were written already.
+        let reserved_by_others = all_reserved.bytes - reserved.bytes;
+        let fill = Fill { used: fill.used + reserved_by_others, ..fill };
         let limit_max = payer.quota(0, Fill { used: 0, ..fill });
-        if payer.quota(own, fill) == limit_max {
-            return Space {
-                scope: Scope::Own(identity),
-                own,
-                fixed,
-                limit: limit_max,
-                limit_max,
-                reserved,
-                crowding: 0,
-            };
+
+        // If the others leave the identity its full quota, only its own values are evicted for it.
+        let has_full_quota = payer.quota(used, fill) == limit_max;
+        if has_full_quota {
+            let scope = Scope::Own(identity);
+            return Space { scope, used, fixed, limit: limit_max, limit_max, reserved, crowding: 0 };
         }
+
         let spare = fill.max.saturating_sub(all_fixed) / FREE_PART * spare_parts;
-        let limit = payer.quota(own, Fill { used: fill.used + spare, ..fill });
-        let crowding = (memory.bytes() as u64 + spare).saturating_sub(own + payer.reach(fill.max));
-        Space { scope: Scope::AllFor(identity), own, fixed, limit, limit_max, reserved, crowding }
+        let limit = payer.quota(used, Fill { used: fill.used + spare, ..fill });
+        let crowding = (memory.bytes() as u64 + spare).saturating_sub(used + payer.reach(fill.max));
+        Space { scope: Scope::AllFor(identity), used, fixed, limit, limit_max, reserved, crowding }
     }
 }

@@ -17,7 +17,7 @@ fn show_request(request: &BusRequest) -> String {
         RequestKind::Write { .. } => "BusRdX",
         RequestKind::WriteBack { end: true, .. } => "WriteBack end",
         RequestKind::WriteBack { end: false, .. } => "WriteBack keep",
-        RequestKind::FillRight { .. } => "FillLease",
+        RequestKind::FillLease { .. } => "FillLease",
         RequestKind::Expire { .. } => "Expire",
         RequestKind::Refresh => "Refresh",
         RequestKind::Recall => "Recall",
@@ -55,8 +55,12 @@ impl Home {
             Some(owner) => format!("{} owns, away", short_name(owner.node)),
             None => "unowned".into(),
         }];
-        let entry = self.directory.view(key).map(|entry| self.show_entry(&entry, now_us));
-        parts.extend(entry.filter(|shown| !shown.is_empty()));
+        if let Some(entry) = self.directory.view(key) {
+            let shown = self.show_entry(&entry, now_us);
+            if !shown.is_empty() {
+                parts.push(shown);
+            }
+        }
         parts.join("; ")
     }
 
@@ -68,7 +72,9 @@ impl Home {
             let state = if entry.exclusive.is_some() { "E" } else { "S" };
             parts.push(format!("{state} at {}", served.join(" ")));
         }
-        parts.extend(entry.transaction.as_deref().map(show_transaction));
+        if let Some(transaction) = &entry.transaction {
+            parts.push(show_transaction(transaction));
+        }
         parts.extend(entry.waiting.iter().map(|waiting| format!("{} waits", show_request(waiting))));
         parts.join("; ")
     }

@@ -8,19 +8,20 @@
 //!
 //! `written_back` ends a transaction that stores the owner's value in main memory, such as a read of an owned key.
 //!
-//! Every step may arrive late, twice or never. So each one first looks whether the key still has the transaction that
+//! Every step may arrive late, twice or never. So each one first checks whether the key still has the transaction that
 //! it belongs to, and [`Home::repeat`] sends again what was not answered.
 
 use std::collections::BTreeMap;
 
 use trine_base::bugs::{self, Bug};
 use trine_base::marks::{Rare, mark};
+use trine_protocol::cache::Version;
 use trine_protocol::{Error, ErrorCode};
 
 use super::directory::{BusRequest, Done, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
 use super::write::was_refused;
-use super::{Committed, Home, HomeTurn, Proposal, expiry, fill_rights};
-use crate::memory::{Applied, Command, Owner, WriteDone};
+use super::{Committed, Home, HomeTurn, Proposal, expiry, fill_leases};
+use crate::memory::{Applied, Command, Memory, Owner, WriteDone};
 use crate::message::ToNode;
 
 /// The outcome of a transaction's command in the log.
@@ -96,12 +97,13 @@ impl Home {
 
     /// Puts a request behind the others of its key. A duplicate replaces the request that it repeats.
     fn enqueue(&mut self, turn: &mut HomeTurn<'_>, key: &str, mut request: BusRequest) {
-        let newest_taken = self.leases.get(request.node).map(|lease| lease.newest_taken);
-        let newest_refused = self.leases.get(request.node).map(|lease| lease.newest_refused);
+        let lease = self.leases.get(request.node);
+        let is_new = lease.is_none_or(|lease| request.number > lease.newest_taken);
+        let maybe_refused = lease.is_some_and(|lease| request.number <= lease.newest_refused);
         // The home has taken this number or a higher one under this lease, so the write may be a late duplicate of an
         // executed one.
         if let RequestKind::Write { again, .. } = &mut request.kind
-            && newest_taken.is_some_and(|taken| request.number <= taken)
+            && !is_new
         {
             *again = true;
         }
@@ -113,8 +115,8 @@ impl Home {
         }
         // The node was told that this request was not executed, so the home drops late duplicates. The node resends a
         // request that was only delayed.
-        let is_fill = matches!(request.kind, RequestKind::FillRight { .. });
-        if !is_fill && newest_refused.is_some_and(|refused| request.number <= refused) {
+        let is_fill = matches!(request.kind, RequestKind::FillLease { .. });
+        if maybe_refused && !is_fill {
             mark(Rare::RefusedComesAgain);
             return;
         }
@@ -123,10 +125,11 @@ impl Home {
         } else if entry.waiting.len() < self.config.waiting_max {
             self.leases.note_taken(request.node, request.number);
             entry.waiting.push_back(request);
-        } else if newest_taken.is_none_or(|taken| taken < request.number) {
+        } else if is_new {
             // The home refuses only new requests: an older number may be a duplicate of a request that it has accepted.
             let what = format!("too many requests wait for key '{key}' at its home");
-            self.refuse(turn, key, &request, Error::new(ErrorCode::Overloaded, what).retry_after(100));
+            let error = Error::new(ErrorCode::Overloaded, what).retry_after(100);
+            self.refuse(turn, key, &request, error);
         }
     }
 
@@ -155,6 +158,7 @@ impl Home {
 
     /// Answers a request at once, or begins its transaction.
     pub(super) fn start(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        // Without the leader lease the request is dropped, and its node repeats it. Nobody would repeat a hold.
         if !turn.leader.may_act() && !matches!(request.kind, RequestKind::Hold(_)) {
             return;
         }
@@ -181,17 +185,18 @@ impl Home {
             // The write is done, and its answer was lost.
             RequestKind::Write { write, .. } if owner.write == *write => {
                 let done = WriteDone { epoch: owner.epoch, sum: owner.sum, steps: None };
-                answer_write(turn, key, &request, done, owner.node == request.node);
+                let owns = owner.node == request.node;
+                answer_write(turn, key, &request, done, owns);
             }
-            // A key that has an owner was written, which ended the right to fill it.
+            // A key that has an owner was written, which ended its fill lease.
             RequestKind::Write { mutation, .. } if mutation.fill > 0 => {
-                self.refuse_write(turn, key, request, fill_rights::is_over(key));
+                self.refuse_write(turn, key, request, fill_leases::is_over(key));
             }
             // These requests are for keys without an owner. This key has one, so a later write has made them obsolete.
             RequestKind::Expire { .. } | RequestKind::Refresh => {}
             RequestKind::Read
             | RequestKind::Write { .. }
-            | RequestKind::FillRight { .. }
+            | RequestKind::FillLease { .. }
             | RequestKind::Hold(_)
             | RequestKind::Recall => self.snoop_owner(turn, key, request, owner),
         }
@@ -208,12 +213,10 @@ impl Home {
             RequestKind::Refresh | RequestKind::Recall => {}
             RequestKind::Hold(_) => self.hold(turn, key, request),
             RequestKind::Read => self.answer_read(turn, key, &request),
-            RequestKind::FillRight { lease_ms } => self.request_fill_right(turn, key, &request, lease_ms),
+            RequestKind::FillLease { lease_ms } => self.request_fill_lease(turn, key, &request, lease_ms),
             RequestKind::Write { .. } => self.write(turn, key, request),
-            RequestKind::Expire { version, left_redis: false }
-                if turn.memory.is_backed_by_redis()
-                    && turn.memory.cell(key).is_some_and(|cell| cell.flushed && cell.stored.version == version) =>
-            {
+            // A value that Redis has is deleted there first. The request then starts again, with `left_redis`.
+            RequestKind::Expire { version, left_redis: false } if is_flushed(turn.memory, key, version) => {
                 self.expire_in_redis(turn, key, request, version);
             }
             RequestKind::Expire { version, .. } => self.remove(turn, key, request, version),
@@ -236,18 +239,21 @@ impl Home {
         self.all_committed(turn, [(proposal, committed)]);
     }
 
-    /// The same for the proposals of one entry, which are about different keys.
+    /// Like [`Home::committed`], for all proposals of one entry. They are about different keys.
     pub fn all_committed<'a>(
         &mut self,
         turn: &mut HomeTurn<'_>,
         results: impl IntoIterator<Item = (&'a Proposal, Committed)>,
     ) {
-        let (mut has_changed_keys, mut removed) = (false, 0);
+        let mut has_changed_keys = false;
+        let mut removed = 0;
         for (proposal, committed) in results {
             if self.finish_standalone(&proposal.command) {
                 continue;
             }
-            removed += usize::from(matches!(committed, Committed::Applied(Applied::Removed)));
+            if matches!(committed, Committed::Applied(Applied::Removed)) {
+                removed += 1;
+            }
             self.take_result(turn, proposal, committed);
             has_changed_keys = true;
         }
@@ -263,7 +269,7 @@ impl Home {
             self.store_unflushed(turn);
         }
         self.count_evicted(turn.memory);
-        self.place_batches(turn);
+        self.admit_batches(turn);
         self.tend_eviction(turn, false);
     }
 
@@ -271,7 +277,10 @@ impl Home {
     fn take_result(&mut self, turn: &mut HomeTurn<'_>, proposal: &Proposal, committed: Committed) {
         let key = proposal.key.as_str();
         let Some(entry) = self.directory.get_mut(key) else { return };
-        let Some(transaction) = entry.transaction.as_mut().filter(|it| it.id == proposal.transaction) else { return };
+        let Some(transaction) = &mut entry.transaction else { return };
+        if transaction.id != proposal.transaction {
+            return;
+        }
         match Verdict::of(key, transaction, committed) {
             Verdict::Done(result) => {
                 if let Phase::Commit { done, .. } = &mut transaction.phase {
@@ -311,25 +320,33 @@ impl Home {
         if self.finish_standalone(&proposal.command) {
             return;
         }
-        if let Some(entry) = self.directory.get_mut(&proposal.key)
-            && entry.transaction.as_ref().is_some_and(|transaction| transaction.id == proposal.transaction)
-        {
-            match entry.abort() {
-                // The next tick tries again.
-                Some(hold @ BusRequest { kind: RequestKind::Hold(_), .. }) => entry.waiting.push_front(hold),
-                // The next request would begin the same removal at once.
-                Some(BusRequest { kind: RequestKind::Expire { .. }, .. }) if !entry.waiting.is_empty() => {}
-                _ => self.advance(turn, &proposal.key),
-            }
+        let Some(entry) = self.directory.get_mut(&proposal.key) else { return };
+        let is_current = entry.transaction.as_ref().is_some_and(|transaction| transaction.id == proposal.transaction);
+        if !is_current {
+            return;
+        }
+        let Some(request) = entry.abort() else { return };
+        match request.kind {
+            // The next tick tries again.
+            RequestKind::Hold(_) => entry.waiting.push_front(request),
+            // The next request would begin the same removal at once.
+            RequestKind::Expire { .. } if !entry.waiting.is_empty() => {}
+            _ => self.advance(turn, &proposal.key),
         }
     }
 
     /// Finishes a command that belongs to no transaction. Returns false if it belongs to one.
     fn finish_standalone(&mut self, command: &Command) -> bool {
         match command {
-            Command::Join { node, .. } => drop(self.joining.remove(node)),
-            Command::Release { node, .. } => drop(self.releasing.remove(node)),
-            Command::Leave { node, .. } => drop(self.leaving.remove(node)),
+            Command::Join { node, .. } => {
+                self.joining.remove(node);
+            }
+            Command::Release { node, .. } => {
+                self.releasing.remove(node);
+            }
+            Command::Leave { node, .. } => {
+                self.leaving.remove(node);
+            }
             Command::UseRedis => self.redis.declaring = false,
             Command::Flushed(flushed) => self.flushed(&flushed.key),
             Command::Own(_) | Command::WriteBack(_) | Command::Remove(_) => return false,
@@ -341,35 +358,37 @@ impl Home {
     /// waited for the copies.
     pub(super) fn finish(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
         let Some(entry) = self.directory.get_mut(key) else { return };
-        if let Some(Transaction { id, phase: Phase::Commit { copies, held, .. }, .. }) =
-            entry.transaction.as_deref_mut()
-            && let Some(write) = held.take_if(|_| copies.is_empty())
-        {
+        let Some(transaction) = entry.transaction.as_deref_mut() else { return };
+        let Phase::Commit { ending, copies, done, held } = &mut transaction.phase else { return };
+        let copies_are_gone = copies.is_empty();
+
+        // A write with steps has waited for the copies, and may enter the log.
+        if copies_are_gone && let Some(write) = held.take() {
             let (own, acked_below) = *write;
-            return turn.propose_write(*id, own, acked_below);
+            return turn.propose_write(transaction.id, own, acked_below);
         }
-        if let Some(Transaction { request, phase, .. }) = entry.transaction.as_deref_mut()
-            && let RequestKind::Hold(batch) = request.kind
-            && matches!(phase, Phase::Commit { ending: None, copies, .. } if copies.is_empty())
+
+        // A hold has no command of its own. Its transaction lasts until the batch ends.
+        if let RequestKind::Hold(batch) = transaction.request.kind
+            && copies_are_gone
+            && ending.is_none()
         {
-            *phase = Phase::Held;
+            transaction.phase = Phase::Held;
             return self.key_is_held(turn, batch);
         }
-        let Some(Transaction { request, phase: Phase::Commit { copies, done: Some(done), .. }, .. }) =
-            entry.transaction.as_deref()
-        else {
-            return;
-        };
-        if !copies.is_empty() && !bugs::has(Bug::WriteBeforeCopiesAreGone) {
+
+        let Some(done) = *done else { return };
+        if !copies_are_gone && !bugs::has(Bug::WriteBeforeCopiesAreGone) {
             return;
         }
-        if let Done::Wrote { write, owns } = *done {
-            let owns = owns && turn.memory.owner(key).is_some_and(|owner| owner.epoch == write.epoch);
-            answer_write(turn, key, request, write, owns);
+        if let Done::Wrote { write, owns } = done {
+            // A write-through begins no ownership, and one that began may have ended while the copies were dropped.
+            let still_owns = owns && turn.memory.owner(key).is_some_and(|owner| owner.epoch == write.epoch);
+            answer_write(turn, key, &transaction.request, write, still_owns);
         }
         entry.transaction = None;
         entry.copied = None;
-        self.end_fill_right(turn, key);
+        self.end_fill_lease(turn, key);
         self.advance(turn, key);
     }
 
@@ -412,6 +431,11 @@ impl Home {
             Phase::Redis { .. } | Phase::Refusal(_) | Phase::Held => {}
         }
     }
+}
+
+/// Whether this version of the key has been stored in Redis.
+fn is_flushed(memory: &Memory, key: &str, version: Version) -> bool {
+    memory.is_backed_by_redis() && memory.cell(key).is_some_and(|cell| cell.flushed && cell.stored.version == version)
 }
 
 /// Tells a node that its write is done, and whether the node owns the key with it.

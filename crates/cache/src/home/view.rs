@@ -9,7 +9,7 @@ use trine_protocol::{Error, ErrorCode};
 use super::directory::{Phase, RequestKind, Transaction};
 use super::{Home, HomeTurn, LeaderView};
 use crate::agent::checksum;
-use crate::memory::{Command, Memory};
+use crate::memory::Memory;
 use crate::message::{LeaseTag, ToNode, Versioned};
 
 impl Home {
@@ -19,32 +19,46 @@ impl Home {
         let in_redis = !memory.is_authoritative(key);
         let entry = self.directory.view(key);
         let entry = entry.as_deref();
-        let copied = entry.and_then(|entry| entry.copied).filter(|_| in_redis);
+        // If only Redis has the value, all that the home knows of it is the version that the copies have.
+        let copied = if in_redis { entry.and_then(|entry| entry.copied) } else { None };
+        let copied_version = copied.map(|copied| copied.version);
         let mut stored = memory.stored(key);
-        // The value in Redis was replaced.
-        if copied.is_some_and(|copied| copied.version != stored.version) {
+        if copied_version.is_some_and(|version| version != stored.version) {
+            // The value in Redis was replaced.
             stored = Versioned::new(stored.version, None);
         }
         let exists = stored.value.is_some();
+        let cell = if exists { memory.cell(key) } else { None };
         let owner = memory.owner(key);
-        let writer = memory.cell(key).filter(|_| exists).map(|cell| cell.writer);
-        let sharers = entry.into_iter().flat_map(|entry| &entry.sharers);
-        let sharers = sharers.filter(|(node, copy)| self.leases.may_serve(**node, copy.lease, now_us));
+
+        let mut sharers = Vec::new();
+        if let Some(entry) = entry {
+            for (node, copy) in &entry.sharers {
+                if self.leases.may_serve(*node, copy.lease, now_us) {
+                    sharers.push(node.to_string());
+                }
+            }
+        }
         let transaction = entry.and_then(|entry| entry.transaction.as_deref());
-        let fill_right = entry.and_then(|entry| entry.fill_right.as_ref());
-        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let waiting = entry.map_or(0, |entry| entry.waiting.len());
+        let fill_lease = entry.and_then(|entry| entry.fill_lease.as_ref());
+        let filling = fill_lease.map_or(0, |lease| lease.requests());
+        // 0 means that the key never expires, so one that is overdue reports 1.
+        let left_ms = leader.clocks.with_outage().left_ms(stored.expires_ms);
+        let expires_in_ms = left_ms.map_or(0, |left_ms| left_ms.max(1));
+
         HomeView {
-            version: exists.then_some(stored.version).or(copied.map(|copied| copied.version)),
-            bytes: memory.cell(key).filter(|_| exists).map_or(0, |cell| cell.value_bytes()) as u64,
+            version: if exists { Some(stored.version) } else { copied_version },
+            bytes: cell.as_ref().map_or(0, |cell| cell.value_bytes()) as u64,
             in_redis,
-            writer: writer.map(|writer| writer.to_string()).unwrap_or_default(),
+            writer: cell.map(|cell| cell.writer.to_string()).unwrap_or_default(),
             owner: owner.map(|owner| owner.node.to_string()).unwrap_or_default(),
             owner_present: owner.is_some_and(|owner| self.leases.is_present(owner, now_us)),
-            sharers: sharers.map(|(node, _)| node.to_string()).collect(),
+            sharers,
             busy: transaction.map(Transaction::explain).unwrap_or_default(),
-            waiting: count(entry.map_or(0, |entry| entry.waiting.len())),
-            expires_in_ms: leader.clocks.with_outage().left_ms(stored.expires_ms).map_or(0, |left_ms| left_ms.max(1)),
-            filling: count(fill_right.map_or(0, |right| right.requests())),
+            waiting: u32::try_from(waiting).unwrap_or(u32::MAX),
+            expires_in_ms,
+            filling: u32::try_from(filling).unwrap_or(u32::MAX),
         }
     }
 
@@ -57,27 +71,27 @@ impl Home {
         let (newest, checksum) = match turn.memory.owner(key) {
             // The owner has this version or a newer one, and no other node may have a copy.
             Some(owner) => (Version { epoch: owner.epoch, count: 0 }, None),
-            // Only Redis has the value: the copies count.
+            // Only Redis has the value, so the auditor compares with what the copies were given.
             None if !turn.memory.is_authoritative(key) => {
-                match self.directory.view(key).and_then(|entry| entry.copied) {
-                    Some(copied) => (copied.version, copied.known_checksum()),
-                    None => return,
-                }
+                let Some(copied) = self.directory.view(key).and_then(|entry| entry.copied) else { return };
+                (copied.version, copied.known_checksum())
             }
             None => {
                 let stored = turn.memory.stored(key);
-                // A value in a file has a checksum of its own there.
-                (stored.version, turn.memory.filed(key).is_none().then(|| checksum(&stored)))
+                // The home does not have a blob's bytes. The body file has a checksum for them.
+                let is_blob = turn.memory.filed(key).is_some();
+                let checksum = if is_blob { None } else { Some(checksum(&stored)) };
+                (stored.version, checksum)
             }
         };
         turn.send(from, ToNode::Audited { request, tag, newest, checksum });
     }
 
-    /// Gives up what a dead node wrote last and did not write back, on a person's order. Returns how many keys that
+    /// Gives up the writes that a dead node did not write back, at an operator's request. Returns how many keys that
     /// node owns.
     ///
     /// # Errors
-    /// If the node is there, or may be.
+    /// If the node is running, or may be.
     pub fn evacuate(&mut self, turn: &mut HomeTurn<'_>, node: NodeId) -> Result<u64, Error> {
         if !self.is_serving(turn) {
             let what = "the home does not know yet which nodes are there";
@@ -95,10 +109,8 @@ impl Home {
             keys += 1;
             incarnations.insert(owner.incarnation);
         }
-        if let Some(incarnation) = incarnations.pop_first()
-            && self.releasing.insert(node)
-        {
-            turn.propose_standalone(Command::Release { node, incarnation });
+        if let Some(incarnation) = incarnations.pop_first() {
+            self.propose_release(turn, node, incarnation);
         }
         Ok(keys)
     }
@@ -111,7 +123,7 @@ impl Transaction {
             RequestKind::Read => "a read",
             RequestKind::Write { .. } => "a write",
             RequestKind::WriteBack { .. } => "a write-back",
-            RequestKind::FillRight { .. } => "a request to fill it",
+            RequestKind::FillLease { .. } => "a request to fill it",
             RequestKind::Expire { .. } => "an expiry or an eviction",
             RequestKind::Hold(_) => "a batch of writes",
             RequestKind::Refresh => "a comparison with Redis",

@@ -16,18 +16,18 @@ use trine_base::marks::{Rare, mark};
 use trine_protocol::cache::Version;
 use trine_protocol::{Error, ErrorCode};
 
-use super::directory::{BusRequest, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
+use super::directory::{BusRequest, EndingOwnership, Phase, RequestKind};
 use super::evict::Fits;
-use super::{Home, HomeTurn, fill_rights};
+use super::{Home, HomeTurn, fill_leases};
 use crate::memory::{Command, Own, Remove};
 use crate::message::{FillAnswer, ToNode};
 use crate::mutation::{Expires, Mutation, MutationKind, NewValue};
 
-/// The error of a write that the log knows as refused. The key's state then is no longer known, but the write's
-/// condition is.
+/// The error for a write that the log has recorded as refused. The key's state at that time is no longer known, so the
+/// reason is derived from the kind of write.
 pub(super) fn was_refused(key: &str, mutation: &Mutation) -> Error {
     if mutation.fill > 0 {
-        return fill_rights::is_over(key);
+        return fill_leases::is_over(key);
     }
     let (code, what) = match mutation.kind {
         _ if !mutation.depends_on_value() => (ErrorCode::TooLarge, "main memory had no space for the value"),
@@ -43,23 +43,28 @@ pub(super) fn was_refused(key: &str, mutation: &Mutation) -> Error {
 }
 
 impl Home {
-    /// A write of a key that has no owner: main memory has the newest value.
+    /// Starts a write of a key that has no owner, so main memory has the newest value.
     pub(super) fn write(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
         let RequestKind::Write { mutation, .. } = &request.kind else { return };
-        let new = self
-            .check_fill_right(turn.leader, key, mutation.fill)
-            .and_then(|()| mutation.apply_to(key, &self.newest(turn.memory, key)))
-            .map(|new| match mutation.kind {
-                // The entry needs the value only if that comes from Redis.
-                MutationKind::SetTtl(ttl_ms) if turn.memory.is_authoritative(key) => {
-                    NewValue { value: None, content_type: String::new(), expires: Expires::Anew(ttl_ms), sum: None }
-                }
-                _ => new,
-            });
-        match new {
+        match self.evaluate(turn, key, mutation) {
             Ok(new) => self.invalidate_and_own(turn, key, request, new, None),
             Err(error) => self.refuse_write(turn, key, request, error),
         }
+    }
+
+    /// Checks a write against the key's fill lease and its newest value, and returns what the write would store.
+    fn evaluate(&self, turn: &HomeTurn<'_>, key: &str, mutation: &Mutation) -> Result<NewValue, Error> {
+        self.check_fill_lease(turn.leader, key, mutation.fill)?;
+        let newest = self.newest(turn.memory, key);
+        let new = mutation.apply_to(key, &newest)?;
+        // The entry for a new time to live needs the value only if that comes from Redis.
+        if let MutationKind::SetTtl(ttl_ms) = mutation.kind
+            && turn.memory.is_authoritative(key)
+        {
+            let expires = Expires::Anew(ttl_ms);
+            return Ok(NewValue { value: None, content_type: String::new(), expires, sum: None });
+        }
+        Ok(new)
     }
 
     /// Refuses a write that is not allowed now. If it may have been done already, the log is asked.
@@ -80,7 +85,8 @@ impl Home {
         self.send_refusal(turn, key, request, error, false);
     }
 
-    /// `stored`: the error is the result that the log has for the request.
+    /// Sends a refusal to the request's node. `stored` means that the error is the result that the log has for the
+    /// request.
     pub(super) fn send_refusal(
         &mut self,
         turn: &mut HomeTurn<'_>,
@@ -97,7 +103,7 @@ impl Home {
                 let stored = stored && mutation.steps.is_some();
                 ToNode::WriteFailed { request: number, write: *write, key, error, stored }
             }
-            RequestKind::FillRight { .. } => {
+            RequestKind::FillLease { .. } => {
                 let answer = FillAnswer::Refused(error);
                 return turn.send(request.node, ToNode::FillAnswered { request: number, key, answer });
             }
@@ -134,18 +140,21 @@ impl Home {
     ) {
         let RequestKind::Write { write, acked_below, mutation, .. } = &request.kind else { return };
         let payer = &mutation.payer;
-        let growth = turn.memory.growth(key, new.value.as_ref().map_or(0, |_| key.len() + new.bytes()), payer);
-        let fits = self.ask_for_space(turn, payer, growth.more, turn.memory.evictable().has_prefix_of(key));
+        let new_size = if new.value.is_some() { key.len() + new.bytes() } else { 0 };
+        let growth = turn.memory.growth(key, new_size, payer);
+        let is_evictable = turn.memory.evictable().has_prefix_of(key);
+        let fits = self.ask_for_space(turn, payer, growth.more, is_evictable);
         if fits == Fits::AfterEviction {
             // Its node sends it again.
             return;
         }
-        // In the last fifth of its quota, no node may let a payer's values grow unseen.
-        let own = turn.memory.ledger.of(Table::CacheBytes, payer.identity());
+        // The home does not see an owner's local writes. So in the last fifth of a payer's quota, writes go through to
+        // main memory and leave no owner.
+        let used = turn.memory.ledger.of(Table::CacheBytes, payer.identity());
+        let used_after = used + growth.more as u64;
         let is_nearly_full = match turn.memory.check_room(payer, growth, self.config.memory_bytes_max) {
-            Ok(fill) => {
-                payer.is_limited_in(Table::CacheBytes) && own + growth.more as u64 > payer.quota(own, fill) / 5 * 4
-            }
+            Ok(fill) => payer.is_limited_in(Table::CacheBytes) && used_after > payer.quota(used, fill) / 5 * 4,
+            // Main memory is above its bound, but eviction has freed space for this write.
             Err(_) if fits == Fits::Now => true,
             Err(error) if error.code == ErrorCode::Overloaded => return self.refuse(turn, key, &request, error),
             Err(error) => return self.refuse_write(turn, key, request, error),
@@ -169,12 +178,15 @@ impl Home {
             payer: mutation.payer.clone(),
         };
         let transaction = self.invalidate(turn, key, request, ending);
-        let waits = own.steps.is_some() && !bugs::has(Bug::StepsBeforeCopiesAreGone);
-        match self.directory.get_mut(key).and_then(|entry| entry.transaction.as_deref_mut()) {
-            Some(Transaction { phase: Phase::Commit { copies, held, .. }, .. }) if waits && !copies.is_empty() => {
-                *held = Some(Box::new((own, acked_below)));
-            }
-            _ => turn.propose_write(transaction, own, acked_below),
+        let waits_for_copies = own.steps.is_some() && !bugs::has(Bug::StepsBeforeCopiesAreGone);
+        if waits_for_copies
+            && let Some(Phase::Commit { copies, held, .. }) = self.directory.phase_mut(key)
+            && !copies.is_empty()
+        {
+            // `finish` proposes it when the last copy is gone.
+            *held = Some(Box::new((own, acked_below)));
+        } else {
+            turn.propose_write(transaction, own, acked_below);
         }
     }
 
@@ -190,11 +202,14 @@ impl Home {
         entry.exclusive = None;
         let mut copies = std::mem::take(&mut entry.sharers);
         // A writer dropped its copy before it asked; one that it was given for a later request must be invalidated.
-        let writes = matches!(request.kind, RequestKind::Write { .. });
-        let dropped = |node: NodeId, copy: &Sharer| writes && node == request.node && copy.request < request.number;
-        copies.retain(|node, copy| !dropped(*node, copy) && self.leases.may_serve(*node, copy.lease, turn.now_us()));
+        let is_write = matches!(request.kind, RequestKind::Write { .. });
+        copies.retain(|node, copy| {
+            let dropped_by_writer = is_write && *node == request.node && copy.request < request.number;
+            !dropped_by_writer && self.leases.may_serve(*node, copy.lease, turn.now_us())
+        });
         let nodes: Vec<NodeId> = copies.keys().copied().collect();
-        let transaction = self.begin(turn, key, request, Phase::commit(ending, copies));
+        let phase = Phase::commit(ending, copies);
+        let transaction = self.begin(turn, key, request, phase);
         for node in nodes {
             turn.send(node, ToNode::SnoopInv { transaction, key: key.to_owned(), owner: None });
         }

@@ -26,7 +26,7 @@ pub struct Batch {
     /// The bound of main memory at the home, which is a setting and may differ between the replicas. None if the
     /// home has found space for the batch.
     pub bytes_max: Option<u64>,
-    /// The places of the writes whose right to fill is over, which only the home knows.
+    /// The indexes of the writes whose fill lease is over, which only the home knows.
     pub stale_fills: Vec<u16>,
 }
 
@@ -43,22 +43,23 @@ pub struct BatchDone {
     pub epoch: Index,
     /// The number of writes.
     pub writes: u16,
-    /// The writes that were not done, by their place.
+    /// The writes that were not done, by their index in the batch.
     pub failed: Vec<(u16, Error)>,
 }
 
 impl BatchDone {
-    /// Whether the write at this place was done.
-    pub fn has_written(&self, place: usize) -> bool {
-        self.failed.binary_search_by_key(&place, |(place, _)| usize::from(*place)).is_err()
+    /// Whether the write at this index was done.
+    pub fn has_written(&self, index: usize) -> bool {
+        let failure = self.failed.binary_search_by_key(&index, |(failed, _)| usize::from(*failed));
+        failure.is_err()
     }
 }
 
 impl From<BatchDone> for KeysWritten {
     fn from(BatchDone { epoch, writes, failed }: BatchDone) -> Self {
         let mut results = vec![Ok(Written { version: Version { epoch, count: 0 } }); writes.into()];
-        for (place, error) in failed {
-            if let Some(result) = results.get_mut(usize::from(place)) {
+        for (index, error) in failed {
+            if let Some(result) = results.get_mut(usize::from(index)) {
                 *result = Err(error);
             }
         }
@@ -74,14 +75,21 @@ pub(crate) fn size_of(write: &KeyWrite) -> usize {
 /// How a write changes the use of main memory.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Growth {
-    /// Bytes that its payer gets.
+    /// Bytes that are added to its payer's usage.
     pub(crate) more: usize,
-    /// Bytes that another payer loses, because the writer takes the whole value over.
+    /// Bytes that leave another payer's usage, because the writer takes the whole value over.
     pub(crate) taken: usize,
 }
 
+impl Growth {
+    fn plus(self, other: Self) -> Self {
+        Self { more: self.more + other.more, taken: self.taken + other.taken }
+    }
+}
+
 impl Memory {
-    /// The growth by a key's new size. A value that is no larger than the old one adds nothing, and keeps its payer.
+    /// The growth if `payer` gives the key this size. A value that is no larger than the old one adds nothing, and
+    /// keeps its payer.
     pub(crate) fn growth(&self, key: &str, size: usize, payer: &Payer) -> Growth {
         match self.cells.get(key).map(|old| old.parts()).filter(|old| old.has_value()) {
             None => Growth { more: size, taken: 0 },
@@ -94,14 +102,17 @@ impl Memory {
     /// Checks that main memory and the payer's quota have space, and returns how full main memory is.
     pub(crate) fn check_room(&self, payer: &Payer, growth: Growth, bytes_max: usize) -> Result<Fill, Error> {
         let fill = Table::CacheBytes.at(self.bytes - growth.taken, bytes_max);
-        if growth.more > 0 {
-            self.ledger.check_for(payer, fill, growth.more).map_err(|error| match self.is_backed_by_redis() {
-                // Values leave main memory as soon as Redis has them.
-                true => Error::new(ErrorCode::Overloaded, error.message).retry_after(1_000),
-                false => error,
-            })?;
+        if growth.more == 0 {
+            return Ok(fill);
         }
-        Ok(fill)
+        match self.ledger.check_for(payer, fill, growth.more) {
+            Ok(()) => Ok(fill),
+            // Values leave main memory as soon as Redis has them, so a retry may succeed.
+            Err(error) if self.is_backed_by_redis() => {
+                Err(Error::new(ErrorCode::Overloaded, error.message).retry_after(1_000))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Applies a batch. `check_token` refuses a lock grant that is not active.
@@ -117,51 +128,63 @@ impl Memory {
         let WriteKeys { writes, atomic, evictable } = &batch.request;
         let payer = self.ledger.payer().clone();
         let bytes_max = batch.bytes_max.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-        // Without a bound, a key's old value decides only who pays. That is worth no search if one payer has all values.
-        let is_sole_payer = match payer.identity() {
-            nobody if nobody.is_nobody() => self.ledger.sum(Table::CacheBytes) == 0,
-            identity => self.ledger.of(Table::CacheBytes, identity) == self.bytes as u64,
+        // Without a bound, a key's old value decides only who pays. If one payer has all values, that needs no lookup.
+        let identity = payer.identity();
+        let is_sole_payer = if identity.is_nobody() {
+            self.ledger.sum(Table::CacheBytes) == 0
+        } else {
+            self.ledger.of(Table::CacheBytes, identity) == self.bytes as u64
         };
-        let check = |memory: &Self, place: u16, write: &KeyWrite, before: Growth| {
-            if batch.stale_fills.contains(&place) {
+        // Checks one write and returns its growth. `before` is the growth of the writes that are checked but not
+        // applied.
+        let check = |memory: &Self, index: u16, write: &KeyWrite, before: Growth| {
+            if batch.stale_fills.contains(&index) {
+                // Sessions store this text and replicas compare it, so its wording must stay.
                 let what = "the right to fill the key is over: it has expired, or somebody wrote the key";
                 return Err(Error::new(ErrorCode::StaleFill, what));
             }
             memory.check_condition(at, write)?;
-            write.if_token().map_or(Ok(()), &check_token)?;
-            let own = match bytes_max {
-                None if is_sole_payer => Growth { more: size_of(write), taken: 0 },
-                _ => memory.growth(write.key(), size_of(write), &payer),
-            };
-            let all = Growth { more: before.more + own.more, taken: before.taken + own.taken };
-            if let Some(bytes_max) = bytes_max {
-                memory.check_room(&payer, all, bytes_max).map_err(|error| match before.more {
-                    0 => error,
-                    _ => Error {
-                        message: format!("the batch needs {} bytes up to this key, {}", all.more, error.message),
-                        ..error
-                    },
-                })?;
+            if let Some(if_token) = write.if_token() {
+                check_token(if_token)?;
             }
-            Ok((own, all))
+            let growth = if bytes_max.is_none() && is_sole_payer {
+                Growth { more: size_of(write), taken: 0 }
+            } else {
+                memory.growth(write.key(), size_of(write), &payer)
+            };
+            let total = before.plus(growth);
+            if let Some(bytes_max) = bytes_max
+                && let Err(mut error) = memory.check_room(&payer, total, bytes_max)
+            {
+                if before.more > 0 {
+                    error.message = format!("the batch needs {} bytes up to this key, {}", total.more, error.message);
+                }
+                return Err(error);
+            }
+            Ok(growth)
         };
-        let is_atomic = *atomic && !bugs::has(Bug::AtomicBatchHalfWritten);
+
+        // An atomic batch checks all its writes before it applies the first.
         let mut growths = Vec::new();
-        if is_atomic {
-            let mut all = Growth::default();
-            for (place, write) in (0..).zip(writes) {
-                let checked = check(self, place, write, all).map_err(|error| naming(write, error))?;
-                growths.push(checked.0);
-                all = checked.1;
+        if *atomic && !bugs::has(Bug::AtomicBatchHalfWritten) {
+            let mut total = Growth::default();
+            for (index, write) in (0..).zip(writes) {
+                let growth = check(self, index, write, total).map_err(|error| naming(write, error))?;
+                growths.push(growth);
+                total = total.plus(growth);
             }
         }
+
         let mut failed = Vec::new();
-        for (place, write) in (0..).zip(writes) {
-            let checked = growths.get(usize::from(place)).copied();
-            match checked.map_or_else(|| check(self, place, write, Growth::default()).map(|(own, _)| own), Ok) {
+        for (index, write) in (0..).zip(writes) {
+            let checked = match growths.get(usize::from(index)) {
+                Some(growth) => Ok(*growth),
+                None => check(self, index, write, Growth::default()),
+            };
+            match checked {
                 Ok(growth) => self.write_one(at, write, batch.writer, *evictable, growth),
                 Err(error) if *atomic => return Err(naming(write, error)),
-                Err(error) => failed.push((place, error)),
+                Err(error) => failed.push((index, error)),
             }
         }
         Ok(BatchDone { epoch: at.index, writes: writes.len() as u16, failed })
@@ -182,10 +205,10 @@ impl Memory {
         // The value may have expired while the batch waited for its other keys.
         let now = Clocks { log_ms: at.log_ms, elapsed_ms: at.elapsed_ms, uncounted_ms: 0 };
         let has_expired = |expires_ms| self.counts_outages && now.is_past(expires_ms);
-        let version = self
-            .summary(write.key())
-            .filter(|cell| cell.has_value && !has_expired(cell.expires_ms))
-            .map(|cell| cell.version);
+        let version = match self.summary(write.key()) {
+            Some(cell) if cell.has_value && !has_expired(cell.expires_ms) => Some(cell.version),
+            _ => None,
+        };
         check_condition(write.only_if(), &"the key", version)
     }
 
@@ -196,13 +219,20 @@ impl Memory {
             stored.content_type.clone_from(&put.content_type);
             stored.expires_ms = self.expiry(at, put.ttl_ms);
         }
-        let old = (growth.more == 0).then(|| self.cells.get(write.key())).flatten();
-        let identity = old.map_or_else(|| self.ledger.identity(), |old| old.parts().identity());
+        // A value that does not grow keeps its payer.
+        let identity = if growth.more == 0
+            && let Some(old) = self.cells.get(write.key())
+        {
+            old.parts().identity()
+        } else {
+            self.ledger.identity()
+        };
         let evictable = evictable && stored.value.is_some();
         self.put(write.key(), Cell { identity, evictable, ..Cell::new(stored, writer) });
     }
 }
 
+/// Adds to the error of an atomic batch which key has caused it.
 fn naming(write: &KeyWrite, mut error: Error) -> Error {
     error.message = format!("nothing is written, because of key '{}': {}", write.key(), error.message);
     error

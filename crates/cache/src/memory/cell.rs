@@ -49,12 +49,12 @@ pub struct Cell {
     /// The value may be evicted when main memory is full.
     #[serde(default)]
     pub evictable: bool,
-    /// Where a large value is. Main memory sets this; a cell with a new value has None.
+    /// The blob that holds a large value. Main memory sets this; a cell with a new value has None.
     #[serde(default)]
-    pub filed: Option<Filed>,
+    pub blob: Option<Filed>,
 }
 
-/// A value that is in the state store's files.
+/// Refers to a blob: a large value that is in the state store's body files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Filed {
     /// Its number among the group's blobs.
@@ -82,12 +82,15 @@ impl Cell {
     /// A cell without an owner or marks, which no identity pays for.
     pub fn new(stored: Versioned, writer: NodeId) -> Self {
         let identity = Identity::default();
-        Self { stored, writer, owner: None, flushed: false, identity, evictable: false, filed: None }
+        Self { stored, writer, owner: None, flushed: false, identity, evictable: false, blob: None }
     }
 
     /// The length of the value, wherever it is.
     pub fn value_bytes(&self) -> usize {
-        self.filed.map_or_else(|| self.stored.value.as_ref().map_or(0, |value| value.len()), |it| it.bytes as usize)
+        match self.blob {
+            Some(blob) => blob.bytes as usize,
+            None => self.stored.value.as_ref().map_or(0, |value| value.len()),
+        }
     }
 
     /// Bytes of value and content type.
@@ -100,8 +103,15 @@ impl Cell {
 /// that does not have its default.
 impl Serialize for Cell {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let is_set = [!self.identity.is_nobody(), self.evictable, self.filed.is_some()];
-        let later = is_set.iter().rposition(|is_set| *is_set).map_or(0, |last| last + 1);
+        let later = if self.blob.is_some() {
+            3
+        } else if self.evictable {
+            2
+        } else if !self.identity.is_nobody() {
+            1
+        } else {
+            0
+        };
         let mut fields = serializer.serialize_seq(Some(4 + later))?;
         fields.serialize_element(&self.stored)?;
         fields.serialize_element(&self.writer)?;
@@ -114,7 +124,7 @@ impl Serialize for Cell {
             fields.serialize_element(&self.evictable)?;
         }
         if later > 2 {
-            fields.serialize_element(&self.filed)?;
+            fields.serialize_element(&self.blob)?;
         }
         fields.end()
     }

@@ -20,7 +20,9 @@ type ByExpiry = BTreeSet<(u64, String)>;
 /// The expiry of the values that end with this grant. It has the token's low bits, so that no choice of a name matches
 /// an earlier grant.
 pub(crate) fn expiry_of_grant(lock: &str, token: u64) -> u64 {
-    EPHEMERAL_BASE | token << 31 | xxhash_rust::xxh3::xxh3_64_with_seed(lock.as_bytes(), token) >> 33
+    let hash = xxhash_rust::xxh3::xxh3_64_with_seed(lock.as_bytes(), token);
+    // The token goes above 31 bits of the hash.
+    EPHEMERAL_BASE | (token << 31) | (hash >> 33)
 }
 
 fn keys_with(index: &ByExpiry, expiry: u64) -> impl Iterator<Item = &String> {
@@ -36,7 +38,7 @@ impl Memory {
         }
     }
 
-    /// The grants that have values and are not among these.
+    /// The expiries of the ephemeral values whose grant is not among `grants`, the active ones.
     pub fn ended_among<'a>(&self, grants: impl Iterator<Item = (&'a str, u64)>) -> BTreeSet<u64> {
         let values = self.indexes().into_iter().flat_map(|index| index.range((EPHEMERAL_BASE, String::new())..));
         let mut ended: BTreeSet<u64> = values.map(|(expiry, _)| *expiry).collect();
@@ -53,7 +55,7 @@ impl Memory {
         self.ended_grants.iter().flat_map(|expiry| keys_with(index, *expiry))
     }
 
-    /// Forgets a grant that has ended, with the last of its values.
+    /// Forgets a grant that has ended, once the last of its values is removed.
     pub(super) fn forget_expiry(&mut self, expiry: u64) {
         if self.ended_grants.contains(&expiry) && !self.is_expiry_used(expiry) {
             self.ended_grants.remove(&expiry);

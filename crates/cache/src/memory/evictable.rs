@@ -27,12 +27,13 @@ impl Evictable {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_str()))
     }
 
-    /// Whether a cell has an evictable value. The end of an ephemeral one would say that its writer is gone.
+    /// Whether a cell has an evictable value. An ephemeral value never is: its absence would say that its writer is
+    /// gone.
     pub fn has(&self, key: &str, cell: &Summary) -> bool {
         cell.has_value && cell.expires_ms < EPHEMERAL_BASE && (cell.evictable || self.has_prefix_of(key))
     }
 
-    /// The bytes that an identity pays for; for nobody, all of them.
+    /// The evictable bytes that `identity` pays for. For [`Identity::NOBODY`], the total of all identities.
     pub fn bytes_of(&self, identity: &Identity) -> u64 {
         if identity.is_nobody() { self.bytes } else { self.ledger.of(Table::CacheBytes, identity) }
     }
@@ -41,7 +42,9 @@ impl Evictable {
         if self.has(key, &cell.summary()) {
             self.count += 1;
             self.bytes += cell.size() as u64;
-            self.owned_bytes += cell.size() as u64 * u64::from(is_owned);
+            if is_owned {
+                self.owned_bytes += cell.size() as u64;
+            }
             self.footprint += footprint as u64;
             self.ledger.add(Table::CacheBytes, &cell.identity(), cell.size());
         }
@@ -51,7 +54,9 @@ impl Evictable {
         if self.has(key, &cell.summary()) {
             self.count -= 1;
             self.bytes -= cell.size() as u64;
-            self.owned_bytes -= cell.size() as u64 * u64::from(is_owned);
+            if is_owned {
+                self.owned_bytes -= cell.size() as u64;
+            }
             self.footprint -= footprint as u64;
             self.ledger.remove(Table::CacheBytes, &cell.identity(), cell.size());
         }
@@ -64,25 +69,29 @@ impl Memory {
         &self.evictable
     }
 
-    /// Sets the prefixes of the keys whose values are evictable. A change looks at every cell.
+    /// Sets the prefixes of the keys whose values are evictable. A change scans all cells.
     pub fn set_evictable(&mut self, prefixes: &[String]) {
         if self.evictable.prefixes == prefixes {
             return;
         }
         self.evictable = Evictable { prefixes: prefixes.to_vec(), ..Evictable::default() };
         for packed in self.cells.from("") {
-            let (key, cell) = (packed.key(), packed.parts());
+            let key = packed.key();
+            let cell = packed.parts();
             let is_owned = self.cells.owner(key).is_some();
-            self.evictable.inserted(key, &cell, table::footprint(key, packed, cell.expires_ms > 0, is_owned), is_owned);
+            let footprint = table::footprint(key, packed, cell.expires_ms > 0, is_owned);
+            self.evictable.inserted(key, &cell, footprint, is_owned);
         }
     }
 
-    /// The bytes of an identity, or of all for nobody, that give way to a write. With Redis nothing is evicted.
+    /// Bytes that eviction can free for `identity`. For [`Identity::NOBODY`], the total of all identities. With Redis
+    /// as main memory nothing is evicted, so this is 0.
     pub fn yielding_bytes(&self, identity: &Identity) -> u64 {
         if self.is_backed_by_redis() { 0 } else { self.evictable.bytes_of(identity) }
     }
 
-    /// How near to a refusal main memory and each identity are. Values that give way do not count.
+    /// How close main memory and each identity are to their limits. Evictable values do not count, because they cause
+    /// no write to be refused.
     pub fn usage(&self, bytes_max: usize) -> impl Iterator<Item = Usage> {
         self.ledger.usage(Table::CacheBytes.at(self.bytes, bytes_max)).map(|mut usage| {
             usage.own -= self.yielding_bytes(&usage.identity);

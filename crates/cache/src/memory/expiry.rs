@@ -4,7 +4,7 @@ use trine_base::ids::{At, Index};
 use trine_protocol::cache::Version;
 
 use super::{Applied, Cell, Memory, Own, Remove};
-use crate::clocks::{Clocks, SPAN_BASE_MS};
+use crate::clocks::{Clocks, ELAPSED_BASE_MS};
 use crate::message::Versioned;
 
 impl Memory {
@@ -15,7 +15,7 @@ impl Memory {
 
     /// The expiry for a time to live that begins with this entry; 0 for none.
     pub(super) fn expiry(&self, at: At, ttl_ms: u64) -> u64 {
-        let now_ms = if self.counts_outages { SPAN_BASE_MS.saturating_add(at.elapsed_ms) } else { at.log_ms };
+        let now_ms = if self.counts_outages { ELAPSED_BASE_MS.saturating_add(at.elapsed_ms) } else { at.log_ms };
         if ttl_ms == 0 { 0 } else { now_ms.saturating_add(ttl_ms) }
     }
 
@@ -38,12 +38,13 @@ impl Memory {
         Applied::Removed
     }
 
-    /// The keys that have expired, without those that Redis has. Ephemeral ones come first: their copies last.
+    /// The keys that have expired, without those that Redis has. Ephemeral values come first, because nodes serve their
+    /// copies until the removal reaches them.
     pub fn expired(&self, now: Clocks) -> impl Iterator<Item = &String> {
         // A group that was restored without its Redis has such keys, too, and nothing else removes them.
-        let formerly_in_redis = (!self.is_backed_by_redis()).then(|| self.expired_in_redis(now));
-        let own = self.outliving_grants(&self.expiring).chain(now.overdue(&self.expiring));
-        own.chain(formerly_in_redis.into_iter().flatten())
+        let formerly_in_redis = if self.is_backed_by_redis() { None } else { Some(self.expired_in_redis(now)) };
+        let in_memory = self.outliving_grants(&self.expiring).chain(now.overdue(&self.expiring));
+        in_memory.chain(formerly_in_redis.into_iter().flatten())
     }
 
     /// The keys whose value has expired and is in Redis.
@@ -53,9 +54,10 @@ impl Memory {
 
     /// Whether a key still has a value that has expired.
     pub fn has_expired(&self, key: &str, now: Clocks) -> bool {
-        // Most of the time no key has, and that is quicker to see.
-        (!self.ended_grants.is_empty() || self.expired(now).chain(self.expired_in_redis(now)).next().is_some())
-            && self.summary(key).is_some_and(|cell| self.is_over(cell.expires_ms, now))
+        // Most of the time no key has expired, and that is quicker to see than this key's cell.
+        let any_may_have_expired =
+            !self.ended_grants.is_empty() || self.expired(now).chain(self.expired_in_redis(now)).next().is_some();
+        any_may_have_expired && self.summary(key).is_some_and(|cell| self.is_over(cell.expires_ms, now))
     }
 
     /// Whether a value with this expiry has ended, by time or with its grant.

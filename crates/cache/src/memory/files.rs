@@ -1,16 +1,16 @@
-//! Large values, which live in the body files from feature level 3 on.
+//! Blobs: large values, which live in the body files from feature level 3 on.
 //!
-//! The cell of such a *filed* value has its number and length. The value stays in memory until the checkpoint that
-//! writes it is durable. After that, the replica reads it from the state store when a node asks for it.
+//! A blob's cell has only its number and length. The value stays in memory until the checkpoint that writes it is
+//! durable. After that, the replica reads it from the state store when a node asks for it.
 //!
 //! # Invariants
-//! - The log alone decides which values are filed and under which numbers, so all replicas agree. No number is used
+//! - The log alone decides which values become blobs and under which numbers, so all replicas agree. No number is used
 //!   twice.
-//! - No command needs a blob: conditions look at versions, and a number is never filed.
+//! - No command needs a blob's bytes: conditions compare versions, and a value that is a number never becomes a blob.
 //!
 //! # Caveats
-//! - Values from below level 3 are filed as the log goes on, a few at a time.
-//! - A group that uses Redis files nothing, because its values leave main memory soon.
+//! - Large values from below level 3 are converted as the log goes on, a few at a time.
+//! - A group that uses Redis makes no blobs, because its values leave main memory soon.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,28 +22,29 @@ use super::packed::Parts;
 use super::{Cell, Filed, Memory};
 use crate::mutation::number_in;
 
-/// Values of this length and more are filed. Replicas must agree on it: another one needs a new feature level.
+/// Values of this length and more become blobs. Replicas must agree on it, so a change needs a new feature level.
 pub const BLOB_BYTES_MIN: usize = 8 * 1024;
 
-/// Values from below feature level 3 are filed at every entry whose index is a multiple of this, until they have so many
-/// bytes. Replicas must agree on both.
-pub(super) const FILING_ENTRIES: Index = 256;
-const FILING_BYTES: usize = 1024 * 1024;
+/// Large values from below feature level 3 become blobs at every entry whose index is a multiple of this, until
+/// [`CONVERSION_BYTES`] are converted. Replicas must agree on both numbers.
+pub(super) const CONVERSION_ENTRIES: Index = 256;
+const CONVERSION_BYTES: usize = 1024 * 1024;
 
 /// The record that says that the cells are in slabs, with the number of the next blob. It sorts after the
 /// members of the bus.
 pub(super) const PACKED_KEY: &[u8] = &[prefix::META, b'm', b'e', b'm', b'o', b'r', b'y'];
 
-/// The blobs that the state store lacks, or has in vain.
+/// The blobs that the state store has yet to write or to remove.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Files {
     /// The number of the next value; None below feature level 3.
     next: Option<u64>,
+    /// `next` has changed since the last checkpoint.
     changed: bool,
     /// The current entry has feature level 3.
     may_pack: bool,
-    /// The keys whose values are large and not filed.
-    unfiled: BTreeSet<String>,
+    /// The keys whose values are large, but not blobs yet.
+    unconverted: BTreeSet<String>,
     /// Values for the next checkpoint, by number.
     unwritten: BTreeMap<u64, Bytes>,
     unwritten_bytes: usize,
@@ -54,30 +55,30 @@ pub(super) struct Files {
     dead_bytes: usize,
 }
 
-fn belongs_in_file(value: &[u8]) -> bool {
+fn belongs_in_blob(value: &[u8]) -> bool {
     value.len() >= BLOB_BYTES_MIN && number_in(value).is_none()
 }
 
 impl Files {
     /// A cell is in main memory now.
     pub(super) fn inserted(&mut self, key: &str, cell: &Parts<'_>) {
-        if belongs_in_file(cell.value) {
-            self.unfiled.insert(key.to_owned());
+        if belongs_in_blob(cell.value) {
+            self.unconverted.insert(key.to_owned());
         }
     }
 
     /// A cell is not in main memory any more.
     pub(super) fn removed(&mut self, key: &str) {
-        self.unfiled.remove(key);
+        self.unconverted.remove(key);
     }
 
     /// No cell refers to this value any more.
-    pub(super) fn release(&mut self, filed: Filed) {
-        if let Some(value) = self.unwritten.remove(&filed.number) {
+    pub(super) fn release(&mut self, blob: Filed) {
+        if let Some(value) = self.unwritten.remove(&blob.number) {
             self.unwritten_bytes -= value.len();
         } else {
-            self.dead.push(filed.number);
-            self.dead_bytes += filed.bytes as usize;
+            self.dead.push(blob.number);
+            self.dead_bytes += blob.bytes as usize;
         }
     }
 
@@ -85,7 +86,7 @@ impl Files {
         self.next
     }
 
-    /// Bytes of memory that the values for the next checkpoint will take: at hand, and in their records.
+    /// Bytes of memory that the values for the next checkpoint will take. Each is there twice: here, and in its record.
     pub(super) fn pending_bytes(&self) -> usize {
         2 * self.unwritten_bytes
     }
@@ -105,17 +106,29 @@ impl Files {
 
     pub(super) fn take_changes(&mut self) -> Vec<Change> {
         self.writing = std::mem::take(&mut self.unwritten);
-        (self.unwritten_bytes, self.dead_bytes) = (0, 0);
-        let counter = self.record().filter(|_| std::mem::take(&mut self.changed));
-        let change = |number: u64, value| Change { key: record::body_key(record::blob_id(number)), value };
-        let written = self.writing.iter().map(|(number, value)| change(*number, Some(value.to_vec())));
-        let dead = self.dead.drain(..).map(|number| change(number, None));
-        written.chain(dead).chain(counter.map(|(key, value)| Change { key, value: Some(value) })).collect()
+        self.unwritten_bytes = 0;
+        self.dead_bytes = 0;
+
+        let blob_key = |number| record::body_key(record::blob_id(number));
+        let mut changes = Vec::with_capacity(self.writing.len() + self.dead.len());
+        for (number, value) in &self.writing {
+            changes.push(Change { key: blob_key(*number), value: Some(value.to_vec()) });
+        }
+        for number in self.dead.drain(..) {
+            changes.push(Change { key: blob_key(number), value: None });
+        }
+        if self.changed
+            && let Some((key, value)) = self.record()
+        {
+            self.changed = false;
+            changes.push(Change { key, value: Some(value) });
+        }
+        changes
     }
 }
 
 impl Memory {
-    /// Whether the state has the forms of feature level 3: runs and blobs.
+    /// Whether the state has the forms of feature level 3: slabs and blobs.
     pub fn is_packed(&self) -> bool {
         self.files.next.is_some()
     }
@@ -125,56 +138,60 @@ impl Memory {
     pub fn begin_entry(&mut self, index: Index, may_pack: bool) {
         self.advance(index);
         self.files.may_pack = may_pack;
-        if index % FILING_ENTRIES != 0 || !self.is_packed() || self.is_backed_by_redis() {
+        if index % CONVERSION_ENTRIES != 0 || !self.is_packed() || self.is_backed_by_redis() {
             return;
         }
         let mut bytes = 0;
-        while bytes < FILING_BYTES
-            && let Some(key) = self.files.unfiled.pop_first()
+        while bytes < CONVERSION_BYTES
+            && let Some(key) = self.files.unconverted.pop_first()
             && let Some(cell) = self.cell(&key)
         {
             bytes += cell.bytes();
+            // `put` turns the value into a blob.
             self.put(&key, cell);
         }
     }
 
     pub(super) fn pack(&mut self) {
         if !self.is_packed() {
-            (self.files.next, self.files.changed) = (Some(0), true);
+            self.files.next = Some(0);
+            self.files.changed = true;
         }
     }
 
-    /// Takes a large value out of a cell.
-    pub(super) fn file(&mut self, cell: &mut Cell) {
+    /// Turns a cell's value into a blob if it is large, and leaves an empty value in the cell.
+    pub(super) fn extract_blob(&mut self, cell: &mut Cell) {
         if self.files.may_pack {
             self.pack();
         }
         let has_redis = self.is_backed_by_redis();
-        let (Some(next), Some(value)) = (&mut self.files.next, &mut cell.stored.value) else { return };
-        if has_redis || !belongs_in_file(value) {
+        let Some(next) = &mut self.files.next else { return };
+        let Some(value) = &mut cell.stored.value else { return };
+        if has_redis || !belongs_in_blob(value) {
             return;
         }
-        cell.filed = Some(Filed { number: *next, bytes: value.len() as u64 });
+        cell.blob = Some(Filed { number: *next, bytes: value.len() as u64 });
         self.files.unwritten_bytes += value.len();
         self.files.unwritten.insert(*next, std::mem::take(value));
         *next += 1;
         self.files.changed = true;
     }
 
-    /// Where a key's value is, if it is filed. [`Memory::stored`] and [`Memory::cell`] then have an empty value.
+    /// The key's blob, if its value is one. [`Memory::stored`] and [`Memory::cell`] then have an empty value.
     pub fn filed(&self, key: &str) -> Option<Filed> {
-        self.cells.get(key)?.parts().filed
+        self.cells.get(key)?.parts().blob
     }
 
-    /// A blob that the state store may lack. Any other one can be read there.
+    /// The bytes of a blob that is still in memory, because the state store may lack it. Any other blob is read from
+    /// there.
     pub fn at_hand(&self, number: u64) -> Option<&Bytes> {
         self.files.unwritten.get(&number).or_else(|| self.files.writing.get(&number))
     }
 
-    /// The id of each blob among the bodies, and the value if it is [at hand](Memory::at_hand).
+    /// The id of each blob among the bodies, and the value if it is [still in memory](Memory::at_hand).
     pub fn blobs(&self) -> impl Iterator<Item = (Index, Option<&Bytes>)> {
-        let filed = self.cells.from("").filter_map(|cell| cell.parts().filed);
-        filed.map(|filed| (record::blob_id(filed.number), self.at_hand(filed.number)))
+        let blobs = self.cells.from("").filter_map(|cell| cell.parts().blob);
+        blobs.map(|blob| (record::blob_id(blob.number), self.at_hand(blob.number)))
     }
 
     /// The changes that were taken last are durable.

@@ -10,7 +10,7 @@
 //! | --- | --- |
 //! | `cell`, `packed`, `table` | a key's cell: as a value, in one allocation, and among the others |
 //! | `slabs` | the cells on disk |
-//! | `files` | large values, which are on disk only |
+//! | `files` | blobs: large values, which are on disk only |
 //! | `expiry`, `ephemeral` | when values end: by time, or with the grant of a lock |
 //! | `evictable` | how much may be evicted |
 //! | `redis` | what Redis lacks |
@@ -92,7 +92,7 @@ pub enum Command {
     Flushed(Remove),
 }
 
-/// How the keys of the records begin that list the nodes on the bus.
+/// The key prefix of the records that list the nodes on the bus.
 pub const MEMBER_PREFIX: &[u8] = &[prefix::META, b'm', b'e', b'm', b'b', b'e', b'r', b'/'];
 
 /// Ownerships that one `Release` ends.
@@ -167,10 +167,11 @@ pub struct Remove {
 }
 
 impl Own {
-    /// The lock with whose grant the value is to end, if this write ties it to one.
+    /// The name of the lock, if this write makes the value end with a grant of that lock.
     pub fn ends_with(&self) -> Option<&str> {
         let grant = self.if_token.as_ref()?;
-        (self.expires == Expires::At(expiry_of_grant(&grant.lock, grant.token))).then_some(&grant.lock)
+        let end_of_grant = Expires::At(expiry_of_grant(&grant.lock, grant.token));
+        if self.expires == end_of_grant { Some(&grant.lock) } else { None }
     }
 
     /// Refuses a write, unless it was done before.
@@ -274,10 +275,14 @@ pub struct Memory {
 /// Compares the state, and not how much of it is on disk or in which form.
 impl PartialEq for Memory {
     fn eq(&self, other: &Self) -> bool {
-        (&self.cells, &self.members, self.applied, self.files.next())
-            == (&other.cells, &other.members, other.applied, other.files.next())
-            && (self.bytes, &self.expiring, &self.redis, &self.ledger)
-                == (other.bytes, &other.expiring, &other.redis, &other.ledger)
+        self.cells == other.cells
+            && self.members == other.members
+            && self.applied == other.applied
+            && self.files.next() == other.files.next()
+            && self.bytes == other.bytes
+            && self.expiring == other.expiring
+            && self.redis == other.redis
+            && self.ledger == other.ledger
     }
 }
 
@@ -334,7 +339,7 @@ impl Memory {
         };
         let owns = !own.through && expires_ms == 0;
         let Own { node, incarnation, write, sum, .. } = *own;
-        let owner = owns.then_some(Owner { node, incarnation, epoch: index, write, sum });
+        let owner = if owns { Some(Owner { node, incarnation, epoch: index, write, sum }) } else { None };
         let stored = Versioned {
             version: Version { epoch: index, count: 0 },
             value: own.value.clone(),
@@ -343,8 +348,10 @@ impl Memory {
         };
         // A value that does not grow was not checked against the writer's quota, so its payer stays.
         let size = own.key.len() + stored.bytes();
-        let old = self.cells.get(&own.key).map(Packed::parts).filter(|old| old.has_value() && size <= old.size());
-        let identity = old.map_or_else(|| self.ledger.identity(), |old| old.identity());
+        let identity = match self.cells.get(&own.key).map(Packed::parts) {
+            Some(old) if old.has_value() && size <= old.size() => old.identity(),
+            _ => self.ledger.identity(),
+        };
         self.put(&own.key, Cell { owner, identity, ..Cell::new(stored, own.node) });
         if owns && sum.is_none() { Applied::Owned(index) } else { Applied::Wrote { index, sum } }
     }
@@ -352,7 +359,9 @@ impl Memory {
     fn write_back(&mut self, write_back: &WriteBack) -> Applied {
         let Some(mut cell) = self.cell(&write_back.key) else { return Applied::Void };
         let is_current = |owner: &Owner| {
-            (owner.node, owner.incarnation, owner.epoch) == (write_back.node, write_back.incarnation, write_back.epoch)
+            owner.node == write_back.node
+                && owner.incarnation == write_back.incarnation
+                && owner.epoch == write_back.epoch
         };
         if !cell.owner.as_ref().is_some_and(is_current) {
             return Applied::Void;
@@ -361,7 +370,7 @@ impl Memory {
             && dirty.version > cell.stored.version
         {
             cell.stored = dirty.clone();
-            cell.filed = None;
+            cell.blob = None;
             cell.writer = write_back.node;
         }
         if write_back.end {
@@ -387,12 +396,13 @@ impl Memory {
 
     /// The keys that this incarnation of a node owns.
     pub fn owned_by(&self, node: NodeId, incarnation: Incarnation) -> impl Iterator<Item = &String> {
-        self.owners().filter(move |(_, it)| (it.node, it.incarnation) == (node, incarnation)).map(|(key, _)| key)
+        let owned = self.owners().filter(move |(_, owner)| owner.node == node && owner.incarnation == incarnation);
+        owned.map(|(key, _)| key)
     }
 
-    /// Sets a key's cell. The value is copied or filed, so it keeps no entry of the log alive beyond a checkpoint.
+    /// Sets a key's cell. The value is copied or becomes a blob, so it keeps no log entry alive beyond a checkpoint.
     fn put(&mut self, key: &str, mut cell: Cell) {
-        self.file(&mut cell);
+        self.extract_blob(&mut cell);
         // A deleted key without an owner leaves nothing: the version of its absence is the log's index. But Redis must
         // be told of it.
         if cell.stored.value.is_none() && cell.owner.is_none() && !self.is_backed_by_redis() {
@@ -403,15 +413,17 @@ impl Memory {
 
     /// Removes a key's cell, and tells Redis nothing.
     fn remove(&mut self, key: &str) {
-        self.change(key, (Packed::gone(key), None));
+        self.change(key, (Packed::tombstone(key), None));
     }
 
+    /// Sets a key's entry, and records the change for the next checkpoint.
     fn change(&mut self, key: &str, entry: Entry) {
         let new = entry.0.clone();
-        if let Some(filed) = self.set(key, entry).and_then(|old| old.filed())
-            && new.filed() != Some(filed)
+        let old = self.set(key, entry);
+        if let Some(old_blob) = old.and_then(|old| old.blob())
+            && new.blob() != Some(old_blob)
         {
-            self.files.release(filed);
+            self.files.release(old_blob);
         }
         self.slabs.note(new, self.files.next().is_some());
     }
@@ -432,8 +444,9 @@ impl Memory {
             }
             self.redis.removed(key, &old, owner.is_some());
         }
-        if !new.is_gone() {
-            let (packed, new) = (&new, new.parts());
+        if !new.is_tombstone() {
+            let packed = &new;
+            let new = packed.parts();
             let footprint = table::footprint(key, packed, new.expires_ms > 0, owner.is_some());
             self.footprint += footprint;
             self.evictable.inserted(key, &new, footprint, owner.is_some());
@@ -445,7 +458,9 @@ impl Memory {
             }
             self.redis.inserted(key, &new, owner.is_some());
         }
-        if let Some((old, _)) = old.as_ref().filter(|_| !self.ended_grants.is_empty()) {
+        if !self.ended_grants.is_empty()
+            && let Some((old, _)) = &old
+        {
             self.forget_expiry(old.parts().expires_ms);
         }
         old.map(|(old, _)| old)
@@ -485,7 +500,7 @@ impl Memory {
     }
 
     /// The value of a key in main memory. An absence has a version too: the log's index, above all earlier versions of
-    /// the key. A [filed](Memory::filed) value is empty here.
+    /// the key. A [blob](Memory::filed) is empty here.
     pub fn stored(&self, key: &str) -> Versioned {
         match self.cells.get(key) {
             Some(packed) if packed.parts().has_value() => packed.stored(),
@@ -495,7 +510,10 @@ impl Memory {
 
     /// The version of [`Memory::stored`].
     pub fn version(&self, key: &str) -> Version {
-        self.summary(key).filter(|cell| cell.has_value).map_or(self.version_of_absence(), |cell| cell.version)
+        match self.summary(key) {
+            Some(cell) if cell.has_value => cell.version,
+            _ => self.version_of_absence(),
+        }
     }
 
     fn version_of_absence(&self) -> Version {
@@ -534,18 +552,33 @@ impl Memory {
 
     /// The records that changed since the last call.
     pub fn take_changes(&mut self) -> Vec<Change> {
-        let redis = self.redis.take_change();
-        let (cells, files) = (self.take_cell_changes(), self.files.take_changes());
-        let members = std::mem::take(&mut self.changed_members)
-            .into_iter()
-            .map(|node| Change { key: member_key(node), value: self.members.get(&node).map(record::encode) });
-        cells.into_iter().chain(files).chain(members).chain(redis).collect()
+        let redis_change = self.redis.take_change();
+        let mut changes = self.take_cell_changes();
+        changes.extend(self.files.take_changes());
+        for node in std::mem::take(&mut self.changed_members) {
+            let value = self.members.get(&node).map(record::encode);
+            changes.push(Change { key: member_key(node), value });
+        }
+        if let Some(change) = redis_change {
+            changes.push(change);
+        }
+        changes
     }
 
     /// All records but those of the blobs.
     pub fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let members = self.members.iter().map(|(node, incarnation)| (member_key(*node), record::encode(incarnation)));
-        self.redis.record().into_iter().chain(members).chain(self.files.record()).chain(self.cell_records()).collect()
+        let mut records = Vec::new();
+        if let Some(record) = self.redis.record() {
+            records.push(record);
+        }
+        for (node, incarnation) in &self.members {
+            records.push((member_key(*node), record::encode(incarnation)));
+        }
+        if let Some(record) = self.files.record() {
+            records.push(record);
+        }
+        records.extend(self.cell_records());
+        records
     }
 
     /// Restores one record.
@@ -560,6 +593,7 @@ impl Memory {
         let name = key.get(1..).and_then(|name| std::str::from_utf8(name).ok()).ok_or_else(|| bad("not UTF-8"))?;
         if key == REDIS_KEY {
             self.use_redis();
+            // The record is on disk already.
             self.redis.take_change();
         } else if key == PACKED_KEY {
             self.files.restore(value)?;

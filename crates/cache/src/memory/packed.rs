@@ -1,10 +1,10 @@
 //! A key and its cell in one allocation.
 //!
 //! ```text
-//!   key | flags | epoch | count | writer | content type? | identity? | expiry? | value, or the number and length of its file?
+//!   key | flags | epoch | count | writer | content type? | identity? | expiry? | value, or blob number and length?
 //! ```
-//! Numbers have seven bits a byte, lowest first, and texts begin with their length. The flags say which of the parts
-//! with a question mark are there. The owner is not: few keys have one.
+//! Numbers are varints (LEB128), and strings begin with their length. The flags say which of the parts with a question
+//! mark are present. The owner is stored elsewhere, because few keys have one.
 //!
 //! # Invariants
 //! - The bytes refer to no table, so they are also the key's form on disk. That format never changes.
@@ -23,21 +23,21 @@ use super::cell::{Cell, Filed, Owner, Summary};
 use crate::message::Versioned;
 
 const VALUE: u8 = 1;
-const FILED: u8 = 1 << 1;
+const BLOB: u8 = 1 << 1;
 const CONTENT_TYPE: u8 = 1 << 2;
 const IDENTITY: u8 = 1 << 3;
 const EXPIRES: u8 = 1 << 4;
 const FLUSHED: u8 = 1 << 5;
 const EVICTABLE: u8 = 1 << 6;
 /// The key has no cell any more, and nothing follows the flags.
-const GONE: u8 = 1 << 7;
+const TOMBSTONE: u8 = 1 << 7;
 
 /// From this length on, a reader shares the value's allocation and gets no copy.
 const SHARED_BYTES_MIN: usize = 256;
 /// More than the numbers and the writer take.
 const HEADER_BYTES_MAX: usize = 96;
 
-/// A key with its cell, or with the news that its cell is gone. Compares by the key alone.
+/// A key with its cell, or a tombstone for the key. Compares by the key alone.
 #[derive(Clone, Debug)]
 pub(super) struct Packed(Arc<[u8]>);
 
@@ -51,17 +51,17 @@ pub(super) struct Parts<'a> {
     content_type: &'a [u8],
     identity: &'a [u8],
     pub(super) expires_ms: u64,
-    pub(super) filed: Option<Filed>,
-    /// Empty if it is filed.
+    pub(super) blob: Option<Filed>,
+    /// Empty for a blob.
     pub(super) value: &'a [u8],
 }
 
 impl Packed {
     pub(super) fn new(key: &str, cell: &Cell) -> Self {
-        let Cell { stored, writer, owner: _, flushed, identity, evictable, filed } = cell;
+        let Cell { stored, writer, owner: _, flushed, identity, evictable, blob } = cell;
         let flag = |flag: u8, is_set: bool| if is_set { flag } else { 0 };
         let flags = flag(VALUE, stored.value.is_some())
-            | flag(FILED, filed.is_some())
+            | flag(BLOB, blob.is_some())
             | flag(CONTENT_TYPE, !stored.content_type.is_empty())
             | flag(IDENTITY, !identity.is_nobody())
             | flag(EXPIRES, stored.expires_ms > 0)
@@ -79,18 +79,21 @@ impl Packed {
         if stored.expires_ms > 0 {
             put_number(&mut bytes, stored.expires_ms);
         }
-        match filed {
-            Some(filed) => [filed.number, filed.bytes].into_iter().for_each(|number| put_number(&mut bytes, number)),
+        match blob {
+            Some(blob) => {
+                put_number(&mut bytes, blob.number);
+                put_number(&mut bytes, blob.bytes);
+            }
             None => bytes.extend_from_slice(stored.value.as_deref().unwrap_or_default()),
         }
         Self(bytes.into())
     }
 
-    /// The news that a key has no cell.
-    pub(super) fn gone(key: &str) -> Self {
+    /// A tombstone, which records that the key has no cell.
+    pub(super) fn tombstone(key: &str) -> Self {
         let mut bytes = Vec::with_capacity(key.len() + 3);
         put_bytes(&mut bytes, key.as_bytes());
-        bytes.push(GONE);
+        bytes.push(TOMBSTONE);
         Self(bytes.into())
     }
 
@@ -98,16 +101,19 @@ impl Packed {
     pub(super) fn checked(bytes: &[u8]) -> Option<Self> {
         key_of(bytes)?;
         let packed = Self(bytes.into());
-        if !packed.is_gone() {
-            let Parts { writer, content_type, identity, filed, .. } = Parts::of(bytes)?;
+        if !packed.is_tombstone() {
+            let Parts { writer, content_type, identity, blob, .. } = Parts::of(bytes)?;
             std::str::from_utf8(writer).ok()?.parse::<NodeId>().ok()?;
-            std::str::from_utf8(content_type).and(std::str::from_utf8(identity)).ok()?;
-            u32::try_from(filed.map_or(0, |filed| filed.bytes)).ok()?;
+            std::str::from_utf8(content_type).ok()?;
+            std::str::from_utf8(identity).ok()?;
+            if let Some(blob) = blob {
+                u32::try_from(blob.bytes).ok()?;
+            }
         }
         Some(packed)
     }
 
-    /// How many have this allocation: tables, lists and readers, the caller included.
+    /// The number of references to this allocation: from tables, lists and readers, the caller's included.
     pub(super) fn holders(&self) -> usize {
         Arc::strong_count(&self.0)
     }
@@ -124,26 +130,29 @@ impl Packed {
         text(self.borrow())
     }
 
-    pub(super) fn is_gone(&self) -> bool {
-        self.after_key() == [GONE]
+    pub(super) fn is_tombstone(&self) -> bool {
+        self.after_key() == [TOMBSTONE]
     }
 
     pub(super) fn has_value(&self) -> bool {
         self.after_key()[0] & VALUE != 0
     }
 
-    pub(super) fn filed(&self) -> Option<Filed> {
-        if self.after_key()[0] & FILED == 0 { None } else { self.parts().filed }
+    pub(super) fn blob(&self) -> Option<Filed> {
+        if self.after_key()[0] & BLOB == 0 { None } else { self.parts().blob }
     }
 
     fn after_key(&self) -> &[u8] {
         let mut rest = self.bytes();
-        take_bytes(&mut rest).map_or(&[], |_| rest)
+        match take_bytes(&mut rest) {
+            Some(_key) => rest,
+            None => &[],
+        }
     }
 
-    /// The parts of a cell that is not gone.
+    /// The parts of a cell. It must not be a tombstone.
     pub(super) fn parts(&self) -> Parts<'_> {
-        Parts::of(&self.0).expect("it is well formed, and not gone")
+        Parts::of(&self.0).expect("it is well formed, and not a tombstone")
     }
 
     pub(super) fn stored(&self) -> Versioned {
@@ -159,15 +168,21 @@ impl Packed {
             flushed: parts.is_flushed(),
             identity: parts.identity(),
             evictable: parts.flags & EVICTABLE != 0,
-            filed: parts.filed,
+            blob: parts.blob,
         }
     }
 
     fn versioned(&self, parts: &Parts<'_>) -> Versioned {
-        let value = parts.has_value().then(|| match parts.value.len() {
-            ..SHARED_BYTES_MIN => Bytes::copy_from_slice(parts.value),
-            length => Bytes::from_owner(Arc::clone(&self.0)).slice(self.0.len() - length..),
-        });
+        let length = parts.value.len();
+        let value = if !parts.has_value() {
+            None
+        } else if length < SHARED_BYTES_MIN {
+            Some(Bytes::copy_from_slice(parts.value))
+        } else {
+            // The value is the last part of the allocation.
+            let whole = Bytes::from_owner(Arc::clone(&self.0));
+            Some(whole.slice(self.0.len() - length..))
+        };
         let content_type = text(parts.content_type).to_owned();
         Versioned { version: parts.version, value, content_type, expires_ms: parts.expires_ms }
     }
@@ -177,17 +192,20 @@ impl<'a> Parts<'a> {
     fn of(mut rest: &'a [u8]) -> Option<Self> {
         let rest = &mut rest;
         let key = take_bytes(rest)?;
-        let flags = *rest.split_off_first().filter(|flags| *flags & GONE == 0)?;
+        let flags = *rest.split_off_first()?;
+        if flags & TOMBSTONE != 0 {
+            return None;
+        }
         let version = Version { epoch: take_number(rest)?, count: take_number(rest)? };
         let writer = take_bytes(rest)?;
         let content_type = if flags & CONTENT_TYPE != 0 { take_bytes(rest)? } else { &[] };
         let identity = if flags & IDENTITY != 0 { take_bytes(rest)? } else { &[] };
         let expires_ms = if flags & EXPIRES != 0 { take_number(rest)? } else { 0 };
-        let filed = match flags & FILED {
+        let blob = match flags & BLOB {
             0 => None,
             _ => Some(Filed { number: take_number(rest)?, bytes: take_number(rest)? }),
         };
-        Some(Self { key, flags, version, writer, content_type, identity, expires_ms, filed, value: rest })
+        Some(Self { key, flags, version, writer, content_type, identity, expires_ms, blob, value: rest })
     }
 
     pub(super) fn has_value(&self) -> bool {
@@ -204,7 +222,8 @@ impl<'a> Parts<'a> {
 
     /// Bytes of key, value and content type.
     pub(super) fn size(&self) -> usize {
-        self.key.len() + self.content_type.len() + self.filed.map_or(self.value.len(), |filed| filed.bytes as usize)
+        let value_bytes = self.blob.map_or(self.value.len(), |blob| blob.bytes as usize);
+        self.key.len() + self.content_type.len() + value_bytes
     }
 
     pub(super) fn summary(&self) -> Summary {
@@ -224,6 +243,7 @@ impl Borrow<[u8]> for Packed {
     #[inline]
     fn borrow(&self) -> &[u8] {
         match self.0[0] {
+            // The length of a short key takes one byte.
             length @ ..0x80 => &self.0[1..=usize::from(length)],
             _ => take_bytes(&mut self.bytes()).expect("it is well formed"),
         }
@@ -235,13 +255,20 @@ impl Ord for Packed {
     #[inline(always)]
     fn cmp(&self, other: &Self) -> Ordering {
         const SHORT_BYTES_MAX: usize = 48;
-        let (mut ours, mut theirs): (&[u8], &[u8]) = (self.borrow(), other.borrow());
+        let mut ours: &[u8] = self.borrow();
+        let mut theirs: &[u8] = other.borrow();
         if ours.len() > SHORT_BYTES_MAX {
             return ours.cmp(theirs);
         }
-        while let (Some(our), Some(their)) = (ours.split_first_chunk(), theirs.split_first_chunk()) {
-            match u64::from_be_bytes(*our.0).cmp(&u64::from_be_bytes(*their.0)) {
-                Ordering::Equal => (ours, theirs) = (our.1, their.1),
+        // Compare eight bytes at a time. Big-endian words have the order of their bytes.
+        while let Some((our_word, our_rest)) = ours.split_first_chunk()
+            && let Some((their_word, their_rest)) = theirs.split_first_chunk()
+        {
+            match u64::from_be_bytes(*our_word).cmp(&u64::from_be_bytes(*their_word)) {
+                Ordering::Equal => {
+                    ours = our_rest;
+                    theirs = their_rest;
+                }
                 order => return order,
             }
         }
@@ -321,7 +348,7 @@ mod tests {
         let stems = (0..18).chain([127, 128]).map(|length| "k".repeat(length));
         let keys = Vec::from_iter(stems.flat_map(|stem| ["", "\0", "az", "za", "é"].map(|end| stem.clone() + end)));
         for (one, other) in keys.iter().flat_map(|one| keys.iter().map(move |other| (one, other))) {
-            assert_eq!(Packed::gone(one).cmp(&Packed::gone(other)), one.cmp(other), "{one:?} and {other:?}");
+            assert_eq!(Packed::tombstone(one).cmp(&Packed::tombstone(other)), one.cmp(other), "{one:?} and {other:?}");
         }
     }
 }

@@ -72,12 +72,15 @@ impl RedisBacking {
     }
 
     pub(super) fn record(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        self.enabled.then(|| (REDIS_KEY.to_vec(), record::encode(&true)))
+        if self.enabled { Some((REDIS_KEY.to_vec(), record::encode(&true))) } else { None }
     }
 
     pub(super) fn take_change(&mut self) -> Option<Change> {
-        let changed = std::mem::take(&mut self.changed);
-        changed.then(|| Change { key: REDIS_KEY.to_vec(), value: Some(record::encode(&true)) })
+        if !self.changed {
+            return None;
+        }
+        self.changed = false;
+        Some(Change { key: REDIS_KEY.to_vec(), value: Some(record::encode(&true)) })
     }
 }
 

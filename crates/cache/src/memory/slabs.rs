@@ -4,16 +4,16 @@
 //! cells to *slabs*, which go to the body files. So a key costs a copy of its bytes, in whatever order keys come.
 //!
 //! ```text
-//!   slab 17 | slab 18 | ... | slab 40 |  ◀── each checkpoint appends the changed cells, and the keys that are gone
+//!   slab 17 | slab 18 | ... | slab 40 |  ◀── each checkpoint appends the changed cells, and tombstones
 //!     └──▶ read back when half of all slabs is outdated: its current cells count as changed, and the slab is removed
 //! ```
-//! A start reads the slabs, oldest first, and then the loose records. The last word on a key counts. Cells with an
+//! A start reads the slabs, oldest first, and then the loose records. A key's last record counts. Cells with an
 //! owner or without a value stay loose, because a backup is cleansed of them record by record.
 //!
 //! # Invariants
-//! - Slabs are removed oldest first, so the news that a key is gone outlasts all earlier cells of the key.
+//! - Slabs are removed oldest first, so a tombstone outlasts all earlier cells of the key.
 //! - A slab is removed by the checkpoint that writes its current cells again.
-//! - A key without a value is gone in the slabs, so nothing comes back when its loose record is dropped.
+//! - A key without a value has a tombstone in the slabs, so nothing comes back when its loose record is dropped.
 //!
 //! # Caveats
 //! - Replicas have the same cells in different slabs. [`Memory::records`] has a form that is the same on all.
@@ -54,8 +54,8 @@ pub(super) struct Slabs {
     carried_bytes: usize,
     /// Keys that have a loose record, from feature level 3 on.
     loose: BTreeSet<String>,
-    /// More such keys, whose cells belong into a slab. Below feature level 3 it has all keys already, so that the step
-    /// to that level takes no time.
+    /// Cells that have a loose record, but belong in a slab. Below feature level 3 this has all keys already, so that
+    /// the step to that level takes no time.
     unmoved: BTreeSet<Packed>,
 }
 
@@ -65,13 +65,42 @@ struct SlabWriter(Vec<Vec<u8>>);
 
 impl SlabWriter {
     fn push(&mut self, cell: &Packed) {
-        match self.0.last_mut() {
-            Some(slab) if slab.len() < SLAB_BYTES => packed::put_bytes(slab, cell.bytes()),
-            // A checkpoint that fills one slab is likely to fill the next.
-            full => {
-                let mut slab = Vec::with_capacity(full.map_or(0, |full| full.len().min(2 * SLAB_BYTES) + 1024));
-                packed::put_bytes(&mut slab, cell.bytes());
-                self.0.push(slab);
+        if let Some(slab) = self.0.last_mut()
+            && slab.len() < SLAB_BYTES
+        {
+            return packed::put_bytes(slab, cell.bytes());
+        }
+        // A checkpoint that fills one slab is likely to fill the next.
+        let capacity = self.0.last().map_or(0, |full| full.len().min(2 * SLAB_BYTES) + 1024);
+        let mut slab = Vec::with_capacity(capacity);
+        packed::put_bytes(&mut slab, cell.bytes());
+        self.0.push(slab);
+    }
+}
+
+/// Drops most of the changes that a later one repeats or replaces, without a lookup in the table.
+#[derive(Debug, Default)]
+struct ChangeFilter {
+    /// The cells that were accepted, and may be in the list of changes again.
+    accepted: BTreeSet<Packed>,
+}
+
+impl ChangeFilter {
+    /// Whether the next change has to be written. This counts references, so the caller must have dropped the changes
+    /// before it.
+    fn accept(&mut self, cell: &Packed) -> bool {
+        if self.accepted.get(cell).is_some_and(|earlier| earlier.is_same(cell)) {
+            return false;
+        }
+        match cell.holders() {
+            // Only the list has it, so the cell was replaced. A tombstone is never in the table, and is written.
+            1 => cell.is_tombstone(),
+            // The list and the table have a current cell.
+            2 => true,
+            // A reader has it too, or it is in the list more than once.
+            _ => {
+                self.accepted.replace(cell.clone());
+                true
             }
         }
     }
@@ -83,23 +112,6 @@ impl Slabs {
             self.unmoved.replace(changed.clone());
         }
         self.changed.push(changed);
-    }
-
-    /// The changes, oldest first, without most of those that a later one repeats or replaces.
-    fn take_changed(&mut self) -> impl Iterator<Item = Packed> + use<> {
-        let mut seen = BTreeSet::<Packed>::new();
-        std::mem::take(&mut self.changed).into_iter().filter(move |cell| {
-            if seen.get(cell).is_some_and(|earlier| earlier.is_same(cell)) {
-                return false;
-            }
-            // The list and the table hold a current cell. One that only the list holds was replaced.
-            match cell.holders() {
-                1 => return cell.is_gone(),
-                2 => {}
-                _ => drop(seen.replace(cell.clone())),
-            }
-            true
-        })
     }
 
     pub(super) fn are_durable(&mut self) {
@@ -126,24 +138,34 @@ impl Memory {
         self.move_some();
         let mut writer = SlabWriter::default();
         let mut maybe_loose = BTreeSet::new();
-        for cell in self.slabs.take_changed() {
-            let (key, is_gone) = (cell.key(), cell.is_gone());
+        let mut filter = ChangeFilter::default();
+        for cell in std::mem::take(&mut self.slabs.changed) {
+            if !filter.accept(&cell) {
+                continue;
+            }
+            let key = cell.key();
             if self.slabs.unmoved.remove(key.as_bytes()) {
                 self.slabs.loose.insert(key.to_owned());
             }
-            let is_loose = !is_gone && self.is_loose(&cell);
+            let is_loose = !cell.is_tombstone() && self.is_loose(&cell);
             if !is_loose {
                 writer.push(&cell);
             } else if !cell.has_value() {
-                writer.push(&Packed::gone(key));
+                writer.push(&Packed::tombstone(key));
             }
             if is_loose || self.slabs.loose.contains(key) {
                 maybe_loose.insert(key.to_owned());
             }
         }
-        let mut changes: Vec<Change> = maybe_loose.into_iter().filter_map(|key| self.settle_loose(key)).collect();
-        changes
-            .extend(self.slabs.cleaned.drain(..).map(|number| Change { key: record::slab_key(number), value: None }));
+        let mut changes = Vec::new();
+        for key in maybe_loose {
+            if let Some(change) = self.settle_loose(key) {
+                changes.push(change);
+            }
+        }
+        for number in self.slabs.cleaned.drain(..) {
+            changes.push(Change { key: record::slab_key(number), value: None });
+        }
         self.slabs.carried_bytes = 0;
         for slab in writer.0 {
             let number = self.slabs.next;
@@ -163,19 +185,22 @@ impl Memory {
         let cell = self.cells.get(&key).filter(|cell| self.is_loose(cell)).map(|cell| self.cells.unpack(cell));
         let change = loose_change(&key, cell.as_ref());
         if cell.is_none() {
-            return self.slabs.loose.remove(&key).then_some(change);
+            let had_record = self.slabs.loose.remove(&key);
+            return if had_record { Some(change) } else { None };
         }
         self.slabs.loose.insert(key);
         Some(change)
     }
 
-    /// Counts some cells as changed whose loose records belong into a slab.
+    /// Marks some cells with a loose record as changed, so that this checkpoint moves them into a slab.
     fn move_some(&mut self) {
         let mut bytes = 0;
         for _ in 0..MOVED_MAX {
             let Some(unmoved) = self.slabs.unmoved.pop_first() else { return };
             self.slabs.loose.insert(unmoved.key().to_owned());
-            self.slabs.changed.extend(self.cells.get(unmoved.key()).cloned());
+            if let Some(current) = self.cells.get(unmoved.key()) {
+                self.slabs.changed.push(current.clone());
+            }
             bytes += unmoved.bytes().len();
             if bytes >= MOVED_BYTES_MAX {
                 return;
@@ -188,12 +213,15 @@ impl Memory {
         let mut writer = SlabWriter::default();
         let mut loose = Vec::new();
         for cell in self.cells.from("") {
-            match self.is_loose(cell) {
-                true => loose.push((loose_key(cell.key()), record::encode(&self.cells.unpack(cell)))),
-                false => writer.push(cell),
+            if self.is_loose(cell) {
+                let value = record::encode(&self.cells.unpack(cell));
+                loose.push((loose_key(cell.key()), value));
+            } else {
+                writer.push(cell);
             }
         }
-        (0..).map(record::slab_key).zip(writer.0).chain(loose).collect()
+        let slabs = (0..).map(record::slab_key).zip(writer.0);
+        slabs.chain(loose).collect()
     }
 
     pub(super) fn restore_loose(&mut self, key: &str, cell: &Cell) {
@@ -215,9 +243,11 @@ impl Memory {
         Ok(())
     }
 
-    /// By how many bytes the slabs exceed twice the cells and this slack.
+    /// By how much the slabs exceed their allowance, which is twice the size of the current cells plus `slack_bytes`.
     fn excess_bytes(&self, slack_bytes: usize) -> usize {
-        (self.slabs.bytes + self.slabs.carried_bytes).saturating_sub(2 * self.cells.packed_bytes() + slack_bytes)
+        let stored = self.slabs.bytes + self.slabs.carried_bytes;
+        let allowed = 2 * self.cells.packed_bytes() + slack_bytes;
+        stored.saturating_sub(allowed)
     }
 
     /// Whether a checkpoint is worth writing even if nothing changes, because space comes back with it.
@@ -239,13 +269,16 @@ impl Memory {
     /// The keys of the slabs to read back now, for [`Memory::clean`].
     pub fn slabs_to_clean(&self, slack_bytes: usize) -> Vec<Vec<u8>> {
         let mut left = self.excess_bytes(slack_bytes).min(CLEANED_BYTES_MAX);
-        let is_needed = |(_, length): &(&u64, &usize)| {
-            let before = left;
-            left = left.saturating_sub(**length);
-            before > 0
-        };
-        let oldest = self.slabs.lengths.range(..self.slabs.durable_below).take(CLEANED_MAX).take_while(is_needed);
-        oldest.map(|(number, _)| record::slab_key(*number)).collect()
+        let mut keys = Vec::new();
+        let durable = self.slabs.lengths.range(..self.slabs.durable_below);
+        for (number, length) in durable.take(CLEANED_MAX) {
+            if left == 0 {
+                break;
+            }
+            keys.push(record::slab_key(*number));
+            left = left.saturating_sub(*length);
+        }
+        keys
     }
 
     /// Takes the oldest slab, as the state store has it. The next checkpoint replaces it with its current cells.
@@ -256,8 +289,11 @@ impl Memory {
         }
         mark(Rare::SlabCleaned);
         for bytes in cells_of(slab) {
-            let (bytes, key) = bytes.zip(bytes.and_then(packed::key_of)).ok_or_else(|| bad_slab(number))?;
-            if let Some(current) = self.cells.get(key).filter(|current| current.bytes() == bytes) {
+            let bytes = bytes.ok_or_else(|| bad_slab(number))?;
+            let key = packed::key_of(bytes).ok_or_else(|| bad_slab(number))?;
+            if let Some(current) = self.cells.get(key)
+                && current.bytes() == bytes
+            {
                 self.slabs.changed.push(current.clone());
                 self.slabs.carried_bytes += bytes.len();
             }
@@ -270,7 +306,7 @@ impl Memory {
 
 /// The bytes of each cell in a slab; None where the slab is damaged.
 fn cells_of(mut slab: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
-    std::iter::from_fn(move || (!slab.is_empty()).then(|| packed::take_bytes(&mut slab)))
+    std::iter::from_fn(move || if slab.is_empty() { None } else { Some(packed::take_bytes(&mut slab)) })
 }
 
 fn bad_slab(number: u64) -> BadRecord {

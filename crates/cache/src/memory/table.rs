@@ -54,9 +54,9 @@ impl Cells {
         self.packed.range::<[u8], _>((Bound::Included(key.as_bytes()), Bound::Unbounded))
     }
 
-    /// Sets a key's cell, or removes it if the new one is gone. Returns the old one.
+    /// Sets a key's cell, or removes it if the new one is a tombstone. Returns the old one.
     pub(super) fn set(&mut self, key: &str, (packed, owner): Entry) -> Option<Entry> {
-        let old = if packed.is_gone() {
+        let old = if packed.is_tombstone() {
             self.packed.take(key.as_bytes())
         } else {
             self.packed_bytes += packed.bytes().len();
@@ -76,6 +76,7 @@ impl Cells {
 pub(super) fn footprint(key: &str, cell: &Packed, expires: bool, is_owned: bool) -> usize {
     let row = |bytes: usize| bytes * 7 / 4;
     let side = |bytes: usize, is_there: bool| if is_there { row(bytes) + allocated(key.len()) } else { 0 };
+    // An `Arc` has two reference counts before its bytes.
     let counters = 2 * size_of::<usize>();
     allocated(counters + cell.bytes().len())
         + row(size_of::<Packed>())
@@ -83,9 +84,11 @@ pub(super) fn footprint(key: &str, cell: &Packed, expires: bool, is_owned: bool)
         + side(size_of::<(String, Owner)>(), is_owned)
 }
 
-/// Bytes that the allocator takes for so many: it has four sizes between two powers of two, in steps of 16 at least.
+/// The size of the allocation for `bytes`. The allocator has four size classes between two powers of two, at least 16
+/// bytes apart.
 fn allocated(bytes: usize) -> usize {
-    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
+    let step = (bytes.next_power_of_two() / 8).max(16);
+    bytes.next_multiple_of(step)
 }
 
 impl PartialEq for Cells {

@@ -254,7 +254,7 @@ pub(super) fn batch(batch: &Batch) -> String {
 pub(super) fn batch_result(result: &Result<BatchDone, Error>) -> String {
     match result {
         Ok(done) => {
-            let failed = done.failed.iter().map(|(place, error)| format!(", but {} at {place}", error.code.name()));
+            let failed = done.failed.iter().map(|(index, error)| format!(", but {} at {index}", error.code.name()));
             format!("wrote {}{}", done.epoch, failed.collect::<String>())
         }
         Err(error) => error.code.name().into(),

@@ -129,9 +129,9 @@ impl Bus {
         self.now_us + 50 + self.dice.roll(most_us * tail)
     }
 
-    fn agent(&mut self, place: usize, act: impl FnOnce(&mut Agent, &mut AgentTurn<'_>)) {
+    fn agent(&mut self, node_index: usize, act: impl FnOnce(&mut Agent, &mut AgentTurn<'_>)) {
         let mut out = AgentOut::default();
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[node_index];
         let mut turn = AgentTurn { now_us: self.now_us, sequences: &mut node.sequences, out: &mut out };
         act(&mut node.agent, &mut turn);
         node.agent.check_stats();
@@ -141,11 +141,11 @@ impl Bus {
         node.journal.extend(out.journal);
         let ticket = node.agent.ticket();
         let flushed_us = self.after(2_000);
-        self.nodes[place].flushing.push((flushed_us, ticket));
+        self.nodes[node_index].flushing.push((flushed_us, ticket));
         for message in out.to_home {
             for _ in 0..self.copies() {
                 let (at, term) = (self.after(1_000), self.home.term());
-                self.events.push((at, Event::ToHome(NodeId::numbered(place + 1), term, message.clone())));
+                self.events.push((at, Event::ToHome(NodeId::numbered(node_index + 1), term, message.clone())));
             }
         }
         for (caller, result) in out.reply {
@@ -311,25 +311,25 @@ impl Bus {
                 }
                 Event::ToHome(..) => {}
                 Event::ToNode(node, message) => {
-                    let place = (1..=NODES).find(|n| NodeId::numbered(*n) == node).expect("a node of ours") - 1;
-                    self.agent(place, |agent, turn| agent.handle(turn, message));
+                    let node_index = (1..=NODES).find(|n| NodeId::numbered(*n) == node).expect("a node of ours") - 1;
+                    self.agent(node_index, |agent, turn| agent.handle(turn, message));
                 }
                 Event::Commit(term, proposal) => self.commit(term, proposal),
             }
         }
-        for place in 0..NODES {
-            if self.nodes[place].paused_us > self.now_us {
+        for node_index in 0..NODES {
+            if self.nodes[node_index].paused_us > self.now_us {
                 continue;
             }
-            let flushing = std::mem::take(&mut self.nodes[place].flushing);
+            let flushing = std::mem::take(&mut self.nodes[node_index].flushing);
             let (done, left): (Vec<_>, Vec<_>) = flushing.into_iter().partition(|(at, _)| *at <= self.now_us);
-            self.nodes[place].flushing = left;
+            self.nodes[node_index].flushing = left;
             if let Some(ticket) = done.into_iter().map(|(_, ticket)| ticket).max() {
-                self.agent(place, |agent, turn| agent.flushed(turn, ticket));
+                self.agent(node_index, |agent, turn| agent.flushed(turn, ticket));
             }
             if self.now_us % 20_000 == 0 {
                 let term = self.home.term();
-                self.agent(place, |agent, turn| {
+                self.agent(node_index, |agent, turn| {
                     agent.home_changed(turn, term);
                     agent.tick(turn);
                 });
@@ -346,19 +346,19 @@ impl Bus {
     }
 
     fn is_paused(&self, event: &Event) -> bool {
-        let place = match event {
+        let node_index = match event {
             Event::ToHome(..) | Event::Commit(..) => self.home_node,
             Event::ToNode(node, _) => {
-                (0..NODES).find(|place| NodeId::numbered(place + 1) == *node).expect("a node of ours")
+                (0..NODES).find(|node_index| NodeId::numbered(node_index + 1) == *node).expect("a node of ours")
             }
         };
-        self.nodes[place].paused_us > self.now_us
+        self.nodes[node_index].paused_us > self.now_us
     }
 
     fn disturb(&mut self) {
         if self.dice.roll(5_000) == 0 {
-            let place = self.dice.roll(NODES as u64) as usize;
-            self.nodes[place].paused_us = self.now_us + self.dice.roll(2_500_000);
+            let node_index = self.dice.roll(NODES as u64) as usize;
+            self.nodes[node_index].paused_us = self.now_us + self.dice.roll(2_500_000);
         }
         // A new home, when the old one can no longer believe that it leads.
         let paused = self.nodes[self.home_node].paused_us > self.now_us;
@@ -387,15 +387,15 @@ impl Bus {
     }
 
     /// Restarts a node with the journal on its disk.
-    fn restart(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
-        let (id, incarnation) = (NodeId::numbered(place + 1), Incarnation(place as u64 + 1));
+    fn restart(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
+        let (id, incarnation) = (NodeId::numbered(node_index + 1), Incarnation(node_index as u64 + 1));
         node.agent = Agent::new(GroupId(0), id, incarnation, Config::default(), &node.journal);
         node.sequences = Sequences::default();
-        node.sequences.opened(100 + place as u64);
+        node.sequences.opened(100 + node_index as u64);
         (node.lines, node.paused_us) = (Lines::default(), 0);
         node.flushing.clear();
-        self.operations.retain(|_, operation| operation.node != place);
+        self.operations.retain(|_, operation| operation.node != node_index);
     }
 }
 
@@ -464,16 +464,16 @@ fn what_was_refused_is_not_done_by_a_late_copy() {
 
 #[test]
 fn a_node_that_goes_gives_back_what_it_does_not_know_to_own() {
-    let (place, mut forgotten) = (2, 0);
-    let (node, life) = (NodeId::numbered(place + 1), Incarnation(place as u64 + 1));
+    let (node_index, mut forgotten) = (2, 0);
+    let (node, life) = (NodeId::numbered(node_index + 1), Incarnation(node_index as u64 + 1));
     for seed in 0..short_or_full(8, 20) {
         let mut bus = Bus::new(seed);
         bus.steps(10_000);
-        bus.restart(place);
-        forgotten += if bus.nodes[place].agent.is_drained() { bus.memory.owned_by(node, life).count() } else { 0 };
-        bus.agent(place, |agent, turn| agent.drain(turn));
+        bus.restart(node_index);
+        forgotten += if bus.nodes[node_index].agent.is_drained() { bus.memory.owned_by(node, life).count() } else { 0 };
+        bus.agent(node_index, |agent, turn| agent.drain(turn));
         let begun_us = bus.now_us;
-        while !bus.nodes[place].agent.is_released() {
+        while !bus.nodes[node_index].agent.is_released() {
             bus.steps(1);
             assert!(bus.now_us < begun_us + 20_000_000, "seed {seed}: it may not go after 20 s");
         }

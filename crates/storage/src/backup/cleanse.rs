@@ -2,7 +2,7 @@
 //!
 //! | record | in the new cluster |
 //! | --- | --- |
-//! | lock, queue, message and its body, session, the date | kept as it is: leases and timeouts continue in log time, and a repeated command gets its first answer |
+//! | lock, queue, message and its body, session, the wall-clock time | kept as it is: leases and timeouts continue in log time, and a repeated command gets its first answer |
 //! | cache key | the value in main memory is kept; the key has no owner |
 //! | nodes on the bus, whether Redis is the main memory | dropped: the new nodes say these themselves |
 //! | list of nodes, generation, floor of the tokens | dropped: the [`Successor`](super::Successor) has its own |

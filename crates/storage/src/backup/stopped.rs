@@ -64,7 +64,7 @@ impl Stopped {
             Some(roster) => roster,
             // A restored node has its list in the bootstrap until it runs.
             None => stored_bootstrap(path, &identity)?
-                .map(|kept| kept.roster)
+                .map(|bootstrap| bootstrap.roster)
                 .filter(Roster::is_restored)
                 .unwrap_or_default(),
         };

@@ -24,7 +24,7 @@ use super::index::{BodyLocation, Living, Turnover};
 use super::{BodyBytes, FILES_SPARE};
 
 /// The extension of body files.
-const ENDING: &str = ".bodies";
+const SUFFIX: &str = ".bodies";
 /// The length of a record's header in bytes.
 pub(super) const HEADER_BYTES: usize = 20;
 /// Maximum bytes buffered in memory before they are handed to the operating system.
@@ -32,11 +32,11 @@ const BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The file name for a file number.
 pub(super) fn name_of(number: u64) -> String {
-    format!("{number:010}{ENDING}")
+    format!("{number:010}{SUFFIX}")
 }
 
 fn number_of(name: &str) -> Option<u64> {
-    name.strip_suffix(ENDING)?.parse().ok()
+    name.strip_suffix(SUFFIX)?.parse().ok()
 }
 
 /// A record as stored in a file.

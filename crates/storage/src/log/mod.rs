@@ -134,7 +134,7 @@ struct Needed {
     stated_by: u64,
 }
 
-/// A span of time over which the log measures how much is written.
+/// An interval over which the log measures how much is written.
 #[derive(Clone, Copy, Debug, Default)]
 struct Interval {
     began_us: u64,

@@ -16,7 +16,7 @@ use super::format::Owner;
 use super::medium::{Medium, MediumFile as _};
 
 /// The extension of segment files.
-const ENDING: &str = ".segment";
+const SUFFIX: &str = ".segment";
 /// The file that is prepared for the next segment.
 const SPARE: &str = "spare";
 /// Bytes of zeros that a segment writes ahead of its records at a time.
@@ -46,12 +46,12 @@ pub(super) struct Directory<M> {
 }
 
 fn name_of(number: u64) -> String {
-    format!("{number:020}{ENDING}")
+    format!("{number:020}{SUFFIX}")
 }
 
 /// The segment number in a file name; None if the file is not a segment.
 pub fn segment_number(name: &str) -> Option<u64> {
-    name.strip_suffix(ENDING)?.parse().ok()
+    name.strip_suffix(SUFFIX)?.parse().ok()
 }
 
 impl<M: Medium> Directory<M> {

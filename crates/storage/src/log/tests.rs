@@ -291,7 +291,7 @@ fn idle_log_shrinks_but_log_busy_with_small_rounds_does_not() {
         (before, log.segments())
     };
     let (before, busy) = segments_after(1_000);
-    assert!(busy >= before, "{before} segments, then {busy}: it looked at all that counts again and again");
+    assert!(busy >= before, "{before} segments, then {busy}: it scanned all live records again and again");
     let (before, quiet) = segments_after(20_000_000);
     assert!(quiet < before && quiet <= 2, "{before} segments, then {quiet}");
 }

@@ -60,13 +60,13 @@ type ValueAndLine = (Option<Vec<u8>>, Option<Vec<u8>>, i64);
 
 impl Server {
     /// Parses a URL such as `redis://user:password@host:6379/0`, or `rediss://` for TLS, without connecting. With TLS,
-    /// the server's certificate must be signed by `authority`, which holds certificates in PEM format, or by an
-    /// authority that this machine trusts if `authority` is None.
+    /// the server's certificate must be signed by a CA in `ca_pem`, which holds certificates in PEM format, or by a CA
+    /// that this machine trusts if `ca_pem` is None.
     ///
     /// # Errors
-    /// If the URL is invalid, if the authority's certificates cannot be read, or if they are given for a connection
+    /// If the URL is invalid, if the CA certificates cannot be read, or if they are given for a connection
     /// without TLS.
-    pub fn new(url: &str, cluster: u64, authority: Option<Vec<u8>>) -> Result<Self, String> {
+    pub fn new(url: &str, cluster: u64, ca_pem: Option<Vec<u8>>) -> Result<Self, String> {
         // Selects one of rustls' two cryptography libraries. A process can do that only once, so an earlier choice
         // stays.
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -77,14 +77,14 @@ impl Server {
         let encrypted = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
         // Each call is one small packet, which must not wait for the acknowledgement of the one before.
         let info = info.set_redis_settings(settings).set_tcp_settings(TcpSettings::default().set_nodelay(true));
-        let client = match authority {
+        let client = match ca_pem {
             None => Client::open(info).map_err(what)?,
             Some(_) if !encrypted => {
-                return Err("an authority's certificate needs a rediss:// URL: redis:// does not use TLS".to_owned());
+                return Err("a CA certificate needs a rediss:// URL: redis:// does not use TLS".to_owned());
             }
             Some(pem) => {
                 let certificates = TlsCertificates { client_tls: None, root_cert: Some(pem) };
-                let what = |error: RedisError| format!("the authority's certificates cannot be read: {error}");
+                let what = |error: RedisError| format!("the CA certificates cannot be read: {error}");
                 Client::build_with_tls(info, certificates).map_err(what)?
             }
         };

@@ -6,8 +6,8 @@ use trine_protocol::limits::KEY_BYTES_MAX;
 use super::errors::lost_or_refused;
 use super::{MemoryError, VALUE_PREFIX};
 
-/// How many of its keys Redis looks at for one page.
-const LOOKS_PER_PAGE: u64 = 2_000;
+/// How many of its keys Redis scans for one page.
+const KEYS_SCANNED_PER_PAGE: u64 = 2_000;
 
 /// A pass over the keys with a prefix. It finds each key that exists from its start to its end, and may find one twice.
 pub struct Scan {
@@ -38,7 +38,7 @@ impl Scan {
     pub async fn page(&mut self) -> Result<Option<Vec<String>>, MemoryError> {
         let Some(cursor) = self.cursor else { return Ok(None) };
         let mut scan = redis::cmd("SCAN");
-        scan.arg(cursor).arg("MATCH").arg(self.pattern.as_str()).arg("COUNT").arg(LOOKS_PER_PAGE);
+        scan.arg(cursor).arg("MATCH").arg(self.pattern.as_str()).arg("COUNT").arg(KEYS_SCANNED_PER_PAGE);
         scan.arg("TYPE").arg("string");
         let (next, names): (u64, Vec<Vec<u8>>) =
             scan.query_async(&mut self.connection).await.map_err(|error| lost_or_refused(&error, ""))?;

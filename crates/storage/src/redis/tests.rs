@@ -348,7 +348,7 @@ async fn pulse_ends_when_redis_does_not_serve_although_the_connection_holds() {
 
 #[tokio::test]
 #[ignore = "needs redis-server"]
-async fn pulse_names_the_right_that_it_lacks() {
+async fn pulse_names_the_permission_that_it_lacks() {
     let redis = Redis::start();
     let (connection, _pushes) = redis.connect().await;
     redis.outside(&["ACL", "SETUSER", "default", "resetkeys", "~trine:cluster", "~trine:fence:*"]).await;
@@ -417,7 +417,7 @@ fn start_with_tls() -> (Redis, u16, String) {
 
 #[tokio::test]
 #[ignore = "needs redis-server"]
-async fn tls_connection_trusts_only_the_given_authority() {
+async fn tls_connection_trusts_only_the_given_ca() {
     let (_redis, port, pem) = start_with_tls();
     let url = format!("rediss://localhost:{port}/0");
     let server = Server::new(&url, CLUSTER, Some(pem.into_bytes())).expect("a URL");
@@ -433,8 +433,8 @@ async fn tls_connection_trusts_only_the_given_authority() {
     // The server runs by now, so a client that does not trust its certificate fails for that reason, not because the
     // server is missing.
     let stranger = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate").cert.pem();
-    for authority in [None, Some(stranger.into_bytes())] {
-        let server = Server::new(&url, CLUSTER, authority).expect("a URL");
+    for ca_pem in [None, Some(stranger.into_bytes())] {
+        let server = Server::new(&url, CLUSTER, ca_pem).expect("a URL");
         let Err(refused) = server.connect(mpsc::channel(1).0).await else {
             panic!("an untrusted certificate was accepted")
         };

@@ -181,13 +181,13 @@ impl SimulatedDisk for ByteDisk {
     fn rot(&mut self, below: Draw<'_>) -> bool {
         assert!(self.log.is_none(), "a bit that flips under a running process is found at its next start");
         let (last, end) = self.proven;
-        let mut places = Vec::new();
+        let mut segments = Vec::new();
         for name in self.files.names().expect("names are in memory") {
             let Some(number) = segment_number(&name).filter(|number| *number <= last) else { continue };
             let bytes = self.files.read(&name).expect("bytes are in memory").len() as u64;
-            places.push((name, if number == last { end.min(bytes) } else { bytes }));
+            segments.push((name, if number == last { end.min(bytes) } else { bytes }));
         }
-        let total: u64 = places.iter().map(|(_, bytes)| bytes).sum();
+        let total: u64 = segments.iter().map(|(_, bytes)| bytes).sum();
         if total == 0 {
             return false;
         }
@@ -195,7 +195,7 @@ impl SimulatedDisk for ByteDisk {
             self.sound = Some(self.files.copy());
         }
         let mut at = below(total);
-        for (name, bytes) in places {
+        for (name, bytes) in segments {
             if at < bytes {
                 self.files.flip(&name, at, below(8) as u32);
                 break;

@@ -42,34 +42,34 @@ impl Copy {
         let (temporary, memory) = (std::env::temp_dir(), &*spare_directory());
         // A start may have been killed within `replace`.
         sync_directory(store)?;
-        // The number of a device may change with a reboot. Only the other places have copies of other stores.
-        for (place, own) in [(store, NAME), (&temporary, &prefix), (memory, &prefix)] {
+        // The number of a device may change with a reboot. Only the other directories have copies of other stores.
+        for (parent, own) in [(store, NAME), (&temporary, &prefix), (memory, &prefix)] {
             // The copy of a start that was killed only takes space, so a failure to remove it is harmless.
-            for name in names_in(place).unwrap_or_default().into_iter().filter(|name| name.starts_with(own)) {
-                let _ = fs::remove_dir_all(place.join(name));
+            for name in names_in(parent).unwrap_or_default().into_iter().filter(|name| name.starts_with(own)) {
+                let _ = fs::remove_dir_all(parent.join(name));
             }
         }
         // Other processes use a disk too, so one on which the copy takes half of the free space at most comes first.
-        for (place, needed) in
+        for (parent, needed) in
             [2 * bytes, bytes].into_iter().flat_map(|needed| [(store, needed), (&*temporary, needed)])
         {
-            if Folder::at(place).free_bytes().is_some_and(|free| free < needed + SPARE_BYTES) {
+            if Folder::at(parent).free_bytes().is_some_and(|free| free < needed + SPARE_BYTES) {
                 continue;
             }
-            if let Ok(copy) = Self::make(place, &prefix, &files, Medium::Disk) {
-                return Ok(Self { is_beside_original: place == store, ..copy });
+            if let Ok(copy) = Self::make(parent, &prefix, &files, Medium::Disk) {
+                return Ok(Self { is_beside_original: parent == store, ..copy });
             }
         }
-        let in_memory = |place| Self::make(place, &prefix, &files, Medium::Memory);
+        let in_memory = |parent| Self::make(parent, &prefix, &files, Medium::Memory);
         in_memory(memory).or_else(|_| in_memory(&temporary)).or_else(|_| in_memory(store)).map_err(|source| {
             let what = format!("copy {} for its check (TMPDIR may name a directory for that)", original.display());
             StorageError::Io { what, source }
         })
     }
 
-    fn make(place: &Path, prefix: &str, files: &[PathBuf], medium: Medium) -> io::Result<Self> {
+    fn make(parent: &Path, prefix: &str, files: &[PathBuf], medium: Medium) -> io::Result<Self> {
         let private = Permissions::from_mode(0o700);
-        let folder = tempfile::Builder::new().prefix(prefix).permissions(private).tempdir_in(place)?;
+        let folder = tempfile::Builder::new().prefix(prefix).permissions(private).tempdir_in(parent)?;
         let mut in_memory = None;
         for file in files {
             let target = folder.path().join(file.file_name().expect("an entry has a name"));
@@ -88,7 +88,7 @@ impl Copy {
         self.folder.path()
     }
 
-    /// Takes the place of the original in one durable step, and removes it. Returns false if the file system cannot
+    /// Replaces the original in one durable step, and removes it. Returns false if the file system cannot
     /// exchange two folders.
     pub(super) fn replace(self, original: &Path) -> Result<bool, StorageError> {
         for file in names_in(self.path())?.into_iter().map(|name| self.path().join(name)) {

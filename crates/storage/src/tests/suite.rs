@@ -456,13 +456,13 @@ fn staged_pieces_count_for_nothing_until_they_are_installed(disk: &mut dyn Disk)
     assert_eq!(disk.state().snapshot(G, u64::MAX).unwrap(), Some(snapshot(9, 1, &[(BODY_3, "new")])));
 }
 
-fn runs_of_cells_are_loaded_in_their_place_and_blobs_are_not(disk: &mut dyn Disk) {
-    let filed = body_key(record::blob_id(3));
+fn slabs_are_loaded_in_key_order_and_blobs_are_not_loaded(disk: &mut dyn Disk) {
+    let blob_key = body_key(record::blob_id(3));
     let runs = [0, 63, 64, 900].map(record::slab_key);
     let keys = [&[b"a1".to_vec(), b"a2".to_vec()][..], &runs, &[b"c1".to_vec(), b"q1".to_vec()]].concat();
     let loaded: Records = (0..).zip(keys).map(|(number, key)| (key, vec![number; 300].into())).collect();
     let mut written = checkpoint(G, 5, 1, &[(BODY_1, Some("body"))]);
-    written.changes.push(Change { key: filed.clone(), value: Some(vec![7; 10_000]) });
+    written.changes.push(Change { key: blob_key.clone(), value: Some(vec![7; 10_000]) });
     written.changes.extend(loaded.iter().map(|(key, value)| Change { key: key.clone(), value: Some(value.to_vec()) }));
     round(disk, &[entries(G, 1, 9, 1)]);
     checkpointed(disk, &written);
@@ -487,7 +487,7 @@ fn runs_of_cells_are_loaded_in_their_place_and_blobs_are_not(disk: &mut dyn Disk
     let whole = Checkpoint { whole: true, ..checkpoint(G, 5, 1, &[]) };
     send_in_pieces(disk, G, other, |_, sender| sender.checkpointed(&whole));
     assert_eq!(after_restart(disk, other).state, loaded);
-    assert_eq!(disk.state().read(other, &filed).unwrap(), Some(vec![7; 10_000].into()));
+    assert_eq!(disk.state().read(other, &blob_key).unwrap(), Some(vec![7; 10_000].into()));
 }
 
 fn snapshot_keeps_only_a_matching_suffix(disk: &mut dyn Disk) {
@@ -589,7 +589,7 @@ conformance! {
     snapshot_has_the_whole_state_of_its_group
     a_state_is_sent_in_pieces_while_it_changes
     staged_pieces_count_for_nothing_until_they_are_installed
-    runs_of_cells_are_loaded_in_their_place_and_blobs_are_not
+    slabs_are_loaded_in_key_order_and_blobs_are_not_loaded
     snapshot_keeps_only_a_matching_suffix
     snapshot_and_later_entries_are_one_write
     crash_between_install_and_write_is_finished

@@ -13,39 +13,39 @@ const ROOM: usize = 100;
 
 struct Cache {
     order: S3Fifo,
-    places: BTreeMap<String, Place>,
+    indexes: BTreeMap<String, LineIndex>,
 }
 
 impl Cache {
     fn new() -> Self {
-        Self { order: S3Fifo::new(ROOM), places: BTreeMap::new() }
+        Self { order: S3Fifo::new(ROOM), indexes: BTreeMap::new() }
     }
 
     fn insert(&mut self, key: &str, bytes: usize) {
-        assert!(self.places.insert(key.to_owned(), self.order.insert(key.into(), bytes)).is_none(), "{key} is new");
+        assert!(self.indexes.insert(key.to_owned(), self.order.insert(key.into(), bytes)).is_none(), "{key} is new");
     }
 
     fn visit(&mut self, key: &str, times: usize) {
-        (0..times).for_each(|_| self.order.visits(self.places[key]).bump());
+        (0..times).for_each(|_| self.order.visits(self.indexes[key]).bump());
     }
 
-    /// Evicts until there is room, within the looks of one step. The keys that went.
+    /// Evicts until there is room, within the scan budget of one step. The keys that went.
     fn make_room(&mut self) -> Vec<String> {
-        let (mut looks, mut gone) = (LOOKS_MAX, Vec::new());
+        let (mut budget, mut gone) = (SCAN_MAX, Vec::new());
         while self.order.bytes() > ROOM
-            && let Some((place, key)) = self.order.victim(&mut looks)
+            && let Some((index, key)) = self.order.victim(&mut budget)
         {
             gone.push(key.to_owned());
-            self.order.evict(place);
+            self.order.evict(index);
         }
-        gone.iter().for_each(|key| assert!(self.places.remove(key).is_some(), "{key} was there"));
+        gone.iter().for_each(|key| assert!(self.indexes.remove(key).is_some(), "{key} was there"));
         self.order.check();
         gone
     }
 
     /// A key is asked for, and there is room again.
     fn ask(&mut self, key: &str) -> Vec<String> {
-        if self.places.contains_key(key) {
+        if self.indexes.contains_key(key) {
             self.visit(key, 1);
             return Vec::new();
         }
@@ -54,7 +54,7 @@ impl Cache {
     }
 
     fn remove(&mut self, key: &str) {
-        self.order.remove(self.places.remove(key).expect("it is there"));
+        self.order.remove(self.indexes.remove(key).expect("it is there"));
     }
 }
 
@@ -81,7 +81,7 @@ fn what_comes_back_soon_outlives_a_scan_and_what_comes_back_late_does_not() {
     cache.ask("scan19");
     cache.ask("scan0");
     (30..60).for_each(|n| drop(cache.ask(&format!("scan{n}"))));
-    assert!(cache.places.contains_key("scan19") && !cache.places.contains_key("scan0"), "{:?}", cache.places);
+    assert!(cache.indexes.contains_key("scan19") && !cache.indexes.contains_key("scan0"), "{:?}", cache.indexes);
 }
 
 #[test]
@@ -106,25 +106,29 @@ fn a_visited_line_of_the_main_queue_goes_round_and_pays_a_visit_for_it() {
 }
 
 #[test]
-fn a_step_looks_at_so_many_lines_and_then_takes_the_one_that_it_has() {
+fn a_step_scans_a_bounded_number_of_lines_and_then_evicts_the_last() {
     let mut order = S3Fifo::new(1_000);
-    let places: Vec<Place> = (0..100).map(|n| order.insert(n.to_string().into(), 20)).collect();
-    let visit_all = |order: &S3Fifo| places.iter().for_each(|place| (0..3).for_each(|_| order.visits(*place).bump()));
+    let indexes: Vec<LineIndex> = (0..100).map(|n| order.insert(n.to_string().into(), 20)).collect();
+    let visit_all = |order: &S3Fifo| indexes.iter().for_each(|index| (0..3).for_each(|_| order.visits(*index).bump()));
     visit_all(&order);
-    let mut looks = 0;
-    assert_eq!(order.victim(&mut looks), None, "no look is left");
+    let mut budget = 0;
+    assert_eq!(order.victim(&mut budget), None, "the budget is used up");
     // All of the small queue is wanted, and all but a tenth of the room moves, step after step.
     for step in 0..5 {
-        let mut looks = LOOKS_MAX;
-        assert_eq!((order.victim(&mut looks), looks), (None, 0), "step {step}");
+        let mut budget = SCAN_MAX;
+        assert_eq!((order.victim(&mut budget), budget), (None, 0), "step {step}");
     }
-    let mut looks = LOOKS_MAX;
-    assert_eq!(order.victim(&mut looks), Some((places[0], "0")), "95 have moved, and the visits of each are wiped out");
-    assert_eq!(looks, 0);
+    let mut budget = SCAN_MAX;
+    assert_eq!(
+        order.victim(&mut budget),
+        Some((indexes[0], "0")),
+        "95 have moved, and the visits of each are wiped out"
+    );
+    assert_eq!(budget, 0);
     visit_all(&order);
-    let mut looks = LOOKS_MAX;
-    assert_eq!(order.victim(&mut looks), Some((places[15], "15")), "the last that is looked at goes");
-    assert_eq!((looks, order.visits(places[14]).get(), order.visits(places[15]).get()), (0, 2, 3));
+    let mut budget = SCAN_MAX;
+    assert_eq!(order.victim(&mut budget), Some((indexes[15], "15")), "the last that is scanned goes");
+    assert_eq!((budget, order.visits(indexes[14]).get(), order.visits(indexes[15]).get()), (0, 2, 3));
     order.check();
 }
 
@@ -144,7 +148,7 @@ fn a_line_larger_than_all_the_room_goes_and_nothing_else() {
     assert_eq!(cache.ask("c"), ["2"]);
     assert_eq!(cache.ask("d"), ["5"], "3 and 4 are in the main queue");
     cache.visit("4", 3);
-    cache.order.resize(cache.places["4"], ROOM + 1);
+    cache.order.resize(cache.indexes["4"], ROOM + 1);
     assert_eq!(cache.make_room(), ["4"]);
 }
 
@@ -154,7 +158,7 @@ fn bytes_count_and_not_lines() {
     cache.insert("half", 50);
     (0..5).for_each(|n| cache.insert(&n.to_string(), 10));
     assert!(cache.make_room().is_empty());
-    cache.order.resize(cache.places["4"], 11);
+    cache.order.resize(cache.indexes["4"], 11);
     assert_eq!(cache.make_room(), ["half"], "one byte too many");
     assert_eq!(cache.order.bytes(), 51);
     cache.insert("more", 59);
@@ -162,16 +166,16 @@ fn bytes_count_and_not_lines() {
 }
 
 #[test]
-fn what_is_spared_is_looked_at_after_the_others_of_its_queue() {
+fn a_spared_line_is_scanned_after_the_others_of_its_queue() {
     let mut cache = Cache::new();
     for key in ["a", "b", "c"] {
         cache.insert(key, 30);
     }
     let named: Vec<String> = (0..4)
         .map(|_| {
-            let (place, key) = cache.order.victim(&mut LOOKS_MAX.clone()).expect("there are some");
+            let (index, key) = cache.order.victim(&mut SCAN_MAX.clone()).expect("there are some");
             let key = key.to_owned();
-            cache.order.spare(place);
+            cache.order.spare(index);
             key
         })
         .collect();
@@ -194,7 +198,7 @@ fn a_line_of_the_main_queue_that_was_removed_comes_back_into_it_and_one_of_the_s
         cache.ask(key);
     }
     (0..20).for_each(|n| drop(cache.ask(&format!("scan{n}"))));
-    assert!(cache.places.contains_key("main") && !cache.places.contains_key("small-too"), "{:?}", cache.places);
+    assert!(cache.indexes.contains_key("main") && !cache.indexes.contains_key("small-too"), "{:?}", cache.indexes);
 }
 
 #[test]
@@ -208,11 +212,11 @@ fn what_was_removed_leaves_no_garbage_that_grows() {
             cache.ask(&format!("evicted{}", n - n % 2));
         }
     }
-    assert!(cache.order.queues.places() <= 12, "{} places", cache.order.queues.places());
+    assert!(cache.order.queues.table_len() <= 12, "{} slots", cache.order.queues.table_len());
     assert!(cache.order.ghosts.len() <= 9, "{} ghosts", cache.order.ghosts.len());
-    let keys: Vec<String> = cache.places.keys().cloned().collect();
+    let keys: Vec<String> = cache.indexes.keys().cloned().collect();
     keys.iter().for_each(|key| cache.remove(key));
-    assert_eq!((cache.order.queues.places(), cache.order.bytes(), cache.order.lines()), (0, 0, 0));
+    assert_eq!((cache.order.queues.table_len(), cache.order.bytes(), cache.order.lines()), (0, 0, 0));
 }
 
 #[test]
@@ -285,11 +289,12 @@ impl Model {
     }
 
     fn victim(&mut self) -> Option<String> {
-        for look in 1..=LOOKS_MAX {
+        for scanned in 1..=SCAN_MAX {
             let small_bytes: usize = self.small.iter().map(|line| line.bytes).sum();
             let main = small_bytes <= ROOM / 10 && !self.main.is_empty();
             let line = if main { self.main.first() } else { self.small.first() }?.clone();
-            let stays = if main { line.visits > 0 && look < LOOKS_MAX } else { line.visits >= 2 && line.bytes <= ROOM };
+            let stays =
+                if main { line.visits > 0 && scanned < SCAN_MAX } else { line.visits >= 2 && line.bytes <= ROOM };
             if !stays {
                 return Some(line.key);
             }
@@ -308,7 +313,7 @@ fn it_does_what_plain_lists_do() {
         for _ in 0..400 {
             let key = random.below(30).to_string();
             let bytes = random.between(0, 12) as usize + if random.chance(20) { ROOM } else { 0 };
-            match (cache.places.get(&key).copied(), random.below(10)) {
+            match (cache.indexes.get(&key).copied(), random.below(10)) {
                 (None, _) => {
                     cache.insert(&key, bytes);
                     model.insert(&key, bytes);
@@ -317,8 +322,8 @@ fn it_does_what_plain_lists_do() {
                     cache.remove(&key);
                     model.goes(&key, false);
                 }
-                (Some(place), 1) => {
-                    cache.order.resize(place, bytes);
+                (Some(index), 1) => {
+                    cache.order.resize(index, bytes);
                     model.line(&key).bytes = bytes;
                     model.oversize_first(&key);
                 }
@@ -328,15 +333,15 @@ fn it_does_what_plain_lists_do() {
                 }
             }
             while cache.order.bytes() > ROOM {
-                let named = cache.order.victim(&mut LOOKS_MAX.clone()).map(|(place, key)| (place, key.to_owned()));
+                let named = cache.order.victim(&mut SCAN_MAX.clone()).map(|(index, key)| (index, key.to_owned()));
                 assert_eq!(named.as_ref().map(|(_, key)| key), model.victim().as_ref(), "seed {seed}");
-                let Some((place, key)) = named else { break };
+                let Some((index, key)) = named else { break };
                 if random.chance(300) {
-                    cache.order.spare(place);
+                    cache.order.spare(index);
                     model.spare(&key);
                 } else {
-                    cache.order.evict(place);
-                    cache.places.remove(&key);
+                    cache.order.evict(index);
+                    cache.indexes.remove(&key);
                     model.goes(&key, true);
                     evicted += 1;
                 }

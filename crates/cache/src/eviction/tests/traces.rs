@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trine_base::random::Random;
 
-use crate::eviction::{LOOKS_MAX, Place, S3Fifo};
+use crate::eviction::{LineIndex, S3Fifo, SCAN_MAX};
 
 /// Keys that are asked for by Zipf's law; numbers from here on belong to keys that are asked for once.
 const KEYS: usize = 100_000;
@@ -52,29 +52,29 @@ impl Cache for Lru {
 struct S3 {
     bytes_max: usize,
     order: S3Fifo,
-    places: Vec<Option<Place>>,
+    indexes: Vec<Option<LineIndex>>,
 }
 
 impl S3 {
     fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, order: S3Fifo::new(bytes_max), places: vec![None; KEYS + REQUESTS] }
+        Self { bytes_max, order: S3Fifo::new(bytes_max), indexes: vec![None; KEYS + REQUESTS] }
     }
 }
 
 impl Cache for S3 {
     fn ask(&mut self, key: usize, bytes: usize) -> bool {
-        if let Some(place) = self.places[key] {
-            self.order.visits(place).bump();
+        if let Some(index) = self.indexes[key] {
+            self.order.visits(index).bump();
             return true;
         }
-        self.places[key] = Some(self.order.insert(key.to_string().into(), bytes));
-        let mut looks = LOOKS_MAX;
+        self.indexes[key] = Some(self.order.insert(key.to_string().into(), bytes));
+        let mut budget = SCAN_MAX;
         while self.order.bytes() > self.bytes_max
-            && let Some((place, key)) = self.order.victim(&mut looks)
+            && let Some((index, key)) = self.order.victim(&mut budget)
         {
             let key: usize = key.parse().expect("the keys here are numbers");
-            self.places[key] = None;
-            self.order.evict(place);
+            self.indexes[key] = None;
+            self.order.evict(index);
         }
         false
     }

@@ -148,21 +148,20 @@ pub(super) struct CopiedValue {
     pub(super) checksum: u64,
 }
 
-/// Stands for the checksum of a blob, which the home never sees. No value has it: theirs are 0 or odd.
+/// Stands for the checksum of a blob, whose bytes the home never sees. Real checksums are 0 or odd, so none equals it.
 const UNKNOWN_CHECKSUM: u64 = 2;
 
 impl CopiedValue {
     /// The value that the home sends for a key now.
     pub(super) fn sent(memory: &Memory, key: &str, value: &Versioned) -> Self {
         let is_empty = value.value.as_ref().is_some_and(|value| value.is_empty());
-        match is_empty && memory.is_authoritative(key) && memory.filed(key).is_some() {
-            true => Self { version: value.version, checksum: UNKNOWN_CHECKSUM },
-            false => Self::of(value),
-        }
+        // A blob is empty in main memory. The node reads its bytes from the state store before it sends the message.
+        let is_blob = is_empty && memory.is_authoritative(key) && memory.filed(key).is_some();
+        if is_blob { Self { version: value.version, checksum: UNKNOWN_CHECKSUM } } else { Self::of(value) }
     }
 
     pub(super) fn known_checksum(&self) -> Option<u64> {
-        (self.checksum != UNKNOWN_CHECKSUM).then_some(self.checksum)
+        if self.checksum == UNKNOWN_CHECKSUM { None } else { Some(self.checksum) }
     }
 
     pub(super) fn is_absence(&self) -> bool {
@@ -238,8 +237,7 @@ impl Home {
 
     /// The key may have been written in Redis.
     fn suspect(&mut self, memory: &Memory, key: &str) {
-        let transaction = self.directory.get_mut(key).and_then(|entry| entry.transaction.as_deref_mut());
-        if let Some(Transaction { phase: Phase::Redis { poisoned }, .. }) = transaction {
+        if let Some(Phase::Redis { poisoned }) = self.directory.phase_mut(key) {
             mark(Rare::FetchPoisoned);
             *poisoned = true;
         }
@@ -250,7 +248,7 @@ impl Home {
         }
     }
 
-    /// Has the copies of a key compared with what Redis has.
+    /// Queues a comparison of the key's copies with the value in Redis.
     pub(super) fn queue_refresh(&mut self, key: &str) {
         if self.directory.view(key).is_none_or(|entry| entry.sharers.is_empty()) {
             return;
@@ -266,7 +264,7 @@ impl Home {
     /// Whether a request depends on a value that only Redis has, and that was not fetched for it yet.
     pub(super) fn needs_redis(&self, memory: &Memory, key: &str, request: &BusRequest) -> bool {
         let reads = match &request.kind {
-            RequestKind::Read | RequestKind::FillRight { .. } | RequestKind::Refresh => true,
+            RequestKind::Read | RequestKind::FillLease { .. } | RequestKind::Refresh => true,
             RequestKind::Write { mutation, .. } => mutation.depends_on_value(),
             RequestKind::WriteBack { .. } | RequestKind::Expire { .. } | RequestKind::Recall | RequestKind::Hold(_) => {
                 false
@@ -302,16 +300,18 @@ impl Home {
             // The key was written since the home asked.
             _ if matches!(phase, Phase::Redis { poisoned: true }) => self.fetch(turn, key, request),
             Err(why) => {
-                self.fetch_failed(turn, key, request, away(format!("Redis does not give key '{key}': {why}")));
+                let what = format!("Redis does not give key '{key}': {why}");
+                self.fetch_failed(turn, key, request, away(what));
             }
             Ok(fetched) => {
-                let newest = newest_of(fetched, entry.copied, turn.memory.cell(key).as_ref());
-                let is_news = !entry.sharers.is_empty() && entry.copied != Some(CopiedValue::of(&newest));
-                let reads = matches!(request.kind, RequestKind::Read | RequestKind::FillRight { .. });
+                let cell = turn.memory.cell(key);
+                let newest = newest_of(fetched, entry.copied, cell.as_ref());
+                let copies_are_stale = !entry.sharers.is_empty() && entry.copied != Some(CopiedValue::of(&newest));
+                let reads = matches!(request.kind, RequestKind::Read | RequestKind::FillLease { .. });
                 entry.fetched = Some(newest);
                 if let RequestKind::Refresh = request.kind {
                     self.compare_copies(turn, key, request);
-                } else if reads && is_news && !bugs::has(Bug::ReadHidesOutsideWrite) {
+                } else if reads && copies_are_stale && !bugs::has(Bug::ReadHidesOutsideWrite) {
                     // The home remembers one value for all copies. Beside a new copy, the old ones would pass every
                     // later comparison.
                     entry.waiting.push_front(request);
@@ -348,8 +348,8 @@ impl Home {
     /// Begins a transaction that ends when every copy is dropped.
     pub(super) fn drop_copies(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
         self.invalidate(turn, key, request, None);
-        let transaction = self.directory.get_mut(key).and_then(|entry| entry.transaction.as_deref_mut());
-        if let Some(Transaction { phase: Phase::Commit { done, .. }, .. }) = transaction {
+        // There is no command to wait for.
+        if let Some(Phase::Commit { done, .. }) = self.directory.phase_mut(key) {
             *done = Some(Done::Dropped);
         }
         self.finish(turn, key);
@@ -358,7 +358,10 @@ impl Home {
     /// The newest value of a key without an owner: the log's, or else that of Redis.
     pub(super) fn newest(&self, memory: &Memory, key: &str) -> Versioned {
         let fetched = self.directory.get(key).and_then(|entry| entry.fetched.as_ref());
-        fetched.filter(|_| !memory.is_authoritative(key)).cloned().unwrap_or_else(|| memory.stored(key))
+        match fetched {
+            Some(fetched) if !memory.is_authoritative(key) => fetched.clone(),
+            _ => memory.stored(key),
+        }
     }
 }
 
@@ -373,12 +376,14 @@ fn away(what: String) -> Error {
 /// The value that Redis has, as main memory would return it.
 fn newest_of(fetched: Fetched, copied: Option<CopiedValue>, cell: Option<&Cell>) -> Versioned {
     let Fetched { mut value, has_version } = fetched;
+    // If Redis could not store a version, an unchanged value keeps the one that its copies have.
     if let Some(copied) = copied
         && !has_version
         && copied.checksum == checksum(&value)
     {
         value.version = copied.version;
     }
+    // Main memory keeps the expiry of a value that it has stored in Redis.
     if let Some(cell) = cell
         && cell.stored.version == value.version
     {

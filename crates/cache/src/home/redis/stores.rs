@@ -1,8 +1,8 @@
 //! Values go from the log to Redis, and then leave the log.
 //!
-//! The home walks through the keys that Redis lacks, oldest first, and begins again at the end. A key that Redis
-//! refuses is behind it then, and holds up no other. Deletions have a walk of their own, because a full Redis takes
-//! them.
+//! The home walks through the keys that Redis lacks, oldest first, and starts over when it reaches the end. The walk
+//! moves past a key that Redis refuses, so that key holds up no other. Deletions have a walk of their own, because a
+//! full Redis still accepts them.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ struct Walk {
     after: Option<(Version, String)>,
     /// Redis has refused a key since the beginning.
     refused: bool,
-    /// When it goes on.
+    /// The walk pauses until this instant.
     resumes_us: u64,
 }
 
@@ -77,17 +77,27 @@ impl Home {
                 continue;
             }
             self.walk_on(turn, lacking);
-            // At the end. Writes before the walk's place, and those that the log did not take, come now.
-            if self.redis.has_room() && self.redis.walk(lacking).after.take().is_some() {
-                if std::mem::take(&mut self.redis.walk(lacking).refused) {
-                    self.rest(turn, lacking);
-                } else {
-                    self.walk_on(turn, lacking);
-                }
+            // If there is room left, the walk has reached its end. It starts over, to find the writes behind its
+            // position and those whose `Flushed` the log did not take.
+            if !self.redis.has_room() {
+                continue;
+            }
+            let walk = self.redis.walk(lacking);
+            if walk.after.is_none() {
+                continue;
+            }
+            walk.after = None;
+            if walk.refused {
+                // Redis would probably refuse the same key again.
+                walk.refused = false;
+                self.pause_walk(turn, lacking);
+            } else {
+                self.walk_on(turn, lacking);
             }
         }
     }
 
+    /// Sends the keys after the walk's position to Redis, until the walk ends or [`STORES_MAX`] are in flight.
     fn walk_on(&mut self, turn: &mut HomeTurn<'_>, lacking: Lacking) {
         if bugs::has(Bug::DeletionsWaitBehindValues)
             && lacking == Lacking::Deletion
@@ -109,7 +119,7 @@ impl Home {
         }
     }
 
-    fn rest(&mut self, turn: &HomeTurn<'_>, lacking: Lacking) {
+    fn pause_walk(&mut self, turn: &HomeTurn<'_>, lacking: Lacking) {
         self.redis.walk(lacking).resumes_us = turn.now_us() + 5 * self.config.retry_us;
     }
 
@@ -131,7 +141,7 @@ impl Home {
                 let lacking = lacking_of(turn.memory, &key);
                 self.redis.walk(lacking).refused = true;
                 if refusal == StoreRefusal::Full {
-                    self.rest(turn, lacking);
+                    self.pause_walk(turn, lacking);
                 }
             }
         }
@@ -144,8 +154,8 @@ impl Home {
         turn.propose_standalone(Command::Flushed(Remove { key, version }));
     }
 
-    /// The log has heard that Redis has a key's value, or did not take the command that says so. The key may have been
-    /// written in Redis since, and was not checked.
+    /// A key's `Flushed` was applied or rejected. Another client may have written the key in Redis meanwhile, and
+    /// notices of that were ignored, so its copies are compared with Redis.
     pub(in crate::home) fn flushed(&mut self, key: &str) {
         self.redis.flushing.remove(key);
         if !bugs::has(Bug::NoRefreshAfterFlush) {
@@ -182,7 +192,8 @@ impl Home {
         }
     }
 
-    /// The log has removed an expired value. If Redis does not have it either, that need not be told.
+    /// The log has removed an expired value. If it was deleted in Redis first, the deletion need not be sent there
+    /// again.
     pub(in crate::home) fn removed(&mut self, turn: &mut HomeTurn<'_>, key: &str, left_redis: bool) {
         if left_redis && let Some(cell) = turn.memory.cell(key) {
             self.is_in_redis(turn, key.to_owned(), cell.stored.version);

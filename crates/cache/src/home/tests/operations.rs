@@ -73,7 +73,7 @@ fn a_write_that_was_done_is_not_refused_when_it_is_repeated() {
 fn a_write_that_may_not_be_done_is_refused_at_once_or_by_the_log_and_changes_nothing() {
     let (mut scene, tag) = scene();
     writes(&mut scene, tag, 2, "there");
-    // Its owner gives way first: only then is it known what is there.
+    // Its owner writes back first: only then is it known what is there.
     let (said, _) = scene.says(write(tag, 4, 4, absent("v"), false), false);
     let [ToNode::SnoopInv { transaction, .. }] = said[..] else { panic!("{said:?}") };
     let ack = |snooped| {
@@ -93,7 +93,7 @@ fn a_write_that_may_not_be_done_is_refused_at_once_or_by_the_log_and_changes_not
 }
 
 #[test]
-fn what_the_log_has_refused_stays_refused_when_the_demand_is_met_later() {
+fn what_the_log_has_refused_stays_refused_when_the_condition_is_met_later() {
     for (mutation, before, after, code) in [
         (absent("v"), Mutation::put("there".into()), Mutation::delete(), ErrorCode::ConditionFailed),
         (
@@ -219,7 +219,7 @@ pub(super) fn answer_of(said: &[ToNode], of: u64) -> Option<FillAnswer> {
 }
 
 #[test]
-fn one_has_the_right_to_fill_until_it_ends_and_then_the_next() {
+fn one_client_has_the_fill_lease_until_it_ends_and_then_the_next() {
     let (mut scene, tag) = scene();
     let Some(FillAnswer::Yours { token }) = wants(&mut scene, 11, tag) else { panic!("it is free") };
     assert_eq!(wants(&mut scene, 12, tag), None, "it waits");
@@ -244,7 +244,7 @@ fn one_has_the_right_to_fill_until_it_ends_and_then_the_next() {
 }
 
 #[test]
-fn a_right_to_fill_is_over_where_somebody_owns_the_key_also_when_he_is_away() {
+fn a_fill_lease_is_over_once_the_key_has_an_owner_even_if_that_is_away() {
     let (mut scene, tag) = scene();
     let Some(FillAnswer::Yours { token }) = wants(&mut scene, 11, tag) else { panic!("it is free") };
     // Another node writes, and owns the key by the log; no home of its has heard of it.
@@ -261,7 +261,7 @@ fn a_right_to_fill_is_over_where_somebody_owns_the_key_also_when_he_is_away() {
 }
 
 #[test]
-fn a_right_that_is_returned_is_the_next_ones() {
+fn a_returned_fill_lease_goes_to_the_next_request() {
     let (mut scene, tag) = scene();
     let Some(FillAnswer::Yours { token }) = wants(&mut scene, 11, tag) else { panic!("it is free") };
     wants(&mut scene, 12, tag);
@@ -272,7 +272,7 @@ fn a_right_that_is_returned_is_the_next_ones() {
 }
 
 #[test]
-fn a_right_passes_by_a_node_that_is_silent_until_it_asks_again() {
+fn a_fill_lease_skips_a_silent_node_until_it_asks_again() {
     let (mut scene, tag) = scene();
     wants(&mut scene, 11, tag);
     assert_eq!(wants(&mut scene, 12, tag), None);
@@ -297,7 +297,7 @@ fn as_many_wait_to_fill_a_key_as_there_is_room_for() {
 }
 
 #[test]
-fn the_deletion_of_a_prefix_ends_a_right_to_fill_or_follows_its_write() {
+fn the_deletion_of_a_prefix_ends_a_fill_lease_or_follows_its_write() {
     for (prefix, is_written) in [("k", false), ("k", true), ("other", false)] {
         let (mut scene, tag) = scene();
         let Some(FillAnswer::Yours { token }) = wants(&mut scene, 11, tag) else { panic!("it is free") };

@@ -152,7 +152,7 @@ fn a_value_that_expires_may_be_replaced_from_outside_and_only_our_own_is_deleted
 
     let out = scene.act(LeaderView { clocks: Clocks::default().after(50), ..scene.leader() }, Home::tick);
     let [RedisCall::Expire { ticket, version: expired, .. }] = out.redis[..] else { panic!("{:?}", out.redis) };
-    assert_eq!(expired, version, "Redis looks whether it still has this one");
+    assert_eq!(expired, version, "Redis checks whether it still has this one");
     let out = answers(&mut scene, RedisAnswer::Expired { ticket, key: "k".into(), result: Ok(()) });
     assert!(matches!(&out.propose[..], [Proposal { command: Command::Remove(_), .. }]), "{:?}", out.propose);
     let applied = scene.apply(&out.propose[0]);

@@ -27,12 +27,12 @@ fn write_back(key: &str, number: usize, epoch: Index, dirty: Option<(u64, &'stat
 
 /// Memory, and beside it what a state store has that is given the changes after each command.
 #[derive(Default)]
-struct Kept {
+struct Harness {
     memory: Memory,
     stored: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-impl Kept {
+impl Harness {
     fn apply(&mut self, index: Index, command: &Command) -> Applied {
         let applied = self.memory.apply(at(index), command);
         for Change { key, value } in self.memory.take_changes() {
@@ -61,53 +61,53 @@ impl Kept {
 
 #[test]
 fn what_a_key_goes_through_is_what_the_records_say() {
-    let mut kept = Kept::default();
+    let mut harness = Harness::default();
     let (one, life) = node(1);
-    assert_eq!(kept.apply(1, &Command::Join { node: one, incarnation: life }), Applied::Joined);
-    assert_eq!(kept.memory.members().get(&one), Some(&life));
-    assert_eq!(kept.apply(2, &own("a", 1, Some("first"), None)), Applied::Owned(2));
-    assert_eq!((kept.value("a").as_deref(), kept.memory.bytes()), (Some("first"), 6));
-    assert_eq!(kept.apply(3, &own("a", 2, Some("other"), None)), Applied::Void, "somebody owns it");
-    assert_eq!(kept.apply(4, &write_back("a", 1, 2, Some((3, "third")), false)), Applied::WrittenBack);
-    assert_eq!(kept.apply(5, &write_back("a", 1, 2, Some((1, "old")), false)), Applied::WrittenBack);
-    assert_eq!(kept.value("a").as_deref(), Some("third"), "an older value that comes later changes nothing");
-    assert_eq!(kept.apply(6, &write_back("a", 2, 2, None, true)), Applied::Void, "it is not the owner");
-    assert_eq!(kept.apply(7, &write_back("a", 1, 3, None, true)), Applied::Void, "another ownership");
-    assert_eq!(kept.apply(8, &write_back("b", 1, 2, None, true)), Applied::Void, "there is no such key");
-    assert!(kept.memory.owner("a").is_some());
-    assert_eq!(kept.apply(9, &write_back("a", 1, 2, None, true)), Applied::WrittenBack);
-    assert_eq!((kept.memory.owner("a"), kept.value("a").as_deref()), (None, Some("third")), "the value stays");
-    assert_eq!(kept.memory.cell("a").map(|cell| cell.writer), Some(one));
+    assert_eq!(harness.apply(1, &Command::Join { node: one, incarnation: life }), Applied::Joined);
+    assert_eq!(harness.memory.members().get(&one), Some(&life));
+    assert_eq!(harness.apply(2, &own("a", 1, Some("first"), None)), Applied::Owned(2));
+    assert_eq!((harness.value("a").as_deref(), harness.memory.bytes()), (Some("first"), 6));
+    assert_eq!(harness.apply(3, &own("a", 2, Some("other"), None)), Applied::Void, "somebody owns it");
+    assert_eq!(harness.apply(4, &write_back("a", 1, 2, Some((3, "third")), false)), Applied::WrittenBack);
+    assert_eq!(harness.apply(5, &write_back("a", 1, 2, Some((1, "old")), false)), Applied::WrittenBack);
+    assert_eq!(harness.value("a").as_deref(), Some("third"), "an older value that comes later changes nothing");
+    assert_eq!(harness.apply(6, &write_back("a", 2, 2, None, true)), Applied::Void, "it is not the owner");
+    assert_eq!(harness.apply(7, &write_back("a", 1, 3, None, true)), Applied::Void, "another ownership");
+    assert_eq!(harness.apply(8, &write_back("b", 1, 2, None, true)), Applied::Void, "there is no such key");
+    assert!(harness.memory.owner("a").is_some());
+    assert_eq!(harness.apply(9, &write_back("a", 1, 2, None, true)), Applied::WrittenBack);
+    assert_eq!((harness.memory.owner("a"), harness.value("a").as_deref()), (None, Some("third")), "the value stays");
+    assert_eq!(harness.memory.cell("a").map(|cell| cell.writer), Some(one));
     // Deleted by a new owner: the cell stays as long as somebody owns it.
-    assert_eq!(kept.apply(10, &own("a", 2, None, None)), Applied::Owned(10));
-    assert_eq!((kept.value("a"), kept.memory.bytes()), (None, 1));
-    assert_eq!(kept.memory.owner("a").map(|owner| owner.epoch), Some(10));
-    assert_eq!(kept.apply(11, &write_back("a", 2, 10, None, true)), Applied::WrittenBack);
-    assert_eq!((kept.memory.cell("a"), kept.memory.bytes()), (None, 0));
-    assert_eq!(kept.memory.stored("a").version, Version { epoch: 11, count: 0 }, "absence is as new as the log");
-    assert_eq!(kept.apply(12, &Command::Leave { node: one, incarnation: Incarnation(11) }), Applied::Void);
-    assert_eq!(kept.apply(13, &Command::Leave { node: one, incarnation: life }), Applied::Left);
-    assert_eq!(kept.memory.members().len(), 0);
+    assert_eq!(harness.apply(10, &own("a", 2, None, None)), Applied::Owned(10));
+    assert_eq!((harness.value("a"), harness.memory.bytes()), (None, 1));
+    assert_eq!(harness.memory.owner("a").map(|owner| owner.epoch), Some(10));
+    assert_eq!(harness.apply(11, &write_back("a", 2, 10, None, true)), Applied::WrittenBack);
+    assert_eq!((harness.memory.cell("a"), harness.memory.bytes()), (None, 0));
+    assert_eq!(harness.memory.stored("a").version, Version { epoch: 11, count: 0 }, "absence is as new as the log");
+    assert_eq!(harness.apply(12, &Command::Leave { node: one, incarnation: Incarnation(11) }), Applied::Void);
+    assert_eq!(harness.apply(13, &Command::Leave { node: one, incarnation: life }), Applied::Left);
+    assert_eq!(harness.memory.members().len(), 0);
 }
 
 #[test]
 fn a_release_ends_the_ownerships_of_that_life_alone() {
-    let mut kept = Kept::default();
+    let mut harness = Harness::default();
     let keys: Vec<String> = (0..RELEASED_MAX + 2).map(|number| format!("k{number:04}")).collect();
     for (number, key) in keys.iter().enumerate() {
-        kept.memory.apply(at(number as Index + 1), &own(key, 1, Some("one"), None));
+        harness.memory.apply(at(number as Index + 1), &own(key, 1, Some("one"), None));
     }
-    kept.memory.apply(at(5_000), &own("other", 2, Some("two"), None));
+    harness.memory.apply(at(5_000), &own("other", 2, Some("two"), None));
     let (one, life) = node(1);
     let release = |incarnation| Command::Release { node: one, incarnation };
-    assert_eq!(kept.apply(5_001, &release(Incarnation(11))), Applied::Released);
-    assert_eq!(kept.memory.owned_by(one, life).count(), RELEASED_MAX + 2, "another life");
-    kept.apply(5_002, &release(life));
-    assert_eq!(kept.memory.owned_by(one, life).count(), 2);
-    kept.apply(5_003, &release(life));
-    assert_eq!(kept.memory.owned_by(one, life).next(), None);
-    assert_eq!(kept.value("k0000").as_deref(), Some("one"), "the values stay");
-    assert!(kept.memory.owner("other").is_some());
+    assert_eq!(harness.apply(5_001, &release(Incarnation(11))), Applied::Released);
+    assert_eq!(harness.memory.owned_by(one, life).count(), RELEASED_MAX + 2, "another life");
+    harness.apply(5_002, &release(life));
+    assert_eq!(harness.memory.owned_by(one, life).count(), 2);
+    harness.apply(5_003, &release(life));
+    assert_eq!(harness.memory.owned_by(one, life).next(), None);
+    assert_eq!(harness.value("k0000").as_deref(), Some("one"), "the values stay");
+    assert!(harness.memory.owner("other").is_some());
 }
 
 #[test]
@@ -115,17 +115,17 @@ fn each_field_of_a_cell_survives_the_table_and_the_record() {
     for (fields, length) in (0..128_u8).zip([0, 1, 127, 128, 255, 256, 20_000].into_iter().cycle()) {
         let has = |bit: u8| fields & (1 << bit) != 0;
         let key = "k".repeat(length % 600);
-        let filed = (has(0) && has(1)).then_some(Filed { number: 1 << 40, bytes: 9_000 });
+        let blob = (has(0) && has(1)).then_some(Filed { number: 1 << 40, bytes: 9_000 });
         let stored = Versioned {
             version: Version { epoch: u64::MAX, count: length as u64 },
-            value: has(0).then(|| vec![0x80; if filed.is_some() { 0 } else { length }].into()),
+            value: has(0).then(|| vec![0x80; if blob.is_some() { 0 } else { length }].into()),
             content_type: if has(2) { "text/é".into() } else { String::new() },
             expires_ms: if has(3) { 1 << 41 } else { 0 },
         };
         let identity = trine_base::ledger::Identity::named(if has(4) { "billing" } else { "" });
-        let cell = Cell { identity, flushed: has(5), evictable: has(6), filed, ..Cell::new(stored, node(1).0) };
+        let cell = Cell { identity, flushed: has(5), evictable: has(6), blob, ..Cell::new(stored, node(1).0) };
         let packed = Packed::new(&key, &cell);
-        assert_eq!((packed.key(), packed.cell(None), packed.is_gone()), (key.as_str(), cell.clone(), false));
+        assert_eq!((packed.key(), packed.cell(None), packed.is_tombstone()), (key.as_str(), cell.clone(), false));
         let size = key.len() + cell.bytes();
         let summary = Summary {
             version: cell.stored.version,
@@ -141,13 +141,13 @@ fn each_field_of_a_cell_survives_the_table_and_the_record() {
 
 #[test]
 fn a_walk_begins_at_a_key_and_goes_on_in_order() {
-    let mut kept = Kept::default();
+    let mut harness = Harness::default();
     for (index, key) in (1..).zip(["b", "ab", "c", "a", "bb"]) {
-        kept.apply(index, &own(key, 1, (key != "bb").then_some("value"), None));
+        harness.apply(index, &own(key, 1, (key != "bb").then_some("value"), None));
     }
-    let walked = kept.memory.walk("ab").map(|(key, cell)| (key, cell.version.epoch, cell.size));
+    let walked = harness.memory.walk("ab").map(|(key, cell)| (key, cell.version.epoch, cell.size));
     assert_eq!(walked.collect::<Vec<_>>(), [("ab", 2, 7), ("b", 1, 6), ("bb", 5, 2), ("c", 3, 6)]);
-    assert_eq!(kept.memory.keys("b", "b").map(|(key, _)| key).collect::<Vec<_>>(), ["bb"]);
+    assert_eq!(harness.memory.keys("b", "b").map(|(key, _)| key).collect::<Vec<_>>(), ["bb"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use trine_base::random::Random;
 use trine_base::testing::short_or_full;
 
-use super::super::files::FILING_ENTRIES;
+use super::super::files::CONVERSION_ENTRIES;
 use super::*;
 
 const SLACK_BYTES: usize = 2_000;
@@ -71,8 +71,8 @@ impl Stored {
 
     /// The values as a node would get them, after a checkpoint.
     fn values(&self) -> BTreeMap<String, Bytes> {
-        let value = |cell: Cell| match cell.filed {
-            Some(filed) => Some(self.records[&record::body_key(record::blob_id(filed.number))].clone().into()),
+        let value = |cell: Cell| match cell.blob {
+            Some(blob) => Some(self.records[&record::body_key(record::blob_id(blob.number))].clone().into()),
             None => cell.stored.value,
         };
         self.memory.cells().filter_map(|(key, cell)| Some((key.to_owned(), value(cell)?))).collect()
@@ -110,8 +110,8 @@ fn the_state_store_has_the_values_through_an_upgrade_restarts_and_cleaning() {
                 roll => {
                     stored.checkpoint();
                     assert_eq!(stored.values(), stored.expected, "seed {seed}, step {step}");
-                    let filed = stored.memory.blobs().count() * BLOB_BYTES_MIN;
-                    assert_eq!(stored.bytes_of(|key| !record::is_loaded(key)), filed, "seed {seed}, step {step}");
+                    let blob_bytes = stored.memory.blobs().count() * BLOB_BYTES_MIN;
+                    assert_eq!(stored.bytes_of(|key| !record::is_loaded(key)), blob_bytes, "seed {seed}, step {step}");
                     if roll == 17 {
                         stored.restart();
                     }
@@ -136,7 +136,7 @@ fn below_level_3_each_key_is_a_record_and_later_they_move_into_slabs() {
     stored.memory.pack();
     stored.checkpoint();
     stored.restart();
-    stored.index = stored.index.next_multiple_of(FILING_ENTRIES);
+    stored.index = stored.index.next_multiple_of(CONVERSION_ENTRIES);
     stored.memory.begin_entry(stored.index, false);
     stored.checkpoint();
     stored.tidy_up();
@@ -189,13 +189,13 @@ fn a_large_value_is_in_memory_until_its_checkpoint_is_durable_and_a_number_stays
     let large = Bytes::from(vec![b'x'; BLOB_BYTES_MIN]);
     stored.write("k", Some(large.clone()), false);
     stored.write("number", Some(format!("{:1$}", 7, BLOB_BYTES_MIN).into()), true);
-    let filed = stored.memory.filed("k").expect("it is large");
+    let blob = stored.memory.filed("k").expect("it is large");
     assert_eq!((stored.memory.filed("number"), stored.memory.bytes()), (None, 7 + 2 * BLOB_BYTES_MIN));
     stored.memory.take_changes();
-    assert_eq!(stored.memory.at_hand(filed.number), Some(&large));
+    assert_eq!(stored.memory.at_hand(blob.number), Some(&large));
     stored.memory.checkpointed();
     stored.apply(&write_back("k", 1, 1, None, true));
-    assert_eq!((stored.memory.filed("k"), stored.memory.at_hand(filed.number)), (Some(filed), None));
+    assert_eq!((stored.memory.filed("k"), stored.memory.at_hand(blob.number)), (Some(blob), None));
     assert!(!stored.memory.has_waste(usize::MAX / 2), "the end of an ownership writes no value again");
 }
 
@@ -208,9 +208,9 @@ fn a_damaged_run_is_refused_or_read_without_a_panic() {
     stored.checkpoint();
     let (key, slab) = (record::slab_key(0), &stored.records[&record::slab_key(0)]);
     assert!(Memory::default().restore(&key, &slab[..slab.len() - 1]).is_err());
-    for (place, byte) in (0..slab.len()).flat_map(|place| (0..=255).map(move |byte| (place, byte))) {
+    for (offset, byte) in (0..slab.len()).flat_map(|offset| (0..=255).map(move |byte| (offset, byte))) {
         let (mut damaged, mut memory) = (slab.clone(), Memory::default());
-        damaged[place] = byte;
+        damaged[offset] = byte;
         if memory.restore(&key, &damaged).is_ok() {
             assert_eq!(memory.cells().count(), memory.count());
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::digest;
 use super::log::{Entry, Machine, Outcome};
 use super::step::UNEVICTABLE_KEPT;
-use super::world::{Budget, Flight, KEYS, LEADER_US, LEASE_US, Limits, Place, RETRY_US, Want, World};
+use super::world::{Budget, Flight, KEYS, LEADER_US, LEASE_US, Limits, RETRY_US, Replica, Want, World};
 use crate::{Applied, BusMessage, Committed, Home, LeaseTag, ToHome, ToNode};
 
 /// An action.
@@ -27,7 +27,7 @@ pub(super) enum Action {
     Learn,
     /// The last entry does not get into the log.
     Refuse,
-    /// A node looks at the clock.
+    /// A node checks the clock.
     Tick(usize),
     /// The clock moves to this instant.
     Advance(u64),
@@ -60,7 +60,7 @@ impl fmt::Debug for Action {
             Action::Commit => write!(f, "the next entry is committed"),
             Action::Learn => write!(f, "the deposed home hears that an entry is committed"),
             Action::Refuse => write!(f, "the last entry is refused"),
-            Action::Tick(at) => write!(f, "n{at} looks at the clock"),
+            Action::Tick(at) => write!(f, "n{at} checks the clock"),
             Action::Advance(now_us) => write!(f, "it is {now_us}"),
             Action::Elect(at, survive) => {
                 write!(f, "n{at} is elected, and has {survive} entries of the home before it")
@@ -186,7 +186,7 @@ impl World {
         if refusals > 0 && present.log.iter().any(|entry| entry.proposal.is_some()) {
             actions.push(Action::Refuse);
         }
-        if let [.., old, _] = &self.places[..]
+        if let [.., old, _] = &self.replicas[..]
             && old.home.is_some()
             && !old.log.is_empty()
         {
@@ -212,9 +212,9 @@ impl World {
     /// home has waited long enough.
     fn instants(&self) -> BTreeSet<u64> {
         let ends = self.nodes.iter().map(|node| node.lease_us);
-        let at_homes = self.places.iter().flat_map(|place| place.ends_us.values().copied());
+        let at_homes = self.replicas.iter().flat_map(|replica| replica.ends_us.values().copied());
         let waited =
-            self.places.iter().filter_map(|place| place.home.as_ref()).map(|home| home.elected_us() + LEASE_US);
+            self.replicas.iter().filter_map(|replica| replica.home.as_ref()).map(|home| home.elected_us() + LEASE_US);
         let all = ends.chain(at_homes).chain(waited).chain([self.now_us + RETRY_US]);
         all.filter(|instant| *instant > self.now_us).collect()
     }
@@ -223,8 +223,8 @@ impl World {
     /// home that the node knows to be deposed, and messages to a home that no longer exists.
     fn lose(&mut self, limits: &Limits) {
         let present = self.present().term;
-        let (nodes, places) = (&self.nodes, &self.places);
-        let is_home = |at: usize| places.iter().any(|place| place.node == at && place.home.is_some());
+        let (nodes, replicas) = (&self.nodes, &self.replicas);
+        let is_home = |at: usize| replicas.iter().any(|replica| replica.node == at && replica.home.is_some());
         self.flights.retain(|_, flight| {
             let heard = |at: usize, tag: &LeaseTag| tag.term == 0 || tag.term >= nodes[at - 1].heard;
             let cut = [flight.from, flight.to].iter().any(|at| limits.absent.contains(at));
@@ -257,28 +257,28 @@ impl World {
     }
 
     fn commit(&mut self, limits: &Limits) {
-        let place = Arc::make_mut(self.places.last_mut().expect("there is always one"));
-        let Some(entry) = place.log.pop_front() else { return };
+        let replica = Arc::make_mut(self.replicas.last_mut().expect("there is always one"));
+        let Some(entry) = replica.log.pop_front() else { return };
         if limits.lags {
-            place.before = Some((Arc::clone(&place.machine), entry.clone()));
+            replica.before = Some((Arc::clone(&replica.machine), entry.clone()));
         }
-        let before = Arc::clone(&place.machine);
-        let outcome = Arc::make_mut(&mut place.machine).apply(&entry);
-        if entry.proposal.is_none() && entry.batch.is_none() && entry.term == place.term {
-            place.settled = Some(place.machine.index);
+        let before = Arc::clone(&replica.machine);
+        let outcome = Arc::make_mut(&mut replica.machine).apply(&entry);
+        if entry.proposal.is_none() && entry.batch.is_none() && entry.term == replica.term {
+            replica.settled = Some(replica.machine.index);
         }
-        let (at, is_own) = (place.node, entry.term == place.term);
+        let (at, is_own) = (replica.node, entry.term == replica.term);
         self.applied(at, is_own, &before, entry, outcome);
     }
 
     fn learn(&mut self) {
-        let [.., old, _] = &mut self.places[..] else { return };
-        let place = Arc::make_mut(old);
-        let Some(entry) = place.log.pop_front() else { return };
-        let before = Arc::clone(&place.machine);
-        let outcome = Arc::make_mut(&mut place.machine).apply(&entry);
+        let [.., old, _] = &mut self.replicas[..] else { return };
+        let replica = Arc::make_mut(old);
+        let Some(entry) = replica.log.pop_front() else { return };
+        let before = Arc::clone(&replica.machine);
+        let outcome = Arc::make_mut(&mut replica.machine).apply(&entry);
         if entry.proposal.is_some() || entry.batch.is_some() {
-            let at = place.node;
+            let at = replica.node;
             self.applied(at, true, &before, entry, outcome);
         }
     }
@@ -307,9 +307,9 @@ impl World {
     }
 
     fn refuse(&mut self) {
-        let place = Arc::make_mut(self.places.last_mut().expect("there is always one"));
-        let Some(Entry { proposal: Some(proposal), .. }) = place.log.pop_back() else { return };
-        let at = place.node;
+        let replica = Arc::make_mut(self.replicas.last_mut().expect("there is always one"));
+        let Some(Entry { proposal: Some(proposal), .. }) = replica.log.pop_back() else { return };
+        let at = replica.node;
         self.act(at, |world, step| {
             world.with_home(step, |home, turn| home.rejected(turn, &proposal));
         });
@@ -325,16 +325,16 @@ impl World {
     /// Lets time pass. The current home hears a majority in the meantime.
     pub(super) fn advance(&mut self, now_us: u64) {
         self.now_us = now_us;
-        let place = Arc::make_mut(self.places.last_mut().expect("there is always one"));
-        place.leader_until_us = now_us + LEADER_US;
-        place.refresh();
-        self.look();
+        let replica = Arc::make_mut(self.replicas.last_mut().expect("there is always one"));
+        replica.leader_until_us = now_us + LEADER_US;
+        replica.refresh();
+        self.read_all_lines();
     }
 
     /// Elects another home, when the one before it can no longer believe that it leads. Entries that the new one lacks
     /// were not committed.
     fn elect(&mut self, limits: &Limits, at: usize, survive: usize) {
-        let old = Arc::make_mut(self.places.last_mut().expect("there is always one"));
+        let old = Arc::make_mut(self.replicas.last_mut().expect("there is always one"));
         self.now_us = self.now_us.max(old.leader_until_us);
         old.log.truncate(survive);
         let (mut log, mut machine): (VecDeque<Entry>, _) = (old.log.clone(), Arc::clone(&old.machine));
@@ -346,10 +346,10 @@ impl World {
             old.home = None;
         }
         old.refresh();
-        let mut place = Place::new(at, old.term + 1, self.now_us, machine, limits);
-        log.append(&mut place.log);
-        place.log = log;
-        self.places.push(Arc::new(place));
+        let mut replica = Replica::new(at, old.term + 1, self.now_us, machine, limits);
+        log.append(&mut replica.log);
+        replica.log = log;
+        self.replicas.push(Arc::new(replica));
         // Their nodes would send them again, which the log's sessions make a new batch or none.
         self.waits.retain(|_, waits| !matches!(waits.want, Want::Batch(_)));
         self.hear(at);
@@ -359,8 +359,8 @@ impl World {
     pub(super) fn hear(&mut self, at: usize) {
         let term = self.present().term;
         Arc::make_mut(&mut self.nodes[at - 1]).heard = term;
-        for place in self.places.iter_mut().filter(|place| place.node == at && place.term < term) {
-            Arc::make_mut(place).home = None;
+        for replica in self.replicas.iter_mut().filter(|replica| replica.node == at && replica.term < term) {
+            Arc::make_mut(replica).home = None;
         }
         self.act(at, |world, step| world.with_agent(step, |agent, turn| agent.home_changed(turn, term)));
     }

@@ -12,11 +12,11 @@
 //! There is one clock. The difference between clocks is in how leases are counted; here the two ends of a lease differ
 //! by when its messages were handled. The clock moves by an action of its own, to the next instant at which something
 //! changes: a retry is due, a lease has expired at its holder or at its home, a new home has waited long enough. The
-//! model also chooses when a node looks at the clock, so any node may stand still. A new home is elected only when the
+//! model also chooses when a node checks the clock, so any node may stand still. A new home is elected only when the
 //! old one can no longer believe that it leads.
 //!
 //! # Properties
-//! In every state, `step` looks at all lines that may be served, as if each were read at that instant, and at every
+//! In every state, `step` checks all lines that may be served, as if each were read at that instant, and at every
 //! answer:
 //!
 //! - no line that may be served, and no answer, is older than what anybody has seen; a node that may write is alone;

@@ -11,7 +11,7 @@ use trine_protocol::{Error, Response};
 
 use super::digest;
 use super::log::Entry;
-use super::world::{Flight, KEYS, LEASE_US, Place, Waits, Want, World};
+use super::world::{Flight, KEYS, LEASE_US, Replica, Waits, Want, World};
 use crate::{
     Agent, AgentOut, AgentTurn, BusMessage, CacheOperation, Home, HomeOut, HomeTurn, LeaderView, LineChange, Mutation,
     RedisStatus, ToHome, ToNode, Versioned,
@@ -49,7 +49,8 @@ impl World {
         loop {
             if let Some(message) = step.to_home.pop_front() {
                 let heard = self.nodes[at - 1].heard;
-                let Some(to) = self.places.iter().find(|place| place.term == heard).map(|place| place.node) else {
+                let Some(to) = self.replicas.iter().find(|replica| replica.term == heard).map(|replica| replica.node)
+                else {
                     continue;
                 };
                 if to == at {
@@ -69,10 +70,10 @@ impl World {
             }
         }
         Arc::make_mut(&mut self.nodes[at - 1]).refresh();
-        for place in self.places.iter_mut().filter(|place| place.node == at) {
-            Arc::make_mut(place).refresh();
+        for replica in self.replicas.iter_mut().filter(|replica| replica.node == at) {
+            Arc::make_mut(replica).refresh();
         }
-        self.look();
+        self.read_all_lines();
     }
 
     pub(super) fn send(&mut self, flight: Flight) {
@@ -119,10 +120,11 @@ impl World {
     pub(super) fn with_home(&mut self, step: &mut Step, act: impl FnOnce(&mut Home, &mut HomeTurn<'_>)) {
         let now_us = self.now_us;
         let present = self.present().term;
-        let Some(place) = self.places.iter_mut().find(|place| place.node == step.at && place.home.is_some()) else {
+        let Some(replica) = self.replicas.iter_mut().find(|replica| replica.node == step.at && replica.home.is_some())
+        else {
             return;
         };
-        let Place { term, home, machine, leader_until_us, settled, log, ends_us, .. } = Arc::make_mut(place);
+        let Replica { term, home, machine, leader_until_us, settled, log, ends_us, .. } = Arc::make_mut(replica);
         let settled = settled.is_some() || bugs::has(Bug::HomeBeforeNoOp);
         let leader = LeaderView {
             now_us,
@@ -133,7 +135,7 @@ impl World {
         };
         let mut out = HomeOut::default();
         act(
-            home.as_mut().expect("looked at above"),
+            home.as_mut().expect("checked above"),
             &mut HomeTurn { leader, uses: &mut Default::default(), memory: &machine.memory, out: &mut out },
         );
         for (node, message) in &out.to_node {
@@ -223,7 +225,7 @@ impl World {
     }
 
     /// Reads every line that may be served at this instant. That changes nothing except what was seen.
-    pub(super) fn look(&mut self) {
+    pub(super) fn read_all_lines(&mut self) {
         for (key, name) in KEYS.iter().enumerate() {
             let mut valid: Vec<(LineState, Versioned)> = Vec::new();
             for node in &self.nodes {

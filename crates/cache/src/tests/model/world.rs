@@ -71,7 +71,7 @@ pub(super) struct Limits {
     pub(super) crashers: &'static [usize],
     /// Nodes that are cut off during the whole search.
     pub(super) absent: &'static [usize],
-    /// Nodes that only answer messages: they do not look at the clock, nor hear of a new home.
+    /// Nodes that only answer messages: they do not check the clock, nor hear of a new home.
     pub(super) still: &'static [usize],
     /// Nodes that renew their leases; the leases of the others expire.
     pub(super) renews: &'static [usize],
@@ -146,7 +146,7 @@ pub(super) struct Node {
 
 /// A home, current or deposed, with its replica of the log.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct Replica {
     pub(super) node: usize,
     pub(super) term: Term,
     /// None if its node knows that it no longer leads.
@@ -212,7 +212,7 @@ pub(super) struct World {
     pub(super) now_us: u64,
     pub(super) nodes: Vec<Arc<Node>>,
     /// The current home is the last one.
-    pub(super) places: Vec<Arc<Place>>,
+    pub(super) replicas: Vec<Arc<Replica>>,
     /// Messages on their way, by their hash.
     pub(super) flights: BTreeMap<u64, Arc<Flight>>,
     pub(super) waits: BTreeMap<u64, Waits>,
@@ -229,8 +229,8 @@ impl PartialEq for World {
 
 impl Hash for World {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let Self { now_us, nodes, places, flights, waits, next_caller, seen, budget } = self;
-        for digest in nodes.iter().map(|node| node.digest).chain(places.iter().map(|place| place.digest)) {
+        let Self { now_us, nodes, replicas, flights, waits, next_caller, seen, budget } = self;
+        for digest in nodes.iter().map(|node| node.digest).chain(replicas.iter().map(|replica| replica.digest)) {
             hasher.write_u64(digest);
         }
         for flight in flights.keys() {
@@ -296,7 +296,7 @@ impl Node {
     }
 }
 
-impl Place {
+impl Replica {
     pub(super) fn new(node: usize, term: Term, now_us: u64, machine: Arc<Machine>, limits: &Limits) -> Self {
         let home = Some(Home::new(NodeId::numbered(node), term, limits.config(node), now_us));
         Self {
@@ -329,11 +329,11 @@ impl World {
             node.refresh();
             Arc::new(node)
         };
-        let place = Place::new(1, 1, BEGIN_US, Arc::default(), limits);
+        let replica = Replica::new(1, 1, BEGIN_US, Arc::default(), limits);
         let mut world = Self {
             now_us: BEGIN_US,
             nodes: (1..=limits.nodes).map(node).collect(),
-            places: vec![Arc::new(place)],
+            replicas: vec![Arc::new(replica)],
             flights: BTreeMap::new(),
             waits: BTreeMap::new(),
             next_caller: 0,
@@ -347,13 +347,13 @@ impl World {
     }
 
     /// The current home.
-    pub(super) fn present(&self) -> &Place {
-        self.places.last().expect("there is always one")
+    pub(super) fn present(&self) -> &Replica {
+        self.replicas.last().expect("there is always one")
     }
 
     /// The committed log: the replica that has applied the most.
     pub(super) fn truth(&self) -> &Machine {
-        let furthest = self.places.iter().map(|place| &place.machine).max_by_key(|machine| machine.index);
+        let furthest = self.replicas.iter().map(|replica| &replica.machine).max_by_key(|machine| machine.index);
         furthest.expect("there is always one")
     }
 

@@ -37,7 +37,7 @@ pub(super) struct Member {
     /// The term of the home that it knows.
     home: Term,
     pub(super) drift_ppm: i64,
-    /// It stands still: no message arrives, and it does not look at the clock.
+    /// It stands still: no message arrives, and it does not check the clock.
     pub(super) paused: bool,
 }
 
@@ -319,8 +319,8 @@ impl Cluster {
         let result = self.memory.write_batch(at, batch, |_| Ok(()));
         self.memory.ledger.set_payer(None);
         self.say(format!("log {}: {} ⇨ {}", self.index, notation::batch(batch), notation::batch_result(&result)));
-        for (place, write) in batch.request.writes.iter().enumerate() {
-            if result.as_ref().is_ok_and(|done| done.has_written(place)) {
+        for (index, write) in batch.request.writes.iter().enumerate() {
+            if result.as_ref().is_ok_and(|done| done.has_written(index)) {
                 self.oracle.hit(write.key(), &self.memory.stored(write.key()));
             }
         }

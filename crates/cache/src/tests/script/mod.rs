@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `cluster` | three nodes on the bus, the home of term 1 on node 1; `nodes=2`; limits as `waiting=`, `directory=`, `memory=`, `lines=`, `dirty=` in milliseconds; `evictable=` a prefix; `reports=1`; `bare`: no home yet |
 //! | `get 1 a`, `put 1 a x`, `delete 1 a`, `writeback 1 a`, `writebackall 1` | a client of node 1 asks |
-//! | `fill 1 a` | a client of node 1 reads, or gets the right to fill |
+//! | `fill 1 a` | a client of node 1 reads, or gets the fill lease |
 //! | `batch 1 a.x b c.x.absent d.x.t5`, `atomic ...`, `evictable ...` | one entry writes `a`, deletes `b`, writes `c` if it is absent and fills `d` under token 5 of the first home; `by=team quota=20` pays |
 //! | `expire 3` | client 3 waits no longer |
 //! | `deliver [from=n1] [to=h1] [only=BusRd] [key=a] [count=1]` | what is on its way now arrives, or a part of it |

@@ -136,7 +136,7 @@ impl Reached {
 
 /// Whether an index comes after the no-op of the last election.
 fn is_new(bus: &Bus, world: &World, index: u64) -> bool {
-    world.places.len() > bus.first.places.len() && world.present().settled.is_some_and(|since| index > since)
+    world.replicas.len() > bus.first.replicas.len() && world.present().settled.is_some_and(|since| index > since)
 }
 
 fn names(world: &World) -> impl Iterator<Item = &'static str> {

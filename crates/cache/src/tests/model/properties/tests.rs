@@ -24,7 +24,7 @@ fn asked(start: Start, want: Want) -> World {
 fn answered(start: Start, want: Want, result: Result<Response, Error>) -> Vec<&'static str> {
     let mut world = asked(start, want);
     world.replied(CALLER, result);
-    world.look();
+    world.read_all_lines();
     world.seen.broken.keys().copied().collect()
 }
 

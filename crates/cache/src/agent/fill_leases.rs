@@ -1,7 +1,7 @@
 //! Clients that want to fill a key that does not exist: one client in the cluster may, the others wait.
 //!
 //! A node asks for one of its clients at a time, and repeats the request until the home answers. Either the client gets
-//! the right to fill, or the key has been written and all clients that wait here read it.
+//! the fill lease, or the key has been written and all clients that wait here read it.
 
 use std::collections::VecDeque;
 
@@ -50,7 +50,7 @@ impl Agent {
         self.fill_waiters.get(key).map_or(0, |waiters| waiters.callers.len())
     }
 
-    /// Asks for the right, for the client that has waited longest. Repeats the request if the answer is overdue.
+    /// Asks for the fill lease, for the client that has waited longest. Repeats the request if the answer is overdue.
     fn ask_to_fill(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
         let Some(tag) = self.valid_tag(turn.now_us) else { return };
         let Some(waiters) = self.fill_waiters.get_mut(key) else { return };
@@ -71,7 +71,7 @@ impl Agent {
     pub(super) fn fill_answered(&mut self, turn: &mut AgentTurn<'_>, request: u64, key: &str, answer: FillAnswer) {
         let waiters = self.fill_waiters.get_mut(key);
         let Some(waiters) = waiters.filter(|waiters| waiters.asked.is_some_and(|(asked, _)| asked == request)) else {
-            // The client has gone, and returns the right; or this is a copy of an answer that a client has.
+            // The client has gone, and returns the fill lease; or this is a copy of an answer that a client has.
             if let FillAnswer::Yours { token } = answer
                 && !self.granted_fills.contains(&token)
             {
@@ -107,7 +107,7 @@ impl Agent {
         }
     }
 
-    /// Returns a right to fill whose client has gone. A node that wakes from a pause does so as soon as it has a bus
+    /// Returns a fill lease whose client has gone. A node that wakes from a pause does so as soon as it has a bus
     /// lease again.
     pub fn return_fill(&mut self, turn: &mut AgentTurn<'_>, key: &str, token: u64) {
         if let Some(tag) = self.valid_tag(turn.now_us) {
@@ -118,7 +118,7 @@ impl Agent {
         }
     }
 
-    /// Forgets a client that no longer waits. A right that comes for it is returned.
+    /// Forgets a client that no longer waits. A fill lease that comes for it is returned.
     pub(super) fn abandon_fill(&mut self, caller: u64) {
         let waits = |waiters: &FillWaiters| waiters.callers.iter().any(|(other, _)| *other == caller);
         let Some((key, waiters)) = self.fill_waiters.iter_mut().find(|(_, waiters)| waits(waiters)) else { return };
@@ -133,7 +133,7 @@ impl Agent {
         }
     }
 
-    /// Repeats the requests whose answer is overdue, and returns the rights that had to wait for a bus lease.
+    /// Repeats the requests whose answer is overdue, and returns the fill leases that had to wait for a bus lease.
     pub(super) fn repeat_fill_requests(&mut self, turn: &mut AgentTurn<'_>) {
         if self.valid_tag(turn.now_us).is_some() {
             for (key, token) in std::mem::take(&mut self.unused_fills) {
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
     use crate::{AgentOut, Config, LeaseTag, ToNode};
 
-    /// A client asks, and the home says that there is nothing: the request for the right is out.
+    /// A client asks, and the home says that there is nothing: the request for the fill lease is out.
     fn asks(scene: &mut Scene, caller: u64) -> Option<u64> {
         let out = scene.act(|agent, turn| agent.operation(turn, caller, "k", CacheOperation::GetOrFill(1_000)));
         let read = out.to_home.iter().find_map(|message| match message {
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn one_client_after_the_other_asks_and_a_late_copy_of_an_answer_takes_no_right_away() {
+    fn clients_ask_in_turn_and_a_late_duplicate_of_an_answer_ends_no_fill_lease() {
         let mut scene = Scene::new(Config::default());
         let first = asks(&mut scene, 1).expect("it asks");
         assert_eq!(asks(&mut scene, 2), None, "one at a time");
@@ -193,13 +193,13 @@ mod tests {
         let second = asked(&out).expect("the next one asks");
         assert!(!returned(&answers(&mut scene, first, FillAnswer::Yours { token: 9 })), "a client has it");
         assert!(returned(&answers(&mut scene, 77, FillAnswer::Yours { token: 10 })), "nobody has that one");
-        // Who has gone is asked for no more; a right that comes all the same is returned.
+        // Who has gone is asked for no more; a fill lease that comes all the same is returned.
         scene.act(|agent, turn| agent.abandon(turn, 2));
         assert!(returned(&answers(&mut scene, second, FillAnswer::Yours { token: 11 })));
     }
 
     #[test]
-    fn a_right_whose_client_went_while_the_node_was_paused_is_returned_under_the_next_lease() {
+    fn a_fill_lease_whose_client_left_during_a_pause_is_returned_under_the_next_bus_lease() {
         let mut scene = Scene::new(Config::default());
         scene.now_us += 10_000_000;
         assert!(!returned(&scene.act(|agent, turn| agent.return_fill(turn, "k", 9))));
