@@ -90,7 +90,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.node }} refuses: {{ $labels.reason }}"
-          description: "More than one connection or request in ten seconds is refused at the door: a limit is reached, or somebody comes without the right credentials or cluster."
+          description: "More than one connection or request in ten seconds is refused on arrival: a limit is reached, or somebody comes without the right credentials or cluster."
       - alert: TrineRequestsFail
         expr: 'sum by (node) (rate(trine_requests_total{outcome=~"not_done|unknown"}[5m])) / (sum by (node) (rate(trine_requests_total[5m])) > 0) > 0.05'
         for: 5m
@@ -149,7 +149,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.node }} can be reached without TLS"
-          description: "A port off loopback does not demand TLS. Demand it, or start the node with --insecure if this is meant."
+          description: "A port off loopback does not require TLS. Require it, or start the node with --insecure if this is meant."
       - alert: TrineFileUnusable
         expr: 'trine_file_unusable == 1'
         for: 5m
@@ -163,7 +163,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.node }} and {{ $labels.peer }} have different times"
-          description: "Their wall clocks are more than a second apart. Leases and delays do not mind; messages with a date come early or late by as much."
+          description: "Their wall clocks are more than a second apart. Leases and delays do not mind; messages with a wall-clock time come early or late by as much."
       - alert: TrineClockJumps
         expr: 'changes(trine_clock_pauses_total[15m]) > 2'
         for: 0m
@@ -193,7 +193,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Group {{ $labels.group }} has changed its leader more than twice in 10 minutes"
-          description: "A restart costs two: away from the node, and back. More means slow disks, a slow network, or nodes that are starved of processor time."
+          description: "A restart costs two: away from the node, and back. More means slow disks, a slow network, or nodes that are starved of CPU time."
       - alert: TrineProposalsOverloaded
         expr: 'sum by (group) (rate(trine_raft_proposals_refused_total{reason="overloaded"}[5m])) > 0'
         for: 2m
@@ -228,7 +228,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "From {{ $labels.node }} to {{ $labels.peer }} and back takes more than 150 ms"
-          description: "One heartbeat in a hundred. No disk is part of it: the network is slow, or one of the nodes is short of processor time."
+          description: "One heartbeat in a hundred. No disk is part of it: the network is slow, or one of the nodes is short of CPU time."
       - alert: TrinePeerBufferFull
         expr: 'sum by (node) (rate(trine_peer_dropped_total{reason="full"}[5m])) > 1'
         for: 5m

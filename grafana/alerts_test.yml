@@ -281,7 +281,7 @@ tests:
           - exp_labels: { node: "node1", reason: "overloaded", severity: "warning" }
             exp_annotations:
               summary: "node1 refuses: overloaded"
-              description: "More than one connection or request in ten seconds is refused at the door: a limit is reached, or somebody comes without the right credentials or cluster."
+              description: "More than one connection or request in ten seconds is refused on arrival: a limit is reached, or somebody comes without the right credentials or cluster."
   - name: TrineConnectionsRefused is quiet next to its threshold
     interval: 15s
     input_series:
@@ -505,7 +505,7 @@ tests:
           - exp_labels: { node: "node1", severity: "warning" }
             exp_annotations:
               summary: "node1 can be reached without TLS"
-              description: "A port off loopback does not demand TLS. Demand it, or start the node with --insecure if this is meant."
+              description: "A port off loopback does not require TLS. Require it, or start the node with --insecure if this is meant."
   - name: TrineExposed is quiet next to its threshold
     interval: 15s
     input_series:
@@ -549,7 +549,7 @@ tests:
           - exp_labels: { node: "node1", peer: "node2", severity: "warning" }
             exp_annotations:
               summary: "node1 and node2 have different times"
-              description: "Their wall clocks are more than a second apart. Leases and delays do not mind; messages with a date come early or late by as much."
+              description: "Their wall clocks are more than a second apart. Leases and delays do not mind; messages with a wall-clock time come early or late by as much."
   - name: TrineClocksDiffer is quiet next to its threshold
     interval: 15s
     input_series:
@@ -641,7 +641,7 @@ tests:
           - exp_labels: { group: "0", severity: "warning" }
             exp_annotations:
               summary: "Group 0 has changed its leader more than twice in 10 minutes"
-              description: "A restart costs two: away from the node, and back. More means slow disks, a slow network, or nodes that are starved of processor time."
+              description: "A restart costs two: away from the node, and back. More means slow disks, a slow network, or nodes that are starved of CPU time."
   - name: TrineLeaderChanges is quiet next to its threshold
     interval: 15s
     input_series:
@@ -773,7 +773,7 @@ tests:
           - exp_labels: { node: "node1", peer: "node2", severity: "warning" }
             exp_annotations:
               summary: "From node1 to node2 and back takes more than 150 ms"
-              description: "One heartbeat in a hundred. No disk is part of it: the network is slow, or one of the nodes is short of processor time."
+              description: "One heartbeat in a hundred. No disk is part of it: the network is slow, or one of the nodes is short of CPU time."
   - name: TrinePeerRoundTripSlow is quiet next to its threshold
     interval: 15s
     input_series:

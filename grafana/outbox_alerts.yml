@@ -22,4 +22,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The outbox of {{ $labels.job }} has parked rows"
-          description: "Their jobs do not run until somebody mends the rows. The column error says why."
+          description: "Their jobs do not run until somebody fixes the rows. The column error says why."

@@ -74,7 +74,7 @@ tests:
           - exp_labels: { job: "shop", severity: "warning" }
             exp_annotations:
               summary: "The outbox of shop has parked rows"
-              description: "Their jobs do not run until somebody mends the rows. The column error says why."
+              description: "Their jobs do not run until somebody fixes the rows. The column error says why."
   - name: TrineOutboxRowsParked is quiet next to its threshold
     interval: 15s
     input_series:

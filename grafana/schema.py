@@ -20,7 +20,7 @@ from grafana_foundation_sdk.models.dashboard import Dashboard, Panel
 
 
 def dropped(given: Any, kept: Any, path: str) -> Iterator[str]:
-    """The places at which the SDK writes something else than it has read."""
+    """The paths at which the SDK writes something else than it has read."""
     if isinstance(given, dict) and isinstance(kept, dict):
         for name, value in given.items():
             if name in kept:
@@ -28,8 +28,8 @@ def dropped(given: Any, kept: Any, path: str) -> Iterator[str]:
             elif value is not None and value != []:
                 yield f"{path}/{name} is unknown"
     elif isinstance(given, list) and isinstance(kept, list):
-        for place, (one, other) in enumerate(zip(given, kept, strict=True)):
-            yield from dropped(one, other, f"{path}/{place}")
+        for index, (one, other) in enumerate(zip(given, kept, strict=True)):
+            yield from dropped(one, other, f"{path}/{index}")
     elif given != kept:
         yield f"{path} is {given!r}, and not {kept!r}"
 
@@ -54,8 +54,8 @@ def fits(value: Any, kind: Any) -> bool:
 def mistyped(model: Any, path: str) -> Iterator[str]:
     """The values that their attribute does not allow, and the plugins that the SDK would not look into."""
     if isinstance(model, list):
-        for place, item in enumerate(model):
-            yield from mistyped(item, f"{path}/{place}")
+        for index, item in enumerate(model):
+            yield from mistyped(item, f"{path}/{index}")
     elif isinstance(model, runtime.UnknownDataquery):
         yield f"{path} has an unknown kind of data source"
     elif isinstance(model, Panel) and runtime.panelcfg_config(model.type_val) is None:

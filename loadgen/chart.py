@@ -42,7 +42,7 @@ LATENCY = Figure("ours_p50_ms", "peer_p50_ms", "median ms, less is better", ".2f
 TAIL = Figure("ours_p99_ms", "peer_p99_ms", "99th percentile in ms, less is better", ".1f")
 BUSIEST = Figure("ours_busiest_us", "peer_busiest_us", "µs of the busiest node, less is better", ",.1f")
 MEMORY = Figure("ours_bytes", "peer_bytes", "bytes a key, largest node, less is better", ",.0f")
-PROCESSOR = Figure("ours_server_us", "peer_server_us", "processor µs a key, all nodes, less is better", ",.1f")
+CPU = Figure("ours_server_us", "peer_server_us", "CPU µs a key, all nodes, less is better", ",.1f")
 # The unit of the row `idle` is a second.
 IDLE = Figure("ours_server_us", "peer_server_us", "% of a core, all nodes, less is better", ".2f", 10_000)
 
@@ -58,7 +58,7 @@ class Panel:
 
 def figures_of(work: str) -> list[Figure]:
     if work.startswith("load-"):
-        return [MEMORY, PROCESSOR]
+        return [MEMORY, CPU]
     if work == "idle":
         return [IDLE]
     if work.endswith("-steady"):

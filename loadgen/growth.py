@@ -4,7 +4,7 @@
     PYTHONPATH=protocol/python/src python3 loadgen/growth.py [--only keys] target/release/trine target/release/trine-loadgen
 
 Each row has a new cluster. It is filled if the row is about state, takes load for some seconds, and is stopped and started again.
-Processor time is that of all nodes together, and memory is the peak of the largest node. Linux only.
+CPU time is that of all nodes together, and memory is the peak of the largest node. Linux only.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Nodes:
     processes: list[Path]
     start_s: float
 
-    def processor_us(self) -> float:
+    def cpu_us(self) -> float:
         fields = [(process / "stat").read_text().rpartition(")")[2].split() for process in self.processes]
         return sum(int(each[11]) + int(each[12]) for each in fields) / os.sysconf("SC_CLK_TCK") * 1e6
 
@@ -106,16 +106,16 @@ async def fill(endpoints: str, row: Row) -> None:
 def measure(binary: str, loadgen: str, offset: int, row: Row) -> list[str]:
     with tempfile.TemporaryDirectory() as folder:
         with running(binary, folder, offset, row) as nodes:
-            empty_us = nodes.processor_us()
+            empty_us = nodes.cpu_us()
             asyncio.run(fill(nodes.endpoints, row))
-            filled_us = nodes.processor_us()
+            filled_us = nodes.cpu_us()
             load = [loadgen, *row.load.split(), "--endpoints", nodes.endpoints, "--duration", str(SECONDS), "--json", "--quiet"]
             operations = json.loads(subprocess.run(load, stdout=subprocess.PIPE, check=True).stdout)["operations"].values()
             count = sum(operation["count"] for operation in operations)
             cells = [
                 f"{(filled_us - empty_us) / row.count:,.0f}" if row.count else "",
                 f"{sum(operation['rate_per_second'] for operation in operations):,.0f}",
-                f"{(nodes.processor_us() - filled_us) / count:,.0f}",
+                f"{(nodes.cpu_us() - filled_us) / count:,.0f}",
                 f"{sum(operation['failed'] + operation['unknown'] for operation in operations):,}",
                 f"{nodes.peak_mib():,}",
             ]

@@ -12,7 +12,7 @@ To run it against the cluster of `cargo run --release` (set TRINE_PORT_OFFSET if
 
 Locust divides `--users` between the two kinds five to one, so 60 users are the 50 and 10 that `trine-loadgen rest` has by default.
 
-Locust needs about a hundred times the processor time of `trine-loadgen` for a request. If it shares the machine with the cluster, its
+Locust needs about a hundred times the CPU time of `trine-loadgen` for a request. If it shares the machine with the cluster, its
 percentiles mostly show Locust itself.
 """
 

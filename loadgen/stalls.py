@@ -23,7 +23,7 @@ LOAD = "queue --clients 64 --rate 800 --json --quiet"
 
 
 def stolen_s() -> float:
-    """The time for which the host has kept the processors from this machine."""
+    """The time for which the host has kept the CPUs from this machine."""
     return int(Path("/proc/stat").read_text().split()[8]) / os.sysconf("SC_CLK_TCK")
 
 
@@ -57,7 +57,7 @@ def main() -> None:
     print("| ms | median | 99th percentile | longest |\n| --- | --- | --- | --- |")
     print(f"| an acknowledgement | {ack['p50_us'] / 1e3:.2f} | {ack['p99_us'] / 1e3:.1f} | {ack['max_us'] / 1e3:.0f} |")
     print(f"| the bare loop | {1e3 * bare[len(bare) // 2]:.2f} | {1e3 * bare[len(bare) * 99 // 100]:.1f} | {1e3 * bare[-1]:.0f} |")
-    print(f"\nThe host has taken {stolen:.1f} s of the processors.")
+    print(f"\nThe host has taken {stolen:.1f} s of the CPUs.")
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 //!
 //! There are two clocks, each for one purpose. The **monotonic** clock is [`LEASE_CLOCK`]: it keeps counting while the
 //! machine is suspended, so a lease that expired while a laptop slept has expired when it wakes. The **wall** clock
-//! is for dates and for people who read logs; no lease, timeout or order depends on it.
+//! is for timestamps and for people who read logs; no lease, timeout or order depends on it.
 //!
 //! In a paused virtual machine all clocks stop. When the machine resumes, its host or a time server sets the wall
 //! clock, and the only visible sign is that the wall clock has jumped ahead of the monotonic one. [`read`] counts such
@@ -65,8 +65,9 @@ pub(crate) fn skipped_ms() -> u64 {
     SKIPPED_MS.load(Ordering::Relaxed)
 }
 
-/// The date for messages. Unlike [`wall_ms`], by which signatures and certificates are judged, a test can move it.
-pub(crate) fn date_ms() -> u64 {
+/// The wall-clock time for messages. Unlike [`wall_ms`], by which signatures and certificates are judged, a test can
+/// move it.
+pub(crate) fn adjusted_wall_ms() -> u64 {
     wall_ms() + skipped_ms()
 }
 
@@ -191,7 +192,7 @@ mod tests {
     fn a_wall_clock_that_went_further_is_a_pause() {
         let pauses = Pauses::new();
         let count = |ahead_us| pauses.count(ahead_us, || ahead_us);
-        assert_eq!(count(5_000_000), 0, "the first look");
+        assert_eq!(count(5_000_000), 0, "the first poll");
         assert_eq!(count(5_019_000), 0, "a small correction");
         assert_eq!(count(8_000_000), 1);
         assert_eq!(count(8_000_000), 1);

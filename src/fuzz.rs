@@ -127,9 +127,9 @@ fn access(bytes: &[u8]) {
     drop(Keys::parse(text));
     let Ok(rules) = Rules::parse(text) else { return };
     for (identity, granted) in &rules.identities {
-        for grant in &granted.may {
-            let covers = grant.needs().iter().all(|need| grant.covers(need));
-            assert!(covers, "{identity} may not do what '{grant}' says");
+        for permission in &granted.may {
+            let covers = permission.needs().iter().all(|need| permission.covers(need));
+            assert!(covers, "{identity} may not do what '{permission}' says");
         }
     }
 }

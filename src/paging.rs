@@ -7,17 +7,17 @@ use trine_protocol::operations::{Call, ask};
 use trine_protocol::queue::{ListQueues, QueueLine};
 use trine_protocol::{Error, Rpc};
 
-/// Passes each item of a listing to `look`, from its start. Only one page is in memory at a time.
+/// Passes each item of a listing to `visit`, from its start. Only one page is in memory at a time.
 pub(crate) async fn each<L: Listing>(
     node: &dyn Call,
     listing: L,
-    look: &mut (dyn FnMut(L::Item) + Send),
+    visit: &mut (dyn FnMut(L::Item) + Send),
 ) -> Result<(), Error> {
     let mut next = Some(String::new());
     while let Some(after) = next {
         let (items, more) = L::items(ask(node, listing.after(after)).await?);
         next = items.last().filter(|_| more).map(|last| L::name(last).to_owned());
-        items.into_iter().for_each(&mut *look);
+        items.into_iter().for_each(&mut *visit);
     }
     Ok(())
 }

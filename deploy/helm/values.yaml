@@ -56,7 +56,7 @@ tls:
   certManager:
     # Without cert-manager, you make the Secrets.
     enabled: true
-    # An issuer that writes ca.crt, such as {kind: ClusterIssuer, name: company}. By default the chart makes an authority.
+    # An issuer that writes ca.crt, such as {kind: ClusterIssuer, name: company}. By default the chart makes a CA.
     issuerRef: {}
     # Identities that get a certificate, each in the Secret NAME-client-IDENTITY-tls.
     clients: []

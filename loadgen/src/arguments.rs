@@ -79,7 +79,7 @@ pub(crate) struct Native {
     /// Client addresses of the nodes, separated by commas.
     #[arg(long, env = "TRINE_ENDPOINTS", value_delimiter = ',', default_value = ENDPOINTS_DEFAULT)]
     pub(crate) endpoints: Vec<String>,
-    /// TLS: file or directory with a client's certificate and the cluster's authority, or with the authority alone.
+    /// TLS: file or directory with a client's certificate and the cluster's CA, or with the CA alone.
     #[arg(long, env = "TRINE_TLS_DIR", value_name = "PATH")]
     pub(crate) tls_dir: Option<PathBuf>,
     /// Connections, spread over the endpoints.

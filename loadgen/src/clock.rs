@@ -10,8 +10,8 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Processor time that this process has used on all cores.
-pub(crate) fn processor_time() -> Duration {
+/// CPU time that this process has used on all cores.
+pub(crate) fn cpu_time() -> Duration {
     let used = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(u64::try_from(used.tv_sec).unwrap_or(0), u32::try_from(used.tv_nsec).unwrap_or(0))
 }

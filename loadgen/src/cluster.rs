@@ -30,7 +30,7 @@ const BLOCK_BYTES: u64 = 512;
 pub(crate) struct Footprint {
     /// Resident memory now.
     pub(crate) resident_bytes: u64,
-    /// Peak of the resident memory since the last look.
+    /// Peak of the resident memory since the last poll.
     pub(crate) peak_bytes: u64,
     /// Disk space of its directory.
     pub(crate) disk_bytes: u64,
@@ -47,12 +47,12 @@ pub(crate) struct Setup {
     pub(crate) port_offset: u16,
     /// `--memory-mb` of the nodes.
     pub(crate) memory_mb: Option<u32>,
-    /// Whether the nodes demand TLS.
+    /// Whether the nodes require TLS.
     pub(crate) secure: bool,
 }
 
 impl Setup {
-    /// The file with a client's certificate, if the nodes demand one.
+    /// The file with a client's certificate, if the nodes require one.
     pub(crate) fn certificate(&self) -> Option<PathBuf> {
         self.secure.then(|| self.data_dir.join("tls/client.pem"))
     }

@@ -24,15 +24,15 @@ impl Tag {
     /// A message or value with this tag, of `length` bytes but at least [`TAG_BYTES`].
     pub(crate) fn bytes(self, run: u64, length: usize) -> Bytes {
         let mut bytes = vec![PADDING; length.max(TAG_BYTES)];
-        for (place, number) in [run, self.writer, self.number].into_iter().enumerate() {
-            bytes[8 * place..8 * place + 8].copy_from_slice(&number.to_be_bytes());
+        for (index, number) in [run, self.writer, self.number].into_iter().enumerate() {
+            bytes[8 * index..8 * index + 8].copy_from_slice(&number.to_be_bytes());
         }
         bytes.into()
     }
 
     /// Parses what [`Tag::bytes`] made with the same run and length.
     pub(crate) fn of_bytes(bytes: &[u8], run: u64, length: usize) -> Option<Self> {
-        let number = |place: usize| Some(u64::from_be_bytes(bytes.get(8 * place..8 * place + 8)?.try_into().ok()?));
+        let number = |index: usize| Some(u64::from_be_bytes(bytes.get(8 * index..8 * index + 8)?.try_into().ok()?));
         let is_ours = bytes.len() == length.max(TAG_BYTES) && number(0)? == run;
         let tag = Self { writer: number(1)?, number: number(2)? };
         (is_ours && bytes[TAG_BYTES..].iter().all(|byte| *byte == PADDING)).then_some(tag)

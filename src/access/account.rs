@@ -90,7 +90,7 @@ impl AsRef<RequestMemory> for Account {
 
 #[derive(Debug)]
 struct Count {
-    taken: AtomicUsize,
+    in_use: AtomicUsize,
     max: AtomicUsize,
 }
 
@@ -132,7 +132,7 @@ impl Accounts {
 impl Account {
     fn new(identity: Arc<str>, limits: Limits, turns: Arc<Turns>) -> Self {
         let remedy = raise("bytes_max", &identity);
-        let count = |max: usize| Count { taken: AtomicUsize::new(0), max: max.into() };
+        let count = |max: usize| Count { in_use: AtomicUsize::new(0), max: max.into() };
         Self {
             connections: count(limits.connections_max),
             requests: count(limits.requests_max),
@@ -144,7 +144,7 @@ impl Account {
 
     /// Whether the identity has reached its fair share of requests while others use the node too.
     pub(super) fn has_its_share(&self) -> bool {
-        self.requests.taken.load(Relaxed) >= SHARE && self.turns.are_taken()
+        self.requests.in_use.load(Relaxed) >= SHARE && self.turns.are_taken()
     }
 
     fn limit(&self, limits: Limits) {
@@ -174,9 +174,9 @@ impl Account {
         if resource == Resource::Request {
             self.turns.take(Arc::as_ptr(self) as usize);
         }
-        let Count { taken, max } = self.count(resource);
+        let Count { in_use, max } = self.count(resource);
         let max = max.load(Relaxed);
-        let fits = taken.fetch_add(1, Relaxed) < max;
+        let fits = in_use.fetch_add(1, Relaxed) < max;
         let counted = Counted { account: Arc::clone(self), resource };
         (counted, if fits { Ok(()) } else { Err(self.too_many(resource, max)) })
     }
@@ -204,7 +204,7 @@ fn raise(field: &str, identity: &str) -> String {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.account.count(self.resource).taken.fetch_sub(1, Relaxed);
+        self.account.count(self.resource).in_use.fetch_sub(1, Relaxed);
     }
 }
 
@@ -239,15 +239,15 @@ mod tests {
     fn an_identity_has_a_share_only_beside_others() {
         let accounts = Accounts::default();
         let [many, few] = ["many", "few"].map(|identity| accounts.of(identity, Limits::default()));
-        let mut taken: Vec<_> = (0..2 * SHARE).map(|_| many.add(Resource::Request)).collect();
+        let mut in_use: Vec<_> = (0..2 * SHARE).map(|_| many.add(Resource::Request)).collect();
         // The first request of all counts as a change.
         accounts.turns.changed_us.store(0, Relaxed);
         assert!(!many.has_its_share(), "nobody else is there");
         let other = few.add(Resource::Request);
         assert!(many.has_its_share() && !few.has_its_share());
-        taken.truncate(SHARE - 1);
+        in_use.truncate(SHARE - 1);
         assert!(!many.has_its_share());
-        taken.push(many.add(Resource::Request));
+        in_use.push(many.add(Resource::Request));
         assert!(many.has_its_share());
         accounts.turns.changed_us.store(clock::mono_us() - TOGETHER_US, Relaxed);
         assert!(!many.has_its_share(), "the other has been silent since");

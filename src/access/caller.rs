@@ -15,7 +15,7 @@ use trine_protocol::saved::{compared, visible};
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::config::Secret;
-use crate::gateway::inquiry::{Granted, Rights};
+use crate::gateway::inquiry::{ClientPermissions, Granted};
 use crate::gateway::{Credentials, Signed};
 use crate::metrics::{self, Refused};
 use crate::mutex::Mutex;
@@ -23,14 +23,14 @@ use crate::tls::{Listed, Proof};
 
 use super::account::{Account, Accounts, Counted, Resource};
 use super::file::{ANYONE, Mode, administers, missing, refusal, without_names};
-use super::fill_rights::FillRights;
+use super::fill_leases::FillLeases;
 use super::listing::Visible;
 use super::refusals::{Refusals, change_of};
-use super::{Digest, Grant, Key, Keys, Rules};
+use super::{Digest, Key, Keys, Permission, Rules};
 
 /// Time between two reads of the access file. A change takes effect at the second read that finds it, which leaves
 /// connections one of the promised two seconds to close.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The audit entry and the error for wrong credentials.
 const LOGIN: &str = "log in with unknown credentials";
@@ -48,7 +48,7 @@ const UNKNOWN_KEY: &str =
 /// The audit entry for credentials that are wrong, or those of another identity, beside a valid certificate.
 const LOGIN_TWICE: &str = "show credentials beside its certificate, which alone counts";
 
-/// The advice for an unauthenticated client on a port that demands TLS.
+/// The advice for an unauthenticated client on a port that requires TLS.
 const HOW_TO_PROVE: &str = "show a certificate of `trine cert client` (--tls-dir, or --cert of curl), or the secret of the nodes. A signature \
      of SQS needs nodes with --access and --access-keys";
 
@@ -115,7 +115,7 @@ pub(crate) struct Access {
     complaint: Mutex<Option<String>>,
     listed: Listed,
     accounts: Accounts,
-    pub(super) fill_rights: FillRights,
+    pub(super) fill_leases: FillLeases,
     refusals: Arc<Refusals>,
 }
 
@@ -144,7 +144,7 @@ impl Access {
         Ok(Self { keys_path, ..self })
     }
 
-    /// For ports that demand authentication although there is no access file.
+    /// For ports that require authentication although there is no access file.
     pub(crate) fn of_proof(secret: Secret) -> Self {
         Self::without_file(secret, Rules::default())
     }
@@ -161,7 +161,7 @@ impl Access {
             complaint: Mutex::default(),
             listed,
             accounts: Accounts::default(),
-            fill_rights: FillRights::default(),
+            fill_leases: FillLeases::default(),
             refusals,
         }
     }
@@ -246,7 +246,7 @@ impl Access {
 
     /// Whether the caller administers the cluster.
     pub(super) fn administers(&self, caller: &Caller) -> bool {
-        self.may_do_everything(caller) || administers(grants(&self.rules(), caller))
+        self.may_do_everything(caller) || administers(permissions(&self.rules(), caller))
     }
 
     /// Who pays for the caller's requests.
@@ -257,7 +257,7 @@ impl Access {
     /// The terms for a request that the node makes for an identity.
     ///
     /// # Errors
-    /// `Forbidden` unless the identity's grants cover these needs now.
+    /// `Forbidden` unless the identity's permissions cover these needs now.
     pub(crate) fn acting_for(&self, identity: &str, needs: &[Need<'_>]) -> Result<Payer, Error> {
         self.permit(&Caller::Certified(identity.into()), needs).map(|()| self.payer_of(identity))
     }
@@ -269,7 +269,7 @@ impl Access {
 
     /// Reads the file again. A change takes effect once two reads agree, with the earlier digest in `seen`: a
     /// half-written file may be valid too. Returns whether the rules have changed. Blocks.
-    pub(super) fn look(&self, seen: &mut Option<Digest>) -> Result<bool, String> {
+    pub(super) fn poll(&self, seen: &mut Option<Digest>) -> Result<bool, String> {
         let Some(path) = &self.path else { return Ok(false) };
         let Some(rules) = self.rules().read_changed(path)? else {
             *seen = None;
@@ -284,7 +284,7 @@ impl Access {
     }
 
     /// The same for the file of the keys. A mistake in one of the two files holds up no change of the other.
-    pub(super) fn look_at_keys(&self, seen: &mut Option<Keys>) -> Result<bool, String> {
+    pub(super) fn poll_keys(&self, seen: &mut Option<Keys>) -> Result<bool, String> {
         let Some(path) = &self.keys_path else { return Ok(false) };
         let before = seen.take();
         *seen = Some(Keys::read(path)?).filter(|keys| *keys != *self.rules().keys);
@@ -358,7 +358,7 @@ impl Access {
         !own.is_empty() && Digest::of(&compared(own)).is(&Digest::of(&compared(secret)))
     }
 
-    /// Admits the owner of a certificate. Programs send the cluster's secret too, for ports that do not demand TLS.
+    /// Admits the owner of a certificate. Programs send the cluster's secret too, for ports that do not require TLS.
     fn certified(&self, name: &Arc<str>, secret: &[u8]) -> Admission {
         let is_its_token = || owner(&self.rules(), secret).is_some_and(|(owner, _)| owner == &**name);
         let ignores_credentials = !secret.is_empty() && !self.is_own(secret) && !is_its_token();
@@ -374,7 +374,7 @@ impl Access {
         if self.may_do_everything(caller) {
             return None;
         }
-        Visible::of(listing, grants(&rules, caller))
+        Visible::of(listing, permissions(&rules, caller))
     }
 
     /// Whether the caller may do all of this now.
@@ -386,8 +386,8 @@ impl Access {
             return Ok(());
         }
         let rules = self.rules();
-        let grants = grants(&rules, caller);
-        let Some(need) = missing(grants, needs) else { return Ok(()) };
+        let permissions = permissions(&rules, caller);
+        let Some(need) = missing(permissions, needs) else { return Ok(()) };
         let refused = rules.mode == Mode::Enforce;
         self.refusals.note(caller.name(), need.to_string(), refused);
         if !refused {
@@ -396,19 +396,19 @@ impl Access {
         check_revocation(&rules, caller)?;
         metrics::node().refuse(Refused::Forbidden);
         let why = match self.has_file() {
-            true => refusal(caller.name(), grants, &need),
+            true => refusal(caller.name(), permissions, &need),
             false => format!("a client that proves nothing may not {need} here: {HOW_TO_PROVE}"),
         };
         Err(Error::new(ErrorCode::Forbidden, why))
     }
 
-    /// Whether the caller's grants cover all these needs. Records no refusal.
+    /// Whether the caller's permissions cover all these needs. Records no refusal.
     pub(super) fn allows(&self, caller: &Caller, needs: &[Need<'_>]) -> bool {
-        self.may_do_everything(caller) || missing(grants(&self.rules(), caller), needs).is_none()
+        self.may_do_everything(caller) || missing(permissions(&self.rules(), caller), needs).is_none()
     }
 
-    /// The caller's name, and each action of its grants.
-    pub(super) fn rights(&self, caller: &Caller) -> Rights {
+    /// The caller's name, and each action of its permissions.
+    pub(super) fn client_permissions(&self, caller: &Caller) -> ClientPermissions {
         let rules = self.rules();
         let granted = |need| match need {
             Need::Session => None,
@@ -417,9 +417,9 @@ impl Access {
             Need::OnAll(action, name) => Some(Granted { action, name: name.to_owned(), is_prefix: true }),
         };
         let is_restricted = !self.may_do_everything(caller) && rules.mode == Mode::Enforce;
-        let granted =
-            is_restricted.then(|| grants(&rules, caller).iter().flat_map(Grant::needs).filter_map(granted).collect());
-        Rights { identity: caller.name().to_owned(), granted }
+        let granted = is_restricted
+            .then(|| permissions(&rules, caller).iter().flat_map(Permission::needs).filter_map(granted).collect());
+        ClientPermissions { identity: caller.name().to_owned(), granted }
     }
 
     fn may_do_everything(&self, caller: &Caller) -> bool {
@@ -463,7 +463,7 @@ impl Admission {
     /// Whether the client may keep under the rules `now` every copy that it could get under those `before`.
     ///
     /// # Errors
-    /// `Forbidden`, with a grant that it has lost.
+    /// `Forbidden`, with a permission that it has lost.
     pub(super) fn check_copies(&self, before: &Rules, now: &Rules) -> Result<(), Error> {
         const ACTIONS: [Action; 2] = [Action::CacheRead, Action::CacheCopy];
         if self.caller == Caller::Cluster || now.mode == Mode::Observe {
@@ -471,10 +471,10 @@ impl Admission {
         }
         let mut had: Vec<Need<'_>> = match before.mode {
             Mode::Observe => ACTIONS.iter().map(|action| Need::OnAll(*action, "")).collect(),
-            Mode::Enforce => grants(before, &self.caller).iter().flat_map(Grant::needs).collect(),
+            Mode::Enforce => permissions(before, &self.caller).iter().flat_map(Permission::needs).collect(),
         };
         had.retain(|need| matches!(need, Need::On(action, _) | Need::OnAll(action, _) if ACTIONS.contains(action)));
-        let Some(lost) = missing(grants(now, &self.caller), &had) else { return Ok(()) };
+        let Some(lost) = missing(permissions(now, &self.caller), &had) else { return Ok(()) };
         let why = format!("'{}' may not {lost} any more, so the copies of this connection end", self.caller.name());
         Err(Error::new(ErrorCode::Forbidden, why))
     }
@@ -513,31 +513,31 @@ impl trine_core::queue::Grants for Access {
     }
 }
 
-/// The grants that a caller has now.
-fn grants<'a>(rules: &'a Rules, caller: &Caller) -> &'a [Grant] {
-    if check_revocation(rules, caller).is_ok() { rules.grants(caller.name()) } else { &[] }
+/// The permissions that a caller has now.
+fn permissions<'a>(rules: &'a Rules, caller: &Caller) -> &'a [Permission] {
+    if check_revocation(rules, caller).is_ok() { rules.permissions(caller.name()) } else { &[] }
 }
 
 /// Reads the access file again whenever it changes, if there is one, and writes the audit log, until `close`.
 pub(crate) async fn follow(access: Arc<Access>, close: CancellationToken) {
     let mut seen = (None, None);
-    while close.run_until_cancelled(crate::clock::sleep_to_multiple(LOOK_EVERY)).await.is_some() {
+    while close.run_until_cancelled(crate::clock::sleep_to_multiple(POLL_INTERVAL)).await.is_some() {
         access.refusals.write(false);
         if !access.has_file() {
             continue;
         }
-        let looking = Arc::clone(&access);
-        let look = move || {
-            let looked = [looking.look(&mut seen.0), looking.look_at_keys(&mut seen.1)];
-            (looked, seen)
+        let polled = Arc::clone(&access);
+        let poll = move || {
+            let results = [polled.poll(&mut seen.0), polled.poll_keys(&mut seen.1)];
+            (results, seen)
         };
         // This fails only if the runtime shuts down.
-        let Ok((looked, found)) = tokio::task::spawn_blocking(look).await else { break };
+        let Ok((results, found)) = tokio::task::spawn_blocking(poll).await else { break };
         seen = found;
-        if looked.contains(&Ok(true)) {
+        if results.contains(&Ok(true)) {
             access.refusals.audit(json!({ "event": "access file changed", "digest": access.digest() }));
         }
-        access.complain(looked.into_iter().find_map(Result::err));
+        access.complain(results.into_iter().find_map(Result::err));
     }
     access.refusals.write(true);
 }

@@ -1,4 +1,4 @@
-//! The access file: its identities, their access tokens and their grants, and the revoked keys.
+//! The access file: its identities, their access tokens and their permissions, and the revoked keys.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,16 +16,16 @@ use crate::config::read_saved;
 use crate::tls::Lists;
 
 use super::account::Limits;
-use super::{Digest, Grant, Keys, token};
+use super::{Digest, Keys, Permission, token};
 
 /// The identity of unauthenticated clients.
 pub(super) const ANYONE: &str = "anyone";
 /// Most bytes of an access file: room for thousands of identities.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
-/// Grants that a refusal shows.
+/// Permissions that a refusal shows.
 const SHOWN_MAX: usize = 8;
 
-/// How a node treats a request that the grants do not cover.
+/// How a node treats a request that the permissions do not cover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Mode {
@@ -133,7 +133,7 @@ pub(crate) struct Rules {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
     pub(crate) tokens: Vec<Digest>,
-    pub(crate) may: Vec<Grant>,
+    pub(crate) may: Vec<Permission>,
     pub(crate) limits: Limits,
     pub(crate) payer: Payer,
 }
@@ -206,13 +206,13 @@ impl Rules {
                 owners.push((digest.clone(), name.clone()));
                 known.tokens.push(digest);
             }
-            for grant in identity.may {
-                let wrong = |why: String| at_line((grant.span().start, why));
-                let without_token = |why: String| match token::stands_in(grant.get_ref()) {
-                    true => "a token stands among the grants: its digest belongs into `tokens`".to_owned(),
+            for permission in identity.may {
+                let wrong = |why: String| at_line((permission.span().start, why));
+                let without_token = |why: String| match token::stands_in(permission.get_ref()) {
+                    true => "a token stands among the permissions: its digest belongs in `tokens`".to_owned(),
                     false => why,
                 };
-                known.may.push(grant.get_ref().parse().map_err(|why| wrong(without_token(why)))?);
+                known.may.push(permission.get_ref().parse().map_err(|why| wrong(without_token(why)))?);
             }
             let limit = |given: Option<Spanned<usize>>, default| match given {
                 Some(zero) if *zero.get_ref() == 0 => {
@@ -243,8 +243,10 @@ impl Rules {
             if identity.tokens.iter().any(|token| blank.iter().any(|blank| blank.is(token))) {
                 doubts.push(format!("'{name}' has the digest of an empty token, which lets nobody in"));
             }
-            let lists = identity.may.iter().filter(|grant| grant.looks_like_a_list());
-            doubts.extend(lists.map(|grant| format!("{grant} of '{name}' is one name: several need a grant each")));
+            let lists = identity.may.iter().filter(|permission| permission.looks_like_a_list());
+            doubts.extend(
+                lists.map(|permission| format!("{permission} of '{name}' is one name: several need a permission each")),
+            );
         }
         doubts
     }
@@ -284,8 +286,8 @@ impl Rules {
         })
     }
 
-    /// The grants of an identity; none if the file does not have it.
-    pub(crate) fn grants(&self, identity: &str) -> &[Grant] {
+    /// The permissions of an identity; none if the file does not have it.
+    pub(crate) fn permissions(&self, identity: &str) -> &[Permission] {
         self.identities.get(identity).map_or(&[], |known| &known.may)
     }
 }
@@ -297,10 +299,10 @@ fn fence_ttl_of(written: Option<Spanned<u64>>) -> Result<u64, Mistake> {
     }
 }
 
-/// Whether these grants make an administrator: any one about the cluster does.
-pub(super) fn administers(grants: &[Grant]) -> bool {
+/// Whether these permissions make an administrator: any one about the cluster does.
+pub(super) fn administers(permissions: &[Permission]) -> bool {
     let mut actions = Action::ALL.iter().filter(|action| action.service() == "cluster");
-    actions.any(|action| missing(grants, &[Need::Somewhere(*action)]).is_none())
+    actions.any(|action| missing(permissions, &[Need::Somewhere(*action)]).is_none())
 }
 
 /// The text of a file, as any editor saves it.
@@ -313,7 +315,7 @@ fn read_text(path: &Path) -> Result<String, String> {
     let wrong = |why: String| in_file(path, why);
     let text = contents(path).map_err(wrong)?;
     if saved::visible(&text).is_empty() {
-        // An empty file would revoke all grants. Most likely it was truncated, or is a pipe that was read before.
+        // An empty file would revoke all permissions. Most likely it was truncated, or is a pipe that was read before.
         return Err(wrong("the file is empty".to_owned()));
     }
     Ok(text)
@@ -324,18 +326,19 @@ fn in_file(path: &Path, why: String) -> String {
     format!("{}: {why}", path.display())
 }
 
-/// The first need that the grants do not cover.
-pub(crate) fn missing<'a>(grants: &[Grant], needs: &[Need<'a>]) -> Option<Need<'a>> {
-    needs.iter().copied().find(|need| !grants.iter().any(|grant| grant.covers(need)))
+/// The first need that the permissions do not cover.
+pub(crate) fn missing<'a>(permissions: &[Permission], needs: &[Need<'a>]) -> Option<Need<'a>> {
+    needs.iter().copied().find(|need| !permissions.iter().any(|permission| permission.covers(need)))
 }
 
-/// The message for a refused need. It shows the identity's own grants, and reveals no existing names.
-pub(crate) fn refusal(identity: &str, grants: &[Grant], need: &Need<'_>) -> String {
-    let mut shown: Vec<String> = grants.iter().take(SHOWN_MAX).map(ToString::to_string).collect();
-    if grants.len() > SHOWN_MAX {
-        shown.push(format!("{} more", grants.len() - SHOWN_MAX));
+/// The message for a refused need. It shows the identity's own permissions, and reveals no existing names.
+pub(crate) fn refusal(identity: &str, permissions: &[Permission], need: &Need<'_>) -> String {
+    let mut shown: Vec<String> = permissions.iter().take(SHOWN_MAX).map(ToString::to_string).collect();
+    if permissions.len() > SHOWN_MAX {
+        shown.push(format!("{} more", permissions.len() - SHOWN_MAX));
     }
-    let has = if shown.is_empty() { "it has no grants".to_owned() } else { format!("it may {}", shown.join("; ")) };
+    let has =
+        if shown.is_empty() { "it has no permissions".to_owned() } else { format!("it may {}", shown.join("; ")) };
     format!("'{identity}' may not {need}; {has}")
 }
 
@@ -390,7 +393,7 @@ mod tests {
     const TOKEN: &str = "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
 
     #[test]
-    fn a_file_has_identities_with_tokens_and_grants() {
+    fn a_file_has_identities_with_tokens_and_permissions() {
         let text = format!(
             "mode = \"observe\"\n[identity.billing]\ntokens = [\"{TOKEN}\"]\nmay = [\"queue:send,take invoices*\"]\n\
              [identity.anyone]\nmay = []\n"
@@ -399,11 +402,11 @@ mod tests {
         assert_eq!((rules.mode, rules.identities.len()), (Mode::Observe, 2));
         assert_eq!(rules.owner(&Digest::of(b"abc")), Some("billing"));
         assert_eq!(rules.owner(&Digest::of(b"abd")), None);
-        let grants = rules.grants("billing");
-        assert_eq!(missing(grants, &[Need::On(trine_protocol::needs::Action::QueueTake, "invoices/7")]), None);
+        let permissions = rules.permissions("billing");
+        assert_eq!(missing(permissions, &[Need::On(trine_protocol::needs::Action::QueueTake, "invoices/7")]), None);
         let need = Need::On(trine_protocol::needs::Action::QueueTake, "orders");
-        assert_eq!(missing(grants, &[need]), Some(need));
-        let sentence = refusal("billing", grants, &need);
+        assert_eq!(missing(permissions, &[need]), Some(need));
+        let sentence = refusal("billing", permissions, &need);
         assert_eq!(sentence, "'billing' may not queue:take 'orders'; it may queue:send,take 'invoices*'");
         assert_eq!(Rules::parse("").unwrap().mode, Mode::Enforce);
     }
@@ -422,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_among_the_grants_stays_secret() {
+    fn a_token_among_the_permissions_stays_secret() {
         let token = crate::access::new_token().unwrap();
         let error = Rules::parse(&format!("[identity.a]\nmay = [\"{token}\"]\n")).unwrap_err();
         assert!(error.starts_with("line 2: ") && !error.contains(&token), "{error}");

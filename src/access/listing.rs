@@ -1,7 +1,7 @@
-//! Lists the queues, schedules, locks, fences or keys that a client's grants cover, if they cover only a part.
+//! Lists the queues, schedules, locks, fences or keys that a client's permissions cover, if they cover only a part.
 //!
-//! The gate asks the node for ordinary pages, keeps the granted names, and skips ahead to the next grant. So the
-//! replicas know nothing of grants, and the cost grows with the grants and not with the names of others.
+//! The authorizer asks the node for ordinary pages, keeps the granted names, and skips ahead to the next permission. So
+//! the replicas know nothing of permissions, and the cost grows with the permissions and not with the names of others.
 //!
 //! # Invariants
 //! - A page has granted names only, and is full unless it is the last one. So its last name is the cursor, as on any
@@ -23,27 +23,27 @@ use trine_protocol::{Error, ErrorCode, Request, Response};
 use crate::gateway::{CallOptions, Gateway};
 use crate::paging::Listing;
 
-use super::grant::Names;
-use super::{Grant, missing, ranking};
+use super::permission::Names;
+use super::{Permission, missing, ranking};
 
 /// The names under a prefix that a client may look at.
 #[derive(Debug)]
 pub(super) struct Visible {
     action: Action,
-    grants: Vec<Grant>,
+    permissions: Vec<Permission>,
     /// They contain every granted name, and are ordered by their first.
     ranges: Vec<Names>,
 }
 
 impl Visible {
-    /// None unless the request is a listing of which the grants cover a part, and not the whole.
-    pub(super) fn of(request: &Request, grants: &[Grant]) -> Option<Self> {
+    /// None unless the request is a listing of which the permissions cover a part, and not the whole.
+    pub(super) fn of(request: &Request, permissions: &[Permission]) -> Option<Self> {
         let [need @ Need::OnAll(action, prefix)] = request.needs()[..] else { return None };
-        missing(grants, &[need])?;
-        let mut ranges: Vec<Names> = grants.iter().flat_map(|grant| grant.ranges(action)).collect();
+        missing(permissions, &[need])?;
+        let mut ranges: Vec<Names> = permissions.iter().flat_map(|permission| permission.ranges(action)).collect();
         ranges.retain(|range| range.first().starts_with(prefix) || range.has(prefix));
         ranges.sort_by(|one, other| one.first().cmp(other.first()));
-        (!ranges.is_empty()).then(|| Self { action, grants: grants.to_vec(), ranges })
+        (!ranges.is_empty()).then(|| Self { action, permissions: permissions.to_vec(), ranges })
     }
 
     /// Answers a listing.
@@ -77,7 +77,7 @@ impl Visible {
                 Response::ListKeys(Keys { keys, more })
             }
             Request::ListSchedules(list) => Response::ListSchedules(self.schedules(node, list).await?),
-            Request::RankQueues(rank) => Response::RankQueues(ranking::rank(node, &self.grants, rank).await?),
+            Request::RankQueues(rank) => Response::RankQueues(ranking::rank(node, &self.permissions, rank).await?),
             other => return Err(Error::new(ErrorCode::Internal, format!("{} is no listing", other.command().name()))),
         })
     }
@@ -95,7 +95,8 @@ impl Visible {
                 L::items(answer::<L>(gateway.call(listing.after(from).into(), options.clone()).await?)?);
             let Some(last) = items.last() else { break };
             after = L::name(last).to_owned();
-            let is_granted = |item: &L::Item| missing(&self.grants, &[Need::On(self.action, L::name(item))]).is_none();
+            let is_granted =
+                |item: &L::Item| missing(&self.permissions, &[Need::On(self.action, L::name(item))]).is_none();
             page.extend(items.into_iter().filter(is_granted));
             if !more || page.len() > L::ITEMS_MAX {
                 break;
@@ -123,7 +124,7 @@ impl Visible {
                 more = page.more;
                 for line in page.schedules {
                     (list.after_schedule, list.after_queue) = (line.schedule.clone(), line.queue.clone());
-                    if missing(&self.grants, &[Need::On(self.action, &line.queue)]).is_none() {
+                    if missing(&self.permissions, &[Need::On(self.action, &line.queue)]).is_none() {
                         granted += 1;
                         all.insert((line.schedule.clone(), line.queue.clone()), line);
                     }

@@ -1,18 +1,18 @@
-//! Authentication and authorization: the access file, and the gate that checks each request against it.
+//! Authentication and authorization: the access file, and the authorizer that checks each request against it.
 //!
 //! ```text
-//!   native clients ---+                               +--> NodeGateway
-//!                     +--> Gate: admit, then permit --+
-//!   REST -------------+      |           |            +--> refused, before it is queued
-//!                            |           |
-//!                          Caller      Rules <-- the access file, read again when it changes
+//!   native clients ---+                                     +--> NodeGateway
+//!                     +--> Authorizer: admit, then permit --+
+//!   REST -------------+                  |           |      +--> refused, before it is queued
+//!                                        |           |
+//!                                      Caller      Rules <-- the access file, read again when it changes
 //! ```
 //!
-//! Without an access file, only ports that demand TLS have a gate, which passes every authenticated client.
+//! Without an access file, only ports that require TLS have an authorizer, which passes every authenticated client.
 //!
-//! A **caller** is the result of authenticating a client, an **identity** is a name in the access file, and a **grant**
-//! is one of its permissions. A **token** here is an access token, never a fencing token. The needs of a request are in
-//! [`trine_protocol::needs`].
+//! A **caller** is the result of authenticating a client, an **identity** is a name in the access file, and a
+//! **permission** allows it some actions on some names. A **token** here is an access token, never a fencing token. The
+//! needs of a request are in [`trine_protocol::needs`].
 //!
 //! # Invariants
 //! - Only `Access::judge` makes a `Caller`.
@@ -20,7 +20,7 @@
 //!   would their states.
 //! - A file is applied as a whole or not at all. Changes apply from the next request, and to requests that wait. The
 //!   front ends [review](crate::gateway::Gateway::review) their connections after each change.
-//! - There are no denials, so the order of grants does not matter.
+//! - There are no denials, so the order of permissions does not matter.
 //! - Each identity has its own limits of connections, requests and memory on a node, so one cannot lock out the others.
 //! - No token, digest of a token or secret of a key is ever in a log or in an error.
 //!
@@ -28,22 +28,22 @@
 //! - Unauthenticated clients are one identity, and share its limits.
 
 mod account;
+mod authorizer;
 mod caller;
 mod file;
-mod fill_rights;
-mod gate;
-mod grant;
+mod fill_leases;
 mod keys;
 mod listing;
+mod permission;
 mod ranking;
 mod refusals;
 mod token;
 
+pub(crate) use authorizer::Authorizer;
 pub(crate) use caller::{Access, follow};
 pub(crate) use file::{Rules, missing, refusal};
-pub(crate) use gate::Gate;
-pub(crate) use grant::Grant;
 pub(crate) use keys::{Key, Keys};
+pub(crate) use permission::Permission;
 pub(crate) use token::{Digest, new_token, without_tokens};
 
 #[cfg(test)]

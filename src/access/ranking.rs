@@ -1,10 +1,11 @@
-//! Ranks and sums the queues that a client's grants cover, if they cover only a part.
+//! Ranks and sums the queues that a client's permissions cover, if they cover only a part.
 //!
-//! As for a listing, the replicas know nothing of grants: the gate asks for each granted part, and merges the answers.
+//! As for a listing, the replicas know nothing of permissions: the authorizer asks for each granted part, and merges
+//! the answers.
 //!
 //! # Invariants
 //! - The parts have no name in common, so no queue counts twice.
-//! - The answer has no `rest`, because the gate goes through all names.
+//! - The answer has no `rest`, because the authorizer goes through all names.
 
 use std::collections::BTreeSet;
 
@@ -16,16 +17,16 @@ use trine_protocol::queue::{QueueNames, QueueRanking, RankQueues};
 
 use crate::gateway::{CallOptions, Gateway};
 
-use super::Grant;
-use super::grant::Names;
+use super::Permission;
+use super::permission::Names;
 
 pub(super) async fn rank<G: Gateway>(
     (gateway, options): (&G, &CallOptions),
-    grants: &[Grant],
+    permissions: &[Permission],
     asked: &RankQueues,
 ) -> Result<QueueRanking, Error> {
     let (mut all, mut request) = (QueueRanking::default(), asked.clone());
-    for part in parts(grants) {
+    for part in parts(permissions) {
         (request.within, request.from) = (Some(part), asked.from.clone());
         loop {
             let ranking = answer::<RankQueues>(gateway.call(request.clone().into(), options.clone()).await?)?;
@@ -37,9 +38,9 @@ pub(super) async fn rank<G: Gateway>(
     Ok(all)
 }
 
-/// The queues that the grants allow a look at.
-fn parts(grants: &[Grant]) -> BTreeSet<QueueNames> {
-    let granted: Vec<_> = grants.iter().filter_map(|grant| grant.names_of(Action::QueueLook)).collect();
+/// The queues for which the permissions include `queue:look`.
+fn parts(permissions: &[Permission]) -> BTreeSet<QueueNames> {
+    let granted: Vec<_> = permissions.iter().filter_map(|permission| permission.names_of(Action::QueueLook)).collect();
     let has_all = |start: &str| granted.iter().any(|names| names.have_all(start));
     let is_named = |queue: &str| granted.iter().any(|names| names.has(queue));
     let mut parts = BTreeSet::new();
@@ -78,17 +79,19 @@ mod tests {
         let patterns = ["a", "a*", "a#*", "a#1", "a#1*", "a#1#2", "ab*", "b"];
         let names = ["a", "a!", "a#0", "a#1", "a#12", "a#1#2", "a#1#3", "a#x", "ab", "abc", "b", "b#63", "b#64", "c"];
         for chosen in 0..1 << patterns.len() {
-            let chosen = patterns.iter().enumerate().filter(|(place, _)| chosen >> place & 1 == 1);
-            let mut grants = Vec::from_iter(chosen.map(|(_, it)| format!("queue:look {it}").parse::<Grant>().unwrap()));
-            grants.push("queue:send *".parse().unwrap());
-            let parts = parts(&grants);
+            let chosen = patterns.iter().enumerate().filter(|(index, _)| chosen >> index & 1 == 1);
+            let mut permissions =
+                Vec::from_iter(chosen.map(|(_, it)| format!("queue:look {it}").parse::<Permission>().unwrap()));
+            permissions.push("queue:send *".parse().unwrap());
+            let parts = parts(&permissions);
             for name in names {
                 let has = |part: &&QueueNames| match part {
                     QueueNames::Beginning(start) => name.starts_with(start),
                     QueueNames::Alone(queue) => queue == name,
                     QueueNames::Whole(queue) => queue == name || partition(name).is_some_and(|it| it.0 == queue),
                 };
-                let is_granted = grants.iter().any(|grant| grant.covers(&Need::On(Action::QueueLook, name)));
+                let is_granted =
+                    permissions.iter().any(|permission| permission.covers(&Need::On(Action::QueueLook, name)));
                 assert_eq!(parts.iter().filter(has).count(), usize::from(is_granted), "{name} in {parts:?}");
             }
         }

@@ -259,12 +259,12 @@ impl Wait {
         done: &dyn Fn(&Answers) -> Result<(), String>,
     ) -> Result<Reached, Failure> {
         let mut all_know = true;
-        let looked = poll(Duration::from_secs(self.wait), async || {
+        let polled = poll(Duration::from_secs(self.wait), async || {
             let (_, answers) = nodes::ask(client, &self.client).await.map_err(|failure| failure.line)?;
             all_know = behind(&answers, version).is_none();
             settled(&answers, version).and_then(|()| done(&answers))
         });
-        match looked.await {
+        match polled.await {
             Ok(()) => {
                 if !all_know {
                     self.let_followers_learn(client, version).await;
@@ -320,10 +320,10 @@ fn continues(what: &str) -> String {
 ///
 /// # Errors
 /// The step that was missing last.
-async fn poll(time: Duration, mut look: impl AsyncFnMut() -> Result<(), String>) -> Result<(), String> {
+async fn poll(time: Duration, mut check: impl AsyncFnMut() -> Result<(), String>) -> Result<(), String> {
     let begun_us = clock::mono_us();
     loop {
-        let Err(missing) = look().await else { return Ok(()) };
+        let Err(missing) = check().await else { return Ok(()) };
         if Duration::from_micros(clock::mono_us() - begun_us) >= time {
             return Err(missing);
         }
@@ -369,14 +369,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_wait_is_not_longer_because_each_look_takes_long() {
-        let mut looks = 0;
+    async fn a_wait_is_not_longer_because_each_poll_takes_long() {
+        let mut polls = 0;
         let waited = poll(Duration::from_secs(1), async || {
-            looks += 1;
+            polls += 1;
             tokio::time::sleep(Duration::from_millis(400)).await;
             Err("node3 to lead group 0".to_owned())
         });
         assert_eq!(waited.await, Err("node3 to lead group 0".to_owned()));
-        assert!(looks <= 3, "{looks} looks of 0.4 s");
+        assert!(polls <= 3, "{polls} polls of 0.4 s");
     }
 }

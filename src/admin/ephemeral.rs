@@ -24,8 +24,8 @@ use crate::terminal::{Exit, Failure, print_data};
 use super::scratch::Scratch;
 use super::{keep_from_others, log};
 
-/// Time between two looks at the parent. The parent-death signal of Linux would come when the parent's *thread* ends.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Time between two polls of the parent. The parent-death signal of Linux would come when the parent's *thread* ends.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts one node for tests, on free ports and in a temporary directory, and prints its addresses as one line of JSON.
 /// It syncs nothing, ignores all TRINE_* variables, and ends with its parent. POST /v1/clock/advance moves its clock.
@@ -72,7 +72,7 @@ pub(crate) async fn run(args: EphemeralArgs) -> Result<Exit, Failure> {
     keep_from_others();
     let mut signals = StopSignals::new()?;
     let folder = Scratch::new("trine-ephemeral-", "running").map_err(|error| {
-        Failure::failed(format!("cannot make a temporary directory (TMPDIR may name a place for it): {error}"))
+        Failure::failed(format!("cannot make a temporary directory (TMPDIR selects its parent): {error}"))
     })?;
     let ports = Ports::free().await.map_err(cannot_start)?;
     let addresses = ports.addresses();
@@ -112,6 +112,6 @@ async fn serve(node: &mut EphemeralNode, [client, _, http, sqs]: [String; 4], fo
 
 async fn end_of(parent: u32) {
     while parent_id() == parent {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! `trine access`: checks access files, makes tokens and keys, tests an identity's grants, and lists refusals.
+//! `trine access`: checks access files, makes tokens and keys, tests an identity's permissions, and lists refusals.
 //!
 //! Only `refusals` needs a node, so the others work before a file is in use.
 
@@ -10,7 +10,7 @@ use trine_protocol::cluster::{ListRefusals, RefusalView};
 use trine_protocol::operations::ask;
 use trine_protocol::{Error, ErrorCode};
 
-use crate::access::{Digest, Grant, Key, Keys, Rules, missing, new_token, refusal};
+use crate::access::{Digest, Key, Keys, Permission, Rules, missing, new_token, refusal};
 use crate::clock;
 
 use super::status::duration;
@@ -32,7 +32,7 @@ pub(super) enum AccessCommand {
         /// Name of the identity; 'anyone' for clients that do not authenticate.
         identity: String,
         /// The action to test, as in the file, such as 'queue:take orders'.
-        grant: String,
+        permission: String,
         /// The access file.
         #[arg(long, env = "TRINE_ACCESS", value_name = "FILE")]
         access: PathBuf,
@@ -71,16 +71,16 @@ impl AccessCommand {
                 print_prose(&format!("{}: fine, {count} identities, {}\n", file.display(), rules.digest))?;
                 access_keys.map_or(Ok(Exit::Done), |file| check_keys(&file, &rules))
             }
-            Self::Test { identity, grant, access } => {
+            Self::Test { identity, permission, access } => {
                 let rules = Rules::read(&access).map_err(Failure::failed)?;
-                let asked: Grant = grant.parse().map_err(Failure::usage)?;
+                let asked: Permission = permission.parse().map_err(Failure::usage)?;
                 if identity != "anyone" && !rules.identities.contains_key(&identity) {
-                    let line = format!("{} has no identity '{identity}', so it has no grants", access.display());
+                    let line = format!("{} has no identity '{identity}', so it has no permissions", access.display());
                     return Err(Failure::refused(line));
                 }
-                let grants = rules.grants(&identity);
-                if let Some(need) = missing(grants, &asked.needs()) {
-                    return Err(Failure::refused(refusal(&identity, grants, &need)));
+                let permissions = rules.permissions(&identity);
+                if let Some(need) = missing(permissions, &asked.needs()) {
+                    return Err(Failure::refused(refusal(&identity, permissions, &need)));
                 }
                 print_prose(&format!("'{}' may {}\n", shown(&identity), shown(&asked.to_string())))?;
                 Ok(Exit::Done)
@@ -130,8 +130,8 @@ fn key(identity: String, json: bool) -> Result<Exit, Failure> {
 
 fn check_keys(file: &std::path::Path, rules: &Rules) -> Result<Exit, Failure> {
     let keys = Keys::read(file).map_err(Failure::failed)?;
-    for key in keys.0.values().filter(|key| rules.grants(&key.identity).is_empty()) {
-        print_error(&format!("warning: the identity of the key {} has no grants", key.id));
+    for key in keys.0.values().filter(|key| rules.permissions(&key.identity).is_empty()) {
+        print_error(&format!("warning: the identity of the key {} has no permissions", key.id));
     }
     print_prose(&format!("{}: fine, {} keys, {}\n", file.display(), keys.0.len(), keys.digest()))?;
     Ok(Exit::Done)

@@ -75,10 +75,10 @@ pub(super) struct PutArgs {
     #[arg(long, value_name = "ZONE", conflicts_with = "every")]
     tz: Option<String>,
     /// No fire time is before this one, such as 2030-01-01T00:00:00Z.
-    #[arg(long, value_name = "DATE", value_parser = date_ms)]
+    #[arg(long, value_name = "DATE", value_parser = parse_wall_ms)]
     start: Option<u64>,
     /// No fire time is after this one, such as 2030-12-31T23:59:59+01:00.
-    #[arg(long, value_name = "DATE", value_parser = date_ms)]
+    #[arg(long, value_name = "DATE", value_parser = parse_wall_ms)]
     end: Option<u64>,
     /// Delay each message by up to this time, so that schedules with one fire time do not all start together.
     #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(0..=TTL_MS_MAX))]
@@ -110,7 +110,7 @@ pub(super) struct PutArgs {
     client: ClientArgs,
 }
 
-fn date_ms(text: &str) -> Result<u64, String> {
+fn parse_wall_ms(text: &str) -> Result<u64, String> {
     let ms = text.parse::<Timestamp>().ok().and_then(|at| u64::try_from(at.as_millisecond()).ok());
     let wrong = || format!("'{text}' is not a date after 1970 with its time and offset, such as 2030-01-01T00:00:00Z");
     ms.filter(|ms| *ms > 0).ok_or_else(wrong)

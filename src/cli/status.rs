@@ -99,8 +99,10 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
 /// A line for each certificate that expires soon.
 fn expiring(expiries: &Expiries, now: u64) -> String {
     let soon = now + CERTIFICATE_DAYS_MIN * 86_400;
-    let ending = expiries.iter().filter(|(_, end)| **end < soon);
-    ending.map(|(node, end)| format!("\nthe certificate of {} ends on {}\n", escaped(node), date(*end))).collect()
+    let expiring_soon = expiries.iter().filter(|(_, end)| **end < soon);
+    expiring_soon
+        .map(|(node, end)| format!("\nthe certificate of {} ends on {}\n", escaped(node), date(*end)))
+        .collect()
 }
 
 pub(super) fn duration(ms: u64) -> String {

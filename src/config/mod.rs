@@ -141,7 +141,7 @@ pub struct ServeArgs {
     /// File with that URL, which may have a password in it.
     #[arg(long, env = "TRINE_MAIN_MEMORY_FILE", value_name = "FILE", group = "redis")]
     pub main_memory_file: Option<PathBuf>,
-    /// PEM file with the certificate authorities to trust for a rediss:// URL; by default, those in SSL_CERT_FILE or
+    /// PEM file with the CAs to trust for a rediss:// URL; by default, those in SSL_CERT_FILE or
     /// those of this machine.
     #[arg(long, env = "TRINE_MAIN_MEMORY_CA", value_name = "FILE", requires = "redis")]
     pub main_memory_ca: Option<PathBuf>,
@@ -154,7 +154,7 @@ pub struct ServeArgs {
     #[arg(long, env = "TRINE_EVICTABLE", value_name = "PREFIX", value_parser = prefix::evictable)]
     pub evictable: Vec<String>,
     /// MiB of cache keys and values in each group. Beyond it, evictable values are evicted, or writes are refused. The
-    /// same on every node. Evictable values also give way before a node runs out of memory or disk.
+    /// same on every node. Evictable values are also evicted before a node runs out of memory or disk.
     #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = CACHE_MB_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     pub cache_mb: u32,
     /// MiB of memory for caches and buffers; None for as much as fits.
@@ -181,12 +181,12 @@ pub struct ServeArgs {
     /// File with that secret.
     #[arg(long, env = "TRINE_CREDENTIALS_FILE", value_name = "FILE")]
     pub credentials_file: Option<PathBuf>,
-    /// TLS: file or directory with this node's certificate, its key and the cluster's authority; `trine cert` makes
+    /// TLS: file or directory with this node's certificate, its key and the cluster's CA; `trine cert` makes
     /// them.
     #[arg(long, env = "TRINE_TLS_DIR", value_name = "PATH")]
     pub tls_dir: Option<PathBuf>,
-    /// TLS between nodes: off, accept it if the other side uses it, or demand it, with a certificate [default: off, or
-    /// accept with --tls-dir]
+    /// TLS between nodes: off, accept (use it if the other side does), or demand (require it, with a certificate)
+    /// [default: off, or accept with --tls-dir]
     #[arg(long, env = "TRINE_TLS_PEER", value_enum, value_name = "MODE")]
     pub tls_peer: Option<TlsMode>,
     /// TLS for clients of the native protocol, as --tls-peer.
@@ -196,7 +196,7 @@ pub struct ServeArgs {
     #[arg(long, env = "TRINE_TLS_HTTP", value_enum, value_name = "MODE")]
     pub tls_http: Option<TlsMode>,
     /// File that says who may do what, see docs/operate/grants.md; without one, every client may do everything, but
-    /// needs a certificate where TLS is demanded.
+    /// needs a certificate where TLS is required.
     #[arg(long, env = "TRINE_ACCESS", value_name = "FILE")]
     pub access: Option<PathBuf>,
     /// Do not warn that other machines can reach this node without TLS.

@@ -1,4 +1,4 @@
-//! The one rule for a prefix that a person writes: a trailing star stands for any ending.
+//! The one rule for a prefix that a person writes: a trailing star stands for any suffix.
 
 use std::convert::Infallible;
 
@@ -7,7 +7,7 @@ pub(crate) fn start(text: &str) -> &str {
     text.strip_suffix('*').unwrap_or(text)
 }
 
-/// Checks a name or prefix in a grant or in `--queue-metrics`. Nobody would notice there that it matches nothing.
+/// Checks a name or prefix in a permission or in `--queue-metrics`. Nobody would notice there that it matches nothing.
 pub(crate) fn pattern(text: &str) -> Result<String, String> {
     if start(text).contains('*') {
         return Err(format!("'{text}' has a `*` before its end, where it has no meaning"));

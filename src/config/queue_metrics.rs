@@ -36,7 +36,7 @@ pub struct QueueMetricsArgs {
 }
 
 impl QueueMetricsArgs {
-    /// Whether a pattern has this queue. As in a grant, a name stands for its partitions too.
+    /// Whether a pattern has this queue. As in a permission, a name stands for its partitions too.
     pub fn has(&self, queue: &str) -> bool {
         self.queue_patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
             Some(start) => queue.starts_with(start),

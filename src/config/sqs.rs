@@ -38,8 +38,8 @@ pub struct SqsFiles {
     /// File with the access keys of SQS clients, which `trine access key` makes; it needs --access.
     #[arg(long, env = "TRINE_ACCESS_KEYS", value_name = "FILE", requires = "access")]
     pub access_keys: Option<PathBuf>,
-    /// PEM file with a public certificate and its key, or a folder of certbot or cert-manager; the SQS port then demands
-    /// TLS with it.
+    /// PEM file with a public certificate and its key, or a folder of certbot or cert-manager; the SQS port then
+    /// requires TLS with it.
     #[arg(long, env = "TRINE_SQS_CERTIFICATE", value_name = "PATH")]
     pub sqs_certificate: Option<PathBuf>,
 }

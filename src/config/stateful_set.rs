@@ -16,7 +16,7 @@ pub struct StatefulSetArgs {
     /// The --member value for the pods of the StatefulSet, with {} in place of the pod's ordinal.
     #[arg(long, env = "TRINE_MEMBER_PATTERN", value_name = "PATTERN", requires = "stateful_set", value_parser = parse_pods)]
     pub member_pattern: Option<Pods>,
-    /// Folder with the token, the authority and the namespace of the pod's service account.
+    /// Folder with the token, the CA and the namespace of the pod's service account.
     #[arg(long, hide = true, default_value = "/var/run/secrets/kubernetes.io/serviceaccount")]
     pub service_account: PathBuf,
 }

@@ -43,6 +43,6 @@ fn link(from: &str, to: &str, link: &Link) -> Option<Finding> {
         return Some(Check::Links.finds(Problem, format!("the link from {from} to {to} is down: {error}"), advice));
     }
     let time = span(link.round_trip_ms.filter(|ms| *ms > ROUND_TRIP_MS_MAX)?);
-    let advice = "keep the nodes in one region, and check that neither is short of bandwidth or processor time";
+    let advice = "keep the nodes in one region, and check that neither is short of bandwidth or CPU time";
     Some(Check::Links.finds(Warning, format!("a ping from {from} to {to} and back takes {time}"), advice))
 }

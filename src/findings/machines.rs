@@ -84,7 +84,7 @@ fn file_system(node: &str, number: u32, is_local: bool) -> Option<Finding> {
     Some(Check::FileSystem.finds(Warning, format!("the data of {node} is on {name}, {harm}"), advice))
 }
 
-/// Judges a certificate of the cluster's own authority.
+/// Judges a certificate of the cluster's own CA.
 pub(crate) fn certificate(owner: &str, ends: u64, now: u64) -> Option<Finding> {
     let advice = "make a new one, as `trine cert` does, and put it in the old one's place. No node has to restart";
     expiry(&format!("the certificate of {owner}"), ends, now, CERTIFICATE_DAYS_MIN, advice)

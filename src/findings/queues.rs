@@ -1,7 +1,7 @@
 //! The rules on messages: dead ones, ready ones that nobody takes, and attempts that fail.
 //!
-//! The queues are listed with the client's own rights, so a finding names only what that client may look at. A listing
-//! works at every feature level, and only a page of it is in memory at a time.
+//! The queues are listed with the client's own permissions, so a finding names only what that client may look at. A
+//! listing works at every feature level, and only a page of it is in memory at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,17 +18,17 @@ use super::Severity::{Unchecked, Warning};
 use super::cluster::leaders;
 use super::{Answers, Check, Finding};
 
-/// The wait from which a ready message is old. A single look cannot tell whether a shorter backlog is just a burst.
+/// The wait from which a ready message is old. A single scan cannot tell whether a shorter backlog is just a burst.
 pub(crate) const AGE_MS_DEFAULT: u64 = 15 * 60_000;
 /// Queues that one finding names.
 const NAMED_MAX: usize = 3;
-/// Queues that a survey keeps of each kind of trouble.
-const TROUBLES_MAX: usize = 10;
+/// Queues that a survey keeps of each kind of problem.
+const PROBLEMS_MAX: usize = 10;
 /// Dead-letter queues that a survey knows as such.
 const TARGETS_MAX: usize = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum TroubleKind {
+pub(crate) enum ProblemKind {
     Failing,
     Looping,
     Paused,
@@ -40,8 +40,8 @@ pub(crate) enum TroubleKind {
 
 /// What is wrong in one queue.
 #[derive(Clone, Debug)]
-pub(crate) struct Trouble {
-    pub(crate) kind: TroubleKind,
+pub(crate) struct Problem {
+    pub(crate) kind: ProblemKind,
     pub(crate) queue: String,
     /// The messages that it concerns, or the attempts of the one that loops.
     pub(crate) count: u64,
@@ -54,7 +54,7 @@ pub(crate) struct Trouble {
     brief: String,
 }
 
-/// One look at all queues.
+/// One scan of all queues.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     pub(crate) queues: usize,
@@ -62,16 +62,16 @@ pub(crate) struct Survey {
     pub(crate) dead_letters: u64,
     pub(crate) findings: Vec<Finding>,
     /// The worst of each kind, and the number of all.
-    worst: BTreeMap<TroubleKind, (Vec<Trouble>, usize)>,
+    worst: BTreeMap<ProblemKind, (Vec<Problem>, usize)>,
     targets: BTreeSet<String>,
 }
 
 impl Survey {
-    pub(crate) fn troubles(&self) -> Vec<&Trouble> {
-        self.worst.values().flat_map(|(troubles, _)| troubles).collect()
+    pub(crate) fn problems(&self) -> Vec<&Problem> {
+        self.worst.values().flat_map(|(problems, _)| problems).collect()
     }
 
-    fn look(&mut self, line: &QueueLine, age_ms: u64) {
+    fn add_queue(&mut self, line: &QueueLine, age_ms: u64) {
         self.queues += 1;
         let health = line.health.as_deref().cloned().unwrap_or_default();
         let paused = if line.flow == Flow::Paused { ", paused" } else { "" };
@@ -81,9 +81,9 @@ impl Survey {
             self.targets.insert(health.dead_to);
         }
         let mut add = |kind, count, for_ms, sentence, brief: String| {
-            let id = health.looping.as_ref().filter(|_| kind == TroubleKind::Looping).map(|looping| looping.id);
-            let (troubles, all) = self.worst.entry(kind).or_default();
-            troubles.push(Trouble {
+            let id = health.looping.as_ref().filter(|_| kind == ProblemKind::Looping).map(|looping| looping.id);
+            let (problems, all) = self.worst.entry(kind).or_default();
+            problems.push(Problem {
                 kind,
                 queue: line.queue.clone(),
                 count,
@@ -92,70 +92,70 @@ impl Survey {
                 sentence,
                 brief: brief + paused,
             });
-            let figure = |it: &Trouble| if kind == TroubleKind::Old { it.for_ms } else { Some(it.count) };
-            troubles.sort_by(|one, other| (figure(other), &one.queue).cmp(&(figure(one), &other.queue)));
-            troubles.truncate(TROUBLES_MAX);
+            let figure = |it: &Problem| if kind == ProblemKind::Old { it.for_ms } else { Some(it.count) };
+            problems.sort_by(|one, other| (figure(other), &one.queue).cmp(&(figure(one), &other.queue)));
+            problems.truncate(PROBLEMS_MAX);
             *all += 1;
         };
         let messages_are = |count| counted(count, "message is", "messages are");
         if let Some(failing) = &health.failing {
             let brief = format!("for {}", span(failing.for_ms));
-            add(TroubleKind::Failing, health.retrying, Some(failing.for_ms), failing.to_string(), brief);
+            add(ProblemKind::Failing, health.retrying, Some(failing.for_ms), failing.to_string(), brief);
         }
         if let Some(looping) = &health.looping {
             let brief = format!("message {}, {} times", looping.id, looping.attempts);
-            add(TroubleKind::Looping, looping.attempts.into(), Some(looping.for_ms), looping.to_string(), brief);
+            add(ProblemKind::Looping, looping.attempts.into(), Some(looping.for_ms), looping.to_string(), brief);
         }
         if line.flow == Flow::Paused {
             let sentence = format!("it is paused, and {} ready", messages_are(line.ready));
-            add(TroubleKind::Paused, line.ready, health.paused_ms, sentence, String::new());
+            add(ProblemKind::Paused, line.ready, health.paused_ms, sentence, String::new());
         }
         if line.dead > 0 {
             let sentence = format!("{} dead", messages_are(line.dead));
-            add(TroubleKind::Dead, line.dead, health.died_ms, sentence, line.dead.to_string());
+            add(ProblemKind::Dead, line.dead, health.died_ms, sentence, line.dead.to_string());
         }
         if letters > 0 {
             let letters_text = counted(letters, "dead letter", "dead letters");
-            add(TroubleKind::DeadLetters, letters, None, format!("it has {letters_text}"), letters_text);
+            add(ProblemKind::DeadLetters, letters, None, format!("it has {letters_text}"), letters_text);
         } else if line.oldest_ready_ms > age_ms {
             let age = span(line.oldest_ready_ms);
             let sentence = format!("{} ready, the oldest for {age}", messages_are(line.ready));
-            add(TroubleKind::Old, line.ready, Some(line.oldest_ready_ms), sentence, age);
+            add(ProblemKind::Old, line.ready, Some(line.oldest_ready_ms), sentence, age);
         }
     }
 
-    fn judge(&mut self, kind: TroubleKind, check: Check, start: &str, advice: &str) {
-        let Some((troubles, all)) = self.worst.get(&kind) else { return };
-        let name = |trouble: &Trouble| escaped(&format!("'{}' ({})", trouble.queue, trouble.brief)).into_owned();
-        let named = Vec::from_iter(troubles.iter().take(NAMED_MAX).map(name)).join(", ");
+    fn judge(&mut self, kind: ProblemKind, check: Check, start: &str, advice: &str) {
+        let Some((problems, all)) = self.worst.get(&kind) else { return };
+        let name = |problem: &Problem| escaped(&format!("'{}' ({})", problem.queue, problem.brief)).into_owned();
+        let named = Vec::from_iter(problems.iter().take(NAMED_MAX).map(name)).join(", ");
         let rest = if *all > NAMED_MAX { format!(" and {} more", all - NAMED_MAX) } else { String::new() };
         self.findings.push(check.finds(Warning, format!("{start} {named}{rest}"), advice));
     }
 }
 
-/// Looks at the queues of each group that has a leader.
+/// Scans the queues of each group that has a leader.
 pub(crate) async fn examine(node: &dyn Call, answers: &Answers, age_ms: u64) -> Survey {
     let (mut survey, leaders) = (Survey::default(), leaders(answers));
-    let mut failure = each_queue(node, &leaders, &mut |line| survey.look(&line, age_ms)).await.err();
+    let mut failure = each_queue(node, &leaders, &mut |line| survey.add_queue(&line, age_ms)).await.err();
     if !survey.targets.is_empty() {
         // A dead-letter queue may come before the queue that names it.
         survey = Survey { targets: survey.targets, ..Survey::default() };
-        failure = each_queue(node, &leaders, &mut |line| survey.look(&line, age_ms)).await.err();
+        failure = each_queue(node, &leaders, &mut |line| survey.add_queue(&line, age_ms)).await.err();
     }
     let causes = "see why with `trine queue causes QUEUE --state retrying` and `trine queue explain QUEUE`";
-    survey.judge(TroubleKind::Failing, Check::Failures, "most attempts fail in", causes);
+    survey.judge(ProblemKind::Failing, Check::Failures, "most attempts fail in", causes);
     let limit = "cancel the message, or give its queue a limit with `trine queue set QUEUE --max-deliveries`";
-    survey.judge(TroubleKind::Looping, Check::Failures, "a message fails again and again in", limit);
+    survey.judge(ProblemKind::Looping, Check::Failures, "a message fails again and again in", limit);
     let redrive = "see why with `trine queue causes QUEUE`, and then retry or remove them";
-    survey.judge(TroubleKind::Dead, Check::DeadMessages, "dead messages lie in", redrive);
+    survey.judge(ProblemKind::Dead, Check::DeadMessages, "dead messages lie in", redrive);
     let back =
         "see why with `trine queue causes QUEUE --state ready`, and send them back with `trine queue move QUEUE`";
-    survey.judge(TroubleKind::DeadLetters, Check::DeadMessages, "dead messages have moved to", back);
+    survey.judge(ProblemKind::DeadLetters, Check::DeadMessages, "dead messages have moved to", back);
     let explain = "see why with `trine queue explain QUEUE`: most often consumers are gone or too few";
-    survey.judge(TroubleKind::Old, Check::OldMessages, "old messages wait in", explain);
+    survey.judge(ProblemKind::Old, Check::OldMessages, "old messages wait in", explain);
     if let Some(error) = failure {
         let advice = match error.code {
-            ErrorCode::Forbidden => "ask with the grant `queue:look *`",
+            ErrorCode::Forbidden => "ask with the permission `queue:look *`",
             _ => "ask again when every group has a leader",
         };
         let text = format!("dead and old messages may be missed: {}", error.message);
@@ -168,10 +168,10 @@ pub(crate) async fn examine(node: &dyn Call, answers: &Answers, age_ms: u64) -> 
 async fn each_queue(
     node: &dyn Call,
     leaders: &[Option<&str>],
-    look: &mut (dyn FnMut(QueueLine) + Send),
+    visit: &mut (dyn FnMut(QueueLine) + Send),
 ) -> Result<(), Error> {
     for (group, _) in (0..).zip(leaders).filter(|(_, leader)| leader.is_some()) {
-        paging::each(node, ListQueues { group, after: String::new() }, look).await?;
+        paging::each(node, ListQueues { group, after: String::new() }, visit).await?;
     }
     if leaders.contains(&None) { Err(Error::new(ErrorCode::NoLeader, "a group has no leader")) } else { Ok(()) }
 }

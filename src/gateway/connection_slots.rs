@@ -27,11 +27,11 @@ pub(crate) struct Slots(Arc<Pool>);
 struct Pool {
     max: usize,
     of_address_max: usize,
-    taken: Mutex<Taken>,
+    usage: Mutex<Usage>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct Usage {
     all: usize,
     by_address: BTreeMap<IpAddr, OfAddress>,
     /// By number, so oldest first.
@@ -76,7 +76,7 @@ pub(crate) enum Full {
 
 impl Slots {
     pub(crate) fn new(max: usize, of_address_max: usize) -> Self {
-        Self(Arc::new(Pool { max, of_address_max, taken: Mutex::default() }))
+        Self(Arc::new(Pool { max, of_address_max, usage: Mutex::default() }))
     }
 
     /// New slots with the same limit per address, and `max` in all. No slot may be taken yet.
@@ -89,10 +89,10 @@ impl Slots {
     /// # Errors
     /// [`Full`] if no slot is available.
     pub(crate) fn take(&self, address: IpAddr) -> Result<Slot, Full> {
-        let mut taken = self.0.taken.lock();
-        taken.make_room(&self.0, network(address))?;
-        let slot = self.slot(&mut taken, address, false);
-        taken.insert(&slot, "").evictable.insert(slot.number);
+        let mut usage = self.0.usage.lock();
+        usage.make_room(&self.0, network(address))?;
+        let slot = self.slot(&mut usage, address, false);
+        usage.insert(&slot, "").evictable.insert(slot.number);
         Ok(slot)
     }
 
@@ -100,22 +100,22 @@ impl Slots {
     /// no other out.
     pub(crate) fn take_or_visit(&self, address: IpAddr) -> Slot {
         self.take(address).unwrap_or_else(|_| {
-            let mut taken = self.0.taken.lock();
-            if taken.guests.len() >= self.0.beyond_max()
-                && let Some((_, oldest)) = taken.guests.pop_first()
+            let mut usage = self.0.usage.lock();
+            if usage.guests.len() >= self.0.beyond_max()
+                && let Some((_, oldest)) = usage.guests.pop_first()
             {
                 oldest.cancel();
             }
-            let slot = self.slot(&mut taken, address, true);
-            taken.guests.insert(slot.number, slot.evicted());
+            let slot = self.slot(&mut usage, address, true);
+            usage.guests.insert(slot.number, slot.evicted());
             slot
         })
     }
 
-    fn slot(&self, taken: &mut Taken, address: IpAddr, is_guest: bool) -> Slot {
-        taken.next += 1;
+    fn slot(&self, usage: &mut Usage, address: IpAddr, is_guest: bool) -> Slot {
+        usage.next += 1;
         let (address, evicted) = (network(address), CancellationToken::new());
-        Slot { slots: self.clone(), address, number: taken.next, evicted, is_guest: is_guest.into() }
+        Slot { slots: self.clone(), address, number: usage.next, evicted, is_guest: is_guest.into() }
     }
 }
 
@@ -126,7 +126,7 @@ impl Pool {
     }
 }
 
-impl Taken {
+impl Usage {
     fn make_room(&mut self, pool: &Pool, address: IpAddr) -> Result<(), Full> {
         let own = self.by_address.get(&address).map_or(0, |of_address| of_address.slots.len());
         if own >= pool.of_address_max {
@@ -203,26 +203,26 @@ impl Slot {
     /// [`Full`] if it is not the turn of a guest's identity.
     pub(crate) fn serves(&self, identity: &str) -> Result<(), Full> {
         let (pool, address) = (&*self.slots.0, self.address);
-        let mut taken = pool.taken.lock();
+        let mut usage = pool.usage.lock();
         if self.is_guest() {
-            taken.guests.get(&self.number).ok_or(Full::Node)?;
-            taken.make_room(pool, address).or_else(|full| taken.evict_for(pool, address, identity).ok_or(full))?;
-            taken.guests.remove(&self.number);
+            usage.guests.get(&self.number).ok_or(Full::Node)?;
+            usage.make_room(pool, address).or_else(|full| usage.evict_for(pool, address, identity).ok_or(full))?;
+            usage.guests.remove(&self.number);
             self.is_guest.store(false, Relaxed);
         } else {
-            let held = taken.by_address.get(&address).and_then(|holder| holder.slots.get(&self.number));
+            let held = usage.by_address.get(&address).and_then(|holder| holder.slots.get(&self.number));
             if held.is_none_or(|(last, _)| **last == *identity) {
                 return Ok(());
             }
-            taken.remove(address, self.number);
+            usage.remove(address, self.number);
         }
-        taken.insert(self, identity);
+        usage.insert(self, identity);
         Ok(())
     }
 
     /// Protects the slot for good from eviction as an idle one.
     pub(crate) fn pin(&self) {
-        if let Some(of_address) = self.slots.0.taken.lock().by_address.get_mut(&self.address) {
+        if let Some(of_address) = self.slots.0.usage.lock().by_address.get_mut(&self.address) {
             of_address.evictable.remove(&self.number);
         }
     }
@@ -237,8 +237,8 @@ impl Slot {
 impl Drop for Busy<'_> {
     fn drop(&mut self) {
         let Slot { slots, address, number, .. } = self.0;
-        let mut taken = slots.0.taken.lock();
-        if let Some(holder) = taken.by_address.get_mut(address).filter(|holder| holder.slots.contains_key(number)) {
+        let mut usage = slots.0.usage.lock();
+        if let Some(holder) = usage.by_address.get_mut(address).filter(|holder| holder.slots.contains_key(number)) {
             holder.evictable.insert(*number);
         }
     }
@@ -246,11 +246,11 @@ impl Drop for Busy<'_> {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut taken = self.slots.0.taken.lock();
+        let mut usage = self.slots.0.usage.lock();
         if self.is_guest() {
-            taken.guests.remove(&self.number);
-        } else if taken.remove(self.address, self.number).is_none() {
-            taken.leaving -= 1;
+            usage.guests.remove(&self.number);
+        } else if usage.remove(self.address, self.number).is_none() {
+            usage.leaving -= 1;
         }
     }
 }
@@ -283,7 +283,7 @@ mod tests {
         drop(second);
         assert_eq!(take("2001:db8::3").unwrap_err(), Full::Address, "they are one network");
         drop((third, fourth));
-        assert!(slots.0.taken.lock().by_address.is_empty());
+        assert!(slots.0.usage.lock().by_address.is_empty());
     }
 
     #[test]
@@ -302,8 +302,8 @@ mod tests {
             let open = |all: &[Slot]| all.iter().filter(|slot| !slot.evicted().is_cancelled()).count();
             assert_eq!([a.len(), open(&a), open(&b) + open(std::slice::from_ref(&first)), open(&c)], [6, 2, 2, 2]);
             drop((a, first, b, c));
-            let taken = slots.0.taken.lock();
-            assert!(taken.all + taken.leaving == 0 && taken.by_address.is_empty() && taken.guests.is_empty());
+            let usage = slots.0.usage.lock();
+            assert!(usage.all + usage.leaving == 0 && usage.by_address.is_empty() && usage.guests.is_empty());
         }
     }
 
@@ -329,8 +329,8 @@ mod tests {
         let second = take("192.0.2.2").unwrap();
         assert_eq!(evicted(&greedy), [false, true, true, false], "its request is over");
         assert_eq!(take("192.0.2.2").unwrap_err(), Full::Node, "both have two");
-        assert_eq!(slots.0.taken.lock().all, 4);
+        assert_eq!(slots.0.usage.lock().all, 4);
         drop((greedy, newcomer, second));
-        assert!(slots.0.taken.lock().all == 0 && slots.0.taken.lock().by_address.is_empty());
+        assert!(slots.0.usage.lock().all == 0 && slots.0.usage.lock().by_address.is_empty());
     }
 }

@@ -29,7 +29,7 @@ pub enum Question {
 }
 
 impl Question {
-    /// The rights that a client needs to ask it.
+    /// The permissions that a client needs to ask it.
     pub fn needs(&self) -> Vec<Need<'_>> {
         match self {
             Self::Status => Vec::new(),
@@ -140,14 +140,14 @@ pub struct NodeSample {
 
 /// What a client may do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rights {
+pub struct ClientPermissions {
     /// Its name in the access file; empty if the node authenticates nobody.
     pub identity: String,
     /// Each action that it may do; None if the node refuses it nothing.
     pub granted: Option<Vec<Granted>>,
 }
 
-/// One action of a grant.
+/// One action of a permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Granted {
     /// The action.

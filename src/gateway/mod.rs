@@ -36,7 +36,7 @@ use trine_protocol::{Error, Request, Response};
 
 use crate::tls::Proof;
 
-use inquiry::{Inquired, Question, Rights};
+use inquiry::{ClientPermissions, Inquired, Question};
 use request_memory::RequestMemory;
 
 pub use pushes::{PushClients, Pushes};
@@ -48,7 +48,7 @@ pub struct CallOptions {
     pub session: Option<SessionRef>,
     /// Time allowed for the request; after it the answer is `DeadlineExceeded`.
     pub deadline: Duration,
-    /// Who pays for what the request adds. The gate sets it.
+    /// Who pays for what the request adds. The authorizer sets it.
     pub payer: Payer,
 }
 
@@ -84,7 +84,7 @@ pub struct Credentials<'a> {
     pub(crate) proof: &'a Proof,
     /// The name that comes with the secret, if the protocol has a field for one.
     pub(crate) name: Option<&'a str>,
-    /// An access token, or the cluster's secret; None if the protocol does not demand any and the client gives none.
+    /// An access token, or the cluster's secret; None if the protocol does not require any and the client gives none.
     pub(crate) secret: Option<&'a [u8]>,
     /// Whether the protocol has always asked for the cluster's secret, so that every client needs it if there is one.
     pub(crate) is_asked: bool,
@@ -106,7 +106,7 @@ pub type OwnMemory = Arc<dyn AsRef<RequestMemory> + Send + Sync>;
 /// One node, as its front ends see it. A trait, so that the front ends can be tested without a node behind them.
 pub trait Gateway: Clone + Send + Sync + 'static {
     /// Executes one request. Always answers, soon after the deadline at the latest. Dropping the future means that the
-    /// client is gone: its wait is cancelled, and its winnings go back.
+    /// client is gone: its wait is cancelled, and its acquired resources go back.
     ///
     /// The first poll of the future fixes the request's order: two requests for the same group that are first polled in
     /// turn are executed in turn.
@@ -116,10 +116,10 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     fn hit(&self, _request: &Request) -> Option<Response> {
         None
     }
-    /// Gives back the winnings of an answer that did not reach the client.
+    /// Gives back the acquired resources of an answer that did not reach the client.
     fn take_back(&self, _won: Won) {}
-    /// Authenticates a client. Returns the same node with the rights of this client, or None if every client has all
-    /// rights.
+    /// Authenticates a client. Returns the same node with the permissions of this client, or None if every client has
+    /// all permissions.
     ///
     /// # Errors
     /// `Unauthenticated` if the credentials are missing or wrong.
@@ -150,8 +150,8 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     fn has_its_share(&self) -> bool {
         false
     }
-    /// Checks the client's grants. [`Gateway::call`] checks them itself; this is for actions that are no request to the
-    /// node.
+    /// Checks the client's permissions. [`Gateway::call`] checks them itself; this is for actions that are no request
+    /// to the node.
     ///
     /// # Errors
     /// `Forbidden` if a need is not granted.
@@ -166,11 +166,12 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// Decides after a change whether the client's connection may stay open.
     ///
     /// # Errors
-    /// `Unauthenticated` if its credentials count no more; `Forbidden` if it has copies and has lost a grant for some.
+    /// `Unauthenticated` if its credentials count no more; `Forbidden` if it has copies and has lost a permission for
+    /// some.
     fn review(&self, _has_copies: bool) -> Result<(), Error> {
         Ok(())
     }
-    /// The same node without the client's grants and limits, for what the node does to clean up after the client.
+    /// The same node without the client's permissions and limits, for what the node does to clean up after the client.
     #[must_use]
     fn unchecked(&self) -> Self {
         self.clone()
@@ -196,8 +197,8 @@ pub trait Gateway: Clone + Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(Inquired { reports: vec![self.status().into()], older: BTreeMap::new() })))
     }
     /// Who the client is, and what it may do.
-    fn rights(&self) -> Rights {
-        Rights::default()
+    fn client_permissions(&self) -> ClientPermissions {
+        ClientPermissions::default()
     }
     /// Whether the node can serve every kind of request.
     ///

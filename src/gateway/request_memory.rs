@@ -25,7 +25,7 @@ pub struct RequestMemory(Arc<Bound>);
 #[derive(Debug)]
 struct Bound {
     bytes_max: AtomicUsize,
-    taken: AtomicUsize,
+    in_use: AtomicUsize,
     /// The owner of the memory, and the remedy if it is full; both go into the error.
     owner: String,
     remedy: String,
@@ -53,7 +53,7 @@ impl RequestMemory {
 
     /// The memory of one client.
     pub(crate) fn owned(bytes_max: usize, owner: String, remedy: String) -> Self {
-        Self(Arc::new(Bound { bytes_max: bytes_max.into(), taken: AtomicUsize::new(0), owner, remedy }))
+        Self(Arc::new(Bound { bytes_max: bytes_max.into(), in_use: AtomicUsize::new(0), owner, remedy }))
     }
 
     /// Changes the limit. Existing shares keep their size.
@@ -67,10 +67,10 @@ impl RequestMemory {
     }
 
     fn take(&self, more: usize) -> Result<(), Error> {
-        let Bound { bytes_max, taken, owner, remedy } = &*self.0;
+        let Bound { bytes_max, in_use, owner, remedy } = &*self.0;
         let bytes_max = bytes_max.load(Relaxed);
-        let grown = |taken: usize| taken.checked_add(more).filter(|taken| *taken <= bytes_max);
-        if taken.fetch_update(Relaxed, Relaxed, grown).is_ok() {
+        let grown = |in_use: usize| in_use.checked_add(more).filter(|in_use| *in_use <= bytes_max);
+        if in_use.fetch_update(Relaxed, Relaxed, grown).is_ok() {
             return Ok(());
         }
         let what =
@@ -79,14 +79,14 @@ impl RequestMemory {
     }
 
     fn give_back(&self, bytes: usize) {
-        self.0.taken.fetch_sub(bytes, Relaxed);
+        self.0.in_use.fetch_sub(bytes, Relaxed);
     }
 }
 
 impl Share {
     /// Charges the share to this client too.
     pub(crate) fn belongs_to(&mut self, own: RequestMemory) {
-        own.0.taken.fetch_add(self.bytes, Relaxed);
+        own.0.in_use.fetch_add(self.bytes, Relaxed);
         if let Some(before) = self.own.replace(own) {
             before.give_back(self.bytes);
         }
@@ -129,7 +129,7 @@ impl Share {
 
     /// Ties the share to these bytes: it is released with their last clone.
     pub(crate) fn keep(self, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(Kept { bytes, _share: self })
+        Bytes::from_owner(BytesWithShare { bytes, _share: self })
     }
 
     fn give_back(&self, bytes: usize) {
@@ -146,12 +146,12 @@ impl Drop for Share {
     }
 }
 
-struct Kept {
+struct BytesWithShare {
     bytes: Bytes,
     _share: Share,
 }
 
-impl AsRef<[u8]> for Kept {
+impl AsRef<[u8]> for BytesWithShare {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -194,6 +194,6 @@ mod tests {
         assert!(other.resize(51).is_err(), "a part of the answer is still there");
         drop(part);
         other.resize(100).unwrap();
-        assert_eq!(own.0.taken.load(Relaxed), 0);
+        assert_eq!(own.0.in_use.load(Relaxed), 0);
     }
 }

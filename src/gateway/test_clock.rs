@@ -4,7 +4,7 @@
 use tokio::sync::{mpsc, oneshot};
 use trine_protocol::{Error, ErrorCode};
 
-/// The sum of all advances: 100 years, which every date and expiry can hold.
+/// The sum of all advances: 100 years, which every timestamp and expiry can hold.
 pub(crate) const AHEAD_MS_MAX: u64 = 36_525 * 24 * 60 * 60 * 1_000;
 
 /// The clock after an advance.

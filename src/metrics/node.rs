@@ -29,7 +29,7 @@ reasons! {
     Handshake "handshake",
     /// Missing or wrong credentials.
     Unauthenticated "unauthenticated",
-    /// The client's grants do not cover the request.
+    /// The client's permissions do not cover the request.
     Forbidden "forbidden",
     /// An HTTP request names another host.
     ForeignHost "foreign_host",

@@ -37,8 +37,8 @@ pub fn render_queues(queues: &[(u32, &QueueLine)]) -> String {
     let mut text = String::new();
     for metric in TABLE.iter().filter(|_| !queues.is_empty()) {
         let name = metric.name;
-        for (place, (_, label, value)) in SERIES.iter().filter(|(of, ..)| *of == name).enumerate() {
-            if place == 0 {
+        for (index, (_, label, value)) in SERIES.iter().filter(|(of, ..)| *of == name).enumerate() {
+            if index == 0 {
                 let kind = if metric.kind == MetricKind::Counter { "counter" } else { "gauge" };
                 writeln!(text, "# HELP {name} {}\n# TYPE {name} {kind}", metric.help).expect("a string grows");
             }

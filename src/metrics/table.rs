@@ -71,7 +71,7 @@ table! {
     "trine_sqs_certificate_left_seconds" Gauge "seconds" [] "Seconds until the public certificate of the SQS port ends; infinite if the node has none.";
     "trine_backup_age_seconds" Gauge "seconds" [] "Seconds since the last verified backup that this node has heard of; infinite if there is none. The lowest of all nodes counts.";
     "trine_backup_age_limit_seconds" Gauge "seconds" [] "The age at which that backup is overdue: two of its intervals and 10 minutes, or 26 hours without an interval.";
-    "trine_exposed" Gauge "boolean" [] "1 if a port off loopback does not demand TLS, unless the node has --insecure.";
+    "trine_exposed" Gauge "boolean" [] "1 if a port off loopback does not require TLS, unless the node has --insecure.";
     "trine_file_unusable" Gauge "boolean" ["file"] "1 while the node cannot use a changed file and keeps the one before it, by file: certificates, sqs_certificate, access.";
     "trine_clock_pauses_total" Counter "pauses" [] "How often this node's wall clock went forward by itself: the machine was paused, or somebody set the clock.";
     "trine_connections" Gauge "connections" ["role"] "Open connections by role: client, peer.";
@@ -194,7 +194,7 @@ table! {
     "trine_lock_wait_seconds" Histogram "seconds" ["group"] in HOLD "How long requests waited for their grant, in log time, without those that were granted at once.";
     "trine_lock_hold_seconds" Histogram "seconds" ["group", "end"] in HOLD "How long locks were held, in log time, by their end: released, expired.";
     // The cache.
-    "trine_cache_reads_total" Counter "reads" ["result"] "The reads of this node's clients, those of near copies included, by whether the key had a value: found, missing.";
+    "trine_cache_reads_total" Counter "reads" ["result"] "The reads of this node's clients, those of client-side caches included, by whether the key had a value: found, missing.";
     "trine_cache_hits_total" Counter "reads" ["state"] "Reads answered from this node's own cache, by the state of the line.";
     "trine_cache_misses_total" Counter "reads" [] "Reads that had to use the bus.";
     "trine_cache_lines" Gauge "lines" ["group", "state"] "Lines in this node's cache by their state: M, E, S.";

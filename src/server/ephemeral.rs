@@ -42,7 +42,7 @@ impl EphemeralNode {
         Ok(Self { node, advances })
     }
 
-    /// Returns when every service answers, and schedules know the date.
+    /// Returns when every service answers, and schedules know the wall-clock time.
     pub(crate) async fn ready(&mut self) {
         self.node.gateway.bootstrapped().await;
         advance(&mut self.node.groups, 0).await;
@@ -62,7 +62,7 @@ impl EphemeralNode {
             } else {
                 clock::skip(by_ms);
                 advance(&mut self.node.groups, by_ms).await;
-                Ok(Advanced { now_ms: clock::date_ms(), ahead_ms: clock::skipped_ms() })
+                Ok(Advanced { now_ms: clock::adjusted_wall_ms(), ahead_ms: clock::skipped_ms() })
             };
             // The client may be gone.
             drop(answer.send(result));

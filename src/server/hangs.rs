@@ -27,7 +27,7 @@ const HANGS_AFTER_US: u64 = 5_000_000;
 /// Extra time for work that copies a whole state.
 const BULK_US: u64 = 60_000_000;
 /// Time between two checks of the work, and between two writes of an idle node.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The kinds of disk work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,7 +148,7 @@ pub(super) fn update_metrics() {
 pub(super) async fn report(data_dir: PathBuf, close: CancellationToken) {
     let mut hung = false;
     let mut probing: Option<tokio::task::JoinHandle<()>> = None;
-    while close.run_until_cancelled(clock::sleep_to_multiple(LOOK_EVERY)).await.is_some() {
+    while close.run_until_cancelled(clock::sleep_to_multiple(POLL_INTERVAL)).await.is_some() {
         let complaint = complaint();
         match &complaint {
             Some(complaint) if !hung => tracing::error!("{complaint}"),

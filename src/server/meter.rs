@@ -287,7 +287,11 @@ mod tests {
         let age_seconds = |log_time_ms, since_ms| Sample { log_time_ms, ..Sample::default() }.age_seconds(since_ms);
         assert_eq!(age_seconds(5_500, Some(3_000)), 2.5);
         assert_eq!(age_seconds(5_500, None), 0.0);
-        assert_eq!(age_seconds(1_000, Some(3_000)), 0.0, "a follower's log time may be behind the newest stamp");
+        assert_eq!(
+            age_seconds(1_000, Some(3_000)),
+            0.0,
+            "a follower's log time may be behind that of the newest entry"
+        );
     }
 
     #[test]

@@ -21,8 +21,8 @@ use crate::mutex::Mutex;
 const HOLDS_MAX: usize = 64;
 /// Longest wait for the rounds under way. The node that passes a hold on waits for a second.
 const ROUNDS_WAIT_MAX: Duration = Duration::from_millis(700);
-/// Time between two looks of a round that waits.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Time between two polls of a round that waits.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 struct Hold {
@@ -79,7 +79,7 @@ impl MoveHolds {
                 return round;
             }
             drop(round);
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -76,11 +76,12 @@ async fn round(gateway: &impl Gateway, access: &Access, (queue, task): &(Arc<str
             Request::EnqueueBatch(batch) if !by.is_nobody() => send(gateway, access, queue, batch, by.as_str()).await,
             other => gateway.call(other, CallOptions::default()).await,
         };
-        step = mover.next(result, clock::date_ms());
+        step = mover.next(result, clock::adjusted_wall_ms());
     }
 }
 
-/// Stores copies with the grants and quotas that the identity has now. The grants are those that began the move.
+/// Stores copies with the permissions and quotas that the identity has now. The permissions are those that began the
+/// move.
 async fn send(
     gateway: &impl Gateway,
     access: &Access,

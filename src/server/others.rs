@@ -70,8 +70,8 @@ impl Others {
 
     /// The report of each other node that answers in time.
     ///
-    /// A status needs no grant, so a limit would let strangers keep operators out. Instead, all who wait share the next
-    /// survey.
+    /// A status needs no permission, so a limit would let strangers keep operators out. Instead, all who wait share the
+    /// next survey.
     pub(super) async fn survey(&self, own: &NodeIdentity, question: &Question) -> Result<Vec<Report>, Error> {
         let asked_us = clock::mono_us();
         let mut last = match question {

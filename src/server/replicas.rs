@@ -100,10 +100,10 @@ impl SharedResources {
 /// The Redis that `--main-memory` names, if it is given.
 pub(crate) fn redis_server(config: &ServeConfig, cluster_id: u64) -> Result<Option<redis::Server>, ServeError> {
     let Some(url) = &config.main_memory else { return Ok(None) };
-    let authority = config.flags.main_memory_ca.as_ref().map(std::fs::read).transpose();
-    let authority = authority.map_err(|error| ServeError::MainMemory(format!("--main-memory-ca: {error}")))?;
-    let authority = authority.map(|bytes| trine_protocol::saved::pem(bytes).into_bytes());
-    redis::Server::new(url.reveal(), cluster_id, authority).map(Some).map_err(ServeError::MainMemory)
+    let ca = config.flags.main_memory_ca.as_ref().map(std::fs::read).transpose();
+    let ca = ca.map_err(|error| ServeError::MainMemory(format!("--main-memory-ca: {error}")))?;
+    let ca = ca.map(|bytes| trine_protocol::saved::pem(bytes).into_bytes());
+    redis::Server::new(url.reveal(), cluster_id, ca).map(Some).map_err(ServeError::MainMemory)
 }
 
 /// Creates the replica of each group, with the state that was recovered from disk.

@@ -6,7 +6,7 @@
 //! - A caller that stops waiting, because of its deadline or a closed connection, removes its entry. A later answer is
 //!   dropped.
 //! - If the request can win something ([`Claim`]), the entry stays, and the replica is notified that the caller is
-//!   gone. The winnings of an answer that no caller takes go back to the replica.
+//!   gone. The acquired resources of an answer that no caller takes go back to the replica.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -56,7 +56,7 @@ struct Answered {
 }
 
 impl Answered {
-    /// The winnings that go back if no caller takes the answer.
+    /// The acquired resources that go back if no caller takes the answer.
     fn undelivered(self) -> Option<Won> {
         self.claim?.won(&self.outcome.ok()?)
     }
@@ -79,7 +79,7 @@ pub(super) struct ReplyHandle {
     answer: oneshot::Receiver<Answered>,
     /// The inbox of the replica that has the request, if the request can win something.
     replica: Option<Arc<Inbox>>,
-    /// Whether the caller has the answer, and with it the winnings. The entry is gone then.
+    /// Whether the caller has the answer, and with it the acquired resources. The entry is gone then.
     is_answered: bool,
 }
 
@@ -107,7 +107,7 @@ impl ReplyTable {
         Ok(ReplyHandle { table: Arc::clone(self), id, answer, replica: None, is_answered: false })
     }
 
-    /// Passes a replica's answer to the caller. Returns the winnings that go back because the caller is gone.
+    /// Passes a replica's answer to the caller. Returns the acquired resources that go back because the caller is gone.
     pub(super) fn answer(&self, id: RequestId, outcome: Outcome) -> Option<Won> {
         let Entry { caller, claim, .. } = self.remove(id.0)?;
         caller.send(Answered { outcome, claim }).err()?.undelivered()
@@ -157,13 +157,13 @@ impl Drop for ReplyHandle {
             self.table.remove(self.id);
             return;
         };
-        // From here on, `ReplyTable::answer` finds no caller, and returns the answer's winnings.
+        // From here on, `ReplyTable::answer` finds no caller, and returns the answer's acquired resources.
         self.answer.close();
         match self.answer.try_recv() {
             Ok(Answered { outcome: Err(_), .. }) => {}
             Ok(answered) => match answered.undelivered() {
                 Some(won) => replica.put(Input::Undelivered(won)),
-                // Won in the client's own session, where the replica knows the winnings.
+                // Acquired in the client's own session, where the replica knows what was acquired.
                 None => replica.put(Input::Gone { id: self.id() }),
             },
             Err(_) => replica.put(Input::Gone { id: self.id() }),

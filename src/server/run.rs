@@ -29,7 +29,7 @@ use trine_core::node::effect::Input;
 use trine_protocol::placement::Ring;
 use trine_storage::StorageStats;
 
-use crate::access::{Access, Gate, follow};
+use crate::access::{Access, Authorizer, follow};
 use crate::api::http;
 use crate::api::native::peer::Arrivals;
 use crate::api::native::{NodeIdentity, Outbox, Permits, listener, peer, session};
@@ -38,7 +38,7 @@ use crate::config::{ServeConfig, TlsMode};
 use crate::gateway::request_memory::RequestMemory;
 use crate::gateway::test_clock::TestClock;
 use crate::metrics;
-use crate::tls::{Dialer, Door, Port, Public, Tls};
+use crate::tls::{Acceptor, Dialer, Port, Public, Tls};
 
 use super::disk::Writers;
 use super::error::ServeError;
@@ -256,7 +256,7 @@ impl Node {
         let space = node.watch_free_space(config, inboxes.clone());
         let exits = Exits { fatal: die, restart, accepts_old_copy: config.flags.accept_old_copy };
         let peers = NodePeers::new(Arc::clone(&standing), inboxes, space, directory, exits);
-        node.accept_peers(ports.peer, Door::new(tls, config.tls_peer, Port::Peer), peers.clone(), arrivals);
+        node.accept_peers(ports.peer, Acceptor::new(tls, config.tls_peer, Port::Peer), peers.clone(), arrivals);
         let replica = ReplicaId::of(config.flags.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);
         node.pod = config.set.clone().map(|set| Pod::new(set, node.gateway.clone(), standing, &roster_task));
@@ -265,11 +265,11 @@ impl Node {
 
         let options = http::RestOptions { clock, ..http_options(config, tls, connections, refuses_foreign_hosts) };
         let permits = Permits::for_clients_up_to(connections.native).within(options.memory.clone());
-        let permits = permits.behind(Door::new(tls, config.tls_client, Port::Client));
-        node.accept_clients(ports.client, &node.gate(&access, config.tls_client), permits);
+        let permits = permits.behind(Acceptor::new(tls, config.tls_client, Port::Client));
+        node.accept_clients(ports.client, &node.authorizer(&access, config.tls_client), permits);
         node.serve_sqs(config, tls, ports.sqs, &access, &options);
         node.move_messages(&access);
-        node.serve_http(ports.http, ports.metrics, node.gate(&access, config.tls_http), options);
+        node.serve_http(ports.http, ports.metrics, node.authorizer(&access, config.tls_http), options);
         node.peer_tasks.spawn(follow(access, close()));
         Ok(node)
     }
@@ -303,17 +303,17 @@ impl Node {
         &self,
         ports: Vec<TcpListener>,
         metrics: Option<TcpListener>,
-        gate: Gate<NodeGateway>,
+        authorizer: Authorizer<NodeGateway>,
         options: http::RestOptions,
     ) {
         let stop = &self.stages.stop_accepting;
         if let Some(port) = metrics {
             // Scrapers and probes have no tokens.
             let options = options.clone().for_health();
-            let gate = Gate::new(self.gateway.clone(), None);
-            self.client_tasks.spawn(http::serve(vec![port], gate, options, stop.clone()));
+            let authorizer = Authorizer::new(self.gateway.clone(), None);
+            self.client_tasks.spawn(http::serve(vec![port], authorizer, options, stop.clone()));
         }
-        self.client_tasks.spawn(http::serve(ports, gate, options, stop.clone()));
+        self.client_tasks.spawn(http::serve(ports, authorizer, options, stop.clone()));
     }
 
     /// Serves SQS until the drain is over, because a refused connection ends some workers.
@@ -331,15 +331,15 @@ impl Node {
         let options = http::RestOptions {
             sqs: Some(Arc::new(endpoint)),
             allow_foreign_hosts: false,
-            door: Door::new(tls, config.tls_sqs(), Port::Sqs),
+            acceptor: Acceptor::new(tls, config.tls_sqs(), Port::Sqs),
             ..options.clone()
         };
         if let Some(public) = tls.public() {
             self.peer_tasks.spawn(Arc::clone(public).watch(self.stages.close_peers.clone()));
         }
         // A public certificate only encrypts. Whether a client has to prove anything is as for HTTP.
-        let gate = self.gate(access, config.tls_http).trusting_headers();
-        self.client_tasks.spawn(http::serve(vec![port], gate, options, self.stages.close_clients.clone()));
+        let authorizer = self.authorizer(access, config.tls_http).trusting_headers();
+        self.client_tasks.spawn(http::serve(vec![port], authorizer, options, self.stages.close_clients.clone()));
     }
 
     fn move_messages(&self, access: &Arc<Access>) {
@@ -350,7 +350,7 @@ impl Node {
     }
 
     /// Accepts the connections of other nodes.
-    fn accept_peers(&self, port: TcpListener, door: Door, peers: NodePeers, arrivals: Arrivals) {
+    fn accept_peers(&self, port: TcpListener, acceptor: Acceptor, peers: NodePeers, arrivals: Arrivals) {
         self.peer_tasks.spawn(grow_older(peers.clone(), self.stages.close_peers.clone()));
         let identity = Arc::clone(&self.identity);
         let gateway = self.gateway.clone();
@@ -360,23 +360,23 @@ impl Node {
             peer::serve(connection, Arc::clone(&identity), peers.clone(), arrivals.clone(), close.clone())
         };
         let stop = self.stages.close_peers.clone();
-        let permits = Permits::for_peers().behind(door);
+        let permits = Permits::for_peers().behind(acceptor);
         self.peer_tasks.spawn(listener::accept(port, permits, self.peer_tasks.clone(), stop, serve));
     }
 
-    /// The gate between the clients of a port and this node. A port that demands TLS refuses unauthenticated clients,
-    /// with or without an access file.
-    fn gate(&self, access: &Arc<Access>, mode: TlsMode) -> Gate<NodeGateway> {
+    /// The authorizer between the clients of a port and this node. A port that requires TLS refuses unauthenticated
+    /// clients, with or without an access file.
+    fn authorizer(&self, access: &Arc<Access>, mode: TlsMode) -> Authorizer<NodeGateway> {
         let judges = access.has_file() || mode == TlsMode::Demand;
-        Gate::new(self.gateway.clone(), judges.then(|| Arc::clone(access)))
+        Authorizer::new(self.gateway.clone(), judges.then(|| Arc::clone(access)))
     }
 
-    fn accept_clients(&self, port: TcpListener, gate: &Gate<NodeGateway>, mut permits: Permits) {
-        let gateway = gate.clone();
+    fn accept_clients(&self, port: TcpListener, authorizer: &Authorizer<NodeGateway>, mut permits: Permits) {
+        let gateway = authorizer.clone();
         let mut identity = Arc::clone(&self.identity);
-        if gate.judges() {
+        if authorizer.judges() {
             permits = permits.reserving_some();
-            // The gate checks both the cluster's secret and the access tokens.
+            // The authorizer checks both the cluster's secret and the access tokens.
             identity = Arc::new(NodeIdentity { credentials: Bytes::new(), ..(*identity).clone() });
         }
         let close = self.stages.close_clients.clone();
@@ -446,7 +446,7 @@ fn http_options(
         allow_foreign_hosts: !refuses_foreign_hosts,
         public_queue_metrics: config.flags.queue_metrics.queue_metrics_public,
         memory: RequestMemory::default(),
-        door: Door::new(tls, config.tls_http, Port::Http),
+        acceptor: Acceptor::new(tls, config.tls_http, Port::Http),
         redirect_locks: config.flags.redirect_locks,
         origins: config.flags.http_origins.clone(),
         hosts: config.own_hosts().into_iter().chain(process::machine()).collect(),

@@ -98,7 +98,7 @@ async fn every(period: Duration, mut act: impl FnMut()) {
     }
 }
 
-/// The worst harm that other machines can do on the ports that do not demand TLS, and the flags that prevent it.
+/// The worst harm that other machines can do on the ports that do not require TLS, and the flags that prevent it.
 fn warning(config: &ServeConfig, bound: &[(Port, SocketAddr)]) -> Option<String> {
     let has_secret = !config.credentials.reveal().is_empty();
     let (mut flags, mut harms) = (Vec::new(), Vec::new());
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_off_loopback_is_warned_of_until_it_demands_tls() {
+    fn a_port_off_loopback_is_warned_of_until_it_requires_tls() {
         let all = &[Port::Peer, Port::Client, Port::Http][..];
         for (flags, ports, words) in [
             ("", all, "pose as a node"),
@@ -171,8 +171,8 @@ mod tests {
             assert!(warning.contains(words), "{flags}: {warning}");
         }
         assert_eq!(warned("--sqs-certificate c --access f", &[Port::Sqs], "[::]:1"), None);
-        let closed = "--tls-dir d --tls-peer demand --tls-client demand --tls-http demand";
-        for (flags, address) in [("", "127.0.0.1:1"), ("", "[::1]:1"), ("--insecure", "[::]:1"), (closed, "[::]:1")] {
+        let enforced = "--tls-dir d --tls-peer demand --tls-client demand --tls-http demand";
+        for (flags, address) in [("", "127.0.0.1:1"), ("", "[::1]:1"), ("--insecure", "[::]:1"), (enforced, "[::]:1")] {
             assert_eq!(warned(flags, all, address), None, "{flags} on {address}");
         }
     }

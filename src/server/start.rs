@@ -107,7 +107,8 @@ fn protect(config: &ServeConfig, opened: &Opened) {
             tracing::info!("{directory} was open to other users of this machine, and is not any more")
         }
         DirectoryAccess::Open => tracing::warn!(
-            "other users of this machine can read {directory}: take their rights away (chmod o-rwx), if nobody else needs it"
+            "other users of this machine can read {directory}: remove their permissions (chmod o-rwx), \
+             if nobody else needs it"
         ),
     }
 }

@@ -25,7 +25,7 @@ use super::{Exit, Failure, duration, print_answer, print_data};
 
 /// The addresses that `trine up` uses, so that no argument is needed with it.
 const ENDPOINTS_DEFAULT: &str = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103";
-/// How long a connection may take before the command looks whether anything listens, and how long it looks.
+/// How long a connection may take before the command checks whether anything listens, and the timeout of that check.
 const PROBE: Duration = Duration::from_millis(200);
 
 /// Arguments of every client subcommand.
@@ -54,7 +54,7 @@ pub(crate) struct ClientArgs {
     /// The secret of either option, read once and on demand, because the file may be a pipe.
     #[arg(skip)]
     secret: OnceLock<Secret>,
-    /// TLS: file or directory with this client's certificate and the cluster's authority, or with the authority alone.
+    /// TLS: file or directory with this client's certificate and the cluster's CA, or with the CA alone.
     #[arg(long, env = "TRINE_TLS_DIR", value_name = "PATH")]
     tls_dir: Option<PathBuf>,
     /// The contents of those files.

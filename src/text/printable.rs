@@ -20,7 +20,7 @@ pub fn escaped(text: &str) -> Cow<'_, str> {
     escape(text, acts, in_text)
 }
 
-/// The same for JSON, which keeps its value. JSON itself only demands escapes below U+0020.
+/// The same for JSON, which keeps its value. JSON itself only requires escapes below U+0020.
 pub fn escaped_json(json: &str) -> Cow<'_, str> {
     escape(json, acts_within_lines, |c, out| out.push_str(&format!("\\u{:04x}", u32::from(c))))
 }

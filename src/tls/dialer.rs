@@ -25,7 +25,7 @@ impl Dialer {
         Self { tls: tls.clone(), mode }
     }
 
-    /// Connects to a node. Falls back to plain text if the node does not speak TLS, unless TLS is demanded or `had_tls`
+    /// Connects to a node. Falls back to plain text if the node does not speak TLS, unless TLS is required or `had_tls`
     /// records that the node has spoken TLS before.
     ///
     /// # Errors

@@ -4,7 +4,7 @@
 //! valid, and a renewed certificate may have the stolen key again.
 //!
 //! # Invariants
-//! - Nothing more is read from a connection once the lists or the node's authorities would no longer admit it with its
+//! - Nothing more is read from a connection once the lists or the node's CAs would no longer admit it with its
 //!   identity. It only gets the reason, behind what was on its way to it.
 //! - A certificate that merely expires keeps its connections.
 
@@ -131,7 +131,7 @@ impl Lists {
 
 /// Records the certificates that a node refuses at its ports.
 pub(crate) trait Witness: fmt::Debug + Send + Sync {
-    /// The owner is None if no trusted authority vouches for it.
+    /// The owner is None if no trusted CA vouches for it.
     fn refused(&self, owner: Option<&Owner>, why: &str);
 }
 
@@ -169,7 +169,7 @@ impl Open {
         self.task.wake();
     }
 
-    /// Whether these authorities would have admitted the owner too.
+    /// Whether these CAs would have admitted the owner too.
     fn verify(&self, own: &Certificates) -> Result<(), String> {
         own.verify(&self.owner.title, &self.chain, self.side, self.admitted).map_err(|why| format!("{why} now"))
     }
@@ -202,7 +202,7 @@ impl Listed {
         registry.lists = Arc::new(lists);
     }
 
-    /// Closes the connections whose certificates none of these authorities has signed. Blocks.
+    /// Closes the connections whose certificates none of these CAs has signed. Blocks.
     pub(super) fn trust_only(&self, own: &Certificates) {
         let all: Vec<Arc<Open>> = self.registry.lock().open.values().cloned().collect();
         // Many connections share a chain, and signatures take time.

@@ -1,8 +1,8 @@
 //! TLS of a node: its certificates, and the incoming and outgoing connections that use them.
 //!
 //! ```text
-//!   accepted socket --> Door::look: the first byte --+--> Stream::Plain, Proof::Nothing
-//!                                                    +--> Door::secure --> Stream::Tls, a Proof, or why it is refused
+//!   accepted socket --> Acceptor: the first byte --+--> Stream::Plain, Proof::Nothing
+//!                                                  +--> Acceptor::secure --> Stream::Tls, a Proof, or a refusal
 //!
 //!   another node's address --> Dialer::connect --> Stream, if that node answers there
 //! ```
@@ -11,8 +11,8 @@
 //! ports of its own.
 //!
 //! # Invariants
-//! - Certificates change as a whole: new ones are used once key, name, date and authority fit together, for every port
-//!   and every outgoing connection at once. Until then the old ones stay. An authority that the new ones lack loses its
+//! - Certificates change as a whole: new ones are used once key, name, validity period and CA fit together, for every
+//!   port and every outgoing connection at once. Until then the old ones stay. A CA that the new ones lack loses its
 //!   connections.
 //! - Every refusal has a reason in words, which the other side gets.
 //!
@@ -21,8 +21,8 @@
 //!   they have not used TLS since the connecting one started.
 //! - The holder of a node's key may do everything that a node may do, until the access file revokes the key.
 
+mod acceptor;
 mod dialer;
-mod door;
 mod listed;
 mod proof;
 mod public;
@@ -42,18 +42,18 @@ use trine_protocol::tls::{self, Files, Name, Side, date};
 use crate::mutex::Mutex;
 use crate::{clock, metrics};
 
+pub use acceptor::{Acceptor, Port};
 pub use dialer::Dialer;
-pub use door::{Door, Port};
 pub use stream::{Secured, Socket, Stream};
 
-pub(crate) use door::{First, PLAIN_REFUSED};
+pub(crate) use acceptor::{FirstByte, PLAIN_REFUSED};
 pub(crate) use listed::{Listed, Lists, Owner, Pass, Witness, key_digest, withdrawal};
 pub(crate) use proof::Proof;
 pub(crate) use public::Public;
 
 /// Time between two reads of the files. Their contents are compared, because their timestamps are unreliable. A
-/// change counts at the second read that finds it: half a file may be valid, and lack an authority.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// change counts at the second read that finds it: half a file may be valid, and lack a CA.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The certificates of a node, which may change while it runs; none by default. Clones share them.
 #[derive(Clone, Default)]
@@ -114,12 +114,12 @@ impl Tls {
         self.source.as_ref().map(|source| source.loaded())
     }
 
-    /// Admits a connection from the owner of these certificates, for as long as the lists and the authorities allow it.
+    /// Admits a connection from the owner of these certificates, for as long as the lists and the CAs allow it.
     fn admit(&self, shown: &[CertificateDer<'_>], side: Side) -> Result<Pass, String> {
         loop {
             let loaded = self.loaded().ok_or("this node has no certificate")?;
             let pass = self.listed.admit(loaded.client.certificates(), shown, side)?;
-            // A change of the authorities in between has missed this pass.
+            // A change of the CAs in between has missed this pass.
             if self.loaded().is_some_and(|now| Arc::ptr_eq(&now, &loaded)) {
                 return Ok(pass);
             }
@@ -143,9 +143,9 @@ impl Tls {
         loop {
             let left_seconds = source.loaded().ends as f64 - clock::wall_seconds() as f64;
             metrics::node().certificate_left_seconds.set(left_seconds);
-            let Some(()) = close.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await else { return };
+            let Some(()) = close.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await else { return };
             let (source, listed) = (Arc::clone(&source), self.listed.clone());
-            let look = move || {
+            let poll = move || {
                 let found = Files::read(&source.path);
                 if seen.as_ref() == Some(&found) {
                     source.report(found.clone().and_then(|files| source.take(files, &listed)));
@@ -153,7 +153,7 @@ impl Tls {
                 Some(found)
             };
             // This fails only if the runtime shuts down.
-            let Ok(found) = tokio::task::spawn_blocking(look).await else { return };
+            let Ok(found) = tokio::task::spawn_blocking(poll).await else { return };
             seen = found;
         }
     }
@@ -170,10 +170,10 @@ impl Source {
             return Ok(false);
         }
         let loaded = Arc::new(Loaded::new(files, self.node)?);
-        // The other nodes trust the same authorities as this one did so far, and would refuse all its new connections.
+        // The other nodes trust the same CAs as this one did so far, and would refuse all its new connections.
         let shown = loaded.client.certificates().chain();
         self.loaded().client.certificates().judge(shown, Side::Listens, clock::wall_seconds()).map_err(|why| {
-            format!("{why}. To change to an unrelated authority, add it to the old files first, or restart the node")
+            format!("{why}. To change to an unrelated CA, add it to the old files first, or restart the node")
         })?;
         *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&loaded);
         listed.trust_only(loaded.client.certificates());

@@ -1,4 +1,4 @@
-//! A certificate of a public authority, for clients that trust no other. It names no node, and its port asks for no
+//! A certificate of a public CA, for clients that trust no other. It names no node, and its port asks for no
 //! certificate of a client.
 
 use std::fmt;
@@ -19,7 +19,7 @@ use trine_protocol::tls::{Certificate, date};
 use crate::mutex::Mutex;
 use crate::{clock, metrics};
 
-use super::LOOK_EVERY;
+use super::POLL_INTERVAL;
 
 /// The chain and the key in a folder of certbot, and in one of cert-manager.
 const LAYOUTS: [[&str; 2]; 2] = [["fullchain.pem", "privkey.pem"], ["tls.crt", "tls.key"]];
@@ -74,14 +74,14 @@ impl Public {
 
     /// Takes changed files, until `close`.
     pub(crate) async fn watch(self: Arc<Self>, close: CancellationToken) {
-        while close.run_until_cancelled(clock::sleep_to_multiple(LOOK_EVERY)).await.is_some() {
+        while close.run_until_cancelled(clock::sleep_to_multiple(POLL_INTERVAL)).await.is_some() {
             let this = Arc::clone(&self);
             // This fails only if the runtime shuts down.
-            drop(tokio::task::spawn_blocking(move || this.look()).await);
+            drop(tokio::task::spawn_blocking(move || this.poll()).await);
         }
     }
 
-    fn look(&self) {
+    fn poll(&self) {
         let found = pem(&self.path);
         if std::mem::replace(&mut self.state.lock().seen, found.clone()) != found {
             return;
@@ -150,13 +150,13 @@ impl fmt::Debug for Public {
 mod tests {
     use std::fs;
 
-    use trine_testkit::certificates::Authority;
+    use trine_testkit::certificates::CertificateAuthority;
 
     use super::*;
 
     /// A certificate and its key.
     fn issue(days: [i32; 2]) -> [String; 2] {
-        let whole = Authority::new("public").issue("sqs.example", days);
+        let whole = CertificateAuthority::new("public").issue("sqs.example", days);
         [1, 2].map(|block| format!("-----BEGIN{}", whole.split("-----BEGIN").nth(block).unwrap()))
     }
 
@@ -179,13 +179,13 @@ mod tests {
                 (issue([1, 2]), "valid only"),
             ] {
                 write(texts);
-                (0..2).for_each(|_| public.look());
+                (0..2).for_each(|_| public.poll());
                 assert!(public.complaint().unwrap().contains(words) && ends() == old, "{:?}", public.complaint());
             }
             write([format!("\u{feff}{}", chain.trim()), key.replace('\n', "\r\n")]);
-            public.look();
+            public.poll();
             assert_eq!(ends(), old, "this may be half of the chain");
-            public.look();
+            public.poll();
             assert!(ends() > old && public.complaint().is_none());
         }
     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use trine_testkit::certificates::Authority;
+use trine_testkit::certificates::CertificateAuthority;
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn ends(tls: &Tls) -> u64 {
     tls.loaded().expect("certificates").ends
 }
 
-fn look(tls: &Tls) -> Result<bool, String> {
+fn poll(tls: &Tls) -> Result<bool, String> {
     let source = tls.source.as_ref().unwrap();
     source.take(Files::read(&source.path)?, &tls.listed)
 }
@@ -21,34 +21,34 @@ fn look(tls: &Tls) -> Result<bool, String> {
 fn only_a_whole_that_fits_replaces_the_old_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("node1.pem");
-    let authority = Authority::new("main");
-    let issue = |days| authority.issue("node1.main.trine.internal", days);
+    let ca = CertificateAuthority::new("main");
+    let issue = |days| ca.issue("node1.main.trine.internal", days);
     fs::write(&path, issue([-1, 1])).unwrap();
     let tls = Tls::read(&path, NODE.parse().unwrap()).unwrap();
-    let look = || look(&tls);
+    let poll = || poll(&tls);
     let old = ends(&tls);
-    assert_eq!(look(), Ok(false));
+    assert_eq!(poll(), Ok(false));
 
     let newer = issue([-1, 2]);
     let cases = [
         // Half a file: the parser's error depends on where the file is cut.
         (newer[..newer.len() / 2].to_owned(), ""),
         (String::new(), "authority"),
-        (authority.pem().to_owned(), "no certificate with a key"),
-        (authority.node("node2"), "node2"),
-        (authority.client("billing"), "billing"),
+        (ca.pem().to_owned(), "no certificate with a key"),
+        (ca.node("node2"), "node2"),
+        (ca.client("billing"), "billing"),
         (issue([-3, -2]), "ended on"),
         (issue([1, 2]), "begins on"),
-        (Authority::new("main").node(NODE), "unrelated authority"),
+        (CertificateAuthority::new("main").node(NODE), "unrelated CA"),
     ];
     for (text, word) in cases {
         fs::write(&path, text).unwrap();
-        let why = look().unwrap_err();
+        let why = poll().unwrap_err();
         assert!(why.contains(word), "{word}: {why}");
         assert_eq!(ends(&tls), old, "{word}");
     }
     fs::write(&path, &newer).unwrap();
-    assert_eq!((look(), look()), (Ok(true), Ok(false)));
+    assert_eq!((poll(), poll()), (Ok(true), Ok(false)));
     assert!(ends(&tls) > old);
 }
 
@@ -58,26 +58,26 @@ fn certificates_are_found_in_each_form() {
     let directory = folder.path();
     let read = || Tls::read(directory, NODE.parse().unwrap()).map(|_| ());
     assert!(read().unwrap_err().contains("neither ca.crt nor a .pem file"));
-    let authority = Authority::new("main");
-    let whole = authority.node(NODE);
+    let ca = CertificateAuthority::new("main");
+    let whole = ca.node(NODE);
     fs::write(directory.join("node1.pem"), &whole).unwrap();
     assert_eq!(read(), Ok(()));
-    fs::write(directory.join("authority.pem"), authority.pem()).unwrap();
+    fs::write(directory.join("authority.pem"), ca.pem()).unwrap();
     assert!(read().unwrap_err().contains("several .pem files"));
-    fs::write(directory.join("ca.crt"), authority.pem()).unwrap();
+    fs::write(directory.join("ca.crt"), ca.pem()).unwrap();
     assert!(read().unwrap_err().contains("no certificate with a key"));
     // A certificate and its key may lie in both files: each is read for its own part.
     fs::write(directory.join("tls.crt"), &whole).unwrap();
     assert!(read().unwrap_err().contains("no key"));
     fs::write(directory.join("tls.key"), &whole).unwrap();
     assert_eq!(read(), Ok(()));
-    fs::write(directory.join("tls.key"), authority.node(NODE)).unwrap();
+    fs::write(directory.join("tls.key"), ca.node(NODE)).unwrap();
     assert!(read().unwrap_err().contains("cannot be used"), "the key of another certificate");
 }
 
 #[test]
-fn a_new_authority_can_be_trusted_beside_the_old_one() {
-    let (old, new) = (Authority::new("main"), Authority::new("main"));
+fn a_new_ca_can_be_trusted_beside_the_old_one() {
+    let (old, new) = (CertificateAuthority::new("main"), CertificateAuthority::new("main"));
     let certificates = |text: String| Files::in_one(text).certificates().unwrap();
     let newer = certificates(new.node("node2"));
     for side in [Side::Connects, Side::Listens] {
@@ -89,9 +89,9 @@ fn a_new_authority_can_be_trusted_beside_the_old_one() {
 
 #[test]
 fn a_listed_name_makes_a_client_of_a_valid_certificate_as_long_as_it_is_listed() {
-    let authority = Authority::new("main");
+    let ca = CertificateAuthority::new("main");
     let certificates = |text: String| Files::in_one(text).certificates().unwrap();
-    let own = certificates(authority.node(NODE));
+    let own = certificates(ca.node(NODE));
     let listed = Listed::default();
     let name = "billing.example";
     let list =
@@ -99,15 +99,15 @@ fn a_listed_name_makes_a_client_of_a_valid_certificate_as_long_as_it_is_listed()
     let admit = |text| listed.admit(&own, certificates(text).chain(), Side::Connects);
     list("billing");
     for (text, word) in [
-        (authority.issue("eu.billing.example", [-1, 1]), "names nobody"),
-        (authority.issue("*.example", [-1, 1]), "names nobody"),
-        (authority.issue(name, [-3, -2]), "ended on"),
-        (Authority::new("main").issue(name, [-1, 1]), "not signed by"),
+        (ca.issue("eu.billing.example", [-1, 1]), "names nobody"),
+        (ca.issue("*.example", [-1, 1]), "names nobody"),
+        (ca.issue(name, [-3, -2]), "ended on"),
+        (CertificateAuthority::new("main").issue(name, [-1, 1]), "not signed by"),
     ] {
         let why = admit(text).unwrap_err();
         assert!(why.contains(word), "{word}: {why}");
     }
-    let pass = admit(authority.issue(name, [-1, 1])).unwrap();
+    let pass = admit(ca.issue(name, [-1, 1])).unwrap();
     assert_eq!(pass.owner().name, Name::Client("billing".into()));
     let cx = std::task::Context::from_waker(std::task::Waker::noop());
     list("billing");
@@ -125,8 +125,8 @@ fn of_node(text: &str) -> (Tls, tempfile::NamedTempFile) {
 
 #[test]
 fn a_chain_ends_with_the_first_certificate_that_it_needs() {
-    let root = Authority::new("main");
-    let issue = |authority: &Authority, days| authority.issue("node1.main.trine.internal", [-1, days]);
+    let root = CertificateAuthority::new("main");
+    let issue = |ca: &CertificateAuthority, days| ca.issue("node1.main.trine.internal", [-1, days]);
     let days_left = |text: String| (ends(&of_node(&text).0) - clock::wall_seconds() + 43_200) / 86_400;
     let middle = root.intermediate("middle", [-1, 3]);
     assert_eq!(days_left(issue(&middle, 2)), 2);
@@ -144,7 +144,7 @@ fn a_chain_ends_with_the_first_certificate_that_it_needs() {
 
 #[test]
 fn certificates_are_read_as_editors_save_them() {
-    let text = Authority::new("main").client("billing");
+    let text = CertificateAuthority::new("main").client("billing");
     let mut forms = vec![format!("\u{feff}{text}"), text.replace("\n-----BEGIN", "-----BEGIN")];
     forms.extend(["\r\n", "\r", " \n", "\n\n", "\n  "].map(|end| text.replace('\n', end)));
     let utf16 = forms[0].encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -157,12 +157,12 @@ fn certificates_are_read_as_editors_save_them() {
 
 #[test]
 fn an_error_does_not_quote_a_key_that_has_lost_its_line_breaks() {
-    let authority = Authority::new("main");
-    let whole = authority.node(NODE);
+    let ca = CertificateAuthority::new("main");
+    let whole = ca.node(NODE);
     let begin = whole.find("-----BEGIN PRIVATE KEY").unwrap();
     let key = whole[begin..].split_inclusive("-----END PRIVATE KEY-----").next().unwrap();
     let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("ca.crt"), authority.pem()).unwrap();
+    fs::write(folder.path().join("ca.crt"), ca.pem()).unwrap();
     fs::write(folder.path().join("tls.crt"), whole.replace(key, "")).unwrap();
     for flat in [key.replace('\n', " "), key.replace('\n', "\\n"), format!("\"{}\"", key.replace('\n', ""))] {
         fs::write(folder.path().join("tls.key"), &flat).unwrap();
@@ -176,8 +176,8 @@ fn an_error_does_not_quote_a_key_that_has_lost_its_line_breaks() {
 
 #[test]
 fn a_part_of_an_identity_is_an_error() {
-    let authority = Authority::new("main");
-    let whole = authority.client("billing");
+    let ca = CertificateAuthority::new("main");
+    let whole = ca.client("billing");
     let without_certificate = whole.split_once("-----END CERTIFICATE-----").unwrap().1;
     assert!(
         Files::in_one(without_certificate).certificates().unwrap_err().contains("no certificate of a node or client")
@@ -186,7 +186,7 @@ fn a_part_of_an_identity_is_an_error() {
     for (file, text, words) in
         [("tls.key", whole.as_str(), "no certificate of a node"), ("tls.crt", "", "tls.crt: there is no")]
     {
-        fs::write(folder.path().join("ca.crt"), authority.pem()).unwrap();
+        fs::write(folder.path().join("ca.crt"), ca.pem()).unwrap();
         fs::write(folder.path().join(file), text).unwrap();
         let why = Files::read(folder.path()).and_then(|files| files.certificates()).unwrap_err();
         assert!(why.contains(words), "{why}");
@@ -194,20 +194,20 @@ fn a_part_of_an_identity_is_an_error() {
 }
 
 #[test]
-fn a_dropped_authority_loses_its_connections_in_both_directions() {
-    let (old, new) = (Authority::new("main"), Authority::new("main"));
+fn a_dropped_ca_loses_its_connections_in_both_directions() {
+    let (old, new) = (CertificateAuthority::new("main"), CertificateAuthority::new("main"));
     let (tls, file) = of_node(&(old.node(NODE) + new.pem()));
     let admit = |text: String, side| tls.admit(Files::in_one(text).certificates().unwrap().chain(), side).unwrap();
-    let of = |authority: &Authority| {
-        [admit(authority.client("billing"), Side::Connects), admit(authority.node("node2"), Side::Listens)]
+    let of = |ca: &CertificateAuthority| {
+        [admit(ca.client("billing"), Side::Connects), admit(ca.node("node2"), Side::Listens)]
     };
     let (dropped, kept) = (of(&old), of(&new));
     let cx = std::task::Context::from_waker(std::task::Waker::noop());
     fs::write(&file, new.node(NODE) + old.pem()).unwrap();
-    assert_eq!(look(&tls), Ok(true));
+    assert_eq!(poll(&tls), Ok(true));
     assert!(dropped.iter().chain(&kept).all(|pass| pass.check(&cx).is_ok()));
     fs::write(&file, new.node(NODE)).unwrap();
-    assert_eq!(look(&tls), Ok(true));
+    assert_eq!(poll(&tls), Ok(true));
     assert!(kept.iter().all(|pass| pass.check(&cx).is_ok()));
     assert!(dropped.iter().all(|pass| pass.check(&cx).unwrap_err().message.contains("not signed by a CA")));
 }

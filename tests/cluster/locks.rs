@@ -46,7 +46,7 @@ async fn those_who_wait_on_every_node_are_served_in_their_order_also_when_the_le
         waiters(&all, lock, number as u32 + 1).await;
     }
     let leader = cluster.sandbox.leader(all.ring().group_of_lock(lock)).await;
-    // A waiter whose only endpoint dies goes on through another node, and keeps its place like the others.
+    // A waiter whose only endpoint dies goes on through another node, and keeps its position like the others.
     cluster.node(leader).kill();
     cluster.sandbox.leader_among(&others(leader), all.ring().group_of_lock(lock)).await;
     let began = wait::now();
@@ -255,17 +255,17 @@ async fn a_zombie_holder_is_refused_by_the_queue_and_by_the_cache() {
     let pid = Pid::from_child(&zombie);
     let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).ok().filter(|text| text.ends_with('\n'));
     let token: u64 = wait::until_blocking("the zombie's token", LONG, || read("token")).trim().parse().unwrap();
-    let demand = |token: u64| Some(IfToken { lock: lock.into(), token });
+    let condition = |token: u64| Some(IfToken { lock: lock.into(), token });
     let put = |value: &'static str, token| Put {
         key: key.into(),
         value: value.into(),
-        if_token: demand(token),
+        if_token: condition(token),
         ..Put::default()
     };
     let enqueue = |body: &'static str, token| Enqueue {
         queue: queue.into(),
         body: body.into(),
-        if_token: demand(token),
+        if_token: condition(token),
         ..Enqueue::default()
     };
     client.call(put("in time", token)).await.expect("a write under the grant that holds");
@@ -290,8 +290,8 @@ async fn a_zombie_holder_is_refused_by_the_queue_and_by_the_cache() {
     assert_eq!(deliveries.iter().map(|delivery| &delivery.body[..]).collect::<Vec<_>>(), [b"in time"]);
     // An acknowledgement is a write, too: it is refused under the old grant and done under the new one.
     let receipt = Receipt::from(&deliveries[0]);
-    let nack = |token| Nack { queue: queue.into(), receipt, if_token: demand(token), ..Nack::default() };
-    let ack = |token| AckMany { queue: queue.into(), receipts: vec![receipt], if_token: demand(token) };
+    let nack = |token| Nack { queue: queue.into(), receipt, if_token: condition(token), ..Nack::default() };
+    let ack = |token| AckMany { queue: queue.into(), receipts: vec![receipt], if_token: condition(token) };
     assert_eq!(client.call(nack(token)).await.unwrap_err().code, ErrorCode::StaleToken);
     assert_eq!(client.call(ack(token)).await.unwrap_err().code, ErrorCode::StaleToken);
     let acked = client.call(ack(heir.token())).await;
@@ -302,11 +302,11 @@ async fn a_zombie_holder_is_refused_by_the_queue_and_by_the_cache() {
         .into_iter()
         .find(|name| client.ring().group_of_lock(&format!("{name}/x")) != client.ring().group_of_queue(queue));
     let lock = format!("{}/x", elsewhere.unwrap());
-    let demand = Some(IfToken { lock: lock.clone(), token: 1 });
+    let condition = Some(IfToken { lock: lock.clone(), token: 1 });
     let apart: [Request; 3] = [
-        Enqueue { queue: queue.into(), if_token: demand.clone(), ..Enqueue::default() }.into(),
-        Nack { queue: queue.into(), if_token: demand.clone(), ..Nack::default() }.into(),
-        AckMany { queue: queue.into(), receipts: vec![receipt], if_token: demand }.into(),
+        Enqueue { queue: queue.into(), if_token: condition.clone(), ..Enqueue::default() }.into(),
+        Nack { queue: queue.into(), if_token: condition.clone(), ..Nack::default() }.into(),
+        AckMany { queue: queue.into(), receipts: vec![receipt], if_token: condition }.into(),
     ];
     for apart in apart {
         assert_eq!(client.call(apart).await.unwrap_err().code, ErrorCode::NotColocated);

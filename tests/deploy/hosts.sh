@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Three nodes and a client, each on a host of its own: network namespaces that this script makes, with no route to anything else.
-# An open node warns, an impostor is refused on each port in both directions, and certificates and authority change under load.
+# A node without TLS warns, an impostor is refused on each port in both directions, and certificates and CA change under load.
 #
 #   tests/deploy/hosts.sh [FOLDER]     FOLDER has trine and trine-loadgen; by default target/debug
 #
@@ -41,7 +41,7 @@ done
 members=()
 for host in 1 2 3; do members+=(--member "node$host,$net.$host:14101,$net.$host:14201,$net.$host:18000"); done
 export TRINE_ENDPOINTS=$net.1:14101,$net.2:14101,$net.3:14101
-closed=(--tls-peer demand --tls-client demand --tls-http demand)
+require_tls=(--tls-peer demand --tls-client demand --tls-http demand)
 
 client() { ip netns exec "$prefix-4" "$@"; }
 web() { client curl --silent --show-error --noproxy '*' --max-time 10 "$@"; }
@@ -68,7 +68,7 @@ for host in 1 2 3; do cert node "node$host" --host "$net.$host"; done
 trine access token billing 2>&1 >billing.token | grep -E '^(\[|tokens)' >access.toml
 echo 'may = ["queue:* *", "lock:* *", "cache:* *", "node:metrics"]' >>access.toml
 
-echo "an open node warns, unless it is meant; a token needs TLS"
+echo "a node without TLS warns, unless it is meant; a token needs TLS"
 serve 1 open --tls-dir node1.pem
 first=$last
 serve 2 meant --insecure --access access.toml --listen-metrics "$net.2:18001"
@@ -84,13 +84,13 @@ stop_last
 last=$first stop_last
 
 echo "an impostor at the address of node3 is refused on each port, in both directions"
-for host in 1 2; do serve "$host" "node$host" --tls-dir "node$host.pem" --access access.toml "${closed[@]}"; done
+for host in 1 2; do serve "$host" "node$host" --tls-dir "node$host.pem" --access access.toml "${require_tls[@]}"; done
 soon client trine health --endpoints "$net.1:14101" --tls-dir billing.pem
 cert authority --out other.pem
 cert node node3 --host "$net.3" --authority other.pem --out false.pem
 # It trusts the real nodes, so each refusal is theirs.
 openssl x509 -in authority.pem >>false.pem
-serve 3 impostor --tls-dir false.pem "${closed[@]}"
+serve 3 impostor --tls-dir false.pem "${require_tls[@]}"
 untrusted='node3 of cluster main is not signed by'
 soon says "no connection to peer.*$untrusted" cat impostor.log
 soon says "refuses this node.*$untrusted" cat impostor.log
@@ -99,12 +99,12 @@ expect "$untrusted" client trine health --endpoints "$net.3:14101" --tls-dir bil
 expect "$untrusted" web --cacert false.pem --cert false.pem "https://$net.1:18000/dequeue"
 expect 'curl: \(60\)' web --cacert billing.pem --cert billing.pem "https://$net.3:18000/dequeue"
 expect 'is no node' client trine health --endpoints "$net.1:14201" --tls-dir billing.pem
-expect 'demands the certificate of a node' client trine health --endpoints "$net.1:14201" --tls-dir authority.pem
-for port in 14101 14201; do expect 'demands TLS' client trine health --endpoints "$net.1:$port"; done
-expect 'demands TLS' web "http://$net.1:18000/dequeue"
+expect 'requires the certificate of a node' client trine health --endpoints "$net.1:14201" --tls-dir authority.pem
+for port in 14101 14201; do expect 'requires TLS' client trine health --endpoints "$net.1:$port"; done
+expect 'requires TLS' web "http://$net.1:18000/dequeue"
 ! says 'peer connected|connected to peer' cat impostor.log || fail "the impostor got in"
 stop_last
-serve 3 node3 --tls-dir node3.pem --access access.toml "${closed[@]}"
+serve 3 node3 --tls-dir node3.pem --access access.toml "${require_tls[@]}"
 soon client trine status --tls-dir billing.pem
 
 start_load() {
@@ -141,14 +141,14 @@ renew() {
   done
 }
 
-echo "new certificates, then a new authority, under the load of a client that knows only the old one"
+echo "new certificates, then a new CA, under the load of a client that knows only the old one"
 start_load billing.pem 35s
 renew --days 100
 cert authority --next
 renew --authority next.pem
 finish_load
 
-echo "the old authority is dropped under load"
+echo "the old CA is dropped under load"
 cert client billing --authority next.pem --out renewed.pem
 start_load renewed.pem 20s
 renew --authority next.pem --drop-previous

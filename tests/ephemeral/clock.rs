@@ -32,7 +32,7 @@ impl Node {
 }
 
 #[test]
-fn delays_and_dates_pass_and_not_early() {
+fn delays_and_wall_clock_times_pass_and_not_early() {
     let node = Node::start();
     let at_ms = node.advance(90 * DAY)["now_ms"].as_u64().unwrap() + DAY;
     node.ok("queue/send", json!({ "queue": "q", "body": { "text": "a" }, "at_ms": at_ms }));
@@ -115,7 +115,7 @@ async fn a_subscriber_keeps_its_session_and_loses_no_attempt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_expires_in_a_near_cache_too_and_a_dirty_one_stays() {
+async fn a_value_expires_in_a_client_side_cache_too_and_a_dirty_one_stays() {
     let node = Node::start();
     let client = node.client().await;
     let near = client.near_cache(1024 * 1024);

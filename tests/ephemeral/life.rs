@@ -49,7 +49,7 @@ fn it_ends_with_a_parent_that_is_killed() {
 #[test]
 fn it_outlives_the_thread_that_started_it() {
     let node = std::thread::spawn(Node::start).join().unwrap();
-    // The wait spans several looks at the parent.
+    // The wait spans several polls of the parent.
     assert_eq!(node.ok("queue/receive", json!({ "queue": "q", "wait_ms": 350 }))["messages"], json!([]));
 }
 

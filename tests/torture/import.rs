@@ -48,9 +48,9 @@ async fn send(
     stride: usize,
 ) -> Result<Result<(), Broken>, trine_protocol::Error> {
     let padding = "-".repeat(DEDUP_ID_BYTES_MAX - 12);
-    let message = |place| {
+    let message = |index| {
         let options =
-            EnqueueOptions { dedup_id: format!("{number:08}{place:04}{padding}"), ..EnqueueOptions::default() };
+            EnqueueOptions { dedup_id: format!("{number:08}{index:04}{padding}"), ..EnqueueOptions::default() };
         BatchMessage { options: Some(Box::new(options)), ..BatchMessage::default() }
     };
     let messages: Vec<BatchMessage> = (0..BATCH_MAX).step_by(stride).map(message).collect();

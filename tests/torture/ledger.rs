@@ -83,10 +83,10 @@ impl Messages {
     }
 
     fn set(&mut self, number: u64, progress: Progress) {
-        let place = &mut self.progress[usize::try_from(number).expect("a number of ours")];
+        let entry = &mut self.progress[usize::try_from(number).expect("a number of ours")];
         let counts = |progress| usize::from(progress == Progress::Enqueued);
-        self.enqueued = self.enqueued + counts(progress) - counts(*place);
-        *place = progress;
+        self.enqueued = self.enqueued + counts(progress) - counts(*entry);
+        *entry = progress;
     }
 
     /// Notes that the node has acknowledged the enqueue.

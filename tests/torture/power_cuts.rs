@@ -58,9 +58,9 @@ pub(crate) async fn run_first_starts(stride: u64, random: &Random) -> Result<Rep
         for cut_in_between in [false, true] {
             let mut life = Life::new(3);
             let lived = end_a_first_start(&mut life, step, cut_in_between, &mut random).await;
-            let place = format!("a first start that ended at step {step}, cut in between: {cut_in_between}");
+            let case = format!("a first start that ended at step {step}, cut in between: {cut_in_between}");
             dies = matches!(lived, Ok(true));
-            let lived = lived.map(drop).map_err(|broken| format!("{place}: {broken}"));
+            let lived = lived.map(drop).map_err(|broken| format!("{case}: {broken}"));
             total.add(life.end(lived)?);
         }
         if !dies {

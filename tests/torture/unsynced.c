@@ -150,7 +150,7 @@ static int is_below_root(const char *path) {
 }
 
 /* Finds the folder of a path and its last part. Returns 0 if the folder is not below the root or does not exist. */
-static int place(int from, const char *path, ino_t *folder, char name[NAME_MAX + 1]) {
+static int locate(int from, const char *path, ino_t *folder, char name[NAME_MAX + 1]) {
     char text[2 * PATH_MAX], real[PATH_MAX];
     if (!root[0] || strlen(path) >= PATH_MAX) return 0;
     if (path[0] == '/' || from == AT_FDCWD) {
@@ -403,7 +403,7 @@ void *mmap64(void *, size_t, int, int, int, off64_t) __attribute__((alias("mmap"
 static int open_as(int from, const char *path, int flags, mode_t mode) {
     ino_t folder;
     char name[NAME_MAX + 1];
-    if (!(flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE || !place(from, path, &folder, name)) {
+    if (!(flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE || !locate(from, path, &folder, name)) {
         int fd = real_openat(from, path, flags, mode);
         track(fd, flags & O_TRUNC);
         return fd;
@@ -453,7 +453,7 @@ int creat64(const char *path, mode_t mode) { return creat(path, mode); }
 int renameat(int from, const char *old_path, int to, const char *new_path) {
     ino_t old_folder, new_folder;
     char old_name[NAME_MAX + 1], new_name[NAME_MAX + 1];
-    int leaves = place(from, old_path, &old_folder, old_name), arrives = place(to, new_path, &new_folder, new_name);
+    int leaves = locate(from, old_path, &old_folder, old_name), arrives = locate(to, new_path, &new_folder, new_name);
     if (!leaves && !arrives) return real_renameat(from, old_path, to, new_path);
     if (!leaves || !arrives) give_up("a rename into the root or out of it");
     struct stat moved, replaced;
@@ -474,8 +474,8 @@ int renameat2(int from, const char *old_path, int to, const char *new_path, unsi
     ino_t folder, other_folder;
     char name[NAME_MAX + 1], other_name[NAME_MAX + 1];
     struct stat one, other;
-    if (!place(from, old_path, &folder, name)) return syscall(SYS_renameat2, from, old_path, to, new_path, flags);
-    if (flags != RENAME_EXCHANGE || !place(to, new_path, &other_folder, other_name) || folder != other_folder)
+    if (!locate(from, old_path, &folder, name)) return syscall(SYS_renameat2, from, old_path, to, new_path, flags);
+    if (flags != RENAME_EXCHANGE || !locate(to, new_path, &other_folder, other_name) || folder != other_folder)
         give_up("a rename with these flags");
     pthread_mutex_lock(&naming);
     step();
@@ -503,7 +503,7 @@ int unlinkat(int from, const char *path, int flags) {
     ino_t folder;
     char name[NAME_MAX + 1], held[PATH_MAX + 64];
     struct stat status;
-    if (!place(from, path, &folder, name)) return real_unlinkat(from, path, flags);
+    if (!locate(from, path, &folder, name)) return real_unlinkat(from, path, flags);
     pthread_mutex_lock(&naming);
     int result = fstatat(from, path, &status, AT_SYMLINK_NOFOLLOW);
     if (!result) step();
@@ -533,7 +533,7 @@ int mkdirat(int from, const char *path, mode_t mode) {
     ino_t folder;
     char name[NAME_MAX + 1];
     struct stat status;
-    if (!place(from, path, &folder, name)) return real_mkdirat(from, path, mode);
+    if (!locate(from, path, &folder, name)) return real_mkdirat(from, path, mode);
     pthread_mutex_lock(&naming);
     step();
     int result = real_mkdirat(from, path, mode), error = errno;
@@ -551,7 +551,7 @@ int linkat(int from, const char *old_path, int to, const char *new_path, int fla
     ino_t folder;
     char name[NAME_MAX + 1];
     struct stat status;
-    if (!place(to, new_path, &folder, name)) return real_linkat(from, old_path, to, new_path, flags);
+    if (!locate(to, new_path, &folder, name)) return real_linkat(from, old_path, to, new_path, flags);
     pthread_mutex_lock(&naming);
     step();
     int result = real_linkat(from, old_path, to, new_path, flags), error = errno;

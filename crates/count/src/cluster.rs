@@ -53,8 +53,8 @@ pub(crate) struct Cluster {
 }
 
 impl Node {
-    fn new(place: usize, folder: &Path, now: Now) -> Self {
-        let (node, incarnation) = (NodeId::numbered(place), Incarnation(1 + place as u64));
+    fn new(node_index: usize, folder: &Path, now: Now) -> Self {
+        let (node, incarnation) = (NodeId::numbered(node_index), Incarnation(1 + node_index as u64));
         let founders = Vec::from_iter((0..NODES).map(NodeId::numbered));
         let addresses = || Addresses { client: "a:1".into(), peer: "a:2".into(), http: "a:3".into() };
         let nodes = founders.iter().map(|node| (*node, Listed::at(addresses(), None, NodeStanding::Voter))).collect();
@@ -78,7 +78,7 @@ impl Node {
             generation: 0,
             redis: false,
             build: level::this_build(false),
-            seed: 1 + place as u64,
+            seed: 1 + node_index as u64,
             timing,
         };
         let identity = Identity {
@@ -114,10 +114,10 @@ impl Cluster {
             header: RequestHeader { remaining_ms: DEADLINE_MS, ..RequestHeader::default() },
             counts: false,
         };
-        for place in 0..NODES {
-            cluster.nodes.push(Node::new(place, folder, cluster.now()));
-            for node in (0..NODES).filter(|other| *other != place).map(NodeId::numbered) {
-                cluster.inputs.push_back((place, Input::PeerBuild { node, build: level::this_build(false) }));
+        for node_index in 0..NODES {
+            cluster.nodes.push(Node::new(node_index, folder, cluster.now()));
+            for node in (0..NODES).filter(|other| *other != node_index).map(NodeId::numbered) {
+                cluster.inputs.push_back((node_index, Input::PeerBuild { node, build: level::this_build(false) }));
             }
         }
         (0..250).for_each(|_| cluster.pass(TICK_US));
@@ -207,26 +207,26 @@ impl Cluster {
         }
     }
 
-    fn perform(&mut self, place: usize, effects: Effects) {
+    fn perform(&mut self, node_index: usize, effects: Effects) {
         assert!(effects.fatal.is_none() && effects.fetch.is_empty(), "{effects:?}");
-        let Node { log, lines, .. } = &mut self.nodes[place];
+        let Node { log, lines, .. } = &mut self.nodes[node_index];
         effects.retract.into_iter().for_each(|change| lines.apply(change));
         effects.publish.into_iter().for_each(|change| lines.apply(change));
         for write in effects.persist {
             log.append(&write).and_then(|()| log.sync()).and_then(|()| log.idle(self.now_us)).unwrap();
-            self.inputs.push_back((place, Input::Persisted { sequence: write.sequence }));
+            self.inputs.push_back((node_index, Input::Persisted { sequence: write.sequence }));
         }
         for (to, message) in effects.send {
-            self.carry(place, to, &message);
+            self.carry(node_index, to, &message);
         }
         for (_, result) in effects.reply {
             Frame::append_response(&mut self.answer, 1, &result.unwrap()).unwrap();
         }
         for checkpoint in effects.checkpoint {
-            self.inputs.push_back((place, Input::Checkpointed { index: checkpoint.meta.index }));
+            self.inputs.push_back((node_index, Input::Checkpointed { index: checkpoint.meta.index }));
         }
         if let Some(roster) = effects.roster {
-            self.inputs.push_back((place, Input::Roster(roster)));
+            self.inputs.push_back((node_index, Input::Roster(roster)));
         }
     }
 

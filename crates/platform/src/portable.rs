@@ -24,7 +24,7 @@ pub const LEASE_CLOCK: ClockId = ClockId::Monotonic;
 pub const OPEN_FILES: &str = "/dev/fd";
 /// macOS may refuse a higher limit of open files, even if the hard limit is infinite.
 const OPEN_MAX: u64 = 10_240;
-/// Time between two looks at a connection that has unread bytes.
+/// Time between two polls of a connection that has unread bytes.
 const PEEK_EVERY: Duration = Duration::from_millis(20);
 
 fn needs_linux<T>(what: &str) -> io::Result<T> {

@@ -17,9 +17,9 @@ macro_rules! tests_of {
             use crate::$twin::*;
 
             #[test]
-            fn the_clock_of_leases_is_not_behind_the_time_awake_and_is_no_date() {
-                let [awake, lease, date] = [ClockId::Monotonic, LEASE_CLOCK, ClockId::Realtime].map(clock_gettime);
-                assert!(awake <= lease && lease.tv_sec < date.tv_sec / 2, "{awake:?} {lease:?}");
+            fn the_clock_of_leases_is_not_behind_the_time_awake_and_is_not_the_wall_clock() {
+                let [awake, lease, wall] = [ClockId::Monotonic, LEASE_CLOCK, ClockId::Realtime].map(clock_gettime);
+                assert!(awake <= lease && lease.tv_sec < wall.tv_sec / 2, "{awake:?} {lease:?}");
             }
 
             #[tokio::test]

@@ -49,7 +49,7 @@ enum Question {
 /// One task of the audit, which asks one node about one group.
 #[derive(Debug)]
 struct Task {
-    place: NodeIndex,
+    node_index: NodeIndex,
     group: GroupId,
     /// The last question is asked next.
     questions: Vec<Question>,
@@ -69,15 +69,17 @@ impl Audit {
     pub(crate) fn new(swarm: &Swarm, up: &[NodeIndex], begun_us: u64) -> Self {
         let groups = || (0..swarm.groups).map(GroupId);
         let named = |kind, group| (0..swarm.names_per_group).map(move |number| name(kind, group, number));
-        let reads = up.iter().flat_map(|place| groups().map(move |group| (*place, group))).map(|(place, group)| Task {
-            place,
-            group,
-            questions: named('k', group)
-                .chain(named('n', group))
-                .chain(named(keys::KEPT, group).filter(|_| swarm.full_memory))
-                .map(|key| Question::Read { key })
-                .collect(),
-        });
+        let reads = up.iter().flat_map(|node_index| groups().map(move |group| (*node_index, group))).map(
+            |(node_index, group)| Task {
+                node_index,
+                group,
+                questions: named('k', group)
+                    .chain(named('n', group))
+                    .chain(named(keys::PERMANENT, group).filter(|_| swarm.full_memory))
+                    .map(|key| Question::Read { key })
+                    .collect(),
+            },
+        );
         let drains = groups().map(|group| {
             let queues = named('q', group);
             let locks = named('l', group);
@@ -86,29 +88,39 @@ impl Audit {
             let managed = named('m', group).filter(|_| swarm.managed).map(|queue| Question::Open { queue });
             let questions =
                 questions.chain(work).chain(managed).chain(locks.map(|lock| Question::Take { lock })).collect();
-            Task { place: up[group.0 as usize % up.len()], group, questions }
+            Task { node_index: up[group.0 as usize % up.len()], group, questions }
         });
-        let shared = up.iter().filter(|_| swarm.hazards.outside_keys > 0).map(|place| {
+        let shared = up.iter().filter(|_| swarm.hazards.outside_keys > 0).map(|node_index| {
             let keys = (0..swarm.hazards.outside_keys).map(|number| name(outsider::KIND, outsider::GROUP, number));
-            Task { place: *place, group: outsider::GROUP, questions: keys.map(|key| Question::Read { key }).collect() }
+            Task {
+                node_index: *node_index,
+                group: outsider::GROUP,
+                questions: keys.map(|key| Question::Read { key }).collect(),
+            }
         });
         let probes = groups().filter(|_| swarm.hazards.probes_directory).map(|group| {
             let key = name('k', group, swarm.names_per_group);
-            Task { place: up[0], group, questions: vec![Question::Cache { key }] }
+            Task { node_index: up[0], group, questions: vec![Question::Cache { key }] }
         });
         let samples = jobs::groups(swarm).map(|group| {
             let questions = jobs::queues(group).map(|queue| Question::Sample { queue }).collect();
-            Task { place: up[0], group, questions }
+            Task { node_index: up[0], group, questions }
         });
         let moved = moves::QUEUES.into_iter().filter(|_| swarm.moves).map(|(queue, group)| Task {
-            place: up[0],
+            node_index: up[0],
             group,
             questions: vec![Question::Sample { queue: queue.to_owned() }],
         });
-        let errands =
-            swarm.progress.then(|| Task { place: up[0], group: GroupId(0), questions: vec![Question::EndMoves] });
-        let tasks =
-            reads.chain(drains).chain(shared).chain(probes).chain(samples).chain(moved).chain(errands).collect();
+        let background_tasks =
+            swarm.progress.then(|| Task { node_index: up[0], group: GroupId(0), questions: vec![Question::EndMoves] });
+        let tasks = reads
+            .chain(drains)
+            .chain(shared)
+            .chain(probes)
+            .chain(samples)
+            .chain(moved)
+            .chain(background_tasks)
+            .collect();
         Self { tasks, begun_us, ends: BTreeMap::new() }
     }
 
@@ -124,19 +136,19 @@ impl Audit {
     /// The questions that are still open.
     pub(crate) fn open(&self) -> Vec<String> {
         let open = self.tasks.iter().filter_map(|task| task.questions.last().map(|question| (task, question)));
-        open.map(|(task, question)| format!("{question:?} of {} at node {}", task.group, task.place)).collect()
+        open.map(|(task, question)| format!("{question:?} of {} at node {}", task.group, task.node_index)).collect()
     }
 
     /// The node that a task asks.
-    pub(crate) fn place(&self, task: usize) -> NodeIndex {
-        self.tasks[task].place
+    pub(crate) fn node_index(&self, task: usize) -> NodeIndex {
+        self.tasks[task].node_index
     }
 
-    /// The next request of a task. `errand` knows that of the moves.
+    /// The next request of a task. `background_task` knows that of the moves.
     pub(crate) fn next(
         &mut self,
         task: usize,
-        errand: impl FnOnce() -> Option<(GroupId, Request)>,
+        background_task: impl FnOnce() -> Option<(GroupId, Request)>,
     ) -> Option<PlannedRequest> {
         let Task { group, questions, .. } = &mut self.tasks[task];
         let client = format!("audit-{task}");
@@ -146,7 +158,7 @@ impl Audit {
                 Dequeue { queue, visibility_ms: DRAIN_VISIBILITY_MS, count_max: 64, ..Dequeue::default() }.into()
             }
             Question::EndMoves => {
-                let Some((group, request)) = errand() else {
+                let Some((group, request)) = background_task() else {
                     questions.pop();
                     return None;
                 };

@@ -11,7 +11,7 @@
 //! - Any change of what a run does may change which seeds find which bugs. The test then searches on from the stale
 //!   seed, and prints the one to enter here.
 
-use super::swarm::WALL_ERROR_MS_KEPT;
+use super::swarm::SYNCED_WALL_ERROR_MS_MAX;
 use super::{
     DiskFaults, Hazards, LongFault, Mistakes, Options, Outage, ProcessFaults, RedisFaults, Report, Silence, Swarm,
 };
@@ -400,7 +400,7 @@ fn managed_queues(swarm: &mut Swarm) {
     busy_queues(swarm);
     swarm.names_per_group = 4;
     swarm.managed = true;
-    swarm.wall_error_ms = WALL_ERROR_MS_KEPT;
+    swarm.wall_error_ms = SYNCED_WALL_ERROR_MS_MAX;
 }
 
 /// Elections all the time, late votes, and voters that restart before the votes arrive.
@@ -507,7 +507,7 @@ fn late_redis(swarm: &mut Swarm) {
     swarm.redis = Some(RedisFaults { late_per_mille: 200, late_us_max: 4_000_000, outage: None, reset: Some(700_000) });
 }
 
-/// Clients that keep copies of one key in their near caches.
+/// Clients that keep copies of one key in their client-side caches.
 fn copies_in_clients(swarm: &mut Swarm) {
     swarm.nodes = 3;
     swarm.groups = 1;

@@ -24,7 +24,7 @@ use trine_core::node::effect::{Input, RequestId};
 use trine_core::node::roster::Addresses;
 
 /// The shortest and longest time between two steps of a task.
-const LOOK_US: (u64, u64) = (100_000, 400_000);
+const POLL_INTERVAL_US: (u64, u64) = (100_000, 400_000);
 /// The operator's requests are numbered from here, far above those of clients.
 const FIRST_REQUEST: u64 = 1 << 60;
 
@@ -64,8 +64,8 @@ impl Cluster {
         if self.phase == Phase::Auditing || self.phase == Phase::Done {
             return Ok(());
         }
-        for place in 0..self.nodes.len() {
-            self.stop_if_removed(place)?;
+        for node_index in 0..self.nodes.len() {
+            self.stop_if_removed(node_index)?;
         }
         let roster = self.newest_roster();
         if self.operator.task.is_none() && self.phase == Phase::Faulty {
@@ -74,7 +74,7 @@ impl Cluster {
         match self.operator.task {
             Some(task) => {
                 self.continue_task(task, &roster)?;
-                let delay_us = self.random.between(LOOK_US.0, LOOK_US.1);
+                let delay_us = self.random.between(POLL_INTERVAL_US.0, POLL_INTERVAL_US.1);
                 self.schedule.after(delay_us, Event::Operator);
             }
             None if self.phase == Phase::Faulty => self.schedule_operator(),
@@ -93,10 +93,11 @@ impl Cluster {
         if roster.version == 0 {
             return Ok(());
         }
-        let listed = |place: &NodeIndex| roster.nodes.contains_key(&NodeId::numbered(*place));
+        let listed = |node_index: &NodeIndex| roster.nodes.contains_key(&NodeId::numbered(*node_index));
         let all = 0..self.nodes.len();
-        let absent: Vec<NodeIndex> = all.clone().filter(|place| self.nodes[*place].absent && !listed(place)).collect();
-        let here: Vec<NodeIndex> = all.filter(listed).filter(|place| !self.nodes[*place].absent).collect();
+        let absent: Vec<NodeIndex> =
+            all.clone().filter(|node_index| self.nodes[*node_index].absent && !listed(node_index)).collect();
+        let here: Vec<NodeIndex> = all.filter(listed).filter(|node_index| !self.nodes[*node_index].absent).collect();
         let sole_voters = self.swarm.hazards.sole_voters;
         let spare = here.len() > if sole_voters { 1 } else { roster.replicas as usize };
         let task = match self.random.below(3) {
@@ -106,15 +107,15 @@ impl Cluster {
             2 if here.len() >= 3 && roster.replicas >= 3 => Task::Replace(*self.random.pick(&here)),
             _ => return Ok(()),
         };
-        if matches!(task, Task::Replace(place) if !self.is_settled(roster) || self.is_last_known(place)) {
+        if matches!(task, Task::Replace(node_index) if !self.is_settled(roster) || self.is_last_known(node_index)) {
             return Ok(());
         }
         self.begin_task(task);
         match task {
-            Task::Add(place) => self.start_with_empty_disk(place),
-            Task::Replace(place) => {
-                self.stop(place, true);
-                self.start_with_empty_disk(place)
+            Task::Add(node_index) => self.start_with_empty_disk(node_index),
+            Task::Replace(node_index) => {
+                self.stop(node_index, true);
+                self.start_with_empty_disk(node_index)
             }
             Task::Remove(_) => Ok(()),
         }
@@ -122,77 +123,78 @@ impl Cluster {
 
     fn begin_task(&mut self, task: Task) {
         self.operator.task = Some(task);
-        let (name, place) = match task {
-            Task::Add(place) => (TASKS[0], place),
-            Task::Remove(place) => (TASKS[1], place),
-            Task::Replace(place) => (TASKS[2], place),
+        let (name, node_index) = match task {
+            Task::Add(node_index) => (TASKS[0], node_index),
+            Task::Remove(node_index) => (TASKS[1], node_index),
+            Task::Replace(node_index) => (TASKS[2], node_index),
         };
         *self.counts.faults.entry(name).or_default() += 1;
-        self.record(&[12, place as u64], || format!("operator: {task:?}"));
+        self.record(&[12, node_index as u64], || format!("operator: {task:?}"));
     }
 
     /// Whether the operator could replace this node now, and no group would lose its majority.
-    pub(super) fn may_replace(&self, place: NodeIndex) -> bool {
+    pub(super) fn may_replace(&self, node_index: NodeIndex) -> bool {
         let roster = self.newest_roster();
-        let listed =
-            |place: NodeIndex| roster.nodes.contains_key(&NodeId::numbered(place)) && !self.nodes[place].absent;
-        let here = (0..self.nodes.len()).filter(|place| listed(*place)).count();
-        let spare = roster.version > 0 && listed(place) && here >= 3 && roster.replicas >= 3;
-        spare && self.operator.is_idle() && self.is_settled(&roster) && !self.is_last_known(place)
+        let listed = |node_index: NodeIndex| {
+            roster.nodes.contains_key(&NodeId::numbered(node_index)) && !self.nodes[node_index].absent
+        };
+        let here = (0..self.nodes.len()).filter(|node_index| listed(*node_index)).count();
+        let spare = roster.version > 0 && listed(node_index) && here >= 3 && roster.replicas >= 3;
+        spare && self.operator.is_idle() && self.is_settled(&roster) && !self.is_last_known(node_index)
     }
 
     /// Whether another node accepts only this one. Without it, that node [is stranded](Self::is_stranded), so the loss
     /// of one disk would take two voters.
-    fn is_last_known(&self, place: NodeIndex) -> bool {
-        let others = || (0..self.nodes.len()).filter(move |other| *other != place && !self.nodes[*other].absent);
+    fn is_last_known(&self, node_index: NodeIndex) -> bool {
+        let others = || (0..self.nodes.len()).filter(move |other| *other != node_index && !self.nodes[*other].absent);
         others().any(|to| others().all(|from| from == to || !self.accepts_peer(to, from)))
     }
 
     /// Makes the operator replace a node as soon as it has an empty disk.
-    pub(super) fn begin_replacement(&mut self, place: NodeIndex) {
-        self.begin_task(Task::Replace(place));
+    pub(super) fn begin_replacement(&mut self, node_index: NodeIndex) {
+        self.begin_task(Task::Replace(node_index));
     }
 
     /// Starts a node with an empty disk. All that it knows of the cluster is in its flags.
-    pub(super) fn start_with_empty_disk(&mut self, place: NodeIndex) -> Check {
-        let flags = self.flags_for_empty_disk(place);
-        let node = &mut self.nodes[place];
+    pub(super) fn start_with_empty_disk(&mut self, node_index: NodeIndex) -> Check {
+        let flags = self.flags_for_empty_disk(node_index);
+        let node = &mut self.nodes[node_index];
         node.reincarnate(flags, &mut self.random);
         node.disk = NodeDisk::new(self.swarm.disk.clone());
-        self.consensus.forget(place);
-        self.old_copies.forget(place);
-        self.start(place)
+        self.consensus.forget(node_index);
+        self.old_copies.forget(node_index);
+        self.start(node_index)
     }
 
     fn continue_task(&mut self, task: Task, roster: &Roster) -> Check {
-        let (Task::Add(place) | Task::Remove(place) | Task::Replace(place)) = task;
-        if self.old_copies.is_back(place) {
+        let (Task::Add(node_index) | Task::Remove(node_index) | Task::Replace(node_index)) = task;
+        if self.old_copies.is_back(node_index) {
             return Ok(());
         }
-        let node = self.nodes[place].id;
+        let node = self.nodes[node_index].id;
         let listed = roster.nodes.get(&node).map(|listed| (listed.standing, listed.incarnation));
-        let same_life = listed.is_some_and(|(_, life)| life == Some(self.nodes[place].incarnation));
+        let same_life = listed.is_some_and(|(_, life)| life == Some(self.nodes[node_index].incarnation));
         let change = match (task, listed.map(|(standing, _)| standing)) {
-            (Task::Add(_), None) => Some(Reshaping::Add(self.new_node(place))),
+            (Task::Add(_), None) => Some(Reshaping::Add(self.new_node(node_index))),
             (Task::Add(_), Some(NodeStanding::Learner)) if self.is_settled(roster) => {
                 Some(Reshaping::Promote(node.to_string()))
             }
-            (Task::Remove(_), Some(NodeStanding::Leaving)) if self.nodes[place].absent => {
+            (Task::Remove(_), Some(NodeStanding::Leaving)) if self.nodes[node_index].absent => {
                 Some(Reshaping::Forget(node.to_string()))
             }
             // It never hears of its removal, so the operator stops it.
             (Task::Remove(_), Some(NodeStanding::Leaving))
-                if self.phase != Phase::Faulty && self.is_stranded(place) && self.is_settled(roster) =>
+                if self.phase != Phase::Faulty && self.is_stranded(node_index) && self.is_settled(roster) =>
             {
-                self.stop(place, false);
-                self.nodes[place].absent = true;
+                self.stop(node_index, false);
+                self.nodes[node_index].absent = true;
                 None
             }
             (Task::Remove(_), Some(NodeStanding::Voter | NodeStanding::Learner)) => {
                 Some(Reshaping::Remove { node: node.to_string(), force: self.swarm.hazards.sole_voters })
             }
             (Task::Replace(_), _) if !same_life => {
-                Some(Reshaping::Replace { node: node.to_string(), by: self.new_node(place) })
+                Some(Reshaping::Replace { node: node.to_string(), by: self.new_node(node_index) })
             }
             (Task::Remove(_), None) => return self.finish(),
             (Task::Add(_), Some(NodeStanding::Voter)) | (Task::Replace(_), _) if self.is_settled(roster) => {
@@ -209,23 +211,23 @@ impl Cluster {
         Ok(())
     }
 
-    fn new_node(&self, place: NodeIndex) -> NewNode {
-        let node = &self.nodes[place];
-        let Addresses { client, peer, http } = addresses(place, node.starts.moves);
+    fn new_node(&self, node_index: NodeIndex) -> NewNode {
+        let node = &self.nodes[node_index];
+        let Addresses { client, peer, http } = addresses(node_index, node.starts.moves);
         NewNode { node: node.id.to_string(), incarnation: node.incarnation.0, client, peer, http }
     }
 
     /// Asks a random node for a change. Nobody waits for the answer.
     fn reshape(&mut self, reshape: Reshape) -> Check {
-        let up: Vec<NodeIndex> = (0..self.nodes.len()).filter(|place| self.nodes[*place].is_up()).collect();
+        let up: Vec<NodeIndex> = (0..self.nodes.len()).filter(|node_index| self.nodes[*node_index].is_up()).collect();
         if up.is_empty() {
             return Ok(());
         }
-        let place = *self.random.pick(&up);
-        self.note(|| format!("operator → n{place}: {:?}", reshape.change));
+        let node_index = *self.random.pick(&up);
+        self.note(|| format!("operator → n{node_index}: {:?}", reshape.change));
         self.operator.requests += 1;
         let id = RequestId(FIRST_REQUEST + self.operator.requests);
-        self.ask(place, GroupId(0), id, reshape.into(), 1_000_000)
+        self.ask(node_index, GroupId(0), id, reshape.into(), 1_000_000)
     }
 
     /// Whether the members of every group match the roster, as the group's leader sees it.
@@ -256,28 +258,29 @@ impl Cluster {
 
     /// Whether all nodes that a node knows were replaced while it was away. It then hears nobody and has to be replaced
     /// itself.
-    pub(super) fn is_stranded(&self, place: NodeIndex) -> bool {
-        let mut others = (0..self.nodes.len()).filter(|other| *other != place && self.nodes[*other].is_up()).peekable();
-        others.peek().is_some() && others.all(|other| !self.accepts_peer(place, other))
+    pub(super) fn is_stranded(&self, node_index: NodeIndex) -> bool {
+        let mut others =
+            (0..self.nodes.len()).filter(|other| *other != node_index && self.nodes[*other].is_up()).peekable();
+        others.peek().is_some() && others.all(|other| !self.accepts_peer(node_index, other))
     }
 
     /// A node has heard of a newer roster. It writes it to disk and tells all of its replicas.
-    pub(super) fn keep_roster(&mut self, place: NodeIndex, roster: Roster) -> Check {
-        if roster.version <= self.nodes[place].roster.version {
+    pub(super) fn keep_roster(&mut self, node_index: NodeIndex, roster: Roster) -> Check {
+        if roster.version <= self.nodes[node_index].roster.version {
             return Ok(());
         }
-        self.note(|| format!("n{place} keeps list {}", roster.version));
-        self.nodes[place].roster = roster.clone();
+        self.note(|| format!("n{node_index} keeps list {}", roster.version));
+        self.nodes[node_index].roster = roster.clone();
         for group in (0..self.swarm.groups).map(GroupId) {
-            self.handle(place, group, Input::Roster(Box::new(roster.clone())))?;
+            self.handle(node_index, group, Input::Roster(Box::new(roster.clone())))?;
         }
         Ok(())
     }
 
     /// A node that the roster removes drains once no group has a replica on it, and stops for good when it holds no
     /// dirty cache line.
-    fn stop_if_removed(&mut self, place: NodeIndex) -> Check {
-        let node = &self.nodes[place];
+    fn stop_if_removed(&mut self, node_index: NodeIndex) -> Check {
+        let node = &self.nodes[node_index];
         let leaving = node.roster.takes_out(ReplicaId::of(node.id, node.incarnation, node.joins));
         if !leaving || !node.is_up() || node.paused.is_some() {
             return Ok(());
@@ -286,12 +289,12 @@ impl Cluster {
             return Ok(());
         }
         if node.replicas.values().all(|replica| replica.agent().is_released()) && node.draining {
-            self.stop(place, false);
-            self.nodes[place].absent = true;
+            self.stop(node_index, false);
+            self.nodes[node_index].absent = true;
             return Ok(());
         }
-        self.nodes[place].draining = true;
-        (0..self.swarm.groups).map(GroupId).try_for_each(|group| self.handle(place, group, Input::Drain))
+        self.nodes[node_index].draining = true;
+        (0..self.swarm.groups).map(GroupId).try_for_each(|group| self.handle(node_index, group, Input::Drain))
     }
 }
 

@@ -22,11 +22,11 @@ const LATE_TASK_US_MAX: u64 = 200_000;
 
 impl Cluster {
     pub(crate) fn request(&mut self, boot: u64, sending: Sending) -> Check {
-        let Sending { id, place, group, .. } = sending;
-        self.record(&[5, place as u64, id.0], || {
-            format!("client → n{place} {group} r{} {}", id.0, debug_short(&sending.request))
+        let Sending { id, node_index, group, .. } = sending;
+        self.record(&[5, node_index as u64, id.0], || {
+            format!("client → n{node_index} {group} r{} {}", id.0, debug_short(&sending.request))
         });
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[node_index];
         node.unanswered.insert(id);
         let pauses = node.machine_pauses;
         if let Request::Get(get) = &sending.request
@@ -47,7 +47,7 @@ impl Cluster {
 
     /// A reader that has found a line now reads the clock, and serves the line if it is still valid.
     pub(crate) fn reader(&mut self, pauses: u64, sending: Sending, found: &Found) -> Check {
-        let node = &mut self.nodes[sending.place];
+        let node = &mut self.nodes[sending.node_index];
         let valid = found.is_valid_at(node.clock.at(self.schedule.now_us()).mono_us);
         if !valid || node.machine_pauses != pauses {
             return self.miss(sending);
@@ -59,9 +59,9 @@ impl Cluster {
         let got = Got { value: value.value, version, state, source: Source::LocalCache, content_type };
         node.unanswered.remove(&sending.id);
         self.counts.read_hits += 1;
-        let place = sending.place as u64;
+        let node_index = sending.node_index as u64;
         let id = sending.id;
-        self.record(&[6, place, id.0], || format!("n{place} hit r{} {}", id.0, debug_short(&got)));
+        self.record(&[6, node_index, id.0], || format!("n{node_index} hit r{} {}", id.0, debug_short(&got)));
         let delay_us = self.random.between(CLIENT_US.0, CLIENT_US.1);
         self.schedule.after(delay_us, Event::Reply { id, result: Ok(Response::Get(got)) });
         Ok(())
@@ -87,17 +87,17 @@ impl Cluster {
     /// Gives a replica a request of no client's operation: it has no session and no payer.
     pub(crate) fn ask(
         &mut self,
-        place: NodeIndex,
+        node_index: NodeIndex,
         group: GroupId,
         id: RequestId,
         request: Request,
         within_us: u64,
     ) -> Check {
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[node_index];
         node.unanswered.insert(id);
         let deadline_us = node.clock.at(self.schedule.now_us()).mono_us + within_us;
         self.handle(
-            place,
+            node_index,
             group,
             Input::Request { id, session: None, deadline_us, payer: Payer::default(), request: Box::new(request) },
         )
@@ -105,21 +105,21 @@ impl Cluster {
 
     fn miss(&mut self, sending: Sending) -> Check {
         self.schedule_hang_up(&sending);
-        let Sending { id, number, place, group, session, request } = sending;
+        let Sending { id, number, node_index, group, session, request } = sending;
         let queue = match &request {
             Request::Enqueue(enqueue) if !work_queue::is_named(&request) => Some(&enqueue.queue),
             Request::EnqueueBatch(batch) if batch.queue.starts_with('q') => Some(&batch.queue),
             _ => None,
         };
         if let Some(queue) = queue {
-            let boot = self.nodes[place].boots;
+            let boot = self.nodes[node_index].boots;
             let queue = (group, queue.clone());
-            self.services.order.handed(place, boot, session.is_some(), number, queue);
+            self.services.order.handed(node_index, boot, session.is_some(), number, queue);
         }
-        let request = if session.is_none() { self.keeping_its_place(place, group, request) } else { request };
-        let deadline_us = self.nodes[place].clock.at(self.schedule.now_us()).mono_us + self.swarm.deadline_us;
+        let request = if session.is_none() { self.keeping_its_position(node_index, group, request) } else { request };
+        let deadline_us = self.nodes[node_index].clock.at(self.schedule.now_us()).mono_us + self.swarm.deadline_us;
         self.handle(
-            place,
+            node_index,
             group,
             Input::Request { id, session, deadline_us, payer: self.payer(), request: Box::new(request) },
         )
@@ -127,9 +127,9 @@ impl Cluster {
 
     /// Adds the seed's `keep_ms` to an acquire, as the REST API does. [`Self::answer_client`] unwraps the answer, so the
     /// checkers hold it to the rules of any other acquire.
-    fn keeping_its_place(&self, place: NodeIndex, group: GroupId, request: Request) -> Request {
+    fn keeping_its_position(&self, node_index: NodeIndex, group: GroupId, request: Request) -> Request {
         let keep_ms = self.swarm.hazards.keep_ms;
-        let replica = self.nodes[place].replicas.get(&group);
+        let replica = self.nodes[node_index].replicas.get(&group);
         let has_level = replica.is_some_and(|replica| replica.roster().level() >= level::CONFIRMED_WAITS);
         match request {
             Request::Acquire(acquire) if keep_ms > 0 && has_level => AcquireInLine::new(acquire, keep_ms).into(),
@@ -158,22 +158,22 @@ impl Cluster {
     /// Sends an operation to the node that its client is connected to.
     pub(crate) fn send(&mut self, number: u64) {
         let client = self.flights.client_of(number);
-        let place = match &self.audit {
-            Some(audit) if client >= self.workload.clients() => audit.place(client - self.workload.clients()),
-            _ => self.workload.place(client),
+        let node_index = match &self.audit {
+            Some(audit) if client >= self.workload.clients() => audit.node_index(client - self.workload.clients()),
+            _ => self.workload.node_index(client),
         };
-        let sending = self.flights.send(self.schedule.now_us(), number, place);
+        let sending = self.flights.send(self.schedule.now_us(), number, node_index);
         let id = sending.id;
         let sent_us = self.schedule.now_us();
         if let Request::GetCopy(get) = &sending.request {
-            self.near.sent(sent_us, client, place, id, get);
+            self.near.sent(sent_us, client, node_index, id, get);
         }
-        if !self.nodes[place].is_up() {
+        if !self.nodes[node_index].is_up() {
             let refused = Error::new(ErrorCode::NotReady, "connection refused");
             self.schedule.after(1_000, Event::Reply { id, result: Err(refused) });
             return;
         }
-        let boot = self.nodes[place].boots;
+        let boot = self.nodes[node_index].boots;
         let delay_us = self.random.between(CLIENT_US.0, CLIENT_US.1);
         self.schedule.after(delay_us, Event::Request { boot, sending });
         self.schedule.after(self.swarm.deadline_us + PATIENCE_US, Event::GiveUp { id, sent_us });
@@ -204,7 +204,7 @@ impl Cluster {
         if let Request::GetCopy(get) = &operation.request
             && let Some(copy) = self.near.read(now_us, client, &get.key)
         {
-            let id = self.flights.send(now_us, operation.number, self.workload.place(client)).id;
+            let id = self.flights.send(now_us, operation.number, self.workload.node_index(client)).id;
             return self.schedule.after(0, Event::Reply { id, result: Ok(Response::GetCopy(copy)) });
         }
         self.send(operation.number);
@@ -212,11 +212,11 @@ impl Cluster {
 
     /// A client stops waiting. If the node could run all the time, it should have answered.
     pub(crate) fn give_up(&mut self, id: RequestId, sent_us: u64) -> Check {
-        let Some(place) = self.flights.place(id) else { return Ok(()) };
-        let node = &self.nodes[place];
+        let Some(node_index) = self.flights.node_index(id) else { return Ok(()) };
+        let node = &self.nodes[node_index];
         let free = node.is_up() && node.paused.is_none() && node.starved.is_empty() && node.disturbed_us < sent_us;
         if free {
-            return Err(format!("node {place} has not answered {id:?} by its deadline"));
+            return Err(format!("node {node_index} has not answered {id:?} by its deadline"));
         }
         self.close(id);
         let unknown = Error::new(ErrorCode::OutcomeUnknown, "the connection is gone");

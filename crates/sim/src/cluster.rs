@@ -22,8 +22,8 @@ use super::hang_ups::HangUps;
 use super::hazards;
 use super::kinds;
 use super::long_faults::LongFault;
-use super::mistakes::Blunders;
-use super::near::{Near, NearEvent};
+use super::mistakes::MistakeState;
+use super::near::{NearCaches, NearEvent};
 use super::network::{Network, NodeIndex, Passage};
 use super::node::{Clock, Node};
 use super::old_copies::OldCopies;
@@ -60,13 +60,13 @@ pub(crate) enum Event {
     /// A message arrives.
     Deliver { from: NodeIndex, to: NodeIndex, group: GroupId, message: Arc<GroupMessage>, passage: Passage },
     /// A node's timer fires.
-    Tick { place: NodeIndex, boot: u64 },
+    Tick { node_index: NodeIndex, boot: u64 },
     /// A storage thread has finished its current work.
-    Disk { place: NodeIndex, boot: u64, thread: Thread },
+    Disk { node_index: NodeIndex, boot: u64, thread: Thread },
     /// A replica's task runs.
-    Turn { place: NodeIndex, boot: u64, group: GroupId },
+    Turn { node_index: NodeIndex, boot: u64, group: GroupId },
     /// An input arrives at a replica.
-    Input { place: NodeIndex, boot: u64, group: GroupId, input: Input },
+    Input { node_index: NodeIndex, boot: u64, group: GroupId, input: Input },
     /// A request arrives at its node.
     Request { boot: u64, sending: Sending },
     /// A reader that has found a cache line reads the clock.
@@ -78,12 +78,12 @@ pub(crate) enum Event {
     /// The connection of a request ends.
     HangUp { id: RequestId },
     /// A process dies and starts again at once.
-    Restart { place: NodeIndex, boot: u64 },
+    Restart { node_index: NodeIndex, boot: u64 },
     /// An operation is resent.
     Resend { number: u64 },
     /// A client begins its next operation.
     Wake { client: usize },
-    /// Something happens to the near caches of clients.
+    /// Something happens to the client-side caches.
     Near(NearEvent),
     /// Something happens to Redis, or to a message on its way there.
     Redis(RedisEvent),
@@ -104,9 +104,9 @@ pub(crate) enum Event {
     /// The operator restarts a node with other flags.
     Mistake,
     /// A node calls the peers that it is not connected to.
-    Call { place: NodeIndex, boot: u64 },
+    Call { node_index: NodeIndex, boot: u64 },
     /// The process of a node that has just become leader dies.
-    KillNewLeader { place: NodeIndex, boot: u64 },
+    KillNewLeader { node_index: NodeIndex, boot: u64 },
     /// A fault ends.
     Repair(Repair),
     /// All faults end.
@@ -123,17 +123,17 @@ pub(crate) enum Repair {
     /// The partition of this number heals.
     Partition(u64),
     /// A dead process starts.
-    Start { place: NodeIndex },
+    Start { node_index: NodeIndex },
     /// A full disk has free space again.
-    FreeSpace { place: NodeIndex },
+    FreeSpace { node_index: NodeIndex },
     /// A paused process goes on.
-    Resume { place: NodeIndex, boot: u64 },
+    Resume { node_index: NodeIndex, boot: u64 },
     /// A wall clock that was an hour ahead is right again.
-    WallBack { place: NodeIndex },
-    /// A replica's task gets processor time again.
-    EndStarvation { place: NodeIndex, boot: u64, group: GroupId },
+    WallBack { node_index: NodeIndex },
+    /// A replica's task gets CPU time again.
+    EndStarvation { node_index: NodeIndex, boot: u64, group: GroupId },
     /// Checks whether a draining node is ready to stop.
-    Drained { place: NodeIndex, boot: u64, tries: u32 },
+    Drained { node_index: NodeIndex, boot: u64, tries: u32 },
 }
 
 /// The phases of a run.
@@ -168,9 +168,9 @@ pub(crate) struct Cluster {
     /// The part of the report that is counted during the run.
     pub(crate) counts: Report,
     pub(crate) operator: super::churn::Operator,
-    pub(crate) blunders: Blunders,
+    pub(crate) mistake_state: MistakeState,
     pub(crate) redis: Redis,
-    pub(crate) near: Near,
+    pub(crate) near: NearCaches,
     pub(crate) turns: Turns,
     pub(crate) versions: Versions,
     pub(crate) old_copies: OldCopies,
@@ -199,19 +199,19 @@ impl Cluster {
         }
         let may_restart_nodes = !swarm.hazards.steady && swarm.hazards.outage.is_none();
         let versions = Versions::new(seed, &swarm, options.adjust.is_none() && may_restart_nodes);
-        let node = |place: usize, random: &mut Random| {
-            let rate_ppm = swarm.rates_ppm.get(place).copied().unwrap_or(0);
+        let node = |node_index: usize, random: &mut Random| {
+            let rate_ppm = swarm.rates_ppm.get(node_index).copied().unwrap_or(0);
             let clock = Clock::new(random, rate_ppm, swarm.wall_error_ms);
             let roster = super::node::bootstrap_roster(swarm.nodes, swarm.replicas);
-            let flags = Flags { node: NodeId::numbered(place), roster, groups: swarm.groups, join: false };
+            let flags = Flags { node: NodeId::numbered(node_index), roster, groups: swarm.groups, join: false };
             Node::new(flags, random, clock, NodeDisk::new(swarm.disk.clone()))
         };
-        let places = swarm.nodes + swarm.spares;
+        let node_count = swarm.nodes + swarm.spares;
         let clients = swarm.clients;
-        let mut nodes: Vec<_> = (0..places).map(|place| node(place, &mut random)).collect();
+        let mut nodes: Vec<_> = (0..node_count).map(|node_index| node(node_index, &mut random)).collect();
         nodes[swarm.nodes..].iter_mut().for_each(|spare| spare.absent = true);
         Self {
-            network: Network::new(places, swarm.network.clone()),
+            network: Network::new(node_count, swarm.network.clone()),
             workload: Workload::new(&swarm, &mut random),
             load: LoadChecker::new(swarm.sessions),
             services: Services::new(&swarm),
@@ -227,9 +227,9 @@ impl Cluster {
             phase: Phase::Faulty,
             counts: Report::default(),
             operator: super::churn::Operator::default(),
-            blunders: Blunders::new(seed),
+            mistake_state: MistakeState::new(seed),
             redis: Redis::default(),
-            near: Near::new(seed, clients),
+            near: NearCaches::new(seed, clients),
             turns: Turns::new(seed),
             versions,
             old_copies: OldCopies::default(),
@@ -273,8 +273,8 @@ impl Cluster {
     pub(crate) fn begin_anew(&mut self) {
         let fresh = Self::new(self.seed, &self.options);
         let before = std::mem::replace(self, fresh);
-        (self.random, self.trace, self.counts, self.blunders) =
-            (before.random, before.trace, before.counts, before.blunders);
+        (self.random, self.trace, self.counts, self.mistake_state) =
+            (before.random, before.trace, before.counts, before.mistake_state);
         self.options = before.options;
         for (node, earlier) in self.nodes.iter_mut().zip(before.nodes) {
             node.incarnation = Incarnation(self.random.any().max(1));
@@ -295,8 +295,8 @@ impl Cluster {
     }
 
     pub(crate) fn dispatch(&mut self, event: Event) -> Check {
-        if let Some(place) = self.place_of(&event)
-            && let Some(halt) = &mut self.nodes[place].paused
+        if let Some(node_index) = self.node_index_of(&event)
+            && let Some(halt) = &mut self.nodes[node_index].paused
         {
             halt.arrived.push_back(event);
             return Ok(());
@@ -304,25 +304,25 @@ impl Cluster {
         match event {
             Event::Deliver { from, to, group, message, passage } => self.deliver(from, to, group, &message, passage)?,
             // The process that these are for has died.
-            Event::Tick { place, boot }
-            | Event::Disk { place, boot, .. }
-            | Event::Turn { place, boot, .. }
-            | Event::Input { place, boot, .. }
-            | Event::Request { boot, sending: Sending { place, .. } }
-            | Event::Reader { boot, sending: Sending { place, .. }, .. }
-            | Event::Restart { place, boot }
-            | Event::KillNewLeader { place, boot }
-                if !self.is_up(place, boot) => {}
-            Event::Tick { place, boot } => self.tick(place, boot)?,
-            Event::Disk { place, thread, .. } => self.disk(place, thread)?,
-            Event::Turn { place, group, .. } => self.turn(place, group)?,
-            Event::Input { place, group, input, .. } => self.handle(place, group, input)?,
+            Event::Tick { node_index, boot }
+            | Event::Disk { node_index, boot, .. }
+            | Event::Turn { node_index, boot, .. }
+            | Event::Input { node_index, boot, .. }
+            | Event::Request { boot, sending: Sending { node_index, .. } }
+            | Event::Reader { boot, sending: Sending { node_index, .. }, .. }
+            | Event::Restart { node_index, boot }
+            | Event::KillNewLeader { node_index, boot }
+                if !self.is_up(node_index, boot) => {}
+            Event::Tick { node_index, boot } => self.tick(node_index, boot)?,
+            Event::Disk { node_index, thread, .. } => self.disk(node_index, thread)?,
+            Event::Turn { node_index, group, .. } => self.turn(node_index, group)?,
+            Event::Input { node_index, group, input, .. } => self.handle(node_index, group, input)?,
             Event::Request { boot, sending } => self.request(boot, sending)?,
             Event::Reader { pauses, sending, found, .. } => self.reader(pauses, sending, &found)?,
             Event::Reply { id, result } => self.replied(id, result)?,
             Event::GiveUp { id, sent_us } => self.give_up(id, sent_us)?,
             Event::HangUp { id } => self.hang_up(id)?,
-            Event::Restart { place, .. } => self.restart_at_once(place),
+            Event::Restart { node_index, .. } => self.restart_at_once(node_index),
             Event::Resend { number } => self.send(number),
             Event::Wake { client } => self.wake(client),
             Event::Near(event) => self.near(event)?,
@@ -335,8 +335,8 @@ impl Cluster {
             Event::OtherVersion => self.restart_for_a_version(),
             Event::Operator => self.operate()?,
             Event::Mistake => self.make_mistake(),
-            Event::Call { place, boot } => self.call_all(place, boot)?,
-            Event::KillNewLeader { place, .. } => self.kill_new_leader(place),
+            Event::Call { node_index, boot } => self.call_all(node_index, boot)?,
+            Event::KillNewLeader { node_index, .. } => self.kill_new_leader(node_index),
             Event::Repair(repair) => self.repair(repair)?,
             Event::Heal => self.heal()?,
             Event::CheckLeaders => self.check_leaders()?,
@@ -346,59 +346,59 @@ impl Cluster {
     }
 
     /// The node whose process has to run for the event to take effect.
-    fn place_of(&self, event: &Event) -> Option<NodeIndex> {
+    fn node_index_of(&self, event: &Event) -> Option<NodeIndex> {
         match event {
             Event::Deliver { to, .. } => Some(*to),
-            Event::Tick { place, .. } | Event::Disk { place, .. } => Some(*place),
-            Event::Turn { place, .. } | Event::Input { place, .. } => Some(*place),
-            Event::Request { sending, .. } | Event::Reader { sending, .. } => Some(sending.place),
-            Event::Near(NearEvent::Request { place, .. }) => Some(*place),
+            Event::Tick { node_index, .. } | Event::Disk { node_index, .. } => Some(*node_index),
+            Event::Turn { node_index, .. } | Event::Input { node_index, .. } => Some(*node_index),
+            Event::Request { sending, .. } | Event::Reader { sending, .. } => Some(sending.node_index),
+            Event::Near(NearEvent::Request { node_index, .. }) => Some(*node_index),
             _ => None,
         }
     }
 
-    pub(crate) fn is_up(&self, place: NodeIndex, boot: u64) -> bool {
-        self.nodes[place].is_up() && self.nodes[place].boots == boot
+    pub(crate) fn is_up(&self, node_index: NodeIndex, boot: u64) -> bool {
+        self.nodes[node_index].is_up() && self.nodes[node_index].boots == boot
     }
 
     /// Starts a node's process on its disk.
-    pub(crate) fn start(&mut self, place: NodeIndex) -> Check {
-        self.nodes[place].boots += 1;
-        if std::mem::take(&mut self.nodes[place].reboots) {
+    pub(crate) fn start(&mut self, node_index: NodeIndex) -> Check {
+        self.nodes[node_index].boots += 1;
+        if std::mem::take(&mut self.nodes[node_index].reboots) {
             let uptime_us = self.hazard_random.between(UPTIME_US.0, UPTIME_US.1);
-            self.nodes[place].clock.reboot(self.schedule.now_us(), uptime_us);
+            self.nodes[node_index].clock.reboot(self.schedule.now_us(), uptime_us);
         }
-        self.old_copies.begin_life(place, self.nodes[place].boots);
-        self.choose_version(place);
-        self.turns.forget(place);
-        let Some(recovered) = self.recover(place)? else { return Ok(()) };
-        let start = self.plan_start(place, &recovered)?;
+        self.old_copies.begin_life(node_index, self.nodes[node_index].boots);
+        self.choose_version(node_index);
+        self.turns.forget(node_index);
+        let Some(recovered) = self.recover(node_index)? else { return Ok(()) };
+        let start = self.plan_start(node_index, &recovered)?;
         for (group, recovered) in recovered {
-            self.consensus.restarted(group, place, recovered.hard_state)?;
-            let setup = self.setup(&start, place, group);
-            let node = &mut self.nodes[place];
+            self.consensus.restarted(group, node_index, recovered.hard_state)?;
+            let setup = self.setup(&start, node_index, group);
+            let node = &mut self.nodes[node_index];
             let now = node.clock.at(self.schedule.now_us());
             let made = match Replica::new(setup, recovered, now) {
                 Ok(made) => made,
-                Err(error) => return self.refuses_to_go_on(place, &error.to_string()),
+                Err(error) => return self.refuses_to_go_on(node_index, &error.to_string()),
             };
             node.replicas.insert(group, made);
             node.lines.insert(group, trine_core::cache::Lines::default());
         }
-        let boot = self.nodes[place].boots;
-        self.record(&[1, place as u64, boot], || format!("n{place} starts, boot {boot}"));
-        self.schedule.after(0, Event::Tick { place, boot });
+        let boot = self.nodes[node_index].boots;
+        self.record(&[1, node_index as u64, boot], || format!("n{node_index} starts, boot {boot}"));
+        self.schedule.after(0, Event::Tick { node_index, boot });
         if self.swarm.mistakes.is_some() {
-            return self.begin_calls(place);
+            return self.begin_calls(node_index);
         }
-        self.tell_versions(place);
+        self.tell_versions(node_index);
         Ok(())
     }
 
-    fn setup(&self, start: &Start, place: NodeIndex, group: GroupId) -> Setup {
-        let node = &self.nodes[place];
+    fn setup(&self, start: &Start, node_index: NodeIndex, group: GroupId) -> Setup {
+        let node = &self.nodes[node_index];
         let boot = node.boots;
-        let mut state = self.seed ^ (place as u64) << 32 ^ u64::from(group.0) << 40 ^ boot << 48;
+        let mut state = self.seed ^ (node_index as u64) << 32 ^ u64::from(group.0) << 40 ^ boot << 48;
         let setup = Setup::of(start, group, level::this_build(node.next_version), split_mix(&mut state), self.timing());
         let setup = Setup { redis: self.swarm.redis.is_some(), generation: GENERATION, ..setup };
         match self.swarm.mistakes {
@@ -449,38 +449,38 @@ impl Cluster {
         self.handle(to, group, Input::Peer { from, message: Box::new(message.clone()) })
     }
 
-    fn tick(&mut self, place: NodeIndex, boot: u64) -> Check {
-        self.record(&[3, place as u64], || format!("n{place} tick"));
-        self.schedule.after(self.random.between(TICK_US.0, TICK_US.1), Event::Tick { place, boot });
+    fn tick(&mut self, node_index: NodeIndex, boot: u64) -> Check {
+        self.record(&[3, node_index as u64], || format!("n{node_index} tick"));
+        self.schedule.after(self.random.between(TICK_US.0, TICK_US.1), Event::Tick { node_index, boot });
         for group in (0..self.swarm.groups).map(GroupId) {
-            let node = &self.nodes[place];
+            let node = &self.nodes[node_index];
             let now = node.clock.at(self.schedule.now_us());
             let rests = node.replicas.get(&group).is_some_and(|replica| replica.rests_until_us(now).is_some());
             if !rests && !node.starved.contains_key(&group) {
-                self.handle(place, group, Input::Tick)?;
+                self.handle(node_index, group, Input::Tick)?;
             }
         }
         Ok(())
     }
 
-    fn disk(&mut self, place: NodeIndex, thread: Thread) -> Check {
-        self.record(&[4, place as u64, thread as u64], || format!("n{place} {thread:?} thread finished"));
-        let Finished { inputs, hard_states } = match self.nodes[place].disk.finish(thread) {
+    fn disk(&mut self, node_index: NodeIndex, thread: Thread) -> Check {
+        self.record(&[4, node_index as u64, thread as u64], || format!("n{node_index} {thread:?} thread finished"));
+        let Finished { inputs, hard_states } = match self.nodes[node_index].disk.finish(thread) {
             Ok(finished) => finished,
-            Err(error) => return self.disk_failed(place, &error),
+            Err(error) => return self.disk_failed(node_index, &error),
         };
         for (group, hard_state) in hard_states {
-            self.consensus.made_durable(group, place, hard_state);
+            self.consensus.made_durable(group, node_index, hard_state);
         }
         for (group, input) in inputs {
-            self.handle(place, group, input)?;
+            self.handle(node_index, group, input)?;
         }
-        self.begin_storage(place)
+        self.begin_storage(node_index)
     }
 
-    fn begin_storage(&mut self, place: NodeIndex) -> Check {
+    fn begin_storage(&mut self, node_index: NodeIndex) -> Check {
         let now_us = self.schedule.now_us();
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[node_index];
         if !node.is_up() {
             return Ok(());
         }
@@ -489,17 +489,17 @@ impl Cluster {
         let begun = log.and_then(|log| Ok([log, node.disk.begin_state(&mut self.random, now_us)?]));
         let begun = match begun {
             Ok(begun) => begun,
-            Err(error) => return self.disk_failed(place, &error),
+            Err(error) => return self.disk_failed(node_index, &error),
         };
         for (thread, at_us) in begun.into_iter().flatten() {
-            self.schedule.at(at_us, Event::Disk { place, boot, thread });
+            self.schedule.at(at_us, Event::Disk { node_index, boot, thread });
         }
         Ok(())
     }
 
     /// Performs a replica's effects in the order of the fields.
-    pub(crate) fn perform(&mut self, place: NodeIndex, group: GroupId, effects: Effects) -> Check {
-        if !self.nodes[place].is_up() {
+    pub(crate) fn perform(&mut self, node_index: NodeIndex, group: GroupId, effects: Effects) -> Check {
+        if !self.nodes[node_index].is_up() {
             return Ok(());
         }
         let Effects {
@@ -517,38 +517,40 @@ impl Cluster {
             fatal: _,
         } = effects;
         for change in retract {
-            self.change_lines(place, group, change)?;
+            self.change_lines(node_index, group, change)?;
         }
         for write in persist {
             if let Some(raft) = &write.raft {
-                self.consensus.wrote(group, place, &raft.entries)?;
+                self.consensus.wrote(group, node_index, &raft.entries)?;
                 self.services.wrote(group, &raft.entries)?;
             }
-            self.nodes[place].disk.write(write);
+            self.nodes[node_index].disk.write(write);
         }
         for change in publish {
-            self.change_lines(place, group, change)?;
+            self.change_lines(node_index, group, change)?;
         }
         for (to, message) in send {
-            self.post(place, to, group, &message)?;
+            self.post(node_index, to, group, &message)?;
         }
         push.into_iter().for_each(|(number, push)| self.push_to_client(number, push));
         for (id, result) in reply {
-            if !self.nodes[place].unanswered.remove(&id) {
-                return Err(format!("node {place} {group} answered {id:?} twice, or without a request: {result:?}"));
+            if !self.nodes[node_index].unanswered.remove(&id) {
+                return Err(format!(
+                    "node {node_index} {group} answered {id:?} twice, or without a request: {result:?}"
+                ));
             }
             self.check_token(&result)?;
             self.answer_client(id, result);
         }
         let checkpoints = checkpoint.into_iter().map(StateWork::Checkpoint);
         let pieces = snapshot_io.into_iter().map(|(group, work)| StateWork::SnapshotIo(group, work));
-        self.nodes[place].disk.submit(checkpoints.chain(pieces).chain(fetch.into_iter().map(StateWork::Fetch)));
+        self.nodes[node_index].disk.submit(checkpoints.chain(pieces).chain(fetch.into_iter().map(StateWork::Fetch)));
         if let Some(roster) = roster {
-            self.keep_roster(place, *roster)?;
+            self.keep_roster(node_index, *roster)?;
         }
-        self.ask_redis(place, group, main_memory);
-        self.compare_states(place, group)?;
-        self.begin_storage(place)
+        self.ask_redis(node_index, group, main_memory);
+        self.compare_states(node_index, group)?;
+        self.begin_storage(node_index)
     }
 
     fn post(&mut self, from: NodeIndex, to: NodeId, group: GroupId, message: &Arc<GroupMessage>) -> Check {
@@ -574,8 +576,8 @@ impl Cluster {
 
     /// Replicas that have applied the same index have the same state. Each is checked once at an index after each
     /// start.
-    fn compare_states(&mut self, place: NodeIndex, group: GroupId) -> Check {
-        let Node { replicas, compared, .. } = &mut self.nodes[place];
+    fn compare_states(&mut self, node_index: NodeIndex, group: GroupId) -> Check {
+        let Node { replicas, compared, .. } = &mut self.nodes[node_index];
         let Some(machine) = replicas.get(&group).and_then(Replica::machine) else { return Ok(()) };
         let index = machine.applied().index;
         if index == 0 || (self.phase == Phase::Faulty && index % COMPARED_EVERY != 0) {
@@ -584,7 +586,7 @@ impl Cluster {
         if compared.insert(group, index) == Some(index) {
             return Ok(());
         }
-        self.consensus.state(group, place, index, hash_of(index, &machine.records()))
+        self.consensus.state(group, node_index, index, hash_of(index, &machine.records()))
     }
 }
 

@@ -127,11 +127,11 @@ impl NodeDisk {
 
     pub(crate) fn free_space(&mut self) {
         self.is_full = false;
-        self.mend();
+        self.fix();
     }
 
     /// Ends failures. A full disk stays full.
-    pub(crate) fn mend(&mut self) {
+    pub(crate) fn fix(&mut self) {
         self.fails = false;
         self.disk.mend();
         if self.is_full {
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_was_told_to_fail_does_until_it_is_mended() {
+    fn a_disk_that_was_told_to_fail_does_until_it_is_fixed() {
         for kind in KINDS {
             for failing in [Failing::Write, Failing::Sync] {
                 let (mut disk, mut random) = node_disk(kind);
@@ -394,7 +394,7 @@ mod tests {
                 let round = disk.begin_log(&mut random, 0).and_then(|begun| disk.finish(begun.expect("it waits").0));
                 assert!(matches!(round, Err(StorageError::Io { .. })), "{kind:?}, {failing:?}: {round:?}");
                 disk.die(&mut random, true);
-                disk.mend();
+                disk.fix();
                 assert!(!disk.is_failing() && disk.start(1).is_ok(), "{kind:?}, {failing:?}");
             }
         }

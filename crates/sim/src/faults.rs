@@ -16,8 +16,8 @@ use trine_core::raft::{Raft, Role};
 
 /// The time between two checks of a draining node, and the number of checks after which it stops even if it is not
 /// drained.
-const DRAIN_LOOK_US: u64 = 100_000;
-const DRAIN_LOOKS_MAX: u32 = 60;
+const DRAIN_POLL_INTERVAL_US: u64 = 100_000;
+const DRAIN_POLLS_MAX: u32 = 60;
 
 /// The names of faults that strike at a chosen moment. Seeds never draw the second one on their own: only worlds of the
 /// bank have it.
@@ -131,56 +131,57 @@ impl Cluster {
             return Ok(());
         }
         self.schedule_fault(fault);
-        let place = self.victim();
-        if !self.nodes[place].is_up() || self.nodes[place].paused.is_some() {
+        let node_index = self.victim();
+        if !self.nodes[node_index].is_up() || self.nodes[node_index].paused.is_some() {
             return Ok(());
         }
         let (_, name) = FAULTS.into_iter().find(|(listed, _)| *listed == fault).expect("it was scheduled from there");
         *self.counts.faults.entry(name).or_default() += 1;
-        self.record(&[8, fault as u64, place as u64], || format!("fault: {name} at n{place}"));
+        self.record(&[8, fault as u64, node_index as u64], || format!("fault: {name} at n{node_index}"));
         match fault {
-            Fault::Partition => self.partition(place),
-            Fault::Reset => self.reset(place),
+            Fault::Partition => self.partition(node_index),
+            Fault::Reset => self.reset(node_index),
             Fault::Stall => {
                 let until_us = self.now_us() + self.random.between(300_000, 2_000_000);
-                self.nodes[place].disk.stall(until_us);
+                self.nodes[node_index].disk.stall(until_us);
             }
-            Fault::DiskError => self.fail_disk(place),
-            Fault::DiskFull => self.fill_disk(place),
-            Fault::Rot => self.rot(place),
+            Fault::DiskError => self.fail_disk(node_index),
+            Fault::DiskFull => self.fill_disk(node_index),
+            Fault::Rot => self.rot(node_index),
             Fault::Crash => {
                 let power = self.random.chance(500);
-                self.crash(place, power);
+                self.crash(node_index, power);
             }
-            Fault::Blackout => (0..self.nodes.len()).for_each(|place| self.crash(place, true)),
-            Fault::Pause if self.random.chance(500) => self.nodes[place].pause_armed = true,
-            Fault::Pause => self.pause(place, Vec::new()),
-            Fault::Starve => self.starve(place),
-            Fault::Drain => return self.drain(place),
-            Fault::WallJump => self.nodes[place].clock.jump_wall(&mut self.random),
+            Fault::Blackout => (0..self.nodes.len()).for_each(|node_index| self.crash(node_index, true)),
+            Fault::Pause if self.random.chance(500) => self.nodes[node_index].pause_armed = true,
+            Fault::Pause => self.pause(node_index, Vec::new()),
+            Fault::Starve => self.starve(node_index),
+            Fault::Drain => return self.drain(node_index),
+            Fault::WallJump => self.nodes[node_index].clock.jump_wall(&mut self.random),
             Fault::WallLeap => {
                 // On one node, or on all.
-                let places = if self.random.chance(500) { place..place + 1 } else { 0..self.nodes.len() };
+                let node_indexes =
+                    if self.random.chance(500) { node_index..node_index + 1 } else { 0..self.nodes.len() };
                 let delay_us = self.random.between(100_000, 2_500_000);
                 let now_us = self.schedule.now_us();
-                for place in places {
-                    if self.nodes[place].clock.leap_wall(now_us) {
-                        self.schedule.after(delay_us, Event::Repair(Repair::WallBack { place }));
+                for node_index in node_indexes {
+                    if self.nodes[node_index].clock.leap_wall(now_us) {
+                        self.schedule.after(delay_us, Event::Repair(Repair::WallBack { node_index }));
                     }
                 }
             }
             Fault::MachinePause => {
-                self.nodes[place].machine_paused_us = Some(self.schedule.now_us());
-                self.pause(place, Vec::new());
+                self.nodes[node_index].machine_paused_us = Some(self.schedule.now_us());
+                self.pause(node_index, Vec::new());
             }
-            Fault::OldCopy => return self.put_old_copy(place),
+            Fault::OldCopy => return self.put_old_copy(node_index),
         }
         Ok(())
     }
 
     /// A leader as often as the seed decides, else any node.
     pub(crate) fn victim(&mut self) -> NodeIndex {
-        let leading = |place: &NodeIndex| self.nodes[*place].replicas.values().find_map(leader).is_some();
+        let leading = |node_index: &NodeIndex| self.nodes[*node_index].replicas.values().find_map(leader).is_some();
         let leaders: Vec<NodeIndex> = (0..self.nodes.len()).filter(leading).collect();
         if !leaders.is_empty() && self.random.below(10) < self.swarm.leaders_first {
             return *self.random.pick(&leaders);
@@ -199,11 +200,11 @@ impl Cluster {
     /// them.
     pub(crate) fn cut_off(&mut self, victim: NodeIndex) -> (usize, u64) {
         let (shape, name, nodes_min) = Shape::draw(&mut self.random, self.nodes.len());
-        let mut order: Vec<NodeIndex> = (0..self.nodes.len()).filter(|place| *place != victim).collect();
+        let mut order: Vec<NodeIndex> = (0..self.nodes.len()).filter(|node_index| *node_index != victim).collect();
         self.random.shuffle(&mut order);
         if shape == Shape::Constrained {
             // The node in the middle must lack entries, so that the others have to win the election through it.
-            order.sort_by_key(|place| self.entries(*place));
+            order.sort_by_key(|node_index| self.entries(*node_index));
         }
         order.insert(0, victim);
         let directions = shape.cut(&mut self.random, &order);
@@ -229,8 +230,9 @@ impl Cluster {
             membership.voters.iter().any(|voter| voter.node == *id)
                 && !membership.outgoing.iter().any(|voter| voter.node == *id)
         };
-        let is_left = |place: NodeIndex| place == leader || comes(&self.nodes[place].id);
-        let (left, right): (Vec<NodeIndex>, Vec<NodeIndex>) = (0..self.nodes.len()).partition(|place| is_left(*place));
+        let is_left = |node_index: NodeIndex| node_index == leader || comes(&self.nodes[node_index].id);
+        let (left, right): (Vec<NodeIndex>, Vec<NodeIndex>) =
+            (0..self.nodes.len()).partition(|node_index| is_left(*node_index));
         let directions = left.iter().flat_map(|a| right.iter().flat_map(|b| [(*a, *b), (*b, *a)])).collect();
         *self.counts.faults.entry(CHANGE_CUT).or_default() += 1;
         self.record(&[13, leader as u64, u64::from(group.0)], || {
@@ -242,110 +244,110 @@ impl Cluster {
     }
 
     /// The number of entries in a node's logs, over all groups.
-    fn entries(&self, place: NodeIndex) -> u64 {
-        self.nodes[place].replicas.values().filter_map(Replica::raft).map(Raft::last_index).sum()
+    fn entries(&self, node_index: NodeIndex) -> u64 {
+        self.nodes[node_index].replicas.values().filter_map(Replica::raft).map(Raft::last_index).sum()
     }
 
     /// One connection of the node breaks, or all of them.
-    fn reset(&mut self, place: NodeIndex) {
+    fn reset(&mut self, node_index: NodeIndex) {
         if self.random.chance(300) {
-            return self.network.break_connections(place);
+            return self.network.break_connections(node_index);
         }
         let count = self.nodes.len();
-        let other = (place + 1 + self.random.below(count as u64 - 1) as usize) % count;
-        self.network.reset(place, other);
+        let other = (node_index + 1 + self.random.below(count as u64 - 1) as usize) % count;
+        self.network.reset(node_index, other);
     }
 
-    pub(crate) fn crash(&mut self, place: NodeIndex, power: bool) {
-        if !self.nodes[place].is_up() {
+    pub(crate) fn crash(&mut self, node_index: NodeIndex, power: bool) {
+        if !self.nodes[node_index].is_up() {
             return;
         }
-        self.stop(place, power);
-        self.start_later(place);
+        self.stop(node_index, power);
+        self.start_later(node_index);
     }
 
     /// Restarts a dead process after a while.
-    pub(crate) fn start_later(&mut self, place: NodeIndex) {
+    pub(crate) fn start_later(&mut self, node_index: NodeIndex) {
         let (low_us, high_us) = self.swarm.process.down_us;
         let delay_us = self.random.between(low_us, high_us);
-        self.schedule.after(delay_us, Event::Repair(Repair::Start { place }));
+        self.schedule.after(delay_us, Event::Repair(Repair::Start { node_index }));
     }
 
     /// A node that has just become leader dies.
-    pub(crate) fn kill_new_leader(&mut self, place: NodeIndex) {
-        if self.phase == Phase::Faulty && self.nodes[place].paused.is_none() {
+    pub(crate) fn kill_new_leader(&mut self, node_index: NodeIndex) {
+        if self.phase == Phase::Faulty && self.nodes[node_index].paused.is_none() {
             *self.counts.faults.entry(NEW_LEADER_DIES).or_default() += 1;
-            self.record(&[10, place as u64], || format!("fault: the new leader n{place} dies"));
+            self.record(&[10, node_index as u64], || format!("fault: the new leader n{node_index} dies"));
             let power = self.random.chance(500);
-            self.crash(place, power);
+            self.crash(node_index, power);
         }
     }
 
     /// The process dies, and is back before any lease has expired.
-    pub(crate) fn restart_at_once(&mut self, place: NodeIndex) {
+    pub(crate) fn restart_at_once(&mut self, node_index: NodeIndex) {
         if self.phase == Phase::Faulty {
-            self.stop(place, false);
-            self.schedule.after(1_000, Event::Repair(Repair::Start { place }));
+            self.stop(node_index, false);
+            self.schedule.after(1_000, Event::Repair(Repair::Start { node_index }));
         }
     }
 
     /// The process ends. Its connections break, and its clients notice.
-    pub(crate) fn stop(&mut self, place: NodeIndex, power: bool) {
-        self.note(|| format!("n{place} stops, its power is {}", if power { "cut" } else { "on" }));
-        let came = self.nodes[place].paused.take().map(|halt| halt.arrived).unwrap_or_default();
+    pub(crate) fn stop(&mut self, node_index: NodeIndex, power: bool) {
+        self.note(|| format!("n{node_index} stops, its power is {}", if power { "cut" } else { "on" }));
+        let came = self.nodes[node_index].paused.take().map(|halt| halt.arrived).unwrap_or_default();
         for event in came {
             if let Event::Deliver { from, to, passage, .. } = event {
                 self.network.arrives(from, to, passage);
             }
         }
-        let (now_us, node) = (self.schedule.now_us(), &mut self.nodes[place]);
+        let (now_us, node) = (self.schedule.now_us(), &mut self.nodes[node_index]);
         node.stop(&mut self.random, power);
         node.disturbed_us = node.disturbed_us.max(now_us);
         if power && self.swarm.hazards.reboots && self.strikes(hazards::REBOOT, 1_000) {
-            self.nodes[place].reboots = true;
+            self.nodes[node_index].reboots = true;
         }
-        self.network.break_connections(place);
-        self.near_node_stopped(place);
-        for id in self.flights.waiting_for(place) {
+        self.network.break_connections(node_index);
+        self.near_node_stopped(node_index);
+        for id in self.flights.waiting_for(node_index) {
             self.schedule.after(1_000, Event::GiveUp { id, sent_us: now_us });
         }
     }
 
     /// The process pauses. The effects that it holds are performed when it resumes.
-    pub(crate) fn pause(&mut self, place: NodeIndex, held: Vec<(GroupId, Effects)>) {
+    pub(crate) fn pause(&mut self, node_index: NodeIndex, held: Vec<(GroupId, Effects)>) {
         let length_us = self.random.between(200_000, 3_000_000);
-        self.pause_for(place, held, length_us);
+        self.pause_for(node_index, held, length_us);
     }
 
-    pub(crate) fn pause_for(&mut self, place: NodeIndex, held: Vec<(GroupId, Effects)>, length_us: u64) {
-        self.note(|| format!("n{place} pauses, holding {} effects", held.len()));
-        let node = &mut self.nodes[place];
+    pub(crate) fn pause_for(&mut self, node_index: NodeIndex, held: Vec<(GroupId, Effects)>, length_us: u64) {
+        self.note(|| format!("n{node_index} pauses, holding {} effects", held.len()));
+        let node = &mut self.nodes[node_index];
         node.pause_armed = false;
         node.paused = Some(Halted { held, arrived: VecDeque::new() });
         let boot = node.boots;
-        self.schedule.after(length_us, Event::Repair(Repair::Resume { place, boot }));
+        self.schedule.after(length_us, Event::Repair(Repair::Resume { node_index, boot }));
     }
 
-    /// One replica's task gets no processor time, while the node's readers and its other replicas continue.
-    fn starve(&mut self, place: NodeIndex) {
+    /// One replica's task gets no CPU time, while the node's readers and its other replicas continue.
+    fn starve(&mut self, node_index: NodeIndex) {
         let group = GroupId(self.random.below(u64::from(self.swarm.groups)) as u32);
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[node_index];
         if node.starved.contains_key(&group) {
             return;
         }
         node.starved.insert(group, VecDeque::new());
         let boot = node.boots;
         let delay_us = self.random.between(5_000, 300_000);
-        self.schedule.after(delay_us, Event::Repair(Repair::EndStarvation { place, boot, group }));
+        self.schedule.after(delay_us, Event::Repair(Repair::EndStarvation { node_index, boot, group }));
     }
 
-    pub(crate) fn drain(&mut self, place: NodeIndex) -> Check {
-        if std::mem::replace(&mut self.nodes[place].draining, true) {
+    pub(crate) fn drain(&mut self, node_index: NodeIndex) -> Check {
+        if std::mem::replace(&mut self.nodes[node_index].draining, true) {
             return Ok(());
         }
-        let boot = self.nodes[place].boots;
-        self.schedule.after(DRAIN_LOOK_US, Event::Repair(Repair::Drained { place, boot, tries: 0 }));
-        (0..self.swarm.groups).map(GroupId).try_for_each(|group| self.handle(place, group, Input::Drain))
+        let boot = self.nodes[node_index].boots;
+        self.schedule.after(DRAIN_POLL_INTERVAL_US, Event::Repair(Repair::Drained { node_index, boot, tries: 0 }));
+        (0..self.swarm.groups).map(GroupId).try_for_each(|group| self.handle(node_index, group, Input::Drain))
     }
 
     pub(crate) fn repair(&mut self, repair: Repair) -> Check {
@@ -354,46 +356,48 @@ impl Cluster {
                 self.note(|| format!("partition {partition} heals"));
                 self.network.heal(partition);
             }
-            Repair::Start { place } if self.nodes[place].is_up() || self.nodes[place].is_gone() => {}
-            Repair::Start { place } => self.start(place)?,
-            Repair::FreeSpace { place } => self.nodes[place].disk.free_space(),
-            Repair::WallBack { place } => self.nodes[place].clock.end_leap(),
-            Repair::Resume { place, boot } if self.is_up(place, boot) => self.resume(place)?,
-            Repair::EndStarvation { place, boot, group } if self.is_up(place, boot) => {
-                self.end_starvation(place, group)?
+            Repair::Start { node_index } if self.nodes[node_index].is_up() || self.nodes[node_index].is_gone() => {}
+            Repair::Start { node_index } => self.start(node_index)?,
+            Repair::FreeSpace { node_index } => self.nodes[node_index].disk.free_space(),
+            Repair::WallBack { node_index } => self.nodes[node_index].clock.end_leap(),
+            Repair::Resume { node_index, boot } if self.is_up(node_index, boot) => self.resume(node_index)?,
+            Repair::EndStarvation { node_index, boot, group } if self.is_up(node_index, boot) => {
+                self.end_starvation(node_index, group)?
             }
-            Repair::Drained { place, boot, tries } if self.is_up(place, boot) => self.check_drained(place, tries),
+            Repair::Drained { node_index, boot, tries } if self.is_up(node_index, boot) => {
+                self.check_drained(node_index, tries)
+            }
             _ => {}
         }
         Ok(())
     }
 
     /// The process resumes. It first performs the effects that it held, then handles everything that has arrived.
-    pub(crate) fn resume(&mut self, place: NodeIndex) -> Check {
+    pub(crate) fn resume(&mut self, node_index: NodeIndex) -> Check {
         let now_us = self.schedule.now_us();
-        let Some(halt) = self.nodes[place].paused.take() else { return Ok(()) };
-        let disturbed_us = &mut self.nodes[place].disturbed_us;
+        let Some(halt) = self.nodes[node_index].paused.take() else { return Ok(()) };
+        let disturbed_us = &mut self.nodes[node_index].disturbed_us;
         *disturbed_us = now_us.max(*disturbed_us);
-        self.note(|| format!("n{place} resumes with {} events", halt.arrived.len()));
-        let machine_paused_us = self.nodes[place].machine_paused_us.take();
+        self.note(|| format!("n{node_index} resumes with {} events", halt.arrived.len()));
+        let machine_paused_us = self.nodes[node_index].machine_paused_us.take();
         if let Some(from_us) = machine_paused_us {
-            let node = &mut self.nodes[place];
+            let node = &mut self.nodes[node_index];
             node.clock.pause(from_us, now_us);
             node.machine_pauses += 1;
         }
         for (group, effects) in halt.held {
-            self.perform(place, group, effects)?;
+            self.perform(node_index, group, effects)?;
         }
         if machine_paused_us.is_some() {
-            (0..self.swarm.groups).map(GroupId).try_for_each(|group| self.outlive_pause(place, group))?;
+            (0..self.swarm.groups).map(GroupId).try_for_each(|group| self.outlive_pause(node_index, group))?;
         }
         halt.arrived.into_iter().try_for_each(|event| self.dispatch(event))
     }
 
     /// After a pause of the machine, readers find no line until the replica has dropped all of them, which comes before
     /// anything else that it does.
-    fn outlive_pause(&mut self, place: NodeIndex, group: GroupId) -> Check {
-        let node = &mut self.nodes[place];
+    fn outlive_pause(&mut self, node_index: NodeIndex, group: GroupId) -> Check {
+        let node = &mut self.nodes[node_index];
         if let Some(lines) = node.lines.get_mut(&group) {
             lines.apply(LineChange::DropAll);
         }
@@ -401,35 +405,35 @@ impl Cluster {
         self.services.managed.leader_changed(group, self.schedule.now_us());
         if let Some(starved) = node.starved.get_mut(&group) {
             starved.push_front(Input::Paused);
-            return self.end_starvation(place, group);
+            return self.end_starvation(node_index, group);
         }
-        self.handle(place, group, Input::Paused)
+        self.handle(node_index, group, Input::Paused)
     }
 
-    /// A replica's task gets processor time again and handles everything that has arrived.
-    pub(crate) fn end_starvation(&mut self, place: NodeIndex, group: GroupId) -> Check {
-        if self.nodes[place].paused.is_some() {
-            let boot = self.nodes[place].boots;
-            self.schedule.after(50_000, Event::Repair(Repair::EndStarvation { place, boot, group }));
+    /// A replica's task gets CPU time again and handles everything that has arrived.
+    pub(crate) fn end_starvation(&mut self, node_index: NodeIndex, group: GroupId) -> Check {
+        if self.nodes[node_index].paused.is_some() {
+            let boot = self.nodes[node_index].boots;
+            self.schedule.after(50_000, Event::Repair(Repair::EndStarvation { node_index, boot, group }));
             return Ok(());
         }
         let now_us = self.schedule.now_us();
-        let Some(arrived) = self.nodes[place].starved.remove(&group) else { return Ok(()) };
-        let disturbed_us = &mut self.nodes[place].disturbed_us;
+        let Some(arrived) = self.nodes[node_index].starved.remove(&group) else { return Ok(()) };
+        let disturbed_us = &mut self.nodes[node_index].disturbed_us;
         *disturbed_us = now_us.max(*disturbed_us);
-        arrived.into_iter().try_for_each(|input| self.handle(place, group, input))
+        arrived.into_iter().try_for_each(|input| self.handle(node_index, group, input))
     }
 
-    fn check_drained(&mut self, place: NodeIndex, tries: u32) {
-        let now = self.nodes[place].clock.at(self.schedule.now_us());
-        let drained = self.nodes[place].replicas.values().all(|replica| replica.is_drained(now));
-        if drained || tries >= DRAIN_LOOKS_MAX {
-            self.note(|| format!("n{place} is drained: {drained}"));
-            return self.crash(place, false);
+    fn check_drained(&mut self, node_index: NodeIndex, tries: u32) {
+        let now = self.nodes[node_index].clock.at(self.schedule.now_us());
+        let drained = self.nodes[node_index].replicas.values().all(|replica| replica.is_drained(now));
+        if drained || tries >= DRAIN_POLLS_MAX {
+            self.note(|| format!("n{node_index} is drained: {drained}"));
+            return self.crash(node_index, false);
         }
-        let boot = self.nodes[place].boots;
-        let look = Repair::Drained { place, boot, tries: tries + 1 };
-        self.schedule.after(DRAIN_LOOK_US, Event::Repair(look));
+        let boot = self.nodes[node_index].boots;
+        let poll = Repair::Drained { node_index, boot, tries: tries + 1 };
+        self.schedule.after(DRAIN_POLL_INTERVAL_US, Event::Repair(poll));
     }
 
     /// Ends every fault: links, disks and processes all work again.
@@ -438,19 +442,19 @@ impl Cluster {
         self.record(&[9], || "everything heals".to_owned());
         self.phase = Phase::Healing;
         self.network.heal_all(self.swarm.hazards.distant);
-        for place in 0..self.nodes.len() {
-            let node = &mut self.nodes[place];
+        for node_index in 0..self.nodes.len() {
+            let node = &mut self.nodes[node_index];
             node.disk.heal();
             node.pause_armed = false;
-            self.resume(place)?;
+            self.resume(node_index)?;
             for group in (0..self.swarm.groups).map(GroupId) {
-                self.end_starvation(place, group)?;
+                self.end_starvation(node_index, group)?;
             }
-            if self.nodes[place].draining {
-                self.stop(place, false);
+            if self.nodes[node_index].draining {
+                self.stop(node_index, false);
             }
-            if !self.nodes[place].is_up() && !self.nodes[place].is_gone() {
-                self.start(place)?;
+            if !self.nodes[node_index].is_up() && !self.nodes[node_index].is_gone() {
+                self.start(node_index)?;
             }
         }
         self.correct_flags()?;

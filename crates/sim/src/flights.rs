@@ -25,7 +25,7 @@ pub(crate) struct Sending {
     pub(crate) id: RequestId,
     /// The number of the operation.
     pub(crate) number: u64,
-    pub(crate) place: NodeIndex,
+    pub(crate) node_index: NodeIndex,
     pub(crate) group: GroupId,
     pub(crate) session: Option<SessionRef>,
     pub(crate) request: Request,
@@ -97,18 +97,18 @@ impl Flights {
     }
 
     /// Sends an operation for the first time, or resends it.
-    pub(crate) fn send(&mut self, now_us: u64, number: u64, place: NodeIndex) -> Sending {
+    pub(crate) fn send(&mut self, now_us: u64, number: u64, node_index: NodeIndex) -> Sending {
         let flight = self.flights.get_mut(&number).expect("an operation without a verdict");
         flight.sends += 1;
         self.requests += 1;
         let id = RequestId(self.requests);
-        self.sends.insert(id, (number, place, now_us));
+        self.sends.insert(id, (number, node_index, now_us));
         let Operation { group, request, .. } = &flight.operation;
         let request = match request.clone() {
             Request::Submit(job) if flight.is_send_job => SendJob::new(job).into(),
             other => other,
         };
-        Sending { id, number, place, group: *group, session: flight.session, request }
+        Sending { id, number, node_index, group: *group, session: flight.session, request }
     }
 
     /// The client abandons the operation of this request: it is not sent again.
@@ -119,13 +119,13 @@ impl Flights {
     }
 
     /// The node that has a request, if the client still waits for the answer.
-    pub(crate) fn place(&self, id: RequestId) -> Option<NodeIndex> {
-        self.sends.get(&id).map(|(_, place, _)| *place)
+    pub(crate) fn node_index(&self, id: RequestId) -> Option<NodeIndex> {
+        self.sends.get(&id).map(|(_, node_index, _)| *node_index)
     }
 
     /// The requests that wait for an answer of that node.
-    pub(crate) fn waiting_for(&self, place: NodeIndex) -> Vec<RequestId> {
-        self.sends.iter().filter(|(_, (_, at, _))| *at == place).map(|(id, _)| *id).collect()
+    pub(crate) fn waiting_for(&self, node_index: NodeIndex) -> Vec<RequestId> {
+        self.sends.iter().filter(|(_, (_, at, _))| *at == node_index).map(|(id, _)| *id).collect()
     }
 
     /// The client that waits for a request.

@@ -38,7 +38,7 @@ pub(crate) struct HangUps {
 
 #[derive(Clone, Debug)]
 struct Asked {
-    place: NodeIndex,
+    node_index: NodeIndex,
     boot: u64,
     group: GroupId,
     /// The replica hears of the end only if the request can win something.
@@ -68,14 +68,14 @@ impl Cluster {
 
     /// A request reaches its replica. If its client is to hang up, that is from microseconds to a second later.
     pub(crate) fn schedule_hang_up(&mut self, sending: &Sending) {
-        let Sending { id, number, place, group, session, ref request } = *sending;
+        let Sending { id, number, node_index, group, session, ref request } = *sending;
         let is_planned = self.hang_ups.planned.remove(&number);
         if !is_planned && self.swarm.hazards.long_fault.is_none() {
             return;
         }
         let claim = Claim::of(request, session);
         let wins = claim.is_some() || follows_client(request);
-        let asked = Asked { place, boot: self.nodes[place].boots, group, wins, claim };
+        let asked = Asked { node_index, boot: self.nodes[node_index].boots, group, wins, claim };
         let has_given_up = self.flights.client(id).is_none();
         if !is_planned {
             self.hang_ups.patient.insert(id, asked);
@@ -110,18 +110,20 @@ impl Cluster {
     }
 
     fn tell_gone(&mut self, id: RequestId) {
-        if let Some(&Asked { place, boot, group, wins: true, .. }) = self.hang_ups.asked.get(&id) {
-            self.schedule.after(0, Event::Input { place, boot, group, input: Input::Gone { id } });
+        if let Some(&Asked { node_index, boot, group, wins: true, .. }) = self.hang_ups.asked.get(&id) {
+            self.schedule.after(0, Event::Input { node_index, boot, group, input: Input::Gone { id } });
         }
     }
 
     /// Whether no client takes this answer. Its win then goes back to its replica.
     pub(crate) fn is_undelivered(&mut self, id: RequestId, result: &Result<Response, Error>) -> bool {
         self.hang_ups.patient.remove(&id);
-        let Some(Asked { place, boot, group, wins, claim }) = self.hang_ups.asked.remove(&id) else { return false };
+        let Some(Asked { node_index, boot, group, wins, claim }) = self.hang_ups.asked.remove(&id) else {
+            return false;
+        };
         if let (Ok(response), true) = (result, wins) {
             let input = claim.and_then(|claim| claim.won(response)).map_or(Input::Gone { id }, Input::Undelivered);
-            self.schedule.after(0, Event::Input { place, boot, group, input });
+            self.schedule.after(0, Event::Input { node_index, boot, group, input });
         }
         self.schedule.after(0, Event::HangUp { id });
         true

@@ -1,4 +1,4 @@
-//! The seeded environment of the replicas: clients, processors, machines and other users of Redis.
+//! The seeded environment of the replicas: clients, CPUs, machines and other users of Redis.
 //!
 //! A random stream of its own draws these, and another one decides when they strike. A world of the bank has only those
 //! that it asks for, so its seed does not depend on the others.
@@ -50,7 +50,7 @@ pub struct Hazards {
     pub distant: bool,
     /// No node, link or disk fails. So a node must take back whatever a client that hung up has won.
     pub steady: bool,
-    /// Whether the audit demands that a new key can still be cached.
+    /// Whether the audit requires that a new key can still be cached.
     pub probes_directory: bool,
     /// How many keys another program writes in Redis, besides the clients.
     pub outside_keys: u64,

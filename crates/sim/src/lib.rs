@@ -1,6 +1,6 @@
 //! Runs a whole Trine cluster on a virtual clock, decided by one seed.
 //!
-//! The simulator takes the place of the server. It drives the same [`Replica`](trine_core::node::Replica)s, one for
+//! The simulator stands in for the server. It drives the same [`Replica`](trine_core::node::Replica)s, one for
 //! every node and group, and performs their effects in the order of the fields. Time, network, disks and clients are
 //! simulated, and everything random comes from the seed. So the seed alone replays a failure:
 //!
@@ -108,8 +108,9 @@
 //! # What it cannot see
 //! - The code around the replicas: sockets, threads, HTTP, the command line, the files of backups, and requests that
 //!   span groups. Tests with real processes cover it.
-//! - The client, apart from the state of its near cache: its windows, subscriptions, choice of partitions and clock.
-//!   There are no futures here; `tests/cluster/clients/dropped.rs` of the server drops the real ones at each await.
+//! - The client, apart from the state of its client-side cache: its windows, subscriptions, choice of partitions and
+//!   clock. There are no futures here; `tests/cluster/clients/dropped.rs` of the server drops the real ones at each
+//!   await.
 //! - The libraries for Redis and sled, and our code that calls them. `DroppedNoticeSwallowed` and
 //!   `CheckpointErrorSwallowed` are planted in their models: they show that the checks notice a swallowed error, not
 //!   that the real code has none.

@@ -92,19 +92,19 @@ impl Cluster {
     pub(crate) fn inject_long_fault(&mut self, fault: LongFault) {
         let LongFault { silence, begin_us, length_us } = fault;
         let Some(left_us) = (begin_us + length_us).checked_sub(self.now_us()) else { return };
-        let place = self.victim();
-        if !self.nodes[place].is_up() || self.nodes[place].paused.is_some() {
+        let node_index = self.victim();
+        if !self.nodes[node_index].is_up() || self.nodes[node_index].paused.is_some() {
             return self.schedule.after(AGAIN_US, Event::LongFault(fault));
         }
         let name = NAMES[silence as usize];
         *self.counts.faults.entry(name).or_default() += 1;
-        self.record(&[8, place as u64, left_us], || format!("fault: {name} at n{place} for {left_us} us"));
+        self.record(&[8, node_index as u64, left_us], || format!("fault: {name} at n{node_index} for {left_us} us"));
         if silence == Silence::Cut {
-            let (_, partition) = self.cut_off(place);
+            let (_, partition) = self.cut_off(node_index);
             return self.schedule.after(left_us, Event::Repair(Repair::Partition(partition)));
         }
-        self.nodes[place].machine_paused_us = (silence == Silence::MachinePause).then(|| self.schedule.now_us());
-        self.pause_for(place, Vec::new(), left_us);
+        self.nodes[node_index].machine_paused_us = (silence == Silence::MachinePause).then(|| self.schedule.now_us());
+        self.pause_for(node_index, Vec::new(), left_us);
     }
 
     /// How much longer than usual a client waits before its next operation.

@@ -1,4 +1,4 @@
-//! `trine-sim` simulates whole clusters on a virtual clock, seed after seed, on all processors.
+//! `trine-sim` simulates whole clusters on a virtual clock, seed after seed, on all CPUs.
 //!
 //! ```text
 //!   trine-sim --seeds 50000 --start 0      checks every promise in each seed; exits with 1 at the first broken one
@@ -70,7 +70,7 @@ struct Arguments {
     /// Go on past failing seeds: print a line for each, and list them at the end.
     #[arg(long, conflicts_with_all = ["seed", "bugs", "bug"])]
     keep_going: bool,
-    /// Number of threads; 0 means one per processor.
+    /// Number of threads; 0 means one per CPU.
     #[arg(long, default_value_t = 0)]
     threads: usize,
 }

@@ -95,8 +95,8 @@ impl Swarm {
     }
 }
 
-/// The operator's memory.
-pub(crate) struct Blunders {
+/// What a run has to remember about the operator's mistakes.
+pub(crate) struct MistakeState {
     random: Random,
     /// The one node of an earlier cluster that has kept its disk.
     survivor: Option<Side>,
@@ -106,21 +106,21 @@ pub(crate) struct Blunders {
     pub(crate) is_restored: bool,
 }
 
-impl Blunders {
+impl MistakeState {
     pub(crate) fn new(seed: u64) -> Self {
         Self { random: Random::new(seed ^ STREAM ^ 1), survivor: None, token_before: 0, is_restored: false }
     }
 }
 
 impl Cluster {
-    pub(crate) fn count_mistake(&mut self, name: &'static str, place: NodeIndex) {
+    pub(crate) fn count_mistake(&mut self, name: &'static str, node_index: NodeIndex) {
         *self.counts.faults.entry(name).or_default() += 1;
-        self.record(&[20, name.len() as u64, place as u64], || format!("operator: {name}, n{place}"));
+        self.record(&[20, name.len() as u64, node_index as u64], || format!("operator: {name}, n{node_index}"));
     }
 
     /// Moves all clocks hours ahead. No process runs meanwhile.
     fn let_hours_pass(&mut self) {
-        let hours_us = self.blunders.random.between(HOURS_US.0, HOURS_US.1);
+        let hours_us = self.mistake_state.random.between(HOURS_US.0, HOURS_US.1);
         self.nodes.iter_mut().for_each(|node| node.clock.before_us += hours_us);
     }
 
@@ -130,40 +130,41 @@ impl Cluster {
         if mistakes.absent_founder && self.versions.may_rise() {
             self.nodes[self.swarm.nodes - 1].lost = true;
         }
-        let places: Vec<NodeIndex> = (0..self.swarm.nodes).filter(|place| !self.nodes[*place].is_gone()).collect();
+        let node_indexes: Vec<NodeIndex> =
+            (0..self.swarm.nodes).filter(|node_index| !self.nodes[*node_index].is_gone()).collect();
         self.schedule_mistake();
         if !mistakes.slow_setup {
-            return places.into_iter().try_for_each(|place| self.start(place));
+            return node_indexes.into_iter().try_for_each(|node_index| self.start(node_index));
         }
-        let first = *self.blunders.random.pick(&places);
+        let first = *self.mistake_state.random.pick(&node_indexes);
         self.count_mistake(SLOW_SETUP, first);
         self.start(first)?;
         self.stop(first, true);
         self.let_hours_pass();
-        for place in places {
-            let delay_us = *self.blunders.random.pick(&[0, 0, 500_000, 2_000_000, 7_000_000]);
-            self.schedule.after(delay_us, Event::Repair(Repair::Start { place }));
+        for node_index in node_indexes {
+            let delay_us = *self.mistake_state.random.pick(&[0, 0, 500_000, 2_000_000, 7_000_000]);
+            self.schedule.after(delay_us, Event::Repair(Repair::Start { node_index }));
         }
         Ok(())
     }
 
     fn schedule_mistake(&mut self) {
         if let Some(every_us) = self.swarm.mistakes.as_ref().and_then(|mistakes| mistakes.restart) {
-            self.schedule.after(self.blunders.random.between(every_us / 4, every_us * 7 / 4), Event::Mistake);
+            self.schedule.after(self.mistake_state.random.between(every_us / 4, every_us * 7 / 4), Event::Mistake);
         }
     }
 
     /// Flags that name the founders, this node and whoever has joined, each where it is now.
-    pub(crate) fn right_flags(&self, place: NodeIndex, join: bool) -> Flags {
+    pub(crate) fn right_flags(&self, node_index: NodeIndex, join: bool) -> Flags {
         let mut roster = bootstrap_roster(self.swarm.nodes, self.swarm.replicas);
         // Without handshakes, the flags need no addresses.
         let others = if self.swarm.mistakes.is_some() { &self.nodes[..] } else { &[] };
         for (other, node) in others.iter().enumerate() {
-            if other < self.swarm.nodes || other == place || !node.absent {
+            if other < self.swarm.nodes || other == node_index || !node.absent {
                 roster.nodes.insert(node.id, listed(other, node.starts.moves));
             }
         }
-        Flags { node: self.nodes[place].id, roster, groups: self.swarm.groups, join }
+        Flags { node: self.nodes[node_index].id, roster, groups: self.swarm.groups, join }
     }
 
     /// Restarts a node that has data with other flags.
@@ -172,13 +173,14 @@ impl Cluster {
             return;
         }
         self.schedule_mistake();
-        let has_data = |place: &NodeIndex| self.nodes[*place].is_up() && self.nodes[*place].roster.version > 0;
-        let places: Vec<NodeIndex> = (0..self.nodes.len()).filter(has_data).collect();
-        if places.is_empty() {
+        let has_data =
+            |node_index: &NodeIndex| self.nodes[*node_index].is_up() && self.nodes[*node_index].roster.version > 0;
+        let node_indexes: Vec<NodeIndex> = (0..self.nodes.len()).filter(has_data).collect();
+        if node_indexes.is_empty() {
             return;
         }
-        let place = *self.blunders.random.pick(&places);
-        let name = *self.blunders.random.pick(&[
+        let node_index = *self.mistake_state.random.pick(&node_indexes);
+        let name = *self.mistake_state.random.pick(&[
             OTHER_MEMBERS,
             OTHER_MEMBERS,
             OTHER_REPLICAS,
@@ -186,8 +188,8 @@ impl Cluster {
             ALL_MOVE,
             NO_BOOTSTRAP,
         ]);
-        self.count_mistake(name, place);
-        let (random, node) = (&mut self.blunders.random, &mut self.nodes[place]);
+        self.count_mistake(name, node_index);
+        let (random, node) = (&mut self.mistake_state.random, &mut self.nodes[node_index]);
         let flags = &mut node.starts.flags.roster;
         match name {
             OTHER_MEMBERS => {
@@ -197,29 +199,29 @@ impl Cluster {
             }
             OTHER_REPLICAS => flags.replicas = *random.pick(&[1, 1, 2, 5]),
             NO_BOOTSTRAP => node.starts.bootstrap = None,
-            ONE_MOVES => self.move_nodes(&[place]),
-            _ => self.move_nodes(&places),
+            ONE_MOVES => self.move_nodes(&[node_index]),
+            _ => self.move_nodes(&node_indexes),
         }
-        self.crash(place, false);
+        self.crash(node_index, false);
     }
 
     /// The nodes start again at other addresses. Their own flags have these, and the flags of the others do not.
-    fn move_nodes(&mut self, places: &[NodeIndex]) {
-        for place in places {
-            self.crash(*place, false);
-            self.nodes[*place].starts.moves += 1;
+    fn move_nodes(&mut self, node_indexes: &[NodeIndex]) {
+        for node_index in node_indexes {
+            self.crash(*node_index, false);
+            self.nodes[*node_index].starts.moves += 1;
         }
-        for place in places {
-            self.nodes[*place].starts.flags = self.right_flags(*place, false);
+        for node_index in node_indexes {
+            self.nodes[*node_index].starts.flags = self.right_flags(*node_index, false);
         }
     }
 
     /// The flags for a node that has lost its disk. The others notice that without `--join`, if each of them has heard
     /// of its old disk. With itself as the only member, one of them has to reach it in time.
-    pub(crate) fn flags_for_empty_disk(&mut self, place: NodeIndex) -> Flags {
-        let id = self.nodes[place].id;
+    pub(crate) fn flags_for_empty_disk(&mut self, node_index: NodeIndex) -> Flags {
+        let id = self.nodes[node_index].id;
         let others: Vec<NodeIndex> =
-            (0..self.nodes.len()).filter(|other| *other != place && !self.nodes[*other].absent).collect();
+            (0..self.nodes.len()).filter(|other| *other != node_index && !self.nodes[*other].absent).collect();
         let knows = |other: NodeIndex| {
             let node = &self.nodes[other];
             node.roster.version > 0
@@ -229,14 +231,15 @@ impl Cluster {
                     .get(&id)
                     .is_some_and(|listed| listed.incarnation.is_some() || node.starts.known.contains_key(&id))
         };
-        let is_known = self.swarm.mistakes.is_some() && !self.nodes[place].absent && others.iter().copied().all(knows);
-        let is_called = others.iter().any(|other| self.finds(*other, place));
-        if !is_known || self.blunders.random.chance(300) {
-            return self.right_flags(place, true);
+        let is_known =
+            self.swarm.mistakes.is_some() && !self.nodes[node_index].absent && others.iter().copied().all(knows);
+        let is_called = others.iter().any(|other| self.finds(*other, node_index));
+        if !is_known || self.mistake_state.random.chance(300) {
+            return self.right_flags(node_index, true);
         }
-        self.count_mistake(EMPTIED, place);
-        let mut flags = self.right_flags(place, false);
-        if is_called && self.blunders.random.chance(500) {
+        self.count_mistake(EMPTIED, node_index);
+        let mut flags = self.right_flags(node_index, false);
+        if is_called && self.mistake_state.random.chance(500) {
             flags.roster.nodes.retain(|member, _| *member == id);
         }
         flags
@@ -248,14 +251,16 @@ impl Cluster {
         if self.swarm.mistakes.is_none() {
             return Ok(());
         }
-        for place in 0..self.nodes.len() {
-            let is_lost = |other: &NodeIndex| !self.reaches(place, *other) && !self.reaches(*other, place);
-            let mut others = (0..self.nodes.len()).filter(|other| *other != place && self.nodes[*other].is_up());
-            if self.nodes[place].is_up() && self.nodes[place].roster.version > 0 && others.any(|other| is_lost(&other))
+        for node_index in 0..self.nodes.len() {
+            let is_lost = |other: &NodeIndex| !self.reaches(node_index, *other) && !self.reaches(*other, node_index);
+            let mut others = (0..self.nodes.len()).filter(|other| *other != node_index && self.nodes[*other].is_up());
+            if self.nodes[node_index].is_up()
+                && self.nodes[node_index].roster.version > 0
+                && others.any(|other| is_lost(&other))
             {
-                self.stop(place, false);
-                self.nodes[place].starts.flags = self.right_flags(place, false);
-                self.start(place)?;
+                self.stop(node_index, false);
+                self.nodes[node_index].starts.flags = self.right_flags(node_index, false);
+                self.start(node_index)?;
             }
         }
         Ok(())
@@ -264,11 +269,11 @@ impl Cluster {
     /// Whether the list of nodes has the level and the addresses that it should have in the end.
     pub(crate) fn is_roster_right(&self) -> bool {
         let roster = self.newest_roster();
-        let is_listed_right = |place: NodeIndex| {
-            let node = &self.nodes[place];
+        let is_listed_right = |node_index: NodeIndex| {
+            let node = &self.nodes[node_index];
             let listed_at = roster.nodes.get(&node.id).map(|listed| listed.addresses());
-            let is_heard = node.is_up() && !self.is_stranded(place);
-            !is_heard || listed_at.is_none_or(|at| at == listed(place, node.starts.moves).addresses())
+            let is_heard = node.is_up() && !self.is_stranded(node_index);
+            !is_heard || listed_at.is_none_or(|at| at == listed(node_index, node.starts.moves).addresses())
         };
         let is_checked = self.swarm.mistakes.is_some() && self.versions.may_rise();
         !is_checked || (roster.level() >= level::HIGHEST && (0..self.nodes.len()).all(is_listed_right))
@@ -278,14 +283,15 @@ impl Cluster {
     /// first day. Returns whether the run goes on, with new clients and checkers.
     pub(crate) fn bootstrap_again(&mut self) -> bool {
         let is_due = self.swarm.mistakes.as_ref().is_some_and(|mistakes| mistakes.bootstrapped_again);
-        let survivor = (0..self.swarm.nodes).find(|place| self.nodes[*place].is_up() && !self.is_stranded(*place));
+        let survivor =
+            (0..self.swarm.nodes).find(|node_index| self.nodes[*node_index].is_up() && !self.is_stranded(*node_index));
         let Some(survivor) = survivor.filter(|_| is_due && self.versions.may_rise()) else { return false };
         self.count_mistake(BOOTSTRAPPED_AGAIN, survivor);
         let machines = self.nodes.iter().flat_map(|node| node.replicas.values()).filter_map(Replica::machine);
         let tokens = machines
             .map(|machine| (u64::from(machine.generation()) << 48) + machine.token_floor() + machine.applied().index);
-        self.blunders.token_before = tokens.max().unwrap_or(0);
-        self.blunders.survivor = Some(Side { progress: Progress::HasData, ..self.side(survivor) });
+        self.mistake_state.token_before = tokens.max().unwrap_or(0);
+        self.mistake_state.survivor = Some(Side { progress: Progress::HasData, ..self.side(survivor) });
         self.begin_anew();
         self.let_hours_pass();
         self.swarm.process.churn = None;
@@ -301,26 +307,26 @@ impl Cluster {
             Ok(Response::Dequeue(got)) => got.deliveries.first().map(|delivery| delivery.token),
             _ => None,
         };
-        match token.filter(|token| *token <= self.blunders.token_before) {
+        match token.filter(|token| *token <= self.mistake_state.token_before) {
             Some(token) => {
-                Err(format!("token {token} repeats: the earlier cluster came to {}", self.blunders.token_before))
+                Err(format!("token {token} repeats: the earlier cluster came to {}", self.mistake_state.token_before))
             }
             None => Ok(()),
         }
     }
 
     /// The survivor of the earlier cluster and a node of the new one call each other, once the new one is bootstrapped.
-    pub(crate) fn meet_survivor(&mut self, place: NodeIndex) -> Check {
+    pub(crate) fn meet_survivor(&mut self, node_index: NodeIndex) -> Check {
         let has_roster = |roster: &Roster| roster.version > 0;
-        if self.blunders.survivor.is_none() || !has_roster(&self.nodes[place].roster) {
+        if self.mistake_state.survivor.is_none() || !has_roster(&self.nodes[node_index].roster) {
             return Ok(());
         }
-        let mut node = self.side(place);
-        let survivor = self.blunders.survivor.as_mut().expect("looked at above");
+        let mut node = self.side(node_index);
+        let survivor = self.mistake_state.survivor.as_mut().expect("looked at above");
         for (is_connected, reactions) in [survivor.call(&mut node), node.call(survivor)] {
             let gives_up = reactions.iter().flatten().any(|(reaction, _)| !matches!(reaction, Reaction::Apart(_)));
             if is_connected || gives_up {
-                return Err(format!("n{place} meets the survivor: connected {is_connected}, {reactions:?}"));
+                return Err(format!("n{node_index} meets the survivor: connected {is_connected}, {reactions:?}"));
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Clients with near caches: copies of values in the client's own memory.
+//! Client-side caches: copies of values in the client's own memory.
 //!
 //! Each simulated client keeps its copies in [`Kept`], as the real client does, and has its own clock. Notices about
 //! outdated copies arrive late, in any order, or not at all. A client may stand still and answer nothing for a while,
@@ -24,21 +24,21 @@ use trine_core::ids::GroupId;
 use trine_core::node::effect::RequestId;
 use trine_core::random::{Random, split_mix};
 
-/// The size of a near cache in bytes: enough for a few of the larger values.
-const KEPT_BYTES_MAX: usize = 30_000;
+/// The size of a client-side cache in bytes: enough for a few of the larger values.
+const CACHE_BYTES_MAX: usize = 30_000;
 /// Requests about copies are numbered from here, far above those of clients' operations.
 const REQUESTS_FROM: u64 = 1 << 62;
 /// Out of 1,000 notices, how many are lost.
 const LOST_PER_MILLE: u64 = 100;
 
-/// Events of near caches.
+/// Events of client-side caches.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it is put into an event that is as large for other reasons")]
 pub(crate) enum NearEvent {
     /// A notice arrives.
     Notice { client: usize, number: u64, gone: CopiesGone },
     /// A client's request about its copies arrives at a node.
-    Request { place: NodeIndex, boot: u64, id: RequestId, group: GroupId, request: Request },
+    Request { node_index: NodeIndex, boot: u64, id: RequestId, group: GroupId, request: Request },
     /// A client renews its leases.
     RenewLeases { client: usize },
     /// The answer to a renewal reaches its client, perhaps after a notice that was sent later.
@@ -62,26 +62,26 @@ struct Client {
     clock: Clock,
     /// The number of the connection. Every connection has another one.
     number: u64,
-    place: NodeIndex,
-    kept: Kept,
+    node_index: NodeIndex,
+    cache: Kept,
     /// The client stands still until this time.
     halted_until_us: u64,
     /// Reads in progress: the ticket, the time at which it was sent by the client's clock, and the connection.
     reads: BTreeMap<RequestId, (Ticket, u64, u64)>,
 }
 
-/// All clients with near caches.
+/// All clients with client-side caches.
 #[derive(Debug, Default)]
-pub(crate) struct Near {
+pub(crate) struct NearCaches {
     clients: BTreeMap<usize, Client>,
     asked: BTreeMap<RequestId, CopyRequest>,
     numbers: u64,
     requests: u64,
 }
 
-impl Near {
-    /// Gives all clients near caches in every other run. The random stream is its own, so that the run's other draws
-    /// stay as they are.
+impl NearCaches {
+    /// Gives all clients client-side caches in every other run. The random stream is its own, so that the run's other
+    /// draws stay as they are.
     pub(crate) fn new(seed: u64, clients: usize) -> Self {
         let mut state = seed ^ 0x6e65_6172;
         if split_mix(&mut state) % 2 == 0 {
@@ -95,8 +95,8 @@ impl Near {
             let new = Client {
                 clock: Clock::new(&mut random, rate_ppm, WALL_ERROR_MS_MAX),
                 number: near.numbers,
-                place: NodeIndex::MAX,
-                kept: Kept::new(KEPT_BYTES_MAX),
+                node_index: NodeIndex::MAX,
+                cache: Kept::new(CACHE_BYTES_MAX),
                 halted_until_us: 0,
                 reads: BTreeMap::new(),
             };
@@ -105,38 +105,38 @@ impl Near {
         near
     }
 
-    /// The number of the client's connection to that node, if the client has a near cache.
-    pub(crate) fn number(&mut self, client: usize, place: NodeIndex) -> Option<u64> {
-        if self.clients.get(&client)?.place != place {
-            self.reconnect(client, place);
+    /// The number of the client's connection to that node, if the client has a client-side cache.
+    pub(crate) fn number(&mut self, client: usize, node_index: NodeIndex) -> Option<u64> {
+        if self.clients.get(&client)?.node_index != node_index {
+            self.reconnect(client, node_index);
         }
         self.clients.get(&client).map(|client| client.number)
     }
 
-    fn reconnect(&mut self, client: usize, place: NodeIndex) {
+    fn reconnect(&mut self, client: usize, node_index: NodeIndex) {
         self.numbers += 1;
         if let Some(client) = self.clients.get_mut(&client) {
             client.number = self.numbers;
-            client.place = place;
-            client.kept = Kept::new(KEPT_BYTES_MAX);
+            client.node_index = node_index;
+            client.cache = Kept::new(CACHE_BYTES_MAX);
             client.reads.clear();
         }
     }
 
-    /// Answers a read from the client's near cache, if it has a valid copy.
+    /// Answers a read from the client-side cache, if it has a valid copy.
     pub(crate) fn read(&mut self, now_us: u64, client: usize, key: &str) -> Option<CopyGot> {
         let client = self.clients.get_mut(&client)?;
         let mono_us = client.clock.at(now_us).mono_us;
-        Some(CopyGot { got: client.kept.read(key, || mono_us)?, lease: None })
+        Some(CopyGot { got: client.cache.read(key, || mono_us)?, lease: None })
     }
 
     /// A client sends a read to a node.
-    pub(crate) fn sent(&mut self, now_us: u64, client: usize, place: NodeIndex, id: RequestId, get: &GetCopy) {
+    pub(crate) fn sent(&mut self, now_us: u64, client: usize, node_index: NodeIndex, id: RequestId, get: &GetCopy) {
         let Some(client) = self.clients.get_mut(&client) else { return };
         // Answers of a node other than the connection's are not kept.
-        if client.place == place && client.number == get.copies {
+        if client.node_index == node_index && client.number == get.copies {
             let sent_us = client.clock.at(now_us).mono_us;
-            client.reads.insert(id, (client.kept.ask(&get.key), sent_us, client.number));
+            client.reads.insert(id, (client.cache.ask(&get.key), sent_us, client.number));
         }
     }
 
@@ -145,15 +145,15 @@ impl Near {
         let Some(client) = self.clients.get_mut(&client) else { return };
         let Some((ticket, sent_us, number)) = client.reads.remove(&id) else { return };
         match answer {
-            Some(Response::GetCopy(answer)) if client.number == number => client.kept.got(ticket, sent_us, answer),
-            _ => client.kept.give_up(ticket),
+            Some(Response::GetCopy(answer)) if client.number == number => client.cache.got(ticket, sent_us, answer),
+            _ => client.cache.give_up(ticket),
         }
     }
 
-    /// The version of a key that each client could read from its near cache now.
+    /// The version of a key that each client could read from its client-side cache now.
     pub(crate) fn readable(&self, now_us: u64, key: &str) -> impl Iterator<Item = (usize, Version)> {
         self.clients.iter().filter_map(move |(number, client)| {
-            let (version, until_us) = client.kept.peek(key)?;
+            let (version, until_us) = client.cache.peek(key)?;
             (client.clock.at(now_us).mono_us < until_us).then_some((*number, version))
         })
     }
@@ -202,13 +202,13 @@ impl Cluster {
                     self.schedule.at(holder.halted_until_us, Event::Near(NearEvent::Notice { client, number, gone }));
                     return Ok(());
                 }
-                holder.kept.gone(&gone);
+                holder.cache.gone(&gone);
                 let group = gone.group;
                 let request = DropCopies { group, copies: number, notice: gone.notice }.into();
                 self.send_copy_request(client, group, 0, request);
             }
-            NearEvent::Request { place, boot, id, group, request } if self.is_up(place, boot) => {
-                self.ask(place, group, id, request, self.swarm.deadline_us)?;
+            NearEvent::Request { node_index, boot, id, group, request } if self.is_up(node_index, boot) => {
+                self.ask(node_index, group, id, request, self.swarm.deadline_us)?;
             }
             NearEvent::Request { id, .. } => drop(self.near.asked.remove(&id)),
             NearEvent::RenewLeases { client } => self.renew_copy_leases(client),
@@ -217,14 +217,14 @@ impl Cluster {
                 if holder.halted_until_us > now_us {
                     self.schedule.at(holder.halted_until_us, Event::Near(NearEvent::Renewed { renewal, lease }));
                 } else if bugs::has(Bug::LateRenewalRevivesCopies) && lease.is_some() {
-                    take_as_new(&mut holder.kept, renewal.sent_us, lease);
+                    take_as_new(&mut holder.cache, renewal.sent_us, lease);
                 } else {
-                    holder.kept.kept(renewal.group, renewal.lease, renewal.sent_us, lease);
+                    holder.cache.kept(renewal.group, renewal.lease, renewal.sent_us, lease);
                 }
             }
             NearEvent::Lost { client, number } => {
-                if let Some(&mut Client { place, .. }) = self.near.connected(client, number) {
-                    self.near.reconnect(client, place);
+                if let Some(&mut Client { node_index, .. }) = self.near.connected(client, number) {
+                    self.near.reconnect(client, node_index);
                 }
             }
         }
@@ -238,7 +238,7 @@ impl Cluster {
         let now_us = self.schedule.now_us();
         let Some(holder) = self.near.clients.get_mut(&client) else { return };
         if holder.halted_until_us <= now_us {
-            for (group, number) in holder.kept.to_keep() {
+            for (group, number) in holder.cache.to_keep() {
                 let Some(copies) = self.near.clients.get(&client).map(|holder| holder.number) else { return };
                 self.send_copy_request(client, group, number, KeepCopies { group, copies, number }.into());
             }
@@ -255,19 +255,19 @@ impl Cluster {
     fn send_copy_request(&mut self, client: usize, group: u32, lease: u64, request: Request) {
         let now_us = self.schedule.now_us();
         let Some(holder) = self.near.clients.get(&client) else { return };
-        let place = holder.place;
+        let node_index = holder.node_index;
         let number = holder.number;
         let sent_us = holder.clock.at(now_us).mono_us;
-        if place >= self.nodes.len() || !self.nodes[place].is_up() {
+        if node_index >= self.nodes.len() || !self.nodes[node_index].is_up() {
             return;
         }
         self.near.requests += 1;
         let id = RequestId(REQUESTS_FROM + self.near.requests);
         self.near.asked.insert(id, CopyRequest { client, number, group, lease, sent_us });
-        let boot = self.nodes[place].boots;
+        let boot = self.nodes[node_index].boots;
         let delay_us = self.random.between(CLIENT_US.0, CLIENT_US.1);
         let group = GroupId(group);
-        self.schedule.after(delay_us, Event::Near(NearEvent::Request { place, boot, id, group, request }));
+        self.schedule.after(delay_us, Event::Near(NearEvent::Request { node_index, boot, id, group, request }));
     }
 
     /// Handles the answer to a request about copies. Returns false if the request was about something else.
@@ -286,21 +286,23 @@ impl Cluster {
     }
 
     /// A node's process is gone. Its clients notice some time later.
-    pub(crate) fn near_node_stopped(&mut self, place: NodeIndex) {
-        for (&client, &Client { number, .. }) in self.near.clients.iter().filter(|(_, holder)| holder.place == place) {
+    pub(crate) fn near_node_stopped(&mut self, node_index: NodeIndex) {
+        for (&client, &Client { number, .. }) in
+            self.near.clients.iter().filter(|(_, holder)| holder.node_index == node_index)
+        {
             let delay_us = self.random.below(2_000_000);
             self.schedule.after(delay_us, Event::Near(NearEvent::Lost { client, number }));
         }
     }
 
-    /// Turns a plain read into one that fills the near cache, if the client has one. About a quarter of the reads stay
-    /// plain.
+    /// Turns a plain read into one that fills the client-side cache, if the client has one. About a quarter of the
+    /// reads stay plain.
     pub(crate) fn near_request(&mut self, client: usize, request: Request) -> Request {
         let Request::Get(get) = request else { return request };
         if client >= self.workload.clients() || self.schedule.now_us() % 4 == 0 {
             return get.into();
         }
-        match self.near.number(client, self.workload.place(client)) {
+        match self.near.number(client, self.workload.node_index(client)) {
             Some(copies) => GetCopy { key: get.key, copies }.into(),
             None => get.into(),
         }
@@ -309,7 +311,7 @@ impl Cluster {
 
 /// Takes a lease as if it had come with a value. The client's crate has no planted bugs, so this one is planted from
 /// outside.
-fn take_as_new(kept: &mut Kept, sent_us: u64, lease: Option<CopyLease>) {
+fn take_as_new(cache: &mut Kept, sent_us: u64, lease: Option<CopyLease>) {
     let got = Got {
         value: None,
         version: Version::default(),
@@ -317,6 +319,6 @@ fn take_as_new(kept: &mut Kept, sent_us: u64, lease: Option<CopyLease>) {
         source: Source::LocalCache,
         content_type: String::new(),
     };
-    let ticket = kept.ask("");
-    kept.got(ticket, sent_us, &CopyGot { got, lease });
+    let ticket = cache.ask("");
+    cache.got(ticket, sent_us, &CopyGot { got, lease });
 }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use super::swarm::NetworkFaults;
 use trine_core::random::Random;
 
-/// A node's position in the cluster, from 0. Variables of this type are named `place`.
+/// A node's position in the cluster, from 0. Variables of this type are named `node_index`.
 pub(crate) type NodeIndex = usize;
 
 /// One copy of a message in transit. It is lost if its connection breaks.

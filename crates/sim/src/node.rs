@@ -142,7 +142,7 @@ pub(crate) struct Node {
     pub(crate) machine_pauses: u64,
     /// The process pauses at the next step of a replica, between its decision and the effects.
     pub(crate) pause_armed: bool,
-    /// Replicas whose tasks get no processor time, with the inputs that wait for them.
+    /// Replicas whose tasks get no CPU time, with the inputs that wait for them.
     pub(crate) starved: BTreeMap<GroupId, VecDeque<Input>>,
     /// Requests that have no answer yet.
     pub(crate) unanswered: BTreeSet<RequestId>,
@@ -157,19 +157,19 @@ pub(crate) struct Node {
 
 /// The roster of a new cluster of that size. A node's index is the number in its name.
 pub(crate) fn bootstrap_roster(nodes: usize, replicas: usize) -> Roster {
-    let nodes = (0..nodes).map(|place| (NodeId::numbered(place), listed(place, 0))).collect();
+    let nodes = (0..nodes).map(|node_index| (NodeId::numbered(node_index), listed(node_index, 0))).collect();
     Roster { version: 0, replicas: u32::try_from(replicas).expect("a few"), nodes, ..Roster::default() }
 }
 
 /// Where a node is after so many moves.
-pub(crate) fn addresses(place: NodeIndex, moves: u32) -> Addresses {
-    let at = |port: u32| format!("node{place}:{}", port + moves);
+pub(crate) fn addresses(node_index: NodeIndex, moves: u32) -> Addresses {
+    let at = |port: u32| format!("node{node_index}:{}", port + moves);
     Addresses { client: at(4100), peer: at(4200), http: at(9000) }
 }
 
 /// A founder's entry in the roster.
-pub(crate) fn listed(place: NodeIndex, moves: u32) -> Listed {
-    Listed::at(addresses(place, moves), None, trine_protocol::cluster::NodeStanding::Voter)
+pub(crate) fn listed(node_index: NodeIndex, moves: u32) -> Listed {
+    Listed::at(addresses(node_index, moves), None, trine_protocol::cluster::NodeStanding::Voter)
 }
 
 /// The Raft of a replica that leads its group.

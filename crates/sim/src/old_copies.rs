@@ -51,23 +51,23 @@ pub(crate) struct OldCopies {
 
 impl OldCopies {
     /// A node starts.
-    pub(crate) fn begin_life(&mut self, place: NodeIndex, boot: u64) {
-        let lives = self.lives.entry(place).or_default();
+    pub(crate) fn begin_life(&mut self, node_index: NodeIndex, boot: u64) {
+        let lives = self.lives.entry(node_index).or_default();
         let number = lives.last().map_or(1, |last| last.number + 1);
         lives.push(Life { number, id: boot as u32, age: 0 });
     }
 
     /// A node gets an empty disk, and is another from then on.
-    pub(crate) fn forget(&mut self, place: NodeIndex) {
-        self.lives.remove(&place);
-        self.images.remove(&place);
-        self.met.retain(|(one, other), _| *one != place && *other != place);
-        self.back = self.back.filter(|back| *back != place);
+    pub(crate) fn forget(&mut self, node_index: NodeIndex) {
+        self.lives.remove(&node_index);
+        self.images.remove(&node_index);
+        self.met.retain(|(one, other), _| *one != node_index && *other != node_index);
+        self.back = self.back.filter(|back| *back != node_index);
     }
 
     /// Whether the node runs on an old copy that nobody has noticed yet.
-    pub(crate) fn is_back(&self, place: NodeIndex) -> bool {
-        self.back == Some(place)
+    pub(crate) fn is_back(&self, node_index: NodeIndex) -> bool {
+        self.back == Some(node_index)
     }
 
     /// Two nodes are connected. Returns the one that the other refuses, if any.
@@ -104,43 +104,43 @@ impl Cluster {
     }
 
     /// Copies a node's disk, or puts the copy in place of the disk.
-    pub(crate) fn put_old_copy(&mut self, place: NodeIndex) -> Check {
+    pub(crate) fn put_old_copy(&mut self, node_index: NodeIndex) -> Check {
         let is_older = |image: &Image| {
-            let others = (0..self.nodes.len()).filter(|other| *other != place && !self.nodes[*other].absent);
-            let knows = |other| self.old_copies.met.get(&(other, place));
+            let others = (0..self.nodes.len()).filter(|other| *other != node_index && !self.nodes[*other].absent);
+            let knows = |other| self.old_copies.met.get(&(other, node_index));
             let number = image.lives.last().map_or(0, |life| life.number);
             others.map(knows).all(|known| known.is_some_and(|known| known.number > number))
         };
-        let incarnation = self.nodes[place].incarnation;
-        match self.old_copies.images.get(&place) {
+        let incarnation = self.nodes[node_index].incarnation;
+        match self.old_copies.images.get(&node_index) {
             Some(image) if image.leads_alone => return Ok(()),
-            Some(image) if image.incarnation == incarnation && is_older(image) && self.may_replace(place) => {}
+            Some(image) if image.incarnation == incarnation && is_older(image) && self.may_replace(node_index) => {}
             Some(_) => return Ok(()),
             None => {
-                let node = &self.nodes[place];
+                let node = &self.nodes[node_index];
                 let mut groups = node.replicas.values().filter_map(|replica| replica.raft());
                 let leads_alone =
                     node.roster.nodes.len() == 1 || groups.any(|raft| raft.membership().all_voters().len() == 1);
-                self.stop(place, true);
-                if let Some(disk) = self.nodes[place].disk.copy() {
-                    let lives = self.old_copies.lives.get(&place).cloned().unwrap_or_default();
-                    self.old_copies.images.insert(place, Image { disk, incarnation, lives, leads_alone });
+                self.stop(node_index, true);
+                if let Some(disk) = self.nodes[node_index].disk.copy() {
+                    let lives = self.old_copies.lives.get(&node_index).cloned().unwrap_or_default();
+                    self.old_copies.images.insert(node_index, Image { disk, incarnation, lives, leads_alone });
                 }
-                self.start_later(place);
+                self.start_later(node_index);
                 return Ok(());
             }
         }
-        let Some(image) = self.old_copies.images.remove(&place) else { return Ok(()) };
-        self.record(&[14, place as u64], || format!("n{place} comes back on an old copy of its disk"));
-        self.stop(place, true);
-        self.nodes[place].disk = image.disk;
-        self.old_copies.lives.insert(place, image.lives);
-        self.consensus.forget(place);
+        let Some(image) = self.old_copies.images.remove(&node_index) else { return Ok(()) };
+        self.record(&[14, node_index as u64], || format!("n{node_index} comes back on an old copy of its disk"));
+        self.stop(node_index, true);
+        self.nodes[node_index].disk = image.disk;
+        self.old_copies.lives.insert(node_index, image.lives);
+        self.consensus.forget(node_index);
         // If the copy is taken for the disk, nobody replaces the node.
         if !bugs::has(Bug::OldCopyTaken) {
-            self.old_copies.back = Some(place);
-            self.begin_replacement(place);
+            self.old_copies.back = Some(node_index);
+            self.begin_replacement(node_index);
         }
-        self.start(place)
+        self.start(node_index)
     }
 }

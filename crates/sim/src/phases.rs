@@ -25,7 +25,7 @@ impl Cluster {
     }
 
     pub(crate) fn check_leaders(&mut self) -> Check {
-        if self.blunders.is_restored {
+        if self.mistake_state.is_restored {
             // The restored cluster may be in its first election. The audit needs its leaders soon enough.
             return Ok(());
         }
@@ -67,8 +67,8 @@ impl Cluster {
     fn begin_audit(&mut self) {
         self.phase = Phase::Auditing;
         self.note(|| "the audit begins".to_owned());
-        let gone = |place: &NodeIndex| self.nodes[*place].is_gone() || self.is_stranded(*place);
-        let up: Vec<NodeIndex> = (0..self.nodes.len()).filter(|place| !gone(place)).collect();
+        let gone = |node_index: &NodeIndex| self.nodes[*node_index].is_gone() || self.is_stranded(*node_index);
+        let up: Vec<NodeIndex> = (0..self.nodes.len()).filter(|node_index| !gone(node_index)).collect();
         let audit = Audit::new(&self.swarm, &up, self.now_us());
         for task in 0..audit.tasks() {
             self.schedule.after(0, Event::Wake { client: self.workload.clients() + task });
@@ -79,8 +79,9 @@ impl Cluster {
     /// The next request of an audit task.
     pub(crate) fn next_question(&mut self, task: usize) -> Option<PlannedRequest> {
         let (now_us, client) = (self.now_us(), self.workload.clients() + task);
-        let errand = || self.workload.team.as_mut()?.finish(now_us, client, self.services.jobs.progress.as_ref()?);
-        self.audit.as_mut()?.next(task, errand)
+        let background_task =
+            || self.workload.team.as_mut()?.finish(now_us, client, self.services.jobs.progress.as_ref()?);
+        self.audit.as_mut()?.next(task, background_task)
     }
 
     /// An audit task has an answer.
@@ -102,8 +103,8 @@ impl Cluster {
         for group in (0..self.swarm.groups).map(GroupId) {
             let end = self.audit.as_ref().and_then(|audit| audit.ends.get(&group).copied());
             let committed = self.consensus.committed(group);
-            let heard = (0..self.nodes.len()).filter(|place| !self.is_stranded(*place));
-            let mut machines = heard.filter_map(|place| self.nodes[place].replicas.get(&group)?.machine());
+            let heard = (0..self.nodes.len()).filter(|node_index| !self.is_stranded(*node_index));
+            let mut machines = heard.filter_map(|node_index| self.nodes[node_index].replicas.get(&group)?.machine());
             let caught_up = end.unwrap_or(committed)..=committed;
             if machines.any(|machine| !caught_up.contains(&machine.applied().index)) {
                 return Ok(false);
@@ -117,9 +118,9 @@ impl Cluster {
         if let Some(audit) = &self.audit {
             open.extend(audit.open());
         }
-        for (place, node) in self.nodes.iter().enumerate() {
+        for (node_index, node) in self.nodes.iter().enumerate() {
             let now = node.clock.at(self.now_us());
-            open.extend(node.replicas.values().map(|replica| format!("n{place}: {:?}", replica.status(now))));
+            open.extend(node.replicas.values().map(|replica| format!("n{node_index}: {:?}", replica.status(now))));
         }
         format!("not complete {} us after everything healed: {open:#?}", self.healing_us_max())
     }

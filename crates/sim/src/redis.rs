@@ -72,29 +72,29 @@ pub(crate) struct Redis {
 
 impl Redis {
     pub(crate) fn value(&self, group: GroupId, key: &str) -> Option<&Bytes> {
-        let place = (group, key.to_owned());
-        self.foreign.get(&place).or_else(|| self.values.get(&place)?.value.as_ref())
+        let entry = (group, key.to_owned());
+        self.foreign.get(&entry).or_else(|| self.values.get(&entry)?.value.as_ref())
     }
 
     pub(crate) fn set_from_outside(&mut self, group: GroupId, key: &str, value: Option<Bytes>) {
-        let place = (group, key.to_owned());
-        self.values.remove(&place);
-        self.foreign.remove(&place);
-        self.foreign.extend(value.map(|value| (place, value)));
+        let entry = (group, key.to_owned());
+        self.values.remove(&entry);
+        self.foreign.remove(&entry);
+        self.foreign.extend(value.map(|value| (entry, value)));
     }
 
     /// Reads a key. A value without a version gets this one, and keeps it unless Redis is full.
     fn fetch(&mut self, group: GroupId, key: &str, version: Version) -> Fetched {
-        let place = (group, key.to_owned());
+        let entry = (group, key.to_owned());
         if !self.full
-            && let Some(value) = self.foreign.remove(&place)
+            && let Some(value) = self.foreign.remove(&entry)
         {
-            self.values.insert(place.clone(), Versioned::new(version, Some(value)));
+            self.values.insert(entry.clone(), Versioned::new(version, Some(value)));
         }
-        match self.values.get(&place) {
+        match self.values.get(&entry) {
             // Redis does not know when a value expires.
             Some(value) => Fetched { value: Versioned { expires_ms: 0, ..value.clone() }, has_version: true },
-            None => Fetched { value: Versioned::new(version, self.foreign.get(&place).cloned()), has_version: false },
+            None => Fetched { value: Versioned::new(version, self.foreign.get(&entry).cloned()), has_version: false },
         }
     }
 
@@ -108,9 +108,9 @@ impl Redis {
 #[derive(Debug)]
 pub(crate) enum RedisEvent {
     /// A connection is made, and the fence raised.
-    RaiseFence { place: NodeIndex, group: GroupId, boot: u64, fence: Fence },
+    RaiseFence { node_index: NodeIndex, group: GroupId, boot: u64, fence: Fence },
     /// A call arrives.
-    Call { place: NodeIndex, group: GroupId, boot: u64, fence: Fence, call: RedisCall },
+    Call { node_index: NodeIndex, group: GroupId, boot: u64, fence: Fence, call: RedisCall },
     /// A connection is lost.
     Reset,
     /// An outage begins.
@@ -150,20 +150,20 @@ impl Cluster {
     }
 
     /// Performs what a replica asks of Redis.
-    pub(crate) fn ask_redis(&mut self, place: NodeIndex, group: GroupId, orders: Vec<MainMemory>) {
-        let boot = self.nodes[place].boots;
+    pub(crate) fn ask_redis(&mut self, node_index: NodeIndex, group: GroupId, orders: Vec<MainMemory>) {
+        let boot = self.nodes[node_index].boots;
         for order in orders {
             match order {
-                MainMemory::Open(term) => self.connect_redis(place, group, boot, term, 0),
-                MainMemory::Close => drop(self.redis.connections.remove(&(place, group))),
+                MainMemory::Open(term) => self.connect_redis(node_index, group, boot, term, 0),
+                MainMemory::Close => drop(self.redis.connections.remove(&(node_index, group))),
                 MainMemory::Call(term, call) => {
-                    let open = self.redis.connections.get(&(place, group)).copied();
+                    let open = self.redis.connections.get(&(node_index, group)).copied();
                     // Like the server, which keeps no call for a connection that is not made yet.
                     if open.as_ref() > self.redis.fences.get(&group) {
-                        self.note(|| format!("redis {group}: n{place} has no connection for {call:?}"));
+                        self.note(|| format!("redis {group}: n{node_index} has no connection for {call:?}"));
                     } else if let Some(fence) = open.filter(|fence| fence.0 == term) {
                         let delay_us = self.message_delay_us();
-                        let event = RedisEvent::Call { place, group, boot, fence, call };
+                        let event = RedisEvent::Call { node_index, group, boot, fence, call };
                         self.schedule.after(delay_us, Event::Redis(event));
                     }
                 }
@@ -180,29 +180,34 @@ impl Cluster {
         }
     }
 
-    fn connect_redis(&mut self, place: NodeIndex, group: GroupId, boot: u64, term: Term, delay_us: u64) {
+    fn connect_redis(&mut self, node_index: NodeIndex, group: GroupId, boot: u64, term: Term, delay_us: u64) {
         self.redis.made += 1;
         let fence = (term, self.redis.made);
-        self.redis.connections.insert((place, group), fence);
-        self.schedule.after(delay_us + DELAY_US.1, Event::Redis(RedisEvent::RaiseFence { place, group, boot, fence }));
+        self.redis.connections.insert((node_index, group), fence);
+        self.schedule
+            .after(delay_us + DELAY_US.1, Event::Redis(RedisEvent::RaiseFence { node_index, group, boot, fence }));
     }
 
     /// Handles an event of Redis.
     pub(crate) fn redis(&mut self, event: RedisEvent) {
         match event {
-            RedisEvent::RaiseFence { place, group, boot, fence } => self.raise_fence(place, group, boot, fence),
-            RedisEvent::Call { place, group, boot, fence, call } => self.call_redis(place, group, boot, fence, call),
+            RedisEvent::RaiseFence { node_index, group, boot, fence } => {
+                self.raise_fence(node_index, group, boot, fence)
+            }
+            RedisEvent::Call { node_index, group, boot, fence, call } => {
+                self.call_redis(node_index, group, boot, fence, call)
+            }
             RedisEvent::Reset if self.phase == Phase::Faulty => {
                 let open: Vec<(NodeIndex, GroupId)> = self.redis.connections.keys().copied().collect();
                 if !open.is_empty() {
-                    let (place, group) = *self.random.pick(&open);
-                    self.lose_redis(place, group);
+                    let (node_index, group) = *self.random.pick(&open);
+                    self.lose_redis(node_index, group);
                 }
             }
             RedisEvent::Outage if self.phase == Phase::Faulty => {
                 self.redis.away = true;
                 let open: Vec<(NodeIndex, GroupId)> = self.redis.connections.keys().copied().collect();
-                open.into_iter().for_each(|(place, group)| self.lose_redis(place, group));
+                open.into_iter().for_each(|(node_index, group)| self.lose_redis(node_index, group));
                 let away_us = self.random.between(100_000, 3_000_000);
                 self.schedule.after(away_us, Event::Redis(RedisEvent::Back));
             }
@@ -212,27 +217,27 @@ impl Cluster {
         }
     }
 
-    fn is_current(&self, place: NodeIndex, group: GroupId, boot: u64, fence: Fence) -> bool {
-        self.is_up(place, boot) && self.redis.connections.get(&(place, group)) == Some(&fence)
+    fn is_current(&self, node_index: NodeIndex, group: GroupId, boot: u64, fence: Fence) -> bool {
+        self.is_up(node_index, boot) && self.redis.connections.get(&(node_index, group)) == Some(&fence)
     }
 
-    fn raise_fence(&mut self, place: NodeIndex, group: GroupId, boot: u64, fence: Fence) {
-        if !self.is_current(place, group, boot, fence) {
+    fn raise_fence(&mut self, node_index: NodeIndex, group: GroupId, boot: u64, fence: Fence) {
+        if !self.is_current(node_index, group, boot, fence) {
             return;
         }
         let higher = self.redis.fences.get(&group).is_some_and(|known| *known > fence);
         if self.redis.away || higher {
-            return self.connect_redis(place, group, boot, fence.0, RECONNECT_US);
+            return self.connect_redis(node_index, group, boot, fence.0, RECONNECT_US);
         }
         self.redis.fences.insert(group, fence);
-        self.notify_replica(place, group, boot, fence.0, MainMemoryEvent::Opened);
+        self.notify_replica(node_index, group, boot, fence.0, MainMemoryEvent::Opened);
     }
 
-    fn call_redis(&mut self, place: NodeIndex, group: GroupId, boot: u64, fence: Fence, call: RedisCall) {
+    fn call_redis(&mut self, node_index: NodeIndex, group: GroupId, boot: u64, fence: Fence, call: RedisCall) {
         let stands = self.redis.fences.get(&group) == Some(&fence) || bugs::has(Bug::RedisNotFenced);
         if self.redis.away || !stands {
-            if self.is_current(place, group, boot, fence) {
-                self.lose_redis(place, group);
+            if self.is_current(node_index, group, boot, fence) {
+                self.lose_redis(node_index, group);
             }
             return;
         }
@@ -246,9 +251,9 @@ impl Cluster {
                 RedisAnswer::Stored { key, version: value.version, result: Err(StoreRefusal::Full) }
             }
             RedisCall::Expire { ticket, key, version } => {
-                let place = (group, key.clone());
-                if self.redis.values.get(&place).is_some_and(|value| value.version == version) {
-                    self.redis.values.remove(&place);
+                let entry = (group, key.clone());
+                if self.redis.values.get(&entry).is_some_and(|value| value.version == version) {
+                    self.redis.values.remove(&entry);
                     self.report_write(group, &key);
                 }
                 RedisAnswer::Expired { ticket, key, result: Ok(()) }
@@ -260,14 +265,14 @@ impl Cluster {
                     Some(_) => drop(self.redis.values.insert((group, key.clone()), value)),
                     None => drop(self.redis.values.remove(&(group, key.clone()))),
                 }
-                self.note(|| format!("redis {group} {key} is {version:?}, by n{place}"));
+                self.note(|| format!("redis {group} {key} is {version:?}, by n{node_index}"));
                 self.report_write(group, &key);
                 self.maybe_write_outside(&key);
                 RedisAnswer::Stored { key, version, result: Ok(()) }
             }
         };
-        if self.is_current(place, group, boot, fence) {
-            self.notify_replica(place, group, boot, fence.0, MainMemoryEvent::Said(answer));
+        if self.is_current(node_index, group, boot, fence) {
+            self.notify_replica(node_index, group, boot, fence.0, MainMemoryEvent::Said(answer));
         }
     }
 
@@ -275,31 +280,31 @@ impl Cluster {
     pub(crate) fn report_write(&mut self, group: GroupId, key: &str) {
         let Some(fence) = self.redis.fences.get(&group).copied() else { return };
         let holder = self.redis.connections.iter().find(|((_, of), its)| *of == group && **its == fence);
-        if let Some(((place, _), _)) = holder {
-            let place = *place;
+        if let Some(((node_index, _), _)) = holder {
+            let node_index = *node_index;
             if self.strikes(NOTICE_DROPPED, self.swarm.hazards.redis_error_per_mille) {
                 if !bugs::has(Bug::DroppedNoticeSwallowed) {
-                    self.lose_redis(place, group);
+                    self.lose_redis(node_index, group);
                 }
                 return;
             }
-            let boot = self.nodes[place].boots;
+            let boot = self.nodes[node_index].boots;
             let said = MainMemoryEvent::Said(RedisAnswer::Outside(vec![key.to_owned()]));
-            self.notify_replica(place, group, boot, fence.0, said);
+            self.notify_replica(node_index, group, boot, fence.0, said);
         }
     }
 
-    fn notify_replica(&mut self, place: NodeIndex, group: GroupId, boot: u64, term: Term, event: MainMemoryEvent) {
+    fn notify_replica(&mut self, node_index: NodeIndex, group: GroupId, boot: u64, term: Term, event: MainMemoryEvent) {
         let delay_us = self.random.between(DELAY_US.0, DELAY_US.1);
         let input = Input::MainMemory { term, event };
-        self.schedule.after(delay_us, Event::Input { place, boot, group, input });
+        self.schedule.after(delay_us, Event::Input { node_index, boot, group, input });
     }
 
     /// Loses a replica's connection and connects again.
-    fn lose_redis(&mut self, place: NodeIndex, group: GroupId) {
-        let Some((term, _)) = self.redis.connections.get(&(place, group)).copied() else { return };
-        let boot = self.nodes[place].boots;
-        self.notify_replica(place, group, boot, term, MainMemoryEvent::Lost);
-        self.connect_redis(place, group, boot, term, RECONNECT_US);
+    fn lose_redis(&mut self, node_index: NodeIndex, group: GroupId) {
+        let Some((term, _)) = self.redis.connections.get(&(node_index, group)).copied() else { return };
+        let boot = self.nodes[node_index].boots;
+        self.notify_replica(node_index, group, boot, term, MainMemoryEvent::Lost);
+        self.connect_redis(node_index, group, boot, term, RECONNECT_US);
     }
 }

@@ -35,15 +35,16 @@ impl Cluster {
         if !is_due || self.swarm.redis.is_some() || self.versions.two || !self.versions.may_rise() {
             return Ok(());
         }
-        let places: Vec<NodeIndex> = (0..self.nodes.len()).filter(|place| self.nodes[*place].is_up()).collect();
-        if self.is_an_owner_lost(&places) {
+        let node_indexes: Vec<NodeIndex> =
+            (0..self.nodes.len()).filter(|node_index| self.nodes[*node_index].is_up()).collect();
+        if self.is_an_owner_lost(&node_indexes) {
             return Ok(());
         }
         self.count_mistake(super::mistakes::RESTORED, 0);
         let mut disks = Disks::new();
-        for place in places {
-            self.stop(place, true);
-            disks.extend(self.recover(place)?.map(|found| (place, found)));
+        for node_index in node_indexes {
+            self.stop(node_index, true);
+            disks.extend(self.recover(node_index)?.map(|found| (node_index, found)));
         }
         let groups = (0..self.swarm.groups).map(GroupId);
         let backup = groups.map(|group| self.back_up(&disks, group)).collect::<Result<Vec<_>, _>>()?;
@@ -51,27 +52,28 @@ impl Cluster {
             self.consensus.restored(group, snapshot.meta.index, snapshot.meta.term)?;
             self.services.jobs.restored(group, snapshot)?;
         }
-        for (place, node) in self.nodes.iter_mut().enumerate() {
-            (node.absent, node.lost) = (place >= self.swarm.nodes, false);
+        for (node_index, node) in self.nodes.iter_mut().enumerate() {
+            (node.absent, node.lost) = (node_index >= self.swarm.nodes, false);
         }
-        (0..self.swarm.nodes).try_for_each(|place| self.restore_node(place, &backup))?;
-        self.blunders.is_restored = true;
-        (0..self.swarm.nodes).try_for_each(|place| self.start(place))
+        (0..self.swarm.nodes).try_for_each(|node_index| self.restore_node(node_index, &backup))?;
+        self.mistake_state.is_restored = true;
+        (0..self.swarm.nodes).try_for_each(|node_index| self.start(node_index))
     }
 
     /// Whether a key's owner is on none of these nodes' disks.
-    fn is_an_owner_lost(&self, places: &[NodeIndex]) -> bool {
+    fn is_an_owner_lost(&self, node_indexes: &[NodeIndex]) -> bool {
         let machines =
             self.nodes.iter().flat_map(|node| node.replicas.values()).filter_map(|replica| replica.machine());
         let mut owners = machines.flat_map(|machine| machine.memory().cells().filter_map(|(_, cell)| cell.owner));
-        owners.any(|owner| places.iter().all(|place| self.nodes[*place].incarnation != owner.incarnation))
+        owners
+            .any(|owner| node_indexes.iter().all(|node_index| self.nodes[*node_index].incarnation != owner.incarnation))
     }
 
     /// The state with which a group begins in the restored cluster.
     fn back_up(&mut self, disks: &Disks, group: GroupId) -> Result<Snapshot, String> {
-        let newness = |place: &NodeIndex| {
-            let node = &self.nodes[*place];
-            disks[place][&group].newness(ReplicaId::of(node.id, node.incarnation, node.joins))
+        let newness = |node_index: &NodeIndex| {
+            let node = &self.nodes[*node_index];
+            disks[node_index][&group].newness(ReplicaId::of(node.id, node.incarnation, node.joins))
         };
         let newest = disks.keys().copied().max_by_key(newness).ok_or("no node has a disk")?;
         let found = &disks[&newest][&group];
@@ -79,8 +81,12 @@ impl Cluster {
         let generation = (GENERATION_KEY.to_vec(), Bytes::from(record::encode(&GENERATION)));
         let mut records = [generation].into_iter().chain(found.state.iter().cloned());
         let mut salvaged = Salvaged::new(found, &mut records).map_err(|bad| bad.to_string())?;
-        for (place, groups) in disks {
-            salvaged.write_back(self.nodes[*place].id, self.nodes[*place].incarnation, &groups[&group].journal);
+        for (node_index, groups) in disks {
+            salvaged.write_back(
+                self.nodes[*node_index].id,
+                self.nodes[*node_index].incarnation,
+                &groups[&group].journal,
+            );
         }
         let mut records = salvaged.machine().records();
         for (id, in_log) in salvaged.bodies() {
@@ -89,18 +95,18 @@ impl Cluster {
         }
         let mut survey = Survey::default();
         records.iter().try_for_each(|(key, value)| survey.note(key, Some(value))).map_err(|bad| bad.to_string())?;
-        let kept = records.into_iter().map(|(key, value)| survey.cleanse(Change { key, value: Some(value) }));
-        let kept = kept.collect::<Result<Vec<_>, _>>().map_err(|bad| bad.to_string())?;
-        let kept = kept.into_iter().flatten().chain([cleanse::generation(survey.generation + 1)]);
-        let kept: BTreeMap<_, _> = kept.filter_map(|change| Some((change.key, change.value?))).collect();
-        let data = record::encode_records(kept.iter().map(|(key, value)| (key.as_slice(), value.as_slice())));
+        let cleansed = records.into_iter().map(|(key, value)| survey.cleanse(Change { key, value: Some(value) }));
+        let cleansed = cleansed.collect::<Result<Vec<_>, _>>().map_err(|bad| bad.to_string())?;
+        let cleansed = cleansed.into_iter().flatten().chain([cleanse::generation(survey.generation + 1)]);
+        let cleansed: BTreeMap<_, _> = cleansed.filter_map(|change| Some((change.key, change.value?))).collect();
+        let data = record::encode_records(cleansed.iter().map(|(key, value)| (key.as_slice(), value.as_slice())));
         let meta = SnapshotMeta { membership: None, ..salvaged.machine().applied().clone() };
         Ok(Snapshot { meta, data, staged: false })
     }
 
-    fn restore_node(&mut self, place: NodeIndex, backup: &[Snapshot]) -> Check {
-        let flags = self.right_flags(place, false);
-        let node = &mut self.nodes[place];
+    fn restore_node(&mut self, node_index: NodeIndex, backup: &[Snapshot]) -> Check {
+        let flags = self.right_flags(node_index, false);
+        let node = &mut self.nodes[node_index];
         node.reincarnate(flags, &mut self.random);
         let now_ms = node.clock.at(self.schedule.now_us()).wall_ms;
         node.starts.bootstrap = Some(Bootstrap::restored(node.roster.clone(), now_ms));
@@ -108,7 +114,7 @@ impl Cluster {
             |group: &GroupId| node.roster.placement(*group, false).iter().any(|replica| replica.node == node.id);
         let own = (0..).map(GroupId).zip(backup).filter(|(group, _)| votes(group));
         let disk = NodeDisk::restored(self.swarm.disk.clone(), self.swarm.groups, own);
-        node.disk = disk.map_err(|error| format!("the restore of n{place}: {error}"))?;
+        node.disk = disk.map_err(|error| format!("the restore of n{node_index}: {error}"))?;
         Ok(())
     }
 }

@@ -89,10 +89,10 @@ impl Cluster {
     /// Decides how a node starts, and stores the decision.
     pub(crate) fn plan_start(
         &mut self,
-        place: NodeIndex,
+        node_index: NodeIndex,
         logs: &BTreeMap<GroupId, Recovered>,
     ) -> Result<Start, String> {
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[node_index];
         let starts = &mut node.starts;
         let disk = Disk {
             incarnation: node.incarnation,
@@ -122,20 +122,20 @@ impl Cluster {
     }
 
     /// Lets a node that has just started meet the others, and call them from now on.
-    pub(crate) fn begin_calls(&mut self, place: NodeIndex) -> Check {
-        let boot = self.nodes[place].boots;
-        (0..self.nodes.len()).try_for_each(|other| self.call(other, place))?;
-        self.call_all(place, boot)
+    pub(crate) fn begin_calls(&mut self, node_index: NodeIndex) -> Check {
+        let boot = self.nodes[node_index].boots;
+        (0..self.nodes.len()).try_for_each(|other| self.call(other, node_index))?;
+        self.call_all(node_index, boot)
     }
 
     /// A node calls each peer that it is not connected to.
-    pub(crate) fn call_all(&mut self, place: NodeIndex, boot: u64) -> Check {
-        if !self.is_up(place, boot) {
+    pub(crate) fn call_all(&mut self, node_index: NodeIndex, boot: u64) -> Check {
+        if !self.is_up(node_index, boot) {
             return Ok(());
         }
-        self.schedule.after(CALL_US, Event::Call { place, boot });
-        (0..self.nodes.len()).try_for_each(|other| self.call(place, other))?;
-        self.meet_survivor(place)
+        self.schedule.after(CALL_US, Event::Call { node_index, boot });
+        (0..self.nodes.len()).try_for_each(|other| self.call(node_index, other))?;
+        self.meet_survivor(node_index)
     }
 
     /// Whether a call from one node gets to another.
@@ -152,8 +152,8 @@ impl Cluster {
         calls && self.network.is_open(from, to) && caller.starts.peers.as_ref().is_some_and(knows_way)
     }
 
-    fn runs(&self, place: NodeIndex) -> bool {
-        self.nodes[place].is_up() && self.nodes[place].paused.is_none()
+    fn runs(&self, node_index: NodeIndex) -> bool {
+        self.nodes[node_index].is_up() && self.nodes[node_index].paused.is_none()
     }
 
     fn call(&mut self, from: NodeIndex, to: NodeIndex) -> Check {
@@ -164,44 +164,44 @@ impl Cluster {
         let (is_connected, reactions) = caller.call(&mut called);
         self.keep_side(from, caller);
         self.keep_side(to, called);
-        let boots = [from, to].map(|place| self.nodes[place].boots);
+        let boots = [from, to].map(|node_index| self.nodes[node_index].boots);
         if is_connected {
             self.note(|| format!("n{from} is connected to n{to}"));
             self.nodes[from].starts.connected.insert(to, boots[1]);
-            for (teller, place, boot) in [(from, to, boots[1]), (to, from, boots[0])] {
+            for (teller, node_index, boot) in [(from, to, boots[1]), (to, from, boots[0])] {
                 let teller = &self.nodes[teller];
                 let input = Input::PeerBuild { node: teller.id, build: level::this_build(teller.next_version) };
-                self.schedule.after(0, Event::Input { place, boot, group: GroupId(0), input });
+                self.schedule.after(0, Event::Input { node_index, boot, group: GroupId(0), input });
             }
         }
-        for ((place, boot), reaction) in [from, to].into_iter().zip(boots).zip(reactions) {
-            if let Some((reaction, heard)) = reaction.filter(|_| self.is_up(place, boot)) {
-                self.react(place, reaction, heard)?;
+        for ((node_index, boot), reaction) in [from, to].into_iter().zip(boots).zip(reactions) {
+            if let Some((reaction, heard)) = reaction.filter(|_| self.is_up(node_index, boot)) {
+                self.react(node_index, reaction, heard)?;
             }
         }
         Ok(())
     }
 
-    fn react(&mut self, place: NodeIndex, reaction: Reaction, heard: Introduction) -> Check {
-        self.note(|| format!("n{place}: {reaction:?}"));
+    fn react(&mut self, node_index: NodeIndex, reaction: Reaction, heard: Introduction) -> Check {
+        self.note(|| format!("n{node_index}: {reaction:?}"));
         match reaction {
             Reaction::StartAgain => {
-                self.stop(place, false);
-                self.nodes[place].starts.heard = Some(heard);
-                self.start(place)
+                self.stop(node_index, false);
+                self.nodes[node_index].starts.heard = Some(heard);
+                self.start(node_index)
             }
-            Reaction::Waits(_) => self.handle(place, GroupId(0), Input::Objection { lasts: false }),
-            Reaction::Defers => self.handle(place, GroupId(0), Input::Objection { lasts: true }),
-            Reaction::Apart(_) if self.side(place).progress == Progress::Blank => Ok(()),
+            Reaction::Waits(_) => self.handle(node_index, GroupId(0), Input::Objection { lasts: false }),
+            Reaction::Defers => self.handle(node_index, GroupId(0), Input::Objection { lasts: true }),
+            Reaction::Apart(_) if self.side(node_index).progress == Progress::Blank => Ok(()),
             Reaction::Apart(why) | Reaction::Yields(why) => {
-                Err(format!("the cluster has fallen apart at n{place}: {why}"))
+                Err(format!("the cluster has fallen apart at n{node_index}: {why}"))
             }
         }
     }
 
     /// A node that has started at some time, as it enters a handshake.
-    pub(crate) fn side(&self, place: NodeIndex) -> Side {
-        let node = &self.nodes[place];
+    pub(crate) fn side(&self, node_index: NodeIndex) -> Side {
+        let node = &self.nodes[node_index];
         let peers = node.starts.peers.clone().expect("the node has started");
         let now = node.clock.at(self.schedule.now_us());
         let has_entries = node.replicas.values().filter_map(Replica::raft).any(|raft| raft.last_index() > 0);
@@ -210,8 +210,8 @@ impl Cluster {
         Side { peers, roster: node.roster.clone(), progress }
     }
 
-    fn keep_side(&mut self, place: NodeIndex, side: Side) {
-        let starts = &mut self.nodes[place].starts;
+    fn keep_side(&mut self, node_index: NodeIndex, side: Side) {
+        let starts = &mut self.nodes[node_index].starts;
         starts.known.clone_from(&side.peers.start().known);
         starts.peers = Some(side.peers);
     }

@@ -19,12 +19,12 @@ const CHARGED_US_MIN: u64 = 500;
 
 impl Cluster {
     /// Gives an input to a replica, at once or at its task's next turn. If the process is paused or the task gets no
-    /// processor, the input waits.
-    pub(crate) fn handle(&mut self, place: NodeIndex, group: GroupId, input: Input) -> Check {
+    /// CPU, the input waits.
+    pub(crate) fn handle(&mut self, node_index: NodeIndex, group: GroupId, input: Input) -> Check {
         let now_us = self.schedule.now_us();
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[node_index];
         if let Some(halt) = &mut node.paused {
-            halt.arrived.push_back(Event::Input { place, boot: node.boots, group, input });
+            halt.arrived.push_back(Event::Input { node_index, boot: node.boots, group, input });
             return Ok(());
         }
         if let Some(arrived) = node.starved.get_mut(&group) {
@@ -38,10 +38,10 @@ impl Cluster {
         let now = node.clock.at(now_us);
         let boot = node.boots;
         if !self.turns.are_shared() {
-            return self.handle_all(place, group, &mut std::iter::once((now, input)));
+            return self.handle_all(node_index, group, &mut std::iter::once((now, input)));
         }
-        if let Some(after_us) = self.turns.wait(place, group, input) {
-            self.schedule.after(after_us, Event::Turn { place, boot, group });
+        if let Some(after_us) = self.turns.wait(node_index, group, input) {
+            self.schedule.after(after_us, Event::Turn { node_index, boot, group });
         }
         Ok(())
     }
@@ -49,12 +49,12 @@ impl Cluster {
     /// Gives a replica as many of the inputs as it takes in one step, then checks it and performs its effects.
     pub(crate) fn handle_all(
         &mut self,
-        place: NodeIndex,
+        node_index: NodeIndex,
         group: GroupId,
         inputs: &mut dyn Iterator<Item = (Now, Input)>,
     ) -> Check {
-        let now = self.nodes[place].clock.at(self.schedule.now_us());
-        let node = &mut self.nodes[place];
+        let now = self.nodes[node_index].clock.at(self.schedule.now_us());
+        let node = &mut self.nodes[node_index];
         let Some(replica) = node.replicas.get_mut(&group) else {
             inputs.for_each(drop);
             return Ok(());
@@ -82,11 +82,11 @@ impl Cluster {
         }
         if let Some(raft) = replica.raft() {
             raft.check_invariants();
-            let new_leader = self.consensus.observe(group, place, raft)?;
+            let new_leader = self.consensus.observe(group, node_index, raft)?;
             let deposed = raft.role() == Role::Leader && self.consensus.newest_term(group) > raft.term();
             if deposed && raft.lease_until_us().is_some_and(|until_us| now.mono_us < until_us) {
                 return Err(format!(
-                    "{group}: node {place} holds the lease of term {} after a later election",
+                    "{group}: node {node_index} holds the lease of term {} after a later election",
                     raft.term()
                 ));
             }
@@ -108,35 +108,37 @@ impl Cluster {
         }
         self.services.jobs.follow(self.schedule.now_us(), group, &mut self.consensus)?;
         if let Some(why) = &effects.fatal {
-            return self.refuses_to_go_on(place, why);
+            return self.refuses_to_go_on(node_index, why);
         }
         if begins_a_change {
-            self.cut_change(place, group);
+            self.cut_change(node_index, group);
         }
         if became_sole && self.strikes(hazards::SOLE_VOTER, 700) {
             let delay_us = self.hazard_random.below(2 * self.swarm.disk.sync_us.1);
-            self.schedule.after(delay_us, Event::Restart { place, boot: self.nodes[place].boots });
+            self.schedule.after(delay_us, Event::Restart { node_index, boot: self.nodes[node_index].boots });
         }
-        self.go_back_at_a_rise(place, group);
-        self.charge(place, group, entries, records)?;
-        if std::mem::take(&mut self.nodes[place].pause_armed) {
-            self.pause(place, vec![(group, effects)]);
+        self.go_back_at_a_rise(node_index, group);
+        self.charge(node_index, group, entries, records)?;
+        if std::mem::take(&mut self.nodes[node_index].pause_armed) {
+            self.pause(node_index, vec![(group, effects)]);
             return Ok(());
         }
-        self.perform(place, group, effects)
+        self.perform(node_index, group, effects)
     }
 
     /// While a leader's lease lasts, nobody is elected in a later term, even if that leader is cut off. (Late votes may
     /// still elect a leader of an earlier term, which commits nothing and gets no lease.)
     fn no_other_lease(&self, group: GroupId, leader: NewLeader) -> Check {
-        for (place, node) in self.nodes.iter().enumerate().filter(|(place, _)| *place != leader.place) {
+        for (node_index, node) in
+            self.nodes.iter().enumerate().filter(|(node_index, _)| *node_index != leader.node_index)
+        {
             let raft = node.replicas.get(&group).and_then(Replica::raft).filter(|raft| raft.term() < leader.term);
             let until_us = raft.and_then(Raft::lease_until_us);
             let now_us = node.clock.at(self.schedule.now_us()).mono_us;
             if node.is_up() && until_us.is_some_and(|until_us| now_us < until_us) {
-                let NewLeader { place: elected, term, .. } = leader;
+                let NewLeader { node_index: elected, term, .. } = leader;
                 return Err(format!(
-                    "{group}: node {elected} leads term {term} while node {place} holds the leader lease"
+                    "{group}: node {elected} leads term {term} while node {node_index} holds the leader lease"
                 ));
             }
         }
@@ -144,22 +146,22 @@ impl Cluster {
     }
 
     fn on_new_leader(&mut self, group: GroupId, leader: NewLeader) {
-        let place = leader.place;
-        let boot = self.nodes[place].boots;
-        self.note(|| format!("n{place} leads {group} in term {}", leader.term));
+        let node_index = leader.node_index;
+        let boot = self.nodes[node_index].boots;
+        self.note(|| format!("n{node_index} leads {group} in term {}", leader.term));
         if self.phase != Phase::Faulty {
             return;
         }
         self.counts.leader_changes_under_load += u64::from(leader.changed && !self.flights.is_empty());
         if self.random.chance(self.swarm.process.new_leader_dies_per_mille) {
             let delay_us = self.random.below(30_000);
-            self.schedule.after(delay_us, Event::KillNewLeader { place, boot });
+            self.schedule.after(delay_us, Event::KillNewLeader { node_index, boot });
         }
     }
 
     /// Keeps a replica's task busy for the work of its step. Work that grows with the state must leave time for
     /// heartbeats.
-    fn charge(&mut self, place: NodeIndex, group: GroupId, entries: u64, records: u64) -> Check {
+    fn charge(&mut self, node_index: NodeIndex, group: GroupId, entries: u64, records: u64) -> Check {
         let records_us = records * self.swarm.hazards.record_us;
         let busy_us = records_us + entries * self.swarm.hazards.entry_us;
         if busy_us < CHARGED_US_MIN {
@@ -167,13 +169,13 @@ impl Cluster {
         }
         if records_us > Timing::default().election_us_min {
             return Err(format!(
-                "{group}: node {place} is silent for {records_us} us while it handles {records} records"
+                "{group}: node {node_index} is silent for {records_us} us while it handles {records} records"
             ));
         }
         if self.strikes(hazards::LONG_TURN, 1_000) {
-            let node = &mut self.nodes[place];
+            let node = &mut self.nodes[node_index];
             node.starved.entry(group).or_default();
-            self.schedule.after(busy_us, Event::Repair(Repair::EndStarvation { place, boot: node.boots, group }));
+            self.schedule.after(busy_us, Event::Repair(Repair::EndStarvation { node_index, boot: node.boots, group }));
         }
         Ok(())
     }

@@ -18,69 +18,69 @@ use trine_storage::{Recovered, StorageError};
 
 impl Cluster {
     /// Recovers a node's state when its process starts. Returns None if the node cannot start.
-    pub(crate) fn recover(&mut self, place: NodeIndex) -> Result<Option<BTreeMap<GroupId, Recovered>>, String> {
-        let started = self.nodes[place].disk.start(self.swarm.groups);
+    pub(crate) fn recover(&mut self, node_index: NodeIndex) -> Result<Option<BTreeMap<GroupId, Recovered>>, String> {
+        let started = self.nodes[node_index].disk.start(self.swarm.groups);
         match started {
             Ok(recovered) => {
-                self.nodes[place].disk.is_rotten = false;
+                self.nodes[node_index].disk.is_rotten = false;
                 Ok(Some(recovered))
             }
-            Err(error) => self.disk_failed(place, &error).map(|()| None),
+            Err(error) => self.disk_failed(node_index, &error).map(|()| None),
         }
     }
 
     /// Stops the process after a disk error. An error that the seed did not ask for is a violation.
-    pub(crate) fn disk_failed(&mut self, place: NodeIndex, error: &StorageError) -> Check {
-        let disk = &mut self.nodes[place].disk;
+    pub(crate) fn disk_failed(&mut self, node_index: NodeIndex, error: &StorageError) -> Check {
+        let disk = &mut self.nodes[node_index].disk;
         let damaged = matches!(error, StorageError::Corrupt { .. }) && disk.is_rotten;
         let refused = (matches!(error, StorageError::Io { .. }) || error.is_retryable()) && disk.is_failing();
         if !damaged && !refused {
-            return Err(format!("the disk of node {place}: {error}"));
+            return Err(format!("the disk of node {node_index}: {error}"));
         }
-        self.record(&[11, place as u64, u64::from(damaged)], || format!("n{place} ends: {error}"));
-        if self.nodes[place].is_up() {
+        self.record(&[11, node_index as u64, u64::from(damaged)], || format!("n{node_index} ends: {error}"));
+        if self.nodes[node_index].is_up() {
             let power = self.random.chance(300);
-            self.stop(place, power);
+            self.stop(node_index, power);
         }
-        self.nodes[place].disk.mend();
+        self.nodes[node_index].disk.fix();
         if damaged {
-            self.nodes[place].lost = true;
+            self.nodes[node_index].lost = true;
             return Ok(());
         }
-        self.start_later(place);
+        self.start_later(node_index);
         Ok(())
     }
 
     /// Lets an operation of the node's disk fail.
-    pub(crate) fn fail_disk(&mut self, place: NodeIndex) {
+    pub(crate) fn fail_disk(&mut self, node_index: NodeIndex) {
         let failing = *self.random.pick(&[Failing::Write, Failing::Sync, Failing::Sync, Failing::State]);
-        self.note(|| format!("n{place}: {failing:?} will fail"));
-        self.nodes[place].disk.fail(failing);
+        self.note(|| format!("n{node_index}: {failing:?} will fail"));
+        self.nodes[node_index].disk.fail(failing);
     }
 
     /// The node's disk is full for a while.
-    pub(crate) fn fill_disk(&mut self, place: NodeIndex) {
-        self.nodes[place].disk.fill();
+    pub(crate) fn fill_disk(&mut self, node_index: NodeIndex) {
+        self.nodes[node_index].disk.fill();
         let delay_us = self.random.between(200_000, 3_000_000);
-        self.schedule.after(delay_us, Event::Repair(Repair::FreeSpace { place }));
+        self.schedule.after(delay_us, Event::Repair(Repair::FreeSpace { node_index }));
     }
 
     /// Cuts the power and flips a bit in the durable data, if the groups can manage without the node.
-    pub(crate) fn rot(&mut self, place: NodeIndex) {
-        if !self.may_lose(place) {
+    pub(crate) fn rot(&mut self, node_index: NodeIndex) {
+        if !self.may_lose(node_index) {
             return;
         }
-        self.crash(place, true);
-        if self.nodes[place].disk.rot(&mut self.random) {
-            self.note(|| format!("n{place}: a bit flips"));
+        self.crash(node_index, true);
+        if self.nodes[node_index].disk.rot(&mut self.random) {
+            self.note(|| format!("n{node_index}: a bit flips"));
         }
     }
 
     /// Whether every group keeps a majority of undamaged voters without that node.
-    fn may_lose(&self, place: NodeIndex) -> bool {
+    fn may_lose(&self, node_index: NodeIndex) -> bool {
         let count = self.nodes.len();
         let voters = count.min(self.swarm.replicas);
-        let unsound = |at: NodeIndex| at == place || self.nodes[at].lost || self.nodes[at].disk.is_rotten;
+        let unsound = |at: NodeIndex| at == node_index || self.nodes[at].lost || self.nodes[at].disk.is_rotten;
         (0..self.swarm.groups as usize).all(|group| {
             let lost = (0..voters).filter(|offset| unsound((group + offset) % count)).count();
             2 * lost < voters

@@ -15,8 +15,8 @@ use trine_core::random::{Random, split_mix};
 /// 0.9951, which is within the drift bound of 1 % that leases allow for.
 pub const RATE_PPM_MAX: u64 = 4_900;
 
-/// The largest error of a wall clock that is kept right, in milliseconds.
-pub(crate) const WALL_ERROR_MS_KEPT: u64 = 100;
+/// The largest error of a wall clock that is synchronized, in milliseconds.
+pub(crate) const SYNCED_WALL_ERROR_MS_MAX: u64 = 100;
 /// Selects the seeds with managed queues. The number is chosen so that the seeds of the bank have none unless their
 /// world asks for them.
 const MANAGED_STREAM: u64 = 2_226_479 << 20;
@@ -182,7 +182,7 @@ pub struct ProcessFaults {
     pub pause: Every,
     /// The whole machine stops as long, and its clocks with it.
     pub machine_pause: Every,
-    /// One replica's task gets no processor time for up to 300 ms, while the node's readers continue.
+    /// One replica's task gets no CPU time for up to 300 ms, while the node's readers continue.
     pub starve: Every,
     /// The node is told to drain, and restarts.
     pub drain: Every,
@@ -233,7 +233,7 @@ impl Swarm {
         let drawn = split_mix(&mut (seed ^ MANAGED_STREAM));
         if drawn % 3 == 0 {
             self.managed = true;
-            self.wall_error_ms = if drawn % 2 == 0 { WALL_ERROR_MS_KEPT } else { WALL_ERROR_MS_MAX };
+            self.wall_error_ms = if drawn % 2 == 0 { SYNCED_WALL_ERROR_MS_MAX } else { WALL_ERROR_MS_MAX };
         }
     }
 
@@ -395,7 +395,7 @@ mod tests {
         };
         let managed: Vec<Swarm> = (0..1_000).map(chosen).filter(|swarm| swarm.managed).collect();
         assert!((280..390).contains(&managed.len()), "{} of 1,000", managed.len());
-        let right = managed.iter().filter(|swarm| swarm.wall_error_ms == WALL_ERROR_MS_KEPT).count();
+        let right = managed.iter().filter(|swarm| swarm.wall_error_ms == SYNCED_WALL_ERROR_MS_MAX).count();
         assert!((100..250).contains(&right), "{right} of {} have right clocks", managed.len());
     }
 

@@ -36,8 +36,8 @@ impl Turns {
     }
 
     /// Adds an input. If it is the first to wait, returns the microseconds until the task's turn.
-    pub(crate) fn wait(&mut self, place: NodeIndex, group: GroupId, input: Input) -> Option<u64> {
-        let waiting = self.waiting.entry((place, group)).or_default();
+    pub(crate) fn wait(&mut self, node_index: NodeIndex, group: GroupId, input: Input) -> Option<u64> {
+        let waiting = self.waiting.entry((node_index, group)).or_default();
         waiting.push(input);
         let first = waiting.len() == 1;
         let random = self.random.as_mut().filter(|_| first)?;
@@ -45,28 +45,28 @@ impl Turns {
     }
 
     /// Takes all inputs that wait for the task.
-    pub(crate) fn take(&mut self, place: NodeIndex, group: GroupId) -> Vec<Input> {
-        self.waiting.remove(&(place, group)).unwrap_or_default()
+    pub(crate) fn take(&mut self, node_index: NodeIndex, group: GroupId) -> Vec<Input> {
+        self.waiting.remove(&(node_index, group)).unwrap_or_default()
     }
 
     /// Drops the inputs of a node whose process has ended.
-    pub(crate) fn forget(&mut self, place: NodeIndex) {
-        self.waiting.retain(|(of, _), _| *of != place);
+    pub(crate) fn forget(&mut self, node_index: NodeIndex) {
+        self.waiting.retain(|(of, _), _| *of != node_index);
     }
 }
 
 impl Cluster {
     /// A replica's task handles all inputs that have arrived, as if they had arrived now.
-    pub(crate) fn turn(&mut self, place: NodeIndex, group: GroupId) -> Check {
-        let node = &self.nodes[place];
+    pub(crate) fn turn(&mut self, node_index: NodeIndex, group: GroupId) -> Check {
+        let node = &self.nodes[node_index];
         let now = node.clock.at(self.now_us());
         let starved = node.starved.contains_key(&group);
-        let mut inputs = self.turns.take(place, group).into_iter().map(|input| (now, input)).peekable();
+        let mut inputs = self.turns.take(node_index, group).into_iter().map(|input| (now, input)).peekable();
         while inputs.peek().is_some() {
-            if starved || self.nodes[place].paused.is_some() {
-                return inputs.try_for_each(|(_, input)| self.handle(place, group, input));
+            if starved || self.nodes[node_index].paused.is_some() {
+                return inputs.try_for_each(|(_, input)| self.handle(node_index, group, input));
             }
-            self.handle_all(place, group, &mut inputs)?;
+            self.handle_all(node_index, group, &mut inputs)?;
         }
         Ok(())
     }

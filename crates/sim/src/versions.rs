@@ -88,57 +88,58 @@ impl Cluster {
     /// Restarts a random node, which may install another version.
     pub(crate) fn restart_for_a_version(&mut self) {
         if self.phase == Phase::Faulty {
-            let place = self.versions.random.below(self.nodes.len() as u64) as NodeIndex;
-            self.crash(place, false);
+            let node_index = self.versions.random.below(self.nodes.len() as u64) as NodeIndex;
+            self.crash(node_index, false);
             self.schedule_versions();
         }
     }
 
     /// If a replica has just appended the first entry that raises the level, most nodes restart with the old version
     /// while that entry is on its way.
-    pub(crate) fn go_back_at_a_rise(&mut self, place: NodeIndex, group: GroupId) {
+    pub(crate) fn go_back_at_a_rise(&mut self, node_index: NodeIndex, group: GroupId) {
         if !self.swarm.hazards.goes_back || self.versions.going_back.is_some() {
             return;
         }
-        let raft = self.nodes[place].replicas.get(&group).and_then(|replica| replica.raft());
+        let raft = self.nodes[node_index].replicas.get(&group).and_then(|replica| replica.raft());
         if !raft.and_then(|raft| raft.entry(raft.last_index())).is_some_and(raises) {
             return;
         }
-        let places: BTreeSet<NodeIndex> = (0..self.nodes.len()).filter(|_| self.versions.random.chance(700)).collect();
-        for &place in &places {
+        let node_indexes: BTreeSet<NodeIndex> =
+            (0..self.nodes.len()).filter(|_| self.versions.random.chance(700)).collect();
+        for &node_index in &node_indexes {
             let delay_us = self.versions.random.below(2 * (self.swarm.disk.sync_us.1 + self.swarm.network.delay_us.1));
-            self.schedule.after(delay_us, Event::Restart { place, boot: self.nodes[place].boots });
+            self.schedule.after(delay_us, Event::Restart { node_index, boot: self.nodes[node_index].boots });
         }
-        self.versions.going_back = Some(places);
+        self.versions.going_back = Some(node_indexes);
     }
 
     /// Chooses the version for a node that is about to start.
-    pub(crate) fn choose_version(&mut self, place: NodeIndex) {
+    pub(crate) fn choose_version(&mut self, node_index: NodeIndex) {
         if !self.versions.two {
             return;
         }
-        let needed = self.nodes[place].roster.level() >= level::REHEARSAL || self.nodes[place].too_old;
+        let needed = self.nodes[node_index].roster.level() >= level::REHEARSAL || self.nodes[node_index].too_old;
         let late_per_mille = 1_000 * self.now_us() / self.options.faulty_us.max(1);
-        let goes_back = self.versions.going_back.as_mut().is_some_and(|places| places.remove(&place));
+        let goes_back = self.versions.going_back.as_mut().is_some_and(|node_indexes| node_indexes.remove(&node_index));
         // Nodes go back only while there are faults, so the level has to rise early.
         let hurries = self.swarm.hazards.goes_back && self.versions.going_back.is_none();
         let per_mille = if hurries { 800 } else { 300 } + late_per_mille;
         let next = (self.versions.random.chance(per_mille) && !goes_back) || self.phase != Phase::Faulty;
-        self.nodes[place].next_version = next || needed;
+        self.nodes[node_index].next_version = next || needed;
         let version = if next || needed { "next" } else { "old" };
-        self.note(|| format!("n{place} runs the {version} version"));
+        self.note(|| format!("n{node_index} runs the {version} version"));
     }
 
     /// After a node's start, it and the others tell each other which versions they run.
-    pub(crate) fn tell_versions(&mut self, place: NodeIndex) {
-        let others: Vec<NodeIndex> = (0..self.nodes.len()).filter(|other| *other != place).collect();
+    pub(crate) fn tell_versions(&mut self, node_index: NodeIndex) {
+        let others: Vec<NodeIndex> = (0..self.nodes.len()).filter(|other| *other != node_index).collect();
         for other in others.into_iter().filter(|other| self.nodes[*other].is_up()) {
-            for (from, to) in [(place, other), (other, place)] {
+            for (from, to) in [(node_index, other), (other, node_index)] {
                 let node = self.nodes[from].id;
                 let boot = self.nodes[to].boots;
                 let build = level::this_build(self.nodes[from].next_version);
                 let input = Input::PeerBuild { node, build };
-                let event = Event::Input { place: to, boot, group: GroupId(0), input };
+                let event = Event::Input { node_index: to, boot, group: GroupId(0), input };
                 self.schedule.after(HANDSHAKE_US, event);
             }
         }
@@ -148,16 +149,16 @@ impl Cluster {
     /// then installs the next version.
     ///
     /// If the node had any other reason.
-    pub(crate) fn refuses_to_go_on(&mut self, place: NodeIndex, why: &str) -> Check {
-        if !self.has_level_risen() || self.nodes[place].next_version || !why.contains("install") {
-            return Err(format!("node {place} cannot go on: {why}"));
+    pub(crate) fn refuses_to_go_on(&mut self, node_index: NodeIndex, why: &str) -> Check {
+        if !self.has_level_risen() || self.nodes[node_index].next_version || !why.contains("install") {
+            return Err(format!("node {node_index} cannot go on: {why}"));
         }
-        self.note(|| format!("n{place} is too old: {why}"));
-        self.nodes[place].too_old = true;
-        if self.nodes[place].is_up() {
-            self.stop(place, false);
+        self.note(|| format!("n{node_index} is too old: {why}"));
+        self.nodes[node_index].too_old = true;
+        if self.nodes[node_index].is_up() {
+            self.stop(node_index, false);
         }
-        self.start_later(place);
+        self.start_later(node_index);
         Ok(())
     }
 

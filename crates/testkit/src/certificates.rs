@@ -6,23 +6,23 @@ use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// The authority of a cluster.
+/// The CA of a cluster.
 #[derive(Debug)]
-pub struct Authority {
+pub struct CertificateAuthority {
     cluster: String,
     issuer: Issuer<'static, KeyPair>,
     pem: String,
-    /// The certificates from this authority up to the root, which is the last.
+    /// The certificates from this CA up to the root, which is the last.
     chain: String,
 }
 
-impl Authority {
-    /// A new one, whose certificates no other authority's cluster takes.
+impl CertificateAuthority {
+    /// A new one, whose certificates no other CA's cluster takes.
     pub fn new(cluster: &str) -> Self {
         Self::make(cluster, &format!("{cluster}.trine.internal"), [-1, 10], None)
     }
 
-    /// An intermediate authority that this one signs, valid from one day to another, both counted from now.
+    /// An intermediate CA that this one signs, valid from one day to another, both counted from now.
     #[must_use]
     pub fn intermediate(&self, subject: &str, days: [i32; 2]) -> Self {
         Self::make(&self.cluster, subject, days, Some(self))
@@ -44,7 +44,7 @@ impl Authority {
         &self.pem
     }
 
-    /// The certificate of a node with its key and the authority, in one text.
+    /// The certificate of a node with its key and the CA, in one text.
     pub fn node(&self, name: &str) -> String {
         self.issue(&format!("{name}.{}.trine.internal", self.cluster), [-1, 1])
     }

@@ -70,7 +70,7 @@ impl SmallDisk {
 
     /// Leaves the node so many bytes, as if another program had taken the rest.
     pub fn leave(&self, bytes: u64) {
-        // The node may take some of them between the look and the change, which is refused then.
+        // The node may take some of them between the check and the change, which is refused then.
         wait::until_blocking("a full disk", SETTLED_WITHIN, || {
             mount(&self.at, &format!("remount,size={}", self.used_bytes() + bytes)).ok()
         });

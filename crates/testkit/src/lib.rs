@@ -9,7 +9,7 @@
 //! | [`clients`] | clients of the nodes in a sandbox, and questions about who leads |
 //! | [`cluster`] | three nodes, each of which can be killed and restarted alone |
 //! | [`certificates`] | makes certificates, good and bad ones |
-//! | [`samples`] | a request of each command, and the grants that it needs |
+//! | [`samples`] | a request of each command, and the permissions that it needs |
 //! | [`wait`] | waits for something that can be observed, with a deadline |
 //! | [`http`] | sends one request and reads the answer |
 //! | [`redis`] | a `redis-server` on a socket of its own |

@@ -39,7 +39,7 @@ const BLOCKS: [u16; 10] = [10_000, 10_210, 10_420, 10_630, 10_840, 20_000, 20_21
 /// The block of this process.
 struct Block {
     first: u16,
-    taken: Mutex<Vec<u16>>,
+    in_use: Mutex<Vec<u16>>,
     _guard: TcpListener,
 }
 
@@ -50,7 +50,7 @@ fn block() -> &'static Block {
         numbered
             .find_map(|(first, guard)| {
                 let guard = TcpListener::bind(("127.0.0.1", guard)).ok()?;
-                Some(Block { first: *first, taken: Mutex::new(Vec::new()), _guard: guard })
+                Some(Block { first: *first, in_use: Mutex::new(Vec::new()), _guard: guard })
             })
             .expect("one of ten port blocks is free")
     })
@@ -64,12 +64,12 @@ impl PortOffset {
     /// Takes one on whose ports nobody listens.
     pub fn take() -> Self {
         let block = block();
-        let mut taken = block.taken.lock().expect("nobody panics while it takes an offset");
+        let mut in_use = block.in_use.lock().expect("nobody panics while it takes an offset");
         let offset = (0..OFFSETS_PER_BLOCK)
             .map(|number| block.first + 10 * number)
-            .find(|offset| !taken.contains(offset) && is_free(*offset))
+            .find(|offset| !in_use.contains(offset) && is_free(*offset))
             .expect("at most nine clusters at a time, and their ports free");
-        taken.push(offset);
+        in_use.push(offset);
         Self(offset)
     }
 
@@ -86,8 +86,8 @@ impl PortOffset {
 
 impl Drop for PortOffset {
     fn drop(&mut self) {
-        if let Ok(mut taken) = block().taken.lock() {
-            taken.retain(|offset| *offset != self.0);
+        if let Ok(mut in_use) = block().in_use.lock() {
+            in_use.retain(|offset| *offset != self.0);
         }
     }
 }

@@ -1,12 +1,12 @@
-//! Valid input of each kind that strangers send: requests from the golden messages of the protocol, with the grants that they need, and
-//! what the other readers of a node take.
+//! Valid input of each kind that strangers send: requests from the golden messages of the protocol, with the
+//! permissions that they need, and what the other readers of a node take.
 
 use std::collections::BTreeSet;
 
 use trine_protocol::needs::Need;
 use trine_protocol::{Command, Request};
 
-use crate::certificates::Authority;
+use crate::certificates::CertificateAuthority;
 
 /// The files that show what the wire looks like for each command, one paragraph a message: name, content, header, body.
 const GOLDEN: [&str; 4] = ["cluster", "queue", "lock", "cache"];
@@ -118,9 +118,9 @@ pub fn inputs() -> Vec<(&'static str, Vec<u8>)> {
             samples.push(("frames", frame));
         }
     }
-    let authority = Authority::new("main");
-    samples.push(("certificates", authority.node("node1").into_bytes()));
-    samples.push(("certificates", authority.client("billing").into_bytes()));
+    let ca = CertificateAuthority::new("main");
+    samples.push(("certificates", ca.node("node1").into_bytes()));
+    samples.push(("certificates", ca.client("billing").into_bytes()));
     samples.extend(OTHERS.map(|(kind, text)| (kind, text.as_bytes().to_vec())));
     samples
 }
@@ -137,13 +137,13 @@ fn bytes_of(paragraph: &str) -> Vec<u8> {
     digits.map_while(|pair| u8::from_str_radix(pair, 16).ok()).collect()
 }
 
-/// The grants that cover exactly what a request needs, one for each need.
-pub fn grants(request: &Request) -> Vec<String> {
+/// The permissions that cover exactly what a request needs, one for each need.
+pub fn permissions(request: &Request) -> Vec<String> {
     let needs: BTreeSet<Need<'_>> = request.needs().into_iter().collect();
-    needs.iter().map(grant).collect()
+    needs.iter().map(permission).collect()
 }
 
-fn grant(need: &Need<'_>) -> String {
+fn permission(need: &Need<'_>) -> String {
     match need {
         Need::Session => "lock:look something".to_owned(),
         Need::Somewhere(action) if action.has_names() => format!("{action} something"),

@@ -1,7 +1,7 @@
 //! Bounds how many tests with real nodes run at the same time.
 //!
 //! Most tests wait, so `.cargo/config.toml` starts more of them than a small machine has cores. Nodes that get no
-//! processor lose their leases and elections, so a test takes a turn before it starts any. Turns are given in the order
+//! CPU lose their leases and elections, so a test takes a turn before it starts any. Turns are given in the order
 //! of the requests. A test holds one turn at a time: two tests that each wait for a second one could wait for ever.
 
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -11,14 +11,14 @@ const SHARES_PER_CORE: usize = 2;
 /// Each cluster needs a port offset, and a process has nine.
 const SHARES_MAX: usize = 6;
 
-static LINE: Mutex<Line> = Mutex::new(Line { next_ticket: 0, first_ticket: 0, taken: 0 });
+static LINE: Mutex<Line> = Mutex::new(Line { next_ticket: 0, first_ticket: 0, in_use: 0 });
 static CHANGED: Condvar = Condvar::new();
 
 struct Line {
     next_ticket: u64,
     first_ticket: u64,
     /// Shares of the tests that run.
-    taken: usize,
+    in_use: usize,
 }
 
 /// The permission to run, until it is dropped.
@@ -48,10 +48,10 @@ impl Turn {
         let mut line = LINE.lock().unwrap_or_else(PoisonError::into_inner);
         let ticket = line.next_ticket;
         line.next_ticket += 1;
-        let waits = |line: &mut Line| line.first_ticket != ticket || line.taken + shares > all;
+        let waits = |line: &mut Line| line.first_ticket != ticket || line.in_use + shares > all;
         let mut line = CHANGED.wait_while(line, waits).unwrap_or_else(PoisonError::into_inner);
         line.first_ticket += 1;
-        line.taken += shares;
+        line.in_use += shares;
         CHANGED.notify_all();
         Self { shares }
     }
@@ -59,7 +59,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        LINE.lock().unwrap_or_else(PoisonError::into_inner).taken -= self.shares;
+        LINE.lock().unwrap_or_else(PoisonError::into_inner).in_use -= self.shares;
         CHANGED.notify_all();
     }
 }

@@ -56,7 +56,7 @@ pub struct Block<'a> {
     pub language: &'a str,
     pub lines: Vec<&'a str>,
     /// Where it begins: a page and a line.
-    pub place: String,
+    pub location: String,
 }
 
 impl Page {
@@ -83,7 +83,7 @@ impl Page {
             blocks.push(Block {
                 language,
                 lines: lines.by_ref().map(|(_, line)| line).take_while(|line| *line != "```").collect(),
-                place: format!("{}:{}", self.name, number + 1),
+                location: format!("{}:{}", self.name, number + 1),
             });
         }
         (prose, blocks)

@@ -36,7 +36,7 @@ use work::Work;
 const SHALLOW_MESSAGES: u64 = 3_000;
 /// Measured rounds of the shallow queue. One more round before them warms up.
 const SHALLOW_ROUNDS: u64 = 16;
-/// Time between two looks at the disk space after the drain.
+/// Time between two polls of the disk space after the drain.
 const DISK_CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// Flags of `backlog`.

@@ -1,4 +1,4 @@
-//! The rows about what work costs: the memory and the processor time for loading keys, and for doing nothing.
+//! The rows about what work costs: the memory and the CPU time for loading keys, and for doing nothing.
 //!
 //! # Invariants
 //! - A measurement begins and ends when the servers have settled, so work that they do after answering counts.
@@ -35,12 +35,12 @@ fn unreadable() -> Failure {
     Failure { name: "Unreadable", unknown: false, text }
 }
 
-/// Waits until the servers have settled. Returns the processor time that they have used so far.
+/// Waits until the servers have settled. Returns the CPU time that they have used so far.
 async fn settle(servers: &Processes) -> Result<Duration, Failure> {
-    let mut used = servers.processor_time().ok_or_else(unreadable)?;
+    let mut used = servers.cpu_time().ok_or_else(unreadable)?;
     for _ in 0..SETTLES_MAX {
         tokio::time::sleep(SETTLED).await;
-        let before = std::mem::replace(&mut used, servers.processor_time().ok_or_else(unreadable)?);
+        let before = std::mem::replace(&mut used, servers.cpu_time().ok_or_else(unreadable)?);
         if used.saturating_sub(before) < SETTLED / 10 {
             break;
         }
@@ -68,9 +68,9 @@ pub(super) async fn load<S: Loads>(system: S, load: Load, clients: usize) -> Res
     let servers = Processes::serving(system.addresses()).ok_or_else(unreadable)?;
     let used_before = settle(&servers).await?;
     let bytes_before = servers.resident_bytes().ok_or_else(unreadable)?;
-    let (started, own_before) = (clock::now(), clock::processor_time());
+    let (started, own_before) = (clock::now(), clock::cpu_time());
     write(system, connections, load).await?;
-    let (took, own) = (clock::now() - started, clock::processor_time().saturating_sub(own_before));
+    let (took, own) = (clock::now() - started, clock::cpu_time().saturating_sub(own_before));
     let used = settle(&servers).await?.saturating_sub(used_before);
     let grown = largest_growth(&bytes_before, &servers.resident_bytes().ok_or_else(unreadable)?);
     let keys = load.keys as f64;

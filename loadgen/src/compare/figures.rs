@@ -15,7 +15,7 @@ pub(super) struct Sample {
     pub(super) p50_ms: Option<f64>,
     /// 99th percentile of the latency in milliseconds.
     pub(super) p99_ms: Option<f64>,
-    /// Processor time of all servers for one unit, in microseconds. None if their processes cannot be read.
+    /// CPU time of all servers for one unit, in microseconds. None if their processes cannot be read.
     pub(super) server_us: Option<f64>,
     /// The same for the node that has taken the most.
     pub(super) busiest_us: Option<f64>,
@@ -66,17 +66,17 @@ impl Trials {
         self.figure(|sample| sample.p99_ms)
     }
 
-    /// Median of the servers' processor time for one unit.
+    /// Median of the servers' CPU time for one unit.
     pub(super) fn server_us(&self) -> Option<f64> {
         self.figure(|sample| sample.server_us)
     }
 
-    /// Median of the busiest node's processor time for one unit.
+    /// Median of the busiest node's CPU time for one unit.
     pub(super) fn busiest_us(&self) -> Option<f64> {
         self.figure(|sample| sample.busiest_us)
     }
 
-    /// Median of the generator's processor time for one unit.
+    /// Median of the generator's CPU time for one unit.
     pub(super) fn client_us(&self) -> Option<f64> {
         self.figure(|sample| sample.client_us)
     }
@@ -131,7 +131,7 @@ pub(super) struct Comparison {
 
 impl Comparison {
     /// How many times better Trine is, by the figure that the row is about: the rate, a latency, the memory,
-    /// or the processor time. None if a side has no figure or too many failures.
+    /// or the CPU time. None if a side has no figure or too many failures.
     pub(super) fn ratio(&self) -> Option<f64> {
         if self.ours.has_too_many_failures() || self.theirs.has_too_many_failures() {
             return None;

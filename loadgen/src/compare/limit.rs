@@ -41,7 +41,7 @@ pub(super) fn round_trip(seconds: Duration) -> io::Result<Sample> {
 }
 
 fn repeat(seconds: Duration, mut step: impl FnMut() -> io::Result<()>) -> io::Result<Sample> {
-    let (started, used_before) = (clock::now(), clock::processor_time());
+    let (started, used_before) = (clock::now(), clock::cpu_time());
     let mut took = Vec::new();
     while took.is_empty() || (took.len() < STEPS_MAX && started.elapsed() < seconds) {
         let before = clock::now();
@@ -49,7 +49,7 @@ fn repeat(seconds: Duration, mut step: impl FnMut() -> io::Result<()>) -> io::Re
         took.push(before.elapsed());
     }
     let steps = took.len() as f64;
-    let (elapsed, used) = (started.elapsed(), clock::processor_time().saturating_sub(used_before));
+    let (elapsed, used) = (started.elapsed(), clock::cpu_time().saturating_sub(used_before));
     took.sort_unstable();
     let percentile_ms = |percent: usize| Some(took[took.len() * percent / 100].as_secs_f64() * 1e3);
     Ok(Sample {

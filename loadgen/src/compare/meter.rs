@@ -8,7 +8,7 @@
 //! another one has. A rate over the whole time would depend on these stragglers, so rate and latencies cover the
 //! measured seconds alone.
 //!
-//! The workers' own measurements are not used: 3,200 histograms would fit no processor cache, and filling them would be
+//! The workers' own measurements are not used: 3,200 histograms would fit no CPU cache, and filling them would be
 //! part of what is measured. A few shared ones replace them, each behind a lock that workers hardly ever wait for.
 
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ pub(super) struct Meter {
     started: OnceLock<Instant>,
     has_started: Notify,
     servers: Option<Processes>,
-    /// Processor time of each node and of the generator in the measured seconds.
+    /// CPU time of each node and of the generator in the measured seconds.
     used: OnceLock<(Option<Vec<Duration>>, Duration)>,
     units: AtomicU64,
     untimed: AtomicU64,
@@ -76,22 +76,22 @@ impl Meter {
         }
     }
 
-    /// The same meter, which reads the processor time of the servers at these addresses.
+    /// The same meter, which reads the CPU time of the servers at these addresses.
     pub(super) fn of_servers(self, addresses: &[String]) -> Self {
         Self { servers: Processes::serving(addresses), ..self }
     }
 
-    /// Reads the processor times at the start and at the end of the measured seconds.
-    pub(super) async fn watch_processors(&self) {
-        let servers = || self.servers.as_ref().and_then(Processes::processor_times);
+    /// Reads the CPU times at the start and at the end of the measured seconds.
+    pub(super) async fn watch_cpu_time(&self) {
+        let servers = || self.servers.as_ref().and_then(Processes::cpu_times);
         self.has_started.notified().await;
         tokio::time::sleep(self.left().saturating_sub(self.seconds)).await;
-        let (servers_before, own_before) = (servers(), clock::processor_time());
+        let (servers_before, own_before) = (servers(), clock::cpu_time());
         tokio::time::sleep(self.left()).await;
         let of_servers = servers().zip(servers_before).map(|(after, before)| {
             Vec::from_iter(after.iter().zip(before).map(|(after, before)| after.saturating_sub(before)))
         });
-        self.used.get_or_init(|| (of_servers, clock::processor_time().saturating_sub(own_before)));
+        self.used.get_or_init(|| (of_servers, clock::cpu_time().saturating_sub(own_before)));
     }
 
     /// The generator's plan for a row.

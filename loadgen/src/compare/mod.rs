@@ -26,12 +26,12 @@
 //! - A peer that cannot be reached has no figures, and the exit code is 2.
 //!
 //! # Caveats
-//! - All nodes and the generator share the machine, so the generator's processor time lowers every rate. Idle peers
+//! - All nodes and the generator share the machine, so the generator's CPU time lowers every rate. Idle peers
 //!   cost a little too: start only those that are compared.
 //! - If a system needs less time for an operation than the generator does (cache hits, Redis in memory), the generator
 //!   is most of what is measured, and the ratio is closer to 1 than that of the servers. A generator in C with explicit
 //!   pipelines gets more out of Redis.
-//! - Processor time is that of the processes that listen on a system's addresses, if these are on loopback and may be
+//! - CPU time is that of the processes that listen on a system's addresses, if these are on loopback and may be
 //!   read, and of their children. Disk work of kernel threads is not in it.
 //! - A closed loop slows down with the server. Compare rates and latencies only at the same number of clients.
 //! - Trine's client connects to the leader, a peer's stays with the node it was given, so Trine's may have an idle
@@ -92,7 +92,7 @@ pub(crate) struct Arguments {
     /// Compare with a cluster of this earlier `trine` binary, too.
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
-    /// Compare with a cluster that demands TLS from nodes and clients, too.
+    /// Compare with a cluster that requires TLS from nodes and clients, too.
     #[arg(long, requires = "trine")]
     tls: bool,
     /// Leave out etcd, NATS, Postgres, RabbitMQ and Redis.

@@ -1,4 +1,4 @@
-//! The processor time and the memory of the processes that serve some addresses, from Linux's `/proc`.
+//! The CPU time and the memory of the processes that serve some addresses, from Linux's `/proc`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -25,12 +25,12 @@ impl Processes {
     }
 
     /// User and system time that they have used so far. None if one has ended.
-    pub(super) fn processor_time(&self) -> Option<Duration> {
-        Some(self.processor_times()?.iter().sum())
+    pub(super) fn cpu_time(&self) -> Option<Duration> {
+        Some(self.cpu_times()?.iter().sum())
     }
 
     /// The same for each with its children, in the same order every time.
-    pub(super) fn processor_times(&self) -> Option<Vec<Duration>> {
+    pub(super) fn cpu_times(&self) -> Option<Vec<Duration>> {
         self.0.iter().map(|pid| used_with_children(&pid.to_string())).collect()
     }
 
@@ -39,7 +39,7 @@ impl Processes {
         self.0.iter().map(|pid| Some(memory::read(&pid.to_string())?.resident_bytes)).collect()
     }
 
-    /// The time that each of their threads has run. Unlike [`Self::processor_time`], it is not rounded to 10 ms.
+    /// The time that each of their threads has run. Unlike [`Self::cpu_time`], it is not rounded to 10 ms.
     pub(super) fn threads(&self) -> Threads {
         let threads = self.0.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok()).flatten();
         let ran = |path: PathBuf| -> Option<(PathBuf, Duration)> {
@@ -65,9 +65,9 @@ impl Threads {
 fn listener(address: &str) -> Option<u32> {
     let port = address.to_socket_addrs().ok()?.find(|address| address.ip().is_loopback())?.port();
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default()).concat();
-    let ending = format!(":{port:04X}");
+    let suffix = format!(":{port:04X}");
     let socket = tables.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        [_, local, _, LISTENS, _, _, _, _, _, inode, ..] if local.ends_with(&ending) => {
+        [_, local, _, LISTENS, _, _, _, _, _, inode, ..] if local.ends_with(&suffix) => {
             Some(format!("socket:[{inode}]"))
         }
         _ => None,
@@ -121,7 +121,7 @@ mod tests {
         let mut addresses: Vec<_> = listeners.iter().map(|it| it.local_addr().unwrap().to_string()).collect();
         let found = Processes::serving(&addresses).unwrap();
         assert_eq!(found.0, [std::process::id()].into());
-        assert_eq!(found.processor_times().unwrap().len(), 1);
+        assert_eq!(found.cpu_times().unwrap().len(), 1);
         addresses.push(addresses[0].replace("127.0.0.1", "192.0.2.1"));
         assert!(Processes::serving(&addresses).is_none(), "the same port on another machine");
     }

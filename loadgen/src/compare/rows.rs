@@ -178,7 +178,7 @@ pub(crate) const ROWS: &[Row] = &[
         "idle",
         Kind::Idle,
         0,
-        "processor time of all nodes without a client; Trine's cluster is new, the peers are those that run",
+        "CPU time of all nodes without a client; Trine's cluster is new, the peers are those that run",
     ),
 ];
 

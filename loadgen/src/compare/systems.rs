@@ -69,9 +69,9 @@ pub(crate) trait Queues: System {
 pub(crate) trait Store: System {
     /// Writes a value.
     fn write(&self, connection: &Self::Connection, key: &str, value: Bytes) -> impl Call<()>;
-    /// Reads a key that has a value. True if the value came from the fastest place that the system has.
+    /// Reads a key that has a value. True if the value came from the fastest tier that the system has.
     fn read(&self, connection: &Self::Connection, key: &str) -> impl Call<bool>;
-    /// Brings the value of a key to that place, on every node.
+    /// Brings the value of a key to that tier, on every node.
     fn warm(&self, connection: &Self::Connection, key: &str) -> impl Call<()>;
     /// Removes a key after a run.
     fn remove(&self, connection: &Self::Connection, key: &str) -> impl Call<()>;

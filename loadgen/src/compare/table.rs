@@ -24,12 +24,12 @@ pub(super) fn table(comparisons: &[Comparison]) -> String {
             marked(&comparison.theirs, comparison.theirs.rate(), 0),
             marked(&comparison.theirs, latency(&comparison.theirs), 3),
             ratio(comparison),
-            processor(&comparison.ours),
-            processor(&comparison.theirs),
+            cpu_time(&comparison.ours),
+            cpu_time(&comparison.theirs),
         );
     }
     out += "\nms: the median latency, or the 99th percentile in the steady rows\n";
-    out += "µs: processor time for one unit, of all servers (of the busiest one) + of the generator\n";
+    out += "µs: CPU time for one unit, of all servers (of the busiest one) + of the generator\n";
     out.extend(comparisons.iter().map(costs));
     let mut noted = "";
     for comparison in comparisons {
@@ -94,7 +94,7 @@ fn marked(trials: &Trials, figure: Option<f64>, digits: usize) -> String {
     figure.map_or_else(|| "-".into(), |figure| format!("{mark}{figure:.digits$}"))
 }
 
-fn processor(trials: &Trials) -> String {
+fn cpu_time(trials: &Trials) -> String {
     let [all, busiest, own] =
         [trials.server_us(), trials.busiest_us(), trials.client_us()].map(|it| marked(trials, it, 1));
     format!("{all}({busiest})+{own}")

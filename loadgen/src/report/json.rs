@@ -8,7 +8,7 @@
 //! | `seed`, `clients`, `in_flight` | the values of the flags |
 //! | `loop` | `{"kind": "closed"}`, or `{"kind": "open", "rate_per_second", "arrivals", "due", "late", "never_begun"}`, the last three as counts of rounds |
 //! | `operations` | by name: `count`, `rate_per_second`, `p50_us`, `p95_us`, `p99_us`, `p999_us`, `max_us` of the operations that succeeded; `failed`, `unknown`; `errors`: the counts of both by name |
-//! | `generator_cores` | processor time of the generator divided by the time of the rounds |
+//! | `generator_cores` | CPU time of the generator divided by the time of the rounds |
 //! | `checks` | with `--verify`: violations by name; any count above 0 fails the run. Otherwise empty |
 //! | `notes` | with `--verify`: counts that are no violations |
 //! | `evidence` | the first violations, one sentence each |
@@ -54,7 +54,7 @@ pub(crate) fn json(workload: &str, plan: &Plan, outcome: &Outcome) -> String {
         "in_flight": plan.in_flight,
         "loop": loop_of(plan, outcome),
         "operations": operations,
-        "generator_cores": rounded(outcome.processor.as_secs_f64() / outcome.elapsed.as_secs_f64().max(1e-9)),
+        "generator_cores": rounded(outcome.cpu_time.as_secs_f64() / outcome.elapsed.as_secs_f64().max(1e-9)),
         "checks": findings.map(|findings| findings.violations.clone()).unwrap_or_default(),
         "notes": findings.map(|findings| findings.notes.clone()).unwrap_or_default(),
         "evidence": findings.map(|findings| findings.evidence.clone()).unwrap_or_default(),

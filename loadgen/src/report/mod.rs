@@ -4,7 +4,7 @@
 //! - [`json`]: for a program. Its member names are stable.
 //!
 //! Both show the same [`Outcome`](crate::schedule::Outcome): operations, how well the open loop kept its timetable, the
-//! processor time of the generator, and the findings of the checks.
+//! CPU time of the generator, and the findings of the checks.
 
 pub(crate) mod json;
 pub(crate) mod table;
@@ -24,7 +24,7 @@ fn sample() -> crate::schedule::Outcome {
         measurements: crate::measurements::sample(),
         measured: Duration::from_secs(2),
         lateness: None,
-        processor: Duration::from_millis(500),
+        cpu_time: Duration::from_millis(500),
         elapsed: Duration::from_secs(2),
         findings: Some(findings),
     }

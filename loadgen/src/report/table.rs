@@ -40,7 +40,7 @@ pub(crate) fn table(outcome: &Outcome) -> String {
             lateness.due, lateness.late, lateness.never_begun
         );
     }
-    let cores = outcome.processor.as_secs_f64() / outcome.elapsed.as_secs_f64().max(1e-9);
+    let cores = outcome.cpu_time.as_secs_f64() / outcome.elapsed.as_secs_f64().max(1e-9);
     let _ = writeln!(out, "the generator itself used {cores:.2} cores");
     if let Some(findings) = &outcome.findings {
         for (name, count) in &findings.notes {

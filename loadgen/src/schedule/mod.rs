@@ -52,8 +52,8 @@ pub(crate) struct Outcome {
     pub(crate) measured: Duration,
     /// How well the open loop kept its timetable. None in the closed loop.
     pub(crate) lateness: Option<Lateness>,
-    /// Processor time that the generator used for the rounds, warm-up included.
-    pub(crate) processor: Duration,
+    /// CPU time that the generator used for the rounds, warm-up included.
+    pub(crate) cpu_time: Duration,
     /// Duration of the rounds, warm-up included.
     pub(crate) elapsed: Duration,
     /// Findings of the checks. None if the plan asked for none.
@@ -105,7 +105,7 @@ pub(crate) async fn run_telling<W: Workload>(
     workload.prepare(&mut first).await?;
     let mut workers = connect(&*workload, plan).await?;
     let progress = Progress::start(plan, workers.iter().map(|worker| worker.gauge.clone()).collect());
-    let processor_before = clock::processor_time();
+    let cpu_before = clock::cpu_time();
     let window = Arc::new(Window::new(plan));
     begin(window.started);
     workers.iter_mut().for_each(|worker| worker.measure_from = window.measure_from);
@@ -119,7 +119,7 @@ pub(crate) async fn run_telling<W: Workload>(
         }
     };
     interrupt.abort();
-    let processor = clock::processor_time().saturating_sub(processor_before);
+    let cpu_time = clock::cpu_time().saturating_sub(cpu_before);
     let elapsed = window.started.elapsed();
     let mut measurements = Measurements::default();
     for part in parts {
@@ -135,7 +135,7 @@ pub(crate) async fn run_telling<W: Workload>(
         first.connection = connection;
     }
     let findings = if plan.verify { Some(verify(&*workload, &mut first).await) } else { None };
-    Ok(Outcome { measurements, measured, lateness, processor, elapsed, findings })
+    Ok(Outcome { measurements, measured, lateness, cpu_time, elapsed, findings })
 }
 
 /// Runs the checks until their end or Ctrl-C.

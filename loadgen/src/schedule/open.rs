@@ -40,9 +40,9 @@ pub(crate) const RATE_MAX: f64 = 1_000_000.0;
 const LATE: Duration = Duration::from_millis(2);
 /// How long workers may go on with the backlog after the end. Without a limit, an overloaded run would not end.
 const GRACE: Duration = Duration::from_secs(1);
-/// Time between two looks at whether the backlog is empty.
+/// Time between two checks of whether the backlog is empty.
 const BACKLOG_CHECK_EVERY: Duration = Duration::from_millis(1);
-/// Time between two looks at whether the run was interrupted.
+/// Time between two checks of whether the run was interrupted.
 const INTERRUPT_CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// How well the timetable was kept, warm-up included.
@@ -50,7 +50,7 @@ const INTERRUPT_CHECK_EVERY: Duration = Duration::from_millis(100);
 pub(crate) struct Lateness {
     /// Rounds that were due.
     pub(crate) due: u64,
-    /// Rounds that began late, because all workers were busy or the generator lacked processor time.
+    /// Rounds that began late, because all workers were busy or the generator lacked CPU time.
     pub(crate) late: u64,
     /// Rounds that were due and never began.
     pub(crate) never_begun: u64,
@@ -88,8 +88,8 @@ impl DueTimes {
     fn of(&self, number: u64) -> Duration {
         let Some(period) = self.sums.last() else { return Duration::from_secs_f64(number as f64 * self.interval) };
         let turn = number / INTERVALS as u64;
-        let place = (number % INTERVALS as u64) as usize;
-        Duration::from_secs_f64((turn as f64 * period + self.sums[place]) * self.interval)
+        let index = (number % INTERVALS as u64) as usize;
+        Duration::from_secs_f64((turn as f64 * period + self.sums[index]) * self.interval)
     }
 }
 

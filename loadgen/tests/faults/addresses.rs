@@ -16,7 +16,7 @@ fn serve_elsewhere(sandbox: &Sandbox, node: usize) -> Process {
     for (member, family) in
         (1..=NODES).flat_map(|member| [CLIENT, PEER, CACHE_HTTP, QUEUE_HTTP, LOCK_HTTP].map(|it| (member, it)))
     {
-        let [old, new] = [member, member + NODES].map(|place| sandbox.address(family, place).to_string());
+        let [old, new] = [member, member + NODES].map(|index| sandbox.address(family, index).to_string());
         arguments.iter_mut().for_each(|argument| *argument = argument.replace(&old, &new));
     }
     sandbox.start(&format!("node{node}"), arguments)
@@ -26,8 +26,8 @@ fn serve_elsewhere(sandbox: &Sandbox, node: usize) -> Process {
 #[ignore = "slow: a long scenario on real nodes"]
 fn nothing_is_lost_or_stale_while_all_nodes_move_to_other_addresses() {
     let sandbox = Sandbox::busy(crate::trine());
-    let ready = |places: [usize; NODES]| {
-        let are_ready = || places.iter().all(|place| sandbox.is_ready(*place)).then_some(());
+    let ready = |indexes: [usize; NODES]| {
+        let are_ready = || indexes.iter().all(|index| sandbox.is_ready(*index)).then_some(());
         wait::until_blocking("every node to be ready", PATIENCE, are_ready);
     };
     let mut nodes = [1, 2, 3].map(|node| sandbox.serve(node, &[]));

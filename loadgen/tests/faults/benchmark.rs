@@ -12,13 +12,13 @@ use crate::PATIENCE;
 fn the_benchmark_reports_every_client_and_leaves_nothing_behind() {
     let sandbox = Sandbox::busy(crate::trine());
     let data = sandbox.folder().join("trials");
-    let places = [
+    let paths = [
         format!("--trine={}", sandbox.trine().display()),
         format!("--data-dir={}", data.display()),
         format!("--port-offset={}", sandbox.address(CLIENT, 1).port() - CLIENT),
     ];
     let choices = ["faults", "--faults=rolling-restart,cut-off", "--nodes=2", "--runs=1", "--json"];
-    let arguments = choices.map(String::from).into_iter().chain(places);
+    let arguments = choices.map(String::from).into_iter().chain(paths);
     let mut benchmark = Process::start(env!("CARGO_BIN_EXE_trine-loadgen"), sandbox.folder(), "loadgen", arguments);
     let status = benchmark.exit_within(5 * PATIENCE);
     let printed = benchmark.printed();

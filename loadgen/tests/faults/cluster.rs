@@ -112,7 +112,7 @@ impl Cluster {
                 "a node cut off"
             }
         };
-        self.links.mend();
+        self.links.heal();
         self.ready();
         fault
     }

@@ -63,7 +63,7 @@ impl Links {
     }
 
     /// Makes all links whole.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn heal(&self) {
         self.states.iter().for_each(|state| state.store(Link::Whole as u8, Ordering::SeqCst));
     }
 

@@ -43,7 +43,7 @@ impl Load {
     fn start(&mut self, sandbox: &Sandbox, role: &str) -> (usize, Process) {
         let number = self.histories.len();
         self.histories.push(sandbox.folder().join(format!("{number}.history")));
-        let nodes: Vec<usize> = (0..NODES).map(|place| (number + place) % NODES + 1).collect();
+        let nodes: Vec<usize> = (0..NODES).map(|index| (number + index) % NODES + 1).collect();
         let mut program = command(&self.python);
         program.env("PYTHONPATH", python::package().join("src")).arg(python::package().join("tests/load.py"));
         program.args([role, &number.to_string(), &sandbox.endpoints(&nodes)]);
@@ -89,7 +89,7 @@ fn python_processes_lose_nothing_under_kills_freezes_and_cuts() {
     let started = wait::now();
     let mut faults = 0;
     while faults < FAULTS || started.elapsed() < duration {
-        let [killed, frozen] = [faults, faults + PROCESSES / 2].map(|place| place % PROCESSES);
+        let [killed, frozen] = [faults, faults + PROCESSES / 2].map(|index| index % PROCESSES);
         assert_eq!(processes[killed].1.exit_status(), None, "a process has ended by itself");
         processes[killed].1.kill();
         processes[killed] = load.start(&cluster.sandbox, "load");

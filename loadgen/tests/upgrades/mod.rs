@@ -1,6 +1,6 @@
 //! Two versions in one cluster: a released one and this one, forth and back under load, and then the new feature level.
 
-mod closing;
+mod enforce_tls;
 mod program;
 mod release;
 mod replicas;

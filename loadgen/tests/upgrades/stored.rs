@@ -107,7 +107,7 @@ fn run(trine: &Path, endpoints: &str, line: &str, more: &[&str]) -> (i32, String
     (output.status.code().expect("it ends by itself"), String::from_utf8(output.stdout).expect("text"))
 }
 
-/// A value without spans of time, which change by themselves and which a `summary` quotes, and without what belongs
+/// A value without durations, which change by themselves and which a `summary` quotes, and without what belongs
 /// to one node.
 fn lasting(value: &mut Value) {
     match value {

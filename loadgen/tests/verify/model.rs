@@ -185,11 +185,11 @@ impl Model {
         };
         let waiting = self.queues.entry(ack.queue.clone()).or_default();
         let delivered = |message: &Message| message.id == id && message.hidden_until.is_some();
-        let Some(place) = waiting.iter().position(|message| delivered(message) && message.token == token) else {
+        let Some(index) = waiting.iter().position(|message| delivered(message) && message.token == token) else {
             let code = if waiting.iter().any(delivered) { ErrorCode::StaleReceipt } else { ErrorCode::NotInFlight };
             return Err(Error::new(code, "no such delivery"));
         };
-        let message = waiting.remove(place).expect("its place was found");
+        let message = waiting.remove(index).expect("its index was found");
         let back = match self.lie {
             Some(Lie::DeliverAgain) => Message { hidden_until: None, ..message },
             _ => message,

@@ -77,7 +77,7 @@ class Secure(unittest.IsolatedAsyncioTestCase):
             await t.cache.set("greeting", "hello")
 
     async def test_everybody_else_hears_what_is_wrong(self) -> None:
-        self.assertIn("demands TLS", await self.refusal(errors.Unauthenticated))
+        self.assertIn("requires TLS", await self.refusal(errors.Unauthenticated))
         self.assertIn("TRINE_TLS_DIR", await self.refusal(errors.Unauthenticated))
         # The authority alone encrypts, and proves nothing.
         self.assertIn("trine cert client", await self.refusal(errors.Forbidden, tls_dir=AUTHORITY))

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use trine_protocol::ErrorCode;
 use trine_protocol::needs::{Action, Need};
 
-use crate::access::{Access, Digest, Gate, Rules};
+use crate::access::{Access, Authorizer, Digest, Rules};
 use crate::config::Secret;
 use crate::gateway::{Credentials, Gateway};
 use crate::tls::Proof;
 
 use super::{Behind, rules};
 
-fn admit(access: &Arc<Access>, proof: &Proof, secret: &str) -> Option<Gate<Behind>> {
+fn admit(access: &Arc<Access>, proof: &Proof, secret: &str) -> Option<Authorizer<Behind>> {
     let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), is_asked: true, signed: None };
-    Gate::new(Behind::default(), Some(Arc::clone(access))).admit(&shown).ok().flatten()
+    Authorizer::new(Behind::default(), Some(Arc::clone(access))).admit(&shown).ok().flatten()
 }
 
 fn access(own: &str, rules: Rules) -> Arc<Access> {
@@ -56,7 +56,7 @@ fn whoever_was_only_tolerated_leaves_when_the_file_is_enforced() {
 }
 
 #[test]
-fn copies_end_with_any_grant_that_they_needed() {
+fn copies_end_with_any_permission_that_they_needed() {
     let all = ["cache:* a/*", "cache:read,copy price"];
     for (mode, may, stay) in [
         ("enforce", &["cache:read,copy *"][..], true),
@@ -100,7 +100,7 @@ fn everybody_may_know_why_a_file_is_refused_but_no_name_in_it() {
     std::fs::write(&path, "[identity.payroll]\n").unwrap();
     let access = Access::open(path.clone(), Secret::default()).unwrap();
     std::fs::write(&path, "[identity.payroll]\nmay = [\"queue:take bob's*salary\"]\n").unwrap();
-    access.complain(access.look(&mut None).err());
+    access.complain(access.poll(&mut None).err());
     assert_eq!(access.complaint().unwrap(), "line 2: '...' has a `*` before its end, where it has no meaning");
     access.complain(None);
     assert_eq!(access.complaint(), None);

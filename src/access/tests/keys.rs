@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tempfile::NamedTempFile;
 
-use crate::access::{Access, Gate, Keys};
+use crate::access::{Access, Authorizer, Keys};
 use crate::config::Secret;
 use crate::gateway::{Credentials, Gateway, Signed};
 use crate::tls::Proof;
@@ -27,10 +27,14 @@ fn only_a_right_signature_of_a_known_key_is_an_identity() {
         (Arc::new(Access::of_proof(Secret::default())), ["anyone"; 3]),
     ] {
         access.replace_keys(Keys::parse(LINE).unwrap());
-        let gate = Gate::new(Behind::default(), Some(access));
-        let who = |shown| gate.admit(&shown).map_or("refused".to_owned(), |client| client.unwrap().rights().identity);
+        let authorizer = Authorizer::new(Behind::default(), Some(access));
+        let who = |shown| {
+            authorizer
+                .admit(&shown)
+                .map_or("refused".to_owned(), |client| client.unwrap().client_permissions().identity)
+        };
         assert_eq!([shown("KEY1", true), shown("KEY1", false), shown("KEY2", true)].map(who), want);
-        assert_eq!(gate.memory_for(&shown("KEY2", true)).is_err(), want[2] == "refused");
+        assert_eq!(authorizer.memory_for(&shown("KEY2", true)).is_err(), want[2] == "refused");
     }
 }
 
@@ -41,13 +45,14 @@ fn each_file_changes_although_the_other_has_a_mistake() {
     write("[identity.a]", LINE);
     let access = Access::open(rules.path().into(), Secret::default()).unwrap();
     let access = Arc::new(access.with_keys(Some(keys.path().into())).unwrap());
-    let client = Gate::new(Behind::default(), Some(Arc::clone(&access))).admit(&shown("KEY1", true)).unwrap().unwrap();
+    let client =
+        Authorizer::new(Behind::default(), Some(Arc::clone(&access))).admit(&shown("KEY1", true)).unwrap().unwrap();
     let mut seen = (None, None);
-    let mut look = || (access.look(&mut seen.0).ok(), access.look_at_keys(&mut seen.1).ok());
+    let mut poll = || (access.poll(&mut seen.0).ok(), access.poll_keys(&mut seen.1).ok());
     write("[identity.billing]", "billing KEY1");
-    assert_eq!([look(), look()], [(Some(false), None), (Some(true), None)]);
+    assert_eq!([poll(), poll()], [(Some(false), None), (Some(true), None)]);
     assert_eq!(client.review(false), Ok(()));
     write("[", &LINE.replace("sesame", "barley"));
-    assert_eq!([look(), look(), look()], [(None, Some(false)), (None, Some(true)), (None, Some(false))]);
+    assert_eq!([poll(), poll(), poll()], [(None, Some(false)), (None, Some(true)), (None, Some(false))]);
     assert!(client.review(false).unwrap_err().message.contains("revoked"));
 }

@@ -1,4 +1,4 @@
-//! Listings of clients whose grants cover a part of the names.
+//! Listings of clients whose permissions cover a part of the names.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -12,7 +12,7 @@ use trine_protocol::lock::{ListLocks, LockPage, LockView};
 use trine_protocol::queue::{ListQueues, QueueLine, Queues};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use crate::access::Gate;
+use crate::access::Authorizer;
 use crate::gateway::{CallOptions, Gateway, Pushes};
 
 /// A node that has a queue, a lock and a key of each name.
@@ -73,7 +73,7 @@ impl Gateway for Named {
 async fn list(node: &Named, service: &str, granted: &[&str], prefix: &str) -> Result<Vec<String>, ErrorCode> {
     let mut may: Vec<String> = granted.iter().map(|names| format!("{service}:look {names}")).collect();
     may.extend(["queue:send *", "lock:hold *", "cache:read *"].map(String::from));
-    let gate = Gate::new(node.clone(), Some(super::access("enforce", &may)));
+    let authorizer = Authorizer::new(node.clone(), Some(super::access("enforce", &may)));
     let mut all: Vec<String> = Vec::new();
     loop {
         let (prefix, after) = (prefix.to_owned(), all.last().cloned().unwrap_or_default());
@@ -83,7 +83,7 @@ async fn list(node: &Named, service: &str, granted: &[&str], prefix: &str) -> Re
             _ => ListKeys { group: 0, prefix, after }.into(),
         };
         let (page, more): (Vec<String>, _) =
-            match gate.call(request, CallOptions::default()).await.map_err(|it| it.code)? {
+            match authorizer.call(request, CallOptions::default()).await.map_err(|it| it.code)? {
                 Response::ListQueues(page) => (page.queues.into_iter().map(|it| it.queue).collect(), page.more),
                 Response::ListLocks(page) => (page.locks.into_iter().map(|it| it.lock).collect(), page.more),
                 Response::ListKeys(page) => (page.keys, page.more),
@@ -105,7 +105,7 @@ fn node() -> Named {
 }
 
 #[tokio::test]
-async fn a_client_lists_exactly_the_names_of_its_grants() {
+async fn a_client_lists_exactly_the_names_of_its_permissions() {
     let (node, longest) = (node(), "y".repeat(512));
     let cases: [&[&str]; 8] = [
         &["a/*"],

@@ -1,4 +1,4 @@
-//! Every command at the gate, with a node behind it that only counts the requests that pass.
+//! Every command through the authorizer, with a node behind it that only counts the requests that pass.
 
 mod changes;
 mod keys;
@@ -14,13 +14,13 @@ use trine_protocol::cluster::{ListRefusals, NodeStatus};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::queue::{Dequeue, Enqueue, QueueNames, RankQueues, Subscribe};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
-use trine_testkit::samples::{grants, requests};
+use trine_testkit::samples::{permissions, requests};
 
 use crate::config::Secret;
 use crate::gateway::{CallOptions, Credentials, Gateway, Pushes};
 use crate::tls::Proof;
 
-use super::{Access, Digest, Gate, Rules};
+use super::{Access, Authorizer, Digest, Rules};
 
 /// A node that refuses everything, but with an error of its own.
 #[derive(Clone, Debug, Default)]
@@ -75,11 +75,11 @@ fn access(mode: &str, may: &[String]) -> Arc<Access> {
     Arc::new(Access::new(PathBuf::new(), Secret::default(), rules(mode, "anyone", may)))
 }
 
-/// The error of the node behind the gate, or of the gate.
-fn call(gate: &Gate<Behind>, request: Request) -> ErrorCode {
-    match gate.call(request, CallOptions::default()).now_or_never().expect("it does not wait") {
+/// The error of the node behind the authorizer, or of the authorizer.
+fn call(authorizer: &Authorizer<Behind>, request: Request) -> ErrorCode {
+    match authorizer.call(request, CallOptions::default()).now_or_never().expect("it does not wait") {
         Err(error) => error.code,
-        // The gate answers this request itself.
+        // The authorizer answers this request itself.
         Ok(Response::ListRefusals(_)) => ErrorCode::NotReady,
         Ok(other) => panic!("{other:?}"),
     }
@@ -88,52 +88,53 @@ fn call(gate: &Gate<Behind>, request: Request) -> ErrorCode {
 #[test]
 fn each_command_passes_with_exactly_what_it_needs() {
     for request in requests() {
-        let grants = grants(&request);
+        let permissions = permissions(&request);
         let behind = Behind::default();
-        let open = Gate::new(behind.clone(), Some(access("enforce", &grants)));
-        assert_eq!(call(&open, request.clone()), ErrorCode::NotReady, "{request:?} with {grants:?}");
+        let open = Authorizer::new(behind.clone(), Some(access("enforce", &permissions)));
+        assert_eq!(call(&open, request.clone()), ErrorCode::NotReady, "{request:?} with {permissions:?}");
         let free = [Command::Status, Command::Survey, Command::Credit, Command::Unsubscribe];
-        assert_eq!(grants.is_empty(), free.contains(&request.command()), "{request:?}");
+        assert_eq!(permissions.is_empty(), free.contains(&request.command()), "{request:?}");
         behind.came.lock().unwrap().clear();
-        for left_out in 0..grants.len() {
-            let mut fewer = grants.clone();
+        for left_out in 0..permissions.len() {
+            let mut fewer = permissions.clone();
             let missing = fewer.remove(left_out);
-            let gate = Gate::new(behind.clone(), Some(access("enforce", &fewer)));
-            assert_eq!(call(&gate, request.clone()), ErrorCode::Forbidden, "{request:?} without {missing}");
+            let authorizer = Authorizer::new(behind.clone(), Some(access("enforce", &fewer)));
+            assert_eq!(call(&authorizer, request.clone()), ErrorCode::Forbidden, "{request:?} without {missing}");
         }
         assert!(behind.came.lock().unwrap().is_empty(), "{request:?} reached the node");
     }
 }
 
 #[test]
-fn the_grant_for_backups_writes_dirty_lines_back_and_deletes_nothing() {
-    let gate = Gate::new(Behind::default(), Some(access("enforce", &["cluster:backup".to_owned()])));
+fn the_permission_for_backups_writes_dirty_lines_back_and_deletes_nothing() {
+    let authorizer = Authorizer::new(Behind::default(), Some(access("enforce", &["cluster:backup".to_owned()])));
     for request in requests().into_iter().filter(|request| request.command().name().starts_with("Delete")) {
-        assert_eq!(call(&gate, request), ErrorCode::Forbidden);
+        assert_eq!(call(&authorizer, request), ErrorCode::Forbidden);
     }
-    assert_eq!(call(&gate, trine_protocol::cache::WriteBackAll { group: 0 }.into()), ErrorCode::NotReady);
+    assert_eq!(call(&authorizer, trine_protocol::cache::WriteBackAll { group: 0 }.into()), ErrorCode::NotReady);
 }
 
 #[test]
-fn the_grant_for_a_queue_ranks_nothing_below_its_partitions() {
-    let gate = Gate::new(Behind::default(), Some(access("enforce", &["queue:look a".to_owned()])));
+fn the_permission_for_a_queue_ranks_nothing_below_its_partitions() {
+    let authorizer = Authorizer::new(Behind::default(), Some(access("enforce", &["queue:look a".to_owned()])));
     let names = [QueueNames::Whole("a".into()), QueueNames::Alone("a#1".into()), QueueNames::Whole("a#1".into())];
-    let codes = names.map(|names| call(&gate, RankQueues { within: Some(names), ..RankQueues::default() }.into()));
+    let codes =
+        names.map(|names| call(&authorizer, RankQueues { within: Some(names), ..RankQueues::default() }.into()));
     assert_eq!(codes, [ErrorCode::NotReady, ErrorCode::NotReady, ErrorCode::Forbidden]);
 }
 
 #[test]
-fn a_hit_needs_the_grant_for_its_key() {
+fn a_hit_needs_the_permission_for_its_key() {
     for (key, reaches) in [("own", 1), ("foreign", 0)] {
         let behind = Behind::default();
-        let gate = Gate::new(behind.clone(), Some(access("enforce", &["cache:read own".to_owned()])));
-        gate.hit(&trine_protocol::cache::Get { key: key.into() }.into());
+        let authorizer = Authorizer::new(behind.clone(), Some(access("enforce", &["cache:read own".to_owned()])));
+        authorizer.hit(&trine_protocol::cache::Get { key: key.into() }.into());
         assert_eq!(behind.came.lock().unwrap().len(), reaches, "{key}");
     }
 }
 
 #[test]
-fn other_grants_do_not_help() {
+fn other_permissions_do_not_help() {
     for request in requests().into_iter().filter(|request| !request.needs().is_empty()) {
         let mut needed: Vec<Action> = request
             .needs()
@@ -149,8 +150,9 @@ fn other_grants_do_not_help() {
         needed.extend((request.command() == Command::WriteBackAll).then_some(Action::ClusterBackup));
         let others = Action::ALL.iter().filter(|action| !needed.contains(action));
         let all = |action: &Action| if action.has_names() { format!("{action} *") } else { action.to_string() };
-        let gate = Gate::new(Behind::default(), Some(access("enforce", &others.map(all).collect::<Vec<_>>())));
-        assert_eq!(call(&gate, request.clone()), ErrorCode::Forbidden, "{request:?}");
+        let authorizer =
+            Authorizer::new(Behind::default(), Some(access("enforce", &others.map(all).collect::<Vec<_>>())));
+        assert_eq!(call(&authorizer, request.clone()), ErrorCode::Forbidden, "{request:?}");
     }
 }
 
@@ -158,20 +160,20 @@ fn other_grants_do_not_help() {
 fn without_a_file_and_while_a_file_observes_everything_passes() {
     for request in requests() {
         for access in [None, Some(access("observe", &[]))] {
-            let gate = Gate::new(Behind::default(), access);
-            assert_eq!(call(&gate, request.clone()), ErrorCode::NotReady, "{request:?}");
-            assert_eq!(gate.permit(&request.needs()), Ok(()));
+            let authorizer = Authorizer::new(Behind::default(), access);
+            assert_eq!(call(&authorizer, request.clone()), ErrorCode::NotReady, "{request:?}");
+            assert_eq!(authorizer.permit(&request.needs()), Ok(()));
         }
     }
 }
 
 #[test]
-fn a_token_gives_the_rights_of_its_identity_as_long_as_the_file_says_so() {
+fn a_token_gives_the_permissions_of_its_identity_as_long_as_the_file_says_so() {
     let may = ["queue:send orders".to_owned()];
     let access = Arc::new(Access::new(PathBuf::new(), Secret::default(), rules("enforce", "billing", &may)));
-    let gate = Gate::new(Behind::default(), Some(Arc::clone(&access)));
+    let authorizer = Authorizer::new(Behind::default(), Some(Arc::clone(&access)));
     let admit = |name, secret: &'static str| {
-        gate.admit(&Credentials {
+        authorizer.admit(&Credentials {
             proof: &Proof::Nothing,
             name,
             secret: Some(secret.as_bytes()),
@@ -180,7 +182,7 @@ fn a_token_gives_the_rights_of_its_identity_as_long_as_the_file_says_so() {
         })
     };
     let enqueue = || Request::from(Enqueue { queue: "orders".into(), ..Enqueue::default() });
-    assert_eq!(call(&gate, enqueue()), ErrorCode::Forbidden, "nobody has said who it is");
+    assert_eq!(call(&authorizer, enqueue()), ErrorCode::Forbidden, "nobody has said who it is");
     for (name, secret) in [(None, "tokem"), (Some("sales"), "token")] {
         assert_eq!(admit(name, secret).err().map(|error| error.code), Some(ErrorCode::Unauthenticated), "{secret}");
     }
@@ -197,9 +199,10 @@ fn a_token_gives_the_rights_of_its_identity_as_long_as_the_file_says_so() {
 fn the_secret_of_the_cluster_and_its_nodes_may_do_everything() {
     let secret = Secret::from("sesame".to_owned());
     let access = Arc::new(Access::new(PathBuf::new(), secret, rules("enforce", "anyone", &[])));
-    let gate = Gate::new(Behind::default(), Some(access));
-    let admit =
-        |proof: &Proof, secret| gate.admit(&Credentials { proof, name: None, secret, is_asked: true, signed: None });
+    let authorizer = Authorizer::new(Behind::default(), Some(access));
+    let admit = |proof: &Proof, secret| {
+        authorizer.admit(&Credentials { proof, name: None, secret, is_asked: true, signed: None })
+    };
     let node = Proof::Node("node1".into());
     for (proof, secret) in [(&Proof::Nothing, Some(&b"sesame"[..])), (&node, None)] {
         let admitted = admit(proof, secret).unwrap().expect("there is a file");
@@ -211,11 +214,13 @@ fn the_secret_of_the_cluster_and_its_nodes_may_do_everything() {
 }
 
 #[test]
-fn without_a_file_a_port_that_demands_proof_serves_whoever_gives_any() {
+fn without_a_file_a_port_that_requires_authentication_serves_every_authenticated_client() {
     let admit = |own: &str, proof: &Proof, secret: &'static str| {
         let access = Access::of_proof(Secret::from(own.to_owned()));
         let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), is_asked: true, signed: None };
-        Gate::new(Behind::default(), Some(Arc::new(access))).admit(&shown).map(|gate| gate.expect("it judges"))
+        Authorizer::new(Behind::default(), Some(Arc::new(access)))
+            .admit(&shown)
+            .map(|authorizer| authorizer.expect("it judges"))
     };
     let (node, client) = (Proof::Node("node1".into()), Proof::Client("billing".into()));
     for (own, proof, secret, all) in [
@@ -226,12 +231,12 @@ fn without_a_file_a_port_that_demands_proof_serves_whoever_gives_any() {
         ("", &Proof::Nothing, "", false),
         ("", &Proof::Nothing, "of another cluster", false),
     ] {
-        let gate = admit(own, proof, secret).unwrap();
+        let authorizer = admit(own, proof, secret).unwrap();
         for request in requests() {
             let want = if all || request.needs().is_empty() { ErrorCode::NotReady } else { ErrorCode::Forbidden };
-            assert_eq!(call(&gate, request.clone()), want, "{proof:?}, {secret:?}: {request:?}");
+            assert_eq!(call(&authorizer, request.clone()), want, "{proof:?}, {secret:?}: {request:?}");
         }
-        let metrics = gate.permit(&[Need::Somewhere(Action::NodeMetrics)]);
+        let metrics = authorizer.permit(&[Need::Somewhere(Action::NodeMetrics)]);
         assert_eq!(metrics.is_ok(), all, "{metrics:?}");
         assert!(all || metrics.unwrap_err().message.contains("trine cert client"));
     }
@@ -242,9 +247,9 @@ fn without_a_file_a_port_that_demands_proof_serves_whoever_gives_any() {
 async fn a_wait_ends_when_its_right_does() {
     let access = access("enforce", &["queue:take orders".to_owned()]);
     let behind = Behind { waits: true, ..Behind::default() };
-    let gate = Gate::new(behind.clone(), Some(Arc::clone(&access)));
+    let authorizer = Authorizer::new(behind.clone(), Some(Arc::clone(&access)));
     let dequeue = Dequeue { queue: "orders".into(), wait_ms: 20_000, ..Dequeue::default() };
-    let waiting = tokio::spawn(async move { gate.call(dequeue.into(), CallOptions::default()).await });
+    let waiting = tokio::spawn(async move { authorizer.call(dequeue.into(), CallOptions::default()).await });
     while behind.came.lock().unwrap().is_empty() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -258,10 +263,10 @@ async fn a_wait_ends_when_its_right_does() {
 #[test]
 fn what_was_refused_can_be_listed_by_those_who_may() {
     let access = access("enforce", &["cluster:access".to_owned()]);
-    let gate = Gate::new(Behind::default(), Some(access));
+    let authorizer = Authorizer::new(Behind::default(), Some(access));
     let enqueue = || Request::from(Enqueue { queue: "orders".into(), ..Enqueue::default() });
-    assert_eq!([call(&gate, enqueue()), call(&gate, enqueue())], [ErrorCode::Forbidden; 2]);
-    let answer = gate.call(ListRefusals {}.into(), CallOptions::default()).now_or_never();
+    assert_eq!([call(&authorizer, enqueue()), call(&authorizer, enqueue())], [ErrorCode::Forbidden; 2]);
+    let answer = authorizer.call(ListRefusals {}.into(), CallOptions::default()).now_or_never();
     let Some(Ok(Response::ListRefusals(listed))) = answer else { panic!("{answer:?}") };
     let times: u64 = listed.refusals.iter().map(|refusal| refusal.times).sum();
     assert_eq!((times, listed.refusals[0].need.as_str()), (2, "queue:send 'orders'"));
@@ -275,14 +280,14 @@ fn a_changed_file_counts_once_nobody_writes_to_it() {
     write("[identity.a]\n");
     let access = Access::open(path.clone(), Secret::default()).unwrap();
     let mut seen = None;
-    let mut look = || access.look(&mut seen);
-    assert_eq!([look(), look()], [Ok(false), Ok(false)]);
+    let mut poll = || access.poll(&mut seen);
+    assert_eq!([poll(), poll()], [Ok(false), Ok(false)]);
     write("[identity.b]\n");
-    assert_eq!(look(), Ok(false), "this may be half of it");
+    assert_eq!(poll(), Ok(false), "this may be half of it");
     write("[identity.b]\n[identity.c]\n");
-    assert_eq!([look(), look(), look()], [Ok(false), Ok(true), Ok(false)]);
+    assert_eq!([poll(), poll(), poll()], [Ok(false), Ok(true), Ok(false)]);
     write("");
-    assert!(look().unwrap_err().contains("is empty"));
+    assert!(poll().unwrap_err().contains("is empty"));
 }
 
 /// The error for a client that presents these credentials to a node with the secret `own`; None if it is admitted.

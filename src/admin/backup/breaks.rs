@@ -33,14 +33,14 @@ use super::source::unpacked;
 
 /// What a backup has in common with the next one of its cluster.
 #[derive(Clone, Debug)]
-pub(super) struct Trace {
+pub(super) struct Lineage {
     /// The log entries that the cluster had written. A log never shrinks. None if the backup may lack some.
     entries: Option<u64>,
     /// The incarnations of the nodes' data directories; empty if unknown.
     disks: BTreeSet<Incarnation>,
 }
 
-impl Trace {
+impl Lineage {
     /// Verifies a plain backup.
     pub(super) fn read(input: impl Read, is_complete: bool) -> Result<(Verified, Self), Damage> {
         let mut disks = BTreeSet::new();
@@ -92,13 +92,13 @@ fn write_note(folder: &Path, kind: &str, cluster_id: u64, note: &impl Serialize)
 }
 
 /// The number of the first backup that `new` continues. `earlier` are the directory's other backups.
-pub(super) fn first_of_series(folder: &Path, earlier: &[Name], new: &Name, trace: &Trace) -> u64 {
+pub(super) fn first_of_series(folder: &Path, earlier: &[Name], new: &Name, lineage: &Lineage) -> u64 {
     let id = new.cluster_id;
     let own: Vec<_> = earlier.iter().filter(|name| name.cluster_id == id).collect();
     let (first, mut entries) = read_note(folder, "series", id).unwrap_or_else(|| {
         // A copy of the directory may lack the notes. The series then goes back as far as the backups prove it.
         let encrypted = own.iter().rfind(|name| name.is_encrypted).copied();
-        let before = encrypted.max(last_before_break(folder, &own, trace.clone(), &[]));
+        let before = encrypted.max(last_before_break(folder, &own, lineage.clone(), &[]));
         before.inspect(|before| {
             print_error(&format!("nothing shows that {new} continues {before}, so that one stays, and all before it"))
         });
@@ -108,23 +108,23 @@ pub(super) fn first_of_series(folder: &Path, earlier: &[Name], new: &Name, trace
     let mut first = first.min(new.number);
     // Version 0.2.0 notes no disks.
     let of_last =
-        || own.iter().rev().take_while(|name| name.number >= first).find_map(|name| Trace::of(folder, name, &[]));
+        || own.iter().rev().take_while(|name| name.number >= first).find_map(|name| Lineage::of(folder, name, &[]));
     let disks = read_note(folder, "disks", id).or_else(|| Some(of_last()?.disks)).unwrap_or_default();
-    if !trace.continues(&Trace { entries: Some(entries), disks }) {
+    if !lineage.continues(&Lineage { entries: Some(entries), disks }) {
         print_error(&format!(
             "the cluster has begun again, or replaced all its disks, so all backups before {new} stay"
         ));
         (first, entries) = (new.number, 0);
     }
-    write_note(folder, "series", id, &(first, trace.entries.unwrap_or(entries)));
-    write_note(folder, "disks", id, &trace.disks);
+    write_note(folder, "series", id, &(first, lineage.entries.unwrap_or(entries)));
+    write_note(folder, "disks", id, &lineage.disks);
     first
 }
 
 /// The last of a cluster's `earlier` backups that the next one does not continue. Skips those that cannot be read.
-fn last_before_break<'a>(folder: &Path, earlier: &[&'a Name], mut later: Trace, keys: &[Key]) -> Option<&'a Name> {
+fn last_before_break<'a>(folder: &Path, earlier: &[&'a Name], mut later: Lineage, keys: &[Key]) -> Option<&'a Name> {
     earlier.iter().copied().rfind(|name| {
-        Trace::of(folder, name, keys).is_some_and(|older| !std::mem::replace(&mut later, older).continues(&later))
+        Lineage::of(folder, name, keys).is_some_and(|older| !std::mem::replace(&mut later, older).continues(&later))
     })
 }
 
@@ -161,7 +161,7 @@ fn before_new_beginning<'a>(folder: &Path, newest: &Checked, last: &Name, earlie
             earlier.iter().copied().rfind(|name| name.number < first)
         }
         // The note is of another backup, or a copy of the directory lacks it.
-        _ => last_before_break(folder, earlier, Trace::of(folder, last, &newest.source.keys)?, &newest.source.keys),
+        _ => last_before_break(folder, earlier, Lineage::of(folder, last, &newest.source.keys)?, &newest.source.keys),
     }
 }
 
@@ -196,7 +196,7 @@ mod tests {
                 folder.path(),
                 &[],
                 &name,
-                &Trace { entries: is_complete.then_some(entries), disks: disks.map(Incarnation).into() },
+                &Lineage { entries: is_complete.then_some(entries), disks: disks.map(Incarnation).into() },
             )
         });
         assert_eq!(firsts, [0, 0, 0, 4, 4, 6, 7, 7]);

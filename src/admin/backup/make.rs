@@ -14,7 +14,7 @@ use crate::terminal::output::{is_for_people, print_aside};
 use crate::terminal::{Exit, Failure, human, print_data, print_error};
 use crate::{clock, log_lines};
 
-use super::breaks::Trace;
+use super::breaks::Lineage;
 use super::keys::Recipients;
 use super::source::unpacked;
 use super::spool::Spool;
@@ -27,7 +27,7 @@ pub(super) struct Made {
     pub(super) is_complete: bool,
     /// Whether a group of a running cluster had no leader.
     lacks_leader: bool,
-    pub(super) trace: Trace,
+    pub(super) lineage: Lineage,
     stored_bytes: u64,
 }
 
@@ -82,15 +82,15 @@ pub(super) async fn make(
     mut file: File,
     folder: &Path,
 ) -> Result<Made, Failure> {
-    let place: &Path = if is_stream(&args.file) { folder } else { &args.file };
-    let unwritable = |error| unusable(place, &error);
+    let destination: &Path = if is_stream(&args.file) { folder } else { &args.file };
+    let unwritable = |error| unusable(destination, &error);
     let mut spool = None;
     if args.compress || args.is_series() || !recipients.is_empty() {
         spool = Some(Spool::new(tempfile::tempfile_in(folder).map_err(unwritable)?, recipients));
     }
     let out: &mut dyn Cut = if let Some(spool) = &mut spool { spool } else { &mut file };
     let (backup, lacks_leader) = if args.data_dir.is_empty() {
-        running::write(&args.client, place, out).await?
+        running::write(&args.client, destination, out).await?
     } else {
         let nodes = stopped::open(&args.data_dir).await?;
         stopped::check_groups(&nodes, &[], "name the data directory of a node that has one with another --data-dir")?;
@@ -101,21 +101,21 @@ pub(super) async fn make(
         backup.summary.missing.is_empty() && (backup.summary.stale.is_empty() || !args.data_dir.is_empty());
     // In another thread, so that this one hears signals.
     let finishing = tokio::task::spawn_blocking(move || {
-        let (trace, stored_bytes) = finish(spool, &file, &backup, is_complete)?;
-        io::Result::Ok(Made { file, backup, is_complete, lacks_leader, trace, stored_bytes })
+        let (lineage, stored_bytes) = finish(spool, &file, &backup, is_complete)?;
+        io::Result::Ok(Made { file, backup, is_complete, lacks_leader, lineage, stored_bytes })
     });
     finishing.await.unwrap_or_else(|error| Err(error.into())).map_err(unwritable)
 }
 
-/// Completes the file and reads it back. Returns its trace and its length.
-fn finish(spool: Option<Spool>, mut file: &File, written: &Verified, is_complete: bool) -> io::Result<(Trace, u64)> {
+/// Completes the file and reads it back. Returns its lineage and its length.
+fn finish(spool: Option<Spool>, mut file: &File, written: &Verified, is_complete: bool) -> io::Result<(Lineage, u64)> {
     let key = spool.map_or(Ok(None), |spool| spool.finish(file))?;
     file.sync_all()?;
     // The bytes should come from the disk. Where that cannot be had, those in memory are still checked.
     let _ = trine_platform::drop_cached(file);
     file.rewind()?;
-    let why = match Trace::read(unpacked(file, key.as_slice())?, is_complete) {
-        Ok((read, trace)) if read.digest == written.digest => return Ok((trace, file.metadata()?.len())),
+    let why = match Lineage::read(unpacked(file, key.as_slice())?, is_complete) {
+        Ok((read, lineage)) if read.digest == written.digest => return Ok((lineage, file.metadata()?.len())),
         Ok(_) => "it has another digest".to_owned(),
         Err(damage) => damage.to_string(),
     };
@@ -123,7 +123,7 @@ fn finish(spool: Option<Spool>, mut file: &File, written: &Verified, is_complete
 }
 
 impl Made {
-    /// Tells the cluster and the operator of a backup that has reached its place.
+    /// Tells the cluster and the operator of a backup that has reached its destination.
     pub(super) async fn announce(&self, args: &BackupArgs, path: &Path) -> Result<Exit, Failure> {
         warn_of_gaps(&self.backup.summary);
         let mut object = object(if self.is_complete { "complete" } else { "incomplete" }, path, &self.backup);

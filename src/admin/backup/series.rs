@@ -113,7 +113,7 @@ async fn add(args: &BackupArgs) -> Result<Exit, Failure> {
     let name = Name { number, begun, cluster_id, is_complete: made.is_complete, is_encrypted };
     let path = args.file.join(name.to_string());
     partial.named(&path).keep(&made.file, true).map_err(unwritable)?;
-    let first = breaks::first_of_series(&args.file, &names, &name, &made.trace);
+    let first = breaks::first_of_series(&args.file, &names, &name, &made.lineage);
     names.push(name);
     names.retain(|name| name.number >= first);
     for old in folder::surplus(&names, cluster_id, args.keep.unwrap_or(u32::MAX)) {

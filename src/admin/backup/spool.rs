@@ -29,7 +29,7 @@ pub(super) struct Spool {
 }
 
 struct Piece {
-    place: Range<u64>,
+    range: Range<u64>,
     key: Option<Key>,
 }
 
@@ -53,14 +53,14 @@ impl Spool {
             gzip.write_all(&self.rest)?;
             gzip.finish().map(drop)
         })?;
-        self.pieces.push(Piece { place: start..self.file.stream_position()?, key });
+        self.pieces.push(Piece { range: start..self.file.stream_position()?, key });
         self.rest.clear();
         Ok(())
     }
 
-    fn compressed(&self, Piece { place, key }: &Piece) -> io::Result<Vec<u8>> {
-        let mut stored = vec![0; (place.end - place.start) as usize];
-        self.file.read_exact_at(&mut stored, place.start)?;
+    fn compressed(&self, Piece { range, key }: &Piece) -> io::Result<Vec<u8>> {
+        let mut stored = vec![0; (range.end - range.start) as usize];
+        self.file.read_exact_at(&mut stored, range.start)?;
         let mut compressed = Vec::new();
         decrypted(stored.as_slice(), key.as_slice())?.read_to_end(&mut compressed)?;
         Ok(compressed)
@@ -88,7 +88,7 @@ impl Cut for Spool {
             let compressed = self.compressed(piece)?;
             self.rest.clear();
             GzDecoder::new(compressed.as_slice()).read_to_end(&mut self.rest)?;
-            self.file.cut(piece.place.start)?;
+            self.file.cut(piece.range.start)?;
             self.pieces.truncate(whole);
         }
         self.rest.cut(bytes - self.pieces.len() as u64 * PIECE_BYTES as u64)
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_at_any_place_of_a_piece_takes_back_exactly_what_follows() {
+    fn a_cut_at_any_offset_of_a_piece_takes_back_exactly_what_follows() {
         const P: usize = PIECE_BYTES;
         for recipients in [Recipients::default(), recipients()] {
             let mut spool = Spool::new(tempfile::tempfile().unwrap(), recipients);
@@ -138,11 +138,11 @@ mod tests {
         let key = spool.finish(&mut stored).unwrap();
         let refused = read(&std::fs::read(file.path()).unwrap(), &[]).unwrap_err();
         assert!(refused.to_string().contains("encrypted"), "{refused}");
-        for place in (30..stored.len()).step_by(13) {
+        for offset in (30..stored.len()).step_by(13) {
             let mut damaged = stored.clone();
-            damaged[place] ^= 1;
-            assert!(read(&damaged, key.as_slice()).is_err(), "a bit of byte {place}");
-            assert!(read(&stored[..place], key.as_slice()).is_err(), "an end at {place}");
+            damaged[offset] ^= 1;
+            assert!(read(&damaged, key.as_slice()).is_err(), "a bit of byte {offset}");
+            assert!(read(&stored[..offset], key.as_slice()).is_err(), "an end at {offset}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The file of a certificate authority: its certificate and its key. A successor's file also has a **link**, which is
-//! its own certificate signed by the previous authority, and the previous authority's certificate.
+//! The file of a certificate authority (CA): its certificate and its key. A successor's file also has a **link**, which
+//! is its own certificate signed by the previous CA, and the previous CA's certificate.
 //!
-//! A certificate chain with the link is accepted where only the previous authority is trusted, so files can be replaced
+//! A certificate chain with the link is accepted where only the previous CA is trusted, so files can be replaced
 //! in any order.
 
 use std::error::Error;
@@ -21,23 +21,23 @@ use crate::terminal::Failure;
 
 use super::{common_name, failed, in_days, set_dates};
 
-const MISSING: &str = "Make an authority with `trine cert authority`, or name yours with --authority: that of `trine up \
+const MISSING: &str = "Make a CA with `trine cert authority`, or name yours with --authority: that of `trine up \
                        --secure` is tls/authority.pem in its data directory, by default trine-data/tls/authority.pem";
-const FOREIGN: &str = "this is not an authority that `trine cert authority` has made";
+const FOREIGN: &str = "this is not a CA that `trine cert authority` has made";
 
-/// An authority that can sign.
-pub(super) struct Authority {
+/// A CA that can sign.
+pub(super) struct CertificateAuthority {
     pub(super) cluster: String,
     /// The expiry, in seconds since 1970.
     pub(super) ends: u64,
     pub(super) issuer: Issuer<'static, KeyPair>,
-    /// The authority's certificate, in PEM.
+    /// The CA's certificate, in PEM.
     pub(super) certificate: String,
-    /// The link and the previous authority's certificate, in PEM; empty for a first authority.
+    /// The link and the previous CA's certificate, in PEM; empty for a first CA.
     pub(super) previous: String,
 }
 
-impl Authority {
+impl CertificateAuthority {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let read = || match fs::read(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Err(format!("{error}. {MISSING}").into()),
@@ -53,7 +53,7 @@ impl Authority {
         let about = Certificate::read(&own)?;
         let cluster = about.subject.strip_suffix(DOMAIN).and_then(|name| name.strip_suffix('.')).ok_or(FOREIGN)?;
         if about.ends <= clock::wall_seconds() {
-            return Err(format!("the authority ended on {}: make a new one", date(about.ends)).into());
+            return Err(format!("the CA ended on {}: make a new one", date(about.ends)).into());
         }
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
         let key = KeyPair::try_from(&key.map_err(|_| format!("there is no private key: {}", saved::PEM_EXPECTED))?)?;
@@ -65,7 +65,7 @@ impl Authority {
         Ok(Self { cluster: cluster.to_owned(), ends: about.ends, issuer, certificate, previous })
     }
 
-    /// The file of a cluster's first authority.
+    /// The file of a cluster's first CA.
     pub(super) fn first(cluster: &str, days: u32) -> Result<String, rcgen::Error> {
         let key = KeyPair::generate()?;
         let mut params = first_of(cluster);
@@ -73,7 +73,7 @@ impl Authority {
         Ok(params.self_signed(&key)?.pem() + &key.serialize_pem())
     }
 
-    /// The file of this authority's successor.
+    /// The file of this CA's successor.
     pub(super) fn next(&self, days: u32) -> Result<String, rcgen::Error> {
         let key = KeyPair::generate()?;
         let mut params = next_of(&self.cluster, &key);

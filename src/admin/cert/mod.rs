@@ -1,14 +1,14 @@
 //! `trine cert`: makes the certificates of a cluster, and shows the identity in one.
 //!
-//! Each certificate is in one file together with its key and the authority's certificate, so there is one file to copy
+//! Each certificate is in one file together with its key and the CA's certificate, so there is one file to copy
 //! and one to name. Only its owner can read the file.
 //!
 //! # Invariants
 //! - No file is ever replaced: a lost key cannot be made again.
-//! - No certificate outlives its authority.
+//! - No certificate outlives its CA.
 //!
 //! # Caveats
-//! - The holder of the authority's file can make a node's certificate, and with it do everything.
+//! - The holder of the CA's file can make a node's certificate, and with it do everything.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -31,7 +31,7 @@ use crate::tls::{Lists, Owner, key_digest};
 
 use crate::terminal::{Exit, Failure, print_prose};
 
-use authority::Authority;
+use authority::CertificateAuthority;
 
 mod authority;
 
@@ -40,17 +40,17 @@ const BEGINS_EARLIER: Duration = Duration::from_secs(3_600);
 /// Longest wait for a node whose certificate is shown.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 const DAY_SECONDS: u64 = 86_400;
-/// Days for which an authority is valid.
-const AUTHORITY_DAYS: u32 = 3_650;
+/// Days for which a CA is valid.
+const CA_DAYS: u32 = 3_650;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertCommand {
-    /// Makes the authority of a cluster, which signs the certificates of nodes and clients.
+    /// Makes the certificate authority (CA) of a cluster, which signs the certificates of nodes and clients.
     Authority {
         /// Name of the cluster: letters, digits and '-'.
         #[arg(long, default_value = "main", value_name = "NAME", value_parser = label)]
         cluster: String,
-        /// Make the successor of the authority in this file. Certificates of both accept each other [default:
+        /// Make the successor of the CA in this file. Certificates of both accept each other [default:
         /// authority.pem]
         #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "authority.pem", conflicts_with = "cluster")]
         next: Option<PathBuf>,
@@ -58,11 +58,11 @@ pub(crate) enum CertCommand {
         /// with --next]
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
-        /// Days until the authority expires.
-        #[arg(long, default_value_t = AUTHORITY_DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+        /// Days until the CA expires.
+        #[arg(long, default_value_t = CA_DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
     },
-    /// Makes the certificate of a node, with its key and the authority's certificate in the same file.
+    /// Makes the certificate of a node, with its key and the CA's certificate in the same file.
     Node {
         /// Name of the node, as in --node.
         name: NodeId,
@@ -96,10 +96,10 @@ pub(crate) enum CertCommand {
 /// How a certificate is signed, and where it goes.
 #[derive(Debug, Args)]
 pub(crate) struct SigningArgs {
-    /// File of the authority, as `trine cert authority` writes it.
+    /// File of the CA, as `trine cert authority` writes it.
     #[arg(long, default_value = "authority.pem", value_name = "FILE")]
     authority: PathBuf,
-    /// With an authority of --next: do not trust the one before it any more, in this certificate and in all later ones.
+    /// With a CA of --next: do not trust the one before it any more, in this certificate and in all later ones.
     #[arg(long)]
     drop_previous: bool,
     /// File to write; by default, NAME.pem.
@@ -114,13 +114,13 @@ impl CertCommand {
     pub(crate) async fn run(self) -> Result<Exit, Failure> {
         match self {
             Self::Authority { cluster, next, out, days } => {
-                let (text, cluster, file) = match next.as_deref().map(Authority::read).transpose()? {
+                let (text, cluster, file) = match next.as_deref().map(CertificateAuthority::read).transpose()? {
                     Some(previous) => (previous.next(days), previous.cluster, "next.pem"),
-                    None => (Authority::first(&cluster, days), cluster, "authority.pem"),
+                    None => (CertificateAuthority::first(&cluster, days), cluster, "authority.pem"),
                 };
                 let out = out.unwrap_or_else(|| file.into());
-                write(&out, &text.map_err(failed("cannot make the authority"))?)?;
-                print_prose(&format!("{}: the authority of cluster {cluster}\n", out.display()))?;
+                write(&out, &text.map_err(failed("cannot make the CA"))?)?;
+                print_prose(&format!("{}: the CA of cluster {cluster}\n", out.display()))?;
             }
             Self::Node { name, hosts, signing } => print_prose(&signing.node(name.as_str(), hosts)?)?,
             Self::Client { name, signing } => print_prose(&signing.client(&name)?)?,
@@ -134,20 +134,20 @@ impl CertCommand {
 }
 
 /// Makes the missing certificates of a cluster on this machine: `authority.pem`, `client.pem`, and one for each node.
-/// They expire with the authority.
+/// They expire with the CA.
 ///
 /// # Errors
 /// If a certificate cannot be made or written.
 pub(crate) fn make_missing<'a>(directory: &Path, nodes: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
     let signer = directory.join("authority.pem");
     if !signer.exists() {
-        write(&signer, &Authority::first("main", AUTHORITY_DAYS).map_err(failed("cannot make the authority"))?)?;
+        write(&signer, &CertificateAuthority::first("main", CA_DAYS).map_err(failed("cannot make the CA"))?)?;
     }
     let signing = |out: &Path| SigningArgs {
         authority: signer.clone(),
         drop_previous: false,
         out: Some(out.into()),
-        days: AUTHORITY_DAYS,
+        days: CA_DAYS,
     };
     let client = directory.join("client.pem");
     if !client.exists() {
@@ -180,16 +180,16 @@ impl SigningArgs {
         self.make(name, names, vec![ExtendedKeyUsagePurpose::ClientAuth])
     }
 
-    /// Makes a certificate with the names that it has in the authority's cluster, and writes it.
+    /// Makes a certificate with the names that it has in the CA's cluster, and writes it.
     fn make(
         self,
         subject: &str,
         names: impl FnOnce(&str) -> Vec<String>,
         usages: Vec<ExtendedKeyUsagePurpose>,
     ) -> Result<String, Failure> {
-        let authority = Authority::read(&self.authority)?;
-        let cluster = &authority.cluster;
-        let ends = in_days(self.days).min(authority.ends);
+        let ca = CertificateAuthority::read(&self.authority)?;
+        let cluster = &ca.cluster;
+        let ends = in_days(self.days).min(ca.ends);
         let signed = || {
             let own = KeyPair::generate()?;
             let mut params = CertificateParams::new(names(cluster))?;
@@ -198,27 +198,27 @@ impl SigningArgs {
             params.extended_key_usages = usages;
             params.use_authority_key_identifier_extension = true;
             set_dates(&mut params, ends);
-            Ok::<_, rcgen::Error>((params.signed_by(&own, &authority.issuer)?, own.serialize_pem()))
+            Ok::<_, rcgen::Error>((params.signed_by(&own, &ca.issuer)?, own.serialize_pem()))
         };
         let (certificate, own_key) = signed().map_err(failed("cannot make the certificate"))?;
         let key = key_digest(certificate.der()).map_err(failed("cannot make the certificate"))?;
-        let previous = if self.drop_previous { "" } else { &authority.previous };
+        let previous = if self.drop_previous { "" } else { &ca.previous };
         let out = self.out.unwrap_or_else(|| format!("{subject}.pem").into());
-        write(&out, &(certificate.pem() + &own_key + previous + &authority.certificate))?;
-        if self.drop_previous && !authority.previous.is_empty() {
-            forget_previous(&self.authority, &authority)?;
+        write(&out, &(certificate.pem() + &own_key + previous + &ca.certificate))?;
+        if self.drop_previous && !ca.previous.is_empty() {
+            forget_previous(&self.authority, &ca)?;
         }
         Ok(format!("{}: {subject} of cluster {cluster}, until {}\nkey {key}\n", out.display(), date(ends)))
     }
 }
 
-/// Removes the previous authority from an authority's file. A later renewal would otherwise trust that authority again,
+/// Removes the previous CA from a CA's file. A later renewal would otherwise trust that CA again,
 /// and with it a stolen key.
-fn forget_previous(path: &Path, authority: &Authority) -> Result<(), Failure> {
-    let what = format!("cannot take the previous authority out of {}", path.display());
+fn forget_previous(path: &Path, ca: &CertificateAuthority) -> Result<(), Failure> {
+    let what = format!("cannot take the previous CA out of {}", path.display());
     let path = fs::canonicalize(path).map_err(failed(&what))?;
     let new = path.with_extension(format!("new-{}", std::process::id()));
-    write(&new, &(authority.certificate.clone() + &authority.issuer.key().serialize_pem()))?;
+    write(&new, &(ca.certificate.clone() + &ca.issuer.key().serialize_pem()))?;
     // The file has the only copy of the key.
     File::open(&new).and_then(|file| file.sync_all()).and_then(|()| fs::rename(&new, &path)).map_err(failed(&what))
 }
@@ -258,7 +258,7 @@ async fn show(what: &str, judging: Option<&Path>, lists: &Lists) -> Result<Strin
     if path.exists() {
         let shown = Files::read(path).and_then(|files| files.certificates()).map_err(Failure::failed)?;
         if shown.chain().is_empty() {
-            let line = format!("{what} has the certificate of an authority alone, which names no node or client");
+            let line = format!("{what} has the certificate of a CA alone, which names no node or client");
             return Err(Failure::refused(line));
         }
         shown.connector().map_err(Failure::refused)?;
@@ -291,7 +291,7 @@ fn describe(lists: &Lists, judge: &Certificates, chain: &[CertificateDer<'_>], s
     let (ends, own) = (judge.ends(chain, side, clock::wall_seconds()), Certificate::read(&chain[0])?.ends);
     let mut lines = format!("{title}, until {}\nkey {key}\n", date(ends));
     if ends < own {
-        lines += &format!("an authority in its chain ends then; the certificate itself ends on {}\n", date(own));
+        lines += &format!("a CA in its chain ends then; the certificate itself ends on {}\n", date(own));
     }
     Ok(lines)
 }

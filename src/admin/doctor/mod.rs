@@ -92,13 +92,13 @@ fn paragraph(Finding { severity, check, text, advice }: &Finding) -> String {
 
 fn summary(visit: &Visit) -> String {
     let counted = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
-    let has_grants = visit.answers.values().flatten().any(|status| !status.security.access_digest.is_empty());
+    let has_access_file = visit.answers.values().flatten().any(|status| !status.security.access_digest.is_empty());
     format!(
         "checked {}, {} and {}{}: {}",
         counted(visit.nodes(), "node"),
         counted(visit.links(), "link"),
         counted(visit.queues, "queue"),
-        if has_grants { " that this client may look at" } else { "" },
+        if has_access_file { " that this client may look at" } else { "" },
         if visit.findings.is_empty() { "no finding".to_owned() } else { counted(visit.findings.len(), "finding") }
     )
 }

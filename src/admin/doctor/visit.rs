@@ -95,7 +95,7 @@ async fn measure(answers: &Answers, clients: &BTreeMap<String, Client>) -> (Meas
         let cause = match &failure {
             _ if is_old(status) => ("versions before 0.2.0 do not tell", "upgrade all nodes"),
             Some(error) if error.code == ErrorCode::Forbidden => {
-                (error.message.as_str(), "ask with the grant `node:metrics`")
+                (error.message.as_str(), "ask with the permission `node:metrics`")
             }
             Some(error) => (error.message.as_str(), "ask again"),
             None => ("no answer within a second", "ask again"),

@@ -252,9 +252,9 @@ impl<'a> Restore<'a> {
             }
             let found = backup.groups.get(group as usize).zip(surveys.get(group as usize));
             let Some((end, survey)) = found.filter(|_| votes(group)) else { return Ok(()) };
-            let kept = changes.into_iter().filter_map(|change| survey.cleanse(change).transpose());
-            let kept = kept.collect::<Result<Vec<_>, _>>().map_err(|bad| bad.to_string())?;
-            restoring.put(GroupId(group), &successor.meta(end), kept).map_err(|error| error.to_string())
+            let cleansed = changes.into_iter().filter_map(|change| survey.cleanse(change).transpose());
+            let cleansed = cleansed.collect::<Result<Vec<_>, _>>().map_err(|bad| bad.to_string())?;
+            restoring.put(GroupId(group), &successor.meta(end), cleansed).map_err(|error| error.to_string())
         });
         let again = again.map_err(|damage| Failure::failed(format!("{}: {damage}", source.path.display())))?;
         if again.digest != backup.digest {

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - The node knows no address but its own, on loopback. It inherits no variable, so no Redis and no file of settings,
-//!   and it demands a secret that only this process has.
+//!   and it requires a secret that only this process has.
 //! - The node ends with this process. The directory is removed, after a kill by the next rehearsal.
 
 use std::fs::{self, File};

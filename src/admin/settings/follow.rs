@@ -11,8 +11,8 @@ use crate::config::CACHE_MB_DEFAULT;
 
 use super::file::SettingsFile;
 
-/// A look by path also follows a file that an editor or the kubelet has replaced.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// Polling by path also follows a file that an editor or the kubelet has replaced.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The keys that need no restart.
 pub(super) const FOLLOWED: [&str; 2] = ["log", "cache-mb"];
@@ -34,7 +34,7 @@ pub(crate) async fn follow(
         is_refused.store(now.is_err(), Ordering::Relaxed);
         match &now {
             _ if last.as_ref() == Some(&now) => {}
-            Err(why) => tracing::warn!("{why}. The node keeps its settings; mend the file before the next start"),
+            Err(why) => tracing::warn!("{why}. The node keeps its settings; fix the file before the next start"),
             Ok(values) => {
                 if let Some(filter) = &mut filter {
                     filter.change(values.get("log").and_then(|values| values.first()).map_or("info", String::as_str));
@@ -50,7 +50,7 @@ pub(crate) async fn follow(
                 }
             }
         }
-        // A file that is half written must evict nothing, so the bound waits for a second look.
+        // A file that is half written must evict nothing, so the bound waits for a second poll.
         if let (Ok(values), Some(known)) = (&now, &cache_mb)
             && last.as_ref() == Some(&now)
         {
@@ -63,7 +63,7 @@ pub(crate) async fn follow(
             }
         }
         last = Some(now);
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) use directory::{cluster_around, is_ours, mark_restored, may_restore, 
 use plan::Plan;
 pub(crate) use plan::members;
 
-/// Milliseconds before a node that exited is restarted, so that one that always fails does not use up the processor.
+/// Milliseconds before a node that exited is restarted, so that one that always fails does not use up the CPU.
 const RESTART_MS: u64 = 2_000;
 /// Most nodes of a cluster on one machine.
 pub(crate) const NODES_MAX: u8 = 7;
@@ -74,7 +74,7 @@ pub(crate) struct UpArgs {
     /// Number of nodes, 1 to 7; the cluster keeps working while more than half of them run.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=i64::from(NODES_MAX)))]
     pub(crate) nodes: u8,
-    /// Whether `nodes` is only the default, which gives way to a cluster in the directory.
+    /// Whether `nodes` is only the default, which a cluster in the directory overrides.
     #[arg(skip)]
     pub(crate) takes_any_nodes: bool,
     /// Directory for the data and logs of the nodes.
@@ -95,7 +95,7 @@ pub(crate) struct UpArgs {
     /// nodes.
     #[arg(long, env = "TRINE_ALL_INTERFACES")]
     pub(crate) all_interfaces: bool,
-    /// Demand TLS from nodes, clients and HTTP, with certificates that are made in the data directory.
+    /// Require TLS from nodes, clients and HTTP, with certificates that are made in the data directory.
     #[arg(long)]
     pub(crate) secure: bool,
     /// Do not restart a node that exits.
@@ -279,7 +279,7 @@ impl Cluster {
             self.kill.cancel();
             std::future::pending().await
         };
-        let ending = async {
+        let all_exited = async {
             let mut clean = true;
             while let Some(ended) = self.nodes.join_next().await {
                 clean &= ended.unwrap_or(false);
@@ -287,7 +287,7 @@ impl Cluster {
             clean
         };
         let clean = tokio::select! {
-            clean = ending => clean,
+            clean = all_exited => clean,
             never = killing => never,
         };
         if clean { Exit::Done } else { Exit::Failed }

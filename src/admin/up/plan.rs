@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secure_cluster_demands_tls_everywhere_and_says_how_to_reach_it() {
+    fn a_secure_cluster_requires_tls_everywhere_and_says_how_to_reach_it() {
         let plan = plan("--secure --data-dir /d");
         let args = parse_flags::<Serve>(&plan.nodes[1].arguments).unwrap().serve;
         let config = crate::config::ServeConfig::new(args).unwrap();

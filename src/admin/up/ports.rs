@@ -12,7 +12,7 @@ use crate::terminal::{Failure, print_error};
 const SUGGESTIONS_MAX: u16 = 500;
 
 /// A port that cannot be used.
-struct Taken {
+struct PortInUse {
     port: u16,
     use_for: String,
     /// Whether `--no-compat-ports` does without it.
@@ -26,9 +26,9 @@ struct Taken {
 /// One line with the first port that is taken, how many more are, and an offset at which all are free.
 pub(super) fn check(args: &UpArgs) -> Result<(), Failure> {
     let offset = args.port_offset;
-    let taken = taken(args, offset);
-    let Some(first) = taken.first() else { return Ok(()) };
-    let more = if taken.len() > 1 { format!(" (and {} more)", taken.len() - 1) } else { String::new() };
+    let ports_in_use = ports_in_use(args, offset);
+    let Some(first) = ports_in_use.first() else { return Ok(()) };
+    let more = if ports_in_use.len() > 1 { format!(" (and {} more)", ports_in_use.len() - 1) } else { String::new() };
     let why = match first.why.kind() {
         ErrorKind::AddrInUse => "is in use".to_owned(),
         _ => format!("cannot be used: {}", first.why),
@@ -39,7 +39,7 @@ pub(super) fn check(args: &UpArgs) -> Result<(), Failure> {
         Some(step) => format!("stop the program that uses it, or try --port-offset {step}"),
         None => "stop the program that uses it, or choose another --port-offset".to_owned(),
     };
-    let only_compat_ports = taken.iter().all(|taken| taken.is_compat);
+    let only_compat_ports = ports_in_use.iter().all(|ports_in_use| ports_in_use.is_compat);
     let flag = if only_compat_ports { "add --no-compat-ports, " } else { "" };
     let line = format!("port {} for {} {why}{more}: {flag}{advice}", first.port, first.use_for);
     Err(Failure::failed(line))
@@ -61,7 +61,7 @@ pub(super) async fn leave_out_taken_sqs(plan: &mut Plan) {
 
 /// Whether no port is in use.
 pub(super) fn are_free(args: &UpArgs) -> bool {
-    taken(args, args.port_offset).iter().all(|taken| taken.why.kind() != ErrorKind::AddrInUse)
+    ports_in_use(args, args.port_offset).iter().all(|ports_in_use| ports_in_use.why.kind() != ErrorKind::AddrInUse)
 }
 
 /// Whether two clusters with these offsets may need the same port: at a distance of 100, one listens for clients where
@@ -72,14 +72,14 @@ fn collide(one: u16, other: u16) -> bool {
 }
 
 fn is_free(args: &UpArgs, offset: u16) -> bool {
-    offset <= PORT_OFFSET_MAX && taken(args, offset).is_empty()
+    offset <= PORT_OFFSET_MAX && ports_in_use(args, offset).is_empty()
 }
 
 /// All ports that cannot be used. The others stay bound until all are checked, so that a port with two uses
 /// counts as taken.
-fn taken(args: &UpArgs, offset: u16) -> Vec<Taken> {
+fn ports_in_use(args: &UpArgs, offset: u16) -> Vec<PortInUse> {
     let mut held = Vec::new();
-    let mut taken = Vec::new();
+    let mut ports_in_use = Vec::new();
     for number in 1..=args.nodes {
         for (purpose, base) in PORTS {
             let is_compat = COMPAT_PORTS.contains(&base);
@@ -89,11 +89,13 @@ fn taken(args: &UpArgs, offset: u16) -> Vec<Taken> {
             let port = port(base, number, offset);
             match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                 Ok(listener) => held.push(listener),
-                Err(why) => taken.push(Taken { port, use_for: format!("{purpose} of node{number}"), is_compat, why }),
+                Err(why) => {
+                    ports_in_use.push(PortInUse { port, use_for: format!("{purpose} of node{number}"), is_compat, why })
+                }
             }
         }
     }
-    taken
+    ports_in_use
 }
 
 #[cfg(test)]

@@ -109,10 +109,10 @@ impl Arguments {
 /// Checks the fields of a query. Names that are not among the fields stay in `pairs`.
 pub(crate) fn check_query(fields: &[Field], pairs: &mut BTreeMap<String, String>, out: &mut Checked) {
     for field in fields {
-        let place = [Part::Name("query"), Part::Name(field.name)];
+        let location = [Part::Name("query"), Part::Name(field.name)];
         match pairs.remove(field.name) {
-            None => out.absent(field, &place),
-            Some(text) => match from_text(field, &text, &place) {
+            None => out.absent(field, &location),
+            Some(text) => match from_text(field, &text, &location) {
                 Ok(argument) => out.put(field, argument),
                 Err(problem) => out.problems.push(problem),
             },
@@ -123,12 +123,12 @@ pub(crate) fn check_query(fields: &[Field], pairs: &mut BTreeMap<String, String>
 /// Checks the fields of a body. Names that are not among the fields stay in `members`.
 pub(crate) fn check_body(fields: &[Field], members: &mut BTreeMap<String, Box<RawValue>>, out: &mut Checked) {
     for field in fields {
-        let place = [Part::Name("body"), Part::Name(field.name)];
+        let location = [Part::Name("body"), Part::Name(field.name)];
         // Null counts as absent for an optional field, because many serializers write null for "nothing".
         let may_be_null = field.presence == Presence::Optional;
         match members.remove(field.name).filter(|value| !(may_be_null && value.get() == "null")) {
-            None => out.absent(field, &place),
-            Some(value) => match from_json(field, value, &place) {
+            None => out.absent(field, &location),
+            Some(value) => match from_json(field, value, &location) {
                 Ok(argument) => out.put(field, argument),
                 Err(problem) => out.problems.push(problem),
             },
@@ -148,9 +148,9 @@ impl Checked {
         self.arguments.0.insert(field.name, argument);
     }
 
-    fn absent(&mut self, field: &Field, place: &[Part]) {
+    fn absent(&mut self, field: &Field, location: &[Part]) {
         match field.presence {
-            Presence::Required => self.problems.push(Problem::missing(place)),
+            Presence::Required => self.problems.push(Problem::missing(location)),
             Presence::Optional => {}
             Presence::Default(number) => self.put(field, Argument::Integer(number)),
         }
@@ -165,74 +165,74 @@ impl Checked {
     }
 }
 
-fn from_text(field: &Field, text: &str, place: &[Part]) -> Result<Argument, Problem> {
+fn from_text(field: &Field, text: &str, location: &[Part]) -> Result<Argument, Problem> {
     match field.kind {
-        Kind::Integer { min, max } => whole_number(text, min, max, place).map(Argument::Integer),
-        kind => check_text(kind, text.to_owned(), place),
+        Kind::Integer { min, max } => whole_number(text, min, max, location).map(Argument::Integer),
+        kind => check_text(kind, text.to_owned(), location),
     }
 }
 
-fn from_json(field: &Field, value: Box<RawValue>, place: &[Part]) -> Result<Argument, Problem> {
+fn from_json(field: &Field, value: Box<RawValue>, location: &[Part]) -> Result<Argument, Problem> {
     let text = value.get();
     let is_string = text.starts_with('"');
     match field.kind {
         Kind::Any => Ok(Argument::Any(value)),
         Kind::Integer { min, max } => {
-            let string = || serde_json::from_str::<String>(text).map_err(|_| Problem::integer_parsing(place));
+            let string = || serde_json::from_str::<String>(text).map_err(|_| Problem::integer_parsing(location));
             match text.as_bytes().first() {
-                Some(b'"') => whole_number(&string()?, min, max, place).map(Argument::Integer),
-                Some(b'-' | b'0'..=b'9') => json_number(text, min, max, place).map(Argument::Integer),
-                _ => Err(Problem::integer_type(place)),
+                Some(b'"') => whole_number(&string()?, min, max, location).map(Argument::Integer),
+                Some(b'-' | b'0'..=b'9') => json_number(text, min, max, location).map(Argument::Integer),
+                _ => Err(Problem::integer_type(location)),
             }
         }
         kind if is_string => match serde_json::from_str::<String>(text) {
-            Ok(string) => check_text(kind, string, place),
-            Err(_) => Err(Problem::string_unicode(place)),
+            Ok(string) => check_text(kind, string, location),
+            Err(_) => Err(Problem::string_unicode(location)),
         },
-        _ => Err(Problem::string_type(place)),
+        _ => Err(Problem::string_type(location)),
     }
 }
 
-fn check_text(kind: Kind, text: String, place: &[Part]) -> Result<Argument, Problem> {
+fn check_text(kind: Kind, text: String, location: &[Part]) -> Result<Argument, Problem> {
     match kind {
-        Kind::Name { .. } if text.is_empty() => Err(Problem::string_too_short(place)),
-        Kind::Name { bytes_max } if text.len() > bytes_max => Err(Problem::string_too_long(bytes_max, place)),
+        Kind::Name { .. } if text.is_empty() => Err(Problem::string_too_short(location)),
+        Kind::Name { bytes_max } if text.len() > bytes_max => Err(Problem::string_too_long(bytes_max, location)),
         _ => Ok(Argument::Text(text)),
     }
 }
 
 /// Parses a JSON number. `10.0` is ten, because some languages have only doubles; `10.5` is a problem.
-fn json_number(text: &str, min: u64, max: u64, place: &[Part]) -> Result<u64, Problem> {
+fn json_number(text: &str, min: u64, max: u64, location: &[Part]) -> Result<u64, Problem> {
     if text.bytes().all(|b| b.is_ascii_digit() || b == b'-') {
-        return whole_number(text, min, max, place);
+        return whole_number(text, min, max, location);
     }
-    let number: f64 = text.parse().map_err(|_| Problem::integer_type(place))?;
+    let number: f64 = text.parse().map_err(|_| Problem::integer_type(location))?;
     if number.fract() != 0.0 {
-        return Err(Problem::integer_from_float(place));
+        return Err(Problem::integer_from_float(location));
     }
     // Rust formats a whole double without fraction and exponent, so its digits can be checked like any others.
-    whole_number(&format!("{number:.0}"), min, max, place)
+    whole_number(&format!("{number:.0}"), min, max, location)
 }
 
 /// Parses any number of digits with an optional sign, and checks the range.
-fn whole_number(text: &str, min: u64, max: u64, place: &[Part]) -> Result<u64, Problem> {
+fn whole_number(text: &str, min: u64, max: u64, location: &[Part]) -> Result<u64, Problem> {
     let text = text.trim();
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(Problem::integer_parsing(place));
+        return Err(Problem::integer_parsing(location));
     }
     let zero = digits.bytes().all(|b| b == b'0');
     let number = match digits.parse::<u64>() {
-        _ if negative && !zero => return Err(Problem::too_small(min, place)),
+        _ if negative && !zero => return Err(Problem::too_small(min, location)),
         Ok(number) => number,
-        Err(_) => return Err(Problem::too_great(max, place)),
+        Err(_) => return Err(Problem::too_great(max, location)),
     };
     match number {
-        _ if number < min => Err(Problem::too_small(min, place)),
-        _ if number > max => Err(Problem::too_great(max, place)),
+        _ if number < min => Err(Problem::too_small(min, location)),
+        _ if number > max => Err(Problem::too_great(max, location)),
         _ => Ok(number),
     }
 }

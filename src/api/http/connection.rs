@@ -21,7 +21,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::gateway::connection_slots::{Slot, Slots};
 use crate::gateway::{Gateway, keepalive, log_limit};
 use crate::metrics::{self, Refused};
-use crate::tls::{First, PLAIN_REFUSED, Proof, Stream};
+use crate::tls::{FirstByte, PLAIN_REFUSED, Proof, Stream};
 
 use super::dispatch::Arrival;
 use super::io::WriteTimeout;
@@ -134,18 +134,18 @@ async fn enter<G: Gateway>(
     let options = service.options();
     let head_max = Duration::from_millis(options.head_ms_max);
     let rest_max = Duration::from_millis(options.keep_alive_ms + KEEP_ALIVE_GRACE_MS);
-    let first = options.door.look(&stream, head_max).await;
+    let first = options.acceptor.peek_first_byte(&stream, head_max).await;
     let plain_proof = Proof::without_tls(&stream);
-    let (socket, watch) = socket::divide(stream, first == First::Tls, head_max, rest_max);
+    let (socket, watch) = socket::divide(stream, first == FirstByte::Tls, head_max, rest_max);
     let (stream, status, why) = match first {
-        First::Plain => return Some((Stream::Plain(socket), plain_proof, watch)),
-        First::Gone => return None,
-        First::Silent => {
+        FirstByte::Plain => return Some((Stream::Plain(socket), plain_proof, watch)),
+        FirstByte::Gone => return None,
+        FirstByte::Silent => {
             metrics::node().refuse(Refused::TooSlow);
             return None;
         }
-        First::Refused => (Stream::Plain(socket), "400 Bad Request", PLAIN_REFUSED.to_owned()),
-        First::Tls => match tokio::time::timeout(head_max, options.door.secure(socket)).await {
+        FirstByte::Refused => (Stream::Plain(socket), "400 Bad Request", PLAIN_REFUSED.to_owned()),
+        FirstByte::Tls => match tokio::time::timeout(head_max, options.acceptor.secure(socket)).await {
             Ok(Ok((stream, Ok(proof)))) => return Some((stream, proof, watch)),
             Ok(Ok((stream, Err(why)))) => (stream, "403 Forbidden", why),
             Ok(Err(_)) | Err(_) => {

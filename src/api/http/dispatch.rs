@@ -237,7 +237,7 @@ async fn receive<G: Gateway>(
     }
 }
 
-/// Finds memory for an answer. Gives its winnings back if there is none, or if the client is gone.
+/// Finds memory for an answer. Gives back what the request has acquired if there is none, or if the client is gone.
 pub(crate) async fn hand_over<G: Gateway>(
     service: &RestService<G>,
     disconnect: &Watch,
@@ -344,7 +344,8 @@ fn find_route(head: &Parts, only_health: bool) -> Result<Routed, Failure> {
     }
 }
 
-/// The node checks the grants of native requests. An operation that reveals stored data without one checks them here.
+/// The node checks the permissions of native requests. An operation that reveals stored data without one checks them
+/// here.
 async fn perform<G: Gateway>(
     service: &RestService<G>,
     operation: Operation,
@@ -427,8 +428,8 @@ fn pairs(query: &str) -> Result<BTreeMap<String, String>, Problem> {
     let mut pairs = BTreeMap::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let place = [Part::Name("query")];
-        let problem = |_| Problem::string_unicode(&place);
+        let location = [Part::Name("query")];
+        let problem = |_| Problem::string_unicode(&location);
         pairs.insert(decode(name).map_err(problem)?, decode(value).map_err(problem)?);
     }
     Ok(pairs)

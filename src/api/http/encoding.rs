@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_no_encoding_is_told_with_its_place_and_what_to_send() {
+    fn what_fits_no_encoding_is_reported_with_its_location_and_what_to_send() {
         let latin = b"\"caf\xe9\"";
         for (headers, body, parts) in [
             (HeaderMap::new(), &latin[..], ["byte 4 of the body, 0xe9, is not UTF-8;", "charset=iso-8859-1"]),

@@ -75,7 +75,7 @@ use crate::api::sqs;
 use crate::gateway::Gateway;
 use crate::gateway::request_memory::RequestMemory;
 use crate::gateway::test_clock::TestClock;
-use crate::tls::Door;
+use crate::tls::Acceptor;
 
 /// Size limit of a request's body; above it the answer is 413. It holds the largest value three times over, because
 /// JSON may write a character of two bytes as `\u00e9`. The value itself has its own limit.
@@ -114,7 +114,7 @@ pub struct RestOptions {
     /// Memory for the bodies that the node receives or processes, and for answers; without it a request gets 503.
     pub memory: RequestMemory,
     /// Whether connections may or must use TLS.
-    pub door: Door,
+    pub acceptor: Acceptor,
     /// Milliseconds for which a connection is kept between two requests. Load balancers keep theirs for 60 s, and the
     /// one that closes first must not be the node: the balancer would send a request into a closed connection.
     pub keep_alive_ms: u64,
@@ -145,7 +145,7 @@ impl Default for RestOptions {
             connections_max: CONNECTIONS_MAX,
             connections_of_address_max: 4_096,
             memory: RequestMemory::default(),
-            door: Door::default(),
+            acceptor: Acceptor::default(),
             keep_alive_ms: 75_000,
             head_ms_max: 20_000,
             body_ms_max: 10_000,
@@ -161,7 +161,7 @@ impl RestOptions {
     /// The same for an address that serves only health and metrics, without authentication. Many probes speak no TLS.
     #[must_use]
     pub(crate) fn for_health(self) -> Self {
-        Self { only_health: true, door: self.door.without_demand(), ..self }
+        Self { only_health: true, acceptor: self.acceptor.allowing_plain(), ..self }
     }
 }
 

@@ -48,7 +48,7 @@ impl<G: Gateway> RestService<G> {
         Self { gateway, common: Arc::new(Common { node: status.node, cluster, options }) }
     }
 
-    /// The service for the client with these credentials; None if every client has all rights.
+    /// The service for the client with these credentials; None if every client has all permissions.
     ///
     /// # Errors
     /// `Unauthenticated`.
@@ -57,7 +57,7 @@ impl<G: Gateway> RestService<G> {
         Ok(admitted.map(|gateway| Self { gateway, common: Arc::clone(&self.common) }))
     }
 
-    /// The service without the client's grants and limits.
+    /// The service without the client's permissions and limits.
     pub(crate) fn unchecked(&self) -> Self {
         Self { gateway: self.gateway.unchecked(), common: Arc::clone(&self.common) }
     }

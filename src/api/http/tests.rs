@@ -1,4 +1,4 @@
-//! Every route, asked by clients with and without rights.
+//! Every route, asked by clients with and without permissions.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,13 +11,13 @@ use trine_core::ids::NodeId;
 use trine_protocol::build::Build;
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::{Error, ErrorCode, Request, Response};
-use trine_testkit::certificates::Authority;
+use trine_testkit::certificates::CertificateAuthority;
 use trine_testkit::http::Answer;
 
-use crate::access::{Access, Digest, Gate, Rules};
+use crate::access::{Access, Authorizer, Digest, Rules};
 use crate::config::{Secret, TlsMode};
 use crate::gateway::{CallOptions, Gateway, Pushes};
-use crate::tls::{Door, Port, Tls};
+use crate::tls::{Acceptor, Port, Tls};
 
 use super::{RestOptions, serve};
 use crate::api::compat::field::Presence;
@@ -75,8 +75,8 @@ async fn start_with(file: &str, options: RestOptions) -> (SocketAddr, Cancellati
     let address = listener.local_addr().unwrap();
     let access = Access::new(PathBuf::new(), Secret::default(), Rules::parse(file).unwrap());
     let shutdown = CancellationToken::new();
-    let gate = Gate::new(Bare, Some(Arc::new(access)));
-    tokio::spawn(serve(vec![listener], gate, options, shutdown.clone()));
+    let authorizer = Authorizer::new(Bare, Some(Arc::new(access)));
+    tokio::spawn(serve(vec![listener], authorizer, options, shutdown.clone()));
     (address, shutdown)
 }
 
@@ -103,7 +103,7 @@ async fn ask_route(address: SocketAddr, route: &Route, headers: &str) -> Answer 
 }
 
 #[tokio::test]
-async fn each_route_needs_a_grant_unless_it_says_nothing_that_is_stored() {
+async fn each_route_needs_a_permission_unless_it_says_nothing_that_is_stored() {
     let token = Digest::of(b"token");
     let file = format!(
         "[identity.all]\ntokens = [\"{token}\"]\nmay = [\"queue:* *\", \"lock:* *\", \"cache:* *\", \"node:metrics\"]\n"
@@ -179,9 +179,9 @@ async fn an_address_for_health_has_no_other_route() {
 async fn probes_need_no_tls_at_an_address_for_health() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("node1.pem");
-    std::fs::write(&path, Authority::new("main").node("node1")).unwrap();
+    std::fs::write(&path, CertificateAuthority::new("main").node("node1")).unwrap();
     let tls = Tls::read(&path, NodeId::numbered(1)).unwrap();
-    let options = RestOptions { door: Door::new(&tls, TlsMode::Demand, Port::Http), ..RestOptions::default() };
+    let options = RestOptions { acceptor: Acceptor::new(&tls, TlsMode::Demand, Port::Http), ..RestOptions::default() };
     for (options, status) in [(options.clone(), 400), (options.for_health(), 200)] {
         let (address, shutdown) = start_with("", options).await;
         assert_eq!(ask(address, "GET", "/healthz", "", "").await.status, status);

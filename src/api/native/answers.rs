@@ -1,4 +1,5 @@
-//! Answers on their way to a client: those that wait for free space in the write buffer, and the winnings of buffered ones.
+//! Answers on their way to a client: those that wait for free space in the write buffer, and the resources that
+//! buffered ones hand over.
 
 use std::collections::VecDeque;
 
@@ -8,10 +9,10 @@ use trine_protocol::frame::Frame;
 /// The answers of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    /// The answers that wait for free space, oldest first, with their winnings.
+    /// The answers that wait for free space, oldest first, with the resources that they hand over.
     waiting: VecDeque<(Frame, Option<Won>)>,
     waiting_bytes: usize,
-    /// The winnings of the answers in the write buffer, each with the stream offset at which its answer ends.
+    /// The acquired resources of the answers in the write buffer, each with the stream offset at which its answer ends.
     unsent: VecDeque<(u64, Won)>,
     /// Bytes written in all.
     sent_bytes: u64,
@@ -36,7 +37,7 @@ impl Answers {
         Some((frame, won))
     }
 
-    /// Records the winnings of the last answer in the write buffer, which now holds `buffer_bytes`.
+    /// Records the acquired resources of the last answer in the write buffer, which now holds `buffer_bytes`.
     pub(super) fn buffered(&mut self, buffer_bytes: usize, won: Won) {
         self.unsent.push_back((self.sent_bytes + buffer_bytes as u64, won));
     }
@@ -49,12 +50,12 @@ impl Answers {
         }
     }
 
-    /// Takes the winnings of the answers that still wait for free space.
+    /// Takes the acquired resources of the answers that still wait for free space.
     pub(super) fn unbuffered(&mut self) -> impl Iterator<Item = Won> {
         std::iter::from_fn(|| self.next()).filter_map(|(_, won)| won)
     }
 
-    /// Takes the winnings of the answers whose end has not left the write buffer.
+    /// Takes the acquired resources of the answers whose end has not left the write buffer.
     pub(super) fn unsent(&mut self) -> impl Iterator<Item = Won> {
         self.unsent.drain(..).map(|(_, won)| won)
     }

@@ -31,7 +31,7 @@ use super::ConnectionSlot;
 /// Room that a read makes in the buffer when the length of the next frame is unknown.
 const READ_BYTES: usize = 16 * 1024;
 /// An empty buffer that one large frame has grown beyond this size is freed.
-const KEPT_BYTES_MAX: usize = 256 * 1024;
+const RETAINED_BYTES_MAX: usize = 256 * 1024;
 /// Memory is reserved in steps of this size, so that most frames need no reservation.
 const STEP_BYTES: usize = 16 * 1024;
 /// How long the closing side waits for the other side to read the last error, before it closes the socket.
@@ -174,7 +174,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub fn take_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         self.skip();
         let frame = if self.to_skip > 0 { Ok(None) } else { self.codec.decode(&mut self.incoming) };
-        if self.incoming.is_empty() && self.incoming.capacity() > KEPT_BYTES_MAX {
+        if self.incoming.is_empty() && self.incoming.capacity() > RETAINED_BYTES_MAX {
             self.incoming = BytesMut::new();
         }
         frame
@@ -248,7 +248,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Poll::Pending => break,
             }
         }
-        if self.outgoing.is_empty() && self.outgoing.capacity() > KEPT_BYTES_MAX {
+        if self.outgoing.is_empty() && self.outgoing.capacity() > RETAINED_BYTES_MAX {
             self.outgoing = Vec::new();
         }
         let was_unflushed = self.unflushed;

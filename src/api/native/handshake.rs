@@ -25,7 +25,7 @@ use super::peer::inquiry::is_inquiry;
 /// Bytes of a goodbye that the log repeats. Anybody may send one.
 const QUOTED_BYTES_MAX: usize = 512;
 
-/// A node's identity in a handshake, and the credentials that it demands.
+/// A node's identity in a handshake, and the credentials that it requires.
 #[derive(Clone)]
 pub struct NodeIdentity {
     /// The node's name.

@@ -10,7 +10,7 @@ use trine_protocol::limits::CONNECTIONS_MAX;
 
 use crate::gateway::connection_slots::{Full, Slot, Slots};
 use crate::gateway::request_memory::RequestMemory;
-use crate::tls::Door;
+use crate::tls::Acceptor;
 
 /// Connections reserved for peers, out of [`CONNECTIONS_MAX`], so that clients cannot lock the other nodes out.
 pub const PEER_CONNECTIONS_MAX: usize = 128;
@@ -46,9 +46,9 @@ pub const FRAME_SECONDS_FREE: usize = 10;
 /// longest deadline of a request.
 pub const FRAME_BYTES_PER_SECOND_MIN: usize = 16 * 1024;
 /// How often a connection checks its deadlines.
-pub const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The same for an idle connection. Thousands of idle clients would keep a node busy otherwise.
-pub const LOOK_AT_IDLE_EVERY: Duration = Duration::from_secs(10);
+pub const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether a frame arrives too slowly, with `bytes` received after `seconds`.
 pub(super) fn is_late(seconds: usize, bytes: usize) -> bool {
@@ -67,7 +67,7 @@ pub struct Permits {
     needs_authentication: bool,
     gauge: Gauge,
     memory: RequestMemory,
-    door: Door,
+    acceptor: Acceptor,
 }
 
 impl Permits {
@@ -81,7 +81,7 @@ impl Permits {
             needs_authentication: false,
             gauge,
             memory: RequestMemory::default(),
-            door: Door::default(),
+            acceptor: Acceptor::default(),
         }
     }
 
@@ -115,20 +115,20 @@ impl Permits {
         Self { memory, ..self }
     }
 
-    /// Makes the connections come in through this door.
+    /// Makes this acceptor handle new connections.
     #[must_use]
-    pub fn behind(self, door: Door) -> Self {
-        Self { door, ..self }
+    pub fn behind(self, acceptor: Acceptor) -> Self {
+        Self { acceptor, ..self }
     }
 
     /// Where the connections come in.
-    pub(super) fn door(&self) -> &Door {
-        &self.door
+    pub(super) fn acceptor(&self) -> &Acceptor {
+        &self.acceptor
     }
 
     /// Whether a connection gets its permit only after it has authenticated.
     pub(super) fn need_authentication(&self) -> bool {
-        self.needs_authentication || !self.door.is_plain()
+        self.needs_authentication || !self.acceptor.is_plain()
     }
 
     /// The slots for connections that have not authenticated.

@@ -24,7 +24,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::gateway::connection_slots::Full;
 use crate::gateway::{keepalive, log_limit};
 use crate::metrics::{self, Refused};
-use crate::tls::{Door, First, PLAIN_REFUSED, Proof, Socket, Stream};
+use crate::tls::{Acceptor, FirstByte, PLAIN_REFUSED, Proof, Socket, Stream};
 
 use super::slot::too_many;
 use super::{Connection, ConnectionSlot, Permits, handshake};
@@ -70,11 +70,11 @@ pub async fn accept<F, T>(
         let slot = match ConnectionSlot::take(&permits, address.ip()) {
             Ok(slot) => slot,
             Err(full) => {
-                refuse(stream, permits.door(), full, &farewells);
+                refuse(stream, permits.acceptor(), full, &farewells);
                 continue;
             }
         };
-        if permits.door().is_plain() {
+        if permits.acceptor().is_plain() {
             tracker.spawn(serve(plain(stream).sharing(permits.memory()).with_slot(slot)));
         } else {
             tracker.spawn(enter(stream, slot, permits.clone(), Arc::clone(&serve)));
@@ -88,7 +88,7 @@ where
     F: Fn(Connection<Socket>) -> T,
     T: Future<Output = ()>,
 {
-    if let Some(connection) = until_evicted(open(permits.door(), stream), slot.evicted()).await {
+    if let Some(connection) = until_evicted(open(permits.acceptor(), stream), slot.evicted()).await {
         serve(connection.sharing(permits.memory()).with_slot(slot)).await;
     }
 }
@@ -110,15 +110,15 @@ fn plain(stream: TcpStream) -> Connection<Socket> {
 }
 
 /// Admits a connection, with TLS if its first byte asks for it. A refused connection gets the reason.
-async fn open(door: &Door, stream: TcpStream) -> Option<Connection<Socket>> {
+async fn open(acceptor: &Acceptor, stream: TcpStream) -> Option<Connection<Socket>> {
     let within = Duration::from_millis(HANDSHAKE_MS_MAX);
     let refused = |why: &str| Error::new(ErrorCode::Unauthenticated, why);
-    let (stream, error) = match door.look(&stream, within).await {
-        First::Plain => return Some(plain(stream)),
-        First::Gone => return None,
-        First::Silent => (Stream::Plain(stream), handshake::too_late()),
-        First::Refused => (Stream::Plain(stream), refused(PLAIN_REFUSED)),
-        First::Tls => match tokio::time::timeout(within, door.secure(stream)).await {
+    let (stream, error) = match acceptor.peek_first_byte(&stream, within).await {
+        FirstByte::Plain => return Some(plain(stream)),
+        FirstByte::Gone => return None,
+        FirstByte::Silent => (Stream::Plain(stream), handshake::too_late()),
+        FirstByte::Refused => (Stream::Plain(stream), refused(PLAIN_REFUSED)),
+        FirstByte::Tls => match tokio::time::timeout(within, acceptor.secure(stream)).await {
             Ok(Ok((stream, Ok(proof)))) => return Some(Connection::new(stream).proven_by(proof)),
             Ok(Ok((stream, Err(why)))) => (stream, refused(&why)),
             Ok(Err(error)) => {
@@ -153,13 +153,13 @@ fn count_refusal(full: Full) {
     }
 }
 
-fn refuse(stream: TcpStream, door: &Door, full: Full, farewells: &Arc<Semaphore>) {
+fn refuse(stream: TcpStream, acceptor: &Acceptor, full: Full, farewells: &Arc<Semaphore>) {
     count_refusal(full);
     let Ok(permit) = Arc::clone(farewells).try_acquire_owned() else { return };
-    let door = door.clone();
+    let acceptor = acceptor.clone();
     tokio::spawn(async move {
         // A TLS client would conclude from plain text that the node has no TLS, and would not retry.
-        if door.look(&stream, FAREWELL_MAX).await != First::Tls {
+        if acceptor.peek_first_byte(&stream, FAREWELL_MAX).await != FirstByte::Tls {
             Connection::new(stream).close_with(&Frame::goodbye(&too_many(full))).await;
         }
         drop(permit);

@@ -14,7 +14,7 @@
 //! - Each subscription has at most one dequeue under way.
 //! - When the connection or the subscription closes, its dequeue is cancelled, and the deliveries that were pushed but
 //!   not acknowledged over this connection are returned to the queue at once, unless the connection timed out. A
-//!   subscription closes in the same way when the client loses its grant.
+//!   subscription closes in the same way when the client loses its permission.
 //! - A node that is cut off takes no new subscription, and sends its consumers away once they hold no delivery: see
 //!   [`Subscriptions::are_stranded`].
 //!
@@ -186,7 +186,7 @@ impl<G: Gateway> Subscriptions<G> {
         Ok(Response::Unsubscribe(Unsubscribed {}))
     }
 
-    /// Closes the subscriptions that the client's grants no longer cover, and returns their last pushes.
+    /// Closes the subscriptions that the client's permissions no longer cover, and returns their last pushes.
     pub(super) fn end_forbidden(&mut self) -> Vec<Pushed> {
         let forbidden = |(id, open): (&u64, &Subscription)| {
             Some((*id, self.gateway.permit(&[Need::On(Action::QueueTake, &open.subscribe.queue)]).err()?))
@@ -205,8 +205,8 @@ impl<G: Gateway> Subscriptions<G> {
         Pushed { subscription: id, deliveries: Vec::new(), error: Some(error) }
     }
 
-    /// Returns deliveries to their queue at once, whatever the client's grants are by now. A delivery for which this
-    /// fails returns after its visibility timeout.
+    /// Returns deliveries to their queue at once, whatever the client's permissions are by now. A delivery for which
+    /// this fails returns after its visibility timeout.
     fn return_deliveries(&self, Subscription { subscribe, outstanding, .. }: Subscription) {
         let gateway = self.gateway.unchecked();
         let until_us = crate::clock::mono_us() + RETURN_US;

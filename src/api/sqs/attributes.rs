@@ -15,7 +15,7 @@ use super::input::{self, Input};
 use super::message::{MESSAGE_BYTES_MAX, is_allowed};
 use super::queue::{Queue, is_fifo};
 
-/// The date before which no new message of a FIFO queue is ready, because earlier ones have a longer delay.
+/// The wall-clock time before which no new message of a FIFO queue is ready, because earlier ones have a longer delay.
 pub(super) const NOT_BEFORE: &str = "sqs:not_before_ms";
 pub(super) const DELAY_SECONDS_MAX: u32 = 900;
 pub(super) const WAIT_SECONDS_MAX: u32 = 20;

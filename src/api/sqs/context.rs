@@ -1,4 +1,4 @@
-//! What every action has: the way to the cluster, the client's rights, and the forms of URLs and ARNs.
+//! What every action has: the way to the cluster, the client's permissions, and the forms of URLs and ARNs.
 
 use std::sync::Mutex;
 
@@ -8,7 +8,7 @@ use trine_protocol::operations::{Call, ask};
 use trine_protocol::{Error, ErrorCode, Rpc};
 
 use crate::clock;
-use crate::gateway::inquiry::Rights;
+use crate::gateway::inquiry::ClientPermissions;
 
 use super::Endpoint;
 use super::fault::{Fault, Kind};
@@ -21,12 +21,12 @@ type Permit<'a> = dyn Fn(&[Need<'_>]) -> Result<(), Error> + Sync + 'a;
 /// The circumstances of one request.
 pub(super) struct Context<'a> {
     pub(super) endpoint: &'a Endpoint,
-    /// The node, with the rights of the client.
+    /// The node, with the permissions of the client.
     pub(super) node: &'a dyn Call,
-    /// The node with all rights, to read the settings of a queue for a client that may only send or take.
+    /// The node with all permissions, to read the settings of a queue for a client that may only send or take.
     pub(super) unchecked: &'a dyn Call,
     pub(super) permit: &'a Permit<'a>,
-    pub(super) rights: Rights,
+    pub(super) permissions: ClientPermissions,
     pub(super) seeds: &'a Seeds,
     pub(super) groups: u32,
     /// The start of every queue's URL.
@@ -43,7 +43,7 @@ pub(super) struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    /// Executes a command with the rights of the client.
+    /// Executes a command with the permissions of the client.
     pub(super) async fn ask<R: Rpc>(&self, request: R) -> Result<R::Answer, Error> {
         ask(self.node, request).await.map_err(|error| match error.code {
             // The cluster is in an upgrade, or this node has just started and does not know the level yet.
@@ -56,11 +56,13 @@ impl<'a> Context<'a> {
         clock::mono_us() < self.until_us
     }
 
-    /// Whether a grant allows this. Unlike [`Self::permitted`], it records no refusal.
+    /// Whether a permission allows this. Unlike [`Self::permitted`], it records no refusal.
     pub(super) fn may(&self, action: Action, queue: &str) -> bool {
-        self.rights.granted.as_ref().is_none_or(|granted| {
-            let mut granted = granted.iter().filter(|grant| grant.action == action);
-            granted.any(|grant| grant.name == queue || (grant.is_prefix && queue.starts_with(&grant.name)))
+        self.permissions.granted.as_ref().is_none_or(|granted| {
+            let mut granted = granted.iter().filter(|permission| permission.action == action);
+            granted.any(|permission| {
+                permission.name == queue || (permission.is_prefix && queue.starts_with(&permission.name))
+            })
         })
     }
 

@@ -215,7 +215,7 @@ impl<'a> Exchange<'a> {
             node: service,
             unchecked: &service.unchecked(),
             permit: &|needs| service.gateway().permit(needs),
-            rights: service.gateway().rights(),
+            permissions: service.gateway().client_permissions(),
             seeds,
             groups,
             base: self.base(endpoint),

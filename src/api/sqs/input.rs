@@ -51,18 +51,18 @@ fn without_lone_surrogates(json: &[u8]) -> Vec<u8> {
         let digits = json.get(at..at + 6)?.strip_prefix(b"\\u")?;
         u16::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
     };
-    let (mut mended, mut at) = (json.to_vec(), 0);
+    let (mut fixed, mut at) = (json.to_vec(), 0);
     while at < json.len() {
         at += match unit(at) {
             Some(0xd800..0xdc00) if matches!(unit(at + 6), Some(0xdc00..0xe000)) => 12,
             Some(0xd800..0xe000) => {
-                mended[at + 2..at + 6].copy_from_slice(b"ffff");
+                fixed[at + 2..at + 6].copy_from_slice(b"ffff");
                 6
             }
             _ => 1 + usize::from(json[at] == b'\\'),
         };
     }
-    mended
+    fixed
 }
 
 fn count_values(json: &[u8]) -> usize {
@@ -91,14 +91,14 @@ pub(super) fn query(parts: [&[u8]; 2]) -> Result<Value, Fault> {
         }
         let mut sides = pair.splitn(2, |byte| *byte == b'=');
         let name = decode(sides.next().unwrap_or_default());
-        let mut place = &mut root;
+        let mut target = &mut root;
         for part in name.splitn(DEPTH_MAX, '.') {
-            if !place.is_object() {
-                *place = Value::Object(Map::with_capacity(1));
+            if !target.is_object() {
+                *target = Value::Object(Map::with_capacity(1));
             }
-            place = &mut place[part];
+            target = &mut target[part];
         }
-        *place = decode(sides.next().unwrap_or_default()).into();
+        *target = decode(sides.next().unwrap_or_default()).into();
     }
     Ok(root)
 }

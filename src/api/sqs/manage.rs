@@ -70,7 +70,7 @@ pub(super) async fn delete(cx: &Context<'_>, input: Input<'_>, keeps_declaration
     Ok(Value::Null)
 }
 
-/// Every client asks this first, so any grant on the queue will do.
+/// Every client asks this first, so any permission on the queue will do.
 pub(super) async fn url(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fault> {
     let name = input.required("QueueName")?;
     let action =
@@ -100,7 +100,7 @@ async fn set_once(cx: &Context<'_>, name: &str, given: &Given) -> Result<Value, 
     let delay_seconds = given.get("DelaySeconds").and_then(|seconds| seconds.parse::<u32>().ok());
     // With a shorter delay, new messages would overtake those that have the longer one.
     if is_fifo(name) && queue.line.delayed > 0 && delay_seconds.is_some_and(|seconds| seconds < before.delay_seconds) {
-        let until_ms = clock::date_ms() + u64::from(before.delay_seconds) * 1_000 + DELAY_MARGIN_MS;
+        let until_ms = clock::adjusted_wall_ms() + u64::from(before.delay_seconds) * 1_000 + DELAY_MARGIN_MS;
         settings.push(Setting::Attribute(Header::new(NOT_BEFORE, until_ms.max(before.not_before_ms).to_string())));
     }
     amend(cx, name, queue.unchanged(), settings).await?;

@@ -11,7 +11,7 @@
 //! of REST.
 //!
 //! # Invariants
-//! - A node keeps no state that matters. Each command that rests on remembered settings demands their version.
+//! - A node keeps no state that matters. Each command that rests on remembered settings requires their version.
 //! - A passing fault is never a 400. It is a 503, which SDKs repeat, or for a receive an empty answer.
 //! - The valid messages of a batch are stored together or not at all, because SDKs do not repeat a single entry.
 //!
@@ -96,7 +96,7 @@ async fn perform(cx: &Context<'_>, action: &str, input: Input<'_>) -> Result<Val
         "CancelMessageMoveTask" => moves::cancel(cx, input).await,
         "ListMessageMoveTasks" => moves::list(cx, input).await,
         "AddPermission" | "RemovePermission" => {
-            Err(Kind::Unsupported.of("permissions are the grants of the nodes' access file: change them there"))
+            Err(Kind::Unsupported.of("permissions are set in the nodes' access file: change them there"))
         }
         "" => Err(Kind::MissingAction.of("this port speaks SQS: name an action in X-Amz-Target or in Action")),
         other => Err(Kind::InvalidAction.of(format!("{other:.80} is no action of SQS"))),

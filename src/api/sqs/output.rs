@@ -32,7 +32,7 @@ const FLATTENED: [(&str, &str, &str); 8] = [
     ("Results", "ListMessageMoveTasksResultEntry", ""),
 ];
 
-/// An object without the members that are null or empty, as AWS writes it: also `Failed`, which its model demands.
+/// An object without the members that are null or empty, as AWS writes it: also `Failed`, which its model requires.
 pub(super) fn object<'a>(members: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
     let is_written = |(name, value): &(&str, Value)| match value {
         Value::Null => false,

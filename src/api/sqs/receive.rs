@@ -29,9 +29,9 @@ const CONSUMER: &str = "sqs";
 const ENCODING: &str = "trine.encoding";
 /// The pause before an empty answer in place of an error, so that a worker does not spin.
 const FAULT_PAUSE: Duration = Duration::from_millis(200);
-/// How long an empty receive waits for the messages that it has sent to the dead-letter queue, and how often it looks.
+/// How long an empty receive waits for the messages that it has sent to the dead-letter queue, and how often it polls.
 const MOVED_WITHIN: Duration = Duration::from_millis(500);
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The parameters of a receive.
 struct Asked<'a> {
@@ -88,7 +88,7 @@ pub(super) async fn nothing() -> Value {
 
 async fn dead_have_moved(cx: &Context<'_>, queue: &str) {
     while cx.queue(queue).await.is_ok_and(|queue| queue.line.dead > 0 && queue.profile.trouble.is_empty()) {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -159,7 +159,7 @@ impl Asked<'_> {
     fn system(&self, cx: &Context<'_>, delivery: &Delivery, dates: MessageDates, id: &str) -> Value {
         let number = |name| delivery.header(name).and_then(|text| text.parse::<u64>().ok());
         let (is_fifo, source) = (is_fifo(self.queue), delivery.header(Header::DIED_IN));
-        // In the dead-letter queue of a FIFO queue, the date begins again and the id deduplicates.
+        // In the dead-letter queue of a FIFO queue, the sent time starts again and the id deduplicates.
         let sent_ms = number(Header::SENT_MS).filter(|_| !is_fifo || source.is_none()).unwrap_or(dates.sent_ms);
         let dedup_id = delivery.header(message::DEDUP_ID).filter(|_| source.is_none()).unwrap_or(id);
         let first_ms = number(Header::FIRST_DELIVERY_MS).unwrap_or(dates.first_delivery_ms).max(sent_ms);

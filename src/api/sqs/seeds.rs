@@ -26,7 +26,7 @@ impl Seeds {
         self.history.giver_of(GroupId(self.ring.group_of_queue(queue)), id).map_or(self.own, |giver| giver.seed)
     }
 
-    /// The same for a message that has moved, by the `ID@QUEUE` of its first place. A native client may have put any
+    /// The same for a message that has moved, by the `ID@QUEUE` that it had first. A native client may have put any
     /// text there, which gets the oldest seed.
     pub(super) fn of_first(&self, first: &str) -> u64 {
         let (id, queue) = first.split_once('@').unwrap_or_default();

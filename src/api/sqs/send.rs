@@ -1,4 +1,4 @@
-//! SendMessage and SendMessageBatch: both are one atomic batch that demands the version of the queue's settings.
+//! SendMessage and SendMessageBatch: both are one atomic batch that requires the version of the queue's settings.
 
 use std::time::Duration;
 
@@ -84,11 +84,13 @@ impl<'a> Outgoing<'a> {
     fn to_native(&self, cx: &Context<'_>, is_fifo: bool, settings: &Settings) -> BatchMessage {
         let sha256 = |text: &str| hex::encode(Sha256::digest(text));
         let mut headers: Vec<_> = self.attributes.iter().flat_map(Attribute::headers).collect();
-        headers.push(Header::new(Header::SENT_MS, clock::date_ms().to_string()));
+        headers.push(Header::new(Header::SENT_MS, clock::adjusted_wall_ms().to_string()));
         let of_request = cx.trace.filter(|trace| trace.len() <= TRACE_BYTES_MAX);
         let trace = self.system.first().map(|attribute| attribute.text).or(of_request);
         headers.extend(trace.map(|trace| Header::new(message::TRACE, trace)));
-        headers.extend((!cx.rights.identity.is_empty()).then(|| Header::new(message::SENDER, &cx.rights.identity)));
+        headers.extend(
+            (!cx.permissions.identity.is_empty()).then(|| Header::new(message::SENDER, &cx.permissions.identity)),
+        );
         let delay_seconds = self.delay_seconds.filter(|_| !is_fifo).unwrap_or(settings.delay_seconds);
         let mut options = EnqueueOptions { delay_ms: u64::from(delay_seconds) * 1_000, ..EnqueueOptions::default() };
         let group = self.group.unwrap_or_default();

@@ -55,7 +55,7 @@ requests! {
         value: DATA, "At most 1 MiB.";
         ttl_ms?: TTL_MS, "The time to live; by default for ever.";
         content_type?: CONTENT_TYPE;
-        fill?: FILL, "Only while this right to fill the key lasts; otherwise `StaleFill`."
+        fill?: FILL, "Only while this fill lease lasts; otherwise `StaleFill`."
             => put.fill = fill_token(String::as_str(&fill)).unwrap_or(0);
         ..CONDITION => put.only_if;
         if_token?: IF_TOKEN;
@@ -222,7 +222,7 @@ routes! {
         },
     }
 
-    /// Reads a key. If it is missing, one caller gets the right to fill it, and the others wait.
+    /// Reads a key. If it is missing, one caller gets a fill lease, and the others wait.
     changes "/v1/cache/fill" {
         example: r#"{"key": "user:1", "lease_ms": 5000, "wait_ms": 500}"#,
         request: FillRequest(request: GetOrFill, wait_ms: u32) {
@@ -234,7 +234,7 @@ routes! {
         answer: Filling(filling: Filling) {
             status: FILL_STATUS, "`yours`: compute the value, and put it with `fill`.";
             entry?: ENTRY_IF_ANY;
-            fill?: FILL, "The right to fill the key.";
+            fill?: FILL, "The fill lease for the key.";
         },
         execute: |caller| fill(caller, request, wait_ms).await?,
     }

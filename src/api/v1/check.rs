@@ -52,7 +52,7 @@ pub(in crate::api) fn check(route: &Route, query: &str, body: &str) -> Result<In
 
 #[derive(Default)]
 struct Checker {
-    place: String,
+    pointer: String,
     faults: Vec<(String, String)>,
     too_large: Option<Failure>,
 }
@@ -60,27 +60,27 @@ struct Checker {
 impl Checker {
     fn fault(&mut self, what: String) -> Input {
         if self.faults.len() < FAULTS_MAX {
-            self.faults.push((self.place.clone(), what));
+            self.faults.push((self.pointer.clone(), what));
         }
         Input::Invalid
     }
 
     /// Checks a member or an item, or notes what is wrong with its name.
     fn part(&mut self, name: &str, kind: Result<Kind, String>, json: &str) -> Input {
-        let outer = self.place.len();
-        self.place.push('/');
+        let outer = self.pointer.len();
+        self.pointer.push('/');
         for character in name.chars().take(NAME_CHARS_MAX) {
             match character {
-                '~' => self.place.push_str("~0"),
-                '/' => self.place.push_str("~1"),
-                other => self.place.push(other),
+                '~' => self.pointer.push_str("~0"),
+                '/' => self.pointer.push_str("~1"),
+                other => self.pointer.push(other),
             }
         }
         let input = match kind {
             Ok(kind) => self.value(kind, json),
             Err(what) => self.fault(what),
         };
-        self.place.truncate(outer);
+        self.pointer.truncate(outer);
         input
     }
 
@@ -128,7 +128,7 @@ impl Checker {
         let [(_, form @ (Input::Text(_) | Input::Bytes(_)))] = forms.parts() else { return Input::Invalid };
         let bytes = Bytes::take(form);
         if bytes.len() > VALUE_BYTES_MAX {
-            let holder = self.place.rsplit_once('/').map_or("", |(holder, _)| holder);
+            let holder = self.pointer.rsplit_once('/').map_or("", |(holder, _)| holder);
             let is_item = holder.ends_with(|last: char| last.is_ascii_digit());
             self.too_large.get_or_insert(match is_item {
                 true => Failure::ItemTooLarge { at: holder.to_owned(), bytes_max: VALUE_BYTES_MAX },

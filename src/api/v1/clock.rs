@@ -17,7 +17,7 @@ routes! {
             *by_ms: BY_MS, "How far; 0 only waits for what is due already.";
         },
         answer: ClockAdvanced(advanced: Advanced) {
-            now_ms: NUMBER, "The node's date, in milliseconds since 1970.";
+            now_ms: NUMBER, "The node's wall-clock time, in milliseconds since 1970.";
             ahead_ms: NUMBER, "The sum of all advances.";
         },
         execute: |caller| caller.node.clock().ok_or_else(not_ephemeral)?.advance(by_ms).await?,

@@ -1,4 +1,4 @@
-//! The cluster as a whole, a key on each of its nodes, and the client's own rights.
+//! The cluster as a whole, a key on each of its nodes, and the client's own permissions.
 //!
 //! The asked node asks the others, because a client may reach only that one.
 
@@ -7,9 +7,9 @@ use trine_protocol::cluster::{GroupStatus, NodeAddresses};
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::clock;
-use crate::findings::queues::{Survey, Trouble, TroubleKind};
+use crate::findings::queues::{Problem, ProblemKind, Survey};
 use crate::findings::{self, Answers, Evidence, Finding, Severity, queues};
-use crate::gateway::inquiry::{Granted, GroupCounts, Inquired, Question, Report, Rights};
+use crate::gateway::inquiry::{ClientPermissions, Granted, GroupCounts, Inquired, Question, Report};
 use crate::metrics::REQUEST_SECONDS;
 
 use super::cache::KEY;
@@ -61,7 +61,7 @@ struct KeyExplained {
 }
 
 words! {
-    TROUBLES = TroubleKind(TroubleKind) {
+    PROBLEM_KINDS = TroubleKind(ProblemKind) {
         Failing => "failing",
         Looping => "looping",
         Paused => "paused",
@@ -72,8 +72,8 @@ words! {
 }
 
 answers! {
-    TROUBLE = Trouble(trouble: Trouble) {
-        kind: TROUBLES, "`dead_letters` is a dead-letter queue with messages.";
+    PROBLEM = Trouble(problem: Problem) {
+        kind: PROBLEM_KINDS, "`dead_letters` is a dead-letter queue with messages.";
         queue: TEXT, "The queue or partition.";
         count: NUMBER, "The messages that retry, are ready or are dead; for `looping`, the attempts.";
         for_ms?: NUMBER, "For how long it has lasted; for `dead`, the time since the last death.";
@@ -192,7 +192,7 @@ routes! {
             findings: FINDING.list(), "Those of `trine doctor`, the worst first.";
             problems: TEXT.list(), "The texts of the findings that are problems.";
             warnings: TEXT.list(), "The texts of the other findings.";
-            troubles: TROUBLE.list(), "With `queues`: the worst ten of each kind." => cluster.survey.troubles();
+            troubles: PROBLEM.list(), "With `queues`: the worst ten of each kind." => cluster.survey.problems();
             dead_letters: NUMBER, "With `queues`: the messages in dead-letter queues." => cluster.survey.dead_letters;
             nodes: NODE_SUMMARY.list(), "Ordered by name.";
             groups: GROUP_SUMMARY.list(), "Ordered by number.";
@@ -205,13 +205,13 @@ routes! {
     reads "/v1/access/show" {
         example: "{}",
         request: ShowAccessRequest(_nothing: ()) {},
-        answer: AccessShown(rights: Rights) {
+        answer: AccessShown(permissions: ClientPermissions) {
             identity?: TEXT, "Its name; absent if the node authenticates nobody.";
-            restricted: FLAG, "False if the node refuses it nothing." => rights.granted.is_some();
+            restricted: FLAG, "False if the node refuses it nothing." => permissions.granted.is_some();
             granted: GRANTED.list(), "What it may do, if it is restricted."
-                => rights.granted.iter().flatten().collect::<Vec<_>>();
+                => permissions.granted.iter().flatten().collect::<Vec<_>>();
         },
-        execute: |caller| caller.node.rights(),
+        execute: |caller| caller.node.client_permissions(),
     }
 }
 

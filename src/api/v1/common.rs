@@ -54,7 +54,7 @@ requests! {
 
 /// Reads a receipt. If it names a partition, `queue` becomes the name of that.
 pub(super) fn read_receipt(text: String, queue: &mut String) -> Receipt {
-    let delivery = receipt::read_in(queue, &text).expect("the schema demands a receipt that fits");
+    let delivery = receipt::read_in(queue, &text).expect("the schema requires a receipt that fits");
     *queue = delivery.queue;
     delivery.receipt
 }

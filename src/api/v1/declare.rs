@@ -8,7 +8,7 @@
 //! | `count_max = 10: COUNT` | an optional member of a request, and its value if it is absent |
 //! | `*prefix: NAME` | the value is not a field of the first parameter, but the parameter of this name |
 //! | `… => code` | in a request, stores the value, which has the member's name; in an answer, gives the value |
-//! | `..TIMING`, `..TIMING => place` | the members of another body, over the first parameter or over this place |
+//! | `..TIMING`, `..TIMING => target` | the members of another body, over the first parameter or over this target |
 //!
 //! A body expands to one table and one function that is not generic, which keeps the build short.
 
@@ -29,15 +29,15 @@ macro_rules! requests {
             super::form::Asked::new(shape!($name [$($rule)?] $($row)*), read)
         };
     };
-    (@read $input:ident (Flattened $name:ident $place:tt [] $form:expr, [] [$($code:expr)?])) => {
-        $form.fill($input, &mut first!($($code,)? $place))
+    (@read $input:ident (Flattened $name:ident $target:tt [] $form:expr, [] [$($code:expr)?])) => {
+        $form.fill($input, &mut first!($($code,)? $target))
     };
-    (@read $input:ident ($presence:ident $name:ident $place:tt $default:tt $form:expr, $about:tt [])) => {
+    (@read $input:ident ($presence:ident $name:ident $target:tt $default:tt $form:expr, $about:tt [])) => {
         if let Some(value) = requests!(@member $input $name $default $form) {
-            $place = value;
+            $target = value;
         }
     };
-    (@read $input:ident ($presence:ident $name:ident $place:tt $default:tt $form:expr, $about:tt [$code:expr])) => {
+    (@read $input:ident ($presence:ident $name:ident $target:tt $default:tt $form:expr, $about:tt [$code:expr])) => {
         if let Some($name) = requests!(@member $input $name $default $form) {
             $code;
         }
@@ -62,14 +62,14 @@ macro_rules! answers {
             super::form::Shown::new(shape!($name [] $($row)*), write)
         };
     };
-    (@write $json:ident (Flattened $name:ident $place:tt [] $form:expr, [] [$($code:expr)?])) => {
-        ($form.codec)(&first!($($code,)? $place), $json)
+    (@write $json:ident (Flattened $name:ident $target:tt [] $form:expr, [] [$($code:expr)?])) => {
+        ($form.codec)(&first!($($code,)? $target), $json)
     };
-    (@write $json:ident ($presence:ident $name:ident $place:tt [] $form:expr, $about:tt [$($code:expr)?])) => {
+    (@write $json:ident ($presence:ident $name:ident $target:tt [] $form:expr, $about:tt [$($code:expr)?])) => {
         super::form::Writes::write_member(
             const { $form.codec },
             stringify!($name),
-            answers!(@if $presence &first!($($code,)? $place)),
+            answers!(@if $presence &first!($($code,)? $target)),
             $json,
         )
     };
@@ -77,7 +77,7 @@ macro_rules! answers {
     (@if Optional $value:expr) => { super::json::Optional::present($value) };
 }
 
-/// Brings each row into the form `(presence name place [default] form, [description] [code])`, and hands them back.
+/// Brings each row into the form `(presence name target [default] form, [description] [code])`, and hands them back.
 macro_rules! rows {
     (($side:ident $subject:ident $head:tt) [$($done:tt)*]) => {
         $side!(@const $head $($done)*);
@@ -91,11 +91,11 @@ macro_rules! rows {
     (($side:ident $subject:ident $head:tt) $done:tt $name:ident $($rest:tt)*) => {
         rows!(($side $subject $head) $done @$name ($subject.$name) $($rest)*);
     };
-    ($body:tt $done:tt @$name:ident $place:tt : $($rest:tt)*) => {
-        rows!($body $done [Required $name $place []] $($rest)*);
+    ($body:tt $done:tt @$name:ident $target:tt : $($rest:tt)*) => {
+        rows!($body $done [Required $name $target []] $($rest)*);
     };
-    ($body:tt $done:tt @$name:ident $place:tt $(?)? $(= $default:tt)? : $($rest:tt)*) => {
-        rows!($body $done [Optional $name $place [$($default)?]] $($rest)*);
+    ($body:tt $done:tt @$name:ident $target:tt $(?)? $(= $default:tt)? : $($rest:tt)*) => {
+        rows!($body $done [Optional $name $target [$($default)?]] $($rest)*);
     };
     ($body:tt [$($done:tt)*] [$($start:tt)*] $form:expr $(, $about:expr)? $(=> $code:expr)? $(; $($rest:tt)*)?) => {
         rows!($body [$($done)* ($($start)* $form, [$($about)?] [$($code)?])] $($($rest)*)?);
@@ -104,7 +104,7 @@ macro_rules! rows {
 
 macro_rules! shape {
     ($shape:ident [$($rule:expr)?]
-        $(($presence:ident $name:ident $place:tt $default:tt $form:expr, [$($about:expr)?] $code:tt))*) => {{
+        $(($presence:ident $name:ident $target:tt $default:tt $form:expr, [$($about:expr)?] $code:tt))*) => {{
         const SHAPE: super::shape::Shape = super::shape::Shape {
             name: stringify!($shape),
             rows: &[$($form$(.about($about))?.member(stringify!($name), super::shape::Presence::$presence)),*],

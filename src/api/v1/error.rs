@@ -12,7 +12,7 @@ use super::json::Encoding;
 pub(super) const STATUSES: &[(u16, &str, &str)] = &[
     (400, "BodyCut", "The connection ended before the end of the body."),
     (401, "WrongToken", "The token in `Authorization` is wrong."),
-    (403, "NotAllowed", "The client's grants do not allow the request, or a page of another site sent it."),
+    (403, "NotAllowed", "The client's permissions do not allow the request, or a page of another site sent it."),
     (405, "WrongMethod", "The method is not `POST`."),
     (408, "BodyLate", "The body did not arrive in time."),
     (409, "Refused", "The request fits its schema, and the cluster refuses it; `code` says why."),
@@ -37,12 +37,12 @@ pub(super) const FAILED: Form = NUMBER.about("How many results have `error`.");
 /// In the result for one item of a batch.
 pub(super) const ERROR: Shown<Refusal> = FAILURE.about("Present if this one failed.");
 
-/// An error, and for a request that breaks its schema each place with the input expected there.
+/// An error, and for a request that breaks its schema each location with the input expected there.
 type Refusal = (Error, Option<Vec<(String, String)>>);
 
 answers! {
     FAULT = Fault(at: String, detail: String) {
-        *at: TEXT, "The place in the body, as a JSON pointer.";
+        *at: TEXT, "The location in the body, as a JSON pointer.";
         *detail: TEXT, "What is expected there.";
     };
     pub(super) FAILURE = Failure(error: Error, faults: Option<Vec<(String, String)>>) {
@@ -52,7 +52,7 @@ answers! {
             "`not_done`: send it again. `unknown`: it may have been executed." => outcome_of(error.code);
         hint?: TEXT, "The holder of the lock, the newer token or the current version.";
         retry_after_ms?: POSITIVE, "When a retry makes sense.";
-        *faults?: FAULT.list(), "With 422: the first places that break the schema.";
+        *faults?: FAULT.list(), "With 422: the first locations that break the schema.";
     };
 }
 

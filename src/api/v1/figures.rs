@@ -106,7 +106,7 @@ routes! {
 
 /// The end of a page, written `RANK-CLOCK-CLOCK:NAME`.
 struct Cursor {
-    place: RankPlace,
+    position: RankPlace,
     /// For an order by age, each group's log time at the first page. Against the present time, queues would age past
     /// the cursor between two pages.
     clocks_ms: Vec<u64>,
@@ -116,13 +116,13 @@ impl Cursor {
     fn read(text: &str) -> Option<Self> {
         let (numbers, queue) = text.split_once(':')?;
         let mut numbers = numbers.split('-').map(digits);
-        let place = RankPlace { rank: numbers.next()??, queue: queue.to_owned() };
-        Some(Self { place, clocks_ms: numbers.collect::<Option<_>>()? })
+        let position = RankPlace { rank: numbers.next()??, queue: queue.to_owned() };
+        Some(Self { position, clocks_ms: numbers.collect::<Option<_>>()? })
     }
 
     fn write(&self) -> String {
         let clocks: String = self.clocks_ms.iter().map(|clock_ms| format!("-{clock_ms}")).collect();
-        format!("{}{clocks}:{}", self.place.rank, self.place.queue)
+        format!("{}{clocks}:{}", self.position.rank, self.position.queue)
     }
 }
 
@@ -133,7 +133,7 @@ async fn rank(
 ) -> Result<(QueueRanking, Option<Cursor>), Error> {
     let mut clocks_ms = after.as_ref().map(|cursor| cursor.clocks_ms.clone()).unwrap_or_default();
     clocks_ms.resize(caller.groups() as usize, 0);
-    request.after = after.map(|cursor| cursor.place);
+    request.after = after.map(|cursor| cursor.position);
     let (mut all, mut memory) = (QueueRanking::default(), caller.node.memory());
     // One group at a time, so that only one page is kept while the request waits.
     for (group, clock_ms) in (0..).zip(&mut clocks_ms) {
@@ -149,6 +149,6 @@ async fn rank(
     }
     clocks_ms.retain(|_| request.by == RankBy::OldestReady);
     let last = all.queues.last().filter(|_| all.more);
-    let place = last.map(|last| RankPlace { rank: last.rank, queue: last.line.queue.clone() });
-    Ok((all, place.map(|place| Cursor { place, clocks_ms })))
+    let position = last.map(|last| RankPlace { rank: last.rank, queue: last.line.queue.clone() });
+    Ok((all, position.map(|position| Cursor { position, clocks_ms })))
 }

@@ -9,7 +9,7 @@ use super::common::{ID, OF_QUEUE, PARTITION};
 use super::form::{Form, NUMBER, TEXT};
 use super::jobs::STATE;
 
-const DATE_MS: Form = NUMBER.about("Milliseconds since 1970.");
+const WALL_MS: Form = NUMBER.about("Milliseconds since 1970.");
 const SINCE_MS: Form = NUMBER.about("From when the leader knows the queue, in milliseconds since 1970.");
 const EVERY_MS: Form = NUMBER.about("The length of a sample.");
 const SENT: Form = NUMBER.about("Messages that were sent.");
@@ -25,7 +25,7 @@ answers! {
         attempts: NUMBER, "Its deliveries.";
         duration_ms?: NUMBER, "Of the attempt that has ended it, from its delivery on.";
         age_ms: NUMBER, "Its time in the queue.";
-        ended_ms: DATE_MS;
+        ended_ms: WALL_MS;
     };
     TASK = TaskFigures(figures: TaskFigures) {
         task?: TEXT, "Absent for the messages without a known task.";
@@ -48,7 +48,7 @@ answers! {
     };
     pub(super) QUEUE_TRAFFIC = QueueTraffic(history: History) {
         since_ms: SINCE_MS;
-        now_ms: DATE_MS;
+        now_ms: WALL_MS;
         every_ms: EVERY_MS => TRAFFIC_SAMPLE_MS;
         samples: TRAFFIC.list(), "Oldest first; the last may be under way. A time without traffic has none.";
     };
@@ -66,7 +66,7 @@ answers! {
         slowest_us?: NUMBER, "Their 99th percentile.";
     };
     EVENT = ClusterEvent(event: ClusterEvent) {
-        at_ms: DATE_MS;
+        at_ms: WALL_MS;
         kind: TEXT, "`election`, `start`, `away` or `back`. Later versions add kinds.";
         node: TEXT, "The node that was elected, has started, or has gone or come back.";
         sentence: TEXT, "The same for a person.";

@@ -37,12 +37,12 @@ pub(super) struct Named {
 
 impl Named {
     /// The name of its queue or partition.
-    pub(super) fn place(&self) -> String {
+    pub(super) fn target(&self) -> String {
         self.partition.map_or_else(|| self.queue.clone(), |number| partition_name(&self.queue, number))
     }
 
     pub(super) fn job(&self) -> &WhichJob {
-        self.job.as_ref().expect("the schema demands it")
+        self.job.as_ref().expect("the schema requires it")
     }
 }
 
@@ -76,26 +76,29 @@ answers! {
         dead: NUMBER, "Those that are dead.";
         done: NUMBER, "Those that were acknowledged.";
     };
-    pub(super) PLACE = JobPlace(place: JobPlace) { queue: NAME, "The queue or partition."; id: NUMBER, "The job's id there." };
+    pub(super) JOB_LOCATION = JobPlace(location: JobPlace) {
+        queue: NAME, "The queue or partition.";
+        id: NUMBER, "The job's id there.";
+    };
     JOB = Job(job: Job, traceback: String) {
         state: STATE, "`gone`: it never existed, or its end is not remembered." => job.shown.state.name();
         summary: TEXT, "Why it is in this state, for a person." => job.shown.summary;
         id?: NUMBER, "Its id, unless no job holds the unique key." => job.shown.id;
         partition?: PARTITION;
         unique?: TEXT, "The unique key that it holds." => job.shown.unique;
-        replaced_by?: NUMBER, "The job that has taken its place." => job.shown.replaced_by;
-        moved_to?: PLACE, "Where it has moved." => job.shown.moves.as_ref().and_then(|moves| moves.to.clone());
+        replaced_by?: NUMBER, "The job that has replaced it." => job.shown.replaced_by;
+        moved_to?: JOB_LOCATION, "Where it has moved." => job.shown.moves.as_ref().and_then(|moves| moves.to.clone());
         message?: COURSE, "Present while it is in its queue, and for a dead letter that has moved."
             => job.shown.message;
         *traceback?: TEXT, "Present if it is dead, and its last worker has left one.";
         join?: JOIN, "Present if it is a join." => job.shown.join;
-        steps?: STEP.list(), "Present if it has steps. Their values need the grant `queue:take`."
+        steps?: STEP.list(), "Present if it has steps. Their values need the permission `queue:take`."
             => Some(job.shown.steps().to_vec()).filter(|steps| !steps.is_empty());
         progress?: DATA, "What its worker has saved last.";
         result?: RESULT;
     };
     LISTED_MEMBER = JoinMember(member: MemberLine, result: Option<Bytes>) {
-        place: NUMBER, "From 0.";
+        place: NUMBER, "Its position in the join, from 0.";
         queue: QUEUE;
         id: ID;
         state: STATE, "Its state." => member.state.name();
@@ -110,7 +113,7 @@ routes! {
         request: JobStateRequest(named: Named) { ..OF_JOB; ..ENCODING },
         answer: JOB,
         execute: |caller| {
-            let job = operations::show_job(caller.node, &caller.ring()?, &named.place(), named.job()).await?;
+            let job = operations::show_job(caller.node, &caller.ring()?, &named.target(), named.job()).await?;
             with_traceback(caller, job, &named).await?
         },
     }
@@ -127,7 +130,8 @@ routes! {
         execute: |caller| {
             let until_us = clock::mono_us() + wait_ms * 1_000;
             let left_ms = || until_us.saturating_sub(clock::mono_us()) / 1_000;
-            let job = operations::await_job(caller.node, &caller.ring()?, &named.place(), named.job(), &left_ms).await?;
+            let job =
+                operations::await_job(caller.node, &caller.ring()?, &named.target(), named.job(), &left_ms).await?;
             with_traceback(caller, job, &named).await?
         },
     }
@@ -138,7 +142,7 @@ routes! {
         request: OF_JOB(named),
         answer: CHANGED,
         execute: |caller| {
-            let found = operations::cancel_job(caller.node, &named.place(), named.job()).await?;
+            let found = operations::cancel_job(caller.node, &named.target(), named.job()).await?;
             (found.answer.id, found.partition.or(named.partition), found.answer.was)
         },
     }
@@ -149,7 +153,7 @@ routes! {
         request: OF_JOB(named),
         answer: CHANGED,
         execute: |caller| {
-            let found = operations::run_job(caller.node, &named.place(), named.job()).await?;
+            let found = operations::run_job(caller.node, &named.target(), named.job()).await?;
             (found.answer.id, found.partition.or(named.partition), found.answer.was)
         },
     }
@@ -211,7 +215,10 @@ routes! {
             keep_ms?: KEEP_MS;
             ..JOIN_RULE => *job.join.get_or_insert_default();
         },
-        answer: Joined(joined: Joined) { join: SENT, "The job that waits."; members: SENT.list(), "By place." },
+        answer: Joined(joined: Joined) {
+            join: SENT, "The job that waits.";
+            members: SENT.list(), "Ordered by `place`.";
+        },
         execute: |caller| join(caller, job, members).await?,
     }
 
@@ -226,7 +233,7 @@ routes! {
             ..ENCODING;
         },
         answer: MemberPage(page: MemberPage) {
-            members: LISTED_MEMBER.list(), "By place.";
+            members: LISTED_MEMBER.list(), "Ordered by `place`.";
             next?: NUMBER, "Present if more may follow.";
         },
         execute: |caller| operations::members(caller.node, &caller.ring()?, list).await?,

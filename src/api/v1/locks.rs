@@ -119,7 +119,8 @@ routes! {
             *mode?: MODE;
             *permits?: PERMITS, SEMAPHORE;
             wait_ms?: range(0, WAIT_MS_MAX), "How long to wait in line; by default 0.";
-            *keep_ms?: range(0, PLACE_MS_MAX), "After `LockTimeout`, so long the client keeps its place in line.";
+            *keep_ms?: range(0, PLACE_MS_MAX),
+                "After `LockTimeout`, the client keeps its position in the wait queue for this long.";
             delay_ms?: range(0, LOCK_DELAY_MS_MAX), "If the lease expires, nobody gets it so long.";
             note?: NOTE;
         } where Rule::NotBoth("mode", "permits"),
@@ -247,7 +248,7 @@ async fn acquire(caller: Caller<'_>, acquire: Acquire, keep_ms: u32) -> Result<G
         Some(keep) => tokio::select! {
             biased;
             response = &mut waiting => response,
-            () = keep_place(caller, keep, wait_ms) => waiting.await,
+            () = keep_position(caller, keep, wait_ms) => waiting.await,
         },
     }?;
     caller.note(Effect::Undoable(claim.and_then(|claim| claim.won(&response)).map(Box::new)));
@@ -256,7 +257,7 @@ async fn acquire(caller: Caller<'_>, acquire: Acquire, keep_ms: u32) -> Result<G
 
 /// Below feature level 5, `keep_ms` is a second command. Asks until the waiter is in line, which a failover can delay.
 /// A request that is granted soon costs nothing.
-async fn keep_place(caller: Caller<'_>, keep: KeepPlace, wait_ms: u32) {
+async fn keep_position(caller: Caller<'_>, keep: KeepPlace, wait_ms: u32) {
     while caller.node.level() >= Command::KeepPlace.level() {
         tokio::time::sleep(Duration::from_millis((wait_ms / 4).clamp(1, 1_000).into())).await;
         if let Ok(PlaceKept { is_waiting: true }) = caller.ask(keep.clone()).await {

@@ -14,7 +14,7 @@ use crate::api::http::reply::Effect;
 use crate::api::http::service::RestService;
 use crate::clock;
 use crate::gateway::Gateway;
-use crate::gateway::inquiry::{Inquired, Question, Rights};
+use crate::gateway::inquiry::{ClientPermissions, Inquired, Question};
 use crate::gateway::test_clock::TestClock;
 
 use super::json::Encoding;
@@ -28,7 +28,7 @@ pub(in crate::api) trait Node: Call {
     fn status(&self) -> NodeStatus;
     fn level(&self) -> u32;
     fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>>;
-    fn rights(&self) -> Rights;
+    fn client_permissions(&self) -> ClientPermissions;
     fn deadline_ms(&self) -> u64;
     fn clock(&self) -> Option<&TestClock>;
 }
@@ -54,8 +54,8 @@ impl<G: Gateway> Node for RestService<G> {
         self.gateway().inquire(question)
     }
 
-    fn rights(&self) -> Rights {
-        self.gateway().rights()
+    fn client_permissions(&self) -> ClientPermissions {
+        self.gateway().client_permissions()
     }
 
     fn deadline_ms(&self) -> u64 {
@@ -67,7 +67,7 @@ impl<G: Gateway> Node for RestService<G> {
     }
 }
 
-/// The node with the rights of one client, and the head of its request.
+/// The node with the permissions of one client, and the head of its request.
 #[derive(Clone, Copy)]
 pub(super) struct Caller<'a> {
     pub(super) node: &'a dyn Node,

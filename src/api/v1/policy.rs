@@ -60,9 +60,9 @@ requests! {
 /// The member of each row of the table, with `min` as the least number.
 const fn members(min: i64) -> [Member; SETTING_ROWS.len()] {
     let mut members = [optional("", Kind::Flag, ""); SETTING_ROWS.len()];
-    let mut place = 0;
-    while place < members.len() {
-        let row = &SETTING_ROWS[place];
+    let mut index = 0;
+    while index < members.len() {
+        let row = &SETTING_ROWS[index];
         let kind = match row.kind {
             table::Kind::Number { max: max @ ..0x8000_0000_0000_0000, .. } => Kind::Integer { min, max: max as i64 },
             table::Kind::Number { .. } => Kind::Integer { min, max: i64::MAX },
@@ -72,8 +72,8 @@ const fn members(min: i64) -> [Member; SETTING_ROWS.len()] {
             table::Kind::Rate => RATE.kind,
             table::Kind::Weights => WEIGHTS,
         };
-        members[place] = optional(row.name, kind, row.doc);
-        place += 1;
+        members[index] = optional(row.name, kind, row.doc);
+        index += 1;
     }
     members
 }

@@ -44,8 +44,8 @@ fn set_attributes(settings: &mut Vec<Setting>, attributes: Vec<Header>) {
 }
 
 fn remove_first(settings: &mut Vec<Setting>, names: Vec<String>) {
-    let place = settings.partition_point(|setting| !matches!(setting, Setting::Attribute(_)));
-    settings.splice(place..place, names.into_iter().map(Setting::NoAttribute));
+    let index = settings.partition_point(|setting| !matches!(setting, Setting::Attribute(_)));
+    settings.splice(index..index, names.into_iter().map(Setting::NoAttribute));
 }
 
 answers! {

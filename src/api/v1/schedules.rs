@@ -27,9 +27,9 @@ const CRON: Form =
 const ZONE: Form = nonempty(CRON_BYTES_MAX).about("The time zone of `cron`, such as `Europe/Berlin`; by default UTC.");
 const EVERY_MS: Form = plain(Kind::Integer { min: EVERY_MS_MIN as i64, max: TTL_MS_MAX as i64 })
     .about("In place of `cron`: each multiple of this time since 1970.");
-const DATE_MS: Form = plain(Kind::Integer { min: 1, max: SCHEDULE_DATE_MS_MAX as i64 });
-const START_MS: Form = DATE_MS.about("No fire time is before this one, in milliseconds since 1970.");
-const END_MS: Form = DATE_MS.about("No fire time is after this one, in milliseconds since 1970.");
+const WALL_MS: Form = plain(Kind::Integer { min: 1, max: SCHEDULE_DATE_MS_MAX as i64 });
+const START_MS: Form = WALL_MS.about("No fire time is before this one, in milliseconds since 1970.");
+const END_MS: Form = WALL_MS.about("No fire time is after this one, in milliseconds since 1970.");
 const JITTER_MS: Form = TTL_MS.about("Delays each message by up to this time.");
 const SOURCE: Form = SCHEDULE.about("The program that owns it. A put moves only one of the same source.");
 const CATCH_UP: Form<Words<CatchUp>> = CATCH_UPS.about("Whether one message makes up for an outage; by default `one`.");

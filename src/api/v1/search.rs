@@ -77,7 +77,7 @@ answers! {
         failure?: FAILURE, "Why it has died, here or before it became a dead letter, or else why its last attempt failed.";
     };
     GROUP = CauseGroup(group: CauseGroup, partition: Option<u32>) {
-        cause: TEXT, "The class and the place of the failures, or their reason with `*` for numbers and ids.";
+        cause: TEXT, "The class and the source location of the failures, or their reason with `*` for numbers and ids.";
         count: NUMBER, "The messages with this cause.";
         first_ms?: NUMBER, "The earliest of their failures, in milliseconds since 1970.";
         example: FAILURE, "The latest.";

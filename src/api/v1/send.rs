@@ -55,7 +55,7 @@ requests! {
     };
     UNIQUE_RULE = Unique(unique: Unique, again: bool) {
         key: UNIQUE_KEY, "One job of the queue holds it, until that job is done, dead or cancelled.";
-        replace?: FLAG, "Takes the place of the holder, if that is still ready or delayed.";
+        replace?: FLAG, "Replaces the holder, if that is still ready or delayed.";
         latest_ms?: TTL_MS, "With `replace`: the longest delay after the first of the replaced jobs.";
         *again?: FLAG, "If the holder has begun, this job runs once more after it. Not for a join.";
     };
@@ -65,10 +65,10 @@ requests! {
         open_ms?: range(1, u32::MAX), "The join fails if a missing member takes longer; by default 60,000.";
     };
     JOIN = Join(join: Join) { members: range(0, JOIN_MEMBERS_MAX), "The number of members."; ..JOIN_RULE };
-    PLACE = PlaceInJoin(member: Member) {
+    JOIN_MEMBER = PlaceInJoin(member: Member) {
         queue: NAME, "The queue of the join, with its partition if it has one, as in `jobs#0`.";
         id: NUMBER, "The id of the join.";
-        place: range(0, JOIN_MEMBERS_MAX - 1), "From 0. A second job for a place is a duplicate.";
+        place: range(0, JOIN_MEMBERS_MAX - 1), "Position in the join, from 0. A second job there is a duplicate.";
     };
 }
 
@@ -97,7 +97,7 @@ routes! {
             unique?: UNIQUE => make_unique(job, unique);
             keep_ms?: KEEP_MS;
             join?: JOIN, "Makes the job wait for members that you send next.";
-            member?: PLACE, "Makes the job a member of such a join.";
+            member?: JOIN_MEMBER, "Makes the job a member of such a join.";
             if_token?: IF_TOKEN => job.enqueue.if_token = Some(if_token);
             if_delivery?: IF_DELIVERY;
             *if_declared?: IF_DECLARED;
@@ -141,10 +141,10 @@ async fn send(caller: Caller<'_>, mut job: Submit, if_declared: bool) -> Result<
 
 async fn send_batch(caller: Caller<'_>, mut batch: EnqueueBatch, messages: Vec<Submit>) -> Result<Each<Sent>, Error> {
     let trace = trace::of(caller);
-    for (place, Submit { enqueue, mut headers, .. }) in messages.into_iter().enumerate() {
+    for (index, Submit { enqueue, mut headers, .. }) in messages.into_iter().enumerate() {
         trace::add(&trace, &mut headers);
         let message = BatchMessage { body: enqueue.body, headers, options: enqueue.options, job: None };
-        message.check().map_err(|error| Error { message: format!("/messages/{place}: {}", error.message), ..error })?;
+        message.check().map_err(|error| Error { message: format!("/messages/{index}: {}", error.message), ..error })?;
         batch.messages.push(message);
     }
     Queue::new(batch.queue.as_str()).send_batch(caller.node, &batch).await

@@ -10,7 +10,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::common::{DELIVERY, ENCODING, ID, QUEUE};
 use super::form::{DATA, FLAG, Form, NUMBER, TEXT, choice, nonempty};
-use super::jobs::{Named, OF_JOB, PLACE, TIME_MS};
+use super::jobs::{JOB_LOCATION, Named, OF_JOB, TIME_MS};
 use super::node::Caller;
 use super::send::MESSAGE;
 use super::trace;
@@ -41,7 +41,7 @@ answers! {
         left_ms?: NUMBER, "Present while it waits: the `delay_ms` for `/v1/queue/snooze`."
             => (step.state == StepState::Waiting).then_some(step.left_ms);
         age_ms: NUMBER, "Since it has got this state.";
-        job?: PLACE, "The job that it has called.";
+        job?: JOB_LOCATION, "The job that it has called.";
         reason?: TEXT, "Why it has failed." => (step.state == StepState::Failed).then(|| step.value.clone());
     };
 }
@@ -99,7 +99,7 @@ routes! {
             late: FLAG, "Whether the wait has timed out, so that this one is not stored.";
         },
         execute: |caller| {
-            let signal = Signal::new(named.place(), named.job().clone(), name, json_text(value)?);
+            let signal = Signal::new(named.target(), named.job().clone(), name, json_text(value)?);
             operations::signal(caller.node, &signal).await?.answer
         },
     }

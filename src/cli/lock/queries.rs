@@ -93,7 +93,7 @@ fn write_lock(text: &mut String, lock: &str, explained: &LockExplained) {
         let _ = writeln!(text, "  and {} more", *holders_total as usize - holders.len());
     }
     if *delayed_ms > 0 {
-        let why = "its last holder asked for a least holding time, or for a delay in case it dies";
+        let why = "its last holder asked for a minimum hold time, or for a delay in case it dies";
         let _ = writeln!(text, "  nobody can get it for {}: {why}", seconds(*delayed_ms));
     } else if holders.is_empty() {
         let _ = writeln!(text, "  nobody holds it");
@@ -219,7 +219,7 @@ pub(super) async fn force_release(client: &ClientArgs, lock: &str, through: Opti
         true if forced.spared > 0 => {
             return Err(Failure::refused(format!("only later grants hold lock '{lock}', and stay")));
         }
-        true if was_delayed && !is_delayed().await => "ended the least holding time".to_owned(),
+        true if was_delayed && !is_delayed().await => "ended the minimum hold time".to_owned(),
         true => return Err(Failure::new(Exit::Nothing, format!("nobody holds lock '{lock}'"))),
     };
     let object = json!({ "status": "released", "lock": lock, "holders": forced.holders, "fencing_token": forced.token, "spared": forced.spared });

@@ -30,9 +30,9 @@ pub(in crate::cli) enum HistoryCommand {
     },
 }
 
-/// The time since a date, of which 0 is unknown.
-pub(in crate::cli) fn ago(date_ms: u64) -> String {
-    if date_ms == 0 { "at an unknown time".to_owned() } else { span(clock::wall_ms().saturating_sub(date_ms)) + " ago" }
+/// The time since a wall-clock time, where 0 means unknown.
+pub(in crate::cli) fn ago(wall_ms: u64) -> String {
+    if wall_ms == 0 { "at an unknown time".to_owned() } else { span(clock::wall_ms().saturating_sub(wall_ms)) + " ago" }
 }
 
 pub(super) fn id_text(id: u64, partition: Option<u32>) -> String {

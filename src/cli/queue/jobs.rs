@@ -95,7 +95,7 @@ pub(crate) enum JobCommand {
     },
     /// Sends a job that runs when its members are done, and the members. Prints the id of the job.
     Join(JoinArgs),
-    /// Lists the members of a join: place, id, state and result.
+    /// Lists the members of a join: position, id, state and result.
     Members {
         queue: String,
         /// The id of the join.
@@ -123,11 +123,11 @@ fn json_text(text: &str) -> Result<String, String> {
 
 impl Id {
     fn text(self) -> String {
-        self.place(&self.0.to_string())
+        self.with_partition(&self.0.to_string())
     }
 
-    /// A name with the partition behind it.
-    pub(super) fn place(self, name: &str) -> String {
+    /// Appends the partition to a name.
+    pub(super) fn with_partition(self, name: &str) -> String {
         self.1.map_or_else(|| name.to_owned(), |number| partition_name(name, number))
     }
 }
@@ -149,7 +149,7 @@ pub(crate) struct JobArgs {
 impl JobArgs {
     fn named(&self) -> (String, WhichJob) {
         match self.id {
-            Some(id) => (id.place(&self.queue), WhichJob::Id(id.0)),
+            Some(id) => (id.with_partition(&self.queue), WhichJob::Id(id.0)),
             None => (self.queue.clone(), WhichJob::Unique(self.unique.clone().unwrap_or_default())),
         }
     }
@@ -169,7 +169,7 @@ pub(crate) struct JobOptions {
     /// Send nothing while a job with this key is unfinished, and print the id of that job.
     #[arg(long, value_name = "KEY")]
     unique: Option<String>,
-    /// Take the place of the job with that key if it still waits. With --delay, this debounces.
+    /// Replace the job with that key if it still waits. With --delay, this debounces.
     #[arg(long, requires = "unique")]
     replace: bool,
     /// If the job with that key has begun, run once more after it.
@@ -328,7 +328,7 @@ impl JobCommand {
                 client.answer(text, &json!({ "status": status, "queue": queue, "left_ms": left_ms }))
             }
             Self::Join(join) => join.run().await,
-            Self::Members { queue, id, client } => members(&client, &id.place(&queue), id.0).await,
+            Self::Members { queue, id, client } => members(&client, &id.with_partition(&queue), id.0).await,
         }
     }
 }

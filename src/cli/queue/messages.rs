@@ -55,17 +55,17 @@ pub(super) async fn pull(dequeue: Dequeue, ack: bool, client: &ClientArgs) -> Re
         return Err(Failure::new(Exit::Nothing, format!("no message in queue '{queue}' is ready")));
     }
     let hand_out = async {
-        for (place, delivery) in deliveries.iter().enumerate() {
+        for (index, delivery) in deliveries.iter().enumerate() {
             let printed = print_data(&line(delivery, partition, client.json, ack), client.json);
             if !matches!(printed, Ok(true)) || !was_read().await {
                 // The reader may have a part of this message, so the delivery counts.
                 drop(connected.nack(queue.as_str(), delivery, Some(0), UNREAD).await);
-                connected.return_unseen(&queue, &deliveries[place + 1..], UNREAD).await;
+                connected.return_unseen(&queue, &deliveries[index + 1..], UNREAD).await;
                 printed?;
                 break;
             }
             if ack && let Err(error) = connected.ack(queue.as_str(), delivery).await {
-                connected.return_unseen(&queue, &deliveries[place + 1..], UNREAD).await;
+                connected.return_unseen(&queue, &deliveries[index + 1..], UNREAD).await;
                 return Err(error.into());
             }
         }

@@ -122,7 +122,7 @@ fn state_name(state: MoveState) -> &'static str {
 
 /// The lines of `show`, each as a name and a printable text.
 pub(super) fn facts(profile: &Profile) -> Vec<(&'static str, String)> {
-    let why = |trouble| given(trouble).map(|trouble| format!(" ({trouble})")).unwrap_or_default();
+    let why = |last_error| given(last_error).map(|error| format!(" ({error})")).unwrap_or_default();
     let dead_to = given(&profile.dead_to).map(|to| ("dead-to", format!("{to}{}", why(&profile.trouble))));
     let attributes = profile.attributes.iter().map(|Header { name, value }| ("attribute", format!("{name}={value}")));
     let moves = profile.moves.iter().map(|MoveTask { task, to, messages, moved, state, trouble, cause, .. }| {

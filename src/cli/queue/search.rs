@@ -163,12 +163,12 @@ impl Chosen {
     }
 
     /// The queue, or the partition that the ids name.
-    fn place(&self) -> Result<String, Failure> {
+    fn target(&self) -> Result<String, Failure> {
         match self.ids.first() {
             Some(first) if self.ids.iter().any(|id| id.1 != first.1) => {
                 Err(Failure::usage("the ids have to be of one partition: use a command for each"))
             }
-            first => Ok(first.map_or_else(|| self.queue.clone(), |id| id.place(&self.queue))),
+            first => Ok(first.map_or_else(|| self.queue.clone(), |id| id.with_partition(&self.queue))),
         }
     }
 
@@ -183,12 +183,12 @@ impl Chosen {
     }
 
     async fn search_all(&self, wants: Wanted, as_of: Option<Cursor>) -> Result<Searched, Failure> {
-        self.search(&SearchMessages::new(self.place()?, self.filter(), wants), as_of.unwrap_or_default(), u64::MAX)
+        self.search(&SearchMessages::new(self.target()?, self.filter(), wants), as_of.unwrap_or_default(), u64::MAX)
             .await
     }
 
     pub(super) async fn list(&self, count: u32, after: Cursor, within_ms: u64) -> Result<Exit, Failure> {
-        let mut search = SearchMessages::new(self.place()?, self.filter(), Wanted::Messages);
+        let mut search = SearchMessages::new(self.target()?, self.filter(), Wanted::Messages);
         search.count_max = count;
         let searched = self.search(&search, after, within_ms).await?;
         let rest = searched.cursor.next().map(|next| format!("; go on with --after {next}"));
@@ -230,7 +230,7 @@ impl Chosen {
     pub(super) async fn change(&self, per_second: Option<u32>, as_of: Option<Cursor>) -> Result<Exit, Failure> {
         let (connected, cursor) = (self.client.connect().await?, as_of.unwrap_or_default());
         let changed =
-            operations::change(&connected, &self.place()?, self.filter(), per_second, cursor, &|| true).await?;
+            operations::change(&connected, &self.target()?, self.filter(), per_second, cursor, &|| true).await?;
         if changed.messages == 0 {
             warn_if_missing(&connected, &self.queue).await;
         }

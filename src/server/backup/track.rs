@@ -216,13 +216,13 @@ impl ChangeTracker {
     fn end_backups(&self, store: &StateDisk, checkpoint: &Checkpoint) -> Result<(), StorageError> {
         let group = checkpoint.group;
         let count_max = FINAL_RECORDS_MAX + checkpoint.changes.len();
-        let mut ending = Vec::new();
+        let mut finishing = Vec::new();
         for (backup, tracked) in self.backups.lock().iter_mut() {
             if tracked.group == group && tracked.ends_next && tracked.failure.is_none() {
-                ending.extend(tracked.take_if_few(count_max).map(|keys| (*backup, keys)));
+                finishing.extend(tracked.take_if_few(count_max).map(|keys| (*backup, keys)));
             }
         }
-        for (backup, keys) in ending {
+        for (backup, keys) in finishing {
             let records = read_all(store, group, &keys)?;
             let mut backups = self.backups.lock();
             let Some(tracked) = backups.get_mut(&backup) else { continue };

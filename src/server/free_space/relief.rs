@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_give_way_before_the_reserve_is_touched_and_come_back() {
+    fn lines_are_evicted_before_the_reserve_is_touched_and_come_back() {
         // All together, the lines of three groups may take 192.
         let mut relief = Relief::new(64, 3);
         assert_eq!(step(&mut relief, RESERVE + 192), None);

@@ -1,4 +1,4 @@
-//! The room of the cache's evictable values, which give way before a request is refused.
+//! The space for the cache's evictable values, which are evicted before a request is refused.
 //!
 //! The room is in proportion to what is *free* beyond one and a half reserves. So it is gone before the node is short,
 //! and it does not shrink further while an allocator or a file keeps the bytes of evicted values for a while.

@@ -45,12 +45,12 @@ use super::peers::NodePeers;
 use super::roster_task::RosterTask;
 use super::standing::Standing;
 
-use rules::Look;
+use rules::Observation;
 
-/// Time between two looks at the cluster.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// Time between two polls of the cluster.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The same while something changes.
-const LOOK_SOON: Duration = Duration::from_millis(250);
+const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A node that takes longer to answer counts as away.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// A removed node that is silent for this long writes no dirty line back any more.
@@ -105,7 +105,7 @@ impl Pod {
     }
 
     /// Asks the listed nodes, and the first so many pods.
-    async fn look(&self, pods: usize) -> Look<'_> {
+    async fn observe(&self, pods: usize) -> Observation<'_> {
         let roster = self.standing.located();
         let older = self.outbox.older();
         let listed = roster.nodes.iter().map(|(node, listed)| (*node, listed.peer.clone()));
@@ -118,24 +118,24 @@ impl Pod {
         };
         let mut reports: BTreeMap<_, _> = join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect();
         reports.insert(self.identity.node, self.gateway.clone().report(Question::Status).await);
-        Look { set: &self.set, roster, reports, older: older.into_keys().collect() }
+        Observation { set: &self.set, roster, reports, older: older.into_keys().collect() }
     }
 
     /// The same for a node whose own list may lack pods.
-    async fn look_from_outside(&self) -> Look<'_> {
-        let first = self.look(0).await;
+    async fn observe_from_outside(&self) -> Observation<'_> {
+        let first = self.observe(0).await;
         let listed = first.reports.values().map(|report| report.status.nodes.len()).max().unwrap_or(0);
         // This pod may be a gap in that list.
-        self.look(listed + 1).await
+        self.observe(listed + 1).await
     }
 
     /// Makes the list of nodes follow the set, whenever this node leads group 0.
     async fn lead(&self) {
         let (mut of_api, mut of_change) = (LastLine::default(), LastLine::default());
         let mut silent_since_us = BTreeMap::<NodeId, u64>::new();
-        let mut pause = LOOK_EVERY;
+        let mut pause = POLL_INTERVAL;
         loop {
-            sleep(std::mem::replace(&mut pause, LOOK_EVERY)).await;
+            sleep(std::mem::replace(&mut pause, POLL_INTERVAL)).await;
             if self.gateway.status().groups[0].role != Role::Leader {
                 silent_since_us.clear();
                 continue;
@@ -146,17 +146,17 @@ impl Pod {
                 tracing::warn!("the cluster cannot follow the replicas of StatefulSet {}: {why}", self.set.name);
             }
             let pods = pods.unwrap_or(0);
-            let look = self.look(pods).await;
+            let observed = self.observe(pods).await;
             let now_us = clock::mono_us();
-            let silent = look.roster.names().into_iter().filter(|node| !look.reports.contains_key(node));
+            let silent = observed.roster.names().into_iter().filter(|node| !observed.reports.contains_key(node));
             silent_since_us = silent.map(|node| (node, *silent_since_us.get(&node).unwrap_or(&now_us))).collect();
             let is_dead = |node| silent_since_us.get(&node).is_some_and(|since_us| now_us >= since_us + DEAD_AFTER_US);
-            let Some(change) = look.next_change(pods, is_dead) else { continue };
-            let reshape = Reshape { change: change.clone(), at_version: Some(look.roster.version) };
+            let Some(change) = observed.next_change(pods, is_dead) else { continue };
+            let reshape = Reshape { change: change.clone(), at_version: Some(observed.roster.version) };
             match self.gateway.call(reshape.into(), CallOptions::default()).await {
                 Ok(_) => {
                     tracing::info!(?change, "the list of nodes follows the StatefulSet");
-                    pause = LOOK_SOON;
+                    pause = SHORT_POLL_INTERVAL;
                 }
                 Err(error) => {
                     if of_change.is_new(&error.message) {
@@ -179,7 +179,7 @@ impl Pod {
             let (state, status) = (self.standing.pod_state(), self.gateway.status());
             let mut unready = None;
             if state == PodState::Waiting {
-                unready = Some(self.look_from_outside().await.why_not_admitted());
+                unready = Some(self.observe_from_outside().await.why_not_admitted());
             } else if !has_voted && status.nodes_version > 0 {
                 unready = rules::why_not_voting(&self.standing.located(), self.identity.node, &status.groups);
                 has_voted = unready.is_none();
@@ -191,21 +191,21 @@ impl Pod {
                 tracing::info!("{why}");
             }
             let is_apart = self.left.is_cancelled() || status.groups.iter().all(|view| !view.ready);
-            if status.nodes_version > 0 && is_apart && self.look_from_outside().await.is_forgotten() {
+            if status.nodes_version > 0 && is_apart && self.observe_from_outside().await.is_forgotten() {
                 let peers = self.peers.clone();
                 let own = status.nodes.iter().find(|listed| listed.node == status.node);
                 let has_handed_over = own.is_some_and(|listed| listed.standing == NodeStanding::Leaving);
                 // This fails only if the runtime shuts down.
                 let _ = tokio::task::spawn_blocking(move || peers.start_empty(has_handed_over)).await;
             }
-            sleep(if has_voted { LOOK_EVERY } else { LOOK_EVERY / 2 }).await;
+            sleep(if has_voted { POLL_INTERVAL } else { POLL_INTERVAL / 2 }).await;
         }
     }
 
     /// Waits until the cluster can do without this node.
     async fn wait_for_turn(&self) {
         let mut last = LastLine::default();
-        let mut earlier = self.gateway.status();
+        let mut previous_status = self.gateway.status();
         let mut pods = 0;
         let (mut allowed_us, mut needed_us) = (clock::mono_us(), clock::mono_us());
         loop {
@@ -218,7 +218,7 @@ impl Pod {
                     if last.is_new(&refused.to_string()) {
                         tracing::info!("this pod stops later, because {refused}");
                     }
-                    sleep(LOOK_EVERY).await;
+                    sleep(POLL_INTERVAL).await;
                     continue;
                 }
                 Ok(replicas) => pods = replicas,
@@ -226,12 +226,12 @@ impl Pod {
             }
             allowed_us = clock::mono_us();
             self.standing.pod.lock().is_stopping = true;
-            let look = self.look(0).await;
-            if look.shutdown_blocker(pods, &earlier, false).is_some() {
+            let observed = self.observe(0).await;
+            if observed.shutdown_blocker(pods, &previous_status, false).is_some() {
                 needed_us = clock::mono_us();
             }
             let assume_quorum = clock::mono_us() < needed_us + PATIENCE_US;
-            let Some(why) = look.shutdown_blocker(pods, &earlier, assume_quorum) else { return };
+            let Some(why) = observed.shutdown_blocker(pods, &previous_status, assume_quorum) else { return };
             self.standing.pod.lock().is_stopping = false;
             if api::is_namespace_being_deleted(&self.set).await {
                 return;
@@ -239,8 +239,8 @@ impl Pod {
             if last.is_new(&why) {
                 tracing::info!("this pod stops later, because {why}");
             }
-            earlier = look.own().clone();
-            sleep(LOOK_SOON + Duration::from_millis(getrandom::u64().unwrap_or(0) % 1_000)).await;
+            previous_status = observed.own().clone();
+            sleep(SHORT_POLL_INTERVAL + Duration::from_millis(getrandom::u64().unwrap_or(0) % 1_000)).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The decisions of a pod, as pure functions of one look at the cluster.
+//! The decisions of a pod, as pure functions of one observation of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +12,9 @@ use crate::findings::Answers;
 use crate::findings::majority::{self, node_of};
 use crate::gateway::inquiry::{PodState, Report};
 
-/// One look at the cluster.
+/// The state of the cluster, as one poll has found it.
 #[derive(Debug)]
-pub(super) struct Look<'a> {
+pub(super) struct Observation<'a> {
     pub(super) set: &'a StatefulSet,
     /// This node's list of nodes.
     pub(super) roster: Roster,
@@ -24,7 +24,7 @@ pub(super) struct Look<'a> {
     pub(super) older: BTreeSet<String>,
 }
 
-impl Look<'_> {
+impl Observation<'_> {
     fn node(&self) -> NodeId {
         self.set.pods[self.set.ordinal].name
     }
@@ -89,9 +89,9 @@ impl Look<'_> {
         })
     }
 
-    /// Why shutdown must wait; None if this pod may stop. `earlier` is a previous status of this node. With
-    /// `assume_quorum`, a majority that seems lost may only have missed this look.
-    pub(super) fn shutdown_blocker(&self, pods: usize, earlier: &NodeStatus, assume_quorum: bool) -> Option<String> {
+    /// Why shutdown must wait; None if this pod may stop. `previous` is an earlier status of this node. With
+    /// `assume_quorum`, a majority that seems lost may only have missed this poll.
+    pub(super) fn shutdown_blocker(&self, pods: usize, previous: &NodeStatus, assume_quorum: bool) -> Option<String> {
         let state = self.reports[&self.node()].pod;
         if state == PodState::Waiting || self.is_forgotten() {
             return None;
@@ -100,15 +100,15 @@ impl Look<'_> {
             return Some("it hands its replicas over to the pods that stay".to_owned());
         }
         let own = self.roster.replica(self.node())?.to_string();
-        for (view, earlier) in
-            self.own().groups.iter().zip(&earlier.groups).filter(|(view, _)| view.voters.contains(&own))
+        for (view, previous) in
+            self.own().groups.iter().zip(&previous.groups).filter(|(view, _)| view.voters.contains(&own))
         {
             let (mut away, mut unfit) = (0, Vec::new());
             for voter in view.voters.iter().filter(|voter| **voter != own && !self.older.contains(node_of(voter))) {
                 let answer = self.voter(voter, view.group);
                 away += usize::from(answer.is_none());
                 // Under load, no follower has the very last entry. So those that were committed earlier count.
-                if !matches!(answer, Some((PodState::Running, other)) if other.ready && other.last_index >= earlier.commit_index)
+                if !matches!(answer, Some((PodState::Running, other)) if other.ready && other.last_index >= previous.commit_index)
                 {
                     unfit.push(node_of(voter));
                 }

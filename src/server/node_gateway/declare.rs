@@ -32,7 +32,7 @@ pub(super) struct Declaration {
     pub(super) request: Request,
 }
 
-/// The node's own requests, with all rights.
+/// The node's own requests, with all permissions.
 impl Call for Router {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
         Box::pin(self.execute(request, CallOptions::default()))
@@ -108,7 +108,7 @@ impl Router {
     }
 }
 
-/// The steps of one change. They have all rights, and the client pays for their marks.
+/// The steps of one change. They have all permissions, and the client pays for their marks.
 struct Steps<'a> {
     router: &'a Router,
     payer: Payer,

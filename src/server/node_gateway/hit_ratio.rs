@@ -9,7 +9,7 @@ use crate::metrics;
 use super::Router;
 
 impl Router {
-    /// Counts the reads of near copies that a request reports. Returns whether the answer to the request counts.
+    /// Counts the reads of client-side caches that a request reports. Returns whether the answer to the request counts.
     pub(super) fn note_reads(&self, request: &Request) -> bool {
         match request {
             Request::ReportCopies(report) => {

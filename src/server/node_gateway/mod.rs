@@ -438,7 +438,7 @@ impl Gateway for NodeGateway {
             Request::ShowTimeline(show) => Call::AllNodes(Box::pin(self.clone().timeline(show.since_ms))),
             Request::NoteBackup(note) => Call::AllNodes(Box::pin(self.clone().note_backup(note))),
             Request::HoldMoves(hold) => Call::AllNodes(Box::pin(self.clone().hold_moves(hold))),
-            // A node with an access file answers at its gate.
+            // A node with an access file answers in its authorizer.
             Request::ListRefusals(_) => Call::answered(Response::ListRefusals(RefusalsListed { refusals: Vec::new() })),
             Request::MultiGet(get) => self.router.submit_reads(get, &options).map_or_else(Call::refused, Call::Reads),
             Request::MultiPut(multi) => match multi.check() {

@@ -43,8 +43,8 @@ fn bench_with(roster: Roster) -> Bench {
     let replies = Arc::new(ReplyTable::default());
     let inboxes: Vec<Arc<Inbox>> = (0..GROUPS).map(|_| Arc::default()).collect();
     let health: Vec<_> = (0..GROUPS).map(|group| watch::channel(not_started(GroupId(group))).0).collect();
-    let doors = inboxes.iter().zip(&health);
-    let groups = doors
+    let channels = inboxes.iter().zip(&health);
+    let groups = channels
         .map(|(inbox, health)| GroupHandle {
             last_move: Arc::default(),
             inbox: Arc::clone(inbox),
@@ -143,7 +143,7 @@ fn a_line_whose_lease_has_run_out_is_no_hit() {
 }
 
 #[test]
-fn requests_have_their_place_when_call_returns_and_keep_their_order() {
+fn requests_are_queued_when_call_returns_and_keep_their_order() {
     let bench = bench();
     let enqueue = |body: u8| Enqueue { queue: "q".into(), body: vec![body].into(), ..Enqueue::default() }.into();
     // None of these futures is ever polled.
@@ -190,7 +190,7 @@ async fn a_replica_that_says_nothing_does_not_hold_the_caller() {
 }
 
 #[tokio::test]
-async fn what_no_group_needs_to_see_is_refused_at_the_door() {
+async fn what_no_group_needs_to_see_is_refused_by_the_gateway() {
     let bench = bench();
     let plain = CallOptions::default;
     assert_eq!(bench.code_now(OpenSession { group: GROUPS, timeout_ms: 0 }, plain()), Some(ErrorCode::InvalidArgument));
@@ -230,7 +230,7 @@ fn a_full_inbox_is_overloaded_and_says_when_to_come_back() {
     let calls: Vec<_> = (0..REQUESTS_MAX).map(|_| bench.gateway.call(get("key"), CallOptions::default())).collect();
     let error = bench.gateway.call(get("key"), CallOptions::default()).now_or_never().unwrap().unwrap_err();
     assert_eq!((error.code, error.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
-    assert_eq!(bench.replies.count(), calls.len(), "the refused one keeps no place");
+    assert_eq!(bench.replies.count(), calls.len(), "the refused one keeps no slot");
 }
 
 #[test]

@@ -20,9 +20,9 @@ use super::{Router, Submitted};
 
 /// Valid writes, of which one round is submitted.
 pub(super) struct Writes {
-    /// The requests of that round, each with the places of its writes.
+    /// The requests of that round, each with the indexes of its writes.
     parts: Vec<(Submitted, Vec<usize>)>,
-    /// The writes of the later rounds, with their places.
+    /// The writes of the later rounds, with their indexes.
     later: VecDeque<(usize, KeyWrite)>,
     evictable: bool,
     options: CallOptions,
@@ -61,23 +61,23 @@ impl Writes {
         let options = rest_of(&self.options, self.began_us);
         let has_batches = router.node.standing.roster.borrow().level() >= level::CACHE_BATCHES;
         let mut groups: BTreeMap<u32, (Vec<KeyWrite>, Vec<usize>)> = BTreeMap::new();
-        for (place, write) in self.take_round(has_batches) {
+        for (index, write) in self.take_round(has_batches) {
             if has_batches && !router.goes_alone(&write) {
-                let (writes, places) = groups.entry(router.ring.group_of_key(write.key())).or_default();
+                let (writes, indexes) = groups.entry(router.ring.group_of_key(write.key())).or_default();
                 writes.push(write);
-                places.push(place);
+                indexes.push(index);
             } else {
                 let request: Request = match write {
                     KeyWrite::Put(put) => Put { through: true, ..put }.into(),
                     KeyWrite::Delete(delete) => Delete { through: true, ..delete }.into(),
                 };
-                self.parts.push((router.submit(request, &options), vec![place]));
+                self.parts.push((router.submit(request, &options), vec![index]));
             }
         }
-        for (group, (writes, places)) in groups {
+        for (group, (writes, indexes)) in groups {
             let request = Request::WriteKeys(WriteKeys { writes, atomic: false, evictable: self.evictable });
             let submitted = router.check_running().and_then(|()| router.hand_to(group, request, &options));
-            self.parts.push((submitted.unwrap_or_else(|error| Submitted::Answered(Err(error))), places));
+            self.parts.push((submitted.unwrap_or_else(|error| Submitted::Answered(Err(error))), indexes));
         }
     }
 
@@ -95,18 +95,18 @@ impl Writes {
     pub(super) async fn join(mut self, router: &Router) -> Vec<Result<Written, Error>> {
         let mut results = Vec::new();
         while !self.parts.is_empty() {
-            for (submitted, places) in std::mem::take(&mut self.parts) {
+            for (submitted, indexes) in std::mem::take(&mut self.parts) {
                 let own = match router.answer(submitted, time_left(self.options.deadline, self.began_us)).await {
                     Ok(Response::WriteKeys(written)) => written.results,
                     Ok(Response::Put(written) | Response::Delete(written)) => vec![Ok(written)],
-                    Ok(other) => vec![Err(mismatch(&other)); places.len()],
-                    Err(error) => vec![Err(error); places.len()],
+                    Ok(other) => vec![Err(mismatch(&other)); indexes.len()],
+                    Err(error) => vec![Err(error); indexes.len()],
                 };
-                results.extend(places.into_iter().zip(own));
+                results.extend(indexes.into_iter().zip(own));
             }
             self.submit_round(router);
         }
-        results.sort_by_key(|(place, _)| *place);
+        results.sort_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, result)| result).collect()
     }
 }

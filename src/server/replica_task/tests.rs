@@ -148,7 +148,7 @@ fn write(sequence: u64) -> Write {
 
 #[tokio::test]
 async fn effects_are_performed_in_the_order_of_their_fields() {
-    let mut place = None;
+    let mut handle = None;
     let bench = start(|replies, lines| {
         lines.apply(GROUP, vec![LineChange::Lease(tag(), u64::MAX), line("old")]);
         let entered = replies.register(&Request::from(Get { key: "k".into() }), &Default::default(), None).unwrap();
@@ -169,11 +169,11 @@ async fn effects_are_performed_in_the_order_of_their_fields() {
             fetch: vec![Fetch { group: GROUP, ticket: 1, keys: Vec::new() }],
             ..Effects::default()
         };
-        place = Some(entered);
+        handle = Some(entered);
         vec![effects]
     });
     bench.inbox.put(Input::Persisted { sequence: 1 });
-    let answer = place.as_mut().unwrap().answer().await;
+    let answer = handle.as_mut().unwrap().answer().await;
     assert_eq!(answer, Some(Ok(Response::KeepAlive(Kept {}))));
     let mut health = bench.health.clone();
     health.wait_for(|health| health.drained).await.unwrap();

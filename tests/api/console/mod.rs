@@ -46,7 +46,7 @@ async fn the_console_shows_the_cause_and_the_start_of_an_incident() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Chromium, and the Playwright that .ci/python installs"]
-async fn the_console_follows_the_grants_of_a_token() {
+async fn the_console_follows_the_permissions_of_a_token() {
     let sandbox = Sandbox::busy(TRINE);
     let identity = |(name, may): (&str, &str)| {
         format!(

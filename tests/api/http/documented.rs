@@ -16,7 +16,7 @@ fn resolve<'a>(api: &'a Value, value: &'a Value) -> &'a Value {
 }
 
 /// Checks a value against a schema. Knows only the parts of JSON Schema that the description uses.
-fn check(api: &Value, schema: &Value, value: &Value, place: &str) {
+fn check(api: &Value, schema: &Value, value: &Value, location: &str) {
     let schema = resolve(api, schema);
     let is = |kind: &Value| match kind.as_str().unwrap() {
         "object" => value.is_object(),
@@ -25,44 +25,44 @@ fn check(api: &Value, schema: &Value, value: &Value, place: &str) {
         "integer" => value.is_u64() || value.is_i64(),
         "boolean" => value.is_boolean(),
         "null" => value.is_null(),
-        other => panic!("{place}: this test does not know the type {other}"),
+        other => panic!("{location}: this test does not know the type {other}"),
     };
     match &schema["type"] {
         Value::Null => {}
-        Value::Array(kinds) => assert!(kinds.iter().any(is), "{place}: {value}"),
-        kind => assert!(is(kind), "{place}: {value} is not {kind}"),
+        Value::Array(kinds) => assert!(kinds.iter().any(is), "{location}: {value}"),
+        kind => assert!(is(kind), "{location}: {value} is not {kind}"),
     }
     // The examples of a word in an answer are all that this version has.
     if let Some(choices) = schema["enum"].as_array().or(schema["examples"].as_array()) {
-        assert!(choices.contains(value), "{place}: {value}");
+        assert!(choices.contains(value), "{location}: {value}");
     }
     for item in value.as_array().into_iter().flatten() {
-        check(api, &schema["items"], item, &format!("{place}[]"));
+        check(api, &schema["items"], item, &format!("{location}[]"));
     }
     for name in schema["required"].as_array().into_iter().flatten() {
-        assert!(value.get(name.as_str().unwrap()).is_some(), "{place}: no {name} in {value}");
+        assert!(value.get(name.as_str().unwrap()).is_some(), "{location}: no {name} in {value}");
     }
     if let (Some(properties), Some(members)) = (schema["properties"].as_object(), value.as_object()) {
         for (name, member) in members {
             if let Some(property) = properties.get(name) {
-                check(api, property, member, &format!("{place}.{name}"));
+                check(api, property, member, &format!("{location}.{name}"));
             } else {
-                panic!("{place}: {name} is not documented");
+                panic!("{location}: {name} is not documented");
             }
         }
     }
 }
 
 /// The status of the answer is documented, and its body matches the schema of that status.
-pub(crate) fn compare(api: &Value, operation: &Value, answer: &Answer, place: &str) {
+pub(crate) fn compare(api: &Value, operation: &Value, answer: &Answer, location: &str) {
     let response = resolve(api, &operation["responses"][answer.status.to_string()]);
-    assert!(response.is_object(), "{place}: {} is not documented", answer.status);
+    assert!(response.is_object(), "{location}: {} is not documented", answer.status);
     let content = response["content"].as_object().expect("every answer has content");
     let (kind, media) = content.iter().next().unwrap();
     let sent = answer.header("content-type").unwrap();
-    assert!(sent.starts_with(kind.as_str()), "{place}: {sent} instead of {kind}");
+    assert!(sent.starts_with(kind.as_str()), "{location}: {sent} instead of {kind}");
     if kind == "application/json" && media["schema"].get("properties").or(media["schema"].get("$ref")).is_some() {
-        check(api, &media["schema"], &answer.json(), place);
+        check(api, &media["schema"], &answer.json(), location);
     }
 }
 
@@ -112,14 +112,14 @@ async fn every_documented_operation_does_what_it_says() {
     for round in 0..2 {
         for (path, verbs) in api["paths"].as_object().unwrap() {
             for (verb, operation) in verbs.as_object().unwrap().iter().filter(|(_, operation)| !is_v1(operation)) {
-                let place = format!("{} {path}", verb.to_uppercase());
+                let location = format!("{} {path}", verb.to_uppercase());
                 let example = &operation["requestBody"]["content"]["application/json"]["example"];
                 let body = if example.is_null() { String::new() } else { example.to_string() };
                 let answer = service.ask(&verb.to_uppercase(), &target(path, operation), &body).await;
-                assert!(answer.status != 422 && answer.status < 500, "{place}: the example is refused: {answer:?}");
-                compare(&api, operation, &answer, &place);
+                assert!(answer.status != 422 && answer.status < 500, "{location}: the example is refused: {answer:?}");
+                compare(&api, operation, &answer, &location);
                 if round == 0 {
-                    documented.push(place);
+                    documented.push(location);
                 }
             }
         }

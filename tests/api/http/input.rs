@@ -54,9 +54,9 @@ async fn what_does_not_validate_says_where_and_why() {
         ("/cache/write", r#"{"key":"","data":1}"#.into(), json!(["body", "key"]), "string_too_short"),
         ("/cache/writeback", String::new(), json!(["query", "key"]), "missing"),
     ];
-    for (target, body, place, kind) in rows {
+    for (target, body, location, kind) in rows {
         let found = problem(&service.post(target, &body).await);
-        assert_eq!((&found["loc"], &found["type"]), (&place, &json!(kind)), "{target} {body}");
+        assert_eq!((&found["loc"], &found["type"]), (&location, &json!(kind)), "{target} {body}");
     }
     for (target, kind) in [
         ("/cache/read", "missing"),

@@ -172,7 +172,7 @@ async fn a_node_that_does_not_answer_is_503_at_the_deadline() {
 }
 
 #[tokio::test]
-async fn a_connection_too_many_is_told_so_and_a_free_place_is_used_again() {
+async fn a_connection_too_many_is_told_so_and_a_free_slot_is_used_again() {
     let service = Service::start(RestOptions { connections_max: 2, ..Default::default() }).await;
     let mut kept = Vec::new();
     for _ in 0..2 {
@@ -206,7 +206,7 @@ async fn a_connection_too_many_is_told_so_and_a_free_place_is_used_again() {
 }
 
 #[tokio::test]
-async fn one_address_cannot_take_all_places() {
+async fn one_address_cannot_take_all_slots() {
     let options = RestOptions { connections_max: 3, connections_of_address_max: 2, ..Default::default() };
     let service = Service::start(options).await;
     let request = b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n";
@@ -224,7 +224,7 @@ async fn one_address_cannot_take_all_places() {
     socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
     let mut other = socket.connect(service.addresses[0]).await.unwrap();
     other.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
-    assert_eq!(read(&mut other).await.status, 200, "another address finds a place");
+    assert_eq!(read(&mut other).await.status, 200, "another address finds a slot");
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ may = []
 
 
 def execute(page: Page, route: str, request: object) -> Locator:
-    """Sends a request from the form of a route, and returns the place of the answer."""
+    """Sends a request from the form of a route, and returns the element that shows the answer."""
     form = page.locator(f"#operations-v1_queue-v1_queue_{route}")
     if not form.locator("textarea").count():
         form.locator(".opblock-summary-control").click()

@@ -2,20 +2,20 @@
 
 use trine::api::http::RestOptions;
 use trine::config::TlsMode;
-use trine::tls::{Door, Port, Tls};
+use trine::tls::{Acceptor, Port, Tls};
 use trine_core::ids::NodeId;
 use trine_protocol::tls::{self, Files};
-use trine_testkit::certificates::Authority;
+use trine_testkit::certificates::CertificateAuthority;
 use trine_testkit::http::{Answer, over_tls};
 
 use super::plain::Service;
 
-async fn start(authority: &Authority, mode: TlsMode) -> Service {
+async fn start(ca: &CertificateAuthority, mode: TlsMode) -> Service {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("node1.pem");
-    std::fs::write(&path, authority.node("node1")).unwrap();
+    std::fs::write(&path, ca.node("node1")).unwrap();
     let tls = Tls::read(&path, NodeId::numbered(1)).unwrap();
-    Service::start(RestOptions { door: Door::new(&tls, mode, Port::Http), ..Default::default() }).await
+    Service::start(RestOptions { acceptor: Acceptor::new(&tls, mode, Port::Http), ..Default::default() }).await
 }
 
 async fn ask(service: &Service, certificates: &str, path: &str) -> Answer {
@@ -24,14 +24,14 @@ async fn ask(service: &Service, certificates: &str, path: &str) -> Answer {
 }
 
 #[tokio::test]
-async fn https_and_http_share_a_port_until_tls_is_demanded() {
-    let authority = Authority::new("main");
+async fn https_and_http_share_a_port_until_tls_is_required() {
+    let ca = CertificateAuthority::new("main");
     for (mode, plain) in [(TlsMode::Accept, 200), (TlsMode::Demand, 400)] {
-        let service = start(&authority, mode).await;
+        let service = start(&ca, mode).await;
         let answer = service.get("/healthz").await;
         assert_eq!(answer.status, plain, "{mode:?}");
-        assert_eq!(answer.text().contains("demands TLS"), plain == 400, "{mode:?}");
-        for certificates in [authority.pem().to_owned(), authority.client("billing"), authority.node("node2")] {
+        assert_eq!(answer.text().contains("requires TLS"), plain == 400, "{mode:?}");
+        for certificates in [ca.pem().to_owned(), ca.client("billing"), ca.node("node2")] {
             assert_eq!(ask(&service, &certificates, "/healthz").await.status, 200, "{mode:?}");
         }
     }
@@ -39,12 +39,12 @@ async fn https_and_http_share_a_port_until_tls_is_demanded() {
 
 #[tokio::test]
 async fn a_client_whose_certificate_is_not_taken_is_told_why() {
-    let authority = Authority::new("main");
-    let service = start(&authority, TlsMode::Accept).await;
+    let ca = CertificateAuthority::new("main");
+    let service = start(&ca, TlsMode::Accept).await;
     let cases = [
-        (authority.issue("billing.client.main.trine.internal", [-3, -2]), "ended on"),
-        (authority.issue("billing.client.other.trine.internal", [-1, 1]), "not of this cluster"),
-        (Authority::new("main").client("billing"), "not signed by"),
+        (ca.issue("billing.client.main.trine.internal", [-3, -2]), "ended on"),
+        (ca.issue("billing.client.other.trine.internal", [-1, 1]), "not of this cluster"),
+        (CertificateAuthority::new("main").client("billing"), "not signed by"),
     ];
     for (certificates, word) in cases {
         let answer = ask(&service, &certificates, "/healthz").await;
@@ -55,10 +55,10 @@ async fn a_client_whose_certificate_is_not_taken_is_told_why() {
 
 #[tokio::test]
 async fn whoever_comes_over_tls_is_sent_on_over_tls() {
-    let authority = Authority::new("main");
-    let service = start(&authority, TlsMode::Accept).await;
+    let ca = CertificateAuthority::new("main");
+    let service = start(&ca, TlsMode::Accept).await;
     let plain = service.get("/").await;
-    let encrypted = ask(&service, authority.pem(), "/").await;
+    let encrypted = ask(&service, ca.pem(), "/").await;
     for (answer, scheme) in [(plain, "http://"), (encrypted, "https://")] {
         let address = answer.json()["nodes"][0]["http"].as_str().unwrap().to_owned();
         assert!(address.starts_with(scheme), "{address}");

@@ -15,7 +15,7 @@ use tokio_util::task::TaskTracker;
 use trine::api::native::{Connection, NodeIdentity, Permits, listener, session};
 use trine::gateway::request_memory::RequestMemory;
 use trine::gateway::{CallOptions, Credentials, Gateway, Pushes};
-use trine::tls::Door;
+use trine::tls::Acceptor;
 use trine_core::ids::{Incarnation, NodeId};
 use trine_core::node::claim::Won;
 use trine_protocol::cache::{Got, LineState, Source, Version};
@@ -178,8 +178,8 @@ impl Bench {
     }
 
     /// A node whose port for clients has this entrance.
-    pub(crate) async fn start_behind(door: Door) -> Self {
-        Self::start_from("", Permits::new(1_000, metrics::Gauge::noop()).behind(door)).await
+    pub(crate) async fn start_behind(acceptor: Acceptor) -> Self {
+        Self::start_from("", Permits::new(1_000, metrics::Gauge::noop()).behind(acceptor)).await
     }
 
     pub(crate) async fn start_from(credentials: &'static str, permits: Permits) -> Self {

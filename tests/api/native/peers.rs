@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use trine::api::native::peer::{self, Arrivals, QUEUE_MESSAGES_MAX, Silence};
 use trine::api::native::{Connection, Outbox, PeerHandler, Permits, listener};
-use trine::tls::Door;
+use trine::tls::Acceptor;
 use trine_core::ids::{GroupId, Incarnation, NodeId};
 use trine_core::node::message::GroupMessage;
 use trine_core::raft;
@@ -23,12 +23,12 @@ use super::bench::{CLUSTER, PATIENCE, local};
 
 /// Accepts `node2` in its first incarnation, and keeps the group and term of each message that arrives.
 #[derive(Clone)]
-pub(crate) struct Kept {
+pub(crate) struct RecordingHandler {
     known: Arc<Mutex<BTreeMap<NodeId, Incarnation>>>,
     arrived: watch::Sender<Vec<(u32, u64)>>,
 }
 
-impl Kept {
+impl RecordingHandler {
     pub(crate) fn new() -> Self {
         Self { known: Arc::default(), arrived: watch::channel(Vec::new()).0 }
     }
@@ -41,7 +41,7 @@ impl Kept {
     }
 }
 
-impl PeerHandler for Kept {
+impl PeerHandler for RecordingHandler {
     async fn admit(&self, node: NodeId, incarnation: Incarnation, _introduction: String) -> Result<(), Error> {
         if node != NodeId::numbered(1) && node != NodeId::numbered(2) {
             return Err(Error::new(ErrorCode::WrongCluster, format!("{node} is no member")));
@@ -70,32 +70,32 @@ fn message(term: u64) -> Arc<GroupMessage> {
 
 /// The part of node 1 that listens to peers.
 pub(crate) struct Listening {
-    pub(crate) door: Kept,
+    pub(crate) handler: RecordingHandler,
     pub(crate) address: String,
     close: CancellationToken,
     tracker: TaskTracker,
 }
 
-async fn listen(door: Kept, address: &str) -> Listening {
-    listen_behind(door, address, Door::default()).await
+async fn listen(handler: RecordingHandler, address: &str) -> Listening {
+    listen_behind(handler, address, Acceptor::default()).await
 }
 
-/// The same with an entrance that may take or demand TLS.
-pub(crate) async fn listen_behind(door: Kept, address: &str, entrance: Door) -> Listening {
+/// The same with an acceptor that may accept or require TLS.
+pub(crate) async fn listen_behind(handler: RecordingHandler, address: &str, acceptor: Acceptor) -> Listening {
     let listener = TcpListener::bind(address).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let close = CancellationToken::new();
     let tracker = TaskTracker::new();
     let serve = {
-        let door = door.clone();
+        let handler = handler.clone();
         let arrivals = Arrivals::default();
         let close = close.clone();
-        move |connection| peer::serve(connection, local(1, ""), door.clone(), arrivals.clone(), close.clone())
+        move |connection| peer::serve(connection, local(1, ""), handler.clone(), arrivals.clone(), close.clone())
     };
-    let permits = Permits::new(100, metrics::Gauge::noop()).behind(entrance);
+    let permits = Permits::new(100, metrics::Gauge::noop()).behind(acceptor);
     tracker.spawn(listener::accept(listener, permits, tracker.clone(), close.clone(), serve));
     tracker.close();
-    Listening { door, address, close, tracker }
+    Listening { handler, address, close, tracker }
 }
 
 /// The part of node 2 that sends to node 1.
@@ -104,14 +104,14 @@ fn sending(address: &str) -> (Outbox, CancellationToken) {
     let close = CancellationToken::new();
     for mut peer in peers {
         peer.silence = Silence { ping_every: Duration::from_millis(50), max: Duration::from_millis(500) };
-        tokio::spawn(peer.run(local(2, ""), Kept::new(), close.clone()));
+        tokio::spawn(peer.run(local(2, ""), RecordingHandler::new(), close.clone()));
     }
     (outbox, close)
 }
 
 /// Sends messages until one arrives. Those that are sent before the connection is open may be lost.
-pub(crate) async fn until_connected(outbox: &Outbox, door: &Kept, marker: u64) {
-    let arrived = door.arrived(|arrived| arrived.iter().any(|(_, term)| *term == marker));
+pub(crate) async fn until_connected(outbox: &Outbox, handler: &RecordingHandler, marker: u64) {
+    let arrived = handler.arrived(|arrived| arrived.iter().any(|(_, term)| *term == marker));
     let send = async {
         loop {
             outbox.send(NodeId::numbered(1), GroupId(9), message(marker));
@@ -126,13 +126,13 @@ pub(crate) async fn until_connected(outbox: &Outbox, door: &Kept, marker: u64) {
 
 #[tokio::test]
 async fn messages_arrive_once_and_in_order_over_a_connection_that_opens_itself() {
-    let listening = listen(Kept::new(), "127.0.0.1:0").await;
+    let listening = listen(RecordingHandler::new(), "127.0.0.1:0").await;
     let (outbox, close) = sending(&listening.address);
-    until_connected(&outbox, &listening.door, 0).await;
+    until_connected(&outbox, &listening.handler, 0).await;
     for term in 1..=5_000 {
         outbox.send(NodeId::numbered(1), GroupId((term % 3) as u32), message(term));
     }
-    let arrived = listening.door.arrived(|arrived| arrived.last().is_some_and(|(_, term)| *term == 5_000)).await;
+    let arrived = listening.handler.arrived(|arrived| arrived.last().is_some_and(|(_, term)| *term == 5_000)).await;
     let numbered: Vec<(u32, u64)> = arrived.into_iter().filter(|(group, _)| *group != 9).collect();
     assert_eq!(numbered, (1..=5_000).map(|term| ((term % 3) as u32, term)).collect::<Vec<_>>());
     close.cancel();
@@ -140,14 +140,14 @@ async fn messages_arrive_once_and_in_order_over_a_connection_that_opens_itself()
 
 #[tokio::test]
 async fn a_peer_that_comes_back_is_found_again() {
-    let listening = listen(Kept::new(), "127.0.0.1:0").await;
+    let listening = listen(RecordingHandler::new(), "127.0.0.1:0").await;
     let (outbox, _close) = sending(&listening.address);
-    until_connected(&outbox, &listening.door, 1).await;
-    let Listening { door, address, close, tracker } = listening;
+    until_connected(&outbox, &listening.handler, 1).await;
+    let Listening { handler, address, close, tracker } = listening;
     close.cancel();
     tracker.wait().await;
-    let listening = listen(door, &address).await;
-    until_connected(&outbox, &listening.door, 2).await;
+    let listening = listen(handler, &address).await;
+    until_connected(&outbox, &listening.handler, 2).await;
 }
 
 #[tokio::test]
@@ -174,7 +174,7 @@ fn hello(node: &str, incarnation: u64) -> Hello {
 
 #[tokio::test]
 async fn only_a_known_node_of_this_cluster_in_its_first_incarnation_is_heard() {
-    let listening = listen(Kept::new(), "127.0.0.1:0").await;
+    let listening = listen(RecordingHandler::new(), "127.0.0.1:0").await;
     let code = async |hello: Hello| say_hello(&listening.address, &hello).await.1.err().map(|error| error.code);
     assert_eq!(code(hello("node7", 2)).await, Some(ErrorCode::WrongCluster));
     assert_eq!(code(hello("Not A Node", 2)).await, Some(ErrorCode::WrongCluster));
@@ -187,7 +187,7 @@ async fn only_a_known_node_of_this_cluster_in_its_first_incarnation_is_heard() {
 
 #[tokio::test]
 async fn a_newer_connection_ends_the_older_one() {
-    let listening = listen(Kept::new(), "127.0.0.1:0").await;
+    let listening = listen(RecordingHandler::new(), "127.0.0.1:0").await;
     let (mut older, welcome) = say_hello(&listening.address, &hello("node2", 2)).await;
     welcome.unwrap();
     let (mut newer, welcome) = say_hello(&listening.address, &hello("node2", 2)).await;
@@ -201,7 +201,7 @@ async fn a_newer_connection_ends_the_older_one() {
 
 #[tokio::test]
 async fn a_peer_that_sends_what_is_no_batch_gets_one_error_and_is_closed() {
-    let listening = listen(Kept::new(), "127.0.0.1:0").await;
+    let listening = listen(RecordingHandler::new(), "127.0.0.1:0").await;
     let nested: Vec<u8> = std::iter::repeat_n(0x91, 10_000).chain([0xc0]).collect();
     let cases = [
         (Frame::peer(nested.into()), ErrorCode::MalformedBody),
@@ -216,5 +216,5 @@ async fn a_peer_that_sends_what_is_no_batch_gets_one_error_and_is_closed() {
         assert_eq!((last.kind, last.decode_error().unwrap().code), (Kind::Goodbye, code));
         assert!(connection.read_frame().await.unwrap().is_none());
     }
-    assert!(listening.door.arrived.borrow().is_empty());
+    assert!(listening.handler.arrived.borrow().is_empty());
 }

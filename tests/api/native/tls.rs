@@ -8,15 +8,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use trine::api::native::{Connection, Outbox};
 use trine::config::TlsMode;
-use trine::tls::{Dialer, Door, Port};
+use trine::tls::{Acceptor, Dialer, Port};
 use trine_core::ids::NodeId;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::Hello;
 use trine_protocol::tls::{Files, Tls};
-use trine_testkit::certificates::Authority;
+use trine_testkit::certificates::CertificateAuthority;
 
 use super::bench::{Bench, CLUSTER, PATIENCE, local};
-use super::peers::{Kept, listen_behind, until_connected};
+use super::peers::{RecordingHandler, listen_behind, until_connected};
 
 /// The certificates of a node, as it reads them.
 fn of_node(text: &str, node: usize) -> trine::tls::Tls {
@@ -47,26 +47,27 @@ fn as_node2() -> Hello {
 
 #[tokio::test]
 async fn each_port_says_why_it_refuses_a_certificate() {
-    let authority = Authority::new("main");
-    let own = of_node(&authority.node("node1"), 1);
-    let clients = Bench::start_behind(Door::new(&own, TlsMode::Demand, Port::Client)).await;
-    let peers = listen_behind(Kept::new(), "127.0.0.1:0", Door::new(&own, TlsMode::Demand, Port::Peer)).await;
+    let ca = CertificateAuthority::new("main");
+    let own = of_node(&ca.node("node1"), 1);
+    let clients = Bench::start_behind(Acceptor::new(&own, TlsMode::Demand, Port::Client)).await;
+    let peers =
+        listen_behind(RecordingHandler::new(), "127.0.0.1:0", Acceptor::new(&own, TlsMode::Demand, Port::Peer)).await;
     // Each port's answer: a word of the refusal, or nothing if the other side is welcome.
     let cases = [
-        ("a node", authority.node("node2"), "", ""),
-        ("a client", authority.client("billing"), "", "is no node"),
-        ("nobody", authority.pem().to_owned(), "", "demands the certificate of a node"),
-        ("another node", authority.node("node3"), "", "is that of node3"),
-        ("ended", authority.issue("node2.main.trine.internal", [-3, -2]), "ended on", "ended on"),
-        ("too early", authority.issue("node2.main.trine.internal", [1, 2]), "begins on", "begins on"),
-        ("no name", authority.issue("db.example", [-1, 1]), "names nobody", "names nobody"),
+        ("a node", ca.node("node2"), "", ""),
+        ("a client", ca.client("billing"), "", "is no node"),
+        ("nobody", ca.pem().to_owned(), "", "requires the certificate of a node"),
+        ("another node", ca.node("node3"), "", "is that of node3"),
+        ("ended", ca.issue("node2.main.trine.internal", [-3, -2]), "ended on", "ended on"),
+        ("too early", ca.issue("node2.main.trine.internal", [1, 2]), "begins on", "begins on"),
+        ("no name", ca.issue("db.example", [-1, 1]), "names nobody", "names nobody"),
         (
             "another cluster",
-            authority.issue("node2.other.trine.internal", [-1, 1]),
+            ca.issue("node2.other.trine.internal", [-1, 1]),
             "not of this cluster, main",
             "not of this cluster, main",
         ),
-        ("another authority", Authority::new("main").node("node2"), "not signed by", "not signed by"),
+        ("another CA", CertificateAuthority::new("main").node("node2"), "not signed by", "not signed by"),
     ];
     for (what, text, client_word, peer_word) in cases {
         let tls = of_client(&text);
@@ -84,37 +85,37 @@ async fn each_port_says_why_it_refuses_a_certificate() {
         [(clients.address(), Hello::client("test", Bytes::new())), (peers.address.clone(), as_node2())]
     {
         let (_, why) = greet(TcpStream::connect(&address).await.unwrap(), &hello).await;
-        assert!(why.contains("demands TLS"), "{why}");
+        assert!(why.contains("requires TLS"), "{why}");
     }
 }
 
 #[tokio::test]
 async fn half_a_tls_handshake_and_silence_cost_a_port_nothing() {
-    let authority = Authority::new("main");
-    let own = of_node(&authority.node("node1"), 1);
-    let bench = Bench::start_behind(Door::new(&own, TlsMode::Accept, Port::Client)).await;
+    let ca = CertificateAuthority::new("main");
+    let own = of_node(&ca.node("node1"), 1);
+    let bench = Bench::start_behind(Acceptor::new(&own, TlsMode::Accept, Port::Client)).await;
     let mut half = bench.connect().await;
     half.send_raw(&[0x16, 0x03, 0x01, 0x02, 0x00, 0x01]).await;
     assert!(bench.connect().await.last_words().await.message.contains("2000 ms"));
     assert_eq!(half.receive().await, None);
     // Both kinds of clients are still welcome.
     bench.client().await;
-    let tls = of_client(&authority.client("billing"));
+    let tls = of_client(&ca.client("billing"));
     let stream = tls.handshake(TcpStream::connect(bench.address()).await.unwrap()).await.unwrap();
     assert_eq!(greet(stream, &Hello::client("test", Bytes::new())).await.0, Kind::Welcome);
 }
 
 #[tokio::test]
 async fn a_node_tells_whom_it_reaches_why_it_does_not_stay() {
-    let authority = Authority::new("main");
-    let own = of_node(&authority.node("node2"), 2);
+    let ca = CertificateAuthority::new("main");
+    let own = of_node(&ca.node("node2"), 2);
     let cases = [
-        (authority.node("node1"), ""),
-        (authority.node("node3"), "node3 of cluster main answers at"),
-        (authority.client("billing"), "is no node"),
-        (authority.issue("node1.main.trine.internal", [-3, -2]), "ended on"),
-        (authority.issue("node1.other.trine.internal", [-1, 1]), "not of this cluster"),
-        (Authority::new("main").node("node1"), "not signed by"),
+        (ca.node("node1"), ""),
+        (ca.node("node3"), "node3 of cluster main answers at"),
+        (ca.client("billing"), "is no node"),
+        (ca.issue("node1.main.trine.internal", [-3, -2]), "ended on"),
+        (ca.issue("node1.other.trine.internal", [-1, 1]), "not of this cluster"),
+        (CertificateAuthority::new("main").node("node1"), "not signed by"),
     ];
     for (text, word) in cases {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -122,7 +123,7 @@ async fn a_node_tells_whom_it_reaches_why_it_does_not_stay() {
         let close = CancellationToken::new();
         let outbox = Outbox::over(Dialer::new(&own, TlsMode::Demand));
         for peer in outbox.set([(NodeId::numbered(1), address)].into()) {
-            tokio::spawn(peer.run(local(2, ""), Kept::new(), close.clone()));
+            tokio::spawn(peer.run(local(2, ""), RecordingHandler::new(), close.clone()));
         }
         let acceptor = Files::in_one(text).certificates().unwrap().acceptor(false).unwrap();
         let stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
@@ -140,9 +141,9 @@ async fn a_node_tells_whom_it_reaches_why_it_does_not_stay() {
 }
 
 #[tokio::test]
-async fn nodes_with_and_without_tls_reach_each_other_until_it_is_demanded() {
-    let authority = Authority::new("main");
-    let [first, second] = [1, 2].map(|node| of_node(&authority.node(&format!("node{node}")), node));
+async fn nodes_with_and_without_tls_reach_each_other_until_it_is_required() {
+    let ca = CertificateAuthority::new("main");
+    let [first, second] = [1, 2].map(|node| of_node(&ca.node(&format!("node{node}")), node));
     for (listens, dials, reached) in [
         (TlsMode::Off, TlsMode::Accept, true),
         (TlsMode::Accept, TlsMode::Off, true),
@@ -151,13 +152,14 @@ async fn nodes_with_and_without_tls_reach_each_other_until_it_is_demanded() {
         (TlsMode::Demand, TlsMode::Off, false),
         (TlsMode::Off, TlsMode::Demand, false),
     ] {
-        let listening = listen_behind(Kept::new(), "127.0.0.1:0", Door::new(&first, listens, Port::Peer)).await;
+        let listening =
+            listen_behind(RecordingHandler::new(), "127.0.0.1:0", Acceptor::new(&first, listens, Port::Peer)).await;
         let outbox = Outbox::over(Dialer::new(&second, dials));
         let close = CancellationToken::new();
         for peer in outbox.set([(NodeId::numbered(1), listening.address.clone())].into()) {
-            tokio::spawn(peer.run(local(2, ""), Kept::new(), close.clone()));
+            tokio::spawn(peer.run(local(2, ""), RecordingHandler::new(), close.clone()));
         }
-        let connected = until_connected(&outbox, &listening.door, 1);
+        let connected = until_connected(&outbox, &listening.handler, 1);
         let within = if reached { PATIENCE } else { Duration::from_millis(500) };
         assert_eq!(tokio::time::timeout(within, connected).await.is_ok(), reached, "{listens:?}, {dials:?}");
         close.cancel();
@@ -165,15 +167,15 @@ async fn nodes_with_and_without_tls_reach_each_other_until_it_is_demanded() {
 }
 
 #[tokio::test]
-async fn a_client_with_tls_that_finds_no_place_is_not_told_that_there_is_no_tls() {
-    let authority = Authority::new("main");
-    let own = of_node(&authority.node("node1"), 1);
-    let bench = Bench::start_behind(Door::new(&own, TlsMode::Demand, Port::Client)).await;
+async fn a_client_with_tls_that_finds_no_slot_is_not_told_that_there_is_no_tls() {
+    let ca = CertificateAuthority::new("main");
+    let own = of_node(&ca.node("node1"), 1);
+    let bench = Bench::start_behind(Acceptor::new(&own, TlsMode::Demand, Port::Client)).await;
     let mut silent = Vec::new();
     for _ in 0..32 {
         silent.push(TcpStream::connect(bench.address()).await.unwrap());
     }
-    let tls = of_client(&authority.client("billing"));
+    let tls = of_client(&ca.client("billing"));
     let stream = TcpStream::connect(bench.address()).await.unwrap();
     let error = tls.handshake(stream).await.map(drop).unwrap_err();
     // The client gives up after this kind of error.
@@ -183,10 +185,10 @@ async fn a_client_with_tls_that_finds_no_place_is_not_told_that_there_is_no_tls(
 /// More than the buffer of a TLS session and that of a socket, in both directions.
 #[tokio::test]
 async fn large_answers_arrive_whole_over_tls() {
-    let authority = Authority::new("main");
-    let own = of_node(&authority.node("node1"), 1);
-    let bench = Bench::start_behind(Door::new(&own, TlsMode::Demand, Port::Client)).await;
-    let tls = of_client(&authority.client("billing"));
+    let ca = CertificateAuthority::new("main");
+    let own = of_node(&ca.node("node1"), 1);
+    let bench = Bench::start_behind(Acceptor::new(&own, TlsMode::Demand, Port::Client)).await;
+    let tls = of_client(&ca.client("billing"));
     let stream = tls.handshake(TcpStream::connect(bench.address()).await.unwrap()).await.unwrap();
     let mut connection = Connection::new(stream);
     connection.put_frame(&Hello::client("test", Bytes::new()).to_frame()).unwrap();

@@ -47,8 +47,8 @@ class Ledger:
     """The dead letters, in order."""
 
     def ends(self) -> Counter[str]:
-        places = dict.fromkeys(self.deleting, "deleted") | dict.fromkeys(self.left, "in its queue") | dict.fromkeys(self.dead, "dead")
-        return Counter(places.get(message, "lost") for message in self.sent)
+        fates = dict.fromkeys(self.deleting, "deleted") | dict.fromkeys(self.left, "in its queue") | dict.fromkeys(self.dead, "dead")
+        return Counter(fates.get(message, "lost") for message in self.sent)
 
     def violations(self) -> Iterator[str]:
         sent, dead = set(self.sent), set(self.dead)
@@ -68,13 +68,13 @@ class Ledger:
 
     def disorder(self, stays: dict[Message, float]) -> Iterator[str]:
         groups = by_group(self.sent)
-        place = {message: index for group in groups.values() for index, message in enumerate(group)}
+        position = {message: index for group in groups.values() for index, message in enumerate(group)}
         stay_of = {name: [stays[message] for message in group] for name, group in groups.items()}
         # A crash may double a dead letter.
         for _, answered, messages in [*self.receives, Receive(0, math.inf, list(dict.fromkeys(self.dead)))]:
-            for name, run in by_group([message for message in messages if message in place]).items():
+            for name, run in by_group([message for message in messages if message in position]).items():
                 start = 0
                 for message in run:
-                    if place[message] < start or max(stay_of[name][start : place[message]], default=0) > answered:
+                    if position[message] < start or max(stay_of[name][start : position[message]], default=0) > answered:
                         yield f"out of order: {message} in {[it.body for it in run[:10]]}"
-                    start = place[message] + 1
+                    start = position[message] + 1

@@ -1,4 +1,4 @@
 //! The port that speaks SQS, on real nodes.
 
 pub(crate) mod clients;
-mod door;
+mod port;

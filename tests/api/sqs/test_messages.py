@@ -53,7 +53,7 @@ class Messages(Case):
                 self.assert_has(message, MessageAttributes=expected or None, MD5OfMessageAttributes=digest(expected))
         self.assert_has(queue.send("m", MessageAttributes={"Foo": text("Bar")}), MD5OfMessageAttributes="ae7155c6026991b6d54b11589678bf9c")
 
-    def test_system_attributes_count_receives_and_keep_their_dates(self) -> None:
+    def test_system_attributes_count_receives_and_keep_their_timestamps(self) -> None:
         queue, trace = standard(), {"AWSTraceHeader": text("Root=1-5759e988-bd862e3fe1be46a994272793")}
         before = int(time.time() * 1_000)
         self.assert_has(queue.send("m", MessageSystemAttributes=trace), MD5OfMessageSystemAttributes=digest(trace))

@@ -47,22 +47,22 @@ class Keys(Case):
         Path("keys").write_text("".join(lines))
         self.billing, self.small = (line.split()[1:] for line in lines)
 
-    def up(self, flags: str = "", authority: str | None = None) -> None:
+    def up(self, flags: str = "", ca_file: str | None = None) -> None:
         line = f"up --nodes 1 --port-offset {CLUSTER.offset} --access access --access-keys keys --log debug {flags}"
         process = self.enterContext(subprocess.Popen([*TIED, CLUSTER.trine, *line.split()], stdout=subprocess.PIPE, text=True))
         self.addCleanup(process.terminate)
         self.endpoint = next(line.split()[1] for line in process.stdout or [] if line.startswith("  SQS "))
-        self.authority = authority
+        self.ca_file = ca_file
         self.sqs = self.client(*self.billing)
         self.url = self.sqs.create_queue(QueueName="invoices")["QueueUrl"]
 
     def client(self, key: str, secret: str, **config: object) -> Any:
         keys = {"aws_access_key_id": key, "aws_secret_access_key": secret}
-        made = boto3.client("sqs", endpoint_url=self.endpoint, verify=self.authority, config=Config(**config), **keys)
+        made = boto3.client("sqs", endpoint_url=self.endpoint, verify=self.ca_file, config=Config(**config), **keys)
         self.addCleanup(made.close)
         return made
 
-    def test_a_key_has_the_grants_of_its_identity_where_tls_is_demanded(self) -> None:
+    def test_a_key_has_the_permissions_of_its_identity_where_tls_is_required(self) -> None:
         self.up("--secure", "trine-data/tls/client.pem")
         self.assertRegex(":".join(self.billing), r"^\w+:[\w-]+$")
         self.assertRegex(self.url, "^https://")
@@ -81,13 +81,13 @@ class Keys(Case):
         # A URL has no room for the header and the body of the JSON protocol.
         if PROTOCOL == "query":
             url = self.sqs.generate_presigned_url("send_message", message, HttpMethod="GET")
-            urllib.request.urlopen(url, context=ssl.create_default_context(cafile=self.authority)).close()
+            urllib.request.urlopen(url, context=ssl.create_default_context(cafile=self.ca_file)).close()
         else:
             self.sqs.send_message(**message)
         received = self.sqs.receive_message(QueueUrl=self.url, MaxNumberOfMessages=10)
         self.assertEqual(bodies(received["Messages"]), [message["MessageBody"]])
 
-    def test_no_move_reads_or_writes_beyond_the_grants_of_its_identity(self) -> None:
+    def test_no_move_reads_or_writes_beyond_the_permissions_of_its_identity(self) -> None:
         self.up("--sqs-account 123456789012")
         self.assertIn("/123456789012/", self.url)
         arn, small = "arn:aws:sqs:us-east-1:123456789012:invoices", self.client(*self.small)
@@ -132,15 +132,15 @@ class Keys(Case):
         with self.refused("RequestThrottled", 503, "connections_max"):
             second.send_message(QueueUrl=self.url, MessageBody="x")
 
-    def test_a_public_certificate_is_demanded_and_follows_its_file(self) -> None:
+    def test_a_public_certificate_is_required_and_follows_its_file(self) -> None:
         for name in ("old", "new"):
             trine(f"cert authority --out {name}-authority.pem")
             trine(f"cert node other --host 127.0.0.1 --authority {name}-authority.pem --out {name}.pem")
         self.up("--sqs-certificate old.pem", "old-authority.pem")
         os.rename("new.pem", "old.pem")
         until("the renewal", lambda: "has a new certificate" in log())
-        self.authority = "new-authority.pem"
+        self.ca_file = "new-authority.pem"
         self.assertEqual(self.client(*self.billing).list_queues()["QueueUrls"], [self.url])
         self.endpoint = f"http://{CLUSTER.address(SQS, 1)}"
-        with self.refused("AccessDenied", 403, "demands TLS"):
+        with self.refused("AccessDenied", 403, "requires TLS"):
             self.client(*self.billing).list_queues()

@@ -54,7 +54,7 @@ fn one_node_shows_a_key_on_all_nodes() {
 }
 
 #[test]
-fn a_client_learns_its_grants_and_sees_no_more() {
+fn a_client_learns_its_permissions_and_sees_no_more() {
     let api = Api::with_access(1, Some("[identity.anyone]\nmay = [\"cache:look user:*\", \"queue:send mail\"]\n"));
     let granted = json!([{ "action": "cache:look", "prefix": "user:" }, { "action": "queue:send", "name": "mail" }]);
     assert_eq!(

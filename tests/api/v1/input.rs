@@ -61,7 +61,7 @@ fn every_route_takes_its_example_and_nothing_beside_it() {
 }
 
 #[tokio::test]
-async fn a_fault_is_told_with_its_place_and_nothing_is_done() {
+async fn a_fault_is_reported_with_its_location_and_nothing_is_done() {
     let service = Service::start(RestOptions::default()).await;
     let put = |more: &str| ("cache/put", format!(r#"{{"key":"k","value":{{"text":"v"}},{more}}}"#));
     let send = |messages: &str| ("queue/send-batch", format!(r#"{{"queue":"q","messages":[{messages}]}}"#));

@@ -60,7 +60,7 @@ fn a_repeated_acquire_takes_over_its_wait_but_not_its_grant() {
 }
 
 #[test]
-fn a_waiter_keeps_its_place_from_one_request_to_the_next() {
+fn a_waiter_keeps_its_position_from_one_request_to_the_next() {
     let api = Api::start(3);
     let token = api.ok("lock/acquire", request("x", "a", json!({})))["token"].take();
     let refused = api.ask("lock/acquire", &request("x", "b", json!({ "wait_ms": 1, "keep_ms": 10_000 }))).json();

@@ -1,4 +1,4 @@
-//! Attributes, dead-letter queues, moves, sends that demand a declared queue, and large headers.
+//! Attributes, dead-letter queues, moves, sends that require a declared queue, and large headers.
 
 use serde_json::{Value, json};
 use trine_protocol::client::{Client, ClientConfig};
@@ -82,10 +82,10 @@ fn attributes_change_one_by_one_within_their_limits_and_outlive_a_declaration() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_send_demands_a_declared_queue_whatever_its_partitions() {
+async fn a_send_requires_a_declared_queue_whatever_its_partitions() {
     let api = Api::start(1);
-    let (demand, message) = (json!({ "queue": "q", "if_declared": true }), json!({ "body": { "text": "m" } }));
-    let (one, batch) = (with(&demand, message.clone()), with(&demand, json!({ "messages": [message] })));
+    let (condition, message) = (json!({ "queue": "q", "if_declared": true }), json!({ "body": { "text": "m" } }));
+    let (one, batch) = (with(&condition, message.clone()), with(&condition, json!({ "messages": [message] })));
     api.refused("queue/send", one.clone(), "NoSuchQueue");
     api.refused("queue/send-batch", batch.clone(), "NoSuchQueue");
     declare(&api, "q", 2);

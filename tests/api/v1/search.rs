@@ -169,7 +169,7 @@ fn who_may_only_look_learns_nothing_of_bodies() {
 }
 
 #[test]
-fn a_forced_release_spares_a_holder_that_came_after_the_look() {
+fn a_forced_release_spares_a_holder_that_came_after_the_query() {
     let api = Api::start(1);
     let acquire =
         |client| api.ok("lock/acquire", json!({ "lock": "l", "client": client, "lease_ms": 60_000 }))["token"].take();

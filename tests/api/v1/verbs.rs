@@ -97,12 +97,12 @@ fn again_a_burst_a_back_off_of_days_and_the_window_of_a_schedule_are_members() {
     let send = || api.send("q", "m", json!({ "unique": { "key": "k", "again": true }, "headers": { "a": "b" } }));
     send();
     let holder = api.receive("q")[0].take();
-    let follower = send();
-    assert_eq!((&follower["duplicate"], send()), (&json!(false), with(&follower, json!({ "duplicate": true }))));
+    let rerun = send();
+    assert_eq!((&rerun["duplicate"], send()), (&json!(false), with(&rerun, json!({ "duplicate": true }))));
     api.ok("queue/nack", under("q", &holder, json!({ "delay_ms": month_ms })));
     assert_eq!(api.receive("q"), json!([]));
     api.ok("queue/cancel", of("q", &holder));
-    assert_eq!(api.receive("q")[0]["id"], follower["id"]);
+    assert_eq!(api.receive("q")[0]["id"], rerun["id"]);
 
     let put = json!({ "schedule": "s", "queue": "r", "every_ms": 1_000, "message": { "body": { "text": "m" } } });
     api.refused("schedule/put", with(&put, json!({ "start_ms": 2, "end_ms": 1 })), "InvalidArgument");
@@ -135,8 +135,8 @@ fn a_join_reads_the_results_of_its_members() {
     let parts = api.receive("parts");
     // Three of these results do not fit one page.
     let large = json!({ "result": { "value": { "text": "x".repeat(900_000) } } });
-    for place in 0..3 {
-        api.ok("queue/ack", under("parts", &parts[place], large.clone()));
+    for index in 0..3 {
+        api.ok("queue/ack", under("parts", &parts[index], large.clone()));
     }
     assert_eq!(api.ok("queue/state", of("{parts}sum", &first["join"]))["join"]["unfinished"], 1);
     api.ok("queue/nack", under("parts", &parts[3], json!({ "reject": true })));
@@ -149,8 +149,8 @@ fn a_join_reads_the_results_of_its_members() {
     assert_eq!((each(&rest["members"], "/state"), &rest["next"]), (json!(["done", "dead"]), &Value::Null));
 
     let waits = api.send("own", "sum", json!({ "join": { "members": 1 } }));
-    let place = json!({ "member": { "queue": "own", "id": waits["id"], "place": 0 } });
-    api.ok("queue/cancel", of("own", &api.send("own", "m", place)));
+    let as_member = json!({ "member": { "queue": "own", "id": waits["id"], "place": 0 } });
+    api.ok("queue/cancel", of("own", &api.send("own", "m", as_member)));
     assert_eq!(api.ok("queue/result", of("own", &waits))["state"], "dead");
 }
 
@@ -210,7 +210,7 @@ fn a_team_finds_its_own_schedules_and_moves_no_other() {
 }
 
 #[test]
-fn a_schedule_stops_with_the_grant_of_its_identity_and_no_other_identity_moves_it() {
+fn a_schedule_stops_with_the_permission_of_its_identity_and_no_other_identity_moves_it() {
     use sha2::Digest;
     let file = |may: &str| {
         let token = hex::encode(sha2::Sha256::digest("token-b"));

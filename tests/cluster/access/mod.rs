@@ -2,13 +2,13 @@
 //!
 //! | file | promise |
 //! | --- | --- |
-//! | `grants` | each command and each route needs its grants; one greedy client does not slow others down |
-//! | `revoked` | connections, messages, waits and copies end with a token, a grant or an authority; a team lists its own names |
+//! | `permissions` | each command and each route needs its permissions; one greedy client does not slow others down |
+//! | `revoked` | connections, messages, waits and copies end with a token, a permission or a CA; a team lists its own names |
 //! | `sizes` | every command and route at its largest and beyond leaves a node within its memory; the audit log counts a flood |
 //! | `strangers` | 20,000 hostile connections take no more memory than the node states, and neither clients nor nodes suffer |
-//! | `tls` | a cluster that demands TLS works with certificates from `trine cert`, and refuses others with the reason |
+//! | `tls` | a cluster that requires TLS works with certificates from `trine cert`, and refuses others with the reason |
 
-mod grants;
+mod permissions;
 mod quotas;
 mod revoked;
 mod sizes;

@@ -33,11 +33,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// little memory for its requests.
 fn start(sandbox: &Sandbox, shares: &str) -> Process {
     let mut file = String::from("[identity.anyone]\nmay = [\"node:metrics\", \"lock:* rest/*\"]\n");
-    for (identity, grant, shares) in
+    for (identity, permission, shares) in
         [("a", "", shares), ("b", "", ""), ("admin", ", \"cluster:*\"", ""), ("small", "", "")]
     {
         let digest = hex::encode(Sha256::digest(identity));
-        let may = format!("[\"queue:* *\", \"lock:* *\", \"cache:* *\"{grant}]");
+        let may = format!("[\"queue:* *\", \"lock:* *\", \"cache:* *\"{permission}]");
         writeln!(file, "[identity.{identity}]\ntokens = [\"sha256:{digest}\"]\nmay = {may}\nshares = {{ {shares} }}")
             .expect("a string");
     }

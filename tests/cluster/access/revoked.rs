@@ -1,4 +1,4 @@
-//! What a client holds on a real node ends with its token, its grant or its authority, and the client hears why.
+//! What a client holds on a real node ends with its token, its permission or its CA, and the client hears why.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use trine_protocol::operations::{ask, show};
 use trine_protocol::queue::{Amend, Dequeue, Enqueue, ExplainQueue, Nack, Setting, Subscribe};
 use trine_protocol::tls::{Files, Tls};
 use trine_protocol::{Error, ErrorCode, Push, Request};
-use trine_testkit::certificates::Authority;
+use trine_testkit::certificates::CertificateAuthority;
 use trine_testkit::ports::{CLIENT, LOCK_HTTP};
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::{Ended, Sandbox};
@@ -36,8 +36,8 @@ struct Guarded {
     _node: Process,
 }
 
-/// Writes the access file, in which `a` has this token and these grants.
-fn grant(sandbox: &Sandbox, token: &str, may: &str) {
+/// Writes the access file, in which `a` has this token and these permissions.
+fn write_access_file(sandbox: &Sandbox, token: &str, may: &str) {
     let digest = |token| hex::encode(Sha256::digest(token));
     let (admin, a) = (digest("admin"), digest(token));
     let text = format!(
@@ -55,7 +55,7 @@ async fn client(sandbox: &Sandbox, token: &'static str) -> Client {
 
 impl Guarded {
     async fn start(sandbox: Sandbox, more: &[&str]) -> Self {
-        grant(&sandbox, "old", ALL);
+        write_access_file(&sandbox, "old", ALL);
         let member = sandbox.member(1);
         let serve = ["serve", "--node", "node1", "--member", &member, "--data-dir", "data", "--cluster-id", "1"];
         let node = sandbox.start("node1", [&serve[..], &["--access", "access.toml"], more].concat());
@@ -73,7 +73,7 @@ impl Guarded {
         TcpStream::connect(self.sandbox.address(port, 1)).await.unwrap()
     }
 
-    /// Makes the client hold a pushed message and a right to fill, and wait for a lock.
+    /// Makes the client hold a pushed message and a fill lease, and wait for a lock.
     async fn hold_and_wait<S: AsyncRead + AsyncWrite + Unpin>(&self, raw: &mut Raw<S>) {
         ask(&self.admin, Enqueue { queue: "a/jobs".into(), ..Enqueue::default() }).await.unwrap();
         // Without further credit, no dequeue is under way that could notice a change.
@@ -102,7 +102,7 @@ impl Guarded {
         wait::until("the message", PATIENCE, is_back).await;
         wait::until("the end of the wait", PATIENCE, async || (self.waiters().await == 0).then_some(())).await;
         let filling = ask(&self.admin, GetOrFill { key: "a/page".into(), lease_ms: 1_000 }).await;
-        assert_eq!(filling.expect("the right to fill is free").found, None);
+        assert_eq!(filling.expect("the fill lease is free").found, None);
     }
 
     /// Starts a request over HTTP that waits for a message.
@@ -167,21 +167,21 @@ async fn a_revoked_token_loses_its_connections_and_what_they_held() {
     idle.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer old\r\n\r\n").await.unwrap();
     idle.read_u8().await.unwrap();
 
-    grant(&node.sandbox, "new", ALL);
+    write_access_file(&node.sandbox, "new", ALL);
     let why = raw.goodbye().await;
     assert!(why.code == ErrorCode::Unauthenticated && why.message.contains("token of 'a' is revoked"), "{why}");
     let answer = rest_of(polling).await;
     assert!(answer.starts_with("HTTP/1.1 401") && answer.contains("is revoked"), "{answer}");
     assert!(rest_of(idle).await.contains("200 OK"));
     node.until_all_is_free().await;
-    let mut places = Vec::new();
+    let mut connections = Vec::new();
     for _ in 0..3 {
-        places.push(client(&node.sandbox, "new").await);
+        connections.push(client(&node.sandbox, "new").await);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_grant_ends_subscriptions_waits_fills_and_copies() {
+async fn a_lost_permission_ends_subscriptions_waits_fills_and_copies() {
     let node = Guarded::start(Sandbox::new(TRINE), &[]).await;
     let mut raw = Raw::greet(node.open(CLIENT).await, "old").await;
     node.hold_and_wait(&mut raw).await;
@@ -190,7 +190,7 @@ async fn a_lost_grant_ends_subscriptions_waits_fills_and_copies() {
     let hits = async || near.get("a/price").await.ok().filter(|_| near.stats().hits > 0);
     wait::until("a copy", PATIENCE, hits).await;
 
-    grant(&node.sandbox, "old", r#"["cache:* own/*"]"#);
+    write_access_file(&node.sandbox, "old", r#"["cache:* own/*"]"#);
     let refused = wait::until("the end of the copy", PATIENCE, async || near.get("a/price").await.err()).await;
     assert_eq!(refused.code, ErrorCode::Forbidden);
     let push = raw.next(Kind::Push).await;
@@ -202,32 +202,33 @@ async fn a_lost_grant_ends_subscriptions_waits_fills_and_copies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dead_letters_wait_while_their_grant_is_lost() {
+async fn dead_letters_wait_while_their_permission_is_lost() {
     let node = Guarded::start(Sandbox::new(TRINE), &[]).await;
     let a = client(&node.sandbox, "old").await;
     let (queue, failed) = (|| "a/jobs".to_owned(), || "a/failed".to_owned());
     ask(&a, Amend::new(failed(), vec![Setting::MaxDeliveries(9)])).await.unwrap();
     ask(&a, Amend::new(queue(), vec![Setting::DeadTo(failed())])).await.unwrap();
-    grant(&node.sandbox, "old", r#"["queue:* a/jobs"]"#);
-    wait::until("the end of the grant", PATIENCE, async || show(&a, &failed()).await.err()).await;
+    write_access_file(&node.sandbox, "old", r#"["queue:* a/jobs"]"#);
+    wait::until("the end of the permission", PATIENCE, async || show(&a, &failed()).await.err()).await;
 
     ask(&a, Enqueue { queue: queue(), ..Enqueue::default() }).await.unwrap();
     let receipt = ask(&a, Dequeue { queue: queue(), ..Dequeue::default() }).await.unwrap().deliveries[0].receipt();
     ask(&a, Nack { queue: queue(), receipt, reject: true, ..Nack::default() }).await.unwrap();
-    let names_grant = async || {
+    let names_permission = async || {
         let explained = ask(&a, ExplainQueue { queue: queue(), ..ExplainQueue::default() }).await.ok()?;
         explained.further.into_iter().find(|cause| cause.sentence.contains("may not queue:send 'a/failed'"))
     };
-    wait::until("the refusal", PATIENCE, names_grant).await;
+    wait::until("the refusal", PATIENCE, names_permission).await;
     let arrived = async || show(&node.admin, &failed()).await.ok().filter(|shown| shown.line.ready == 1);
     assert!(arrived().await.is_none());
-    grant(&node.sandbox, "old", ALL);
+    write_access_file(&node.sandbox, "old", ALL);
     wait::until("the dead letter", PATIENCE, arrived).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dropped_authority_loses_its_connections_and_what_they_held() {
-    let (sandbox, old, new) = (Sandbox::new(TRINE), Authority::new("main"), Authority::new("main"));
+async fn a_dropped_ca_loses_its_connections_and_what_they_held() {
+    let (sandbox, old, new) =
+        (Sandbox::new(TRINE), CertificateAuthority::new("main"), CertificateAuthority::new("main"));
     let own = sandbox.folder().join("node1.pem");
     std::fs::write(&own, new.node("node1") + old.pem()).unwrap();
     let node = Guarded::start(sandbox, &["--tls-dir", "node1.pem"]).await;
@@ -247,20 +248,20 @@ async fn a_dropped_authority_loses_its_connections_and_what_they_held() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_names_refused_files_and_an_empty_secret() {
-    let (sandbox, authority) = (Sandbox::new(TRINE), Authority::new("main"));
+    let (sandbox, ca) = (Sandbox::new(TRINE), CertificateAuthority::new("main"));
     let own = sandbox.folder().join("node1.pem");
-    std::fs::write(&own, authority.node("node1")).unwrap();
+    std::fs::write(&own, ca.node("node1")).unwrap();
     let node = Guarded::start(sandbox, &["--tls-dir", "node1.pem", "--credentials", ""]).await;
     assert!(node.run("status").printed.contains("node1 asks for no secret"));
-    grant(&node.sandbox, "old", "[]\nrevoked = []");
-    std::fs::write(&own, authority.node("node2")).unwrap();
+    write_access_file(&node.sandbox, "old", "[]\nrevoked = []");
+    std::fs::write(&own, ca.node("node2")).unwrap();
     let status = async |count| {
         Some(node.run("status").printed).filter(|it| it.matches("node1 has refused its").count() == count)
     };
     let printed = wait::until("two refusals", PATIENCE, async || status(2).await).await;
     assert!(printed.contains("belongs at the top") && printed.contains("is that of node2"), "{printed}");
-    grant(&node.sandbox, "old", ALL);
-    std::fs::write(&own, authority.node("node1")).unwrap();
+    write_access_file(&node.sandbox, "old", ALL);
+    std::fs::write(&own, ca.node("node1")).unwrap();
     wait::until("no refusal", PATIENCE, async || status(0).await).await;
 }
 

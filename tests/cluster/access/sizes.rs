@@ -1,5 +1,5 @@
-//! Every command and every route with each field at its largest and beyond, without a grant and with one, on a real node.
-//! And what the node's audit log says about a flood.
+//! Every command and every route with each field at its largest and beyond, with and without permission, on a real
+//! node. And what the node's audit log says about a flood.
 
 use std::time::Duration;
 
@@ -30,10 +30,11 @@ use crate::TRINE;
 use crate::support::largest::{commands, routes};
 
 const SEED: u64 = 31;
-/// The tokens of a client without a grant and of one with all.
+/// The tokens of a client without permissions and of one with all.
 const STRANGER: &str = "";
 const ADMIN: &str = "admin";
-/// The growth of a node's peak while one client without a grant sends one request at a time: an identity's `bytes_max`.
+/// The growth of a node's peak while one client without permissions sends one request at a time: an identity's
+/// `bytes_max`.
 const STRANGER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Bytes of an error, which may name what it is about but does not repeat what is too large.
 const ERROR_BYTES_MAX: usize = 32 * 1024;
@@ -211,7 +212,7 @@ async fn send_the_largest_requests_to(is_chosen: fn(&str) -> bool) {
                     token == ADMIN && !case.is_beyond && (case.query.contains("wait") || case.body.contains("wait"));
                 let line = format!("{method} {path}?{}", case.query);
                 let within = if may_wait { Duration::from_millis(500) } else { PATIENCE };
-                // Every client may see its own rights.
+                // Every client may see its own permissions.
                 let is_public =
                     path == "/v1/access/show" || (route["parameters"].is_null() && route["requestBody"].is_null());
                 let answer = timeout(within, node.ask_over_http(token, &line, &case.body)).await.ok();

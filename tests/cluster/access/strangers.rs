@@ -245,7 +245,7 @@ async fn a_crowd_of_strangers_takes_the_memory_that_is_stated_and_keeps_nobody_o
     assert!(taken <= stated, "{taken} bytes, and {stated} are stated");
     assert!(beside <= 2 * alone + SLACK, "{alone:?} alone, {beside:?} beside the crowd");
     let newcomer = cluster.sandbox.patient_client(&[1]).await;
-    newcomer.status().await.expect("a newcomer finds a place");
+    newcomer.status().await.expect("a newcomer finds a slot");
 
     let began = wait::now();
     cluster.node(1).kill();

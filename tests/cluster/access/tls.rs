@@ -27,7 +27,7 @@ fn done(sandbox: &Sandbox, line: &str) -> Ended {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_demands_tls_serves_its_own_and_tells_others_why_not() {
+async fn a_cluster_that_requires_tls_serves_its_own_and_tells_others_why_not() {
     let sandbox = Sandbox::new(TRINE);
     done(&sandbox, "cert authority");
     done(&sandbox, "cert client billing");
@@ -37,8 +37,8 @@ async fn a_cluster_that_demands_tls_serves_its_own_and_tells_others_why_not() {
             let file = format!("node{node}.pem");
             let mode = std::fs::metadata(sandbox.folder().join(&file)).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600);
-            let demand = ["--tls-peer", "demand", "--tls-client", "demand", "--tls-http", "demand"];
-            sandbox.serve(node, &[&["--tls-dir", &file], &demand[..]].concat())
+            let require_tls = ["--tls-peer", "demand", "--tls-client", "demand", "--tls-http", "demand"];
+            sandbox.serve(node, &[&["--tls-dir", &file], &require_tls[..]].concat())
         })
         .collect();
 
@@ -57,13 +57,13 @@ async fn a_cluster_that_demands_tls_serves_its_own_and_tells_others_why_not() {
     assert!(shown.printed.contains("node1 of cluster main"), "{}", shown.printed);
 
     let plain = sandbox.run(["health", "--endpoints", &first]);
-    assert!(plain.code != 0 && plain.printed.contains("demands TLS"), "{}", plain.printed);
+    assert!(plain.code != 0 && plain.printed.contains("requires TLS"), "{}", plain.printed);
     done(&sandbox, "cert authority --out other.pem");
     done(&sandbox, "cert client stranger --authority other.pem");
     let stranger = sandbox.run(["health", "--endpoints", &first, "--tls-dir", "stranger.pem"]);
     assert!(stranger.code != 0 && stranger.printed.contains("not signed by"), "{}", stranger.printed);
 
-    // The authority's certificate alone encrypts, and proves nothing.
+    // The CA's certificate alone encrypts, and proves nothing.
     done(&sandbox, &format!("status --endpoints {first} --tls-dir authority.pem"));
     let put = format!("cache put greeting bye --endpoints {first} --tls-dir authority.pem");
     let nobody = sandbox.run(put.split(' '));
@@ -95,7 +95,7 @@ async fn a_secure_cluster_on_one_machine_says_how_to_reach_it() {
     let endpoints = sandbox.endpoints(&[1, 2, 3]);
     done(&sandbox, &format!("status --endpoints {endpoints} --tls-dir {file}"));
     let plain = sandbox.run(["status", "--endpoints", &endpoints]);
-    assert!(plain.code != 0 && plain.printed.contains("demands TLS"), "{}", plain.printed);
+    assert!(plain.code != 0 && plain.printed.contains("requires TLS"), "{}", plain.printed);
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", up.children()[0].as_raw_nonzero())).unwrap();
     let core = limits.lines().find_map(|line| line.strip_prefix("Max core file size")).unwrap();
     assert_eq!(core.split_whitespace().collect::<Vec<_>>(), ["0", "0", "bytes"], "a dump would have its key");
@@ -119,12 +119,12 @@ async fn whoever_poses_as_a_node_is_refused_on_each_port_and_by_whoever_it_answe
     done(&sandbox, "cert client billing");
     done(&sandbox, "cert authority --out other.pem");
     done(&sandbox, "cert node node3 --authority other.pem --out false.pem");
-    let demand = ["--tls-peer", "demand", "--tls-client", "demand", "--tls-http", "demand"];
+    let require_tls = ["--tls-peer", "demand", "--tls-client", "demand", "--tls-http", "demand"];
     // The third node is away, and somebody else takes its place.
     let nodes: Vec<Process> = (1..=2)
         .map(|node| {
             done(&sandbox, &format!("cert node node{node}"));
-            sandbox.serve(node, &[&["--tls-dir", &format!("node{node}.pem")], &demand[..]].concat())
+            sandbox.serve(node, &[&["--tls-dir", &format!("node{node}.pem")], &require_tls[..]].concat())
         })
         .collect();
     let health = format!("health --endpoints {} --tls-dir billing.pem", sandbox.endpoints(&[1, 2]));
@@ -139,7 +139,7 @@ async fn whoever_poses_as_a_node_is_refused_on_each_port_and_by_whoever_it_answe
     for (file, port, hello, word) in [
         ("false.pem", PEER, &node, "not signed by"),
         ("billing.pem", PEER, &node, "is no node"),
-        ("authority.pem", PEER, &node, "demands the certificate of a node"),
+        ("authority.pem", PEER, &node, "requires the certificate of a node"),
         ("node2.pem", PEER, &node, "is that of node2"),
         ("false.pem", CLIENT, &client, "not signed by"),
     ] {
@@ -150,7 +150,7 @@ async fn whoever_poses_as_a_node_is_refused_on_each_port_and_by_whoever_it_answe
     }
     for (port, hello) in [(PEER, &node), (CLIENT, &client)] {
         let why = refusal(TcpStream::connect(sandbox.address(port, 1)).await.unwrap(), hello).await;
-        assert!(why.contains("demands TLS"), "{why}");
+        assert!(why.contains("requires TLS"), "{why}");
     }
     let tls = Tls::new(certificates("false.pem")).unwrap();
     let answer = http::over_tls(&tls, sandbox.address(CACHE_HTTP, 1), "GET", "/healthz", "", "").await.unwrap();
@@ -173,7 +173,7 @@ async fn whoever_poses_as_a_node_is_refused_on_each_port_and_by_whoever_it_answe
 }
 
 #[test]
-fn certificates_of_an_authority_and_of_the_next_accept_each_other_until_the_previous_is_dropped() {
+fn certificates_of_a_ca_and_of_the_next_accept_each_other_until_the_previous_is_dropped() {
     let sandbox = Sandbox::new(TRINE);
     for line in [
         "authority --cluster shop",
@@ -201,7 +201,7 @@ fn certificates_of_an_authority_and_of_the_next_accept_each_other_until_the_prev
         }
     }
     let both = std::fs::read_to_string(sandbox.folder().join("both")).unwrap();
-    assert_eq!(both.matches("BEGIN PRIVATE KEY").count(), 1, "no key of an authority");
+    assert_eq!(both.matches("BEGIN PRIVATE KEY").count(), 1, "no key of a CA");
     assert!(Tls::read(&sandbox.folder().join("next.pem")).unwrap().certificates().chain().is_empty());
 }
 

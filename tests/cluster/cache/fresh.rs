@@ -41,8 +41,8 @@ fn value(fetched: &Fetched) -> (&str, bool) {
     (std::str::from_utf8(got.value.as_ref().expect("a value")).expect("text"), fresh)
 }
 
-/// The rights to make the next value that these answers give.
-fn rights(fetched: &[Fetched]) -> Vec<Right> {
+/// The fill leases that these answers give.
+fn leases(fetched: &[Fetched]) -> Vec<Right> {
     let right = |fetched: &Fetched| match fetched {
         Fetched::Stale { right, .. } => *right,
         _ => None,
@@ -74,7 +74,7 @@ async fn a_value_that_is_due_is_read_on_while_one_caller_makes_the_next() {
     let due = wait::until("the value to be due", wait::PATIENCE, async || {
         let fetched = clients[1].get_fresh("page", LEASE_MS).await.expect("a value");
         assert_eq!(value(&fetched).0, "first");
-        rights(&[fetched]).pop()
+        leases(&[fetched]).pop()
     })
     .await;
     let again = clients[0].put_fresh("page", "late", KEEP, right).await.expect_err("the right was used before");
@@ -84,7 +84,7 @@ async fn a_value_that_is_due_is_read_on_while_one_caller_makes_the_next() {
     let stale = all_ask(&clients).await;
     println!("{} callers got the stale value within {:?}", stale.len(), asked.elapsed());
     assert!(stale.iter().all(|fetched| value(fetched) == ("first", false)), "{stale:?}");
-    assert_eq!(rights(&stale), [], "another caller has the right already");
+    assert_eq!(leases(&stale), [], "another caller has the lease already");
     clients[1].put_fresh("page", "second", KEEP, due).await.expect("the next value");
     for client in &clients {
         assert_eq!(value(&client.get_fresh("page", LEASE_MS).await.expect("a value")), ("second", true));
@@ -94,7 +94,7 @@ async fn a_value_that_is_due_is_read_on_while_one_caller_makes_the_next() {
 
     // All ask at once when the value is due: one of them gets the right.
     let won = wait::until("the value to be due", wait::PATIENCE, async || {
-        let won = rights(&all_ask(&clients).await);
+        let won = leases(&all_ask(&clients).await);
         (!won.is_empty()).then_some(won)
     })
     .await;

@@ -10,7 +10,7 @@
 //! | `lifetime` | a value keeps its bytes under a new time to live, or ends with a grant; a watch misses no change |
 //! | `memory` | a node takes the memory that it counts; large values lie on disk, and survive snapshots and backups |
 //! | `near` | copies in clients are never stale and end with their lease |
-//! | `operations` | compare-and-swap, additions, time to live, the right to fill, several keys at once: from every node |
+//! | `operations` | compare-and-swap, additions, time to live, fill leases, several keys at once: from every node |
 //! | `owner` | a dirty line of a dead node is refused, and comes back with the node |
 //! | `redis` | with Redis as main memory, writes by other programs are seen by every node, and writes during an outage arrive later |
 //! | `redis_faults` | a Redis that is silent, a replica, full or written by others leaves no old copy and no unnoticed write |

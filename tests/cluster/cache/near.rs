@@ -1,5 +1,5 @@
-//! The near cache: copies in a client's process are read without asking the node, never stale, and never after their
-//! lease.
+//! The client-side cache: copies in a client's process are read without asking the node, never stale, and never after
+//! their lease.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

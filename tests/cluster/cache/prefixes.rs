@@ -9,7 +9,7 @@ use trine_testkit::sandbox::Sandbox;
 use crate::TRINE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trailing_star_stands_for_any_ending() {
+async fn a_trailing_star_stands_for_any_suffix() {
     let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--write-through", "my order:*"]).await;
     let client = cluster.sandbox.patient_client(&[1]).await;
     for value in ["first", "second"] {

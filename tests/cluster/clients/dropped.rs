@@ -44,7 +44,7 @@ async fn at_each_step(cluster: &Cluster, what: &str, round: impl AsyncFn(&Client
     for steps in 0..STEPS_MAX {
         let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
         if round(&client, &format!("{{dropped}}{what}-{steps}"), steps).await {
-            println!("{what}: dropped at {steps} places");
+            println!("{what}: dropped at {steps} await points");
             return assert!(steps > 2, "{what} never waited");
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! | file | promise |
 //! | --- | --- |
-//! | `dropped` | acquires, releases, enqueues, subscriptions and near reads may be dropped at any await |
+//! | `dropped` | acquires, releases, enqueues, subscriptions and reads of the client-side cache may be dropped at any await |
 //! | `gone` | what clients that died or hung up had waited for is for the next living one |
 //! | `one_port` | clients and commands work through one forwarded port, beside another cluster with the same id and names |
 //! | `walkthrough` | the REST walk-through from a fresh start; a killed cluster comes back with everything it acknowledged |

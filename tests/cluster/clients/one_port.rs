@@ -58,8 +58,8 @@ async fn everything_works_through_one_port_beside_a_cluster_with_the_same_id_and
     sandbox.ready(&[1, 2, 3]).await;
     // A group that has just changed its leader may not be ready, so the exit code says nothing here.
     let status: Value = serde_json::from_str(&run("status --json").printed).expect("an object");
-    for (place, through) in [Value::Null, "node1".into(), "node1".into()].iter().enumerate() {
-        let node = &status["nodes"][place];
+    for (index, through) in [Value::Null, "node1".into(), "node1".into()].iter().enumerate() {
+        let node = &status["nodes"][index];
         assert_eq!((&node["asked_through"], node["groups"][0]["voters"].as_array().map(Vec::len)), (through, Some(3)));
     }
     let refused = run(&format!("cluster add {}", sandbox.endpoints(&[2])));

@@ -1,4 +1,4 @@
-//! A client that has left a silent node keeps what it was granted. One that is gone does not keep the right to fill a key.
+//! A client that has left a silent node keeps what it was granted. One that is gone does not keep its fill lease.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ async fn a_node_that_wakes_from_a_pause_ends_no_lock_and_no_delivery_of_a_client
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_right_to_fill_ends_with_the_connection_that_had_it() {
+async fn a_fill_lease_ends_with_the_connection_that_had_it() {
     let cluster = Cluster::start(TRINE).await;
     let waiter = cluster.sandbox.patient_client(&[1]).await;
     for node in 1..=NODES {

@@ -35,7 +35,7 @@ async fn ready(client: &Client, queue: &str) -> BTreeSet<Vec<u8>> {
     let (mut bodies, mut after) = (BTreeSet::new(), 0);
     loop {
         let peek = Peek { queue: queue.to_owned(), state: MessageState::Ready, after, count_max: 200 };
-        let messages = ask(client, peek).await.expect("a look").messages;
+        let messages = ask(client, peek).await.expect("a peek").messages;
         let Some(last) = messages.last() else { return bodies };
         after = last.id;
         bodies.extend(messages.into_iter().map(|message| message.body.to_vec()));

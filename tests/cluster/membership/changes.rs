@@ -250,7 +250,7 @@ async fn a_command_that_does_not_wait_says_how_far_the_change_is() {
     let ended = operate(sandbox, &[1, 2, 3], &["add", &address, "--promote", "--wait", "0", "--json"]);
     assert_eq!(ended.code, 0, "{ended:?}");
     if !ended.printed.contains(r#""status":"promoting""#) {
-        // On a busy machine the change can be done before the command looks. Then that has to be true. A majority
+        // On a busy machine the change can be done before the command polls. Then that has to be true. A majority
         // commits the change, and node4 need not be a part of it, so ask the others.
         assert!(ended.printed.contains(r#""status":"promoted""#), "{ended:?}");
         let mut voters = Vec::new();

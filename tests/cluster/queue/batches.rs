@@ -28,7 +28,7 @@ fn body(name: &str) -> String {
 async fn send(client: Client, sender: usize, rounds: Arc<AtomicUsize>) -> Vec<(u64, String)> {
     let mut sent = Vec::new();
     for round in 0..ROUNDS {
-        let names: Vec<String> = (0..MESSAGES).map(|place| format!("{sender}-{round}-{place}")).collect();
+        let names: Vec<String> = (0..MESSAGES).map(|index| format!("{sender}-{round}-{index}")).collect();
         let ids: Vec<u64> = if sender == 0 {
             let results = join_all(names.iter().map(|name| client.enqueue(QUEUE, body(name)))).await;
             results.into_iter().map(|result| result.unwrap().id).collect()

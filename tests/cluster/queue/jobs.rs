@@ -202,7 +202,7 @@ async fn a_deletion_is_finished_by_the_next_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_a_used_burst_a_long_back_off_and_a_schedules_end_outlive_the_leader() {
+async fn a_rerun_a_used_burst_a_long_back_off_and_a_schedules_end_outlive_the_leader() {
     const EVERY_MS: u64 = 200;
     let mut doomed = Doomed::start().await;
     let client = doomed.client.clone();

@@ -333,7 +333,7 @@ async fn the_command_line_manages_all_partitions_and_strands_no_message() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: a long scenario on real nodes"]
-async fn partitions_are_managed_without_the_grant_to_look() {
+async fn partitions_are_managed_without_the_permission_to_look() {
     let sandbox = Sandbox::new(TRINE);
     let access = sandbox.folder().join("access.toml");
     std::fs::write(&access, "[identity.anyone]\nmay = [\"queue:manage *\", \"queue:send *\"]\n").unwrap();

@@ -161,7 +161,7 @@ fn the_image_has_a_user_certificates_and_a_layer_of_dependencies() {
     for needed in ["COPY --from=build /image /", "ENV TRINE_ALL_INTERFACES=true"] {
         assert!(last_stage.is_some_and(|stage| line(needed) > stage), "the last stage lacks: {needed}");
     }
-    assert!(text.contains("cp /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/"), "there are no authorities");
+    assert!(text.contains("cp /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/"), "there are no CAs");
     let copies = text.lines().filter(|line| line.starts_with("COPY --from=build ")).count();
     assert_eq!(copies, 1, "older engines lose a layer between two");
     // Only manifests stand above the build of the dependencies, so a change in a source does not run it again.

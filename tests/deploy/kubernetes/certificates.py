@@ -10,22 +10,22 @@ USAGES = {"client auth": "clientAuth", "server auth": "serverAuth"}
 def issue(certificates: list[Object], folder: Path) -> None:
     """Also leaves the files of each Secret in a folder of its name."""
     specs = sorted((each["spec"] for each in certificates), key=lambda spec: "isCA" not in spec)
-    authority = folder / specs[0]["secretName"]
+    ca_folder = folder / specs[0]["secretName"]
     for spec in specs:
         files = folder / spec["secretName"]
         files.mkdir(exist_ok=True)
         days = int(spec["duration"].removesuffix("h")) // 24
         command = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-{spec['privateKey']['size']} -noenc -days {days}".split()
-        if files == authority:
+        if files == ca_folder:
             command += ["-subj", f"/CN={spec['commonName']}"]
         else:
             command += [
                 "-subj",
                 f"/O={spec['subject']['organizations'][0]}",
                 "-CA",
-                f"{authority}/tls.crt",
+                f"{ca_folder}/tls.crt",
                 "-CAkey",
-                f"{authority}/tls.key",
+                f"{ca_folder}/tls.key",
             ]
             for extension in [
                 "basicConstraints=critical,CA:FALSE",
@@ -35,7 +35,7 @@ def issue(certificates: list[Object], folder: Path) -> None:
             ]:
                 command += ["-addext", extension]
         run(*command, "-keyout", files / "tls.key", "-out", files / "tls.crt")
-        (files / "ca.crt").write_text((authority / "tls.crt").read_text())
+        (files / "ca.crt").write_text((ca_folder / "tls.crt").read_text())
         apply(
             manifest(
                 "v1", "Secret", files.name, type="kubernetes.io/tls", stringData={file.name: file.read_text() for file in files.iterdir()}

@@ -68,7 +68,7 @@ class Release:
             self.keep_logs()
             wanted, found = get("statefulset trine"), pods()
             running = [pod["metadata"]["name"] for pod in found if listens(pod)]
-            # The list may be older than a pod's address, so a second look confirms.
+            # The list may be older than a pod's address, so a second poll confirms.
             assert len(running) >= running_min or sum(map(listens, pods())) >= running_min, f"only {running} run"
             if wanted["status"].get("observedGeneration") != wanted["metadata"]["generation"] or not all(map(is_ready, found)):
                 return False

@@ -12,7 +12,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ServerConfig, crypto};
-use trine_testkit::certificates::Authority;
+use trine_testkit::certificates::CertificateAuthority;
 use trine_testkit::ports::{CLIENT, LOCK_HTTP, PEER};
 use trine_testkit::process::{Process, command_with_default_signals};
 use trine_testkit::sandbox::Sandbox;
@@ -57,13 +57,13 @@ struct Set {
 impl Set {
     /// Three ready pods, with a message in each queue.
     async fn install() -> Self {
-        let (sandbox, authority, objects) = (Sandbox::new(TRINE), Authority::new("api"), Objects::default());
-        for (name, text) in [("ca.crt", authority.pem()), ("token", "t\n"), ("namespace", "shop")] {
+        let (sandbox, ca, objects) = (Sandbox::new(TRINE), CertificateAuthority::new("api"), Objects::default());
+        for (name, text) in [("ca.crt", ca.pem()), ("token", "t\n"), ("namespace", "shop")] {
             std::fs::write(sandbox.folder().join(name), text).unwrap();
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let api = listener.local_addr().unwrap();
-        tokio::spawn(serve_api(listener, authority.issue("127.0.0.1", [-1, 1]), Arc::clone(&objects)));
+        tokio::spawn(serve_api(listener, ca.issue("127.0.0.1", [-1, 1]), Arc::clone(&objects)));
         let mut set = Self { pods: BTreeMap::new(), objects, api, sandbox };
         set.scale(3);
         set.start(&[0, 1, 2]).ready(&[0, 1, 2]);

@@ -15,7 +15,7 @@ use trine_protocol::queue::{
 const LARGE_BYTES: usize = 1_000_000;
 /// Names of each kind: enough for some in every group.
 const NAMES: usize = 12;
-/// Time between two rounds, so that other tests get the processor, too.
+/// Time between two rounds, so that other tests get the CPU, too.
 const PAUSE: Duration = Duration::from_millis(20);
 /// A name with all that the text format of metrics has to escape, and more.
 pub(crate) const ODD_QUEUE: &str = "a\\\"} 1\n# b\r\u{1}ö\\";

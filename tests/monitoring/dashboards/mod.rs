@@ -142,23 +142,23 @@ fn every_dashboard_is_one_that_grafana_12_takes() {
         // Only a queue's leader has its metrics, so a choice of nodes would hide queues.
         assert_eq!(variables.contains(&"node"), !variables.contains(&"queue"), "{name}");
         let panels = json["panels"].as_array().expect("panels");
-        check_places(name, panels);
+        check_layout(name, panels);
         let titles: BTreeSet<String> = panels.iter().map(|panel| panel["title"].to_string()).collect();
         assert_eq!(titles.len(), panels.len(), "{name}: two panels with one title");
     }
 }
 
-/// The ids of panels are unique, and their places do not overlap.
-fn check_places(name: &str, panels: &[Value]) {
+/// The ids of panels are unique, and their areas do not overlap.
+fn check_layout(name: &str, panels: &[Value]) {
     let ids: BTreeSet<u64> = panels.iter().map(|panel| panel["id"].as_u64().expect("a number")).collect();
     assert_eq!(ids.len(), panels.len(), "{name}: two panels with one id");
     let mut taken = BTreeSet::new();
     for panel in panels {
-        let place = |field: &str| panel["gridPos"][field].as_u64().unwrap_or_else(|| panic!("{name}: {panel}"));
-        let x = place("x");
-        let y = place("y");
-        let width = place("w");
-        let height = place("h");
+        let grid = |field: &str| panel["gridPos"][field].as_u64().unwrap_or_else(|| panic!("{name}: {panel}"));
+        let x = grid("x");
+        let y = grid("y");
+        let width = grid("w");
+        let height = grid("h");
         assert!(width > 0 && height > 0 && x + width <= COLUMNS, "{name}: {}", panel["title"]);
         for cell in (y..y + height).flat_map(|row| (x..x + width).map(move |column| (row, column))) {
             assert!(taken.insert(cell), "{name}: {} overlaps another panel", panel["title"]);

@@ -2,7 +2,7 @@
 
 use rustix::process::{Resource, Rlimit, prlimit};
 use trine_protocol::cluster::NoteBackup;
-use trine_testkit::certificates::Authority;
+use trine_testkit::certificates::CertificateAuthority;
 use trine_testkit::http;
 use trine_testkit::ports::{QUEUE_HTTP, SQS};
 use trine_testkit::wait::{self, PATIENCE, until_blocking};
@@ -87,7 +87,7 @@ fn certificates_that_end_and_a_damaged_one_are_found() {
         own(format!("cert node node{node} --days {days}"));
     }
     own("cert client admin --days 20".into());
-    ward.write("sqs.pem", &Authority::new("public").issue("sqs.example", [-1, 10]));
+    ward.write("sqs.pem", &CertificateAuthority::new("public").issue("sqs.example", [-1, 10]));
     let sqs = format!("--listen-sqs {} --sqs-certificate sqs.pem", ward.sandbox.address(SQS, 1));
     let _nodes = [(1, &*sqs), (2, ""), (3, "")]
         .map(|(node, more)| ward.serve(node, &format!("--tls-dir node{node}.pem {more}")));

@@ -1,4 +1,4 @@
-//! The doctor says what grants keep it from checking, and neither it nor its bundle gives anything away.
+//! The doctor says what permissions keep it from checking, and neither it nor its bundle gives anything away.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -9,7 +9,7 @@ use trine_testkit::wait::{PATIENCE, until_blocking};
 use super::Ward;
 
 #[test]
-fn grants_limit_the_findings_and_a_bundle_has_no_secret() {
+fn permissions_limit_the_findings_and_a_bundle_has_no_secret() {
     let ward = Ward::new();
     let identities = [("admin", r#""queue:* *", "node:metrics""#), ("team", r#""queue:look team-*""#), ("guest", "")];
     let identity = |(name, may)| {

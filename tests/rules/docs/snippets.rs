@@ -134,7 +134,7 @@ fn every_rust_example_compiles() {
     let mut count = 0;
     for block in blocks {
         count += 1;
-        assert!(compiled.contains(&packed(&block.lines.join("\n"))), "{}: copy it into snippets.rs", block.place);
+        assert!(compiled.contains(&packed(&block.lines.join("\n"))), "{}: copy it into snippets.rs", block.location);
     }
     assert!(count >= 9, "{count} examples");
 }

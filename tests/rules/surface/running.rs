@@ -128,8 +128,8 @@ fn commands(trine: &Path, sandbox: &Sandbox, facts: &mut Facts) {
         let mut arguments: Vec<String> = words.collect();
         let more = ["--json", "--endpoints", &endpoints].map(str::to_owned);
         let more = if line.starts_with("lock run") { more[1..].to_vec() } else { more.to_vec() };
-        let place = arguments.len() - rest;
-        arguments.splice(place..place, more);
+        let index = arguments.len() - rest;
+        arguments.splice(index..index, more);
         let mut command = process::command_in_own_group(trine);
         let output = command.args(&arguments).current_dir(sandbox.folder()).output().expect("the binary starts");
         let turn = turns.entry(own.to_owned()).or_default();

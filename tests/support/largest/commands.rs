@@ -51,7 +51,7 @@ enum Kind {
     List,
 }
 
-/// The numbers are places in [`Form::fields`].
+/// The numbers are indexes in [`Form::fields`].
 #[derive(Clone)]
 enum Part {
     Bytes(Vec<u8>),

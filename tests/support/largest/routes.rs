@@ -127,7 +127,7 @@ impl Api {
         variants
     }
 
-    /// The usual value or the largest one. `item` is its place in a list, whose items have to differ and share a body.
+    /// The usual value or the largest one. `item` is its index in a list, whose items have to differ and share a body.
     fn value(&self, schema: &Value, example: &Value, largest: bool, item: u64) -> String {
         let schema = self.resolved(schema);
         let limit = |name: &str| schema[name].as_u64().filter(|_| largest);

@@ -55,10 +55,10 @@ impl Mounted {
         Self::with_drives(kind, &["disk", "disk/data/state"])
     }
 
-    fn with_drives(kind: FileSystem, places: &[&str]) -> Self {
+    fn with_drives(kind: FileSystem, mount_points: &[&str]) -> Self {
         let mut mounted = Self { kind, drives: Vec::new(), folder: tempfile::tempdir().expect("a folder") };
-        for (number, place) in places.iter().enumerate() {
-            let [image, at] = [&format!("{number}.image"), *place].map(|name| mounted.folder.path().join(name));
+        for (number, mount_point) in mount_points.iter().enumerate() {
+            let [image, at] = [&format!("{number}.image"), *mount_point].map(|name| mounted.folder.path().join(name));
             File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES)).expect("an image");
             let program = match kind {
                 FileSystem::Ext4 => "mkfs.ext4",

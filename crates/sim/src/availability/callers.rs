@@ -24,15 +24,15 @@ const REQUEST_IDS: std::ops::Range<u64> = 1 << 32..1 << 33;
 const PAUSE_US: u64 = 200_000;
 /// The real clients give up on a node that answers no ping for this long.
 const SILENCE_US: u64 = 1_200_000;
-/// How often a waiting caller looks whether its node still runs.
-const LOOK_EVERY_US: u64 = 100_000;
+/// How often a waiting caller checks whether its node still runs.
+const POLL_INTERVAL_US: u64 = 100_000;
 
 /// A step of the caller with this number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CallerEvent {
     Send(usize),
-    /// It looks whether the node that has this request still runs.
-    Look(usize, RequestId),
+    /// It checks whether the node that has this request still runs.
+    Poll(usize, RequestId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ enum Service {
 struct Caller {
     service: Service,
     group: GroupId,
-    place: NodeIndex,
+    node_index: NodeIndex,
     /// When the current operation began, or the next one will.
     began_us: u64,
     /// Failed attempts of the current operation.
@@ -98,7 +98,7 @@ impl Cluster {
             Outage::CrashAmongSlowDisks => &[Service::Queue, Service::Lock][..],
             _ => &[Service::Queue, Service::Lock, Service::Cache],
         };
-        for place in 0..self.nodes.len() {
+        for node_index in 0..self.nodes.len() {
             for &service in services {
                 let group = GroupId(self.random.below(self.swarm.groups.into()) as u32);
                 let callers = &mut self.availability.callers.all;
@@ -106,7 +106,7 @@ impl Cluster {
                 callers.push(Caller {
                     service,
                     group,
-                    place,
+                    node_index,
                     began_us,
                     retries: 0,
                     in_flight: None,
@@ -121,7 +121,7 @@ impl Cluster {
         match event {
             _ if self.phase != Phase::Faulty => {}
             CallerEvent::Send(number) => return self.send_for_caller(number),
-            CallerEvent::Look(number, id) => self.look_for_caller(number, id),
+            CallerEvent::Poll(number, id) => self.poll_for_caller(number, id),
         }
         Ok(())
     }
@@ -132,20 +132,20 @@ impl Cluster {
         let id = RequestId(REQUEST_IDS.start + callers.requests);
         let caller = &mut callers.all[number];
         (caller.in_flight, caller.heard_us) = (Some(id), self.schedule.now_us());
-        let (place, group, request) = (caller.place, caller.group, caller.request(number, id));
-        self.note(|| format!("caller {number} → n{place} {group} {}", debug_short(&request)));
-        if !self.nodes[place].is_up() {
+        let (node_index, group, request) = (caller.node_index, caller.group, caller.request(number, id));
+        self.note(|| format!("caller {number} → n{node_index} {group} {}", debug_short(&request)));
+        if !self.nodes[node_index].is_up() {
             self.fail_over(number);
             return Ok(());
         }
-        self.schedule.after(LOOK_EVERY_US, Event::Caller(CallerEvent::Look(number, id)));
-        self.ask(place, group, id, request, u64::from(DEADLINE_MS_DEFAULT) * 1_000)
+        self.schedule.after(POLL_INTERVAL_US, Event::Caller(CallerEvent::Poll(number, id)));
+        self.ask(node_index, group, id, request, u64::from(DEADLINE_MS_DEFAULT) * 1_000)
     }
 
-    fn look_for_caller(&mut self, number: usize, id: RequestId) {
+    fn poll_for_caller(&mut self, number: usize, id: RequestId) {
         let now_us = self.now_us();
         let caller = &mut self.availability.callers.all[number];
-        let node = &self.nodes[caller.place];
+        let node = &self.nodes[caller.node_index];
         if caller.in_flight != Some(id) {
             return;
         }
@@ -155,10 +155,10 @@ impl Cluster {
         if node.paused.is_none() {
             caller.heard_us = now_us;
         } else if now_us >= caller.heard_us + SILENCE_US {
-            caller.avoided = Some(caller.place);
+            caller.avoided = Some(caller.node_index);
             return self.fail_over(number);
         }
-        self.schedule.after(LOOK_EVERY_US, Event::Caller(CallerEvent::Look(number, id)));
+        self.schedule.after(POLL_INTERVAL_US, Event::Caller(CallerEvent::Poll(number, id)));
     }
 
     /// Takes an answer, and returns whether it was for a caller.
@@ -182,9 +182,9 @@ impl Cluster {
         let caller = &mut self.availability.callers.all[number];
         caller.in_flight = None;
         caller.retries += 1;
-        caller.place = (caller.place + 1) % nodes;
-        if caller.avoided == Some(caller.place) {
-            caller.place = (caller.place + 1) % nodes;
+        caller.node_index = (caller.node_index + 1) % nodes;
+        if caller.avoided == Some(caller.node_index) {
+            caller.node_index = (caller.node_index + 1) % nodes;
         }
         let has_tried_all = caller.retries % nodes == 0;
         let pause_us = if has_tried_all { self.random.below(PAUSE_US) } else { 0 };

@@ -182,7 +182,7 @@ impl Cluster {
             Outage::SlowCatchUp => {
                 self.stop(victim, false);
                 self.network.narrow(victim, 20_000);
-                self.schedule.after(4_000_000, Event::Repair(Repair::Start { place: victim }));
+                self.schedule.after(4_000_000, Event::Repair(Repair::Start { node_index: victim }));
             }
             Outage::HangingDisk => self.nodes[victim].disk.stall(end_us),
             Outage::SlowDisk => self.nodes[victim].disk.slow_down(200_000),
@@ -228,12 +228,12 @@ impl Cluster {
             return Ok(());
         }
         let (_, long_committed) = commits.pop_front().expect("one was just added");
-        for (place, node) in self.nodes.iter().enumerate() {
+        for (node_index, node) in self.nodes.iter().enumerate() {
             for (group, replica) in &node.replicas {
                 let Some(applied) = replica.machine().map(|machine| machine.applied().index) else { continue };
                 let committed = long_committed[group.0 as usize];
                 if applied < committed && replica.status(node.clock.at(now_us)).ready {
-                    return Err(format!("{group}: node {place} is ready with entry {applied} of {committed}"));
+                    return Err(format!("{group}: node {node_index} is ready with entry {applied} of {committed}"));
                 }
             }
         }

@@ -13,7 +13,7 @@ use trine_core::cache::Lines;
 
 /// The cache lines that a node has of a group, and the node's clock now.
 pub(crate) struct Reader<'a> {
-    pub(crate) place: NodeIndex,
+    pub(crate) node_index: NodeIndex,
     pub(crate) mono_us: u64,
     pub(crate) lines: &'a Lines,
 }
@@ -24,22 +24,24 @@ pub(crate) fn check<'a>(readers: impl Iterator<Item = Reader<'a>>, key: &str, fl
     let mut any: Option<(NodeIndex, LineState)> = None;
     for reader in readers {
         let Some(found) = reader.lines.peek(key).filter(|found| found.is_valid_at(reader.mono_us)) else { continue };
-        let place = reader.place;
+        let node_index = reader.node_index;
         let state = found.line.state;
         let version = found.line.value.version;
         if version < floor {
-            return Err(format!("key {key}: node {place} would serve {version:?} in {state:?} after {floor:?}"));
+            return Err(format!("key {key}: node {node_index} would serve {version:?} in {state:?} after {floor:?}"));
         }
         let conflict = match state {
             LineState::M => any,
             LineState::E => sole,
             LineState::S => sole.filter(|(_, state)| *state == LineState::M),
-            LineState::I => return Err(format!("key {key}: node {place} shows a line in I")),
+            LineState::I => return Err(format!("key {key}: node {node_index} shows a line in I")),
         };
         if let Some((other, its)) = conflict {
-            return Err(format!("key {key}: node {place} has it in {state:?} while node {other} has it in {its:?}"));
+            return Err(format!(
+                "key {key}: node {node_index} has it in {state:?} while node {other} has it in {its:?}"
+            ));
         }
-        any = Some((place, state));
+        any = Some((node_index, state));
         if state != LineState::S {
             sole = any;
         }
@@ -65,7 +67,7 @@ mod tests {
     }
 
     fn checked(of: &[Lines], floor: u64) -> Check {
-        let readers = of.iter().enumerate().map(|(place, lines)| Reader { place, mono_us: 100, lines });
+        let readers = of.iter().enumerate().map(|(node_index, lines)| Reader { node_index, mono_us: 100, lines });
         check(readers, "k", Version { epoch: floor, count: 0 })
     }
 

@@ -213,12 +213,12 @@ pub(super) fn check_count(dequeue: &Dequeue, deliveries: &[Delivery]) -> Check {
 
 /// Each receipt of an `AckMany`, and whether it was good. There are none if the outcome is unknown.
 pub(super) fn receipts_of(ack: &AckMany, verdict: &Verdict) -> Vec<(Receipt, bool)> {
-    let is_good = |place| match verdict {
-        Verdict::Answered(Response::AckMany(acked)) => acked.refused.iter().all(|one| one.place as usize != place),
+    let is_good = |index| match verdict {
+        Verdict::Answered(Response::AckMany(acked)) => acked.refused.iter().all(|one| one.place as usize != index),
         _ => false,
     };
     let receipts = ack.receipts.iter().enumerate().filter(|_| *verdict != Verdict::Unknown);
-    receipts.map(|(place, receipt)| (*receipt, is_good(place))).collect()
+    receipts.map(|(index, receipt)| (*receipt, is_good(index))).collect()
 }
 
 /// Checks a delivery against those seen so far. Each token belongs to one consumer, the count grows, and no delivery

@@ -2,7 +2,7 @@
 //!
 //! Trine promises this per connection. The check is stricter: all enqueues that one life of a node's process gets for
 //! one queue count as one connection's. Enqueues in clients' own sessions are checked apart from others. An enqueue
-//! that was handed in more than once has no place in any order.
+//! that was handed in more than once has no position in any order.
 
 use std::collections::BTreeMap;
 
@@ -20,23 +20,23 @@ type Stream = (NodeIndex, u64, bool, QueueName);
 pub(crate) struct OrderChecker {
     handed: u64,
     /// The stream and position of each operation that was handed in once; None if it was handed in again.
-    places: BTreeMap<u64, Option<(Stream, u64)>>,
+    positions: BTreeMap<u64, Option<(Stream, u64)>>,
     /// The ids that were answered, by position in the stream.
     ids: BTreeMap<Stream, BTreeMap<u64, u64>>,
 }
 
 impl OrderChecker {
     /// An operation reaches a node.
-    pub(crate) fn handed(&mut self, place: NodeIndex, boot: u64, in_session: bool, number: u64, queue: QueueName) {
+    pub(crate) fn handed(&mut self, node_index: NodeIndex, boot: u64, in_session: bool, number: u64, queue: QueueName) {
         self.handed += 1;
-        let stream = (place, boot, in_session, queue);
+        let stream = (node_index, boot, in_session, queue);
         let handed = self.handed;
-        self.places.entry(number).and_modify(|known| *known = None).or_insert(Some((stream, handed)));
+        self.positions.entry(number).and_modify(|known| *known = None).or_insert(Some((stream, handed)));
     }
 
     /// A client has the verdict of an operation.
     pub(crate) fn ended(&mut self, operation: &Operation, verdict: &Verdict) -> Check {
-        let Some(Some((stream, position))) = self.places.remove(&operation.number) else { return Ok(()) };
+        let Some(Some((stream, position))) = self.positions.remove(&operation.number) else { return Ok(()) };
         let (Request::Enqueue(enqueue), Verdict::Answered(Response::Enqueue(enqueued))) = (&operation.request, verdict)
         else {
             return Ok(());

@@ -73,7 +73,7 @@ struct Group {
     votes: BTreeMap<(NodeIndex, Term), NodeIndex>,
     entries: BTreeMap<(Index, Term), u64>,
     /// For each term, how far elapsed time is ahead of log time, and how often that has grown.
-    spans: BTreeMap<Term, SpanAhead>,
+    elapsed_offsets: BTreeMap<Term, ElapsedOffset>,
     /// At position `i` entry `i + 1`, and the term of the replica that first showed it as committed.
     committed: Vec<(Fingerprint, Term)>,
     /// The index up to which each replica's committed entries were compared.
@@ -86,7 +86,7 @@ struct Group {
 const LOST_MS_MAX: i128 = 600_000;
 
 #[derive(Clone, Copy, Debug)]
-struct SpanAhead {
+struct ElapsedOffset {
     ms: i128,
     grown: u32,
 }
@@ -95,7 +95,7 @@ struct SpanAhead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NewLeader {
     pub(crate) term: Term,
-    pub(crate) place: NodeIndex,
+    pub(crate) node_index: NodeIndex,
     /// Whether the previous term had another leader.
     pub(crate) changed: bool,
 }
@@ -115,18 +115,18 @@ impl RaftChecker {
     }
 
     /// A node writes entries.
-    pub(crate) fn wrote(&mut self, group: GroupId, place: NodeIndex, entries: &[Entry]) -> Check {
+    pub(crate) fn wrote(&mut self, group: GroupId, node_index: NodeIndex, entries: &[Entry]) -> Check {
         let state = self.group(group);
         for entry in entries {
             let fingerprint = Fingerprint::of(entry);
             if !state.entries.contains_key(&(entry.index, entry.term)) {
-                state.check_spans(entry).map_err(|what| format!("{group}: node {place} {what}"))?;
+                state.check_elapsed_time(entry).map_err(|what| format!("{group}: node {node_index} {what}"))?;
             }
             let first = *state.entries.entry((entry.index, entry.term)).or_insert(fingerprint.hash);
             if first != fingerprint.hash {
                 let Entry { index, term, .. } = entry;
                 return Err(format!(
-                    "{group}: node {place} has another entry {index} of term {term} than those before"
+                    "{group}: node {node_index} has another entry {index} of term {term} than those before"
                 ));
             }
         }
@@ -134,11 +134,11 @@ impl RaftChecker {
     }
 
     /// A node has lost its disk and restarts with another incarnation, which the promises of the old one do not bind.
-    pub(crate) fn forget(&mut self, place: NodeIndex) {
+    pub(crate) fn forget(&mut self, node_index: NodeIndex) {
         for group in self.groups.values_mut() {
-            group.votes.retain(|(voter, _), _| *voter != place);
-            group.durable.remove(&place);
-            group.compared.remove(&place);
+            group.votes.retain(|(voter, _), _| *voter != node_index);
+            group.durable.remove(&node_index);
+            group.compared.remove(&node_index);
         }
     }
 
@@ -155,18 +155,18 @@ impl RaftChecker {
     }
 
     /// A hard state has become durable.
-    pub(crate) fn made_durable(&mut self, group: GroupId, place: NodeIndex, hard_state: HardState) {
-        self.group(group).durable.insert(place, hard_state);
+    pub(crate) fn made_durable(&mut self, group: GroupId, node_index: NodeIndex, hard_state: HardState) {
+        self.group(group).durable.insert(node_index, hard_state);
     }
 
     /// A node has restarted. Everything that was durable must still be there.
-    pub(crate) fn restarted(&mut self, group: GroupId, place: NodeIndex, found: HardState) -> Check {
+    pub(crate) fn restarted(&mut self, group: GroupId, node_index: NodeIndex, found: HardState) -> Check {
         let state = self.group(group);
-        state.compared.remove(&place);
-        let durable = state.durable.get(&place).copied().unwrap_or_default();
+        state.compared.remove(&node_index);
+        let durable = state.durable.get(&node_index).copied().unwrap_or_default();
         let forgotten = found.term == durable.term && durable.vote.is_some() && found.vote != durable.vote;
         if found.term < durable.term || forgotten {
-            return Err(format!("{group}: node {place} had {durable:?} on disk and came back with {found:?}"));
+            return Err(format!("{group}: node {node_index} had {durable:?} on disk and came back with {found:?}"));
         }
         Ok(())
     }
@@ -175,12 +175,12 @@ impl RaftChecker {
     pub(crate) fn observe(
         &mut self,
         group: GroupId,
-        place: NodeIndex,
+        node_index: NodeIndex,
         log: &impl LogView,
     ) -> Result<Option<NewLeader>, String> {
         let state = self.group(group);
-        let new_leader = if log.is_leader() { state.lead(place, log) } else { Ok(None) };
-        let checked = new_leader.and_then(|leader| state.compare(place, log).map(|()| leader));
+        let new_leader = if log.is_leader() { state.lead(node_index, log) } else { Ok(None) };
+        let checked = new_leader.and_then(|leader| state.compare(node_index, log).map(|()| leader));
         checked.map_err(|what| format!("{group}: {what}"))
     }
 
@@ -190,10 +190,10 @@ impl RaftChecker {
     }
 
     /// Compares the state of a replica that has applied the log up to `index` with that of others.
-    pub(crate) fn state(&mut self, group: GroupId, place: NodeIndex, index: Index, hash: u64) -> Check {
-        let (first, expected) = *self.group(group).states.entry(index).or_insert((place, hash));
+    pub(crate) fn state(&mut self, group: GroupId, node_index: NodeIndex, index: Index, hash: u64) -> Check {
+        let (first, expected) = *self.group(group).states.entry(index).or_insert((node_index, hash));
         if expected != hash {
-            return Err(format!("{group}: nodes {first} and {place} have different states at index {index}"));
+            return Err(format!("{group}: nodes {first} and {node_index} have different states at index {index}"));
         }
         Ok(())
     }
@@ -215,9 +215,9 @@ impl RaftChecker {
 }
 
 impl Group {
-    fn check_spans(&mut self, entry: &Entry) -> Check {
+    fn check_elapsed_time(&mut self, entry: &Entry) -> Check {
         let ms = i128::from(entry.elapsed_ms) - i128::from(entry.log_ms);
-        let ahead = self.spans.entry(entry.term).or_insert(SpanAhead { ms, grown: 0 });
+        let ahead = self.elapsed_offsets.entry(entry.term).or_insert(ElapsedOffset { ms, grown: 0 });
         ahead.grown += u32::from(ms > ahead.ms);
         if ms < ahead.ms || ahead.grown > 1 || ms - ahead.ms > LOST_MS_MAX {
             let by_ms = ms - ahead.ms;
@@ -227,54 +227,59 @@ impl Group {
         Ok(())
     }
 
-    fn lead(&mut self, place: NodeIndex, log: &impl LogView) -> Result<Option<NewLeader>, String> {
+    fn lead(&mut self, node_index: NodeIndex, log: &impl LogView) -> Result<Option<NewLeader>, String> {
         let term = log.term();
         match self.leaders.get(&term) {
-            Some(leader) if *leader == place => return Ok(None),
-            Some(leader) => return Err(format!("nodes {leader} and {place} both lead term {term}")),
+            Some(leader) if *leader == node_index => return Ok(None),
+            Some(leader) => return Err(format!("nodes {leader} and {node_index} both lead term {term}")),
             None => {}
         }
-        if let Some(vote) = self.votes.get(&(place, term)).filter(|vote| **vote != place) {
-            return Err(format!("node {place} leads term {term}, in which it voted for node {vote}"));
+        if let Some(vote) = self.votes.get(&(node_index, term)).filter(|vote| **vote != node_index) {
+            return Err(format!("node {node_index} leads term {term}, in which it voted for node {vote}"));
         }
-        self.votes.insert((place, term), place);
+        self.votes.insert((node_index, term), node_index);
         let before = self.leaders.range(..term).next_back().map(|(_, leader)| *leader);
-        self.leaders.insert(term, place);
+        self.leaders.insert(term, node_index);
         for (position, (fingerprint, seen_in)) in self.committed.iter().enumerate().skip(log.base_index() as usize) {
             let index = position as Index + 1;
             if *seen_in < term && log.term_at(index) != Some(fingerprint.term) {
                 let has = log.term_at(index);
                 return Err(format!(
-                    "node {place} leads term {term} without the committed entry {index} of term {}; it has {has:?} there",
+                    "node {node_index} leads term {term} without the committed entry {index} of term {}; \
+                 it has {has:?} there",
                     fingerprint.term
                 ));
             }
         }
-        Ok(Some(NewLeader { term, place, changed: before.is_some_and(|leader| leader != place) }))
+        Ok(Some(NewLeader { term, node_index, changed: before.is_some_and(|leader| leader != node_index) }))
     }
 
-    fn compare(&mut self, place: NodeIndex, log: &impl LogView) -> Check {
+    fn compare(&mut self, node_index: NodeIndex, log: &impl LogView) -> Check {
         let commit = log.commit_index();
-        let from = self.compared.get(&place).copied().unwrap_or(0).max(log.base_index());
+        let from = self.compared.get(&node_index).copied().unwrap_or(0).max(log.base_index());
         if commit <= from {
             return Ok(());
         }
         for index in from + 1..=commit {
             let Some(fingerprint) = log.fingerprint_at(index) else {
-                return Err(format!("node {place} committed {index}, which its log does not have"));
+                return Err(format!("node {node_index} committed {index}, which its log does not have"));
             };
             match self.committed.get(index as usize - 1) {
                 Some((first, _)) if *first != fingerprint => {
                     let terms = (first.term, fingerprint.term);
                     let same = first.term == fingerprint.term;
-                    return Err(format!("node {place} committed another entry {index}: terms {terms:?}, same {same}"));
+                    return Err(format!(
+                        "node {node_index} committed another entry {index}: terms {terms:?}, same {same}"
+                    ));
                 }
                 Some(_) => {}
                 None if self.committed.len() as Index == index - 1 => self.committed.push((fingerprint, log.term())),
-                None => return Err(format!("node {place} commits {index}, but nobody committed the entry before")),
+                None => {
+                    return Err(format!("node {node_index} commits {index}, but nobody committed the entry before"));
+                }
             }
         }
-        self.compared.insert(place, commit);
+        self.compared.insert(node_index, commit);
         Ok(())
     }
 }
@@ -332,7 +337,7 @@ mod tests {
         checker.observe(G, 0, &leader(1, 2, &[1, 1, 1])).unwrap().unwrap();
         assert_eq!(checker.observe(G, 0, &leader(1, 2, &[1, 1, 1])).unwrap(), None);
         let second = checker.observe(G, 1, &leader(2, 3, &[1, 1, 2])).unwrap();
-        assert_eq!(second, Some(NewLeader { term: 2, place: 1, changed: true }));
+        assert_eq!(second, Some(NewLeader { term: 2, node_index: 1, changed: true }));
         checker.observe(G, 0, &Log { leads: false, ..leader(2, 3, &[1, 1, 2]) }).unwrap();
         assert_eq!((checker.committed(G), checker.elections()), (3, 2));
     }

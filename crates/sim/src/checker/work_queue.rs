@@ -28,7 +28,7 @@ pub(crate) struct WorkQueueChecker {
     /// For each body that a hand-off enqueues: the queue and the id of the message that the hand-off acknowledges.
     follows: BTreeMap<Bytes, (QueueName, u64)>,
     /// The elapsed time of the first entry of each group.
-    first_spans_ms: BTreeMap<GroupId, u64>,
+    first_elapsed_ms: BTreeMap<GroupId, u64>,
 }
 
 #[derive(Debug, Default)]
@@ -103,7 +103,7 @@ impl WorkQueueChecker {
     pub(crate) fn wrote(&mut self, group: GroupId, elapsed_ms: u64) {
         if elapsed_ms > 0
             && elapsed_ms
-                >= *self.first_spans_ms.entry(group).or_insert(elapsed_ms) + u64::from(DEDUP_WINDOW_MS_DEFAULT)
+                >= *self.first_elapsed_ms.entry(group).or_insert(elapsed_ms) + u64::from(DEDUP_WINDOW_MS_DEFAULT)
         {
             self.queues.iter_mut().filter(|((of, _), _)| *of == group).for_each(|(_, queue)| queue.may_forget = true);
         }

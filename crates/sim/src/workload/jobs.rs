@@ -208,10 +208,10 @@ impl Workload {
     fn next_member(&mut self, random: &mut Random, now_us: u64, position: usize) -> Drawn {
         let senders = &mut self.known().senders;
         let Sender { group, next: member, members, .. } = senders.remove(position);
-        let place = if random.chance(100) { 0 } else { member.place + 1 };
-        if place < members && random.chance(900) {
+        let join_position = if random.chance(100) { 0 } else { member.place + 1 };
+        if join_position < members && random.chance(900) {
             let due_us = now_us + sometimes(random, 500, 100_000, 1_500_000);
-            senders.push(Sender { group, next: Member { place, ..member.clone() }, members, due_us });
+            senders.push(Sender { group, next: Member { place: join_position, ..member.clone() }, members, due_us });
         }
         let queue = if is_judged(&member.queue) { name('v', group, random.below(2)) } else { member.queue.clone() };
         let mut job = Submit { unique: None, member: Some(member), ..self.job(random, queue) };

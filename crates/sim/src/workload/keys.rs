@@ -23,7 +23,7 @@ use trine_core::random::Random;
 pub(crate) const EVICTABLE: char = 'e';
 const EVICTABLE_KEYS: u64 = 16;
 /// The kind of the keys that are not evictable, that nobody deletes, and that never expire.
-pub(crate) const KEPT: char = 'u';
+pub(crate) const PERMANENT: char = 'u';
 /// A small main memory, and a large value in it.
 pub(crate) const MEMORY_BYTES: usize = 3_000;
 const LARGE_BYTES: usize = 320;
@@ -33,7 +33,7 @@ const WRITES_MAX: u64 = 4;
 impl Workload {
     /// Reads or writes a key that is there only in a seed with a full memory.
     pub(super) fn next_filling_request(&mut self, random: &mut Random, group: GroupId) -> Drawn {
-        let key = if random.chance(800) { evictable_key(random, group) } else { self.name(random, KEPT, group) };
+        let key = if random.chance(800) { evictable_key(random, group) } else { self.name(random, PERMANENT, group) };
         if random.chance(400) {
             return (group, Get { key }.into());
         }
@@ -53,7 +53,7 @@ impl Workload {
             Request::Delete(delete) if random.chance(per_mille) => KeyWrite::Delete(delete),
             other => return other,
         };
-        let evictable = !first.key().starts_with(KEPT) && random.chance(300);
+        let evictable = !first.key().starts_with(PERMANENT) && random.chance(300);
         let mut writes = vec![first];
         for _ in 0..random.below(WRITES_MAX) {
             let key = match self.swarm.full_memory && random.chance(800) {
@@ -77,7 +77,7 @@ impl Workload {
         WriteKeys { writes, atomic: random.chance(400), evictable }.into()
     }
 
-    /// Turns some reads into watches, and ties some values to the grant that their write demands.
+    /// Turns some reads into watches, and ties some values to the grant that their write requires.
     pub(super) fn maybe_watch(&self, random: &mut Random, client: usize, group: GroupId, request: Request) -> Request {
         match request {
             Request::Get(Get { key }) if !key.starts_with('n') && random.chance(400) => {
@@ -133,11 +133,11 @@ impl Cluster {
     pub(crate) fn maybe_change_room(&mut self) {
         let random = &mut self.hazard_random;
         if self.swarm.full_memory && random.chance(10) {
-            let place = random.below(self.swarm.nodes as u64) as usize;
+            let node_index = random.below(self.swarm.nodes as u64) as usize;
             let group = GroupId(random.below(self.swarm.groups.into()) as u32);
             let room = Room { memory_bytes: u64::MAX, disk_bytes: random.below(4 * MEMORY_BYTES as u64) };
             let input = Input::CacheBounds { bytes_max: MEMORY_BYTES, room };
-            self.schedule.after(0, Event::Input { place, boot: self.nodes[place].boots, group, input });
+            self.schedule.after(0, Event::Input { node_index, boot: self.nodes[node_index].boots, group, input });
         }
     }
 }

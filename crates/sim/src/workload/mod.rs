@@ -77,7 +77,7 @@ pub(crate) struct Workload {
 
 #[derive(Debug, Default)]
 struct Client {
-    place: NodeIndex,
+    node_index: NodeIndex,
     /// None if the client uses no sessions.
     sessions: Option<BTreeMap<GroupId, OwnSession>>,
     deliveries: Vec<InHand>,
@@ -146,7 +146,7 @@ pub(crate) fn sometimes(random: &mut Random, per_mille: u64, low: u64, high: u64
 impl Workload {
     pub(crate) fn new(swarm: &Swarm, random: &mut Random) -> Self {
         let client = |number: usize| Client {
-            place: number % swarm.nodes,
+            node_index: number % swarm.nodes,
             sessions: swarm.sessions.then(BTreeMap::new),
             ..Client::default()
         };
@@ -168,13 +168,13 @@ impl Workload {
     }
 
     /// The node that a client is connected to.
-    pub(crate) fn place(&self, client: usize) -> NodeIndex {
-        self.clients[client].place
+    pub(crate) fn node_index(&self, client: usize) -> NodeIndex {
+        self.clients[client].node_index
     }
 
     /// Connects the client to another node, because this one is silent.
     pub(crate) fn switch_node(&mut self, random: &mut Random, client: usize) {
-        self.clients[client].place = random.below((self.swarm.nodes + self.swarm.spares) as u64) as usize;
+        self.clients[client].node_index = random.below((self.swarm.nodes + self.swarm.spares) as u64) as usize;
     }
 
     /// Draws the client's next request.

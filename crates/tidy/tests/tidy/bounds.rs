@@ -10,7 +10,7 @@ use super::source::{blank, is_test_file, without_tests, words};
 /// The files and folders with tables that requests can grow, and the bounds of those tables.
 const BOUNDS: &[(&str, &[&str])] = &[
     ("src/access/account.rs", &["CONNECTIONS_MAX"]),
-    ("src/access/fill_rights.rs", &["FILL_RIGHTS_MAX"]),
+    ("src/access/fill_leases.rs", &["FILL_LEASES_MAX"]),
     ("src/access/refusals.rs", &["REFUSALS_BYTES_MAX", "AUDITED_MAX"]),
     ("src/gateway/connection_slots.rs", &["CONNECTIONS_MAX"]),
     ("src/gateway/pushes.rs", &["CONNECTIONS_MAX", "PUSHES_MAX"]),
@@ -24,7 +24,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("src/server/node_gateway/writes.rs", &["MULTI_MAX"]),
     ("src/server/reply_table.rs", &["UNANSWERED_MAX"]),
     ("src/server/timeline.rs", &["SAMPLES_MAX", "EVENTS_MAX"]),
-    ("src/findings/queues.rs", &["TROUBLES_MAX", "TARGETS_MAX"]),
+    ("src/findings/queues.rs", &["PROBLEMS_MAX", "TARGETS_MAX"]),
     ("src/tls/listed.rs", &["CONNECTIONS_MAX"]),
     ("src/api/native/answers.rs", &["REQUESTS_BYTES_MAX"]),
     ("src/api/native/peer/outgoing.rs", &["QUEUE_MESSAGES_MAX"]),
@@ -124,13 +124,13 @@ fn every_table_that_a_request_can_grow_has_a_bound_that_the_docs_name() {
     for name in ["base", "cache", "core", "lock", "queue", "raft"] {
         sources(root, &format!("crates/{name}/src"), &mut files);
     }
-    let places = || BOUNDS.iter().map(|(place, _)| place).chain(NOT_BY_REQUESTS.iter().map(|(place, _)| place));
+    let prefixes = || BOUNDS.iter().map(|(prefix, _)| prefix).chain(NOT_BY_REQUESTS.iter().map(|(prefix, _)| prefix));
     let with_table = || files.iter().filter(|(_, code)| has_table(code)).map(|(path, _)| path);
-    let unnamed: Vec<_> = with_table().filter(|path| !places().any(|place| path.starts_with(place))).collect();
+    let unnamed: Vec<_> = with_table().filter(|path| !prefixes().any(|prefix| path.starts_with(prefix))).collect();
     assert!(unnamed.is_empty(), "name the bounds of the tables in {unnamed:?}, here and in docs/internals/bounds.md");
     let page = std::fs::read_to_string(root.join("docs/internals/bounds.md")).expect("the page");
-    for (place, bounds) in BOUNDS {
-        assert!(with_table().any(|path| path.starts_with(place)), "{place} has no table any more");
+    for (prefix, bounds) in BOUNDS {
+        assert!(with_table().any(|path| path.starts_with(prefix)), "{prefix} has no table any more");
         for bound in *bounds {
             let uses: usize = files.iter().map(|(_, code)| words(code, bound).count()).sum();
             assert!(uses >= 2, "no code applies {bound}");

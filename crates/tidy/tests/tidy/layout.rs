@@ -29,14 +29,15 @@ pub(super) fn stages(path: &str, text: &str) -> Vec<Complaint> {
         if OF_STAGE_IGNORED.iter().any(|start| reason.starts_with(start)) {
             continue;
         }
-        let place = format!("{path}:{}", line_of(text, at));
+        let location = format!("{path}:{}", line_of(text, at));
         let stages = stages_with_own_tests();
         let next = lines.next().unwrap_or_default().trim_start().trim_start_matches("async ");
         if !stages.iter().any(|stage| reason.starts_with(&format!("{stage}: "))) {
-            complaints
-                .push(format!("{place}: begin the reason with one of {OF_STAGE_IGNORED:?}, or a stage of {stages:?}"));
+            complaints.push(format!(
+                "{location}: begin the reason with one of {OF_STAGE_IGNORED:?}, or a stage of {stages:?}"
+            ));
         } else if !next.starts_with("fn ") || next.starts_with("fn $") {
-            complaints.push(format!("{place}: .ci/run reads the name of the test from the next line"));
+            complaints.push(format!("{location}: .ci/run reads the name of the test from the next line"));
         }
     }
     complaints
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn unit_tests_in_another_place_are_found() {
+    fn unit_tests_outside_a_tests_module_are_found() {
         assert_eq!(unit_tests("src/a_tests.rs", "").len(), 1);
         assert_eq!(unit_tests("src/suite.rs", "#[test]\nfn a() {}").len(), 1);
         assert_eq!(unit_tests("src/a.rs", "mod checks {\n#[tokio::test]\nasync fn a() {}\n}").len(), 1);

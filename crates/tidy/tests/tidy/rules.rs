@@ -122,7 +122,7 @@ const IMPURE: &[(&str, &str)] = &[
     ("std::env", "an argument: the shell reads the environment"),
 ];
 
-/// One rule broken at one place.
+/// One violation of a rule, with its location.
 pub(super) type Complaint = String;
 
 fn file_length(path: &str, text: &str) -> Vec<Complaint> {
@@ -218,8 +218,8 @@ fn streams(path: &str, text: &str) -> Vec<Complaint> {
     let code = without_tests(&blank(text));
     let writes = ["print!(", "println!(", "stdout().lock", "stdout().write", "stderr().lock", "stderr().write"];
     let writes = writes.into_iter().chain(["stdout(),", "stderr(),"]);
-    let places = writes.flat_map(|write| code.match_indices(write).map(|(at, _)| line_of(&code, at)));
-    places
+    let found = writes.flat_map(|write| code.match_indices(write).map(|(at, _)| line_of(&code, at)));
+    found
         .map(|line| format!("{path}:{line}: writes to a stream; use `terminal::print` or `log_lines::print`"))
         .collect()
 }
@@ -232,8 +232,8 @@ fn platform(path: &str, text: &str) -> Vec<Complaint> {
     }
     let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let marks = ["\"/proc", "\"/sys", "\"/dev/shm", "target_os", "target_vendor", "os::linux", "libc::", "Boottime"];
-    let places = marks.iter().flat_map(|mark| product.match_indices(mark));
-    places.map(|(at, mark)| format!("{path}:{}: `{mark}` belongs in crates/platform", line_of(text, at))).collect()
+    let found = marks.iter().flat_map(|mark| product.match_indices(mark));
+    found.map(|(at, mark)| format!("{path}:{}: `{mark}` belongs in crates/platform", line_of(text, at))).collect()
 }
 
 fn layers(path: &str, text: &str) -> Vec<Complaint> {
@@ -301,15 +301,15 @@ fn essays(path: &str, text: &str) -> Vec<Complaint> {
     )]
 }
 
-/// Finds text about the place where a file was written and not about Trine.
+/// Finds text that is about the machine on which a file was written, and not about Trine.
 fn whereabouts(path: &str, text: &str) -> Vec<Complaint> {
     let mut complaints = Vec::new();
-    for place in [concat!("/wo", "rk"), concat!("/tmp/", "trine"), concat!("/ho", "me/"), concat!("/ro", "ot/")] {
-        for (at, _) in text.match_indices(place) {
+    for local_path in [concat!("/wo", "rk"), concat!("/tmp/", "trine"), concat!("/ho", "me/"), concat!("/ro", "ot/")] {
+        for (at, _) in text.match_indices(local_path) {
             let before = text[..at].chars().next_back().is_some_and(|c| c.is_alphanumeric() || "._-~$}{".contains(c));
-            let after = text[at + place.len()..].chars().next().is_some_and(|c| c.is_alphanumeric() || c == '_');
-            if !before && (place.ends_with('/') || !after) {
-                complaints.push(format!("{path}:{}: names a place of one machine, `{place}`", line_of(text, at)));
+            let after = text[at + local_path.len()..].chars().next().is_some_and(|c| c.is_alphanumeric() || c == '_');
+            if !before && (local_path.ends_with('/') || !after) {
+                complaints.push(format!("{path}:{}: names a path of one machine, `{local_path}`", line_of(text, at)));
             }
         }
     }
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn places_and_tracker_numbers_are_found() {
+    fn local_paths_and_tracker_numbers_are_found() {
         for bad in [
             concat!("see /wo", "rk/x"),
             concat!("`/tmp/", "trine`"),

@@ -106,7 +106,7 @@ pub(super) fn block_end(code: &str, open: usize) -> usize {
     code.len()
 }
 
-/// Every place where `word` stands as a whole word (an ending such as `::` counts as it is).
+/// Every offset at which `word` occurs as a whole word (a suffix such as `::` is matched literally).
 pub(super) fn words<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     let part = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     code.match_indices(word).map(|(at, _)| at).filter(move |at| {

@@ -68,7 +68,7 @@ impl System for Etcd {
 }
 
 impl Locks for Etcd {
-    /// The key that etcd created for the place in line.
+    /// The key that etcd created for the position in the wait queue.
     type Grant = Vec<u8>;
 
     async fn acquire(&self, session: &Session, lock: &str, _client: &str) -> Result<Option<Vec<u8>>, Failure> {

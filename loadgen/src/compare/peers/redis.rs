@@ -28,7 +28,7 @@ use super::common::{CONNECT_TIME_MAX, connected, failed};
 /// Lease of a lock, as long as Trine's.
 const LEASE_MS: u32 = 10_000;
 /// Most commands that wait in a connection to be written: more than are ever in flight on one, batches included.
-const PIPELINE_PLACES: usize = 1024;
+const PIPELINE_SLOTS: usize = 1024;
 /// Most connections of a row about queues. Each has a list of the messages that it has taken.
 const CONNECTIONS_MAX: usize = 64;
 
@@ -103,7 +103,7 @@ impl Redis {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(CONNECT_TIME_MAX))
             .set_response_timeout(None)
-            .set_pipeline_buffer_size(PIPELINE_PLACES);
+            .set_pipeline_buffer_size(PIPELINE_SLOTS);
         Client::open(address)?.get_multiplexed_async_connection_with_config(&config).await
     }
 

@@ -80,7 +80,7 @@ where
 {
     let plan = work.meter.plan(row);
     let watched = Arc::clone(&work);
-    let mut watch = tokio::spawn(async move { watched.meter.watch_processors().await });
+    let mut watch = tokio::spawn(async move { watched.meter.watch_cpu_time().await });
     let outcome = schedule::run_telling(Arc::clone(&work), &plan, |started| work.meter.begin(started)).await;
     // It has nothing to wait for if the run failed or was interrupted.
     drop(tokio::time::timeout(WATCH_LATE_MAX, &mut watch).await);

@@ -79,7 +79,7 @@ async fn check_leaders(client: &Client) -> Result<(), Failure> {
     if leaders.len() == usize::from(NODES) { Ok(()) } else { Err(failure(format!("only {leaders:?} lead groups"))) }
 }
 
-/// For each group, a tag that places a name in it.
+/// For each group, a tag that routes a name to it.
 fn tags(ring: &Ring) -> Vec<String> {
     let tag_of = |group| (0..u32::MAX).map(|number| number.to_string()).find(|tag| ring.group_of(tag) == group);
     (0..ring.groups()).filter_map(tag_of).collect()

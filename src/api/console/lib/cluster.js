@@ -11,12 +11,12 @@ const OVERLAP_MS = 15_000;
 export const cluster = () => live("cluster/show", { activity: may("node:metrics") }, { slot: "all" });
 
 /**
- * The troubles of queues take a look at each of them, so the more there are, the less often the page asks.
+ * Finding problems takes a scan of all queues, so the more queues there are, the less often the page asks.
  * @param {number} queues
  */
 export const survey = (queues) => live("cluster/show", { queues: true }, { everyMs: Math.max(5_000, queues * 3) });
 
-/** Undefined until it has come, and without the grant. */
+/** Undefined until it has come, and without the permission. */
 export const timeline = () => (may("node:metrics") ? live("cluster/timeline", {}, { everyMs: 5_000, load }).data : undefined);
 
 /** @param {Timeline | undefined} before */

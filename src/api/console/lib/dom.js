@@ -34,7 +34,7 @@ export function h(selector, props, ...children) {
 function flatten(child) {
   if (Array.isArray(child)) return child.flatMap(flatten);
   if (typeof child === "number") return [String(child)];
-  // What is absent keeps its place, so that its siblings keep theirs when it appears.
+  // What is absent keeps its index, so that its siblings keep theirs when it appears.
   return child === null || child === undefined || typeof child === "boolean" ? [""] : [child];
 }
 
@@ -44,12 +44,12 @@ function flatten(child) {
  * @param {Child[]} children
  */
 export function patch(parent, children) {
-  const identity = (/** @type {Tree | string | undefined} */ tree, /** @type {number} */ place) =>
-    typeof tree === "object" ? `${tree.tag} ${tree.props.key === undefined ? place : `key ${tree.props.key}`}` : `${place}`;
-  const old = new Map([...parent.childNodes].map((node, place) => [identity(drawn.get(node), place), node]));
-  const nodes = flatten(children).map((tree, place) => {
-    const node = old.get(identity(tree, place)) ?? create(parent, tree);
-    old.delete(identity(tree, place));
+  const identity = (/** @type {Tree | string | undefined} */ tree, /** @type {number} */ index) =>
+    typeof tree === "object" ? `${tree.tag} ${tree.props.key === undefined ? index : `key ${tree.props.key}`}` : `${index}`;
+  const old = new Map([...parent.childNodes].map((node, index) => [identity(drawn.get(node), index), node]));
+  const nodes = flatten(children).map((tree, index) => {
+    const node = old.get(identity(tree, index)) ?? create(parent, tree);
+    old.delete(identity(tree, index));
     update(node, tree);
     return node;
   });

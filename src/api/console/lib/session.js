@@ -17,11 +17,11 @@ export function mustSignIn() {
 export function may(action, name) {
   const { data } = access();
   if (!data?.restricted) return data !== undefined;
-  // A queue's grant covers its partitions.
+  // A queue's permission covers its partitions.
   const names = name === undefined ? [] : [name, action.startsWith("queue:") ? name.replace(/#\d+$/, "") : name];
-  const covers = (/** @type {Granted} */ grant) =>
-    name === undefined || names.some((it) => (grant.prefix === undefined ? it === grant.name : it.startsWith(grant.prefix)));
-  return data.granted.some((grant) => grant.action === action && covers(grant));
+  const covers = (/** @type {Granted} */ permission) =>
+    name === undefined || names.some((it) => (permission.prefix === undefined ? it === permission.name : it.startsWith(permission.prefix)));
+  return data.granted.some((permission) => permission.action === action && covers(permission));
 }
 
 /** @param {boolean} wants */

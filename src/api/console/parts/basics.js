@@ -59,9 +59,9 @@ export const notice = (tone, title, ...body) => h("div.notice", { class: tone },
 export const empty = (symbol, title, text, command) =>
   h("div.empty", h("span.emblem", icon(symbol)), h("strong", title), h("p", text), command && h("code", command));
 
-/** @param {string} grant @param {string} what */
-export const forbidden = (grant, what) =>
-  empty("locks", `${access().data?.identity} may not see ${what}`, ["This needs the grant ", h("code", grant), " in the access file."]);
+/** @param {string} permission @param {string} what */
+export const forbidden = (permission, what) =>
+  empty("locks", `${access().data?.identity} may not see ${what}`, ["This needs the permission ", h("code", permission), " in the access file."]);
 
 /**
  * Names and values. A row without a value is left out.

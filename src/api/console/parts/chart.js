@@ -96,9 +96,9 @@ export function chart(title, aside, series, lines, format, topMin = 1, topMax = 
   const [span, names] = [spanOf(series), lines.map(([name]) => name)];
   const startMs = nodeNowMs() - span.ms;
   const x = (/** @type {number} */ atMs) => Math.min(100, ((atMs - startMs) / span.ms) * 100);
-  const place = (/** @type {Sample} */ { atMs }) => Math.ceil(atMs / span.pointMs);
+  const bucket = (/** @type {Sample} */ { atMs }) => Math.ceil(atMs / span.pointMs);
   const samples = series.samples.filter(({ atMs }) => atMs >= startMs);
-  const points = runs(samples, (before, sample) => place(before) === place(sample)).map((run) => merged(run, names));
+  const points = runs(samples, (before, sample) => bucket(before) === bucket(sample)).map((run) => merged(run, names));
   const highest = Math.max(topMin, ...points.flatMap(({ figures }) => names.map((name) => (figures[name] ?? 0) * 1.05)));
   const top = Math.min(topMax, ceiling(highest));
   const share = pointer?.title === title ? pointer.share : undefined;

@@ -101,17 +101,17 @@ function open() {
  * Finds out what a question has to name, while the dialog waits.
  * @template T
  * @param {string} title
- * @param {(isWanted: () => boolean) => Promise<T>} look
+ * @param {(isWanted: () => boolean) => Promise<T>} load
  * @param {(found: T) => void} question
  */
-export async function askAfter(title, look, question) {
+export async function askAfter(title, load, question) {
   const back = h("button.button", { type: "button", onclick: closeDialog }, "Go back");
   patch(dialog, [h("form", { key: made++ }, h("h2", { id: "dialog-title" }, title), progress("Counting"), h("footer", back))]);
   open();
   const form = dialog.firstChild;
   const isWanted = () => dialog.open && dialog.firstChild === form;
   try {
-    const found = await look(isWanted);
+    const found = await load(isWanted);
     if (isWanted()) question(found);
   } catch (error) {
     if (isWanted()) closeDialog();

@@ -90,7 +90,7 @@ function picture(locks, aside) {
   return card("Who waits for whom", aside, waits(known, locks.length > 0));
 }
 
-/** From then on the picture keeps its place. */
+/** From then on the picture keeps its position. */
 let hasSeenLocks = false;
 
 export function locksView() {

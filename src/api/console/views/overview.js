@@ -19,7 +19,7 @@ const LISTED_MAX = 4;
 
 export function overview() {
   const state = cluster();
-  // Paused queues and dead-letter queues wait on purpose, and may fill the first places.
+  // Paused queues and dead-letter queues wait on purpose, and may fill the first rows.
   const oldest = may("queue:look") ? ranking({ sort: "oldest_ready_ms", descending: true, count_max: 6 * LISTED_MAX }, {}) : undefined;
   const surveyed = oldest?.data?.total ? survey(oldest.data.total) : undefined;
   const series = may("node:metrics") && activity();
@@ -34,7 +34,7 @@ export function overview() {
     oldest && totals(oldest.data?.sums, surveyed?.data?.dead_letters),
     series
       ? charts(series)
-      : h("p.muted", "The charts, and the checks of links, disks and backups, need the grant ", h("code", "node:metrics"), "."),
+      : h("p.muted", "The charts, and the checks of links, disks and backups, need the permission ", h("code", "node:metrics"), "."),
     oldest &&
       (oldest.data?.total === 0 ? h("section.card", noQueues()) : h("div.columns", waiting(oldest, surveyed?.data), dying(surveyed))),
     state.data && h("div.columns", nodes(state.data), groups(state.data)),

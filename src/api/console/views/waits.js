@@ -27,12 +27,12 @@ function graph(locks) {
    * @template {Claimant} T
    * @param {T[]} clients
    * @param {number} total
-   * @param {string} place
+   * @param {string} key
    * @param {(client: T) => string} about
    */
-  const some = (clients, total, place, about) => [
+  const some = (clients, total, key, about) => [
     ...clients.slice(0, CLIENTS_OF_LOCK_MAX).map((it) => box(JSON.stringify([it.identity, it.client]), it.client, about(it))),
-    ...(total > CLIENTS_OF_LOCK_MAX ? [box(place, `${total - CLIENTS_OF_LOCK_MAX} more`, "clients")] : []),
+    ...(total > CLIENTS_OF_LOCK_MAX ? [box(key, `${total - CLIENTS_OF_LOCK_MAX} more`, "clients")] : []),
   ];
   const boxOf = (/** @type {typeof locks[0]} */ { lock, waiters_total }) => box(`lock ${lock}`, lock, `${waiters_total} waiting`);
   // Waiters come first, so that a client that holds and waits shows its wait.
@@ -49,7 +49,7 @@ function graph(locks) {
  * Counts columns from the right, and puts a box beside the middle of those that lead to it.
  * @param {Box[]} boxes
  */
-function place(boxes) {
+function layOut(boxes) {
   /** @param {Box} box @returns {number} */
   function column(box) {
     if (box.column < 0) {
@@ -96,7 +96,7 @@ const downwards = (x1, y1, x2, y2) => [`M${x1} ${y1}C${x1} ${y2 - 10} ${x2} ${y1
 /** @param {(LockState & { lock: string })[]} locks @param {boolean} hasWaits True also while their details are on their way. */
 export function waits(locks, hasWaits) {
   const boxes = graph(locks);
-  place(boxes);
+  layOut(boxes);
   const columns = Math.max(0, ...boxes.map((box) => box.column));
   const isUpright = matchMedia("(max-width: 760px)").matches;
   const boxWidth = isUpright || columns > 2 ? NARROW : WIDE;

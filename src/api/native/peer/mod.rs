@@ -10,7 +10,7 @@
 //! - Messages are delivered at most once, and in the order in which one sender sent them.
 //!
 //! # Caveats
-//! - Nothing is compressed: within one network, processor time costs more than bandwidth.
+//! - Nothing is compressed: within one network, CPU time costs more than bandwidth.
 
 pub mod batch;
 mod incoming;

@@ -349,14 +349,14 @@ impl PeerSender {
         let mut ping = tokio::time::interval(self.silence.ping_every);
         ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut heard_us = clock::mono_us();
-        let mut taken: Vec<Queued> = Vec::with_capacity(TAKE_MAX);
+        let mut dequeued: Vec<Queued> = Vec::with_capacity(TAKE_MAX);
         let mut recent = 0;
         let mut round_trips = RoundTrips::new();
         let mut closing = pin!(close.cancelled());
         loop {
             let may_take = connection.waiting_bytes() < WRITE_BUFFER_BYTES_MAX;
             tokio::select! {
-                count = self.queue.recv_many(&mut taken, TAKE_MAX), if may_take => {
+                count = self.queue.recv_many(&mut dequeued, TAKE_MAX), if may_take => {
                     if count == 0 {
                         return Ok(());
                     }
@@ -365,11 +365,11 @@ impl PeerSender {
                     if recent >= SHARED_RECENT_MIN {
                         tokio::task::yield_now().await;
                     }
-                    while taken.len() < TAKE_MAX && let Ok(queued) = self.queue.try_recv() {
-                        taken.push(queued);
+                    while dequeued.len() < TAKE_MAX && let Ok(queued) = self.queue.try_recv() {
+                        dequeued.push(queued);
                     }
-                    recent = recent / 2 + taken.len();
-                    put_batches(&mut connection, &mut taken);
+                    recent = recent / 2 + dequeued.len();
+                    put_batches(&mut connection, &mut dequeued);
                 }
                 progress = connection.progress(true) => {
                     let progress = progress?;
@@ -466,8 +466,8 @@ async fn connect<H: PeerHandler>(
     timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or(Err(LinkError::Silent(CONNECT_TIMEOUT)))
 }
 
-fn put_batches(connection: &mut Connection<Socket>, taken: &mut Vec<Queued>) {
-    let mut rest = &taken[..];
+fn put_batches(connection: &mut Connection<Socket>, dequeued: &mut Vec<Queued>) {
+    let mut rest = &dequeued[..];
     while let Some((group, _)) = rest.first() {
         let mut count = 0;
         match connection.put_peer(|buffer| count = batch::put_body(buffer, rest)) {
@@ -487,7 +487,7 @@ fn put_batches(connection: &mut Connection<Socket>, taken: &mut Vec<Queued>) {
         }
         rest = &rest[count..];
     }
-    taken.clear();
+    dequeued.clear();
 }
 
 /// Reads the answers on a connection that carries messages in one direction: pongs, and a goodbye.

@@ -1,4 +1,5 @@
-//! Puts answers and pushes into a client's write buffer, and gives back the winnings that cannot reach the client.
+//! Puts answers and pushes into a client's write buffer, and gives back the acquired resources that cannot reach the
+//! client.
 
 use std::io;
 
@@ -28,15 +29,15 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         Ok(())
     }
 
-    /// Writes an answer. Its winnings go back if the client has closed its side in the meantime.
+    /// Writes an answer. Its acquired resources go back if the client has closed its side in the meantime.
     fn put_if_taken(&mut self, mut answer: Completion) -> io::Result<()> {
         if answer.won.is_some() {
-            let looked = self.look();
-            if looked.is_err() || (answer.waited && self.gone.is_cancelled()) {
+            let progress = self.poll_connection();
+            if progress.is_err() || (answer.waited && self.gone.is_cancelled()) {
                 answer.won.take().into_iter().for_each(|won| self.gateway.take_back(won));
                 answer.result = Err(closed());
             }
-            looked?;
+            progress?;
         }
         self.put_answer(answer);
         Ok(())
@@ -78,11 +79,11 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         self.fill_buffer();
     }
 
-    /// The error for a client whose answer finds no memory. The client's winnings go back.
+    /// The error for a client whose answer finds no memory. The client's acquired resources go back.
     fn without_answer(&self, answer: &mut Completion, bytes: usize, error: Error) -> Error {
         if let Some(won) = answer.won.take() {
             self.gateway.take_back(won);
-            // The next winnings may be smaller. But acknowledgements that came with the request stand.
+            // The next such answer may be smaller. But acknowledgements that came with the request stand.
             if answer.command != Command::AckAndDequeue.code() {
                 return error;
             }
@@ -111,8 +112,8 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
 
     /// Pushes a subscription's deliveries, or keeps them until the client has read the earlier frames.
     pub(super) fn take_polled(&mut self, polled: Polled) -> io::Result<()> {
-        let looked = self.look();
-        if looked.is_err() || self.ended.is_some() {
+        let progress = self.poll_connection();
+        if progress.is_err() || self.ended.is_some() {
             self.subscriptions.give_back(polled);
         } else if polled.has_failed() && self.in_flight.is_empty() && self.subscriptions.are_stranded() {
             // Requests in flight come first, because they may belong to groups that this node still serves.
@@ -124,7 +125,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         } else {
             self.subscriptions.stall(polled);
         }
-        looked.map(drop)
+        progress.map(drop)
     }
 
     fn push(&mut self, polled: Polled) {

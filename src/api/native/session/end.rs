@@ -20,7 +20,7 @@ pub(super) enum End {
     Failed(io::Error),
     /// The client sent a malformed frame, or one that only nodes may send.
     Bad(Error),
-    /// The client's credentials are revoked, or a grant for its copies.
+    /// The client's credentials are revoked, or a permission for its copies.
     Revoked(Error),
     /// The client does not read, or is silent.
     Unresponsive,

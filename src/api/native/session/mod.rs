@@ -21,8 +21,8 @@
 //!   more than [`IN_FLIGHT_BYTES_MAX`] of its requests are in flight.
 //! - Everything that the node keeps for a connection counts against the request memory: both buffers, requests in
 //!   flight, and waiting answers. A request that finds no memory gets `Overloaded`, and the rest of its frame is
-//!   skipped. So does a request whose answer finds no memory, and its winnings go back. A request or a read's answer that
-//!   is larger than all the memory of its identity gets `TooLarge`.
+//!   skipped. So does a request whose answer finds no memory, and its acquired resources go back. A request or a read's
+//!   answer that is larger than all the memory of its identity gets `TooLarge`.
 //! - A client at its limit of requests in flight is read again after a pause, which grows while the client stays at the
 //!   limit. So its refusals cost others little time.
 //! - While others use the node too, a client whose identity has reached its fair share is read again once one of its
@@ -30,13 +30,14 @@
 //! - An invalid frame closes the connection with one goodbye, and so does a frame that arrives slower than
 //!   [`super::limits::FRAME_BYTES_PER_SECOND_MIN`] after its first seconds. An invalid body only fails its request.
 //! - When the client closes its sending half, its waits are cancelled: most likely it is gone, and anything granted to
-//!   it would be lost to others. Winnings that did not leave this process go back (see [`Gateway::take_back`]).
-//! - The client's rights to fill keys are returned when the connection closes.
+//!   it would be lost to others. Acquired resources that did not leave this process go back (see
+//!   [`Gateway::take_back`]).
+//! - The client's fill leases are returned when the connection closes.
 //! - Pushed deliveries return to their queue when the connection closes, unless either side timed out, the slot was
 //!   evicted or the node is cut off. The client may then still work on them, and keeps them for their visibility timeout.
-//! - A change of the access rules ends the subscriptions and the rights to fill that are no longer granted. It closes the
-//!   connection, with a goodbye, if the client's credentials are revoked or a grant for its copies is: a copy does not
-//!   outlive its connection.
+//! - A change of the access rules ends the subscriptions and the fill leases that are no longer granted. It closes the
+//!   connection, with a goodbye, if the client's credentials are revoked or a permission for its copies is: a copy does
+//!   not outlive its connection.
 //!
 //! # Caveats
 //! - If a client closes its sending half, its requests in flight that do not wait are still executed and answered.
@@ -75,7 +76,7 @@ use crate::tls::withdrawal;
 use super::answers::Answers;
 use super::handshake::perform_handshake;
 use super::limits::{
-    IDLE_MAX, IN_FLIGHT_BYTES_MAX, ITEM_BYTES, LOOK_AT_IDLE_EVERY, LOOK_EVERY, PING_AFTER, REQUEST_BYTES,
+    IDLE_MAX, IDLE_POLL_INTERVAL, IN_FLIGHT_BYTES_MAX, ITEM_BYTES, PING_AFTER, POLL_INTERVAL, REQUEST_BYTES,
     WRITE_BUFFER_BYTES_MAX, WRITE_DEADLINE, is_late,
 };
 use super::listener::until_evicted;
@@ -143,11 +144,11 @@ struct Completion {
     result: Result<Response, Error>,
     /// Whether the request may have waited.
     waited: bool,
-    /// The winnings: a grant, deliveries or a right to fill, which no other client can have meanwhile.
+    /// What the request has acquired: a grant, deliveries or a fill lease, which no other client can have meanwhile.
     won: Option<Won>,
     /// The deliveries of subscriptions that the request settles if it succeeds.
     settles: Vec<Receipt>,
-    /// The rights to fill that the request uses up if it succeeds.
+    /// The fill leases that the request uses up if it succeeds.
     fills: Vec<(usize, Won)>,
 }
 
@@ -176,7 +177,7 @@ struct ClientTask<G, S> {
     /// Whether there is no memory for the bytes that the client has yet to read.
     is_full: bool,
     /// Whether the client is not read before its next answer, so that others come first.
-    gives_way: bool,
+    is_yielding: bool,
     /// Runs while the client is not read because it had too many requests in flight.
     pause: Option<Pin<Box<Sleep>>>,
     /// The number of such pauses in a row.
@@ -207,7 +208,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             gone: CancellationToken::new(),
             answers: Answers::default(),
             is_full: false,
-            gives_way: false,
+            is_yielding: false,
             pause: None,
             pauses: 0,
             ended: None,
@@ -226,8 +227,8 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
     }
 
     async fn serve(&mut self, close: &CancellationToken, mut changes: BoxStream<'static, ()>) -> io::Result<End> {
-        let mut look = tokio::time::interval(LOOK_EVERY);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut deadline_timer = tokio::time::interval(POLL_INTERVAL);
+        deadline_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut was_idle = false;
         let mut socket_turns = 0;
         let mut closing = pin!(close.cancelled());
@@ -253,7 +254,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             }
             let is_idle = self.connection.arrived_bytes() == 0 && self.connection.waiting_bytes() == 0;
             if was_idle && !is_idle {
-                look.reset_after(LOOK_EVERY);
+                deadline_timer.reset_after(POLL_INTERVAL);
             }
             was_idle = is_idle;
             let read = self.ended.is_none() && self.may_take();
@@ -275,7 +276,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
                 },
                 () = ended(&mut self.pause), if self.pause.is_some() => self.pause = None,
                 Some(push) = next_push(&mut self.pushes), if may_put => self.put(&push.to_frame()),
-                _ = look.tick() => {
+                _ = deadline_timer.tick() => {
                     if self.is_unresponsive(clock::mono_us()) {
                         return Ok(End::Unresponsive);
                     }
@@ -283,7 +284,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
                         return Ok(End::TooSlow);
                     }
                     if is_idle {
-                        look.reset_after(LOOK_AT_IDLE_EVERY);
+                        deadline_timer.reset_after(IDLE_POLL_INTERVAL);
                     }
                 }
                 _ = changes.next() => if let Err(error) = self.review() {
@@ -308,7 +309,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
     }
 
     /// Records the connection's progress so far, without waiting. Returns whether there was any.
-    fn look(&mut self) -> io::Result<bool> {
+    fn poll_connection(&mut self) -> io::Result<bool> {
         let read = self.ended.is_none() && self.may_take();
         let Some(progress) = self.connection.progress(read).now_or_never() else { return Ok(false) };
         self.note(progress?);
@@ -342,7 +343,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         self.may_put()
             && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
             && !self.is_full
-            && !self.gives_way
+            && !self.is_yielding
             && self.pause.is_none()
     }
 
@@ -352,12 +353,12 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
     }
 
     fn take_frames(&mut self) -> Result<(), Error> {
-        self.gives_way = false;
+        self.is_yielding = false;
         let mut pings = 0;
         while self.may_take() && !matches!(self.ended, Some(End::ShuttingDown)) {
             // Only if an answer is due soon, which leads back here.
             if self.in_flight.len() > self.waiting && self.gateway.has_its_share() {
-                self.gives_way = true;
+                self.is_yielding = true;
                 return Ok(());
             }
             match self.connection.take_frame() {
@@ -564,7 +565,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         self.subscriptions.end(!is_revoked && (self.is_doubted || end.leaves_client_working()));
         drop(self.in_flight);
         self.answers.unbuffered().chain(self.fills.unused()).for_each(|won| self.gateway.take_back(won));
-        // The identity's place is free before the goodbye, which may take a moment.
+        // The identity's connection slot is free before the goodbye, which may take a moment.
         let node = self.gateway.unchecked();
         drop(self.gateway);
         if let Some(error) = end.goodbye() {

@@ -7,7 +7,7 @@
 //! An evictable value may vanish once, and no other one may. No write is refused for lack of free space: see
 //! `workload::keys`. Once one value of an atomic batch is read, all its writes are complete.
 //!
-//! [`Demands`] checks the conditions of writes. [`Counter`] checks keys that clients only add to.
+//! [`Conditions`] checks the conditions of writes. [`Counter`] checks keys that clients only add to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,11 +20,11 @@ use crate::outsider;
 use crate::workload::keys::EVICTABLE;
 use trine_core::ids::GroupId;
 
+use conditions::Conditions;
 use counter::Counter;
-use demands::Demands;
 
+mod conditions;
 mod counter;
-mod demands;
 pub(super) mod watches;
 pub(crate) mod windows;
 
@@ -45,7 +45,7 @@ struct Key {
     /// The outcome of each write that was ever sent, by its value.
     writes: BTreeMap<Bytes, WriteOutcome>,
     /// The conditions of its writes.
-    demands: Demands,
+    conditions: Conditions,
     /// How many deletes may still take effect: those sent but neither refused nor acknowledged, and values that expire
     /// or are evictable. Each may take effect once, at any time.
     deletes_possible: usize,
@@ -86,7 +86,7 @@ impl CacheChecker {
             Request::Put(put) => {
                 let earlier = key.writes.insert(put.value.clone(), WriteOutcome::Possible);
                 assert_eq!(earlier, None, "the value {:?} is written twice", put.value);
-                key.demands.sent(operation.number);
+                key.conditions.sent(operation.number);
                 key.deletes_possible += usize::from(may_vanish(put));
             }
             Request::Delete(_) => key.deletes_possible += 1,
@@ -215,13 +215,13 @@ impl Key {
                 self.watched(operation.sent_us, watch, answer, floor)
             }
             (Request::GetOrFill(_), Verdict::Answered(Response::GetOrFill(Filling { found: None, token }))) => {
-                self.demands.granted(*token);
+                self.conditions.granted(*token);
                 Ok(())
             }
             (Request::Put(put), Verdict::Answered(Response::Put(written))) => {
                 self.writes.insert(put.value.clone(), WriteOutcome::Written(written.version));
                 self.written(written.version, Some(&put.value), floor)?;
-                self.demanded(operation.number, put, written.version)
+                self.check_conditions(operation.number, put, written.version)
             }
             (Request::Delete(_), Verdict::Answered(Response::Delete(written))) => {
                 self.deletes_possible -= 1;
@@ -233,7 +233,7 @@ impl Key {
                 Err("a write has found no free space, although evictable values take it".to_owned())
             }
             (Request::Put(put), Verdict::NotExecuted(code)) => {
-                self.demands.ended(operation.number, None)?;
+                self.conditions.ended(operation.number, None)?;
                 self.deletes_possible -= usize::from(may_vanish(put));
                 self.writes.insert(put.value.clone(), WriteOutcome::Refused);
                 match self.versions.iter().find(|(_, value)| value.as_ref() == Some(&put.value)) {
@@ -261,10 +261,10 @@ impl Key {
     }
 
     /// Checks the condition of a write that was executed. It must have been true for the version before.
-    fn demanded(&mut self, number: u64, put: &Put, version: Version) -> Check {
-        self.demands.ended(number, Some(version))?;
+    fn check_conditions(&mut self, number: u64, put: &Put, version: Version) -> Check {
+        self.conditions.ended(number, Some(version))?;
         if put.fill > 0 {
-            self.demands.filled(put.fill, version)?;
+            self.conditions.filled(put.fill, version)?;
         }
         let before = match version {
             Version { epoch, count: 0 } => Version { epoch: epoch - 1, count: u64::MAX },
@@ -273,7 +273,7 @@ impl Key {
         match put.only_if {
             OnlyIf::Anything | OnlyIf::Present => Ok(()),
             OnlyIf::Absent => self.note(before, None),
-            OnlyIf::Version(from) => self.demands.swapped(from, version, self.versions.keys()),
+            OnlyIf::Version(from) => self.conditions.swapped(from, version, self.versions.keys()),
         }
     }
 
@@ -294,7 +294,7 @@ impl Key {
             }
             return Ok(());
         }
-        self.demands.seen(version)?;
+        self.conditions.seen(version)?;
         self.versions.insert(version, value.cloned());
         let Some(value) = value else { return self.check_absences() };
         match self.writes.get(value) {
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_write_demands_was_so() {
+    fn the_condition_of_a_write_held() {
         let put = |value, only_if| Put { only_if, ..put(value) };
         // No version may lie between the one that a swap found and the one that it wrote.
         rejected(with_two().run(6, put("c", OnlyIf::Version(version(5, 0))), written(9, 0)), "was between");

@@ -27,7 +27,7 @@ impl Key {
     }
 }
 
-/// The write of an ephemeral value as the checkers know it: a put that demands its grant, and whose value may vanish.
+/// The write of an ephemeral value as the checkers know it: a put that requires its grant, and whose value may vanish.
 /// [`Machine::check_invariants`](trine_core::node::Machine::check_invariants) checks when it has to.
 pub(in crate::checker) fn as_put(operation: &Operation, verdict: &Verdict) -> Option<(Operation, Verdict)> {
     let Request::PutEphemeral(put) = &operation.request else { return None };

@@ -25,7 +25,7 @@ pub(super) struct Throttle {
 pub(super) struct Load<'a>(BTreeMap<(LimitBy, &'a str), u32>);
 
 impl<'a> Load<'a> {
-    /// `jobs` include those that have left and keep their places.
+    /// `jobs` include those that have left and keep their slots.
     pub(super) fn of(jobs: impl Iterator<Item = &'a Job>, has_order: bool) -> Self {
         let mut load = BTreeMap::new();
         for job in jobs {
@@ -109,7 +109,7 @@ impl Throttle {
         let first = ready.clone().filter(|(_, job)| job.key.is_empty() || keys.insert(job.key.as_str()));
         let from_ms =
             |job: &Job| Self::latest(&self.held_ms, job, |ms| *ms).max(Self::latest(&self.paces, job, Pace::owed_ms));
-        // A key without an order may offer any of its jobs, since some have given way.
+        // A key without an order may offer any of its jobs, since some were requeued at the back.
         let latest_ms = |job: &Job| match self.has_order() || job.key.is_empty() {
             true => from_ms(job),
             false => ready.clone().filter(|(_, it)| it.key == job.key).map(|(_, it)| from_ms(it)).fold(0, u64::max),

@@ -4,7 +4,7 @@ use trine_protocol::queue::Rate;
 
 use crate::checker::Check;
 
-/// A consumer that is this late, as after two looks of the leader at its timers, loses nothing of the rate.
+/// A consumer that is this late, as after two polls of the leader's timers, loses nothing of the rate.
 const LATE_US: u64 = 40_000;
 
 /// Times are log time.
@@ -43,8 +43,8 @@ impl Pace {
 
     /// The delivery does not count. If none came after it, the next one is owed at once.
     pub(super) fn give_back(&mut self, token: u64, now_ms: u64) {
-        if let Some(place) = self.delivered_ms.iter().position(|(_, of)| *of == token) {
-            self.delivered_ms.remove(place);
+        if let Some(index) = self.delivered_ms.iter().position(|(_, of)| *of == token) {
+            self.delivered_ms.remove(index);
         }
         if self.last_token == Some(token) {
             self.owed_us = self.owed_us.min(now_ms * 1_000);

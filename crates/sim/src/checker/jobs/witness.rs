@@ -27,7 +27,7 @@ const RESTORED_EVERY: Index = 4 * COMPARED_EVERY;
 /// The messages that one entry changes at most.
 const CHANGES_MAX: u64 = 256;
 /// The number of the witness in a report that names nodes.
-const PLACE: NodeIndex = 99;
+const WITNESS_INDEX: NodeIndex = 99;
 
 /// The effect of an entry, as its sender learns it.
 #[derive(Debug)]
@@ -40,8 +40,8 @@ pub(super) enum Event {
     Write(QueueReceipt),
     /// An entry of a schedule, and whether a message has come of it.
     Fire(Box<Firing>, bool),
-    /// The date is so far ahead of elapsed time.
-    Date(i64),
+    /// The wall clock is so far ahead of elapsed time.
+    WallClock(i64),
     /// A duplicate, or something that is not about queues.
     Nothing,
 }
@@ -120,7 +120,7 @@ impl Witness {
                 Event::Queue(Box::new(queue::Command::Dequeue(dequeue)), answer)
             }
             (Some(Command::Fire(firing)), _) => Event::Fire(firing, self.machine.queue().is_live(id)),
-            (Some(Command::Date(ahead_ms)), _) => Event::Date(ahead_ms),
+            (Some(Command::Date(ahead_ms)), _) => Event::WallClock(ahead_ms),
             _ => Event::Nothing,
         };
         Ok(Applied { event, id, by_log, old_rules, timed_out: timed_out(&self.machine) - before })
@@ -160,7 +160,7 @@ impl Witness {
         }
         self.machine.queue().check_invariants();
         let records = self.machine.records();
-        consensus.state(self.group, PLACE, index, hash_of(index, &records))?;
+        consensus.state(self.group, WITNESS_INDEX, index, hash_of(index, &records))?;
         if index.is_multiple_of(RESTORED_EVERY) {
             let restored = Machine::restore(GENERATION, self.machine.applied().clone(), records.into_iter());
             self.machine = restored.map_err(|bad| bad.to_string())?;

@@ -281,9 +281,9 @@ impl Queue {
         let asked = dequeue.count_max.max(1) as usize;
         check_count(dequeue, deliveries)?;
         let Some(first) = deliveries.first() else {
-            // A waiting dequeue may also be answered without a look at the queue.
-            let looked = dequeue.wait_ms == 0 && !self.flows.may_be(Flow::Paused, sent_us, now_us);
-            if looked && !self.may_leave_out(now_us, operation, dequeue) {
+            // A waiting dequeue may also be answered without a scan of the queue.
+            let was_scanned = dequeue.wait_ms == 0 && !self.flows.may_be(Flow::Paused, sent_us, now_us);
+            if was_scanned && !self.may_leave_out(now_us, operation, dequeue) {
                 self.order.found_nothing(sent_us, now_us);
             }
             return Ok(());
@@ -339,7 +339,7 @@ impl Queue {
         let all: Vec<(Ready, bool)> = deliveries.iter().map(of).collect();
         let at = index_of(deliveries[0].token);
         let last =
-            all.iter().map(|(ready, _)| *ready).max_by_key(Ready::place).expect("a dequeue that brings something");
+            all.iter().map(|(ready, _)| *ready).max_by_key(Ready::position).expect("a dequeue that brings something");
         self.order.handed_out(at, last, all_asked_for)?;
         let firsts = all.into_iter().filter(|(_, always_ready)| *always_ready);
         firsts.map(|(ready, _)| ready).try_for_each(|ready| self.order.first_delivery(at, sent_us, ready))

@@ -19,8 +19,8 @@ pub(super) struct Ready {
 }
 
 impl Ready {
-    /// The message with the smallest place goes first.
-    pub(super) fn place(&self) -> (Reverse<u8>, u64) {
+    /// The message with the smallest position goes first.
+    pub(super) fn position(&self) -> (Reverse<u8>, u64) {
         (Reverse(self.priority), self.id)
     }
 }
@@ -71,7 +71,7 @@ fn check_left_behind(at: u64, last: Ready, all_asked_for: bool, left: &Ready) ->
     if !all_asked_for {
         return Err(format!("{} was ready, and token {at} took fewer than it was asked for", left.id));
     }
-    if last.place() > left.place() {
+    if last.position() > left.position() {
         return Err(format!(
             "{} of priority {} was ready, and token {at} took {} of priority {}",
             left.id, left.priority, last.id, last.priority

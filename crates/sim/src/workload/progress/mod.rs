@@ -5,10 +5,10 @@
 //!   split, in parts  <-- dies, moves back -->  split-dead
 //! ```
 //!
-//! The real ring places these queues. Clients also run the `errands` that a server runs itself. They ask the
+//! The real ring assigns these queues to groups. Clients also run the `background` tasks of a server. They ask the
 //! [checker](ProgressChecker) which moves are due, as a leader asks its state, and how long a queue is.
 
-mod errands;
+mod background;
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use trine_protocol::{Request, Response};
 use super::{Drawn, FAR_MS, forget_oldest, one_of, queue_of, sometimes};
 use crate::checker::jobs::ProgressChecker;
 use crate::checker::{Operation, Verdict};
-use errands::{Errand, Shape};
+use background::{BackgroundTask, Shape};
 
 const TASKS: &str = "tasks";
 const TASKS_DEAD: &str = "tasks-dead";
@@ -55,7 +55,7 @@ pub(crate) struct Team {
     homes: BTreeMap<&'static str, GroupId>,
     /// The settings of [`TASKS`] and of [`SPLIT`].
     shapes: [Shape; 2],
-    errands: Vec<Errand>,
+    background_tasks: Vec<BackgroundTask>,
     in_hand: Vec<(String, Receipt)>,
     /// The number of partitions that the clients have last read.
     partitions: u32,
@@ -66,7 +66,7 @@ impl Team {
     pub(super) fn new(random: &mut Random, groups: u32) -> Self {
         let by = *random.pick(&[LimitBy::Queue, LimitBy::Key, LimitBy::Tenant]);
         let shapes = [shape(random, by, TASKS_DEAD), shape(random, LimitBy::Key, SPLIT_DEAD)];
-        Self { homes: homes(groups), shapes, errands: Vec::new(), in_hand: Vec::new(), partitions: 0, jobs: 0 }
+        Self { homes: homes(groups), shapes, background_tasks: Vec::new(), in_hand: Vec::new(), partitions: 0, jobs: 0 }
     }
 
     /// Draws a client's next request.
@@ -74,34 +74,36 @@ impl Team {
         if random.chance(100) {
             self.partitions = seen.partitions();
         }
-        self.begin_errand(random, now_us, seen);
-        if !self.errands.is_empty() && random.chance(20) {
+        self.begin_background_task(random, now_us, seen);
+        if !self.background_tasks.is_empty() && random.chance(20) {
             // The node that runs it dies or stalls.
-            let mut errand = self.errands.remove(random.below(self.errands.len() as u64) as usize);
-            errand.due_us = now_us + random.below(1_500_000);
-            self.errands.extend(random.chance(700).then_some(errand));
+            let mut background_task =
+                self.background_tasks.remove(random.below(self.background_tasks.len() as u64) as usize);
+            background_task.due_us = now_us + random.below(1_500_000);
+            self.background_tasks.extend(random.chance(700).then_some(background_task));
         }
-        let step = self.errands.iter_mut().find_map(|errand| errand.take(now_us, client));
+        let step = self.background_tasks.iter_mut().find_map(|background_task| background_task.take(now_us, client));
         let request = step.unwrap_or_else(|| self.work(random, now_us, seen));
         self.routed(request)
     }
 
     /// The audit's next request: it repairs the partitions, and runs each move to its end. None if nothing is left.
     pub(crate) fn finish(&mut self, now_us: u64, client: usize, seen: &ProgressChecker) -> Option<Drawn> {
-        if self.errands.is_empty() {
-            self.errands.push(match seen.is_unsettled() {
-                true => Errand::repartition(&self.shapes[1], seen.partitions(), seen),
-                false => seen.due_moves().next().map(|(queue, task)| Errand::round(queue, task))?,
+        if self.background_tasks.is_empty() {
+            self.background_tasks.push(match seen.is_unsettled() {
+                true => BackgroundTask::repartition(&self.shapes[1], seen.partitions(), seen),
+                false => seen.due_moves().next().map(|(queue, task)| BackgroundTask::round(queue, task))?,
             });
         }
-        self.errands[0].due_us = 0;
-        let request = self.errands[0].take(now_us, client).expect("the audit asks one question after the other");
+        self.background_tasks[0].due_us = 0;
+        let request =
+            self.background_tasks[0].take(now_us, client).expect("the audit asks one question after the other");
         Some(self.routed(request))
     }
 
     /// Learns from a verdict.
     pub(crate) fn ended(&mut self, operation: &Operation, verdict: &Verdict) {
-        self.errands.retain_mut(|errand| errand.goes_on(operation, verdict));
+        self.background_tasks.retain_mut(|background_task| background_task.goes_on(operation, verdict));
         if let (Request::Dequeue(dequeue), Verdict::Answered(Response::Dequeue(got))) = (&operation.request, verdict) {
             self.in_hand.extend(got.deliveries.iter().map(|one| (dequeue.queue.clone(), one.receipt())));
             forget_oldest(&mut self.in_hand);
@@ -112,22 +114,22 @@ impl Team {
         (self.homes[queue_of(&request).expect("it is for a queue")], request)
     }
 
-    /// A few errands overlap, as those of an old leader and a new one do.
-    fn begin_errand(&mut self, random: &mut Random, now_us: u64, seen: &ProgressChecker) {
-        if !random.chance(*[1_000, 200, 50].get(self.errands.len()).unwrap_or(&0)) {
+    /// A few background tasks overlap, as those of an old leader and a new one do.
+    fn begin_background_task(&mut self, random: &mut Random, now_us: u64, seen: &ProgressChecker) {
+        if !random.chance(*[1_000, 200, 50].get(self.background_tasks.len()).unwrap_or(&0)) {
             return;
         }
         let is_unusable = seen.partitions() < 2 || seen.is_unsettled();
         let is_empty = is_ebb(now_us) && PARTITIONS.iter().all(|queue| seen.backlog(queue) == 0);
         let due: Vec<_> = seen.due_moves().collect();
         if !seen.moves_dead(TASKS) {
-            self.errands.push(Errand::declare(&self.shapes[0]));
+            self.background_tasks.push(BackgroundTask::declare(&self.shapes[0]));
         } else if random.chance(if is_unusable { 400 } else { 2 + 60 * u64::from(is_empty) }) {
             let partitions = if (seen.partitions() == 2) == random.chance(800) { 3 } else { 2 };
-            self.errands.push(Errand::repartition(&self.shapes[1], partitions, seen));
+            self.background_tasks.push(BackgroundTask::repartition(&self.shapes[1], partitions, seen));
         } else if !due.is_empty() && random.chance(200) {
             let (queue, task) = *random.pick(&due);
-            self.errands.push(Errand::round(queue, task));
+            self.background_tasks.push(BackgroundTask::round(queue, task));
         }
     }
 

@@ -6,7 +6,7 @@
 //! - Some worlds run below feature level 4, so each entry says which rules hold.
 //! - The model follows only the queues of the workload of jobs.
 
-mod places;
+mod held_slots;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,7 @@ pub(super) enum State {
     Joining,
     Running { until_ms: u64 },
     BackingOff { until_ms: u64, yields: bool },
-    // It waits for the place of a job with its unique key.
+    // It waits for the slot of a job with its unique key.
     Following(Index),
     Dead,
     Left(JobState),
@@ -81,7 +81,7 @@ pub(super) struct Job {
 #[derive(Debug)]
 struct Joining {
     rule: Join,
-    places: BTreeMap<u32, Index>,
+    members: BTreeMap<u32, Index>,
     /// The log time of its start, its redrive or its last member.
     heard_ms: u64,
     /// A member has ended in a way that fails the join.
@@ -97,7 +97,7 @@ pub(super) struct Ledger {
     /// The jobs that are in a queue.
     live: BTreeSet<Index>,
     /// The jobs that were cancelled or purged while they ran, each with the end of its delivery.
-    places: BTreeMap<Index, u64>,
+    held_slots: BTreeMap<Index, u64>,
     throttles: BTreeMap<String, Throttle>,
     schedules: Schedules,
     /// The answer to each `Submit`, by its body.
@@ -216,7 +216,7 @@ impl Ledger {
                     self.submit(job, Submitted { id: applied.id, ..Submitted::default() })?;
                 }
             }
-            Event::Date(ahead_ms) => self.schedules.set_date(now, *ahead_ms),
+            Event::WallClock(ahead_ms) => self.schedules.set_wall_clock(now, *ahead_ms),
             Event::Write(_) | Event::Fire(..) | Event::Refused(..) | Event::Nothing => {}
         }
         if self.patience_us.is_none() {
@@ -245,7 +245,7 @@ impl Ledger {
     /// Moves a job to a state, and tells its join.
     fn set(&mut self, id: Index, state: State) {
         let true_us = self.now.true_us;
-        let state = self.place_before(id).filter(|_| state == State::Ready).map_or(state, State::Following);
+        let state = self.blocking_slot(id).filter(|_| state == State::Ready).map_or(state, State::Following);
         let job = self.job_mut(id);
         let was_dead = std::mem::replace(&mut job.state, state) == State::Dead;
         job.history.push((true_us, job.state()));
@@ -282,7 +282,7 @@ impl Ledger {
         for (id, state) in due.collect::<Vec<_>>() {
             self.set(id, state);
         }
-        self.free_places(|_, until_ms| until_ms <= log_ms);
+        self.free_slots(|_, until_ms| until_ms <= log_ms);
         while let Some((id, state)) = self.live.iter().find_map(|id| Some((*id, self.end_of_join(&self.jobs[id])?))) {
             self.job_mut(id).join.as_mut().expect("it is a join").has_failed = state == State::Dead;
             self.set(id, state);
@@ -298,10 +298,10 @@ impl Ledger {
         };
         if join.is_broken {
             Some(State::Dead)
-        } else if join.places.len() < join.rule.members as usize {
+        } else if join.members.len() < join.rule.members as usize {
             (join.heard_ms + u64::from(join.rule.open_ms) <= self.now.log_ms).then_some(State::Dead)
         } else {
-            join.places.values().all(has_finished).then_some(State::Ready)
+            join.members.values().all(has_finished).then_some(State::Ready)
         }
     }
 
@@ -310,7 +310,7 @@ impl Ledger {
         let Some(join) = job.join.as_ref().filter(|join| join.has_failed && !self.now.old_rules) else { return false };
         let is_lost = |id: &Index| matches!(self.jobs[id].state, State::Left(end) if end != JobState::Done);
         let has_lost =
-            if join.rule.on_dead == OnDead::Count { join.is_broken } else { join.places.values().any(is_lost) };
+            if join.rule.on_dead == OnDead::Count { join.is_broken } else { join.members.values().any(is_lost) };
         has_lost && join.rule.on_cancelled == OnCancelled::Fail
     }
 
@@ -408,9 +408,9 @@ impl Ledger {
                 self.put_back(it.receipt, true, it.delay_ms.unwrap_or(0).into(), it.reject)?;
             }
             (Command::GiveBack(it), Answer::GivenBack(got)) if is_judged(&it.queue) => {
-                let mut taken =
-                    (0..).zip(&it.receipts).filter(|(place, _)| got.refused.iter().all(|no| no.place != *place));
-                taken.try_for_each(|(_, receipt)| self.give_back(&it.queue, *receipt))?;
+                let mut accepted =
+                    (0..).zip(&it.receipts).filter(|(index, _)| got.refused.iter().all(|no| no.place != *index));
+                accepted.try_for_each(|(_, receipt)| self.give_back(&it.queue, *receipt))?;
             }
             (Command::Snooze(it), Answer::Snoozed(got)) if is_judged(&it.queue) => {
                 self.put_back(it.receipt, false, it.delay_ms, false)?;
@@ -447,7 +447,7 @@ impl Ledger {
             }
             (Command::DeleteQueue(it), Answer::QueueDeleted(got)) if is_judged(&it.queue) => {
                 self.remove(&it.queue, got.messages, |_| true)?;
-                self.free_places(|job, _| job.queue == it.queue);
+                self.free_slots(|job, _| job.queue == it.queue);
                 *self.throttle(&it.queue) = Throttle::default();
             }
             (Command::Amend(it), _) if is_judged(&it.queue) => self.throttle(&it.queue).amend(&it.settings),
@@ -499,7 +499,7 @@ impl Ledger {
         };
         if let Some(member) = &submit.member {
             let join = self.job(member.id)?.join.as_ref().filter(|_| self.live.contains(&member.id));
-            if let Some(first) = join.ok_or("its join is gone")?.places.get(&member.place) {
+            if let Some(first) = join.ok_or("its join is gone")?.members.get(&member.place) {
                 return Ok(duplicate(*first));
             }
         }
@@ -536,7 +536,7 @@ impl Ledger {
         }
         if let Some(member) = member {
             let join = self.job_mut(member.id).join.as_mut().expect("the answer was checked");
-            join.places.insert(member.place, id);
+            join.members.insert(member.place, id);
             join.heard_ms = log_ms;
         }
         let options = enqueue.options.as_deref().cloned().unwrap_or_default();
@@ -546,7 +546,7 @@ impl Ledger {
             delay_ms => State::Scheduled { until_ms: delay_ms + if by_log { log_ms } else { elapsed_ms }, by_log },
         };
         let joining =
-            |rule| Joining { rule, places: BTreeMap::new(), heard_ms: log_ms, is_broken: false, has_failed: false };
+            |rule| Joining { rule, members: BTreeMap::new(), heard_ms: log_ms, is_broken: false, has_failed: false };
         let job = Job {
             queue: enqueue.queue.clone(),
             body: enqueue.body.clone(),

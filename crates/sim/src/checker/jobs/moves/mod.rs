@@ -8,7 +8,7 @@
 //! - Clients see what the log says. Waiting receives are woken, and in a world without faults served in time.
 //!
 //! # Caveats
-//! - Movers stop with the faults, so only `progress` demands that a move ends.
+//! - Movers stop with the faults, so only `progress` requires that a move ends.
 
 mod model;
 

@@ -25,8 +25,8 @@ pub(super) struct Message {
     pub(super) died: Option<u64>,
     /// Whether another queue has stored a copy.
     pub(super) is_copied: bool,
-    /// If it has given way: the id that it stands behind, and how far.
-    place: Option<(u64, u64)>,
+    /// If it was requeued at the back: the id that it stands behind, and how far.
+    position: Option<(u64, u64)>,
 }
 
 impl Message {
@@ -50,7 +50,7 @@ pub(super) struct Queue {
     pub(super) dedup: BTreeMap<String, (u64, u64)>,
     /// The messages of each named receive that can be repeated.
     pub(super) attempts: BTreeMap<String, Vec<u64>>,
-    /// Whether a message that returns always keeps its place.
+    /// Whether a message that returns always keeps its position.
     pub(super) old_rules: bool,
     /// The task that runs.
     pub(super) task: Option<u64>,
@@ -115,8 +115,8 @@ impl Queue {
         self.offered().first().map(|(_, id)| *id).filter(|_| self.held_ms <= self.now_ms)
     }
 
-    /// The places and ids of the messages that may be delivered. A key offers its oldest ready message if nobody holds
-    /// the key, or if that message has timed out before all its holders.
+    /// The positions and ids of the messages that may be delivered. A key offers its oldest ready message if nobody
+    /// holds the key, or if that message has timed out before all its holders.
     fn offered(&self) -> BTreeSet<((u64, u64), u64)> {
         let is_held = |key: &str| {
             !key.is_empty() && self.first(|message| message.until_ms.is_some() && message.key == key).is_some()
@@ -129,22 +129,23 @@ impl Queue {
         let oldest = ready.filter(|(_, message)| message.key.is_empty() || keys.insert(message.key.clone()));
         let free = oldest.filter(|(id, message)| !is_held(&message.key) || returns(**id, message));
         let free = free.filter(|(_, message)| self.departed.values().all(|gone| gone.key != message.key));
-        free.map(|(id, message)| (message.place.unwrap_or((*id, 0)), *id)).collect()
+        free.map(|(id, message)| (message.position.unwrap_or((*id, 0)), *id)).collect()
     }
 
     /// Puts a message that has timed out behind those that are ready, if a receive has released it or if it
     /// fails again and again without a maximum.
-    fn give_way(&mut self, id: u64) {
+    fn requeue_at_back(&mut self, id: u64) {
         let is_exhausted = self.is_exhausted(id);
         let mut message = self.messages.remove(&id).expect("it has timed out");
         let is_released = message.is_received && message.key.is_empty() && !is_exhausted;
         let keeps_failing = self.max_deliveries == 0 && message.deliveries >= 3;
         if (is_released || keeps_failing) && self.first(Message::is_ready).is_some() {
-            let own = message.place.unwrap_or((id, 0));
+            let own = message.position.unwrap_or((id, 0));
             let ready = self.messages.iter().filter(|(_, other)| other.is_ready());
-            let places = ready.map(|(id, other)| other.place.filter(|_| other.key == message.key).unwrap_or((*id, 0)));
-            let (at, behind) = places.chain(self.offered().last().map(|(last, _)| *last)).fold(own, Ord::max);
-            message.place = Some((at, behind + 1));
+            let positions =
+                ready.map(|(id, other)| other.position.filter(|_| other.key == message.key).unwrap_or((*id, 0)));
+            let (at, behind) = positions.chain(self.offered().last().map(|(last, _)| *last)).fold(own, Ord::max);
+            message.position = Some((at, behind + 1));
         }
         self.messages.insert(id, message);
     }
@@ -175,12 +176,12 @@ impl Queue {
     /// Keeps a message in flight for so long. With 0 it times out.
     fn hide(&mut self, id: u64, visibility_ms: u32) {
         let Message { deliveries, until_ms, .. } = self.messages[&id];
-        let keeps_place = deliveries == 1 && until_ms.is_some_and(|until_ms| until_ms <= self.now_ms);
+        let keeps_position = deliveries == 1 && until_ms.is_some_and(|until_ms| until_ms <= self.now_ms);
         self.change(id).until_ms = (visibility_ms > 0).then_some(self.now_ms + u64::from(visibility_ms));
         if visibility_ms == 0 && self.is_exhausted(id) && !self.moves_dead {
             self.change(id).died = Some(self.index);
-        } else if visibility_ms == 0 && !self.old_rules && !keeps_place {
-            self.give_way(id);
+        } else if visibility_ms == 0 && !self.old_rules && !keeps_position {
+            self.requeue_at_back(id);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The model of one queue or partition: which jobs nothing holds back, and who has passed each of them since.
 //!
-//! It knows no places and no turns, only the table "How long a message can be passed over" of the manual.
+//! It knows no positions and no turns, only the table "How long a message can be passed over" of the manual.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -132,8 +132,9 @@ impl ProgressChecker {
             (Command::Snooze(it), _) if it.queue == name => self.line(name).snooze(it.receipt.id, it.delay_ms),
             (Command::GiveBack(it), Answer::GivenBack(got)) if it.queue == name => {
                 self.reached.note("give-back under a rate", self.lines[name].limits.rate.is_some());
-                let mut taken = (0..).zip(&it.receipts).filter(|(at, _)| got.refused.iter().all(|no| no.place != *at));
-                taken.try_for_each(|(_, receipt)| self.line(name).give_back(*receipt))
+                let mut accepted =
+                    (0..).zip(&it.receipts).filter(|(at, _)| got.refused.iter().all(|no| no.place != *at));
+                accepted.try_for_each(|(_, receipt)| self.line(name).give_back(*receipt))
             }
             (Command::RecordMove(it), _) if it.queue == name => {
                 it.moved.iter().try_for_each(|moved| self.leave(name, &it.to, moved, state))
@@ -203,8 +204,8 @@ impl ProgressChecker {
         same("the copy of a job that leaves", self.stored.get(&(to.to_owned(), moved.new_id)), Some(&job.sent.body))?;
         let shown = show(state, name, moved.id);
         same("its old id says dead", shown.state == JobState::Dead, job.stage == Stage::Dead)?;
-        let place = JobPlace { queue: to.to_owned(), id: moved.new_id };
-        same("its old id leads to", shown.moves.and_then(|moves| moves.to), Some(place))
+        let target = JobPlace { queue: to.to_owned(), id: moved.new_id };
+        same("its old id leads to", shown.moves.and_then(|moves| moves.to), Some(target))
     }
 
     fn follow_moves(&mut self, name: Name, has_dead: bool, state: &State) -> Check {

@@ -1,4 +1,4 @@
-//! The gate in front of a node, which passes the requests that the client's grants cover.
+//! The authorizer in front of a node, which passes the requests that the client's permissions cover.
 
 use std::future::ready;
 use std::pin::pin;
@@ -19,7 +19,7 @@ use trine_protocol::queue::QueueNames;
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use crate::clock;
-use crate::gateway::inquiry::{Inquired, Question, Rights};
+use crate::gateway::inquiry::{ClientPermissions, Inquired, Question};
 use crate::gateway::request_memory::RequestMemory;
 use crate::gateway::{CallOptions, Credentials, Gateway, OwnMemory, Pushes, check_sizes};
 use crate::mutex::Mutex;
@@ -33,9 +33,9 @@ use super::{Access, Rules};
 /// A request that still waits after this time costs its node only memory, so it no longer counts as in flight.
 const WAITS_AFTER: Duration = Duration::from_millis(50);
 
-/// A gateway for one client. Without an access file the gate passes everything but the headers of the cluster.
+/// A gateway for one client. Without an access file the authorizer passes everything but the headers of the cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Gate<G> {
+pub(crate) struct Authorizer<G> {
     gateway: G,
     client: Option<Arc<Client>>,
     /// Whether the node, and not the client, names the headers of messages.
@@ -52,8 +52,8 @@ struct Client {
     account: Option<(Arc<Account>, Counted)>,
 }
 
-impl<G: Gateway> Gate<G> {
-    /// The gate for clients that have not authenticated yet.
+impl<G: Gateway> Authorizer<G> {
+    /// The authorizer for clients that have not authenticated yet.
     pub(crate) fn new(gateway: G, access: Option<Arc<Access>>) -> Self {
         let client = access.map(|access| {
             let reviewed = Mutex::new(access.rules());
@@ -67,7 +67,7 @@ impl<G: Gateway> Gate<G> {
         Self { trusts_headers: true, ..self }
     }
 
-    /// Whether the gate authenticates clients.
+    /// Whether the authorizer authenticates clients.
     pub(crate) fn judges(&self) -> bool {
         self.client.is_some()
     }
@@ -83,9 +83,10 @@ impl Client {
         })
     }
 
-    /// The needs of a request. A backup begins with a write-back, which changes no value, so its grant will do too.
+    /// The needs of a request. A backup begins with a write-back, which changes no value, so its permission will do
+    /// too.
     fn needs<'a>(&self, request: &'a Request) -> Vec<Need<'a>> {
-        // The grant for `a` covers `a#1`, but not the names that look like partitions of that.
+        // The permission for `a` covers `a#1`, but not the names that look like partitions of that.
         if let Request::RankQueues(rank) = request
             && let Some(QueueNames::Whole(queue)) = &rank.within
             && partition(queue).is_some()
@@ -104,7 +105,7 @@ impl Client {
             || self.access.allows(&self.admission.caller, &[Need::On(Action::QueueLook, queue)])
     }
 
-    /// Takes the quotas of other identities out of a status, which needs no grant.
+    /// Takes the quotas of other identities out of a status, which needs no permission.
     fn hide_quotas(&self, status: &mut NodeStatus) {
         if !self.access.administers(&self.admission.caller) {
             let payer = self.access.payer(&self.admission.caller);
@@ -112,13 +113,13 @@ impl Client {
         }
     }
 
-    /// Counts the right to fill in an answer, and takes it back if the identity has used up its quota.
+    /// Counts the fill lease in an answer, and takes it back if the identity has used up its quota.
     fn count_fill(&self, gateway: &impl Gateway, request: &Request, response: Response) -> Result<Response, Error> {
         if let (Request::GetOrFill(get), Response::GetOrFill(filling), Some((account, _))) =
             (request, &response, &self.account)
             && filling.token != 0
             && let Err(error) =
-                self.access.fill_rights.add(account.identity(), &get.key, clock::mono_us(), get.lease_ms)
+                self.access.fill_leases.add(account.identity(), &get.key, clock::mono_us(), get.lease_ms)
             && self.access.rules().mode == Mode::Enforce
         {
             gateway.take_back(Won::Fill { key: get.key.clone(), token: filling.token });
@@ -129,7 +130,7 @@ impl Client {
 
     fn uncount_fill(&self, key: &str) {
         if let Some((account, _)) = &self.account {
-            self.access.fill_rights.remove(account.identity(), key);
+            self.access.fill_leases.remove(account.identity(), key);
         }
     }
 
@@ -152,7 +153,7 @@ impl Client {
                 Mode::Observe => gateway.call(request, options).await,
             };
         }
-        // Subscribes before the grants are checked, so that no change falls between the two.
+        // Subscribes before the permissions are checked, so that no change falls between the two.
         let changes = request.effect().waits.then(|| self.access.changes());
         let needs = self.needs(&request);
         self.permit(&needs)?;
@@ -214,7 +215,7 @@ fn is_administration(need: &Need<'_>) -> bool {
         || matches!(need, Need::OnAll(Action::CacheWrite, _))
 }
 
-impl<G: Gateway> Gate<G> {
+impl<G: Gateway> Authorizer<G> {
     /// Chooses the id of a session that the client opens, and refuses a session of another owner.
     fn check_session(&self, request: &Request, options: &mut CallOptions) -> Result<(), Error> {
         let owner = || self.client.as_ref().map_or(Owner::Unknown, |client| client.admission.caller.owner());
@@ -231,7 +232,7 @@ impl<G: Gateway> Gate<G> {
     }
 }
 
-impl<G: Gateway> Gateway for Gate<G> {
+impl<G: Gateway> Gateway for Authorizer<G> {
     fn call(
         &self,
         mut request: Request,
@@ -352,8 +353,11 @@ impl<G: Gateway> Gateway for Gate<G> {
         })
     }
 
-    fn rights(&self) -> Rights {
-        self.client.as_ref().map(|client| client.access.rights(&client.admission.caller)).unwrap_or_default()
+    fn client_permissions(&self) -> ClientPermissions {
+        self.client
+            .as_ref()
+            .map(|client| client.access.client_permissions(&client.admission.caller))
+            .unwrap_or_default()
     }
 
     fn readiness(&self) -> Result<(), String> {

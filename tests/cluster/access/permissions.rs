@@ -1,5 +1,5 @@
-//! Grants and limits on a real node that demands TLS: each command and each route with exactly the rights that it needs, with one fewer
-//! and with none, and one client that takes all that it can get.
+//! Permissions and limits on a real node that requires TLS: each command and each route with exactly the permissions
+//! that it needs, with one fewer and with none, and one client that takes all that it can get.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -30,7 +30,7 @@ use trine_testkit::{http, samples, wait};
 use crate::TRINE;
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Milliseconds for a request of which only the first look at it matters.
+/// Milliseconds for a request of which only the permission check matters.
 const ASKED_MS: u32 = 500;
 /// Everything that somebody may do.
 const ALL: [&str; 5] = ["queue:* *", "lock:* *", "cache:* *", "cluster:*", "node:metrics"];
@@ -49,7 +49,7 @@ impl AccessFile {
     }
 }
 
-/// One node with certificates of its own that demands TLS, and asks who may do what.
+/// One node with certificates of its own that requires TLS, and asks who may do what.
 struct Closed {
     sandbox: Sandbox,
     tls: Tls,
@@ -62,7 +62,7 @@ impl Closed {
         std::fs::write(&path, &file.0).expect("the access file");
         let up = sandbox.up(&["--nodes", "1", "--secure", "--access", path.to_str().expect("UTF-8")]);
         wait::until("the addresses", READY_WITHIN, async || up.printed().contains("TRINE_TLS_DIR").then_some(())).await;
-        // The authority's certificate alone: tokens say who comes.
+        // The CA's certificate alone: tokens say who comes.
         let tls = Tls::read(&sandbox.folder().join("trine-data/tls/authority.pem")).expect("a certificate");
         Self { sandbox, tls, _up: up }
     }
@@ -155,16 +155,16 @@ async fn fill(admin: &Client, requests: &[Request]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: a long scenario on real nodes"]
-async fn each_command_is_done_with_exactly_the_grants_that_it_needs() {
+async fn each_command_is_done_with_exactly_the_permissions_that_it_needs() {
     let requests = samples::requests();
     let mut file = AccessFile::default();
     file.add("admin", &ALL, "");
     file.add("nobody", &[""; 0], "");
     for (number, request) in requests.iter().enumerate() {
-        let grants = samples::grants(request);
-        file.add(&format!("r{number}"), &grants, "");
-        for left_out in 0..grants.len() {
-            let mut fewer = grants.clone();
+        let permissions = samples::permissions(request);
+        file.add(&format!("r{number}"), &permissions, "");
+        for left_out in 0..permissions.len() {
+            let mut fewer = permissions.clone();
             fewer.remove(left_out);
             file.add(&format!("r{number}-{left_out}"), &fewer, "");
         }
@@ -175,9 +175,9 @@ async fn each_command_is_done_with_exactly_the_grants_that_it_needs() {
     let before = closed.state(&admin).await;
     assert!(["queue ", "lock ", "key "].iter().all(|kind| before.iter().any(|it| it.starts_with(kind))), "{before:?}");
     for (number, request) in requests.iter().enumerate() {
-        let grants = samples::grants(request).len();
-        let poorer = (0..grants).map(|left_out| format!("r{number}-{left_out}"));
-        for identity in poorer.chain((grants > 0).then(|| "nobody".to_owned())) {
+        let permissions = samples::permissions(request).len();
+        let poorer = (0..permissions).map(|left_out| format!("r{number}-{left_out}"));
+        for identity in poorer.chain((permissions > 0).then(|| "nobody".to_owned())) {
             let error = closed.connect(&identity).await.error(request).await;
             assert_eq!(error.map(|error| error.code), Some(ErrorCode::Forbidden), "{identity}: {request:?}");
         }
@@ -191,7 +191,7 @@ async fn each_command_is_done_with_exactly_the_grants_that_it_needs() {
     assert_ne!(closed.state(&admin).await, before, "nothing was done");
 }
 
-/// The grants that each route needs with the example of its description.
+/// The permissions that each route needs with the example of its description.
 const ROUTES: &[(&str, &[&str])] = &[
     ("/", &[]),
     ("/enqueue", &["queue:send queue:node1"]),
@@ -302,15 +302,20 @@ const ROUTES: &[(&str, &[&str])] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_route_is_served_with_exactly_the_grant_that_it_needs() {
+async fn each_route_is_served_with_exactly_the_permission_that_it_needs() {
     let mut file = AccessFile::default();
-    for (number, (_, grants)) in ROUTES.iter().enumerate() {
-        file.add(&format!("r{number}"), grants, "");
-        for left_out in 0..grants.len() {
-            file.add(&format!("r{number}-{left_out}"), &[&grants[..left_out], &grants[left_out + 1..]].concat(), "");
+    for (number, (_, permissions)) in ROUTES.iter().enumerate() {
+        file.add(&format!("r{number}"), permissions, "");
+        for left_out in 0..permissions.len() {
+            file.add(
+                &format!("r{number}-{left_out}"),
+                &[&permissions[..left_out], &permissions[left_out + 1..]].concat(),
+                "",
+            );
         }
         // Everything but that.
-        let needed = |action: &&Action| grants.iter().any(|grant| grant.starts_with(&action.to_string()));
+        let needed =
+            |action: &&Action| permissions.iter().any(|permission| permission.starts_with(&action.to_string()));
         let others = Action::ALL.iter().filter(|action| !needed(action));
         let others = others.map(|action| if action.has_names() { format!("{action} *") } else { action.to_string() });
         file.add(&format!("o{number}"), &others.collect::<Vec<_>>(), "");
@@ -327,7 +332,7 @@ async fn each_route_is_served_with_exactly_the_grant_that_it_needs() {
     assert_eq!(paths.len(), ROUTES.len(), "every route has its row: {:?}", paths.keys());
     let before = closed.state(&closed.client("admin").await).await;
     let mut allowed = Vec::new();
-    for (number, (path, grants)) in ROUTES.iter().enumerate() {
+    for (number, (path, permissions)) in ROUTES.iter().enumerate() {
         let (method, route) = paths[*path].as_object().and_then(|it| it.iter().next()).expect("a method");
         let method = method.to_uppercase();
         let parameters = route["parameters"].as_array().into_iter().flatten().filter(|it| it["required"] == true);
@@ -335,10 +340,10 @@ async fn each_route_is_served_with_exactly_the_grant_that_it_needs() {
         let target = format!("{path}?{}", query.join("&"));
         let example = &route["requestBody"]["content"]["application/json"]["example"];
         let body = if *example == Value::Null { String::new() } else { example.to_string() };
-        let poorer = (0..grants.len()).map(|left_out| format!("r{number}-{left_out}"));
+        let poorer = (0..permissions.len()).map(|left_out| format!("r{number}-{left_out}"));
         for identity in poorer.chain([String::new(), format!("o{number}")]) {
             let answer = ask(&method, &target, &identity, &body).await;
-            assert_eq!(answer.status == 403, !grants.is_empty(), "{path} as '{identity}': {answer:?}");
+            assert_eq!(answer.status == 403, !permissions.is_empty(), "{path} as '{identity}': {answer:?}");
         }
         allowed.push((method, target, format!("r{number}"), body));
     }

@@ -1,4 +1,4 @@
-//! Grants: which actions an identity may do, on which names.
+//! Permissions: which actions an identity may do, on which names.
 //!
 //! ```text
 //!   queue:send,take invoices*        two actions on every queue whose name begins so
@@ -15,9 +15,9 @@ use trine_protocol::placement::partition;
 
 use crate::config::prefix;
 
-/// One grant of an identity.
+/// One permission of an identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Grant {
+pub(crate) struct Permission {
     /// All of these belong to one service.
     actions: Vec<Action>,
     names: Names,
@@ -62,14 +62,14 @@ impl Names {
     }
 }
 
-impl Grant {
-    /// Whether the grant covers the need.
+impl Permission {
+    /// Whether the permission covers the need.
     pub(crate) fn covers(&self, need: &Need<'_>) -> bool {
         match *need {
             Need::Session => self.actions.iter().any(|action| action.service() != "node"),
             Need::Somewhere(action) => self.actions.contains(&action),
             Need::On(action, name) => {
-                // A queue's grant covers its partitions.
+                // A queue's permission covers its partitions.
                 let whole = partition(name).filter(|_| action.service() == "queue").map(|(whole, _)| whole);
                 self.actions.contains(&action)
                     && (self.names.has(name) || whole.is_some_and(|whole| self.names.has(whole)))
@@ -88,7 +88,7 @@ impl Grant {
         self.actions.contains(&action).then_some(&self.names)
     }
 
-    /// Ranges that contain every name on which the grant allows the action.
+    /// Ranges that contain every name on which the permission allows the action.
     pub(super) fn ranges(&self, action: Action) -> Vec<Names> {
         match &self.names {
             _ if !self.actions.contains(&action) => Vec::new(),
@@ -100,7 +100,7 @@ impl Grant {
         }
     }
 
-    /// The needs of a request that does everything that the grant allows.
+    /// The needs of a request that does everything that the permission allows.
     pub(crate) fn needs(&self) -> Vec<Need<'_>> {
         let need = |action: &Action| match &self.names {
             _ if !action.has_names() => Need::Somewhere(*action),
@@ -111,13 +111,15 @@ impl Grant {
     }
 }
 
-impl FromStr for Grant {
+impl FromStr for Permission {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (what, name) = text.split_once(' ').map_or((text, None), |(what, name)| (what, Some(name)));
         let Some((service, listed)) = what.split_once(':') else {
-            return Err(format!("'{text}' is no grant: expected SERVICE:ACTION NAME, such as 'queue:take orders'"));
+            return Err(format!(
+                "'{text}' is not a permission: expected SERVICE:ACTION NAME, such as 'queue:take orders'"
+            ));
         };
         if listed.ends_with(',') {
             return Err(format!("'{text}' lacks an action after a comma: no space stands between actions"));
@@ -147,7 +149,7 @@ impl FromStr for Grant {
     }
 }
 
-impl fmt::Display for Grant {
+impl fmt::Display for Permission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.actions.iter().map(|action| action.name()).collect();
         let service = self.actions.first().map_or("", |action| action.service());
@@ -164,14 +166,14 @@ impl fmt::Display for Grant {
 mod tests {
     use super::*;
 
-    fn covers(grant: &str, need: &str) -> bool {
-        let (grant, need): (Grant, Grant) = (grant.parse().unwrap(), need.parse().unwrap());
-        need.needs().iter().all(|need| grant.covers(need))
+    fn covers(permission: &str, need: &str) -> bool {
+        let (permission, need): (Permission, Permission) = (permission.parse().unwrap(), need.parse().unwrap());
+        need.needs().iter().all(|need| permission.covers(need))
     }
 
     #[test]
-    fn a_grant_covers_its_names_and_nothing_beside_them() {
-        for (grant, need, want) in [
+    fn a_permission_covers_its_names_and_nothing_beside_them() {
+        for (permission, need, want) in [
             ("queue:take orders", "queue:take orders", true),
             ("queue:take orders", "queue:take orders2", false),
             ("queue:take orders", "queue:take orders#2", true),
@@ -187,14 +189,14 @@ mod tests {
             ("cluster:*", "cluster:backup", true),
             ("cluster:change", "cluster:backup", false),
         ] {
-            assert_eq!(covers(grant, need), want, "{grant} covers {need}");
+            assert_eq!(covers(permission, need), want, "{permission} covers {need}");
         }
     }
 
     #[test]
     fn a_mistake_is_named() {
         for (text, word) in [
-            ("orders", "is no grant"),
+            ("orders", "is not a permission"),
             ("queues:take orders", "is no service"),
             ("queue:tkae orders", "expected send, take, look, manage"),
             ("queue:take", "does not say of what"),
@@ -203,10 +205,10 @@ mod tests {
             ("cluster:change x", "is about no names"),
             (format!("lock:hold {}", "x".repeat(513)).as_str(), "513 bytes"),
         ] {
-            let error = text.parse::<Grant>().unwrap_err();
+            let error = text.parse::<Permission>().unwrap_err();
             assert!(error.contains(word), "{text}: {error}");
         }
-        assert_eq!("queue:take,send a*".parse::<Grant>().unwrap().to_string(), "queue:take,send 'a*'");
-        assert_eq!("node:metrics".parse::<Grant>().unwrap().to_string(), "node:metrics");
+        assert_eq!("queue:take,send a*".parse::<Permission>().unwrap().to_string(), "queue:take,send 'a*'");
+        assert_eq!("node:metrics".parse::<Permission>().unwrap().to_string(), "node:metrics");
     }
 }

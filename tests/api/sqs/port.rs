@@ -1,4 +1,4 @@
-//! Who gets into the port, and the ports of `trine up`.
+//! Access to the SQS port, and the ports of `trine up`.
 
 use std::net::TcpListener;
 

@@ -8,7 +8,7 @@ use crate::checker::Check;
 
 /// The conditional writes of one key that were executed.
 #[derive(Debug, Default)]
-pub(super) struct Demands {
+pub(super) struct Conditions {
     /// Each compare-and-swap: the version that it found and the one that it wrote. No version may lie between them.
     swaps: Vec<(Version, Version)>,
     /// How many writes of the key were sent so far.
@@ -23,7 +23,7 @@ pub(super) struct Demands {
     fills: Vec<(u64, Version)>,
 }
 
-impl Demands {
+impl Conditions {
     /// A write is sent.
     pub(super) fn sent(&mut self, number: u64) {
         self.starts.insert(number, self.sent);

@@ -1,5 +1,5 @@
-//! An open cluster becomes a closed one under load, and a closed one gets new certificates and a new authority. The commands are those of
-//! docs/operate/tls.md.
+//! A cluster starts to enforce TLS under load, and one that enforces it gets new certificates and a new CA. The
+//! commands are those of docs/operate/tls.md.
 
 use std::fs;
 use std::time::Duration;
@@ -14,9 +14,9 @@ use super::release::{FIRST, LEVEL};
 use crate::PATIENCE;
 use crate::generator::{Generator, UNTIL_ENDED};
 
-const DEMAND: [&str; 6] = ["--tls-peer", "demand", "--tls-client", "demand", "--tls-http", "demand"];
-/// How often a node looks at its certificates, and some time to do so.
-const LOOKS_WITHIN: Duration = Duration::from_secs(20);
+const REQUIRE_TLS: [&str; 6] = ["--tls-peer", "demand", "--tls-client", "demand", "--tls-http", "demand"];
+/// The interval at which a node polls its certificates, plus time to reload them.
+const RELOADS_WITHIN: Duration = Duration::from_secs(20);
 /// Time for all changes of certificates.
 const ROTATION: Duration = Duration::from_secs(60);
 
@@ -26,9 +26,9 @@ fn done(sandbox: &Sandbox, line: &str) -> Ended {
     ended
 }
 
-/// The certificate in a file of an authority, without its key.
+/// The certificate in a file of a CA, without its key.
 fn certificate(sandbox: &Sandbox, file: &str) -> String {
-    let text = fs::read_to_string(sandbox.folder().join(file)).expect("the authority");
+    let text = fs::read_to_string(sandbox.folder().join(file)).expect("the CA");
     let end = "-----END CERTIFICATE-----\n";
     text.split_inclusive(end).next().expect("a certificate").to_owned()
 }
@@ -46,7 +46,7 @@ fn replace(sandbox: &Sandbox, new: &str, old: &str) {
 /// Waits until each node has changed its certificates so many times. Meanwhile new clients connect.
 fn wait_for_change(sandbox: &Sandbox, nodes: &[Process], times: usize) {
     let all = sandbox.endpoints(&[1, 2, 3]);
-    wait::until_blocking("new certificates on all nodes", LOOKS_WITHIN, || {
+    wait::until_blocking("new certificates on all nodes", RELOADS_WITHIN, || {
         done(sandbox, &format!("queue push newcomers hello --endpoints {all} --tls-dir billing.pem"));
         let changes = |node: &Process| node.printed().matches("this node has a new certificate").count();
         nodes.iter().all(|node| changes(node) == times).then_some(())
@@ -55,7 +55,7 @@ fn wait_for_change(sandbox: &Sandbox, nodes: &[Process], times: usize) {
 
 #[test]
 #[ignore = "long: 60 s of load"]
-fn certificates_and_their_authority_are_replaced_without_a_failed_call() {
+fn certificates_and_their_ca_are_replaced_without_a_failed_call() {
     let sandbox = Sandbox::busy(crate::trine());
     done(&sandbox, "cert authority");
     done(&sandbox, "cert authority --out next.pem");
@@ -63,7 +63,7 @@ fn certificates_and_their_authority_are_replaced_without_a_failed_call() {
     let nodes: Vec<Process> = (1..=3)
         .map(|node| {
             done(&sandbox, &format!("cert node node{node}"));
-            sandbox.serve(node, &[&["--tls-dir", &format!("node{node}.pem")], &DEMAND[..]].concat())
+            sandbox.serve(node, &[&["--tls-dir", &format!("node{node}.pem")], &REQUIRE_TLS[..]].concat())
         })
         .collect();
     let all = sandbox.endpoints(&[1, 2, 3]);
@@ -71,7 +71,7 @@ fn certificates_and_their_authority_are_replaced_without_a_failed_call() {
     wait::until_blocking("the cluster to be ready", PATIENCE, || {
         (sandbox.run(health.split(' ')).code == 0).then_some(())
     });
-    // Clients read their certificates when they start, so theirs know the new authority first.
+    // Clients read their certificates when they start, so theirs know the new CA first.
     let (old, next) = (certificate(&sandbox, "authority.pem"), certificate(&sandbox, "next.pem"));
     append(&sandbox, "billing.pem", &next);
     let mut generator = Generator::start_with(&sandbox, &[1, 2, 3], ROTATION, &["--tls-dir", "billing.pem"]);
@@ -118,7 +118,7 @@ fn restart(nodes: &mut Nodes, trine: &std::path::Path, more: impl Fn(usize) -> V
 
 #[test]
 #[ignore = "upgrades: needs the released binaries"]
-fn an_open_cluster_of_the_first_release_becomes_a_closed_one_node_by_node() {
+fn a_cluster_of_the_first_release_starts_to_enforce_tls_node_by_node() {
     let mut nodes = Nodes::of(&FIRST);
     let new = crate::trine();
     done(&nodes.sandbox, "cert authority");
@@ -148,7 +148,8 @@ fn an_open_cluster_of_the_first_release_becomes_a_closed_one_node_by_node() {
     let mut closed = Generator::start_with(&nodes.sandbox, &[1, 2, 3], UNTIL_ENDED, &["--tls-dir", "load.pem"]);
     rules("enforce");
     restart(&mut nodes, &new, |node| {
-        [words(format!("--tls-dir node{node}.pem --access access.toml")), DEMAND.map(str::to_owned).to_vec()].concat()
+        [words(format!("--tls-dir node{node}.pem --access access.toml")), REQUIRE_TLS.map(str::to_owned).to_vec()]
+            .concat()
     });
     closed.works_on();
     closed.end_load();
@@ -156,5 +157,5 @@ fn an_open_cluster_of_the_first_release_becomes_a_closed_one_node_by_node() {
     let refused = done(&nodes.sandbox, &asked).printed;
     assert!(!refused.contains("load"), "{refused}");
     let stranger = nodes.sandbox.run(["status", "--endpoints", &endpoints]);
-    assert!(stranger.code != 0 && stranger.printed.contains("demands TLS"), "{}", stranger.printed);
+    assert!(stranger.code != 0 && stranger.printed.contains("requires TLS"), "{}", stranger.printed);
 }

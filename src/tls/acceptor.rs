@@ -1,4 +1,4 @@
-//! The entrance of a port, which accepts connections with TLS, without it, or both.
+//! Accepts the connections of a port with TLS, without it, or both.
 
 use std::io;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use super::{Proof, Stream, Tls};
 /// The first byte of every TLS connection, and of no other valid one: as the first byte of a frame it would claim 369
 /// MB.
 const TLS_FIRST: u8 = 0x16;
-/// The error for a plain connection where TLS is demanded.
-pub(crate) const PLAIN_REFUSED: &str = "this port demands TLS: clients need --tls-dir, or https:// for HTTP";
+/// The error for a plain connection where TLS is required.
+pub(crate) const PLAIN_REFUSED: &str = "this port requires TLS: clients need --tls-dir, or https:// for HTTP";
 
 /// The kind of a port, by its users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,9 +33,9 @@ pub enum Port {
     Sqs,
 }
 
-/// The entrance of a port. By default it accepts every plain connection, and no TLS.
+/// Accepts the connections of a port. By default it accepts every plain connection, and no TLS.
 #[derive(Clone, Debug, Default)]
-pub struct Door {
+pub struct Acceptor {
     tls: Tls,
     mode: TlsMode,
     port: Port,
@@ -43,12 +43,12 @@ pub struct Door {
 
 /// The meaning of a connection's first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum First {
+pub(crate) enum FirstByte {
     /// The connection continues without TLS.
     Plain,
     /// The connection begins a TLS handshake.
     Tls,
-    /// The connection is plain, but TLS is demanded.
+    /// The connection is plain, but TLS is required.
     Refused,
     /// No byte came in time.
     Silent,
@@ -56,15 +56,15 @@ pub(crate) enum First {
     Gone,
 }
 
-impl Door {
-    /// The entrance of a port of a node with these certificates.
+impl Acceptor {
+    /// The acceptor for a port of a node with these certificates.
     pub fn new(tls: &Tls, mode: TlsMode, port: Port) -> Self {
         Self { tls: tls.clone(), mode, port }
     }
 
-    /// The same entrance, but plain connections are accepted too.
+    /// The same acceptor, but plain connections are accepted too.
     #[must_use]
-    pub(crate) fn without_demand(self) -> Self {
+    pub(crate) fn allowing_plain(self) -> Self {
         let mode = if self.mode == TlsMode::Demand { TlsMode::Accept } else { self.mode };
         Self { mode, ..self }
     }
@@ -75,18 +75,18 @@ impl Door {
     }
 
     /// Peeks at the first byte. Does not wait if the port takes no TLS.
-    pub(crate) async fn look(&self, stream: &TcpStream, within: Duration) -> First {
+    pub(crate) async fn peek_first_byte(&self, stream: &TcpStream, within: Duration) -> FirstByte {
         if self.is_plain() {
-            return First::Plain;
+            return FirstByte::Plain;
         }
         let mut first = [0_u8];
-        let looked = tokio::time::timeout(within, stream.peek(&mut first)).await;
-        match looked {
-            Err(_) => First::Silent,
-            Ok(Ok(0) | Err(_)) => First::Gone,
-            Ok(Ok(_)) if first[0] == TLS_FIRST => First::Tls,
-            Ok(Ok(_)) if self.mode == TlsMode::Demand => First::Refused,
-            Ok(Ok(_)) => First::Plain,
+        let peeked = tokio::time::timeout(within, stream.peek(&mut first)).await;
+        match peeked {
+            Err(_) => FirstByte::Silent,
+            Ok(Ok(0) | Err(_)) => FirstByte::Gone,
+            Ok(Ok(_)) if first[0] == TLS_FIRST => FirstByte::Tls,
+            Ok(Ok(_)) if self.mode == TlsMode::Demand => FirstByte::Refused,
+            Ok(Ok(_)) => FirstByte::Plain,
         }
     }
 
@@ -115,7 +115,7 @@ impl Door {
     fn judge(&self, shown: &[CertificateDer<'_>]) -> Result<(Proof, Option<Pass>), String> {
         if shown.is_empty() {
             return match (self.port, self.mode) {
-                (Port::Peer, TlsMode::Demand) => Err("this port demands the certificate of a node".to_owned()),
+                (Port::Peer, TlsMode::Demand) => Err("this port requires the certificate of a node".to_owned()),
                 _ => Ok((Proof::Nothing, None)),
             };
         }

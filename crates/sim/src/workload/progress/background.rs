@@ -2,7 +2,7 @@
 //! of the real [`Mover`]. Any client sends the next request.
 //!
 //! # Caveats
-//! - A change of partitions follows the steps of the server, and shares no code with it. It does not first look
+//! - A change of partitions follows the steps of the server, and shares no code with it. It does not first check
 //!   whether the partitions are empty, so only their refusal protects their messages.
 
 use std::collections::VecDeque;
@@ -24,7 +24,7 @@ pub(super) struct Shape {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Errand {
+pub(super) struct BackgroundTask {
     steps: VecDeque<Request>,
     mover: Option<Mover>,
     /// The client that has sent the first of the steps, and when.
@@ -54,7 +54,7 @@ fn step_each(count: u32, each: RepartitionStep) -> impl Iterator<Item = Request>
     PARTITIONS[..count as usize].iter().rev().filter(move |_| count > 1).map(move |queue| step(queue, each))
 }
 
-impl Errand {
+impl BackgroundTask {
     pub(super) fn declare(shape: &Shape) -> Self {
         Self { steps: shape.steps(&[TASKS]), ..Self::default() }
     }
