@@ -4,7 +4,7 @@
     pip install . redis hiredis nats-py
     python3 bench.py --trine HOST:PORT,... --redis HOST:PORT --nats HOST:PORT,...
 
-The clients take turns, and each figure is the median of its turns. Processor time is that of this process, so it shows what the client
+The clients take turns, and each figure is the median of its turns. CPU time is that of this process, so it shows what the client
 costs. Values have 256 bytes. NATS has a work queue in files on three nodes, and its client is connected to the stream's leader. Both queues
 confirm enqueues and acknowledgements. Trine syncs its disks before that, and NATS does not. The exit code is 1 if a goal is missed.
 
@@ -49,13 +49,13 @@ class Figures:
         self.turns: defaultdict[str, defaultdict[str, list[tuple[float, float]]]] = defaultdict(lambda: defaultdict(list))
 
     async def time(self, work: str, client: str, running: Awaitable[int]) -> int:
-        wall, processor = time.perf_counter(), time.process_time()
+        wall, cpu = time.perf_counter(), time.process_time()
         count = await running
-        self.turns[work][client].append(((time.perf_counter() - wall) / count * 1e6, (time.process_time() - processor) / count * 1e6))
+        self.turns[work][client].append(((time.perf_counter() - wall) / count * 1e6, (time.process_time() - cpu) / count * 1e6))
         return count
 
     def report(self) -> bool:
-        print("| work | trine, µs: wall / processor | peer | peer, µs: wall / processor | times as fast: wall / processor | goal |")
+        print("| work | trine, µs: wall / CPU | peer | peer, µs: wall / CPU | times as fast: wall / CPU | goal |")
         print("| --- " * 6 + "|")
         met = []
         for work, clients in self.turns.items():
@@ -63,7 +63,7 @@ class Figures:
             ours, theirs = ([statistics.median(times) for times in zip(*clients[name])] for name in ("trine", peer))
             ratios, goal = [their / our for our, their in zip(ours, theirs)], 20 if peer == "redis-py" else 1
             met.append(ratios[0] >= goal)
-            cells = [f"{wall:.2f} / {processor:.2f}" for wall, processor in (ours, theirs, ratios)]
+            cells = [f"{wall:.2f} / {cpu:.2f}" for wall, cpu in (ours, theirs, ratios)]
             print(f"| {work} | {cells[0]} | {peer} | {cells[1]} | {cells[2]} | {goal}: {'met' if met[-1] else 'MISSED'} |")
         return all(met)
 
@@ -162,10 +162,10 @@ async def measure(asked: argparse.Namespace) -> bool:
         await t.cache.set(key, VALUE, ttl=600)
         redis.set(key, VALUE, ex=600)
     reads: list[tuple[str, str, Step]] = [
-        ("near copy or GET, asyncio", "trine", partial(read, t.near.get)),
-        ("near copy or GET, asyncio", "redis-py", partial(read, redis_async.get)),
-        ("near copy or GET, sync", "trine", partial(read_sync, blocking.near.get)),
-        ("near copy or GET, sync", "redis-py", partial(read_sync, redis.get)),
+        ("client-side cache or GET, asyncio", "trine", partial(read, t.near.get)),
+        ("client-side cache or GET, asyncio", "redis-py", partial(read, redis_async.get)),
+        ("client-side cache or GET, sync", "trine", partial(read_sync, blocking.near.get)),
+        ("client-side cache or GET, sync", "redis-py", partial(read_sync, redis.get)),
     ]
     queues: list[OfTrine | OfNats] = [OfTrine(t.queue(NAME)), nats]
     await one_round(Figures(), reads, queues)  # warms up
@@ -180,7 +180,7 @@ async def measure(asked: argparse.Namespace) -> bool:
 
 
 def work_off(command: list[str], environment: dict[str, str], left: Callable[[], int], count: int) -> tuple[float, float]:
-    """Starts a worker on a full queue. Returns its tasks a second, and its processor time for one in µs."""
+    """Starts a worker on a full queue. Returns its tasks a second, and its CPU time for one in µs."""
     psutil, marks = importlib.import_module("psutil"), []
     with subprocess.Popen([sys.executable, "-m", *command], cwd=Path(__file__).parent, env=environment) as worker:
         try:
@@ -192,8 +192,8 @@ def work_off(command: list[str], environment: dict[str, str], left: Callable[[],
                 marks.append((now_left, at, sum(sum(one.cpu_times()[:2]) for one in (family, *family.children(recursive=True)))))
         finally:
             worker.terminate()
-    done, seconds, processor = (abs(end - start) for start, end in zip(marks[0], marks[1]))
-    return done / seconds, processor / done * 1e6
+    done, seconds, cpu = (abs(end - start) for start, end in zip(marks[0], marks[1]))
+    return done / seconds, cpu / done * 1e6
 
 
 def measure_workers(asked: argparse.Namespace) -> bool:
@@ -219,9 +219,9 @@ def measure_workers(asked: argparse.Namespace) -> bool:
     turns = [(of_trine(), of_dramatiq()) for _ in range(asked.turns)]
     ours, theirs = ([statistics.median(figures) for figures in zip(*of_one)] for of_one in zip(*turns))
     print(f"Python {sys.version.split()[0]}, medians of {asked.turns} turns of {asked.tasks} tasks\n")
-    print("| worker | tasks a second | processor time of the worker for a task, µs |\n| --- | --- | --- |")
-    for name, (rate, processor) in (("trine", ours), ("dramatiq", theirs)):
-        print(f"| {name} | {rate:.0f} | {processor:.0f} |")
+    print("| worker | tasks a second | CPU time of the worker for a task, µs |\n| --- | --- | --- |")
+    for name, (rate, cpu) in (("trine", ours), ("dramatiq", theirs)):
+        print(f"| {name} | {rate:.0f} | {cpu:.0f} |")
     return bool(ours[0] >= theirs[0])
 
 

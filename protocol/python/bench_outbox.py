@@ -5,7 +5,7 @@
     TRINE=PROGRAM python3 bench_outbox.py
 
 The script starts Postgres and three nodes. Each transaction inserts an order and sends one task, through a plain connection of psycopg.
-Each system has one worker process with eight places, which runs during all turns. The systems take turns, each with a new database.
+Each system has one worker process with eight slots, which runs during all turns. The systems take turns, each with a new database.
 
 | figure | |
 | --- | --- |
@@ -44,7 +44,7 @@ from tests.own_nodes import OwnNodes
 procrastinate = importlib.import_module("procrastinate")
 
 HERE = Path(__file__).resolve().parent
-CONNECTIONS = PLACES = 8
+CONNECTIONS = SLOTS = 8
 PATIENCE_S = 300.0
 
 t = trine.sync.connect()
@@ -101,7 +101,7 @@ def turn(system: str, postgres: Postgres, endpoints: str, starts: Path, asked: a
         "procrastinate": ["procrastinate", "--app", "bench_outbox.app", "worker"],
     }
     # Neither worker logs a line for each job.
-    command = [sys.executable, "-B", "-m", commands[system][0], "--log-level", "error", *commands[system][1:], "--concurrency", str(PLACES)]
+    command = [sys.executable, "-B", "-m", commands[system][0], "--log-level", "error", *commands[system][1:], "--concurrency", str(SLOTS)]
     figures = {}
     with subprocess.Popen(command, cwd=HERE, env=os.environ | {"BENCH_URL": url, "BENCH_STARTS": str(starts)}) as worker:
         try:

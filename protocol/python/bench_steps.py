@@ -4,8 +4,8 @@
     pip install . dbos
     TRINE=/path/to/trine python3 bench_steps.py
 
-Both run the same workflow of ten empty steps in this process, as async and as plain functions. Each caller starts a workflow and waits for
-its result. Both sync each step to disk: Trine on two of three nodes, and Postgres, with its default settings, on one server.
+Both run the same workflow of ten empty steps in this process, as async and as synchronous functions. Each caller starts a workflow and
+waits for its result. Both sync each step to disk: Trine on two of three nodes, and Postgres, with its default settings, on one server.
 DBOS has its fastest way: a direct call, without a queue or polling, and a connection for each caller. Trine's job also passes its queue.
 The systems take turns, and each figure is the median of its turns. The exit code is 1 if DBOS is ahead in a row.
 """
@@ -34,7 +34,7 @@ from tests.own_nodes import OwnNodes
 from trine.worker import Worker
 
 STEPS = range(10)
-KINDS = ("async", "plain")
+KINDS = ("async", "sync")
 
 Workflows = dict[str, Callable[[], Awaitable[int]]]
 """By kind. Each returns the sum of its steps."""
@@ -59,19 +59,19 @@ async def of_trine(stack: AsyncExitStack, callers_max: int) -> Workflows:
         return sum([await job.step(str(number), echo_async, number) for number in STEPS])
 
     @t.task(keep=60)
-    def plain(job: trine.sync.Job) -> int:
+    def synchronous(job: trine.sync.Job) -> int:
         return sum(job.step(str(number), echo, number) for number in STEPS)
 
     async def call_awaiting() -> int:
         return await awaiting.result(await awaiting.send())
 
-    async def call_plain() -> int:
-        return await plain.result(await plain.send())
+    async def call_sync() -> int:
+        return await synchronous.result(await synchronous.send())
 
     worker = Worker(t, concurrency=callers_max)
     stack.push_async_callback(asyncio.wait, [asyncio.create_task(worker.run())])
     stack.callback(worker.stop)
-    return {"async": call_awaiting, "plain": call_plain}
+    return {"async": call_awaiting, "sync": call_sync}
 
 
 def of_dbos(stack: AsyncExitStack, callers_max: int) -> Workflows:
@@ -88,14 +88,14 @@ def of_dbos(stack: AsyncExitStack, callers_max: int) -> Workflows:
     async def awaiting() -> int:
         return sum([await step_async(number) for number in STEPS])
 
-    def plain() -> int:
+    def synchronous() -> int:
         return sum(step(number) for number in STEPS)
 
-    call_awaiting, call_plain = dbos.workflow()(awaiting), dbos.workflow()(plain)
+    call_awaiting, call_sync = dbos.workflow()(awaiting), dbos.workflow()(synchronous)
     dbos.launch()
     stack.callback(dbos.destroy)
     threads = stack.enter_context(ThreadPoolExecutor(callers_max))
-    return {"async": call_awaiting, "plain": lambda: asyncio.wrap_future(threads.submit(call_plain))}
+    return {"async": call_awaiting, "sync": lambda: asyncio.wrap_future(threads.submit(call_sync))}
 
 
 async def turn(workflow: Callable[[], Awaitable[int]], callers: int, seconds: float) -> float:

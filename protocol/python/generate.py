@@ -31,8 +31,8 @@ SCALARS = {
 }
 # Names that every tuple has already.
 TAKEN = {"count", "index"}
-# The wire has a default for these fields, but the released package demands them.
-DEMANDED = {("Reshape", "at_version")}
+# The wire has a default for these fields, but the released package requires them.
+REQUIRED = {("Reshape", "at_version")}
 
 # A part of the schema. A type is the name of a scalar, or a map with `optional`, `list`, `ok` and `err`, or `name`.
 Json = Any
@@ -116,7 +116,7 @@ class Types:
 
     def declaration(self, struct: str, field: Json) -> str:
         line = f"    {safe(field['name'])}: {self.annotation(field['type'])}"
-        if "default" in field and (struct, field["name"]) not in DEMANDED:
+        if "default" in field and (struct, field["name"]) not in REQUIRED:
             line += f" = {self.default(field['type'], field['default'])}"
         return line + "  # type: ignore[assignment]" * (field["name"] in TAKEN)
 
@@ -232,11 +232,11 @@ def specs(schema: Json) -> str:
     lines = [SPECS]
     for command in schema["commands"]:
         wait = tuple(command["wait"].split(".")) if command["wait"] else ()
-        place = repr(command["place"])
+        routing = repr(command["place"])
         if isinstance(command["place"], list):
             names = [(name["service"].replace("cache", "key"), tuple(name["path"].split("."))) for name in command["place"]]
-            place = f"names={tuple(names)}"
-        lines.append(f"    wire.{command['name']}: Spec({command['answered_by']!r}, {command['writes']}, {wait}, {place}),")
+            routing = f"names={tuple(names)}"
+        lines.append(f"    wire.{command['name']}: Spec({command['answered_by']!r}, {command['writes']}, {wait}, {routing}),")
     return "\n".join([*lines, "}", ""]).replace("'", '"')
 
 
@@ -418,7 +418,7 @@ TWINS = {
     "schedules": ["Schedules"],
     "app": ["Trine"],
 }
-# These stay in the caller's thread: the way to the event loop takes a hundred times as long as the hit of a near copy.
+# These stay in the caller's thread: the way to the event loop takes a hundred times as long as a hit in the client-side cache.
 DIRECT = {
     "Near.get": "(self._it.reader.hit(key) or self._wait(self._it.reader.fetch(key))).value",
     "Near.read": "self._it.reader.hit(key) or self._wait(self._it.reader.fetch(key))",

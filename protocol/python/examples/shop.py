@@ -1,4 +1,4 @@
-"""A shop in FastAPI: prices from near copies, a stock under a fenced lock, and invoices from a worker.
+"""A shop in FastAPI: prices from the client-side cache, a stock under a fenced lock, and invoices from a worker.
 
     uvicorn shop:app --port 8080
     trine-worker shop:t

@@ -1,4 +1,4 @@
-"""A program that hangs outside of its tasks, at the place that TEST_HANG names."""
+"""A program that hangs outside of its tasks, at the stage that TEST_HANG names."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from .program import t
 HANG = os.environ["TEST_HANG"]
 
 
-def hangs_at(place: str) -> bool:
-    if place == HANG:
+def hangs_at(stage: str) -> bool:
+    if stage == HANG:
         logging.getLogger("hooks").warning("hanging")
-    return place == HANG
+    return stage == HANG
 
 
 @t.on_worker_start

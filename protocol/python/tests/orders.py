@@ -1,4 +1,4 @@
-"""The program of `trial_steps`: an order of five steps with a sleep and a signal, as an async and as a plain task.
+"""The program of `trial_steps`: an order of five steps with a sleep and a signal, as an async and as a synchronous task.
 
 Each event is a line in the file of TEST_NOTES. All processes append to that file, so its order is one that the events really had.
 """
@@ -74,8 +74,8 @@ async def awaiting(job: trine.Job, order: int) -> list[Any]:
     return values
 
 
-@t.task(name="plain", **ATTEMPTS)
-def plain(job: trine.sync.Job, order: int) -> list[Any]:
+@t.task(name="synchronous", **ATTEMPTS)
+def synchronous(job: trine.sync.Job, order: int) -> list[Any]:
     def work(step: str, idempotency_key: str) -> str:
         with running(job, order, step, idempotency_key) as value:
             time.sleep(STEP_S)

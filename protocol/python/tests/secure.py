@@ -24,7 +24,7 @@ from .cluster import ADDRESSES
 from .test_processes import PACKAGE
 
 BINARY, CLIENT = os.environ.get("TRINE", ""), Path(os.environ.get("TRINE_TLS_DIR", "")).resolve()
-AUTHORITY = CLIENT.with_name("authority.pem")
+CA_FILE = CLIENT.with_name("authority.pem")
 
 
 def cert(*arguments: str | Path) -> None:
@@ -50,7 +50,7 @@ class Secure(unittest.IsolatedAsyncioTestCase):
         return raised.exception.message
 
     async def test_a_certificate_of_a_client_opens_the_cluster(self) -> None:
-        cert("client", "billing", "--authority", AUTHORITY, "--out", self.folder / "billing.pem")
+        cert("client", "billing", "--authority", CA_FILE, "--out", self.folder / "billing.pem")
         for path in (CLIENT, self.folder / "billing.pem", self.folder):
             async with trine.connect(ADDRESSES, tls_dir=path) as t:
                 key = uuid.uuid4().hex
@@ -68,7 +68,7 @@ class Secure(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await asyncio.to_thread(in_thread), b"hello")
 
     async def test_files_as_cert_manager_writes_them(self) -> None:
-        shutil.copy(AUTHORITY, self.folder / "ca.crt")
+        shutil.copy(CA_FILE, self.folder / "ca.crt")
         async with trine.connect(ADDRESSES, tls_dir=self.folder) as t:
             await t.status()
         shutil.copy(CLIENT, self.folder / "tls.crt")
@@ -79,14 +79,14 @@ class Secure(unittest.IsolatedAsyncioTestCase):
     async def test_everybody_else_hears_what_is_wrong(self) -> None:
         self.assertIn("requires TLS", await self.refusal(errors.Unauthenticated))
         self.assertIn("TRINE_TLS_DIR", await self.refusal(errors.Unauthenticated))
-        # The authority alone encrypts, and proves nothing.
-        self.assertIn("trine cert client", await self.refusal(errors.Forbidden, tls_dir=AUTHORITY))
+        # The CA alone encrypts, and proves nothing.
+        self.assertIn("trine cert client", await self.refusal(errors.Forbidden, tls_dir=CA_FILE))
         cert("authority", "--out", self.folder / "other.pem")
         cert("client", "billing", "--authority", self.folder / "other.pem", "--out", self.folder / "billing.pem")
-        self.assertIn("not signed by an authority in", await self.refusal(errors.Unauthenticated, tls_dir=self.folder / "billing.pem"))
+        self.assertIn("not signed by a CA in", await self.refusal(errors.Unauthenticated, tls_dir=self.folder / "billing.pem"))
         # The nodes are right, and the client is not.
         with (self.folder / "billing.pem").open("ab") as file:
-            file.write(AUTHORITY.read_bytes())
+            file.write(CA_FILE.read_bytes())
         self.assertIn("client billing of cluster main", await self.refusal(errors.Unauthenticated, tls_dir=self.folder / "billing.pem"))
 
     async def test_a_port_without_tls_is_no_node(self) -> None:

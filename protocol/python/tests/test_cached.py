@@ -135,17 +135,17 @@ class Keys(unittest.TestCase):
 
 class Values(OnMemory):
     def functions(self, result: object, hint: Any, runs: list[object]) -> list[Any]:
-        """An async function and a plain one with this result and return type, both to await."""
+        """An async function and a synchronous one with this result and return type, both to await."""
 
-        def plain(key: str) -> Any:
+        def synchronous(key: str) -> Any:
             runs.append(key)
             return result
 
         async def waits(key: str) -> Any:
-            return plain(key)
+            return synchronous(key)
 
-        plain.__annotations__ = waits.__annotations__ = {"return": hint}
-        in_loop, in_thread = self.t.cached("{key}", lease=300)(waits), self.t.cached("{key}", lease=300)(plain)
+        synchronous.__annotations__ = waits.__annotations__ = {"return": hint}
+        in_loop, in_thread = self.t.cached("{key}", lease=300)(waits), self.t.cached("{key}", lease=300)(synchronous)
         return [in_loop, lambda key: asyncio.to_thread(in_thread, key)]
 
     async def test_a_value_that_no_longer_fits_is_a_miss_and_is_replaced(self) -> None:

@@ -71,7 +71,7 @@ class InMemory(OnMemory):
             self.assertTrue(await other.release())
             with self.assertRaises(trine.Lost):
                 await cached()
-        # Its right to fill was passed on, so nobody waits for its lease.
+        # Its fill lease was passed on, so nobody waits for its lease.
         begun = time.monotonic()
         self.assertEqual((await cached(), await queue.size()), (3, 1))
         self.assertLess(time.monotonic() - begun, 20)

@@ -1,4 +1,4 @@
-"""Times to live, watches, ephemeral keys and the least holding time, on real nodes."""
+"""Times to live, watches, ephemeral keys and the minimum hold time, on real nodes."""
 
 import asyncio
 import math

@@ -43,20 +43,20 @@ class Middleware(WithWorker):
             yield
             seen[task].append("inner")
 
-        def plain() -> tuple[str, int]:
+        def synchronous() -> tuple[str, int]:
             return NAME.get(), threading.get_ident()
 
         async def awaits() -> tuple[str, int]:
             await asyncio.sleep(0)
-            return plain()
+            return synchronous()
 
-        functions: dict[str, Any] = {"plain": plain, "async": awaits, "wrapped": functools.wraps(awaits)(lambda: awaits())}
+        functions: dict[str, Any] = {"synchronous": synchronous, "async": awaits, "wrapped": functools.wraps(awaits)(lambda: awaits())}
         for name, function in functions.items():
             await self.t.task(name=name)(function).send()
         self.start()
-        self.assertEqual(await self.outcomes(3), {"plain done": 1, "async done": 1, "wrapped done": 1})
-        thread, loop = seen["plain"][0], threading.get_ident()
-        self.assertEqual(seen["plain"], [thread, trine.sync.Job, "inner", "outer", ("plain", thread)])
+        self.assertEqual(await self.outcomes(3), {"synchronous done": 1, "async done": 1, "wrapped done": 1})
+        thread, loop = seen["synchronous"][0], threading.get_ident()
+        self.assertEqual(seen["synchronous"], [thread, trine.sync.Job, "inner", "outer", ("synchronous", thread)])
         self.assertEqual(seen["async"], [loop, trine.Job, "inner", "outer", ("async", loop)])
         self.assertEqual(seen["wrapped"][1:], [trine.Job, "inner", "outer", ("wrapped", loop)])
 

@@ -1,4 +1,4 @@
-"""Near copies and `cached`: the rules on a clock of our own, the frames with a scripted node, and the promise on real nodes."""
+"""The client-side cache and `cached`: the rules on a clock of our own, the frames with a scripted node, and the promise on real nodes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import trine.sync
 import trine.testing
 from trine import errors, wire
 from trine.codec import pack
-from trine.near.kept import COPY_BYTES, REPORT_S, REPORTS_MAX, Kept
+from trine.near.cache import COPY_BYTES, REPORT_S, REPORTS_MAX, NearCache
 
 from .cluster import ADDRESSES, OnMemory, OnNodes, needs_nodes, until
 from .node import Asked, Node
@@ -30,47 +30,47 @@ def copy(number: int = 1, lease_ms: int = 400) -> wire.CopyGot:
 
 class Rules(unittest.TestCase):
     def setUp(self) -> None:
-        self.now, self.kept = 10.0, Kept(3 * (COPY_BYTES + 2))
-        clock = patch("trine.near.kept.lease_time", lambda: self.now)
+        self.now, self.cache = 10.0, NearCache(3 * (COPY_BYTES + 2))
+        clock = patch("trine.near.cache.lease_time", lambda: self.now)
         clock.start()
         self.addCleanup(clock.stop)
 
     def fetch(self, keys: str, number: int = 1) -> None:
         for key in keys:
-            self.kept.finish(self.kept.ask(key), copy(number))
+            self.cache.finish(self.cache.ask(key), copy(number))
 
     def valid(self) -> str:
-        return "".join(key for key in "abcd" if self.kept.read(key))
+        return "".join(key for key in "abcd" if self.cache.read(key))
 
     def test_a_lease_counts_from_before_its_request(self) -> None:
-        fetch = self.kept.ask("a")
+        fetch = self.cache.ask("a")
         self.now = 10.39
-        self.kept.finish(fetch, copy())
+        self.cache.finish(fetch, copy())
         self.assertEqual(self.valid(), "a")
         self.now = 10.4
         self.assertEqual(self.valid(), "")
-        ((group, lease),) = self.kept.to_renew()
-        self.assertEqual(self.kept.to_renew(), [])
-        self.kept.renewed(group, lease, 10.3, copy().lease)
+        ((group, lease),) = self.cache.to_renew()
+        self.assertEqual(self.cache.to_renew(), [])
+        self.cache.renewed(group, lease, 10.3, copy().lease)
         self.assertEqual(self.valid(), "a")
-        self.kept.renewed(group, lease, 10.4, None)
+        self.cache.renewed(group, lease, 10.4, None)
         self.assertEqual(self.valid(), "")
 
     def test_what_a_notice_overtook_is_not_kept(self) -> None:
         for keys, valid in ((["a"], ""), ([], ""), (["b"], "a")):
-            fetch = self.kept.ask("a")
-            self.kept.gone(wire.CopiesGone(0, 1, keys))
-            self.kept.finish(fetch, copy())
+            fetch = self.cache.ask("a")
+            self.cache.gone(wire.CopiesGone(0, 1, keys))
+            self.cache.finish(fetch, copy())
             self.assertEqual(self.valid(), valid)
 
     def test_nothing_brings_back_what_a_notice_took(self) -> None:
         self.fetch("ab")
-        ((group, lease),) = self.kept.to_renew()
-        self.kept.gone(wire.CopiesGone(0, 1, ["a"]))
+        ((group, lease),) = self.cache.to_renew()
+        self.cache.gone(wire.CopiesGone(0, 1, ["a"]))
         self.assertEqual(self.valid(), "b")
-        self.kept.gone(wire.CopiesGone(0, 2, []))
+        self.cache.gone(wire.CopiesGone(0, 2, []))
         self.fetch("c")
-        self.kept.renewed(group, lease, self.now, copy().lease)
+        self.cache.renewed(group, lease, self.now, copy().lease)
         self.assertEqual(self.valid(), "c")
 
     def test_only_the_newest_lease_counts(self) -> None:
@@ -80,32 +80,32 @@ class Rules(unittest.TestCase):
 
     def test_copies_are_bounded_and_those_in_use_stay(self) -> None:
         self.fetch("abc")
-        self.kept.read("a")
+        self.cache.read("a")
         self.fetch("d")
-        self.kept.finish(self.kept.ask("b" * 9999), copy())
-        self.assertEqual((self.valid(), self.kept.bytes), ("acd", 3 * (COPY_BYTES + 2)))
+        self.cache.finish(self.cache.ask("b" * 9999), copy())
+        self.assertEqual((self.valid(), self.cache.bytes), ("acd", 3 * (COPY_BYTES + 2)))
 
     def test_a_copy_in_use_is_reported_once_in_a_while(self) -> None:
-        self.kept = Kept(1 << 20)
+        self.cache = NearCache(1 << 20)
         keys = [str(number) for number in range(REPORTS_MAX + 1)]
         for key in [*keys, "unused"]:
-            self.kept.finish(self.kept.ask(key), copy(lease_ms=60_000))
+            self.cache.finish(self.cache.ask(key), copy(lease_ms=60_000))
         for passed, reported in ((0, keys[:-1]), (0, keys[-1:]), (0, []), (REPORT_S, keys[:-1])):
             self.now += passed
-            self.assertTrue(all(map(self.kept.read, keys * 2)))
-            self.assertEqual(self.kept.to_report().get(0, []), reported)
+            self.assertTrue(all(map(self.cache.read, keys * 2)))
+            self.assertEqual(self.cache.to_report().get(0, []), reported)
 
     @unittest.skipUnless(hasattr(os, "fork"), "no fork here")
     def test_a_forked_process_has_no_copies(self) -> None:
         program = """if True:
             import os
             from trine import wire
-            from trine.near.kept import Kept
-            kept = Kept(9999)
-            kept.finish(kept.ask("a"), wire.CopyGot(wire.Got(b"v", None, "S", "LocalCache"), wire.CopyLease(0, 1, 60_000)))
+            from trine.near.cache import NearCache
+            cache = NearCache(9999)
+            cache.finish(cache.ask("a"), wire.CopyGot(wire.Got(b"v", None, "S", "LocalCache"), wire.CopyLease(0, 1, 60_000)))
             if os.fork():
                 os.wait()
-            print(bool(kept.read("a")))
+            print(bool(cache.read("a")))
         """
         self.assertEqual(subprocess.check_output([sys.executable, "-B", "-c", program]).split(), [b"False", b"True"])
 

@@ -19,7 +19,7 @@ import trine.testing
 from trine import errors, wire
 from trine.jobs.reasons import TRACEBACK_BYTES_MAX, reason_of
 from trine.worker import Lines, Worker
-from trine.worker.history import TIMED_OUT, is_dangerous
+from trine.worker.history import TIMED_OUT, must_run_alone
 
 from .cluster import until
 from .kinds import Charge, Colour, Refund
@@ -90,16 +90,16 @@ class Outcomes(WithWorker):
         self.assertTrue(self.t.task()(Object()).name.endswith(".Object") and self.t.task()(functools.partial(body)).name.endswith(".body"))
 
     async def test_a_generator_is_refused(self) -> None:
-        def plain() -> Iterator[None]:
+        def synchronous() -> Iterator[None]:
             yield
 
         async def awaiting() -> AsyncIterator[None]:
             yield
 
-        await self.t.task(name="plain")(plain).send()
+        await self.t.task(name="synchronous")(synchronous).send()
         await self.t.task(name="async")(awaiting).send()
         self.start()
-        self.assertEqual(await self.outcomes(2), {"plain rejected": 1, "async rejected": 1})
+        self.assertEqual(await self.outcomes(2), {"synchronous rejected": 1, "async rejected": 1})
         self.assertIn("generator", (await self.dead())[0])
 
     async def test_a_dead_job_leaves_both_ends_of_its_last_traceback(self) -> None:
@@ -132,15 +132,15 @@ class Outcomes(WithWorker):
         raised = [SystemExit(0), KeyboardInterrupt(), asyncio.CancelledError(), GeneratorExit(), StopIteration(), Unprintable(), trine.Lost("a lock")]
 
         @self.t.task(max_deliveries=1)
-        def plain(place: int) -> None:
-            raise raised[place]
+        def synchronous(index: int) -> None:
+            raise raised[index]
 
         @self.t.task(max_deliveries=1)
-        async def awaiting(place: int) -> None:
-            raise raised[place]
+        async def awaiting(index: int) -> None:
+            raise raised[index]
 
-        await plain.send_many((place,) for place in range(len(raised)))
-        await awaiting.send_many((place,) for place in range(len(raised)))
+        await synchronous.send_many((index,) for index in range(len(raised)))
+        await awaiting.send_many((index,) for index in range(len(raised)))
         self.start(concurrency=1)
         await self.outcomes(2 * len(raised))
         expected = [type(error).__name__ for error in raised]
@@ -169,7 +169,7 @@ class Outcomes(WithWorker):
         self.assertEqual(await self.outcomes(1), {"task dead": 1})
         self.assertRegex((await self.dead())[0], r"^TimeoutError: the task took longer than 0\.01 s \[at .*test_outcomes\.py:\d+ in task\]")
 
-    async def test_without_a_supervisor_a_thread_that_hangs_keeps_its_job_and_its_place(self) -> None:
+    async def test_without_a_supervisor_a_thread_that_hangs_keeps_its_job_and_its_slot(self) -> None:
         gate = threading.Event()
         self.addCleanup(gate.set)
 
@@ -281,7 +281,7 @@ class Outcomes(WithWorker):
         await self.t.queue("tasks").declare(visibility_ms=1500)
         await task.send()
         refusing = mock.patch.object(self.t.memory.queues, "Extend", side_effect=errors.StaleReceipt("it is another's"))
-        with refusing, mock.patch("trine.worker.attempt.earlier_ends", slow_history):
+        with refusing, mock.patch("trine.worker.attempt.earlier_outcomes", slow_history):
             self.start(grace=20)
             await self.outcomes(2)
         self.assertEqual(self.ran, [1])
@@ -364,7 +364,7 @@ class Outcomes(WithWorker):
             ([TIMED_OUT], True, True),
             ([TIMED_OUT, TIMED_OUT], False, True),
         ):
-            self.assertEqual(is_dangerous(ends, is_last), expected, ends)
+            self.assertEqual(must_run_alone(ends, is_last), expected, ends)
 
     def test_a_reason_keeps_the_exception_and_the_end_of_its_traceback(self) -> None:
         for text in ("short", "é" * 999, os.fsdecode(b"caf\xe9") * 99):
@@ -375,12 +375,12 @@ class Outcomes(WithWorker):
             self.assertLessEqual(len(reason.encode()), wire.REASON_BYTES_MAX)
             self.assertRegex(reason, rf"^ValueError: {text[:3]}.* \[at test_outcomes\.py:\d+ in raising.*\]$")
 
-    def test_the_place_of_a_reason_is_in_the_program_and_not_in_a_library(self) -> None:
+    def test_the_source_location_of_a_reason_is_in_the_program_and_not_in_a_library(self) -> None:
         try:
             json.loads("x")
         except ValueError as error:
             reason = reason_of(error)
-        self.assertRegex(reason, r"^JSONDecodeError: .* \[at test_outcomes\.py:\d+ in test_the_place")
+        self.assertRegex(reason, r"^JSONDecodeError: .* \[at test_outcomes\.py:\d+ in test_the_source")
 
     def test_a_reason_names_the_first_cause(self) -> None:
         def chain(*errors: BaseException) -> str:

@@ -167,7 +167,7 @@ class OtherClusters(OnMemory):
             await queue.declare()
         declare.assert_not_called()
 
-    async def test_no_operation_needs_the_grant_to_look(self) -> None:
+    async def test_no_operation_needs_the_permission_to_look(self) -> None:
         queue = self.t.queue("q")
         with mock.patch.object(Queues, "ShowQueue", side_effect=errors.Forbidden("no queue:look")):
             await queue.declare(partitions=3)

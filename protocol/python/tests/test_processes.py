@@ -152,8 +152,8 @@ class Process(WithWorkers):
         self.assertEqual(await self.t.queue(self.queue).size(), 2)
 
     async def test_a_start_that_hangs_ends_with_the_grace_period(self) -> None:
-        for place in ("import", "start"):
-            with self.subTest(place), mock.patch.dict(os.environ, TEST_HANG=place):
+        for stage in ("import", "start"):
+            with self.subTest(stage), mock.patch.dict(os.environ, TEST_HANG=stage):
                 process = await self.start("--grace", "0", program="tests.hooks:t")
                 await self.log(process, "hanging")
                 process.send_signal(signal.SIGTERM)

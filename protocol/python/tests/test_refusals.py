@@ -41,7 +41,7 @@ async def outcome(t: trine.Trine, request: Any) -> tuple[object, Any]:
     parts = [part["Err"].code if "Err" in part else 0 for part in getattr(answer, "results", ())]
     refused = getattr(getattr(answer, "acked", None), "refused", None) or getattr(answer, "refused", ())
     if refused and isinstance(refused[0], wire.RefusedMessages):
-        return [(place, error.code) for place, error in errors_of(refused).items()], answer
+        return [(index, error.code) for index, error in errors_of(refused).items()], answer
     return parts + [tuple(part) for part in refused], answer
 
 
@@ -140,7 +140,7 @@ def replaced(value: Any, path: Path, new: Any) -> Any:
         return {step: replaced(value[step], rest, new)}
     if isinstance(step, str):
         return value._replace(**{step: replaced(getattr(value, step), rest, new)})
-    return [replaced(part, rest, new) if place == step else part for place, part in enumerate(value)]
+    return [replaced(part, rest, new) if index == step else part for index, part in enumerate(value)]
 
 
 def sized(value: Any, size: int) -> Any:

@@ -112,7 +112,7 @@ class Routes(WithNodes):
         self.assertEqual((wiped.asked, len(other.of(wire.Enqueue))), ([], 2))
         self.assertEqual((await (await self.client(wiped)).call(wire.Status())).node, "node1")
 
-    async def test_a_right_to_fill_keeps_its_connection_open_until_it_is_used(self) -> None:
+    async def test_a_fill_lease_keeps_its_connection_open_until_it_is_used(self) -> None:
         def answer(asked: Asked) -> object:
             if isinstance(asked.message, wire.Dequeue):
                 raise Hang

@@ -25,15 +25,15 @@ class WithSchedules(WithWorker):
     def setUp(self) -> None:
         self.events: list[str] = []
         self.rounds = 0
-        keep = crons.Crons._keep
+        reconcile = crons.Crons._reconcile
 
         async def counting(*arguments: Any, **named: Any) -> None:
-            await keep(*arguments, **named)
+            await reconcile(*arguments, **named)
             self.rounds += 1
 
         for patch in (
-            mock.patch.multiple(crons, ROUND_S=0.02, say=lambda event, *_, **__: self.events.append(event)),
-            mock.patch.object(crons.Crons, "_keep", counting),
+            mock.patch.multiple(crons, ROUND_S=0.02, log_event=lambda event, *_, **__: self.events.append(event)),
+            mock.patch.object(crons.Crons, "_reconcile", counting),
         ):
             patch.start()
             self.addCleanup(patch.stop)
@@ -56,12 +56,12 @@ class WithSchedules(WithWorker):
         lines = await self.t.schedules.list(queue_prefix=self.tag)
         return [(line.schedule.removeprefix(self.tag), line.queue.removeprefix(self.tag), line.timing.cron, line.paused) for line in lines]
 
-    async def comes_to(self, look: Callable[[], Awaitable[object]], expected: object) -> None:
+    async def comes_to(self, poll: Callable[[], Awaitable[object]], expected: object) -> None:
         for _ in range(1500):
-            if await look() == expected:
+            if await poll() == expected:
                 break
             await asyncio.sleep(0.02)
-        self.assertEqual(await look(), expected)
+        self.assertEqual(await poll(), expected)
 
     async def more_rounds(self) -> None:
         enough = self.rounds + 4 * crons.SEARCH_ROUNDS

@@ -64,7 +64,7 @@ class Files(unittest.TestCase):
         broken = ssl.DER_cert_to_PEM_cert(b"0\x03no!")
         for name, content, why in [
             ("gone.pem", None, "gone.pem: No such file"),
-            ("empty.pem", "", "empty.pem: there is no certificate of an authority"),
+            ("empty.pem", "", "empty.pem: there is no CA certificate"),
             ("broken.pem", broken, "broken.pem: a certificate cannot be read"),
             ("large.pem", "x" * 2_000_000, "too large"),
         ]:

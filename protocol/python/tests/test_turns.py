@@ -1,4 +1,4 @@
-"""How the queues of a worker share its places. In memory and on real nodes."""
+"""How the queues of a worker share its slots. In memory and on real nodes."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ class Turns(WithWorker):
         while not (await self.t.call(wire.ShowQueue(self.queue.name))).line.in_flight:
             await asyncio.sleep(0.002)
 
-    async def test_busy_queues_share_the_places_by_their_weights(self) -> None:
+    async def test_busy_queues_share_the_slots_by_their_weights(self) -> None:
         for letter in "ab":
             await self.task(letter).send_many([()] * 20)
         self.work(concurrency=8, weights={f"{self.tag}a": 3})
         await until(lambda: len(self.ran) == 8)
         self.assertEqual(Counter(self.ran), {"a": 6, "b": 2})
 
-    async def test_a_single_place_goes_round_by_the_weights(self) -> None:
+    async def test_a_single_slot_goes_round_by_the_weights(self) -> None:
         for letter in "abc":
             await self.task(letter, blocks=False).send_many([()] * 30)
         self.work(concurrency=1, weights={f"{self.tag}a": 4})
         await until(lambda: len(self.ran) >= 30)
         self.assertEqual(Counter(self.ran[:30]), {"a": 20, "b": 5, "c": 5})
 
-    async def test_a_queue_of_short_jobs_loses_no_place_to_one_of_long_jobs(self) -> None:
+    async def test_a_queue_of_short_jobs_loses_no_slot_to_one_of_long_jobs(self) -> None:
         await self.task("a", blocks=False).send_many([()] * 100)
         await self.task("b").send_many([()] * 20)
         self.work(concurrency=4)
@@ -56,9 +56,9 @@ class Turns(WithWorker):
         self.assertEqual(self.ran[:90].count("b"), 2)
         await until(lambda: self.ran.count("b") == 4)
 
-    async def late_job(self, keep_s: float) -> None:
-        """Sends a job to `a` while `b` has the only place."""
-        patch = mock.patch.object(intake, "KEEP_S", keep_s)
+    async def late_job(self, slot_wait_s: float) -> None:
+        """Sends a job to `a` while `b` has the only slot."""
+        patch = mock.patch.object(intake, "SLOT_WAIT_S", slot_wait_s)
         patch.start()
         self.addCleanup(patch.stop)
         late = self.task("a")
@@ -68,18 +68,18 @@ class Turns(WithWorker):
         await late.send()
         await asyncio.wait_for(self.is_taken(), 30)
 
-    async def test_a_job_that_finds_no_place_gets_the_next_one(self) -> None:
+    async def test_a_job_that_finds_no_slot_gets_the_next_one(self) -> None:
         with mock.patch.object(intake, "give_back_all") as give_back:
             await self.late_job(HOUR)
             self.gate.release()
             await until(lambda: len(self.ran) == 2)
         self.assertEqual((self.ran, give_back.call_count), (["b", "a"], 0))
 
-    async def test_a_job_that_gets_no_place_soon_goes_to_another_worker(self) -> None:
+    async def test_a_job_that_gets_no_slot_soon_goes_to_another_worker(self) -> None:
         await self.late_job(0.5)
         self.assertEqual(((await taken(self.queue)).attempt, self.ran), (1, ["b"]))
 
-    async def test_a_job_inherits_nothing_from_the_one_whose_place_it_gets(self) -> None:
+    async def test_a_job_inherits_nothing_from_the_one_whose_slot_it_gets(self) -> None:
         user = contextvars.ContextVar("user", default="nobody")
 
         @self.t.task(queue=f"{self.tag}b", name="b")
@@ -108,7 +108,7 @@ class Turns(WithWorker):
 
 @needs_nodes
 class TurnsOnNodes(OnNodes, Turns):
-    async def test_a_queue_with_a_rate_keeps_the_only_place_as_long_as_the_job_before_it(self) -> None:
+    async def test_a_queue_with_a_rate_keeps_the_only_slot_as_long_as_the_job_before_it(self) -> None:
         now = [0.0]
 
         def lasting(letter: str, seconds: float) -> Any:
@@ -134,7 +134,7 @@ class TurnsOnNodes(OnNodes, Turns):
             for key in "xyz":
                 await task.options(key=key).send_many([()] * 5)
         await self.task("b").send_many([()] * 20)
-        with mock.patch.object(intake, "give_back_all") as give_back, mock.patch.multiple(intake, KEEP_S=HOUR, PATIENCE_S=HOUR):
+        with mock.patch.object(intake, "give_back_all") as give_back, mock.patch.multiple(intake, SLOT_WAIT_S=HOUR, RESERVE_S=HOUR):
             self.work(concurrency=4)
             await until(lambda: self.ran.count("a") == self.ran.count("c") == 15)
         self.assertEqual((self.ran.count("b"), give_back.call_count), (2, 0))

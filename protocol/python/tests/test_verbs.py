@@ -161,22 +161,22 @@ class Verbs(WithWorker):
         queue, seen = self.queue, []
         sent = await queue.send("x", unique="k", delay=HOUR, keep=60)
 
-        async def look(which: Any) -> None:
+        async def check(which: Any) -> None:
             status = await queue.state(which)
             seen.append((status.state, status.attempt, status.consumer, status.progress, status.reason))
 
-        await look(sent)
+        await check(sent)
         self.assertTrue(await queue.run_now("k"))
-        await look(sent.id)
+        await check(sent.id)
         (job,) = await queue.get_many(1, wait=30, consumer="ann")
         await job.save({"page": 7})
-        await look("k")
+        await check("k")
         await job.reject("no ink")
-        await look(sent)
+        await check(sent)
         await queue.run_now(sent)
         await (await taken(queue)).ack(result=1)
-        await look(sent)
-        await look("k")
+        await check(sent)
+        await check("k")
         page = {"page": 7}
         self.assertEqual(seen[:3], [("Delayed", 0, "", None, ""), ("Waiting", 0, "", None, ""), ("Running", 1, "ann", page, "")])
         self.assertEqual([(one[0], *one[3:]) for one in seen[3:]], [("Dead", page, "no ink"), ("Done", None, ""), ("Gone", None, "")])
@@ -245,16 +245,16 @@ class Verbs(WithWorker):
                 ended.append(then)
 
         @self.t.task(queue=self.queue.name, name="task ")
-        def plain(job: trine.sync.Job) -> None:
+        def synchronous(job: trine.sync.Job) -> None:
             ended.append("begun")
             while not go_on.wait(0.01):
                 job.check()
 
         await task.send_many([("wait",), ("save",), ("return",), ("snooze",), ("fail",)])
-        sent, worker = await plain.send(), self.work()
+        sent, worker = await synchronous.send(), self.work()
         await self.outcomes(worker, 5)
         self.assertEqual((await self.outcomes(worker, 5), len(ended)), ({"cancelled": 5}, 6))
-        await plain.cancel(sent)
+        await synchronous.cancel(sent)
         await until(lambda: worker.metrics.samples['jobs_total{task="task ",outcome="cancelled"}'])
 
     async def test_a_snooze_uses_up_no_attempt(self) -> None:
@@ -506,7 +506,7 @@ class VerbsOnNodes(OnNodes, Verbs):
 
 
 class WithRefusals(unittest.IsolatedAsyncioTestCase):
-    """An older cluster, and grants that were enough for it."""
+    """An older cluster, and permissions that were enough for it."""
 
     async def connect(self, refuse: Any) -> tuple[Node, trine.Queue]:
         gets = [wire.Got(None, wire.Version(0, 0), "I", "MainMemory"), wire.Got(b"7", wire.Version(1, 0), "E", "LocalCache", RESULT)]
@@ -534,7 +534,7 @@ class WithRefusals(unittest.IsolatedAsyncioTestCase):
             with self.assertRaisesRegex(type(error), "too old for Submit|feature level 3"):
                 await queue.send("x", unique="k")
 
-    async def test_a_result_needs_no_new_grant_and_asks_once_for_one_that_it_lacks(self) -> None:
+    async def test_a_result_needs_no_new_permission_and_asks_once_for_one_that_it_lacks(self) -> None:
         for may_take, asked in ((True, 4), (False, 2)):
 
             def refuse(message: object, may_take: bool = may_take) -> object:

@@ -103,7 +103,7 @@ class Trial:
 
     async def _order(self, order: int) -> None:
         queue, is_early = self._queue, order % 2 == 0
-        body: dict[str, object] = {"task": "async" if order % 4 < 2 else "plain", "args": [order], "kwargs": {}}
+        body: dict[str, object] = {"task": "async" if order % 4 < 2 else "synchronous", "args": [order], "kwargs": {}}
         sent = self.sent[order] = await insistently(lambda: queue.send(body, dedup_id=str(order), delay=3600 if is_early else 0))
         if not is_early:
             while order not in self.record.read().waiting:

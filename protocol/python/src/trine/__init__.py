@@ -2,8 +2,8 @@
 
     t = trine.connect("node1,node2,node3")
 
-`trine.sync` has the same names without `await`, `trine.testing` the same without a server, `trine.wire` every command of the nodes, and
-`trine.errors` every error. `trine.fixture` has a real node for tests.
+`trine.sync` has the same names without `await`, `trine.wire` every command of the nodes, and `trine.errors` every error. For tests, the
+pytest fixture `trine_node` starts a real node: see `trine.fixture`.
 
 PYTEST_DONT_REWRITE keeps pytest from warning a program that has imported this package before it loads the plugin.
 """

@@ -105,7 +105,7 @@ class Trine:
         return self._schedules
 
     def cached(self, key: str, *, ttl: Duration = 0, lease: Duration = 30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
-        """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read near copies.
+        """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read it from the client-side cache.
 
         key: A format with the parameters that the result depends on, such as `"user:{user}"`. A tag has double braces.
         ttl: Time to live; 0 for no expiry. A full cache may evict a result earlier.
@@ -211,7 +211,7 @@ class Trine:
 
         queue: The queue.
         name: A name that stays when the function moves; by default its module and name.
-        timeout: The function is stopped after this time, which counts as a failure. A plain function costs its worker process then.
+        timeout: The function is stopped after this time, which counts as a failure. For a synchronous function, the worker process is replaced.
         keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
         options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes. `unique` is a
             format with parameters, such as `"digest:{user}"`.
@@ -293,7 +293,7 @@ class Trine:
         _check_parameters(around, "a middleware", "job", "task")
         generator: Any = around
         if not inspect.isgeneratorfunction(generator):
-            raise TypeError("a middleware is a plain `def` with one `yield`, where the task runs: no `async def` and no `contextmanager`")
+            raise TypeError("a middleware is a synchronous `def` with one `yield`, where the task runs: no `async def` and no `contextmanager`")
         self.program.middleware.append(generator)
         return around
 
@@ -363,13 +363,13 @@ def connect(
         `trine up`. Cache requests go to the first, and to another one while that fails.
     credentials: A token, or the secret that the nodes require; otherwise the variable TRINE_CREDENTIALS.
     credentials_file: A file with them; otherwise the variable TRINE_CREDENTIALS_FILE.
-    tls_dir: Connects with TLS. File or directory with this client's certificate and the cluster's authority, or with the authority alone; otherwise
+    tls_dir: Connects with TLS. File or directory with this client's certificate and the cluster's CA, or with the CA alone; otherwise
         the variable TRINE_TLS_DIR.
     name: A name for logs and metrics of the nodes.
     deadline: The longest time for a call, with all its retries.
     session_timeout: The cluster forgets a client that has died after this time.
     cache_any: Lets cache requests leave a single endpoint that is down for the nodes that it has listed. With several, they always fail over.
-    near_bytes: The most memory for near copies; 0 to keep none.
+    near_bytes: The most memory for the client-side cache; 0 turns it off.
     program: Tells the schedules of this program's `cron` from those of others; by default the top-level package of each task.
     """
     if near_bytes < 0:

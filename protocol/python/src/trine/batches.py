@@ -1,7 +1,7 @@
 """Writes and deletes keys with `WriteKeys`. On an older cluster, the older commands do what they can, and make no value evictable.
 
-Such a write leaves its node no copy, so any node may take it. One that uses a right to fill goes the way by which the right came, because
-that node counts the unused rights of an identity.
+Such a write leaves its node no copy, so any node may take it. One that uses a fill lease goes the way by which the lease came, because
+that node counts the unused fill leases of an identity.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ async def write_all(caller: Caller, writes: Sequence[KeyWrite], *, evictable: bo
 async def write_each(caller: Caller, writes: Iterable[KeyWrite], *, evictable: bool = False, anywhere: bool = False) -> list[wire.Version]:
     """Writes distinct keys. Raises the first error in the end, so that one refusal stops no other write.
 
-    anywhere: Applies to the older commands, and to a right to fill.
+    anywhere: Applies to the older commands, and to a fill lease.
     """
     parts = in_parts(writes, lambda write: len(getattr(write, "value", b"")), wire.MULTI_MAX, wire.MULTI_BYTES_MAX)
     results = [result for part in parts for result in await _write_or_halve(caller, part, evictable, anywhere)]
@@ -58,11 +58,11 @@ async def _write_or_halve(caller: Caller, part: Sequence[KeyWrite], evictable: b
     else:
         if not evictable:
             return results
-    refused = [place for place, result in enumerate(results) if isinstance(result, TooLarge)]
+    refused = [index for index, result in enumerate(results) if isinstance(result, TooLarge)]
     if len(part) > 1:
         for half in filter(None, (refused[: len(refused) // 2], refused[len(refused) // 2 :])):
-            for place, result in zip(half, await _write_or_halve(caller, [part[place] for place in half], evictable, anywhere)):
-                results[place] = result
+            for index, result in zip(half, await _write_or_halve(caller, [part[index] for index in half], evictable, anywhere)):
+                results[index] = result
     return results
 
 
@@ -73,10 +73,10 @@ async def _write_part(caller: Caller, part: Sequence[KeyWrite], evictable: bool,
         return await _write_on_older_cluster(caller, part, anywhere)
     results = _results(written.results)
     # If no write was done, the request fails as a whole, and the call has repeated it until its deadline.
-    again = [place for place, result in enumerate(results) if isinstance(result, NotDone)]
+    again = [index for index, result in enumerate(results) if isinstance(result, NotDone)]
     if 0 < len(again) < len(part):
-        for place, result in zip(again, await _write_part(caller, [part[place] for place in again], evictable, anywhere)):
-            results[place] = result
+        for index, result in zip(again, await _write_part(caller, [part[index] for index in again], evictable, anywhere)):
+            results[index] = result
     return results
 
 

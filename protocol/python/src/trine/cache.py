@@ -254,7 +254,7 @@ class Cache:
 
 
 async def claim_fill(caller: Caller, key: str, lease_ms: int, anywhere: bool = False) -> wire.Filling:
-    """The value, or the token of the right to fill the key."""
+    """The value, or the token of a fill lease for the key."""
     until = time.monotonic() + lease_ms / 1000 + caller.deadline_s
 
     def late(filling: wire.Filling) -> None:
@@ -271,7 +271,7 @@ async def claim_fill(caller: Caller, key: str, lease_ms: int, anywhere: bool = F
 
 
 async def finish_fill(caller: Caller, put: wire.Put, evictable: bool, anywhere: bool = False) -> None:
-    """Uses the right to fill, or passes it on and raises the error."""
+    """Uses the fill lease, or passes it on and raises the error."""
     try:
         if len(put.value) > wire.VALUE_BYTES_MAX:
             raise TooLarge(f"the value has {len(put.value)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
@@ -287,7 +287,7 @@ async def finish_fill(caller: Caller, put: wire.Put, evictable: bool, anywhere: 
 
 
 def abandon_fill(caller: Caller, key: str, anywhere: bool = False) -> None:
-    """Passes the right to fill on. Any write ends that right, and this one changes nothing."""
+    """Passes the fill lease on. Any write ends that lease, and this one changes nothing."""
 
     async def write() -> None:
         with suppress(TrineError):

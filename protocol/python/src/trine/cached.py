@@ -3,8 +3,8 @@
     @t.cached("user:{user}", ttl=600)
     async def profile(user: int) -> Profile: ...
 
-A call reads the near copy of its key. If the key does not exist, one caller in the cluster runs the function. An invalidation ends that
-caller's right to fill the key, so a result that was computed before it is not stored after it.
+A call reads its key from the client-side cache. If the key does not exist, one caller in the cluster runs the function. An
+invalidation ends that caller's fill lease, so a result that was computed before it is not stored after it.
 
 Any node serves these keys, and each write waits for a majority, so a function goes on when a node is away. A full cache may evict the results.
 """
@@ -48,7 +48,7 @@ class Cached(Generic[P, R]):
         self._calls = Calls(function)
         self._is_async = inspect.iscoroutinefunction(function)
         parameters = self._calls.signature.parameters
-        self._is_plain = all(parameter.kind is parameter.POSITIONAL_OR_KEYWORD for parameter in parameters.values())
+        self._is_positional = all(parameter.kind is parameter.POSITIONAL_OR_KEYWORD for parameter in parameters.values())
         self._names = tuple(parameters)
         self._keys = Keys(key, self._calls.key_kinds)
         self._has_warned = False
@@ -66,7 +66,7 @@ class Cached(Generic[P, R]):
         """The cache key for these arguments."""
         if self._owner and not (args and isinstance(args[0], self._owner)):
             raise TypeError("`cached` binds no method: let the method call a cached function with the fields that the result depends on")
-        if self._is_plain and not kwargs and len(args) == len(self._names):  # `bind` takes longer than a hit
+        if self._is_positional and not kwargs and len(args) == len(self._names):  # `bind` takes longer than a hit
             return self._keys.of(dict(zip(self._names, args)))
         bound = self._calls.signature.bind(*args, **kwargs)
         bound.apply_defaults()
@@ -139,7 +139,7 @@ class Cached(Generic[P, R]):
         return await claim_fill(self._caller, key, self._lease_ms, anywhere=True)
 
     async def _store(self, key: str, stored: bytes | None, token: int) -> None:
-        """Uses the right to fill, or passes it on. The caller has its result in either case."""
+        """Uses the fill lease, or passes it on. The caller has its result in either case."""
         if token and stored is None:
             abandon_fill(self._caller, key, anywhere=True)
         elif token and stored is not None:

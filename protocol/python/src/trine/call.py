@@ -50,7 +50,7 @@ from .errors import (
     Unreachable,
     WaitCancelled,
 )
-from .order import Place
+from .order import Ticket
 from .requests import group_of, wait_ms_of, writes_of
 from .routes import Backoff, Endpoint
 from .session import Session
@@ -138,7 +138,7 @@ class Call:
         self.sequence = self.hops = 0
         self.maybe_done = False
         self.backoff: Backoff | None = None
-        self.place: Place | None = None
+        self.ticket: Ticket | None = None
 
     async def run(self, within_s: float, anywhere: bool) -> Any:
         self.until = time.monotonic() + within_s
@@ -159,12 +159,12 @@ class Call:
             handover = self.client.handovers.get(self.group)
             if handover and not await handover.turn(self.remaining_s()):
                 raise NotLeader("the time ended during the change to a new leader")
-            self.place = Place(self.client.lines, enqueue.queue)
-        place = self.place
+            self.ticket = Ticket(self.client.lines, enqueue.queue)
+        ticket = self.ticket
         try:
             while True:
-                if place and place.must_wait:
-                    await place.turn(self.until)
+                if ticket and ticket.must_wait:
+                    await ticket.turn(self.until)
                 target = self.target()
                 try:
                     return await self.attempt(target)
@@ -173,13 +173,13 @@ class Call:
                     self.maybe_done = self.maybe_done or may_be_done(failure)
                     await self.prepare(verdict, target, failure)
         except TrineError as error:
-            if place:
-                place.may_be_in = isinstance(error, Unknown)
+            if ticket:
+                ticket.may_be_in = isinstance(error, Unknown)
             raise
         finally:
             self.free()
-            if place:
-                place.leave()
+            if ticket:
+                ticket.leave()
             else:
                 for write in writes_of(request) if type(request) is wire.WriteKeys else (request,):
                     if type(write) is wire.Put and write.fill:
@@ -195,8 +195,8 @@ class Call:
             # No attempt was executed, and each further one under this sequence would get the same error.
             self.free()
             self.maybe_done, failure = False, Failure("answered", type(error)(error.message, error.retry_after_ms))
-            if self.place:
-                self.place.refused(failure.error)
+            if self.ticket:
+                self.ticket.refused(failure.error)
         if self.cache and self.roams and may_be_of_another_node(failure):
             await self.client.routes.check_others(target, self.remaining_s())
         # Also if this call ends here, the next one should go elsewhere.

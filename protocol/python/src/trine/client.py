@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 A = TypeVar("A")
 
 FOREVER_S = 10 * 365 * 86_400.0
-# Time between two looks at the list of nodes, by which even an idle client follows nodes that move one after the other.
+# Time between two polls of the list of nodes, by which even an idle client follows nodes that move one after the other.
 FOLLOW_S = 5.0
 # Number of connections in which a load balancer has to lead to a node that takes part.
 BALANCER_ATTEMPTS_MAX = 8
@@ -53,7 +53,7 @@ class Settings(NamedTuple):
 
 
 class Caller(ABC):
-    """The part of a client that the everyday objects need. `trine.testing` has one without a server."""
+    """The part of a client that the everyday objects need. The deprecated `trine.testing` has one without a server."""
 
     has_several_endpoints = False
 
@@ -176,7 +176,7 @@ class Client(Caller):
         return (await self.start()).groups
 
     async def link(self) -> Link | None:
-        """The connection for near copies, unless it cannot be opened now."""
+        """The connection for the client-side cache, unless it cannot be opened now."""
         await self.start()
         return await self._linker.link()
 

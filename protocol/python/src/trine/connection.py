@@ -97,7 +97,7 @@ class Connection(asyncio.BufferedProtocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._pending: dict[int, _Pending] = {}
-        # The rights to fill that this connection has brought, by key and token, and the end of each.
+        # The fill leases that this connection has brought, by key and token, and the end of each.
         self.fills: dict[tuple[str, int], float] = {}
         self._next = 1
         self._pack = packer()
@@ -181,7 +181,7 @@ class Connection(asyncio.BufferedProtocol):
                 self._send(frame)
             answer: asyncio.Future[A] = self._loop.create_future()
             self._pending[identity] = _Pending(request, answer, late, until)
-            self._watch = self._watch or self._loop.call_later(SILENCE_S, self._look)
+            self._watch = self._watch or self._loop.call_later(SILENCE_S, self._check_silence)
             if until < self._timer_at:
                 self._set_timer(until)
             try:
@@ -231,7 +231,7 @@ class Connection(asyncio.BufferedProtocol):
         if self._transport and not self._transport.is_closing() and not self._is_half_closed:
             self._transport.write(frames)
 
-    def _look(self) -> None:
+    def _check_silence(self) -> None:
         """Counts turns and not time, as the program may have blocked the event loop meanwhile."""
         self._watch = None
         if self.lost or not (self._pending or self._room.is_paused) or self._is_half_closed:
@@ -245,7 +245,7 @@ class Connection(asyncio.BufferedProtocol):
             return
         if self._silences > 1:
             self._write(pack(wire.PING, 0))
-        self._watch = self._loop.call_later(SILENCE_S, self._look)
+        self._watch = self._loop.call_later(SILENCE_S, self._check_silence)
 
     # The callbacks of asyncio.
 
@@ -354,7 +354,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def note_fill(self, key: str, token: int, lease_s: float) -> None:
         now = time.monotonic()
-        self.fills = {right: until for right, until in self.fills.items() if now < until}
+        self.fills = {lease: until for lease, until in self.fills.items() if now < until}
         self.fills[key, token] = now + lease_s
 
     @property
@@ -365,7 +365,7 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def holds_fill(self) -> bool:
-        """Whether a caller has a right to fill that would end with this connection."""
+        """Whether a caller has a fill lease that would end with this connection."""
         return time.monotonic() < max(self.fills.values(), default=0.0)
 
     @property

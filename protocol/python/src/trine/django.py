@@ -2,10 +2,10 @@
 
     CACHES = {"default": {"BACKEND": "trine.django.TrineCache", "LOCATION": "node1,node2,node3"}}
 
-Reads come from near copies. Every write waits for a majority and may go to any node, so that a site outlives the loss of one.
+Reads come from the client-side cache. Every write waits for a majority and may go to any node, so that a site outlives the loss of one.
 A full cache may evict the values, except counters: after an addition or a `touch`, an integer is not evictable.
 
-Values are pickled, except for integers, which the cluster adds to. Its addition makes a missing key, without expiry, where Django demands
+Values are pickled, except for integers, which the cluster adds to. Its addition makes a missing key, without expiry, where Django requires
 an error. So an integer is stored with `BIAS` on top: a number without it is an orphan, made by an `incr` whose key had just gone, and counts
 as absent.
 """

@@ -16,8 +16,8 @@ from .permits import Permits
 
 # The longest time for which enqueues are held. They also keep three quarters of their deadline.
 HELD_S_MAX = 1.0
-# Time between two looks at the enqueues in flight. A signal would cost every enqueue something.
-LOOK_S = 0.001
+# Time between two polls of the enqueues in flight. A signal would cost every enqueue something.
+POLL_S = 0.001
 # The time after a handover that has failed in which no other begins.
 RETRY_S = 5.0
 
@@ -34,9 +34,9 @@ class Handover:
         now = time.monotonic()
         if not self._gate.is_paused and now >= self._retry_at:
             self._gate.pause()
-            self._look(follow, now + min(HELD_S_MAX, deadline_s / 4))
+            self._poll(follow, now + min(HELD_S_MAX, deadline_s / 4))
 
-    def _look(self, follow: Callable[[], bool], until: float) -> None:
+    def _poll(self, follow: Callable[[], bool], until: float) -> None:
         now = time.monotonic()
         if follow():
             self._gate.resume()
@@ -44,7 +44,7 @@ class Handover:
             self._retry_at = now + RETRY_S
             self._gate.resume()
         else:
-            asyncio.get_running_loop().call_later(LOOK_S, self._look, follow, until)
+            asyncio.get_running_loop().call_later(POLL_S, self._poll, follow, until)
 
     async def turn(self, within_s: float) -> bool:
         """Returns whether the enqueue may be sent, or else its time is over."""

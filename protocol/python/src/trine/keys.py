@@ -70,7 +70,7 @@ class Field:
         classes = [cls for cls in TEXTS if kind.admitting(cls) or (cls is int and kind.admitting(float))]
         if str not in classes and NONE not in classes:
             classes.insert(0, NONE)
-        rivals = {cls: classes[:place] for place, cls in enumerate(classes)}
+        rivals = {cls: classes[:index] for index, cls in enumerate(classes)}
         if sole := kind.sole:
             rivals.setdefault(sole.made, classes)
             if self._end and self._end in OWN_CHARACTERS.get(sole.cls, ""):
@@ -116,10 +116,10 @@ class Keys:
     def __init__(self, key: str, kinds: Mapping[str, Kind], bytes_max: int = wire.KEY_BYTES_MAX) -> None:
         self._last, self._parts, self._bytes_max = "", list[tuple[str, Field]](), bytes_max
         parsed = list(_FORMATTER.parse(key))
-        for place, (literal, path, spec, conversion) in enumerate(parsed):
+        for index, (literal, path, spec, conversion) in enumerate(parsed):
             self._last += literal
             if path is not None:
-                end = parsed[place + 1][0][:1] if place + 1 < len(parsed) else None
+                end = parsed[index + 1][0][:1] if index + 1 < len(parsed) else None
                 field = Field(path, conversion, spec or "", end, kinds, is_all=len(parsed) == 1 and not literal)
                 if field.name not in kinds:
                     raise ValueError(f"the key {key!r} names {{{path}}}, but the parameters are {list(kinds)}; write a tag as {{{{tag}}}}")
@@ -130,7 +130,7 @@ class Keys:
         key = "".join([literal + field.text(arguments) for literal, field in self._parts]) + self._last
         if 4 * len(key) <= self._bytes_max or len(key.encode()) <= self._bytes_max:
             return key
-        # Its start stays, for tags, grants and `delete_prefix`.
+        # Its start stays, for tags, permissions and `delete_prefix`.
         end = f"{QUOTE}#{_digest(key)})"
         return key.encode()[: self._bytes_max - len(end)].decode(errors="ignore") + end
 

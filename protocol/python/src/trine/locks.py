@@ -218,8 +218,8 @@ class Lock:
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         # The newest of this task. An exit stack may be closed by another one.
-        places = [place for place, (name, _) in enumerate(self._held) if name == owner()]
-        _, held = self._held.pop(places[-1] if places else -1)
+        indexes = [index for index, (name, _) in enumerate(self._held) if name == owner()]
+        _, held = self._held.pop(indexes[-1] if indexes else -1)
         grant = held.grant
         if not grant.is_over:
             assert grant.guard

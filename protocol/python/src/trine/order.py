@@ -36,8 +36,8 @@ class Line:
             self.queued[min(self.queued)].set()
 
 
-class Place:
-    """The place of one enqueue, until `leave`."""
+class Ticket:
+    """The position of one enqueue in its line, until `leave`."""
 
     def __init__(self, lines: dict[str, Line], queue: str) -> None:
         self._lines, self._queue = lines, queue

@@ -34,7 +34,7 @@ FAILOVER_WAIT_S_MAX, FAILOVER_WAITS = 0.1, 64
 AVOID_S = 30.0
 # How long a connection is kept at least, so that a cluster without a leader does not get a new one with each request.
 KEPT_S = 1.0
-# Time between two looks at the status of a node that is avoided.
+# Time between two polls of the status of a node that is avoided.
 RETURN_S = 1.0
 # The longest wait for another node to show that it is alive.
 DOUBT_S = 1.0
@@ -74,7 +74,7 @@ class Endpoint:
         self._opened = 0.0
         self._retired: list[Connection] = []
         self._returning: asyncio.Task[None] | None = None
-        self._looked_at = 0.0
+        self._probed_at = 0.0
         self.is_in_doubt = False
         self.avoided_at = 0.0
         """When it last failed, or 0 if its status has said since that it is ready."""
@@ -86,7 +86,7 @@ class Endpoint:
     def avoid(self) -> None:
         now = time.monotonic()
         if not self.is_avoided:
-            self._looked_at = now
+            self._probed_at = now
         self.avoided_at = now
 
     @property
@@ -132,14 +132,14 @@ class Endpoint:
 
     def try_again(self) -> None:
         """Finds out in the background whether a node that is avoided is ready again."""
-        if self.is_avoided and time.monotonic() >= self._looked_at + RETURN_S and (self._returning is None or self._returning.done()):
-            self._looked_at = time.monotonic()
-            self._returning = asyncio.get_running_loop().create_task(self._look())
+        if self.is_avoided and time.monotonic() >= self._probed_at + RETURN_S and (self._returning is None or self._returning.done()):
+            self._probed_at = time.monotonic()
+            self._returning = asyncio.get_running_loop().create_task(self._probe())
 
     def doubt(self) -> asyncio.Task[None]:
         """Keeps cache requests away until the node has answered, or is found gone."""
         if self._returning is None or self._returning.done():
-            self._returning = asyncio.get_running_loop().create_task(self._look())
+            self._returning = asyncio.get_running_loop().create_task(self._probe())
         self.is_in_doubt = True
         self._returning.add_done_callback(self._end_doubt)
         return self._returning
@@ -147,7 +147,7 @@ class Endpoint:
     def _end_doubt(self, _: object) -> None:
         self.is_in_doubt = False
 
-    async def _look(self) -> None:
+    async def _probe(self) -> None:
         within_s = wire.HANDSHAKE_MS_MAX / 1000
         with suppress(TrineError, Failure):
             connection = await self.connection(within_s)
@@ -171,7 +171,7 @@ class Endpoint:
 
     async def leave(self, within_s: float) -> None:
         """Ends the connection if nobody waits for its answers any more, so that the node gives nothing to those who have gone.
-        A right to fill keeps it open. What the node still gives then goes back.
+        A fill lease keeps it open. What the node still gives then goes back.
         """
         if self.latest and self.latest.is_abandoned and not self.latest.holds_fill:
             await self.close(within_s)
@@ -299,8 +299,8 @@ class Routes:
         if refusing.is_avoided:
             return
         refusing.avoid()
-        if looks := [other.doubt() for other in self.configured if not other.is_avoided]:
-            await asyncio.wait(looks, timeout=min(within_s / 2, DOUBT_S), return_when=asyncio.FIRST_COMPLETED)
+        if probes := [other.doubt() for other in self.configured if not other.is_avoided]:
+            await asyncio.wait(probes, timeout=min(within_s / 2, DOUBT_S), return_when=asyncio.FIRST_COMPLETED)
 
     def serving(self, chosen: Endpoint) -> Endpoint:
         """The chosen node or, while that is avoided, the one whose last failure is longest ago."""
@@ -336,7 +336,7 @@ class Routes:
             self.for_waits(endpoint, kind).retire(at_once=at_once)
 
     def end_fill(self, key: str, token: int) -> None:
-        """A right to fill is used, and keeps its connection open no longer."""
+        """A fill lease is used, and keeps its connection open no longer."""
         for endpoint in self._waits.values():
             endpoint.end_fill(key, token)
 
@@ -346,14 +346,14 @@ class Routes:
 
     @property
     def preferred(self) -> Endpoint:
-        configured = self.configured[self._preferred_place()]
+        configured = self.configured[self._preferred_index()]
         return self._stand_in if self._stand_in and configured.is_gone else configured
 
-    def _preferred_place(self) -> int:
+    def _preferred_index(self) -> int:
         """Moves the preference past the endpoints that are gone, unless all are."""
         count = len(self.configured)
-        places = ((self._preferred + step) % count for step in range(count))
-        self._preferred = next((place for place in places if not self.configured[place].is_gone), self._preferred % count)
+        indexes = ((self._preferred + step) % count for step in range(count))
+        self._preferred = next((index for index in indexes if not self.configured[index].is_gone), self._preferred % count)
         return self._preferred
 
     def leader(self, group: int | None) -> Endpoint | None:

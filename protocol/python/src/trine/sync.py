@@ -406,7 +406,7 @@ class Job(Twin):
         return answer
 
     def gather(self, *branches: Awaitable[Any] | Callable[[], Any], return_exceptions: bool=False) -> list[Any]:
-        """`asyncio.gather` for branches that may wait: the job is suspended once each has ended or waits. A plain task gives functions
+        """`asyncio.gather` for branches that may wait: the job is suspended once each has ended or waits. A synchronous task gives functions
         without parameters, which run one after the other, each until it waits.
         """
         answer: list[Any] = self._it._steps.gather_here(branches, return_exceptions)  # noqa: SLF001
@@ -536,7 +536,7 @@ class Queue(Twin):
 
         sent: What `send` returned, its `id`, or the unique key of an unfinished job. An id counts within one partition: ask
             `t.queue(sent.queue)` for it.
-        timeout: The longest wait; 0 to look once, None for no limit.
+        timeout: The longest wait; 0 to poll once, None for no limit.
         """
         answer: Any = self._wait(self._it.result(sent, timeout=timeout))
         return answer
@@ -792,7 +792,7 @@ class Task(Twin, Generic[C, P, R]):
         return answer
 
     def cancel(self, sent: Which) -> bool:
-        """Removes a job, like `Queue.cancel`. A worker that runs it cancels an async function; `job.check()` tells a plain one."""
+        """Removes a job, like `Queue.cancel`. A worker that runs it cancels an async function; `job.check()` tells a synchronous one."""
         answer: bool = self._wait(self._it.cancel(sent))
         return answer
 
@@ -952,7 +952,7 @@ class Trine(Twin):
         return answer
 
     def cached(self, key: str, *, ttl: Duration=0, lease: Duration=30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
-        """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read near copies.
+        """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read it from the client-side cache.
 
         key: A format with the parameters that the result depends on, such as `"user:{user}"`. A tag has double braces.
         ttl: Time to live; 0 for no expiry. A full cache may evict a result earlier.
@@ -1025,7 +1025,7 @@ class Trine(Twin):
 
         queue: The queue.
         name: A name that stays when the function moves; by default its module and name.
-        timeout: The function is stopped after this time, which counts as a failure. A plain function costs its worker process then.
+        timeout: The function is stopped after this time, which counts as a failure. For a synchronous function, the worker process is replaced.
         keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
         options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes. `unique` is a
             format with parameters, such as `"digest:{user}"`.
@@ -1111,13 +1111,13 @@ def connect(
         `trine up`. Cache requests go to the first, and to another one while that fails.
     credentials: A token, or the secret that the nodes require; otherwise the variable TRINE_CREDENTIALS.
     credentials_file: A file with them; otherwise the variable TRINE_CREDENTIALS_FILE.
-    tls_dir: Connects with TLS. File or directory with this client's certificate and the cluster's authority, or with the authority alone; otherwise
+    tls_dir: Connects with TLS. File or directory with this client's certificate and the cluster's CA, or with the CA alone; otherwise
         the variable TRINE_TLS_DIR.
     name: A name for logs and metrics of the nodes.
     deadline: The longest time for a call, with all its retries.
     session_timeout: The cluster forgets a client that has died after this time.
     cache_any: Lets cache requests leave a single endpoint that is down for the nodes that it has listed. With several, they always fail over.
-    near_bytes: The most memory for near copies; 0 to keep none.
+    near_bytes: The most memory for the client-side cache; 0 turns it off.
     program: Tells the schedules of this program's `cron` from those of others; by default the top-level package of each task.
     """
     return Trine(app.connect(endpoints, credentials=credentials, credentials_file=credentials_file, tls_dir=tls_dir, name=name, deadline=deadline, session_timeout=session_timeout, cache_any=cache_any, near_bytes=near_bytes, program=program))

@@ -5,7 +5,7 @@
 
     await digest.send(7)                          # typed: digest.send("7") is an error
     await digest.options(delay=60).send(7)
-    await digest(trine.testing.job(), 7)          # still the function itself
+    await digest(job, 7)                          # still the function itself
 
 A function whose first parameter is a `Job` gets the job. The message is JSON: the name of the task, and its arguments.
 """
@@ -217,7 +217,7 @@ class Task(Generic[C, P, R]):
         return await self._queue.state(sent)
 
     async def cancel(self, sent: Which) -> bool:
-        """Removes a job, like `Queue.cancel`. A worker that runs it cancels an async function; `job.check()` tells a plain one."""
+        """Removes a job, like `Queue.cancel`. A worker that runs it cancels an async function; `job.check()` tells a synchronous one."""
         return await self._queue.cancel(sent)
 
     async def run_now(self, sent: Which) -> bool:

@@ -1,6 +1,6 @@
 """TLS: the files with the certificates, and whom a certificate names.
 
-    files --> Tls.latest --> context --> handshake: did an authority of ours sign it, and is it valid now?
+    files --> Tls.latest --> context --> handshake: did one of our CAs sign it, and is it valid now?
                                              |
                                              v
                                          Identity.judge: is it a node of this cluster?
@@ -25,7 +25,7 @@ from .saved import pem
 
 log = logging.getLogger("trine.tls")
 
-# `internal` belongs to nobody, so no public authority signs for it.
+# `internal` belongs to nobody, so no public CA signs for it.
 DOMAIN = "trine.internal"
 # Far more than any chain has, so that a wrong path is noticed.
 FILE_BYTES_MAX = 1024 * 1024
@@ -73,7 +73,7 @@ class Loaded(NamedTuple):
 
 
 class Tls:
-    """The certificates of a client: a file of `trine cert client`, a directory with `tls.crt`, `tls.key` and `ca.crt`, or the authority's
+    """The certificates of a client: a file of `trine cert client`, a directory with `tls.crt`, `tls.key` and `ca.crt`, or the CA's
     certificate alone, which checks the nodes and proves nothing.
     """
 
@@ -94,13 +94,13 @@ class Tls:
     def explain(self, error: ssl.SSLCertVerificationError) -> str:
         """Why the certificate of a node was refused, and what would be right."""
         if error.verify_code == _ENDED:
-            return "the node's certificate has ended, or that of an authority in its chain: `trine cert show` says which"
+            return "the node's certificate has ended, or that of a CA in its chain: `trine cert show` says which"
         if error.verify_code == _BEGINS_LATER:
             return "the node's certificate is not valid yet: is a clock wrong?"
         if error.verify_code == _PURPOSE:
             return "the node's certificate is not made for accepting connections (server authentication)"
         if error.verify_code in _UNTRUSTED:
-            return f"the node's certificate is not signed by an authority in {self.path}: take the files of the cluster that is meant"
+            return f"the node's certificate is not signed by a CA in {self.path}: take the files of the cluster that is meant"
         return f"the node's certificate is not valid: {error.verify_message}"
 
 
@@ -116,7 +116,7 @@ def judge(shown: Any, own: Identity | None) -> None:
 
 
 def _files(path: Path) -> tuple[Path, ...]:
-    """One file with everything, or those with the authority, the certificate and its key."""
+    """One file with everything, or those with the CA, the certificate and its key."""
     if not path.is_dir():
         return (path,)
     if (path / "ca.crt").exists():
@@ -147,23 +147,23 @@ def _load(path: Path) -> Loaded:
     try:
         texts = [pem(content) for content in contents]
         first, *others = [[(_Certificate.read(ssl.PEM_cert_to_DER_cert(one.decode("ascii"))), one) for one in _PEM.findall(text)] for text in texts]
-        # In a file for everything, the authority is the one that has signed itself.
+        # In a file for everything, the CA is the one that has signed itself.
         apart = files[0].name == "ca.crt"
-        authorities = [one for certificate, one in first if apart or certificate.is_root]
+        ca_certificates = [one for certificate, one in first if apart or certificate.is_root]
         shown = others[0] if others else [] if apart else first
-        chain = [certificate for certificate, _ in shown if not certificate.is_authority]
-        if not authorities:
-            raise ValueError("there is no certificate of an authority")
+        chain = [certificate for certificate, _ in shown if not certificate.is_ca]
+        if not ca_certificates:
+            raise ValueError("there is no CA certificate")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False  # `judge` checks the names of node and cluster
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        # An authority is trusted for itself, also if another one has signed it.
+        # A CA is trusted for itself, also if another one has signed it.
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        context.load_verify_locations(cadata=b"\n".join(authorities).decode("ascii"))
+        context.load_verify_locations(cadata=b"\n".join(ca_certificates).decode("ascii"))
         if chain:
             _show(context, files[-2:], contents[-2:])
         elif others or (not apart and _KEY in texts[0]):
-            _check_authority([certificate for certificate, _ in shown], files[-2:], contents[-2:])
+            _check_no_identity([certificate for certificate, _ in shown], files[-2:], contents[-2:])
     except (ssl.SSLError, ValueError, IndexError) as error:
         raise ValueError(f"{path}: {error if type(error) is ValueError else f'a certificate cannot be read: {error}'}") from error
     return Loaded(contents, context, Identity.of(chain[0].names) if chain else None)
@@ -184,8 +184,8 @@ def _show(context: ssl.SSLContext, files: tuple[Path, ...], contents: tuple[byte
         raise ValueError(f"certificate and key cannot be used: {why} ({error})") from error
 
 
-def _check_authority(shown: list[_Certificate], files: tuple[Path, ...], contents: tuple[bytes, ...]) -> None:
-    """Files with a part of an identity are an error, or their client would be taken for anyone. An authority's own key is no such part."""
+def _check_no_identity(shown: list[_Certificate], files: tuple[Path, ...], contents: tuple[bytes, ...]) -> None:
+    """Files with a part of an identity are an error, or their client would be taken for anyone. A CA's own key is no such part."""
     if shown and shown[0].is_root:
         with contextlib.suppress(ValueError):
             return _show(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), files, contents)
@@ -196,7 +196,7 @@ class _Certificate(NamedTuple):
     """The facts that `ssl` does not tell about a certificate of one's own."""
 
     names: list[str]
-    is_authority: bool
+    is_ca: bool
     is_root: bool
 
     @classmethod
@@ -204,7 +204,7 @@ class _Certificate(NamedTuple):
         """Takes the fields out of RFC 5280, section 4.1: version, serial, algorithm, issuer, validity, subject, key and extensions."""
         body = _parts(_parts(_parts(der)[0][1])[0][1])
         fields = [content for tag, content in body if tag != _VERSION]
-        names, is_authority = [], False
+        names, is_ca = [], False
         for extension in (part for tag, content in body if tag == _EXTENSIONS for part in _parts(_parts(content)[0][1])):
             parts = _parts(extension[1])
             # Other extensions need not be lists: a key identifier is random bytes.
@@ -213,8 +213,8 @@ class _Certificate(NamedTuple):
             if parts[0][1] == _ALTERNATIVE_NAMES:
                 names = [content.decode("ascii") for tag, content in inside if tag == _DNS_NAME]
             if parts[0][1] == _BASIC_CONSTRAINTS:
-                is_authority = bool(inside) and inside[0][0] == _BOOLEAN and inside[0][1] != b"\0"
-        return cls(names, is_authority, is_authority and fields[2] == fields[4])
+                is_ca = bool(inside) and inside[0][0] == _BOOLEAN and inside[0][1] != b"\0"
+        return cls(names, is_ca, is_ca and fields[2] == fields[4])
 
 
 def _parts(der: bytes) -> list[tuple[int, bytes]]:

@@ -1,7 +1,7 @@
 """Calls a function after the commit of Django's or SQLAlchemy's transaction, and never if that or a savepoint around the call rolls back.
 
 After a failed statement whose error the program has caught, Postgres answers COMMIT with a rollback and no error. Both frameworks take
-that for a commit, so this module looks first.
+that for a commit, so this module checks first.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def _report(unsent: list[Unsent]) -> None:
 
 
 class Hook(NamedTuple):
-    """Both functions keep work for the commit: one in plain code, and one in async code."""
+    """Both functions keep work for the commit: one in synchronous code, and one in async code."""
 
     add: Callable[[Work], None]
     aadd: Callable[[Work], Awaitable[None]]

@@ -43,7 +43,7 @@ class Connections(OnMemory):
         self.addAsyncCleanup(asyncio.wait_for, asyncio.create_task(worker.run()), 20)
         self.addCleanup(worker.stop)
 
-    async def test_a_plain_task_gets_a_new_connection(self) -> None:
+    async def test_a_synchronous_task_gets_a_new_connection(self) -> None:
         task = self.t.task(name="task", keep=60, max_deliveries=1)(self.query)
         self.work()
         for drop in (True, False):

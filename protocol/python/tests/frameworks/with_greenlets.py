@@ -64,12 +64,12 @@ class Greenlets(OnNodes):
                 ended = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
                 self.assertEqual((ended.returncode, ended.stderr.count("Traceback")), (0, 0), ended.stderr)
 
-    def test_a_worker_refuses_plain_functions_by_the_name_of_the_library(self) -> None:
-        program = "import trine\nt = trine.connect()\n@t.task(queue='greenlets')\ndef plain(): ...\n"
+    def test_a_worker_refuses_synchronous_functions_by_the_name_of_the_library(self) -> None:
+        program = "import trine\nt = trine.connect()\n@t.task(queue='greenlets')\ndef synchronous(): ...\n"
         for name, start in (("gevent", GEVENT), ("eventlet", EVENTLET)):
             with self.subTest(name), tempfile.TemporaryDirectory() as folder:
                 Path(folder, "app.py").write_text(start + program, encoding="utf-8")
                 command = [sys.executable, "-B", "-m", "trine.worker", "app:t", "--endpoints", ADDRESSES]
                 ended = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=120, check=False)
                 self.assertEqual(ended.returncode, 1, ended.stderr)
-                self.assertIn(f"{name} has patched this process, so app:plain", ended.stderr)
+                self.assertIn(f"{name} has patched this process, so app:synchronous", ended.stderr)

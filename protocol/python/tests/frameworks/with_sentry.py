@@ -30,8 +30,8 @@ import asyncio, os, threading
 
 QUEUE, both, arrived = os.environ["TEST_QUEUE"], threading.Barrier(2), []
 
-@t.task(queue=QUEUE, name="plain", max_deliveries=1)
-def plain(user):
+@t.task(queue=QUEUE, name="synchronous", max_deliveries=1)
+def synchronous(user):
     sentry_sdk.set_tag("user", user)
     both.wait()
     raise ValueError(user)
@@ -88,7 +88,7 @@ class Sentry(WithWorkers):
             process = await self.start(program="app:t", folder=Path(folder.name))
         await send("snoozes")
         await self.log(process, "snoozed")
-        calls = [("plain", "ann"), ("plain", "bob"), ("async", "cyd"), ("async", "dan")]
+        calls = [("synchronous", "ann"), ("synchronous", "bob"), ("async", "cyd"), ("async", "dan")]
         for call in calls:
             await send(*call)
         await until(lambda: len(events) >= 8)
@@ -97,5 +97,5 @@ class Sentry(WithWorkers):
         raised = [(event["tags"]["task"], event["tags"]["user"], event["exception"]["values"][-1]["value"]) for event in events if "exception" in event]
         self.assertCountEqual(raised, [(task, user, user) for task, user in calls])
         dead = [event for event in events if event["level"] == "fatal"]
-        self.assertCountEqual([event["message"] for event in dead], [f"{task} is dead" for task in ("plain", "plain", "async", "async", "crashes")])
+        self.assertCountEqual([event["message"] for event in dead], [f"{task} is dead" for task in ("synchronous", "synchronous", "async", "async", "crashes")])
         self.assertIn("ProcessDied: the process exited with code 3", dead[-1]["extra"]["error"])

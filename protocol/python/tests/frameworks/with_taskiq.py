@@ -70,7 +70,7 @@ class Taskiq(OnNodes):
 
     async def test_a_worker_outlasts_an_outage_but_not_a_refusal(self) -> None:
         await self.queue.send("x")
-        answers = [errors.Unreachable("away"), [await taken(self.queue)], errors.Forbidden("no grant")]
+        answers = [errors.Unreachable("away"), [await taken(self.queue)], errors.Forbidden("no permission")]
         messages = self.broker.listen()
         with patch("trine.Queue.get_many", side_effect=answers), self.assertLogs("trine.taskiq"):
             self.assertEqual((await anext(messages)).data, b"x")

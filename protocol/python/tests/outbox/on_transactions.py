@@ -71,7 +71,7 @@ async def async_story(send: Callable[[str], Any], begin: Callable[[], Any], save
 class WithDrivers(WithDatabase):
     def setUp(self) -> None:
         super().setUp()
-        self.plain = trine.sync.connect().task(queue="q", name="note")(note)
+        self.synchronous = trine.sync.connect().task(queue="q", name="note")(note)
         self.engine = sqlalchemy.create_engine(self.url.replace("://", "+psycopg://"))
         self.addCleanup(self.engine.dispose)
         if not django.conf.settings.configured:
@@ -96,14 +96,14 @@ class Via(WithDrivers):
 
     def test_psycopg(self) -> None:
         connection = self.connect(cursor_factory=psycopg.RawCursor)
-        story(self.plain.options(via=connection).send, connection.transaction, connection.transaction)
+        story(self.synchronous.options(via=connection).send, connection.transaction, connection.transaction)
         self.check()
 
     async def test_psycopg_async(self) -> None:
         async with await psycopg.AsyncConnection.connect(self.url) as connection:
             await async_story(self.task.options(via=connection).send, connection.transaction, connection.transaction)
             with self.assertRaisesRegex(TypeError, "needs `await`"):
-                self.plain.options(via=connection).send("x")
+                self.synchronous.options(via=connection).send("x")
         self.check()
 
     async def test_asyncpg_from_a_pool_with_a_codec(self) -> None:
@@ -119,9 +119,9 @@ class Via(WithDrivers):
         scoped = scoped_session(sessionmaker(self.engine))
         with Session(self.engine) as session, self.engine.connect() as connection:
             for via in (session, connection, scoped):
-                story(self.plain.options(via=via).send, via.begin, via.begin_nested)
+                story(self.synchronous.options(via=via).send, via.begin, via.begin_nested)
                 with via.begin():
-                    self.plain.options(via=via).send_many([("d",), ("e",)])
+                    self.synchronous.options(via=via).send_many([("d",), ("e",)])
                 self.check("d", "e")
 
     async def test_sqlalchemy_async(self) -> None:
@@ -134,13 +134,13 @@ class Via(WithDrivers):
                     self.check("d", "e")
 
     async def test_django(self) -> None:
-        await sync_to_async(story)(self.plain.options(via=django.db.connection).send, transaction.atomic, transaction.atomic)
+        await sync_to_async(story)(self.synchronous.options(via=django.db.connection).send, transaction.atomic, transaction.atomic)
         await self.task.options(via=django.db.connection).send_many([("d",), ("e",)])
         self.check("d", "e")
 
     async def test_the_fixture_sends_the_rows_of_an_open_transaction(self) -> None:
         connection = self.connect()
-        pending = self.plain.options(via=connection, unique="u").send(ODD)
+        pending = self.synchronous.options(via=connection, unique="u").send(ODD)
         self.assertEqual((pending, self.rows()), (trine.Pending("q", "u"), []))
         self.assertEqual([self.node.relay(connection), self.node.relay(connection)], [1, 0])
         self.assertEqual((await self.task.state(pending.unique)).state, "Waiting")
@@ -166,13 +166,13 @@ class Via(WithDrivers):
 
 class OnCommit(WithDrivers):
     async def test_django(self) -> None:
-        await sync_to_async(story)(self.plain.options(on_commit=django.db.connection).send, transaction.atomic, transaction.atomic)
+        await sync_to_async(story)(self.synchronous.options(on_commit=django.db.connection).send, transaction.atomic, transaction.atomic)
         await self.task.options(on_commit=django.db.connection).send_many([("without",), ("a transaction",)])
         self.assertEqual(await self.finish(), ["a", "b", "c", "without", "a transaction"])
 
     async def test_sqlalchemy(self) -> None:
         with Session(self.engine) as session:
-            story(self.plain.options(on_commit=session).send, session.begin, session.begin_nested)
+            story(self.synchronous.options(on_commit=session).send, session.begin, session.begin_nested)
         self.assertEqual(await self.finish(), ["a", "b", "c"])
 
     async def test_sqlalchemy_async(self) -> None:
@@ -183,7 +183,7 @@ class OnCommit(WithDrivers):
     async def test_only_a_commit_that_succeeds_sends(self) -> None:
         self.db.execute("CREATE TABLE once (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)")
         session = Session(self.engine)
-        sender = self.plain.options(on_commit=session)
+        sender = self.synchronous.options(on_commit=session)
         sender.send("closed")
         session.close()
         sender.send("refused at the commit")
@@ -200,12 +200,12 @@ class OnCommit(WithDrivers):
     async def test_a_commit_that_postgres_turns_into_a_rollback_sends_nothing(self) -> None:
         def in_django() -> None:
             with suppress(django.db.Error), transaction.atomic(), django.db.connection.cursor() as cursor:
-                self.plain.options(on_commit=django.db.connection).send("django")
+                self.synchronous.options(on_commit=django.db.connection).send("django")
                 self.assertRaises(django.db.Error, cursor.execute, "SELECT 1 / 0")
 
         await sync_to_async(in_django)()
         with suppress(sqlalchemy.exc.DBAPIError), Session(self.engine) as session, session.begin():
-            self.plain.options(on_commit=session).send("sqlalchemy")
+            self.synchronous.options(on_commit=session).send("sqlalchemy")
             self.assertRaises(sqlalchemy.exc.DataError, session.execute, sqlalchemy.text("SELECT 1 / 0"))
         self.assertEqual(await self.finish(), [])
 
@@ -224,15 +224,15 @@ class OnCommit(WithDrivers):
     async def test_a_failed_send_is_raised_after_all_others(self) -> None:
         def commit() -> None:
             with transaction.atomic():
-                self.plain.options(on_commit=django.db.connection, priority=99).send("refused")
-                self.plain.options(on_commit=django.db.connection).send("sent")
+                self.synchronous.options(on_commit=django.db.connection, priority=99).send("refused")
+                self.synchronous.options(on_commit=django.db.connection).send("sent")
 
         with self.assertRaisesRegex(trine.NotSent, "is committed, but 1 of its sends failed, first note") as raised:
             await sync_to_async(commit)()
         self.assertEqual([type(unsent.error) for unsent in raised.exception.unsent], [trine.errors.InvalidArgument])
         await self.t.call(trine.wire.SetFlow("q", "Draining"))
         with self.assertRaises(trine.NotSent) as raised, Session(self.engine) as session, session.begin():
-            self.plain.options(on_commit=session).send("again")
+            self.synchronous.options(on_commit=session).send("again")
         await self.t.call(trine.wire.SetFlow("q", "Open"))
         for _ in range(2):
             raised.exception.retry()

@@ -145,9 +145,9 @@ class Trial:
         faults: list[Callable[[], Awaitable[None]]] = [self.kill_relay, self.kill_leading_node, self.kill_postgres, self.freeze_relay, self.kill_all_nodes]
         share = count // (len(faults) * rounds)
         try:
-            for place, fault in enumerate(faults * rounds):
-                self.allow((place + 1) * share)
-                await until(lambda: self.newest > (place + 0.3) * share)  # noqa: B023
+            for index, fault in enumerate(faults * rounds):
+                self.allow((index + 1) * share)
+                await until(lambda: self.newest > (index + 0.3) * share)  # noqa: B023
                 await fault()
             self.allow(count)
             await writing

@@ -17,7 +17,7 @@ class Unexplained(StaleReceipt):
 
 
 async def acknowledge(caller: Caller, batch: wire.AckBatch, then: wire.Dequeue | None = None) -> tuple[dict[int, TrineError], Sequence[wire.Delivery]]:
-    """Returns the errors by the places of their receipts, and what `then` has taken in the same step. An older cluster takes nothing."""
+    """Returns the errors by the index of their receipt, and what `then` has taken in the same step. An older cluster takes nothing."""
 
     def late(done: wire.AckedAndDequeued) -> None:
         """Nobody waits any more for what has come."""

@@ -27,15 +27,15 @@ class Outgoing(NamedTuple):
 
 
 def errors_of(refused: Sequence[wire.RefusedMessages]) -> dict[int, TrineError]:
-    return {place: error_of(run.error) for run in refused for place in range(run.place, run.place + run.count)}
+    return {index: error_of(run.error) for run in refused for index in range(run.place, run.place + run.count)}
 
 
 async def send_many(partitions: Partitions, messages: Sequence[Outgoing], *, atomic: bool = False) -> list[Sent]:
     """Sends messages in their order. The first error ends that. All messages of an atomic batch have the same options."""
     # A node would refuse it only after the earlier parts are stored, and count from the start of its part.
-    for place, message in enumerate(messages):
+    for index, message in enumerate(messages):
         if (size := len(message.job.enqueue.body)) > wire.VALUE_BYTES_MAX:
-            raise TooLarge(f"message {place}: body has {size} bytes, {wire.VALUE_BYTES_MAX} are allowed")
+            raise TooLarge(f"message {index}: body has {size} bytes, {wire.VALUE_BYTES_MAX} are allowed")
     if atomic and messages:
         job, options = messages[0]
         whole = partial(_send_whole, partitions, [message.job for message in messages])
@@ -45,12 +45,12 @@ async def send_many(partitions: Partitions, messages: Sequence[Outgoing], *, ato
     if not tracing.is_on():
         for part in in_parts(enumerate(map(_with_own_headers, messages)), _bytes_of, wire.BATCH_MAX, wire.ENQUEUE_BATCH_BYTES_MAX):
             await _send_part(partitions, dict(part), done)
-            if any(place not in done for place, _ in part):
+            if any(index not in done for index, _ in part):
                 break  # The cluster is too old.
     # During an upgrade, one partition may take its batch while another refuses.
-    rest = [place for place in range(len(messages)) if place not in done]
-    done.update(zip(rest, await together([partial(send, partitions, *messages[place]) for place in rest])))
-    return [done[place] for place in range(len(messages))]
+    rest = [index for index in range(len(messages)) if index not in done]
+    done.update(zip(rest, await together([partial(send, partitions, *messages[index]) for index in rest])))
+    return [done[index] for index in range(len(messages))]
 
 
 def in_parts(elements: Iterable[A], bytes_of: Callable[[A], int], count_max: int, bytes_max: int) -> Iterator[list[A]]:
@@ -73,32 +73,32 @@ def _with_own_headers(message: Outgoing) -> Outgoing:
     return Outgoing(message.job._replace(headers=headers_to_wire(headers)), message.options) if headers else message
 
 
-def _bytes_of(placed: tuple[int, Outgoing]) -> int:
-    job = placed[1].job
+def _bytes_of(indexed: tuple[int, Outgoing]) -> int:
+    job = indexed[1].job
     return len(job.enqueue.body) + (sum(len(text.encode()) for header in job.headers for text in header) if job.headers else 0)
 
 
 async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: dict[int, Sent]) -> None:
     """Adds the answer of each stored message to `done`, also if others fail."""
 
-    async def to_partition(queue: str, places: list[int]) -> None:
-        call = partial(partitions.caller.call, _batch(queue, [part[place].job for place in places]))
+    async def to_partition(queue: str, indexes: list[int]) -> None:
+        call = partial(partitions.caller.call, _batch(queue, [part[index].job for index in indexes]))
         answer = await unless_too_old(partitions.caller, OFFER, call)
         if answer is None:
             return
         errors = errors_of(answer.refused)
-        done.update((place, sent) for at, (place, sent) in enumerate(zip(places, _sent(queue, answer, len(places)))) if at not in errors)
+        done.update((index, sent) for at, (index, sent) in enumerate(zip(indexes, _sent(queue, answer, len(indexes)))) if at not in errors)
         for at, error in errors.items():
             # A message waits for free space, unless a later one has overtaken it.
-            if not isinstance(error, NotDone) or any(later in done and not done[later].duplicate for later in places[at:]):
+            if not isinstance(error, NotDone) or any(later in done and not done[later].duplicate for later in indexes[at:]):
                 raise error
-            done[places[at]] = await send(partitions, *part[places[at]])
+            done[indexes[at]] = await send(partitions, *part[indexes[at]])
 
     async def attempt(count: int) -> None:
         queues: dict[str, list[int]] = {}
-        for place, (job, _) in part.items():
-            if place not in done:
-                queues.setdefault(partitions.address(partition_key(job) if count > 1 else None, count), []).append(place)
+        for index, (job, _) in part.items():
+            if index not in done:
+                queues.setdefault(partitions.address(partition_key(job) if count > 1 else None, count), []).append(index)
         ends = await asyncio.gather(*(to_partition(*of_queue) for of_queue in queues.items()), return_exceptions=True)
         # Only the refusal of a partition is safe to repeat, so any other error comes first.
         for error in sorted((end for end in ends if end), key=lambda end: isinstance(end, (QueuePartitioned, NotColocated))):
@@ -125,4 +125,4 @@ def _batch(queue: str, jobs: Sequence[wire.Submit]) -> wire.EnqueueBatch:
 def _sent(queue: str, answer: wire.EnqueuedBatch, count: int) -> list[Sent]:
     """The answer of each message, if it was not refused."""
     matched = {message.place: message.submitted for message in answer.matched}
-    return [submitted_to(queue, matched.get(place) or wire.Submitted(answer.first_id + place, False, False, 0), answer.reached) for place in range(count)]
+    return [submitted_to(queue, matched.get(index) or wire.Submitted(answer.first_id + index, False, False, 0), answer.reached) for index in range(count)]

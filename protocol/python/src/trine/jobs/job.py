@@ -28,7 +28,7 @@ from .joins import Member, Prepared, keep_of_result, members_of
 from .options import Options, options_to_wire, with_headers
 from .partitions import Partitions, sent_to
 from .reasons import cut, reason_of
-from .record import BOOKMARK, RESULT, Record, earlier_places
+from .record import BOOKMARK, RESULT, Record, previous_ids
 from .sending import partition_key, together
 from .state import NoResult
 from .steps import StepNotStored, Steps, Suspended
@@ -132,7 +132,7 @@ class Job:
         if saved is None:
             # If another worker has finished the job, this one must not begin it again.
             self.check()
-            saved = await self.claim.record.inherit(earlier_places(self.headers))
+            saved = await self.claim.record.inherit(previous_ids(self.headers))
         return default if saved is None else read(json.loads(saved), Kind(type(default)))
 
     async def save(self, bookmark: object, *, keep: Duration = 604_800) -> None:
@@ -174,7 +174,7 @@ class Job:
         return await self._steps.call(name, called, called.result)
 
     async def gather(self, *branches: Awaitable[Any] | Callable[[], Any], return_exceptions: bool = False) -> list[Any]:
-        """`asyncio.gather` for branches that may wait: the job is suspended once each has ended or waits. A plain task gives functions
+        """`asyncio.gather` for branches that may wait: the job is suspended once each has ended or waits. A synchronous task gives functions
         without parameters, which run one after the other, each until it waits.
         """
         return await self._steps.gather(branches, return_exceptions)
@@ -357,7 +357,7 @@ class Job:
         try:
             self.claim.hold.leave(kind, error)
         except Lost:
-            if self.is_cancelled:  # It keeps its place in the limits until then.
+            if self.is_cancelled:  # Until then, it counts towards the limits of its queue.
                 await give_back_all([self])
             raise
         if isinstance(error, Snooze):

@@ -1,7 +1,7 @@
 """Joins: a follow-up job that is delivered when its members have finished.
 
-The follow-up is sent first, and then each member for its place. A second job for a place is a duplicate, so a sender whose follow-up has a
-unique key can start over. A member has a header by which its worker keeps the result until the follow-up has read it.
+The follow-up is sent first, and then each member for its position. A second job for a position is a duplicate, so a sender whose
+follow-up has a unique key can start over. A member has a header by which its worker keeps the result until the follow-up has read it.
 """
 
 from __future__ import annotations
@@ -85,10 +85,10 @@ def _check_group(queue: str, member: str) -> None:
 async def send_join(partitions: Partitions, job: wire.Submit, options: JobOptions, join: Join) -> Sent:
     sent = await send(partitions, job._replace(join=join.rule), options)
     queues: dict[str, list[Outgoing]] = {}
-    for place, member in enumerate(join.members):
-        own = member.outgoing.job._replace(member=wire.Member(sent.queue, sent.id, place), if_delivery=job.if_delivery)
+    for position, member in enumerate(join.members):
+        own = member.outgoing.job._replace(member=wire.Member(sent.queue, sent.id, position), if_delivery=job.if_delivery)
         own = own._replace(enqueue=own.enqueue._replace(if_token=job.enqueue.if_token))
-        headers = {**member.outgoing.options.get("headers", {}), MEMBER_HEADER: f"{sent.id}.{place}" + (".keep" if own.keep_ms else "")}
+        headers = {**member.outgoing.options.get("headers", {}), MEMBER_HEADER: f"{sent.id}.{position}" + (".keep" if own.keep_ms else "")}
         queues.setdefault(own.enqueue.queue, []).append(Outgoing(own, {"headers": headers}))
     try:
         for name, members in queues.items():

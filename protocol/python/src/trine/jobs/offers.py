@@ -1,6 +1,6 @@
-"""Remembers for a while what a cluster has refused this client: a command of a higher feature level, or one that needs another grant.
+"""Remembers for a while which commands a cluster has refused this client, for their feature level or for a missing permission.
 
-Each attempt would cost a round trip before the way that works, and a node notes each refusal of a grant in its audit log.
+Each attempt would cost a round trip before the way that works, and a node notes each denied permission in its audit log.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from ..errors import Forbidden, InvalidArgument, UnknownCommand
 A = TypeVar("A")
 
 REFUSALS = (UnknownCommand, InvalidArgument, Forbidden)
-# The level rises during an upgrade, and grants seldom change.
-LEVEL_S, GRANT_S = 10.0, 60.0
+# The level rises during an upgrade, and permissions seldom change.
+LEVEL_S, PERMISSION_S = 10.0, 60.0
 REMEMBERED_MAX = 1000
 
 
@@ -37,7 +37,7 @@ async def if_offered(caller: Caller, what: tuple[str, str], call: Callable[[], A
             if len(refused) >= REMEMBERED_MAX:
                 refused.clear()
             # A copy has no traceback, which would keep the caller alive.
-            refused[what] = (time.monotonic() + (GRANT_S if isinstance(error, Forbidden) else LEVEL_S), type(error)(*error.args))
+            refused[what] = (time.monotonic() + (PERMISSION_S if isinstance(error, Forbidden) else LEVEL_S), type(error)(*error.args))
         raise
 
 

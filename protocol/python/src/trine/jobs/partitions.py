@@ -1,7 +1,7 @@
 """The partitions of a queue, as the Rust crate's `operations` finds them.
 
-A queue with partitions refuses most commands with `QueuePartitioned`, and the hint of that error has their number. So a client needs no grant
-to look at the queue. The cluster also refuses a command that relies on an outdated number, and the client then starts over.
+A queue with partitions refuses most commands with `QueuePartitioned`, and the hint of that error has their number. So a client needs no
+permission to look at the queue. The cluster also refuses a command that relies on an outdated number, and the client then starts over.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Sent(wire.Enqueued):
     duplicate: Whether an earlier message had its `dedup_id` or holds its unique key. Then `id` is that of the earlier one.
     queue: The queue, or the partition of it.
     running: Whether the holder of its unique key is running, and so may have read its data before this `send`.
-    replaced: The id of the job whose place it has taken; 0 for none.
+    replaced: The id of the job that it has replaced; 0 for none.
     """
 
     queue: str
@@ -104,7 +104,7 @@ class Partitions:
         return f"{self.queue}#{number % count}"
 
     async def read(self) -> int:
-        """Reads the number, with the grant to look at the queue."""
+        """Reads the number, with the permission to look at the queue."""
         return self._learn(count_of(await self.caller.call(wire.ShowQueue(self.queue))))
 
     def _learn(self, count: int) -> int:
@@ -114,7 +114,10 @@ class Partitions:
         return count
 
     async def refresh(self) -> bool:
-        """Reads the number with the grant of a consumer, and returns whether it has changed. No refusal tells a consumer of added partitions."""
+        """Reads the number with the permission of a consumer, and returns whether it has changed.
+
+        No refusal tells a consumer of added partitions.
+        """
         before = self.count
         with suppress(TrineError):  # The known partitions may still work.
             self._learn(await probe(self.caller, wire.Peek(self.queue, "Dead", NO_ID, 1)))

@@ -35,7 +35,7 @@ from .table import LIMITS, Settings
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-# How long a consumer waits for messages before it looks around.
+# How long a consumer waits for messages before it checks for new partitions.
 POLL_S = 20.0
 # How long the visibility timeout of a queue is taken for granted before it is asked for again.
 OWN_VISIBILITY_S = 10.0
@@ -129,7 +129,7 @@ class Queue:
 
         sent: What `send` returned, its `id`, or the unique key of an unfinished job. An id counts within one partition: ask
             `t.queue(sent.queue)` for it.
-        timeout: The longest wait; 0 to look once, None for no limit.
+        timeout: The longest wait; 0 to poll once, None for no limit.
         """
         return await self._one(sent).result(timeout)
 
@@ -347,7 +347,7 @@ class Taker:
     async def exchange(
         self, receipts: Sequence[wire.Receipt], count: int, visibility: Duration | None, consumer: str
     ) -> tuple[dict[int, TrineError], list[Job]]:
-        """Acknowledges and takes in one step. Returns the errors by the places of their receipts, and the next jobs."""
+        """Acknowledges and takes in one step. Returns the errors by the index of their receipt, and the next jobs."""
         visibility_ms = ms(visibility or 0) or await self.own_visibility_ms()
         taken, dequeue = lease_time(), wire.Dequeue(self.name, visibility_ms, count, 0, consumer)
         errors, deliveries = await acknowledge(self._caller, wire.AckBatch(self.name, receipts), dequeue)
@@ -355,12 +355,12 @@ class Taker:
 
     async def own_visibility_ms(self) -> int:
         """The visibility timeout in the policy of the queue. The renewal of a job depends on it, and a delivery does not tell it."""
-        return (await self._look())[0]
+        return (await self._settings())[0]
 
     async def may_have_rate(self) -> bool:
-        return (await self._look())[1]
+        return (await self._settings())[1]
 
-    async def _look(self) -> tuple[int, bool]:
+    async def _settings(self) -> tuple[int, bool]:
         known = VISIBILITY.setdefault(self._caller, {})
         until, visibility_ms, may_have_rate = known.get(self.name, (0.0, 0, True))
         if lease_time() >= until:
@@ -426,8 +426,8 @@ class Taker:
 
 def _settle(jobs: Sequence[Job], errors: dict[int, TrineError]) -> list[Job]:
     """Ends the jobs that were acknowledged, and returns the others."""
-    for place, job in enumerate(jobs):
-        if place not in errors:
+    for index, job in enumerate(jobs):
+        if index not in errors:
             job.claim.end()
             job.claim.drop_bookmark()
-    return [jobs[place] for place in errors]
+    return [jobs[index] for index in errors]

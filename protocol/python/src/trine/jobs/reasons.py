@@ -51,7 +51,7 @@ def reason_of(error: BaseException) -> str:
         if (told.partition(": ")[2] or told) not in text:
             text = f"{cut(text, WRAPPER_BYTES_MAX)} (caused by {told})"
     frames = list(traceback.walk_tb(innermost.__traceback__))[::-1]
-    # Failures are grouped by their first place, and one inside a library is the same for all its callers.
+    # Failures are grouped by their first source location, and one inside a library is the same for all its callers.
     own = list(itertools.dropwhile(lambda at: at[0].f_code.co_filename.startswith(_LIBRARIES), frames))
     return with_frames(text, own or frames)
 
@@ -69,10 +69,10 @@ def traceback_of(error: BaseException) -> str:
 def with_frames(text: str, innermost_first: Iterable[tuple[FrameType, int]]) -> str:
     """A text, and as many frames of the program as fit."""
     codes = [(frame.f_code, line) for frame, line in innermost_first if not frame.f_code.co_filename.startswith(_PACKAGE)]
-    places = [cut(f"{os.path.basename(code.co_filename)}:{line} in {code.co_name}", FRAMES_BYTES_MIN) for code, line in codes]
+    locations = [cut(f"{os.path.basename(code.co_filename)}:{line} in {code.co_name}", FRAMES_BYTES_MIN) for code, line in codes]
     free_bytes, shown = max(FRAMES_BYTES_MIN, wire.REASON_BYTES_MAX - len(cut(text).encode())), ""
-    for count in range(1, len(places) + 1):
-        longer = f" [at {', from '.join(places[:count])}]"
+    for count in range(1, len(locations) + 1):
+        longer = f" [at {', from '.join(locations[:count])}]"
         if shown and len(longer.encode()) > free_bytes:
             break
         shown = longer

@@ -32,8 +32,8 @@ EARLIER_HEADER = "trine:earlier"
 # A queue has so many keys for tracebacks, so that a million dead jobs cannot fill the cache. The nodes read them by the same number.
 TRACEBACKS_MAX = 4_093
 TRACEBACK_S = 604_800
-# Where a cluster does not tell the end of a job, the pauses between two looks for its result double within these bounds.
-LOOK_S_MIN, LOOK_S_MAX = 0.005, 0.25
+# Where a cluster does not tell the end of a job, the pauses between two polls for its result double within these bounds.
+POLL_S_MIN, POLL_S_MAX = 0.005, 0.25
 
 
 class Dead(Refused):
@@ -48,7 +48,7 @@ def key_of(queue: str, identity: int, groups: int) -> str:
     return f"{tag_of(queue, groups)}:job:{identity}"
 
 
-def earlier_places(headers: Mapping[str, str]) -> list[wire.JobPlace]:
+def previous_ids(headers: Mapping[str, str]) -> list[wire.JobPlace]:
     lines = (line.partition("@") for line in headers.get(EARLIER_HEADER, "").split("\n"))
     return [wire.JobPlace(queue, int(identity)) for identity, _, queue in lines if identity.isdecimal() and queue]
 
@@ -77,9 +77,9 @@ class Record:
 
     async def inherit(self, earlier: Iterable[wire.JobPlace]) -> bytes | None:
         """The last bookmark from before the job has moved."""
-        for place in earlier:
-            record = Record(self._caller, place.queue, place.id)
-            with suppress(Forbidden):  # The worker of another queue may have no grant for it.
+        for previous in earlier:
+            record = Record(self._caller, previous.queue, previous.id)
+            with suppress(Forbidden):  # The worker of another queue may have no permission for it.
                 if (saved := await record.read(BOOKMARK)) is not None:
                     self.inherited = record
                     return saved
@@ -124,10 +124,10 @@ class Record:
 
     async def poll(self, until: float) -> Any:
         """The result, for a client that may not ask for the state of a job, or a cluster below feature level 3."""
-        pause_s, may_peek = LOOK_S_MIN, True
+        pause_s, may_peek = POLL_S_MIN, True
         while (value := await self.read(RESULT)) is None:
             left_s = until - time.monotonic()
-            if may_peek and (pause_s == LOOK_S_MAX or left_s <= 0):
+            if may_peek and (pause_s == POLL_S_MAX or left_s <= 0):
                 try:
                     await self._check_alive()
                 except Forbidden:
@@ -135,7 +135,7 @@ class Record:
             if left_s <= 0:
                 raise TimeoutError(f"job {self.identity} of '{self.queue}' has no result yet, or none any more")
             await asyncio.sleep(min(pause_s, left_s))
-            pause_s = min(2 * pause_s, LOOK_S_MAX)
+            pause_s = min(2 * pause_s, POLL_S_MAX)
         return json.loads(value)
 
     async def _check_alive(self) -> None:

@@ -44,13 +44,13 @@ class Cancelled(NoResult):
 
 
 class Replaced(NoResult):
-    """A later job with the same unique key has taken the job's place. `by` is that job."""
+    """A later job with the same unique key has replaced the job. `by` is that job."""
 
     by: Sent
 
 
 class UnknownJob(NoResult):
-    """The queue has no trace of the job: it never existed, or its end and its result are not kept any more."""
+    """The queue has no record of the job: it never existed, or its end and its result are not kept any more."""
 
 
 class JobStatus(NamedTuple):
@@ -88,7 +88,7 @@ class JobStatus(NamedTuple):
 
 
 async def show(caller: Caller, queue: str, which: wire.WhichJob, wait_s: float = 0, *, as_consumer: bool = False) -> wire.JobShown:
-    """Asks with either grant that allows it."""
+    """Asks with either permission that allows it."""
     request = wire.ShowJob(queue, which, ms(wait_s), as_consumer)
     if not as_consumer:
         with suppress(Forbidden):
@@ -217,7 +217,7 @@ class One:
         if message := shown.message:
             reason = (message.dead.note or message.dead.reason) if message.dead else ""
             status = status._replace(attempt=message.deliveries, consumer=message.consumer, reason=reason)
-        with suppress(Forbidden):  # A client without grants for the cache still sees the state.
+        with suppress(Forbidden):  # A client without permissions for the cache still sees the state.
             record = Record(self._caller, queue, shown.id)
             got = await if_offered(self._caller, (queue, "record"), record.get)
             if got.value is None and shown.moves and (saved := await record.inherit(shown.moves.earlier)):

@@ -1,4 +1,4 @@
-"""Near copies: values in the memory of this process, which are read without a request and are never stale.
+"""The client-side cache: values in the memory of this process, which are read without a request and are never stale.
 
 A write of the key on any node waits until this process has dropped its copy, or until the lease of its copies has expired. So a process
 that is suspended, or blocks its event loop, delays a writer by up to one lease, and does not use its copies afterwards.
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from .. import wire
 from ..portal import PORTAL
-from .kept import NOTHING
+from .cache import NOTHING
 
 if TYPE_CHECKING:
     from ..client import Caller
@@ -24,7 +24,7 @@ FETCH_SHARE = 2 / 3
 
 
 class NearStats(NamedTuple):
-    """The savings and the costs of near copies.
+    """The savings and the costs of the client-side cache.
 
     hits: Reads from the memory of this process.
     misses: Reads that needed a node.
@@ -42,7 +42,7 @@ class Reader:
     """Reads for `Near`, and for the parts of the package that run in the caller's thread."""
 
     def __init__(self, caller: Caller) -> None:
-        self._caller, self.kept = caller, NOTHING
+        self._caller, self.cache = caller, NOTHING
         self.hits = self.misses = 0
 
     def read_in_thread(self, key: str) -> wire.Got:
@@ -50,7 +50,7 @@ class Reader:
 
     def hit(self, key: str) -> wire.Got | None:
         """The valid copy of a key. Any thread may ask."""
-        got = self.kept.read(key)
+        got = self.cache.read(key)
         if got is not None:
             self.hits += 1
         return got
@@ -59,7 +59,7 @@ class Reader:
         self.misses += 1
         begun = time.monotonic()
         if link := await self._caller.link():
-            self.kept = link.kept
+            self.cache = link.cache
             within_s = (begun + self._caller.deadline_s - time.monotonic()) * FETCH_SHARE
             if got := await link.fetch(key, within_s):
                 return got
@@ -95,4 +95,4 @@ class Near:
     @property
     def stats(self) -> NearStats:
         """Hits, misses, and the number and size of the copies."""
-        return NearStats(self.reader.hits, self.reader.misses, len(self.reader.kept.copies), self.reader.kept.bytes)
+        return NearStats(self.reader.hits, self.reader.misses, len(self.reader.cache.copies), self.reader.cache.bytes)

@@ -14,7 +14,7 @@ from ..codec import unpack
 from ..connection import Connection, Failure
 from ..errors import DeadlineExceeded, Forbidden, TrineError, Unreachable
 from ..routes import Backoff, Endpoint, Routes
-from .kept import Kept, Lease
+from .cache import Lease, NearCache
 
 # A lease survives the loss of one renewal.
 RENEW_S = wire.COPY_LEASE_MS / 3000
@@ -29,7 +29,7 @@ class Link:
     """A connection and its copies."""
 
     def __init__(self, routes: Routes, endpoint: Endpoint, connection: Connection, bytes_max: int) -> None:
-        self._routes, self.endpoint, self.connection, self.kept = routes, endpoint, connection, Kept(bytes_max)
+        self._routes, self.endpoint, self.connection, self.cache = routes, endpoint, connection, NearCache(bytes_max)
         self._identity = secrets.randbits(64) | 1
         self._forbidden: set[str] = set()
         self._reports_at = 0.0
@@ -40,7 +40,7 @@ class Link:
         """Requests a value to keep. None if there is no usable answer."""
         if key in self._forbidden:
             return None
-        fetch, answer = self.kept.ask(key), None
+        fetch, answer = self.cache.ask(key), None
         try:
             answer = await self.connection.request(wire.RequestHeader(), wire.GetCopy(key, self._identity), within_s)
         except Failure as failure:
@@ -53,28 +53,28 @@ class Link:
                     self._forbidden.clear()
                 self._forbidden.add(key)
         finally:
-            self.kept.finish(fetch, answer)
+            self.cache.finish(fetch, answer)
         return answer.got if answer else None
 
     def _pushed(self, code: int, body: bytes) -> None:
         if code == wire.COPIES_GONE:
             notice: wire.CopiesGone = wire.READERS[wire.CopiesGone](unpack(body))
-            self.kept.gone(notice)
+            self.cache.gone(notice)
             # If this is lost, the writer waits until the lease expires.
             self.connection.tell(wire.DropCopies(notice.group, self._identity, notice.notice))
 
     def _ended(self) -> None:
-        self.kept.clear()
+        self.cache.clear()
         self._keeping.cancel()
 
     async def _keep(self) -> None:
         while not self.connection.lost:
-            renewals = [self._renew(group, lease) for group, lease in self.kept.to_renew()]
-            reports = [self._report(group, keys) for group, keys in (self.kept.to_report() or {0: []}).items()]
+            renewals = [self._renew(group, lease) for group, lease in self.cache.to_renew()]
+            reports = [self._report(group, keys) for group, keys in (self.cache.to_report() or {0: []}).items()]
             await asyncio.gather(asyncio.sleep(RENEW_S), *renewals, *reports)
 
     async def _report(self, group: int, keys: list[str]) -> None:
-        reads = self.kept.take_reads()
+        reads = self.cache.take_reads()
         if (keys or any(reads)) and time.monotonic() >= self._reports_at:
             try:
                 await self.connection.request(wire.RequestHeader(), wire.ReportCopies(group, self._identity, keys, *reads), RENEW_S)
@@ -86,7 +86,7 @@ class Link:
         await asyncio.gather(*map(self._read, secrets.SystemRandom().sample(keys, min(len(keys), READS_MAX))))
 
     async def close(self) -> None:
-        if any(reads := self.kept.take_reads()) and not self.connection.lost:
+        if any(reads := self.cache.take_reads()) and not self.connection.lost:
             self.connection.tell(wire.ReportCopies(0, self._identity, [], *reads))
         await self.connection.drain(0)
 
@@ -100,7 +100,7 @@ class Link:
             answer = await self.connection.request(wire.RequestHeader(), wire.KeepCopies(group, self._identity, lease.number), RENEW_S)
         except Failure:
             return  # The lease expires by itself.
-        self.kept.renewed(group, lease, sent, answer.lease)
+        self.cache.renewed(group, lease, sent, answer.lease)
 
 
 class Linker:

@@ -13,7 +13,7 @@ from ..errors import TrineError
 from ..jobs.reasons import describe
 from ..portal import bare
 from ..within import within
-from ..worker.logs import say
+from ..worker.logs import log_event
 from .passage import Passage
 from .table import Address, Error, explain
 from .term import Term
@@ -83,6 +83,6 @@ async def _for_ever(event: str, work: Callable[[], Awaitable[None]]) -> NoReturn
             text = explain(error) if isinstance(error, Error) else str(error) if is_known else describe(error)
             if text != said[0] or loop.time() > said[1] + 60:
                 said = text, loop.time()
-                say(event, logging.ERROR, None if is_known else error, error=text)
+                log_event(event, logging.ERROR, None if is_known else error, error=text)
         pause_s = RETRY_S_MIN if loop.time() > begun + RETRY_S_MAX else min(2 * pause_s, RETRY_S_MAX)
         await asyncio.sleep(pause_s)

@@ -16,7 +16,7 @@ from .rows import COLUMNS, Row
 
 Error = psycopg.Error
 
-# What one look takes of each queue, of a queue that has just refused rows for now, and of all bodies.
+# What one poll takes of each queue, of a queue that has just refused rows for now, and of all bodies.
 ROWS_OF_QUEUE_MAX, ROWS_OF_SLOW_QUEUE_MAX, BYTES_MAX = 256, 16, 16 * wire.VALUE_BYTES_MAX
 # A server that has vanished must not keep its relay in office. The address may say otherwise.
 DEFAULTS = {"application_name": "trine-outbox", "connect_timeout": 10, "keepalives_idle": 5, "keepalives_interval": 2, "tcp_user_timeout": 15_000}
@@ -30,12 +30,12 @@ WITH RECURSIVE queues (name) AS (
     SELECT (SELECT queue FROM {TABLE} WHERE error IS NULL AND queue > name ORDER BY queue LIMIT 1) FROM queues WHERE name IS NOT NULL
 )
 SELECT id, uuid, queue, body, options FROM (
-    SELECT *, sum(octet_length(body)) OVER (ORDER BY place, id) AS bytes FROM queues, LATERAL (
-        SELECT {COLUMNS}, row_number() OVER (ORDER BY queue, id) AS place FROM {TABLE}
+    SELECT *, sum(octet_length(body)) OVER (ORDER BY row_index, id) AS bytes FROM queues, LATERAL (
+        SELECT {COLUMNS}, row_number() OVER (ORDER BY queue, id) AS row_index FROM {TABLE}
         WHERE error IS NULL AND queue BETWEEN name AND name AND id NOT IN (SELECT unnest(%(sent)s::bigint[])) ORDER BY queue, id
         LIMIT CASE WHEN name = ANY (%(slow)s::text[]) THEN {ROWS_OF_SLOW_QUEUE_MAX} ELSE {ROWS_OF_QUEUE_MAX} END
     ) AS first WHERE name <> ALL (%(busy)s::text[])
-) AS taken WHERE coalesce(bytes, 0) <= {BYTES_MAX} ORDER BY place, id LIMIT %(count)s"""
+) AS taken WHERE coalesce(bytes, 0) <= {BYTES_MAX} ORDER BY row_index, id LIMIT %(count)s"""
 IDENTITY = f"""
 SELECT left(encode(sha256(convert_to(concat_ws('/', system_identifier, current_database(), relnamespace::regnamespace), 'UTF8')), 'hex'), 16)
 FROM pg_control_system(), pg_class WHERE oid = '{TABLE}'::regclass"""
@@ -97,7 +97,7 @@ class Table:
         return str((await self._one(IDENTITY))[0])
 
     async def prepare_to_take(self) -> None:
-        # Planning would take most of the time of a look.
+        # Planning would take most of the time of a poll.
         await self._connection.execute("SET plan_cache_mode = force_generic_plan")
 
     async def take(self, count: int, busy: Collection[str], slow: Collection[str], sent: Iterable[int]) -> list[Row]:

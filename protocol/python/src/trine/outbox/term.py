@@ -18,7 +18,7 @@ from typing import Any, NoReturn
 from .. import wire
 from ..errors import TrineError
 from ..within import within
-from ..worker.logs import say
+from ..worker.logs import log_event
 from .passage import Passage, is_of_queue, is_of_row, keys_of, new_generation, waves
 from .rows import Row, job_of
 from .table import Table
@@ -27,9 +27,9 @@ from .table import Table
 ROWS_MAX = 4096
 # A generation has about so many fences. The last full one stays, for a failover of Postgres that loses the newest deletions.
 GENERATION_ROWS = 2048
-# The pause between looks doubles within these bounds while writers do not notify. The last one is for rows that come without a notice.
+# The pause between polls doubles within these bounds while writers do not notify. The last one is for rows that come without a notice.
 POLL_S_MIN, POLL_S_MAX, ASLEEP_S = 0.001, 0.025, 0.5
-# From so many rows in one look on, commits are too frequent for notices.
+# From so many rows in one poll on, commits are too frequent for notices.
 CROWD = 3
 # Deletions wait for each other this long, to share a commit.
 DELETE_S = 0.05
@@ -84,7 +84,7 @@ class Term:
         self._failure: asyncio.Future[NoReturn] = asyncio.get_running_loop().create_future()
         self._news, self._has_sent = asyncio.Event(), asyncio.Event()
         self._busy: set[str] = set()
-        # Whether writers notify, and the queues for which the relay has to look again after their batch all the same.
+        # Whether writers notify, and the queues for which the relay has to poll again after their batch all the same.
         self._is_notified = False
         self._passed_over: set[str] = set()
         # The queues whose last batch has met an obstacle, and when that was last logged.
@@ -98,11 +98,11 @@ class Term:
     async def run(self) -> NoReturn:
         rows, generations = await self._passage.left_over()
         deleted = await self._writer.delete_sent(rows)
-        # The new generation has no fences, but shows now whether the grant to remove them is missing.
+        # The new generation has no fences, but shows now whether the permission to remove them is missing.
         for generation in (*generations, self._generation):
             await self._passage.forget(generation)
         await self._reader.prepare_to_take()
-        say("relaying the outbox", sent_before=deleted)
+        log_event("relaying the outbox", sent_before=deleted)
         try:
             for work in (self._listen(), self._take(), self._delete()):
                 self._start(work)
@@ -146,7 +146,7 @@ class Term:
                 continue  # A row may have come just before.
             else:
                 pause_s = min(2 * pause_s, POLL_S_MAX)
-            # The end of a batch is news too, so a relay that is busy with one queue need not look so often.
+            # The end of a batch is news too, so a relay that is busy with one queue need not poll so often.
             with suppress(asyncio.TimeoutError):
                 await within(self._news.wait(), ASLEEP_S if self._is_notified else POLL_S_MAX if rows else pause_s)
 
@@ -172,16 +172,16 @@ class Term:
         if batch.refused:
             await self._writer.park(batch.refused)
             for row, error in batch.refused.items():
-                say("parked a row of the outbox", logging.ERROR, row=row, queue=queue, error=error)
+                log_event("parked a row of the outbox", logging.ERROR, row=row, queue=queue, error=error)
         if batch.obstacle:
             if time.monotonic() >= self._slow.get(queue, 0):
                 self._slow[queue] = time.monotonic() + 60
-                say("rows of the outbox wait for their queue", logging.WARNING, queue=queue, error=str(batch.obstacle))
+                log_event("rows of the outbox wait for their queue", logging.WARNING, queue=queue, error=str(batch.obstacle))
             await asyncio.sleep(REST_S)
         else:
             self._slow.pop(queue, None)
         self._busy.remove(queue)
-        # A needless look would compete with the start of the job that was just sent.
+        # A needless poll would compete with the start of the job that was just sent.
         if not self._is_notified or batch.obstacle or queue in self._passed_over:
             self._news.set()
 

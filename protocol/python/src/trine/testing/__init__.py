@@ -1,19 +1,18 @@
-"""Trine without a server, for tests.
+"""Deprecated: an imitation of a cluster in the memory of this process. Test with the pytest fixture `trine_node` instead.
 
-    t = trine.testing.connect()
-    await t.queue("mail").send("hello", delay=60)
-    t.advance(60)                                  # the clock of this cluster is yours
-    job = await t.queue("mail").get()
+This package is frozen. It keeps working for the tests that use it, but it gets no new features and does not follow changes in the server's
+rules. Do not add to it: a new command or field has to raise `UnknownCommand` here, as `known` arranges.
 
-Queues, locks and the cache keep their promises within one process: order, delays, retries, fencing tokens, expiry. Faults do not happen here.
-A request that a cluster refuses gets the same error here. Newer features need the pytest fixture `trine_node`, and their error says so.
-A program whose tasks belong to another `Trine` is tested with `use`, or by calling its functions with a `job`.
+It is a second implementation, and already differs from a node in ways that a test does not notice. docs/clients/testing.md lists them, and
+shows how to move to `trine_node`. Creating a cluster gives a `DeprecationWarning`; importing the package does not.
 """
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import threading
+import warnings
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
@@ -30,7 +29,7 @@ from ..jobs import VISIBILITY, Job
 from ..jobs.job import FIRE_TIME_HEADER
 from ..jobs.options import headers_to_wire
 from ..jobs.record import BOOKMARK, key_of
-from ..near.kept import NOTHING
+from ..near.cache import NOTHING
 from ..portal import bare
 from ..values.untagged import dump
 from .cache import Keys
@@ -46,11 +45,30 @@ A = TypeVar("A")
 
 __all__ = ["Memory", "Testing", "connect", "job", "use"]
 
+# Users filter the warning by its first three words.
+_DEPRECATION = (
+    "trine.testing is deprecated: its in-memory cluster behaves differently from a real node and gets no new features. "
+    "Use the pytest fixture `trine_node` instead"
+)
+# The modules whose frames may lie between the user's line and the creation of a cluster.
+_INTERMEDIATE_MODULES = (__name__, "contextlib", "unittest.case")
+
+
+def _warn_deprecated() -> None:
+    """Attributes the warning to the user's line, whose depth in the stack depends on the entry point."""
+    stacklevel = 1
+    frame = inspect.currentframe()
+    while frame and frame.f_globals.get("__name__") in _INTERMEDIATE_MODULES:
+        frame = frame.f_back
+        stacklevel += 1
+    warnings.warn(_DEPRECATION, DeprecationWarning, stacklevel=stacklevel)
+
 
 class Memory(Caller):
     """Answers the commands of the wire contract from the memory of this process."""
 
     def __init__(self) -> None:
+        _warn_deprecated()
         super().__init__("test", 5.0)
         self.clock = Clock()
         self.locks = Locks(self.clock)
@@ -66,7 +84,7 @@ class Memory(Caller):
         return answer
 
     async def link(self) -> None:
-        """All values are in this process already, so there are no near copies."""
+        """All values are in this process already, so there is no client-side cache."""
 
     async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited:
         request = accepted(request)
@@ -130,7 +148,7 @@ class Memory(Caller):
 
 
 class Testing(Trine):
-    """A cluster in the memory of this process."""
+    """Deprecated: use the fixture `trine_node`. A cluster in the memory of this process."""
 
     __test__ = False  # not a test case, whatever a test runner thinks of its name
 
@@ -145,7 +163,7 @@ class Testing(Trine):
 
 
 def connect() -> Testing:
-    """A new and empty cluster."""
+    """Deprecated: use the fixture `trine_node`. Returns a new and empty cluster in memory."""
     return Testing()
 
 
@@ -158,7 +176,9 @@ def job(
     bookmark: object = ...,
     scheduled_for: datetime | None = None,
 ) -> Job:
-    """A job to call a task's function with, in a cluster of its own. It may be acknowledged, returned or extended, as any other.
+    """Deprecated: send the job, and run it with the fixture `trine_node`.
+
+    Returns a job to call a task's function with, in a cluster of its own. It may be acknowledged, returned or extended, as any other.
 
     bookmark: What an earlier worker has saved.
     scheduled_for: The fire time that a schedule has sent it for.
@@ -176,7 +196,10 @@ def job(
 
 @contextmanager
 def use(t: Trine | sync.Trine) -> Iterator[Testing]:
-    """Lets a `Trine` of the program work without a server for a while: also the queues, locks and tasks that were made from it before."""
+    """Deprecated: the fixture `trine_node` redirects every client by itself.
+
+    Lets a `Trine` of the program work without a server for a while: also the queues, locks and tasks that were made from it before.
+    """
     own: Trine = bare(t)
     testing, real = connect(), own.caller
     swapped = ("call", "link", "wait", "groups", "spawn", "settle", "close")
@@ -185,7 +208,7 @@ def use(t: Trine | sync.Trine) -> Iterator[Testing]:
     testing.tasks, testing.program = own.tasks, own.program
     VISIBILITY.pop(real, None)
     real.refused.clear()
-    own.near.reader.kept = NOTHING
+    own.near.reader.cache = NOTHING
     try:
         yield testing
     finally:

@@ -31,7 +31,7 @@ class Keys:
         self._clock, self._locks = clock, locks
         self._values: dict[str, Value] = {}
         self._fills: dict[str, tuple[int, int]] = {}
-        """The token of the right to fill a key, and its end."""
+        """The token of the fill lease of a key, and its end."""
 
     def next_due(self) -> int | None:
         """When something happens by itself."""
@@ -84,7 +84,7 @@ class Keys:
     def Put(self, request: wire.Put) -> wire.Written:
         token, until = self._fills.get(request.key, (0, 0))
         if request.fill and (token != request.fill or until <= self._clock.now()):
-            raise StaleFill(f"the right to fill '{request.key}' has expired")
+            raise StaleFill(f"the fill lease of '{request.key}' has expired")
         self._check(request.key, request.only_if, request.if_token)
         expires = self._clock.now() + request.ttl_ms if request.ttl_ms else None
         return wire.Written(self._write(request.key, request.value, expires, request.content_type))

@@ -141,5 +141,5 @@ def _at_most(field: str, size: int, bytes_max: int) -> None:
 
 
 def _unique(what: str, names: list[str]) -> None:
-    for place, name in enumerate(names):
-        _holds(name not in names[:place], f"{what} '{name}' is named twice, once is allowed")
+    for index, name in enumerate(names):
+        _holds(name not in names[:index], f"{what} '{name}' is named twice, once is allowed")

@@ -50,9 +50,9 @@ def _read(shape: Any, raw: Any, path: str, name: str, parts: Parts) -> Any:
     else:
         kind = getattr(wire, shape)
         value = kind(*_fields(SHAPES[shape]["fields"], len(kind._fields) - len(kind._field_defaults), raw, path, shape, parts))
-        for place, field in enumerate(kind._fields):
-            if value[place] != kind._field_defaults.get(field):
-                check_known(shape, place, field)
+        for index, field in enumerate(kind._fields):
+            if value[index] != kind._field_defaults.get(field):
+                check_known(shape, index, field)
     parts.append((name, value))
     return value
 

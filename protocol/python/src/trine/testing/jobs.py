@@ -11,7 +11,7 @@ from ..jobs.sending import partition_key
 from ..jobs.state import UNFINISHED
 from ..requests import runs_again
 from .checks import accepted
-from .limits import Gates, amended, gate_of, suited
+from .limits import RateLimiter, amended, scope_of, suited
 from .locks import Locks
 from .queues import FOR_MEMBERS, Message, Queues, refusal
 from .state import Clock, Wait
@@ -28,7 +28,7 @@ class Join:
     heard: int
     members: dict[int, Message] = field(default_factory=dict)
     forgiven: set[int] = field(default_factory=set)
-    """The places whose end has failed the join once. A redrive makes up for that."""
+    """The positions whose end has failed the join once. A redrive makes up for that."""
 
     def line(self) -> wire.JoinLine:
         left = [member for member in self.members.values() if not member.end]
@@ -42,16 +42,16 @@ class Join:
 
     def failure(self, now: int) -> str:
         why = ""
-        for place, member in self.members.items():
+        for position, member in self.members.items():
             has_counted = member.dead and self.rule.on_dead == "Count"
             if member.end:
                 fails = member.end != "Done" and self.rule.on_cancelled == "Fail" and not has_counted
             else:
                 fails = bool(member.dead) and self.rule.on_dead == "Fail"
             if not fails:
-                self.forgiven.discard(place)
-            elif place not in self.forgiven:
-                self.forgiven.add(place)
+                self.forgiven.discard(position)
+            elif position not in self.forgiven:
+                self.forgiven.add(position)
                 why = why or f"its member {member.id} in queue '{member.queue}' {f'was {member.end.lower()}' if member.end else 'is dead'}"
         is_late = self.closes is not None and self.closes <= now
         return why or (f"only {len(self.members)} of its {self.rule.members} members were sent" if is_late else "")
@@ -91,14 +91,14 @@ class Jobs(Queues):
         if request.atomic:
             self._rehearse(request.queue, jobs)
         first_id, matched, refused = self._clock.last_index + 1, [], []
-        for place, job in enumerate(jobs):
-            self._clock.last_index = first_id + place - 1
+        for position, job in enumerate(jobs):
+            self._clock.last_index = first_id + position - 1
             try:
                 submitted = self.Submit(job)
                 if submitted.duplicate or submitted.replaced:
-                    matched.append(wire.MatchedMessage(place, submitted))
+                    matched.append(wire.MatchedMessage(position, submitted))
             except TrineError as error:
-                refused.append(refusal(place, error))
+                refused.append(refusal(position, error))
         return wire.EnqueuedBatch(first_id, matched, refused)
 
     def _rehearse(self, queue: str, jobs: list[wire.Submit]) -> None:
@@ -135,7 +135,7 @@ class Jobs(Queues):
             if first := join.members.get(request.member.place):
                 return wire.Submitted(first.id, True, self._state(first) == "Running", 0)
         with_key, options = self._line(enqueue.queue).with_key(unique.key) if unique else [], enqueue.options or wire.EnqueueOptions()
-        # A follower stands for its key.
+        # A rerun stands for its key.
         holder, follows = with_key[-1] if with_key else None, with_key[0] if len(with_key) > 1 else None
         replaces = bool(unique and unique.replace)
         latest_ms = (unique.latest_ms if unique else 0) or max(LATEST_DELAYS * options.delay_ms, LATEST_MS_MIN)
@@ -181,7 +181,7 @@ class Jobs(Queues):
         line = self._whole(queue)
         if "Unique" in which:
             return line.holder(which["Unique"])
-        until, ended = line.endings.get(which["Id"], (0, None))
+        until, ended = line.tombstones.get(which["Id"], (0, None))
         return line.messages.get(which["Id"]) or (ended if self._clock.now() < until else None)
 
     def _live(self, queue: str, which: wire.WhichJob) -> Message:
@@ -203,7 +203,7 @@ class Jobs(Queues):
             return wire.JobShown(request.job.get("Id", 0), "Gone", "it is not in the queue: it never was, or it was not kept", None, "", 0, None)
 
         def once_ended() -> wire.JobShown:
-            """A request that waits learns the end, also of a job that leaves no trace."""
+            """A request that waits learns the end, also of a job that leaves no tombstone."""
             if (shown := self._shown(job)).state in UNFINISHED and request.wait_ms:
                 raise Wait(lambda: self._shown(job), once_ended)
             return shown
@@ -240,10 +240,10 @@ class Jobs(Queues):
         return wire.JobReadied(job.id, was)
 
     def ListMembers(self, request: wire.ListMembers) -> wire.Members:
-        members = sorted((place, job) for place, job in self._join_of(request.queue, request.id).members.items() if place >= request.from_)
+        members = sorted((position, job) for position, job in self._join_of(request.queue, request.id).members.items() if position >= request.from_)
         lines = [
-            wire.MemberLine(place, job.queue, job.id, "Dead" if job.dead and job.end == "Removed" else self._state(job))
-            for place, job in members[: wire.MEMBERS_LISTED_MAX]
+            wire.MemberLine(position, job.queue, job.id, "Dead" if job.dead and job.end == "Removed" else self._state(job))
+            for position, job in members[: wire.MEMBERS_LISTED_MAX]
         ]
         return wire.Members(lines, len(lines) < len(members))
 
@@ -254,7 +254,7 @@ class Jobs(Queues):
         policy, limits = amended(line.policy or wire.Policy(), line.limits, request.settings)
         accepted(wire.Declare(request.queue, policy))
         made, line.policy, line.limits = line.policy is None, suited(policy, limits), limits
-        line.gates.follow(limits, self._clock.now())
+        line.limiter.follow(limits, self._clock.now())
         return wire.Amended(made, line.policy, limits)
 
     def Snooze(self, request: wire.Snooze) -> wire.Snoozed:
@@ -265,19 +265,19 @@ class Jobs(Queues):
         limits = line.limits
         kinds: list[wire.LimitBy] = [limits.by] if limits.rate or limits.in_flight_max or limits.by != "Queue" else []
         kinds += ["Key", "Tenant", "Queue"] if line.policy and line.policy.fair else ["Key", "Queue"]
-        gate = next(filter(None, (gate_of(by, job.options) for by in kinds)))
-        line.gates.hold(gate, request.delay_ms, now)
-        return wire.Snoozed(gate[0])
+        scope = next(filter(None, (scope_of(by, job.options) for by in kinds)))
+        line.limiter.hold(scope, request.delay_ms, now)
+        return wire.Snoozed(scope[0])
 
     def Hold(self, request: wire.Hold) -> wire.Held:
         line = self._whole(request.queue)
         if request.by == "Tenant" and request.for_ms and not (line.policy and line.policy.fair):
             raise InvalidArgument(f"queue '{request.queue}' does not tell tenants apart: declare it fair, or limit it by tenant")
-        return wire.Held(line.gates.hold((request.by, request.subject), request.for_ms, self._clock.now()))
+        return wire.Held(line.limiter.hold((request.by, request.subject), request.for_ms, self._clock.now()))
 
     def DeleteQueue(self, request: wire.DeleteQueue) -> wire.QueueDeleted:
         line = self._whole(request.queue)
         messages = self.Purge(wire.Purge(request.queue)).messages
         existed = line.policy is not None or messages > 0
-        line.policy, line.flow, line.limits, line.gates, line.known = None, "Open", wire.QueueLimits(), Gates(), {}
+        line.policy, line.flow, line.limits, line.limiter, line.known = None, "Open", wire.QueueLimits(), RateLimiter(), {}
         return wire.QueueDeleted(existed, messages)

@@ -25,7 +25,7 @@ def unknown(name: str) -> UnknownCommand:
     return UnknownCommand(f"{name} is not there without a server: test it with the pytest fixture `trine_node`")
 
 
-def check_known(kind: str, place: int, name: str) -> None:
+def check_known(kind: str, index: int, name: str) -> None:
     """Refuses a field or case that would be ignored. A type that is not listed can only be within such a one."""
-    if name in NEED_A_SERVER or (kind in KNOWN and place >= KNOWN[kind]):
+    if name in NEED_A_SERVER or (kind in KNOWN and index >= KNOWN[kind]):
         raise unknown(name)

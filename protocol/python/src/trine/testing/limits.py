@@ -13,53 +13,53 @@ from ..errors import InvalidArgument
 from ..jobs.table import FIELDS
 
 # The queue, a key or a tenant.
-Gate: TypeAlias = tuple[wire.LimitBy, str]
+Scope: TypeAlias = tuple[wire.LimitBy, str]
 
 SLACK_MS_MAX = 250
 
 
-def gate_of(by: wire.LimitBy, options: wire.EnqueueOptions) -> Gate | None:
+def scope_of(by: wire.LimitBy, options: wire.EnqueueOptions) -> Scope | None:
     """None for a message without a key, or without a tenant."""
     subject = {"Queue": "", "Key": options.key, "Tenant": options.tenant}[by]
     return (by, subject) if subject or by == "Queue" else None
 
 
 @dataclass
-class Gates:
+class RateLimiter:
     """Times are milliseconds."""
 
-    rated: dict[Gate, float] = field(default_factory=dict)
+    rated: dict[Scope, float] = field(default_factory=dict)
     """When the rate allows the next delivery."""
     lead: float = 0
     """By so much a burst has brought those times forward."""
-    held: dict[Gate, int] = field(default_factory=dict)
+    held: dict[Scope, int] = field(default_factory=dict)
 
     def opens(self) -> Iterable[int]:
         return [*(int(at) + 1 for at in self.rated.values()), *self.held.values()]
 
-    def cause(self, gate: Gate | None, now: int) -> wire.FurtherCause | None:
-        """Why this gate is closed, if it is."""
-        if gate is None or (opens := max(self.rated.get(gate, 0), self.held.get(gate, 0))) <= now:
+    def cause(self, scope: Scope | None, now: int) -> wire.FurtherCause | None:
+        """Why this scope has to wait, if it has to."""
+        if scope is None or (opens := max(self.rated.get(scope, 0), self.held.get(scope, 0))) <= now:
             return None
-        who, left = f"{gate[0].lower()} '{gate[1]}'" if gate[1] else "the queue", max(1, int(opens - now))
-        if opens == self.held.get(gate):
+        who, left = f"{scope[0].lower()} '{scope[1]}'" if scope[1] else "the queue", max(1, int(opens - now))
+        if opens == self.held.get(scope):
             return wire.FurtherCause("Held", f"{who} is held for another {left} ms", left)
         return wire.FurtherCause("Rate", f"{who} has a rate, and its next delivery is in {left} ms", left)
 
-    def hold(self, gate: Gate, for_ms: int, now: int) -> int:
+    def hold(self, scope: Scope, for_ms: int, now: int) -> int:
         """Returns the time that is left."""
-        self.held[gate] = max(self.held.get(gate, 0), now + for_ms) if for_ms else now
-        return self.held[gate] - now
+        self.held[scope] = max(self.held.get(scope, 0), now + for_ms) if for_ms else now
+        return self.held[scope] - now
 
     def charge(self, limits: wire.QueueLimits, options: wire.EnqueueOptions, now: int) -> None:
-        if limits.rate and (gate := gate_of(limits.by, options)):
-            self.rated[gate] = max(self.rated.get(gate, -inf), now - _slack_ms(limits.rate) - self.lead) + _interval_ms(limits.rate)
+        if limits.rate and (scope := scope_of(limits.by, options)):
+            self.rated[scope] = max(self.rated.get(scope, -inf), now - _slack_ms(limits.rate) - self.lead) + _interval_ms(limits.rate)
 
     def follow(self, limits: wire.QueueLimits, now: int) -> None:
-        """No gate waits for longer than a new rate asks."""
+        """No scope waits for longer than a new rate asks."""
         rate, before = limits.rate, self.lead
         self.lead = max(0, (limits.burst - 1) * _interval_ms(rate) - _slack_ms(rate)) if rate else 0
-        self.rated = {gate: min(at + before - self.lead, now + _interval_ms(rate)) for gate, at in self.rated.items() if rate and gate[0] == limits.by}
+        self.rated = {scope: min(at + before - self.lead, now + _interval_ms(rate)) for scope, at in self.rated.items() if rate and scope[0] == limits.by}
 
 
 def _slack_ms(rate: wire.Rate) -> float:

@@ -12,7 +12,7 @@ from ..jobs.partitions import partition_names
 from ..jobs.reasons import cut
 from ..jobs.state import CANCELLED
 from ..placement import hashed, partition
-from .limits import Gates, gate_of, suited, wait_after
+from .limits import RateLimiter, scope_of, suited, wait_after
 from .locks import Locks
 from .state import Clock, Wait
 
@@ -93,12 +93,12 @@ class Line:
     was_closed: bool = False
     """Whether this partition has seen a change of that number. Only then can a sender choose it by an outdated one."""
     limits: wire.QueueLimits = wire.QueueLimits()  # noqa: RUF009 - a tuple
-    gates: Gates = field(default_factory=Gates)
-    endings: dict[int, tuple[int, Message]] = field(default_factory=dict)
+    limiter: RateLimiter = field(default_factory=RateLimiter)
+    tombstones: dict[int, tuple[int, Message]] = field(default_factory=dict)
     """The jobs whose end is remembered, and until when."""
 
     def with_key(self, unique: str) -> list[Message]:
-        """The holder of a unique key, and then its follower."""
+        """The holder of a unique key, and then its rerun."""
         return [message for message in self.messages.values() if unique and message.unique == unique and not message.dead]
 
     def holder(self, unique: str) -> Message | None:
@@ -124,8 +124,8 @@ class Line:
         return dropped
 
 
-def refusal(place: int, error: TrineError) -> wire.RefusedMessages:
-    return wire.RefusedMessages(place, 1, wire.Error(error.code, error.message, error.retry_after_ms, error.hint))
+def refusal(index: int, error: TrineError) -> wire.RefusedMessages:
+    return wire.RefusedMessages(index, 1, wire.Error(error.code, error.message, error.retry_after_ms, error.hint))
 
 
 class Queues:
@@ -138,7 +138,7 @@ class Queues:
         now = self._clock.now()
         messages = [message for line in self._lines.values() for message in line.messages.values() if not message.dead]
         due = [message.hidden_until if message.hidden_until is not None else message.due for message in messages]
-        due += [at for line in self._lines.values() for at in line.gates.opens()]
+        due += [at for line in self._lines.values() for at in line.limiter.opens()]
         due += [message.expires for message in messages if message.expires is not None]
         return min((at for at in due if now < at < FOR_MEMBERS), default=None)
 
@@ -146,7 +146,7 @@ class Queues:
         line, message.end = self._lines[message.queue], end
         line.messages.pop(message.id, None)
         if keep_ms := max(message.keep_ms, wire.ENDING_MS_DEFAULT if end in ("Cancelled", "Replaced") else 0):
-            line.endings[message.id] = (self._clock.now() + keep_ms, message)
+            line.tombstones[message.id] = (self._clock.now() + keep_ms, message)
 
     def _line(self, queue: str) -> Line:
         """The queue, after what has happened by itself."""
@@ -235,7 +235,7 @@ class Queues:
                 continue
             if message.state(now) == "Ready" and not self._cause(line, message):
                 busy[key] += 1
-                line.gates.charge(line.limits, message.options, now)
+                line.limiter.charge(line.limits, message.options, now)
                 message.token, message.deliveries, message.is_snoozed = self._clock.index(), message.deliveries + 1, False
                 message.hidden_until, message.consumer, message.has_timed_out = now + visibility_ms, request.consumer, False
                 attributes = wire.Attributes(message.options.priority, key, message.options.tenant, message.headers)
@@ -248,11 +248,11 @@ class Queues:
         """The limit or hold that keeps a ready message from consumers."""
         limits, now = line.limits, self._clock.now()
         kinds: list[wire.LimitBy] = ["Queue", "Key", "Tenant"] if line.policy and line.policy.fair else ["Queue", "Key"]
-        if limits.in_flight_max and limits.by != "Key" and (gate := gate_of(limits.by, message.options)):
-            flights = sum(other.hidden_until is not None and gate_of(limits.by, other.options) == gate for other in line.messages.values())
+        if limits.in_flight_max and limits.by != "Key" and (scope := scope_of(limits.by, message.options)):
+            flights = sum(other.hidden_until is not None and scope_of(limits.by, other.options) == scope for other in line.messages.values())
             if flights >= limits.in_flight_max:
                 return wire.FurtherCause("InFlightMax", f"{flights} are in flight, and the maximum is {limits.in_flight_max}", 0)
-        return next(filter(None, (line.gates.cause(gate_of(by, message.options), now) for by in kinds)), None)
+        return next(filter(None, (line.limiter.cause(scope_of(by, message.options), now) for by in kinds)), None)
 
     def check_delivery(self, delivery: wire.QueueReceipt | None) -> None:
         try:
@@ -264,7 +264,7 @@ class Queues:
     def acknowledgeable(self, queue: str, identity: int, token: int) -> Message:
         """A delivery counts after its timeout too, until somebody else gets the message."""
         message = self._whole(queue).messages.get(identity)
-        until, ended = self._lines[queue].endings.get(identity, (0, None))
+        until, ended = self._lines[queue].tombstones.get(identity, (0, None))
         if ended and ended.end == "Cancelled" and self._clock.now() < until:
             raise NotInFlight(f"job {identity} was cancelled", 0, CANCELLED)
         if message and message.token > token:
@@ -290,20 +290,20 @@ class Queues:
     def AckMany(self, request: wire.AckMany) -> wire.AckedMany:
         refused = self.AckBatch(wire.AckBatch(request.queue, request.receipts, False, request.if_token)).refused
         codes = {QueuePartitioned.code: NotInFlight.code}
-        return wire.AckedMany([wire.RefusedReceipt(place, codes.get(error.code, error.code)) for place, _, error in refused])
+        return wire.AckedMany([wire.RefusedReceipt(index, codes.get(error.code, error.code)) for index, _, error in refused])
 
     def AckBatch(self, request: wire.AckBatch) -> wire.AckedBatch:
         self._locks.check(request.if_token)
-        for place, receipt in enumerate(request.receipts if request.atomic else ()):
+        for index, receipt in enumerate(request.receipts if request.atomic else ()):
             self.acknowledgeable(request.queue, *receipt)
-            if receipt in request.receipts[:place]:
+            if receipt in request.receipts[:index]:
                 raise NotInFlight(f"message {receipt.id} is twice in the batch: name each delivery once")
         refused = list[wire.RefusedMessages]()
-        for place, receipt in enumerate(request.receipts):
+        for index, receipt in enumerate(request.receipts):
             try:
                 self.Ack(wire.Ack(request.queue, {"Receipt": receipt}))
             except TrineError as error:
-                refused.append(refusal(place, error))
+                refused.append(refusal(index, error))
         return wire.AckedBatch(refused)
 
     def AckAndDequeue(self, request: wire.AckAndDequeue) -> wire.AckedAndDequeued:
@@ -327,12 +327,12 @@ class Queues:
 
     def GiveBack(self, request: wire.GiveBack) -> wire.GivenBack:
         refused = []
-        for place, receipt in enumerate(request.receipts):
+        for index, receipt in enumerate(request.receipts):
             try:
                 message = self._held(request.queue, *receipt)
                 message.hidden_until, message.deliveries = None, message.deliveries - 1
             except (NotInFlight, StaleReceipt) as error:
-                refused.append(wire.RefusedReceipt(place, error.code))
+                refused.append(wire.RefusedReceipt(index, error.code))
         return wire.GivenBack(refused)
 
     def HandOff(self, request: wire.HandOff, headers: Sequence[wire.Header] = (), fence: wire.Fence | None = None) -> wire.HandedOff:
@@ -365,7 +365,7 @@ class Queues:
         was_declared = self._replace_policy(request.queue, None)
         line = self._lines[request.queue]
         line.flow, line.limits = "Open", wire.QueueLimits()
-        line.gates.follow(line.limits, self._clock.now())
+        line.limiter.follow(line.limits, self._clock.now())
         return wire.Undeclared(was_declared)
 
     def _replace_policy(self, queue: str, policy: wire.Policy | None) -> bool:

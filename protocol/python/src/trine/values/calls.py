@@ -49,7 +49,7 @@ class Calls:
             if len(self._accepted) < 256:
                 self._accepted.add(call)
         return (
-            [write(value, *self._at(place)) for place, value in enumerate(args)],
+            [write(value, *self._at(index)) for index, value in enumerate(args)],
             {name: write(value, self._of(name), f"the argument `{name}`") for name, value in kwargs.items()},
         )
 
@@ -57,16 +57,16 @@ class Calls:
         """Raises `TypeError` or `ValueError` for JSON that is no value of its parameter."""
         try:
             return (
-                [read(plain, self._at(place)[0]) for place, plain in enumerate(args)],
+                [read(plain, self._at(index)[0]) for index, plain in enumerate(args)],
                 {name: read(plain, self._of(name)) for name, plain in kwargs.items()},
             )
         except (AttributeError, LookupError, ArithmeticError, RecursionError) as error:
             raise ValueError(f"an argument does not fit its annotation: {error!r}") from error
 
-    def _at(self, place: int) -> tuple[Kind, str]:
-        if place < len(self._positional):
-            return self._positional[place]
-        return self._rest.get(Parameter.VAR_POSITIONAL, ANY), f"argument {place + 1}"
+    def _at(self, index: int) -> tuple[Kind, str]:
+        if index < len(self._positional):
+            return self._positional[index]
+        return self._rest.get(Parameter.VAR_POSITIONAL, ANY), f"argument {index + 1}"
 
     def _of(self, name: str) -> Kind:
         return self._named.get(name) or self._rest.get(Parameter.VAR_KEYWORD, ANY)

@@ -71,7 +71,7 @@ def _fields(fields: dict[str, Any], option: Option) -> dict[str, Any]:
 
 
 def _items(items: Iterable[Any], option: Option) -> list[Any]:
-    return [as_asked(part, option.item(place)) for place, part in enumerate(items)]
+    return [as_asked(part, option.item(index)) for index, part in enumerate(items)]
 
 
 def _entries(entries: dict[Any, Any], option: Option) -> dict[Any, Any]:

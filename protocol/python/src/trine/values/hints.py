@@ -66,7 +66,7 @@ class _Names(collections.ChainMap[str, Any]):
 
 
 class Scope:
-    """The names and type variables of the place where an annotation stands."""
+    """The names and type variables of the scope where an annotation stands."""
 
     def __init__(self, *names: Any, variables: Mapping[Any, Kind] | None = None) -> None:
         self.names, self.variables = names, variables or {}
@@ -107,7 +107,7 @@ class Option:
         self.declared, self.args, self.literals = cls, args, literals
         self.is_typed_dict = issubclass(cls, dict) and hasattr(cls, "__total__")
         self.is_fixed = is_fixed
-        """Whether it is a tuple with one argument for each place."""
+        """Whether it is a tuple with one argument for each position."""
         self.cls: type = dict if self.is_typed_dict or cls is collections.defaultdict else cls
         self.is_own = base_of(self.cls) is not self.cls and self.cls.__module__ not in ("builtins", "collections.abc", "numbers")
         """Whether it is a class of the program or a library, which arrives as itself or as the subclass that was sent."""
@@ -120,14 +120,14 @@ class Option:
     def fields(self) -> Mapping[str, Kind]:
         return _fields_of(self.declared, self.args)
 
-    def arg(self, place: int) -> Kind:
-        return self.args[place] if place < len(self.args) else ANY
+    def arg(self, index: int) -> Kind:
+        return self.args[index] if index < len(self.args) else ANY
 
-    def item(self, place: int) -> Kind:
+    def item(self, index: int) -> Kind:
         """The kind of an item of a collection."""
         if names := getattr(self.cls, "_fields", None):
-            return self.fields.get(names[place], ANY) if place < len(names) else ANY
-        return self.arg(place if self.is_fixed else 0)
+            return self.fields.get(names[index], ANY) if index < len(names) else ANY
+        return self.arg(index if self.is_fixed else 0)
 
     def entry(self, key: object) -> Kind:
         """The kind of a value of a dictionary."""

@@ -152,7 +152,7 @@ def _collection(plain: list[Any], cls: Any, option: Option, strict: bool) -> Any
     names = getattr(cls, "_fields", None)
     if strict and (names is not None or option.is_fixed) and len(plain) != len(names or option.args):
         return NotImplemented
-    items = [read(part, option.item(place), strict) for place, part in enumerate(plain)]
+    items = [read(part, option.item(index), strict) for index, part in enumerate(plain)]
     return cls(items) if names is None else cls(*items)
 
 

@@ -97,7 +97,7 @@ def _plain(value: Any, cls: type, option: Option) -> Any:
     if base in FORMS:
         return FORMS[base].write(value)
     if base in COLLECTIONS:
-        return [_write(part, option.item(place)) for place, part in enumerate(value)]
+        return [_write(part, option.item(index)) for index, part in enumerate(value)]
     if base is dict:
         return _dictionary(value, option)
     if base:

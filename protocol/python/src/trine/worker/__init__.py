@@ -7,8 +7,8 @@
                        --> pool --> attempt --> execution, threads    run the function to a verdict
                                             --> reports               acknowledges the job, or returns it with the reason
 
-SIGTERM and SIGINT stop it: it takes no new jobs and finishes those that run. What is not done after `grace` is cancelled and given back, and so is
-everything after a second signal.
+SIGTERM and SIGINT stop the worker: it takes no new jobs and finishes those that are running. Jobs that are not done after `grace`, or at a
+second signal, are cancelled and given back to their queues.
 """
 
 from .command import configure, load, main, work

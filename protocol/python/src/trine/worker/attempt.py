@@ -1,4 +1,4 @@
-"""One delivery in a worker: finds its task, runs the function within its time, and reports the outcome."""
+"""One delivery in a worker: finds its task, runs the function within its timeout, and reports the outcome."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from .. import tracing
 from ..errors import Lost
 from ..guards import Guard, unguarded
+from ..hold import Duration
 from ..jobs import Job
 from ..jobs.job import give_back_all
 from ..jobs.joins import CALLER_HEADER, MEMBER_KEEP_S
@@ -22,27 +23,31 @@ from ..jobs.reasons import cut, describe, with_frames
 from ..sync import Job as SyncJob
 from ..tasks import LIMIT, Task
 from .deaths import why_dead
-from .execution import Execution
-from .history import REPLACED, TIMED_OUT, earlier_ends, is_dangerous
+from .execution import Execution, PackResult
+from .history import REPLACED, TIMED_OUT, earlier_outcomes, must_run_alone
 from .journal import TASK_BYTES_MAX, Entry, State
-from .logs import ABOUT, say
+from .logs import JOB_FIELDS, log_event
 from .middleware import Layers
 from .reports import DONE, Verdict
 
 if TYPE_CHECKING:
     from .pool import Pool
 
-# The time for the `finally` of an interrupted function. A thread that needs longer is nearly always in a call that nothing interrupts.
-CANCEL_S, CANCEL_THREAD_S = 2.0, 0.2
+# The time for the `finally` of a cancelled async function.
+CANCEL_S = 2.0
+# The same for a thread. One that needs longer is nearly always in a call that nothing interrupts.
+CANCEL_THREAD_S = 0.2
 DEFAULT_LIMITS = Limits.of(DEFAULTS)
+# Where the trace id is in the header `traceparent`.
+_TRACE_ID = slice(3, 35)
 
 
-def overdue(timeout_s: float) -> str:
+def timeout_reason(timeout_s: float) -> str:
     return f"TimeoutError: the task took longer than {timeout_s:g} s"
 
 
 class Renewal(enum.Enum):
-    """Most jobs end before their delivery needs a renewal."""
+    """Whether a delivery is being renewed. Most jobs end before they need that."""
 
     NOT_BEGUN = enum.auto()
     RUNNING = enum.auto()
@@ -57,55 +62,77 @@ class Report(enum.Enum):
 
 
 class Attempt:
-    def __init__(self, pool: Pool, job: Job, slot: int) -> None:
-        self._pool, self.job, self.slot = pool, job, slot
-        self._about: dict[str, Any] = {"queue": job.queue, "job": job.id, "attempt": job.attempt}
+    def __init__(self, pool: Pool, job: Job, journal_slot: int) -> None:
+        self._pool = pool
+        self.job = job
+        self.journal_slot = journal_slot
+        self._log_fields: dict[str, Any] = {"queue": job.queue, "job": job.id, "attempt": job.attempt}
         self._task: Task[Any, Any, Any] | None = None
         self._message: Any = None
         self._execution: Execution | None = None
         self._begun = time.monotonic()
+        # If this is set before `run` gets to the function, the function is not called.
         self.verdict: Verdict | None = None
         self._renewal = Renewal.NOT_BEGUN
         self._is_reported = False
-        self._read()
-        task, claim = self._task, job.claim
-        # Only the names of known tasks are labels of metrics: anybody may send others.
-        self._label = cut(task.name, TASK_BYTES_MAX) if task else ""
-        self._timeout_s = task.definition.timeout_s if task else None
-        self.entry = Entry(job.queue, job.id, job.token, job.attempt, claim.taken, claim.visibility_ms, self._label, self._timeout_s, claim.limits)
-        claim.renewed_elsewhere = functools.partial(pool.journal.renewed, slot, self.entry)
+        self._parse_message()
 
-    def _read(self) -> None:
+        # Only the names of known tasks are labels of metrics: anybody may send others.
+        self._label = ""
+        self._timeout_s: float | None = None
+        if self._task:
+            self._label = cut(self._task.name, TASK_BYTES_MAX)
+            self._timeout_s = self._task.definition.timeout_s
+        claim = job.claim
+        self.entry = Entry(
+            job.queue, job.id, job.token, job.attempt, claim.taken, claim.visibility_ms, self._label, self._timeout_s, claim.limits
+        )
+        # The supervisor renews the delivery while this process is blocked.
+        claim.renewed_elsewhere = functools.partial(pool.journal.renewed, journal_slot, self.entry)
+
+    def _parse_message(self) -> None:
+        """Finds the task and its limits, or sets the verdict for a message that cannot run."""
         try:
-            message = self._message = json.loads(self.job.body)
-            if not isinstance(message.setdefault("args", []), list) or not isinstance(message.setdefault("kwargs", {}), dict):
+            self._message = json.loads(self.job.body)
+            args = self._message.setdefault("args", [])
+            kwargs = self._message.setdefault("kwargs", {})
+            if not isinstance(args, list) or not isinstance(kwargs, dict):
                 raise TypeError("`args` is a list, and `kwargs` an object")
-            name = str(message["task"])
+            name = str(self._message["task"])
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
             self.verdict = Verdict(State.REJECTED, f"no task: {describe(error)}")
             return
-        self._about["task"], self._task = name[:TASK_BYTES_MAX], self._pool.t.tasks.get(name)
-        limits, claimed = self._task.definition.limits if self._task else DEFAULT_LIMITS, message.get(LIMIT)
-        self.job.claim.limits = Limits(*limits[:3], claimed) if type(claimed) is int and 0 < claimed < 2**32 else limits
+        self._log_fields["task"] = name[:TASK_BYTES_MAX]
+        self._task = self._pool.t.tasks.get(name)
+
+        limits = self._task.definition.limits if self._task else DEFAULT_LIMITS
+        # The sender says with which `max_deliveries` it has sent the message. The comparison of types leaves out booleans.
+        claimed = self._message.get(LIMIT)
+        if type(claimed) is int and 0 < claimed < 2**32:
+            limits = Limits(*limits[:3], claimed)
+        self.job.claim.limits = limits
+
         if self._task is None:
-            # A newer worker may know it.
-            self.verdict = Verdict(State.FAILED, describe(LookupError(f"no task {name!r:.200} in this worker")))
+            # The job fails and is not rejected, because a newer worker may know the task.
+            unknown = LookupError(f"no task {name!r:.200} in this worker")
+            self.verdict = Verdict(State.FAILED, describe(unknown))
 
     @property
     def _is_last(self) -> bool:
         limits = self.job.claim.limits or DEFAULT_LIMITS
-        return Limits(limits.claimed or limits.deliveries_max, 0, 0).is_last(self.job.attempt)
+        deliveries_max = limits.claimed or limits.deliveries_max
+        return Limits(deliveries_max, 0, 0).is_last(self.job.attempt)
 
     @property
     def is_running(self) -> bool:
         """Whether the function goes on although it was interrupted."""
         return self._execution is not None and self._execution.is_interrupted and self._execution.is_running
 
-    def keep_hidden(self) -> None:
-        """Renews the delivery from now on."""
+    def start_renewing(self) -> None:
+        """Renews the delivery from now on, so that the job stays hidden from other workers."""
         if self._renewal is Renewal.NOT_BEGUN and not self.job.claim.outcome:
             self._renewal = Renewal.RUNNING
-            self.job.claim.hold.on_lost = self._lose
+            self.job.claim.hold.on_lost = self._on_lost
             self.job.claim.hold.start(None, within_s=0)
 
     def end(self) -> None:
@@ -117,29 +144,35 @@ class Attempt:
         self._execution = None
 
     def stop(self) -> None:
-        """The worker ends: the job goes back to its queue."""
-        verdict = Verdict(State.UNFINISHED)
-        if self._execution is None:
-            self.verdict = self.verdict or verdict
-        else:
-            self._execution.interrupt(verdict)
+        """Interrupts the job because the worker ends. It goes back to its queue."""
+        unfinished = Verdict(State.UNFINISHED)
+        if self._execution is not None:
+            self._execution.interrupt(unfinished)
+        elif self.verdict is None:
+            self.verdict = unfinished
 
     async def run(self) -> Report:
         job = self.job
-        ABOUT.set(self._about)
-        if job.attempt > 1 and not self.verdict and not await self._prepare_retry():
-            await give_back_all([job])
-            return Report.NOW
-        if self._renewal is Renewal.RUNNING and job.is_lost:  # It has waited for the cluster or for a place, and may run elsewhere by now.
+        JOB_FIELDS.set(self._log_fields)
+        if job.attempt > 1 and not self.verdict:
+            can_run_here = await self._prepare_retry()
+            if not can_run_here:
+                await give_back_all([job])
+                return Report.NOW
+        # The job may have waited for the cluster or for its turn to run alone, and may be running elsewhere by now.
+        if self._renewal is Renewal.RUNNING and job.is_lost:
             self.verdict = Verdict(State.UNFINISHED, str(job.claim.hold.lost()))
-        processing = tracing.Processing(job.queue, job.id, job.attempt, job.headers if job.claim.delivery.attributes else {})
+
+        headers = job.headers if job.claim.delivery.attributes else {}
+        processing = tracing.Processing(job.queue, job.id, job.attempt, headers)
         try:
-            if tracing.is_on() and (traceparent := tracing.headers().get("traceparent")):
-                self._about["trace_id"] = traceparent[3:35]
+            if tracing.is_on():
+                self._add_trace_id()
             if self._task and not self.verdict:
                 self._begun = time.monotonic()
-                if await self._execute(self._task) is Report.AFTER_THE_WORKER:
-                    return Report.AFTER_THE_WORKER
+                report = await self._execute(self._task)
+                if report is Report.AFTER_THE_WORKER:
+                    return report
             self._pool.release(self)
             await self.report(batched=True)
             return Report.NOW
@@ -147,75 +180,123 @@ class Attempt:
             verdict = self.verdict or DONE
             processing.end(verdict.error, verdict.reason)
 
+    def _add_trace_id(self) -> None:
+        traceparent = tracing.headers().get("traceparent")
+        if traceparent:
+            self._log_fields["trace_id"] = traceparent[_TRACE_ID]
+
     async def report(self, *, batched: bool = False) -> None:
+        """Sends the verdict to the cluster, logs it, and has the hooks called if the job is dead. Further calls do nothing."""
         if self._is_reported or self.verdict is None:
             return
         reporter = self._pool.reporter
-        with unguarded():  # The work is done, also if the worker runs in the body of a lock that is lost by now.
+        with unguarded():  # The work is done, even if the worker runs in the body of a lock that is lost by now.
             outcome, self.verdict = await reporter.report(self.job, self.verdict, batched=batched)
         self._is_reported = True
-        reporter.tell(self._label, outcome, self.verdict, time.monotonic() - self._begun, self._about)
-        if self._pool.deaths.hooks and (reason := await why_dead(self.job, outcome, self.verdict)) is not None:
-            self._pool.deaths.announce(self.job, self._task.name if self._task else self._about.get("task", ""), reason, self.verdict.error)
+        seconds = time.monotonic() - self._begun
+        reporter.record(self._label, outcome, self.verdict, seconds, self._log_fields)
+
+        deaths = self._pool.deaths
+        if not deaths.hooks:
+            return
+        reason = await why_dead(self.job, outcome, self.verdict)
+        if reason is not None:
+            task_name = self._task.name if self._task else self._log_fields.get("task", "")
+            deaths.announce(self.job, task_name, reason, self.verdict.error)
 
     async def _prepare_retry(self) -> bool:
-        """Looks at how the earlier attempts have ended. Returns whether this worker can run the job."""
-        job, ends = self.job, await earlier_ends(self.job)
-        if job.claim.limits and ends[-1:] == [TIMED_OUT] and await job.claim.has_used_up(job.attempt - 1):
+        """Checks how the earlier attempts have ended. Returns False if the job has to go to another worker."""
+        job = self.job
+        outcomes = await earlier_outcomes(job)
+        previous_timed_out = outcomes[-1:] == [TIMED_OUT]
+        # A worker that never reports cannot reject its job either, so the next one does that.
+        if job.claim.limits and previous_timed_out and await job.claim.has_used_up(job.attempt - 1):
             self.verdict = Verdict(State.REJECTED, "WorkerLost: the worker of the last attempt has never reported")
             return True
-        return not is_dangerous(ends, self._is_last) or await self._pool.isolate(self)
+        if must_run_alone(outcomes, self._is_last):
+            return await self._pool.isolate(self)
+        return True
 
     async def _execute(self, task: Task[Any, Any, Any]) -> Report:
-        pool, job = self._pool, self.job
+        """Runs the function until it has a verdict."""
+        pool = self._pool
+        job = self.job
         guard = Guard(job.claim.check_unless_settled)
-        keep = task.settings.keep
-        if keep is None and job.claim.delivery.attributes and CALLER_HEADER in job.headers:
-            keep = MEMBER_KEEP_S
-        result = None if keep is None else lambda value: (task.definition.pack_result(value), keep)
+        pack_result = self._result_packer(task)
         middleware = pool.t.program.middleware
         layers = Layers(middleware, self._job_for(task), task.name) if middleware else None
-        execution = self._execution = Execution(job.claim, self._call, result, pool.journal, self.slot, layers)
+        execution = Execution(job.claim, self._call, pack_result, pool.journal, self.journal_slot, layers)
+        self._execution = execution
+        # The execution has copied the context, so the guard applies to the function and not to the report.
         guard.leave_context()
-        timer = None if self._timeout_s is None else asyncio.get_running_loop().call_later(self._timeout_s, self._time_out)
+
+        timer = None
+        if self._timeout_s is not None:
+            timer = asyncio.get_running_loop().call_later(self._timeout_s, self._on_timeout)
         execution.start(None if task.is_async else pool.threads)
-        verdict = self.verdict = await execution.verdict
+        verdict = await execution.verdict
+        self.verdict = verdict
         if timer:
             timer.cancel()
+
         if not execution.is_interrupted:
             guard.end()
+            # A write that the guard has refused is no failure of the task.
             if isinstance(verdict.error, Lost) and job.is_lost:
                 self.verdict = Verdict(State.UNFINISHED, str(verdict.error))
             return Report.NOW
+
         if not execution.is_in_thread:
             await execution.ends_within(CANCEL_S)
         if job.is_cancelled and verdict.state is State.UNFINISHED and not pool.is_ending:
-            # No attempt follows, so work in a thread may end by itself, and need not cost the process.
+            # No attempt follows, so work in a thread may end by itself, and the process need not be replaced.
             await execution.ends_within(self._timeout_s or math.inf)
         guard.check = self._refuse_write
-        return await self._outlast(execution, verdict)
+        return await self._after_interruption(execution, verdict)
 
-    async def _outlast(self, execution: Execution, verdict: Verdict) -> Report:
-        """Keeps the job of an interrupted function from its next attempt while code of this one may run."""
+    def _result_packer(self, task: Task[Any, Any, Any]) -> PackResult | None:
+        """None if the result is not stored."""
+        keep: Duration
+        if task.settings.keep is not None:
+            keep = task.settings.keep
+        elif self.job.claim.delivery.attributes and CALLER_HEADER in self.job.headers:
+            # A step of another job waits for the result.
+            keep = MEMBER_KEEP_S
+        else:
+            return None
+        return lambda value: (task.definition.pack_result(value), keep)
+
+    async def _after_interruption(self, execution: Execution, verdict: Verdict) -> Report:
+        """Holds the report back while code of this attempt may be running, so that the next attempt does not overlap with it."""
         pool = self._pool
         if pool.is_ending:
             await execution.ends_within(CANCEL_THREAD_S)
             return Report.AFTER_THE_WORKER
+
         if not execution.is_in_thread and not execution.is_running:
-            pool.journal.mark(self.slot, State.FAILED if verdict.state is State.OVERDUE else verdict.state, verdict.reason)
+            # In the journal, OVERDUE would tell the supervisor that the function may still be running.
+            state = State.FAILED if verdict.state is State.OVERDUE else verdict.state
+            pool.journal.mark(self.journal_slot, state, verdict.reason)
             return Report.NOW
+
         if pool.is_replaceable:
             # Even a thread that has ended may have left a lock of Python held, or a child process behind.
             pool.retire("a task cannot be stopped", hurry=True)
             if verdict.state is State.OVERDUE:
-                head = overdue(self._timeout_s or 0)
-                self.verdict = verdict._replace(reason=cut(head + REPLACED + verdict.reason[len(head) :]))
-                pool.journal.mark(self.slot, State.OVERDUE, self.verdict.reason)
+                # The worker of the next attempt finds `REPLACED` in the reason, and runs the job alone.
+                head = timeout_reason(self._timeout_s or 0)
+                frames = verdict.reason[len(head) :]
+                reason = cut(head + REPLACED + frames)
+                self.verdict = verdict._replace(reason=reason)
+                pool.journal.mark(self.journal_slot, State.OVERDUE, reason)
             await execution.ends_within(CANCEL_THREAD_S)
             return Report.AFTER_THE_WORKER
-        if not await execution.ends_within(CANCEL_THREAD_S):
-            say("cannot stop a task", logging.ERROR, error=verdict.reason)
-            if self._is_last:  # No attempt follows. The function keeps its place among those that run.
+
+        # The process belongs to the application, so all that the worker can do is wait.
+        has_ended = await execution.ends_within(CANCEL_THREAD_S)
+        if not has_ended:
+            log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
+            if self._is_last:  # No attempt follows. The function still keeps its slot.
                 await self.report()
             await execution.ends_within(math.inf)
         return Report.NOW
@@ -231,14 +312,16 @@ class Attempt:
     def _job_for(self, task: Task[Any, Any, Any]) -> Job | SyncJob:
         return self.job if task.definition.awaits else SyncJob(self.job, self._pool.portal)
 
-    def _time_out(self) -> None:
+    def _on_timeout(self) -> None:
         assert self._execution and self._timeout_s is not None
-        self._execution.interrupt(Verdict(State.OVERDUE, with_frames(overdue(self._timeout_s), self._execution.frames())))
+        reason = with_frames(timeout_reason(self._timeout_s), self._execution.frames())
+        self._execution.interrupt(Verdict(State.OVERDUE, reason))
 
-    def _lose(self) -> None:
-        # A thread goes on, and its guard stops its writes. An interruption would cost the process.
+    def _on_lost(self) -> None:
+        # A thread goes on, and its guard stops its writes. After an interruption, the process would have to be replaced.
         if self._execution and not self._execution.is_in_thread:
-            self._execution.interrupt(Verdict(State.UNFINISHED, str(self.job.claim.hold.lost())))
+            reason = str(self.job.claim.hold.lost())
+            self._execution.interrupt(Verdict(State.UNFINISHED, reason))
 
     def _refuse_write(self) -> None:
         raise Lost(f"job {self.job.id} of '{self.job.queue}' is lost: the worker has given it up")

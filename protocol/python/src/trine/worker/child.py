@@ -2,10 +2,10 @@
 
     supervisor -- a line for each request to stop --> worker      the end of the stream is one too, so no worker outlives its supervisor
                -- a line for each `Death` of the process before -->
-               <-- lines of JSON: `ready` with the way to the cluster, `samples` of the metrics, `ends_within` after the last job, and at
-                   last `ended` or `unfit`
+               <-- lines of JSON: `ready` with the settings for the cluster, `samples` of the metrics, `ends_within` after the last job,
+                   and finally `ended` or `unfit`
 
-The exit code tells nothing, because a task can choose any.
+The exit code does not say whether the process has ended in order, because a task can choose any.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import math
 import os
 import signal
 import socket
@@ -22,21 +23,23 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import IO, Any
 
 from ..client import Caller
 from ..clock import lease_time
 from ..within import within
 from .deaths import Death
 from .history import DIED
-from .journal import Entry, Journal, State
+from .journal import Entry, Journal, Record, State
 from .keeper import NOTICE_S, Keeper, is_overdue
-from .logs import say
+from .logs import log_event
 from .metrics import Metrics
 
+# A process sends its metrics this often. They are also its heartbeat.
 REPORT_S = 0.25
 REPORT_BYTES_MAX = 16 * 1024 * 1024
-LOOK_S = 0.1
+# How often the supervisor reads the journal.
+JOURNAL_POLL_S = 0.1
 # A worker has this long to end after its grace period, and the supervisor as long for the reports that follow.
 END_S = 15.0
 # A node may still answer a request of a process that has just died.
@@ -45,44 +48,62 @@ LATE_ANSWER_S = 1.0
 
 class Child:
     def __init__(self, concurrency: int, suspects: Sequence[Entry], connect: Callable[[dict[str, Any]], Caller], metrics: Metrics) -> None:
-        # A Python that was built for an old C library lacks the call on Linux too.
-        self._file = open(os.memfd_create("trine-journal"), "r+b") if hasattr(os, "memfd_create") else tempfile.TemporaryFile()  # noqa: SIM115
-        self._journal, self._connect, self._metrics = Journal(concurrency, self._file.fileno()), connect, metrics
-        for slot, entry in enumerate(suspects):
-            self._journal.enter(slot, entry, State.SUSPECT)
+        self._file = _journal_file()
+        self._journal = Journal(concurrency, self._file.fileno())
+        self._connect = connect
+        self._metrics = metrics
+        for journal_slot, entry in enumerate(suspects):
+            self._journal.enter(journal_slot, entry, State.SUSPECT)
         self.keeper: Keeper | None = None
         self.samples: dict[str, float] = {}
-        self.said: dict[str, Any] = {}
-        self._heard = time.monotonic()
-        self._stops, self._due = 0, float("inf")
+        # All that the process has sent besides its metrics.
+        self.status: dict[str, Any] = {}
+        self._heard_at = time.monotonic()
+        self._stops_sent = 0
+        # When the process should have ended.
+        self._deadline = math.inf
         self._is_killed = False
-        self._searching: asyncio.Task[None] | None = None
+        self._scanning: asyncio.Task[None] | None = None
+
+    @property
+    def was_ready(self) -> bool:
+        """Whether the process has loaded its program."""
+        return "ready" in self.status
+
+    @property
+    def has_ended_in_order(self) -> bool:
+        return "ended" in self.status
 
     async def start(self, arguments: Sequence[str], ready: dict[str, Any] | None, *, cache_bytecode: bool) -> None:
-        """ready: The line of an earlier process, by which the suspects stay hidden while this one loads its program."""
+        """ready: The line of an earlier process. With it, the suspects can be renewed while this one loads its program."""
         if ready:
-            self._keep(ready)
+            self._create_keeper(ready)
         ours, theirs = socket.socketpair()
-        flags = [*subprocess._args_from_interpreter_flags(), *([] if cache_bytecode else ["-B"])]  # type: ignore[attr-defined]
-        flags += ["-u"] if getattr(sys.stdout, "write_through", False) else []
+        flags = _interpreter_flags(cache_bytecode=cache_bytecode)
         with theirs, self._file:
             descriptors = [theirs.fileno(), self._file.fileno()]
-            command = [sys.executable, *flags, "-m", "trine.worker", "--supervisor", json.dumps([*descriptors, sys.path]), *arguments]
+            link = json.dumps([*descriptors, sys.path])
+            command = [sys.executable, *flags, "-m", "trine.worker", "--supervisor", link, *arguments]
             # In a session of its own, it does not get the terminal's Ctrl-C before it can handle it, and its children end with it.
             self._process = await asyncio.create_subprocess_exec(*command, pass_fds=descriptors, start_new_session=True)
         reader, self._writer = await asyncio.open_connection(sock=ours, limit=REPORT_BYTES_MAX)
-        self._listening, self._watching = asyncio.create_task(self._listen(reader)), asyncio.create_task(self._watch())
+        self._listening = asyncio.create_task(self._listen(reader))
+        self._watching = asyncio.create_task(self._watch())
 
-    def pass_on(self, deaths: Sequence[Death]) -> None:
+    def send_deaths(self, deaths: Sequence[Death]) -> None:
         self._writer.write(b"".join(death.line() for death in deaths))
 
     def stop(self, stops: int, grace: float) -> None:
-        """1 lets its jobs finish, 2 has them given back."""
-        if stops > self._stops:
-            self._writer.write(b"stop\n" * (stops - self._stops))
-            self._stops, self._due = stops, min(self._due, time.monotonic() + (grace if stops == 1 else 0))
+        """stops: How often a stop was requested. The first lets the jobs finish, and the second has them given back."""
+        if stops <= self._stops_sent:
+            return
+        self._writer.write(b"stop\n" * (stops - self._stops_sent))
+        self._stops_sent = stops
+        allowed_s = grace if stops == 1 else 0
+        self._deadline = min(self._deadline, time.monotonic() + allowed_s)
 
     async def wait(self) -> int:
+        """Waits for the end of the process, kills its children, and returns its exit code."""
         code = await self._process.wait()
         self._kill_group()
         with suppress(asyncio.TimeoutError):  # A process that has left the group may keep the socket open.
@@ -96,79 +117,125 @@ class Child:
 
     async def settle(self, code: int, *, has_successor: bool) -> list[Entry]:
         """After the end of the process: reports on its jobs, and returns the suspects."""
-        death: str | None = f"{DIED}: {_cause(code)} while it ran this job alone"
-        if self._is_killed or "ended" in self.said:
-            death = "" if self._is_killed and any(is_overdue(record, lease_time()) for record in self._journal.records()) else None
+        death = self._death(code)
         try:
             if self.keeper:
-                if "ready" in self.said and "ended" not in self.said:
+                if self.was_ready and not self.has_ended_in_order:
                     self.keeper.caller.spawn(self._return_unseen(self.keeper))
-                return await within(self.keeper.settle(death, has_successor=has_successor and "ready" in self.said), END_S)
+                settling = self.keeper.settle(death, has_successor=has_successor and self.was_ready)
+                return await within(settling, END_S)
         except asyncio.TimeoutError:
-            say("cannot report the jobs of a process", logging.ERROR, process=self._process.pid)
+            log_event("cannot report the jobs of a process", logging.ERROR, process=self._process.pid)
         finally:
             self._watching.cancel()
-            if self._searching:
-                self._searching.cancel()
+            if self._scanning:
+                self._scanning.cancel()
             self._journal.close()
         return []
 
+    def _death(self, code: int) -> str | None:
+        """Why the process has ended, in the form that `Keeper.settle` takes."""
+        if self._is_killed:
+            has_overdue_job = any(is_overdue(record, lease_time()) for record in self._journal.records())
+            return "" if has_overdue_job else None
+        if self.has_ended_in_order:
+            return None
+        return f"{DIED}: {_cause(code)} while it ran this job alone"
+
     @staticmethod
     async def _return_unseen(keeper: Keeper) -> None:
-        for pause_s in (LOOK_S, LATE_ANSWER_S):
+        for pause_s in (JOURNAL_POLL_S, LATE_ANSWER_S):
             await asyncio.sleep(pause_s)
             await keeper.return_unseen(has_ended=True)
 
-    def _keep(self, ready: dict[str, Any]) -> None:
-        if ready["cluster"]:
-            self.keeper = Keeper(self._connect(ready["cluster"]), ready["queues"], ready["consumer"], self._journal, self._metrics)
-            self.keeper.has_hooks = ready.get("on_dead", False)
+    def _create_keeper(self, ready: dict[str, Any]) -> None:
+        if not ready["cluster"]:  # The program's cluster is in the memory of its process.
+            return
+        caller = self._connect(ready["cluster"])
+        self.keeper = Keeper(caller, ready["queues"], ready["consumer"], self._journal, self._metrics)
+        self.keeper.has_hooks = ready.get("on_dead", False)
 
     async def _listen(self, reader: asyncio.StreamReader) -> None:
         with suppress(OSError, ValueError):  # It has died in the middle of a line.
             async for line in reader:
-                said, self._heard = json.loads(line), time.monotonic()
-                self.samples = said.pop("samples", self.samples)
-                self.said |= said
-                if "ready" in said:
-                    self._keep(said["ready"])
-                if "ends_within" in said:  # A stop hook that hangs must not hold up the successor for ever.
-                    self._due = min(self._due, self._heard + said["ends_within"])
+                message = json.loads(line)
+                self._heard_at = time.monotonic()
+                self.samples = message.pop("samples", self.samples)
+                self.status |= message
+                if "ready" in message:
+                    self._create_keeper(message["ready"])
+                if "ends_within" in message:  # A stop hook that hangs must not hold up the successor for ever.
+                    self._deadline = min(self._deadline, self._heard_at + message["ends_within"])
 
     async def _watch(self) -> None:
+        """Renews the jobs in the journal, and steps in if the process is blocked or late."""
         while True:
-            await asyncio.sleep(LOOK_S)
-            records, now = list(self._journal.records()), lease_time()
-            for record in records if self.keeper else ():
-                assert self.keeper
-                self.keeper.renew(record, now)
-            if self._process.returncode is not None or self._is_killed:
-                continue
-            silent_s, late_s = time.monotonic() - self._heard, time.monotonic() - self._due
-            is_blocked = silent_s > 3 * REPORT_S and "ready" in self.said and "ended" not in self.said
-            has_jobs = any(record.state is State.RUNNING for record in records)
-            if late_s > END_S or (is_blocked and has_jobs and late_s > NOTICE_S) or any(is_overdue(record, now) for record in records):
-                say("killing", logging.ERROR, process=self._process.pid)
-                self._is_killed = True
-                self._kill_group()
-            elif late_s > 0 and "ready" not in self.said:  # It reads no request to stop while it imports the program.
-                with suppress(ProcessLookupError):
-                    os.kill(self._process.pid, signal.SIGTERM)
-            elif is_blocked and self.keeper and (self._searching is None or self._searching.done()):
-                self._searching = asyncio.create_task(self._search(self.keeper))
+            await asyncio.sleep(JOURNAL_POLL_S)
+            records = list(self._journal.records())
+            now = lease_time()
+            if self.keeper:
+                for record in records:
+                    self.keeper.renew(record, now)
+            if self._process.returncode is None and not self._is_killed:
+                self._check_process(records, now)
+
+    def _check_process(self, records: list[Record], now: float) -> None:
+        silent_s = time.monotonic() - self._heard_at
+        late_s = time.monotonic() - self._deadline
+        is_blocked = silent_s > 3 * REPORT_S and self.was_ready and not self.has_ended_in_order
+        has_running_job = any(record.state is State.RUNNING for record in records)
+        has_overdue_job = any(is_overdue(record, now) for record in records)
+        # A job that blocks the event loop keeps the process from acting on the end of its grace period.
+        ignores_stop = is_blocked and has_running_job and late_s > NOTICE_S
+
+        if late_s > END_S or ignores_stop or has_overdue_job:
+            log_event("killing", logging.ERROR, process=self._process.pid)
+            self._is_killed = True
+            self._kill_group()
+        elif late_s > 0 and not self.was_ready:  # It reads no request to stop while it imports the program.
+            with suppress(ProcessLookupError):
+                os.kill(self._process.pid, signal.SIGTERM)
+        elif is_blocked and self.keeper:
+            is_scanning = self._scanning is not None and not self._scanning.done()
+            if not is_scanning:
+                self._scanning = asyncio.create_task(self._scan_for_unseen(self.keeper))
 
     @staticmethod
-    async def _search(keeper: Keeper) -> None:
+    async def _scan_for_unseen(keeper: Keeper) -> None:
         await keeper.return_unseen(has_ended=False)
-        await asyncio.sleep(REPORT_S)
+        await asyncio.sleep(REPORT_S)  # The next scan begins only after this task has ended.
 
     def _kill_group(self) -> None:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(self._process.pid, signal.SIGKILL)
 
 
+def _journal_file() -> IO[bytes]:
+    # A Python that was built for an old C library lacks the call on Linux too.
+    if hasattr(os, "memfd_create"):
+        return open(os.memfd_create("trine-journal"), "r+b")
+    return tempfile.TemporaryFile()
+
+
+def _interpreter_flags(*, cache_bytecode: bool) -> list[str]:
+    """The flags that make a new Python behave like this one."""
+    flags = list(subprocess._args_from_interpreter_flags())  # type: ignore[attr-defined]
+    if not cache_bytecode:
+        flags.append("-B")
+    # The standard library's list leaves out `-u`.
+    if getattr(sys.stdout, "write_through", False):
+        flags.append("-u")
+    return flags
+
+
 def _cause(code: int) -> str:
     if code >= 0:
         return f"the process exited with code {code}"
-    name = next((known.name for known in signal.Signals if known == -code), f"signal {-code}")
-    return f"{name} ended the process" + (", as the kernel does when memory runs out," if -code == signal.SIGKILL else "")
+    number = -code
+    if number == signal.SIGKILL:
+        return "SIGKILL ended the process, as the kernel does when memory runs out,"
+    try:
+        name = signal.Signals(number).name
+    except ValueError:
+        name = f"signal {number}"
+    return f"{name} ended the process"

@@ -18,9 +18,9 @@ from ..green import patched
 from ..jobs.reasons import describe
 from ..saved import secret
 from ..tls import Tls
-from .logs import Lines, say
+from .logs import Lines, log_event
 from .metrics import serving
-from .process import Link, adopt, end, end_now, on_signals, run
+from .process import Link, adopt, exit_now, limit_exit_time, on_signals, run
 from .relaying import Relaying
 from .runner import Worker
 from .supervisor import Supervisor
@@ -35,28 +35,30 @@ def load(target: str) -> Trine:
     found: Any = importlib.import_module(module)
     for part in name.split("."):
         found = getattr(found, part)
-    found = getattr(found, "_it", found)  # that of `trine.sync`
+    found = getattr(found, "_it", found)  # A `Trine` of `trine.sync` wraps the async one.
     if not isinstance(found, Trine):
         raise TypeError(f"{target} is a {type(found).__name__}, and not what `trine.connect` returns")
     return found
 
 
 def configure(t: Trine, endpoints: str, credentials_file: str, tls_dir: str) -> None:
-    """Connects elsewhere, or as somebody else, than the program says; an empty text changes nothing."""
+    """Overrides the program's endpoints, credentials or certificates. An empty string changes nothing."""
     caller = t.caller
-    if isinstance(caller, PerLoop):
-        asked = caller.settings
-        caller.settings = asked._replace(
-            endpoints=addresses(endpoints) if endpoints else asked.endpoints,
-            credentials=secret("", credentials_file) if credentials_file else asked.credentials,
-            tls=Tls(tls_dir) if tls_dir else asked.tls,
-        )
+    if not isinstance(caller, PerLoop):
+        return
+    settings = caller.settings
+    if endpoints:
+        settings = settings._replace(endpoints=addresses(endpoints))
+    if credentials_file:
+        settings = settings._replace(credentials=secret("", credentials_file))
+    if tls_dir:
+        settings = settings._replace(tls=Tls(tls_dir))
+    caller.settings = settings
 
 
 async def work(t: Trine, *, metrics: str = "", outbox: str = "", supervisor: Link | None = None, **settings: Any) -> bool:
     """Runs a worker until a signal, in a process that ends with it. Returns whether a task is left that cannot be stopped."""
-    if (green := patched()) and (plain := [task.name for task in t.tasks.values() if not task.is_async]):
-        raise ValueError(f"{green.name} has patched this process, so {plain[0]} would get no thread of its own: leave the patch out of the worker")
+    _refuse_green_threads(t)
     worker = Worker(t, **settings)
     adopt(worker, supervisor)
     async with t:
@@ -69,23 +71,39 @@ async def work(t: Trine, *, metrics: str = "", outbox: str = "", supervisor: Lin
             on_signals(worker.drain)
             await supervisor.serve(worker)
     if supervisor:
-        supervisor.tell(samples=worker.metrics.samples, ended=worker.why_retired)
+        supervisor.send(samples=worker.metrics.samples, ended=worker.why_retired)
     return worker.is_busy
 
 
-async def _supervise(arguments: Sequence[str], asked: argparse.Namespace) -> int:
-    supervisor = Supervisor(arguments, asked.processes, asked.concurrency, asked.grace, reload=asked.reload)
+def _refuse_green_threads(t: Trine) -> None:
+    """A synchronous function needs a real thread, which gevent and eventlet replace."""
+    green = patched()
+    if not green:
+        return
+    for task in t.tasks.values():
+        if not task.is_async:
+            raise ValueError(
+                f"{green.name} has patched this process, so {task.name} would get no thread of its own: leave the patch out of the worker"
+            )
+
+
+async def _supervise(arguments: Sequence[str], options: argparse.Namespace) -> int:
+    supervisor = Supervisor(arguments, options.processes, options.concurrency, options.grace, reload=options.reload)
     on_signals(supervisor.stop)
-    # Here no task can hold the relay up, and a host has only one.
-    async with Relaying(asked.outbox, supervisor.cluster) as relaying, serving(asked.metrics, lambda: supervisor.samples() | relaying.samples):
+    # The relay runs in the supervisor, where no task can hold it up, and so a host has only one.
+    async with (
+        Relaying(options.outbox, supervisor.cluster) as relaying,
+        serving(options.metrics, lambda: supervisor.samples() | relaying.samples),
+    ):
         return await supervisor.run()
 
 
-async def _only_relay(asked: argparse.Namespace) -> int:
-    t, stopping = connect(), asyncio.Event()
-    configure(t, asked.endpoints, asked.credentials_file, asked.tls_dir)
+async def _only_relay(options: argparse.Namespace) -> int:
+    t = connect()
+    stopping = asyncio.Event()
+    configure(t, options.endpoints, options.credentials_file, options.tls_dir)
     on_signals(stopping.set)
-    async with Relaying(asked.outbox, t) as relaying, serving(asked.metrics, lambda: relaying.samples):
+    async with Relaying(options.outbox, t) as relaying, serving(options.metrics, lambda: relaying.samples):
         await stopping.wait()
     return 0
 
@@ -101,7 +119,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("trine-worker", description="Runs the tasks of a program.")
     parser.add_argument("program", nargs="?", default="", metavar="MODULE:NAME", help="what `trine.connect` returned, such as app:t")
     parser.add_argument("--queue", action="append", default=[], metavar="NAME", help="work on this queue; may be given more than once [default: all]")
-    parser.add_argument("--weight", action="append", default=[], type=_weight, metavar="NAME=N", help="a busy queue's part of the places [default: 1]")
+    parser.add_argument("--weight", action="append", default=[], type=_weight, metavar="NAME=N", help="a busy queue's share of the slots [default: 1]")
     parser.add_argument("--concurrency", type=int, default=8, metavar="N", help="jobs at the same time in each process [default: 8]")
     parser.add_argument("--processes", type=int, default=1, metavar="N", help="worker processes; one that dies is replaced [default: 1]")
     parser.add_argument("--max-jobs", type=int, default=0, metavar="N", help="replace a process after this many jobs [default: never]")
@@ -113,7 +131,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--grace", type=float, default=30.0, metavar="SECONDS", help="time to finish after SIGTERM [default: 30]")
     parser.add_argument("--endpoints", default="", metavar="ADDRESSES", help="HOST:PORT of the nodes, with commas [default: those of the program]")
     parser.add_argument("--credentials-file", default="", metavar="FILE", help="file with a token or the secret of the cluster")
-    parser.add_argument("--tls-dir", default="", metavar="PATH", help="file or directory with the worker's certificate and the cluster's authority")
+    parser.add_argument("--tls-dir", default="", metavar="PATH", help="file or directory with the worker's certificate and the cluster's CA")
     parser.add_argument("--log-format", choices=["text", "json"], default="text", help="how to write log lines, on standard error [default: text]")
     parser.add_argument("--log-level", choices=["debug", "info", "warning", "error"], default="info", help="the least to log [default: info]")
     parser.add_argument("--supervisor", help=argparse.SUPPRESS)
@@ -121,51 +139,90 @@ def make_parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser, arguments = make_parser(), sys.argv[1:] if arguments is None else arguments
-    asked = parser.parse_args(arguments)
-    asked.outbox = os.environ.get("TRINE_OUTBOX", "") if asked.outbox is None else asked.outbox
-    if not asked.program and not asked.outbox:
-        parser.error("the following arguments are required: MODULE:NAME, or --outbox")
-    for name, least in (("processes", 1), ("concurrency", 1), ("grace", 0), ("max_jobs", 0), ("max_memory", 0)):
-        if not getattr(asked, name) >= least:
-            parser.error(f"--{name.replace('_', '-')} is {getattr(asked, name)}, at least {least} is needed")
+    parser = make_parser()
+    if arguments is None:
+        arguments = sys.argv[1:]
+    options = _parse(parser, arguments)
     handler = logging.StreamHandler()
-    handler.setFormatter(Lines(as_json=asked.log_format == "json"))
-    logging.basicConfig(level=asked.log_level.upper(), handlers=[handler])
-    if asked.supervisor:
-        link = Link(asked.supervisor, asked.grace)
-        return end(_work_here(parser, asked, link), link)
-    needs_supervisor = asked.processes > 1 or asked.reload or asked.max_jobs or asked.max_memory
-    if needs_supervisor and os.name != "posix":
+    handler.setFormatter(Lines(as_json=options.log_format == "json"))
+    logging.basicConfig(level=options.log_level.upper(), handlers=[handler])
+
+    if options.supervisor:  # A supervisor has started this process.
+        link = Link(options.supervisor, options.grace)
+        code = _work_here(parser, options, link)
+        limit_exit_time(code, link)
+        return code
+
+    can_supervise = os.name == "posix"
+    needs_supervisor = options.processes > 1 or options.reload or options.max_jobs or options.max_memory
+    if needs_supervisor and not can_supervise:
         parser.error("--processes, --reload, --max-jobs and --max-memory need Linux, macOS or another Unix")
-    # A caller that has imported the program may have prepared more, which a new process would lack.
-    if asked.program and not needs_supervisor and (os.name != "posix" or asked.program.partition(":")[0] in sys.modules):
-        return _work_here(parser, asked, None)
+    if options.program and not needs_supervisor:
+        # A caller that has imported the program may have prepared more, which a new process would lack.
+        module, _, _ = options.program.partition(":")
+        if not can_supervise or module in sys.modules:
+            return _work_here(parser, options, None)
+
     try:
-        return asyncio.run(_supervise(arguments, asked) if asked.program else _only_relay(asked))
+        if options.program:
+            return asyncio.run(_supervise(arguments, options))
+        return asyncio.run(_only_relay(options))
     except (ValueError, OSError) as error:
-        say("cannot work", logging.ERROR, error=str(error))
+        log_event("cannot work", logging.ERROR, error=str(error))
         return 1
 
 
-def _work_here(parser: argparse.ArgumentParser, asked: argparse.Namespace, link: Link | None) -> int:
+def _parse(parser: argparse.ArgumentParser, arguments: Sequence[str]) -> argparse.Namespace:
+    """Parses the arguments, and exits if they are not valid."""
+    options = parser.parse_args(arguments)
+    if options.outbox is None:
+        options.outbox = os.environ.get("TRINE_OUTBOX", "")
+    if not options.program and not options.outbox:
+        parser.error("the following arguments are required: MODULE:NAME, or --outbox")
+    minimums = {"processes": 1, "concurrency": 1, "grace": 0, "max_jobs": 0, "max_memory": 0}
+    for name, minimum in minimums.items():
+        value = getattr(options, name)
+        if not value >= minimum:  # Unlike `<`, this also refuses NaN.
+            flag = name.replace("_", "-")
+            parser.error(f"--{flag} is {value}, at least {minimum} is needed")
+    return options
+
+
+def _work_here(parser: argparse.ArgumentParser, options: argparse.Namespace, link: Link | None) -> int:
+    """Loads the program, runs its worker in this process, and returns the exit code."""
     try:
-        t = load(asked.program)
-        configure(t, asked.endpoints, asked.credentials_file, asked.tls_dir)
+        t = load(options.program)
+        configure(t, options.endpoints, options.credentials_file, options.tls_dir)
     except (ValueError, TypeError, ImportError, AttributeError) as error:
         parser.error(str(error))
     except Exception as error:  # noqa: BLE001 - whatever a program raises
-        say("cannot load the program", logging.ERROR, error, error=describe(error))
+        log_event("cannot load the program", logging.ERROR, error, error=describe(error))
         return 1
-    settings = {name: getattr(asked, name) for name in ("concurrency", "grace", "max_jobs", "max_memory", "prune_schedules", "outbox")}
+
     try:
-        is_busy = run(work(t, metrics=asked.metrics, supervisor=link, queues=asked.queue, weights=dict(asked.weight), **settings))
+        working = work(
+            t,
+            metrics=options.metrics,
+            outbox=options.outbox,
+            supervisor=link,
+            queues=options.queue,
+            weights=dict(options.weight),
+            concurrency=options.concurrency,
+            grace=options.grace,
+            max_jobs=options.max_jobs,
+            max_memory=options.max_memory,
+            prune_schedules=options.prune_schedules,
+        )
+        has_stuck_task = run(working)
     except Exception as error:  # noqa: BLE001 - whatever a hook raises
-        is_plain = isinstance(error, (ValueError, TrineError))
-        say("cannot work", logging.ERROR, None if is_plain else error, error=str(error) if is_plain else describe(error))
+        if isinstance(error, (ValueError, TrineError)):  # These explain themselves without a traceback.
+            log_event("cannot work", logging.ERROR, error=str(error))
+        else:
+            log_event("cannot work", logging.ERROR, error, error=describe(error))
         if link:
-            link.tell(unfit=True)
+            link.send(unfit=True)
         return 1
-    if is_busy:
-        end_now(0 if link else 1, link)
+    if has_stuck_task:
+        # A supervisor reports the job of that task. Without one, the exit code has to show that something is wrong.
+        exit_now(0 if link else 1, link)
     return 0

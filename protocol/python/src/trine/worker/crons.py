@@ -9,8 +9,8 @@ lock, and a worker that finds another definition in the cluster, in this queue o
 | any other, while a worker with the stored definition runs | leaves it: that definition came later |
 | any other, once no such worker runs | puts its own |
 
-So an old worker that restarts late changes nothing while others of its version run, and otherwise only until it ends. Without grants for
-the lock, the versions take turns while both run.
+So an old worker that restarts late changes nothing while others of its version run, and otherwise only until it ends. Without permission
+for the lock, the versions take turns while both run.
 """
 
 from __future__ import annotations
@@ -28,88 +28,116 @@ from ..jobs.offers import if_offered, is_too_old
 from ..locks import Held
 from ..schedules import Defined, elsewhere, is_held, move, stored
 from ..within import within
-from .logs import say
+from .logs import log_event
 
-# The time between two looks at the schedules.
+# The time between two checks of the schedules.
 ROUND_S = 15.0
-# A schedule that is as it should be is looked for in other queues in one of so many rounds.
+# If a schedule is up to date, the other queues are searched for copies of it only once in this many rounds.
 SEARCH_ROUNDS = 8
-LEASE_S, RELEASE_S = 30.0, 1.0
+# The lease of the lock of a definition, and how long a worker that ends tries to release it.
+LEASE_S = 30.0
+RELEASE_S = 1.0
 
 
 class Crons:
     def __init__(self, t: Trine, queues: Sequence[str], *, prune: bool) -> None:
-        self._t, self._schedules, self._prune = t, t.schedules, prune
+        self._t = t
+        self._schedules = t.schedules
+        self._prune = prune
         self._own = [own for own in t.program.crons.values() if own.queue in queues]
         self._locks: dict[str, Held] = {}
-        # By name, whether no other worker had this definition when this one came; False once that has had its effect.
+        # By name, whether no other worker had this definition when this one started. False once that has had its effect.
         self._is_first: dict[str, bool] = {}
-        self._said: set[tuple[str, ...]] = set()
+        self._logged: set[tuple[str, ...]] = set()
 
     async def run(self) -> None:
         """Raises `ValueError` for a schedule that no cluster accepts."""
         try:
-            for number in itertools.count():
+            for round_number in itertools.count():
+                search = round_number % SEARCH_ROUNDS == 0
                 for own in self._own:
                     try:
-                        await self._keep(own, search=number % SEARCH_ROUNDS == 0)
+                        await self._reconcile(own, search=search)
                     except TrineError as error:
                         if isinstance(error, (InvalidArgument, TooLarge)) and not is_too_old(error):
                             raise ValueError(f"the schedule of {own.name} is wrong: {error.message}") from error
-                        self._say_once("cannot put a schedule", logging.ERROR, own.queue, own.name, error=str(error))
-                # The old workers of a deploy end at some time after this start, and a listing may be long.
-                if number & (number - 1) == 0:
-                    await self._look_for_stale()
+                        self._log_once("cannot put a schedule", logging.ERROR, own.queue, own.name, error=str(error))
+                # The scan is repeated, because the old workers of a deploy end at some time after this start. A listing may be long, so
+                # it runs only in the rounds 0, 1, 2, 4, 8 and so on.
+                if round_number.bit_count() <= 1:
+                    await self._scan_for_stale()
                 await asyncio.sleep(ROUND_S)
         finally:
+            releases = [held.release() for held in self._locks.values()]
             with suppress(asyncio.TimeoutError):  # The locks expire.
-                await within(asyncio.gather(*(held.release() for held in self._locks.values()), return_exceptions=True), RELEASE_S)
+                await within(asyncio.gather(*releases, return_exceptions=True), RELEASE_S)
 
-    async def _keep(self, own: Defined, *, search: bool) -> None:
-        schedules, caller = self._schedules, self._t.caller
+    async def _reconcile(self, own: Defined, *, search: bool) -> None:
+        """Applies the table at the top of this module to one schedule."""
+        caller = self._t.caller
         if own.name not in self._is_first:
             self._is_first[own.name] = not await is_held(caller, own)
-        await self._hold(own)
+        await self._hold_lock(own)
+
         current = await stored(caller, own.queue, own.name)
-        is_right = current is not None and current.lock == own.lock
-        former = await elsewhere(schedules, caller, own) if search or not is_right else []
-        others = [] if is_right else [current]
-        others += [await stored(caller, line.queue, own.name) for line in former]
-        for other in filter(None, () if self._is_first[own.name] else others):
-            if await is_held(caller, other):
-                self._say_once("other workers define a schedule differently", logging.WARNING, other.queue, own.name)
-                return
-        if not is_right:
+        # The name of the lock is derived from the definition.
+        is_up_to_date = current is not None and current.lock == own.lock
+        in_other_queues = []
+        if search or not is_up_to_date:
+            in_other_queues = await elsewhere(self._schedules, caller, own)
+        rivals = [] if is_up_to_date else [current]
+        for line in in_other_queues:
+            rivals.append(await stored(caller, line.queue, own.name))
+
+        if not self._is_first[own.name]:
+            for rival in rivals:
+                if rival and await is_held(caller, rival):
+                    self._log_once("other workers define a schedule differently", logging.WARNING, rival.queue, own.name)
+                    return
+
+        if not is_up_to_date:
             await own.put(caller)
-            say("schedule put", schedule=own.name, queue=own.queue)
-        elif search and (await caller.call(wire.ShowSchedule(own.queue, own.name))).line.runs.trouble:
-            # A schedule sends with the grants of whoever put it last, and that identity may be gone.
-            await own.put(caller)
-        for line in former:
-            if await move(caller, line, own.queue):
-                say("schedule moved", logging.WARNING, schedule=own.name, queue=own.queue, former_queue=line.queue)
+            log_event("schedule put", schedule=own.name, queue=own.queue)
+        elif search:
+            shown = await caller.call(wire.ShowSchedule(own.queue, own.name))
+            last_error = shown.line.runs.trouble
+            if last_error:
+                # A schedule sends with the permissions of whoever put it last, and that identity may be gone.
+                await own.put(caller)
+        for line in in_other_queues:
+            has_moved = await move(caller, line, own.queue)
+            if has_moved:
+                log_event("schedule moved", logging.WARNING, schedule=own.name, queue=own.queue, former_queue=line.queue)
         self._is_first[own.name] = False
 
-    async def _hold(self, own: Defined) -> None:
-        if own.name not in self._locks or self._locks[own.name].is_lost:
+    async def _hold_lock(self, own: Defined) -> None:
+        """Takes the shared lock that tells other workers that this definition is in use."""
+        held = self._locks.get(own.name)
+        if held is None or held.is_lost:
             lock = self._t.lock(own.lock, shared=True, wait=0, lease=LEASE_S)
             with suppress(TrineError):  # The schedule matters more than its lock.
                 self._locks[own.name] = await if_offered(self._t.caller, ("", "acquire"), lock.acquire)
 
-    async def _look_for_stale(self) -> None:
+    async def _scan_for_stale(self) -> None:
+        """Removes the schedules that are no longer in the code, or warns of them."""
         try:
             if self._prune:
-                for line in await self._schedules.prune():
-                    say("schedule removed", logging.WARNING, schedule=line.schedule, queue=line.queue)
+                removed = await self._schedules.prune()
+                for line in removed:
+                    log_event("schedule removed", logging.WARNING, schedule=line.schedule, queue=line.queue)
             else:
-                for line in await if_offered(self._t.caller, ("", "list"), self._schedules.stale):
-                    remedy = "trine-worker --prune-schedules, or t.schedules.prune()"
-                    self._say_once("a schedule has left the code and still sends", logging.WARNING, line.queue, line.schedule, remedy=remedy)
+                stale = await if_offered(self._t.caller, ("", "list"), self._schedules.stale)
+                remedy = "trine-worker --prune-schedules, or t.schedules.prune()"
+                for line in stale:
+                    event = "a schedule has left the code and still sends"
+                    self._log_once(event, logging.WARNING, line.queue, line.schedule, remedy=remedy)
         except TrineError as error:
-            # A program without schedules needs neither their grants nor their feature level.
-            say("cannot look for stale schedules", logging.WARNING if self._prune else logging.DEBUG, error=str(error))
+            # A program without schedules needs neither their permissions nor their feature level.
+            level = logging.WARNING if self._prune else logging.DEBUG
+            log_event("cannot look for stale schedules", level, error=str(error))
 
-    def _say_once(self, event: str, level: int, queue: str, name: str, **fields: str) -> None:
-        if (event, queue, name) not in self._said:
-            self._said.add((event, queue, name))
-            say(event, level, None, schedule=name, queue=queue, **fields)
+    def _log_once(self, event: str, level: int, queue: str, name: str, **fields: str) -> None:
+        key = (event, queue, name)
+        if key not in self._logged:
+            self._logged.add(key)
+            log_event(event, level, None, schedule=name, queue=queue, **fields)

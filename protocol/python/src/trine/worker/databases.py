@@ -27,13 +27,16 @@ def close_connections() -> None:
 
 
 async def close_broken_connections() -> None:
-    """Async tasks query in one thread of asgiref. Another job may be reading from its connection, so a sound one stays."""
+    """Async tasks query in one thread of asgiref. Another job may be reading from its connection, so only a broken one is closed."""
     if db := sys.modules.get("django.db"):
         with suppress(Exception):
-            await importlib.import_module("asgiref.sync").sync_to_async(_close_broken)(db)
+            sync_to_async = importlib.import_module("asgiref.sync").sync_to_async
+            close_in_thread = sync_to_async(_close_broken)
+            await close_in_thread(db)
 
 
 def _close_broken(db: Any) -> None:
     for connection in db.connections.all(initialized_only=True):
-        if connection.connection is not None and connection.errors_occurred and not connection.is_usable():
+        is_open = connection.connection is not None
+        if is_open and connection.errors_occurred and not connection.is_usable():
             connection.close()

@@ -1,6 +1,6 @@
 """Calls the hooks of `on_dead`.
 
-They run after the report and beside the jobs, so they hold no place and change no outcome. The supervisor has no hooks, as it never
+They run after the report and beside the jobs, so they occupy no slot and change no outcome. The supervisor has no hooks, as it never
 imports the program: it passes the deaths that it has reported on to its next process.
 """
 
@@ -32,14 +32,16 @@ from ..portal import Portal
 from ..sync import Job as SyncJob
 from ..within import within
 from .databases import close_connections
-from .logs import say
+from .logs import log_event
 from .reports import Verdict
 
-# Each hook has so many calls at a time, so one that hangs costs few threads and holds up no other hook.
+# Each hook has at most this many calls at a time, so one that hangs costs few threads and holds up no other hook.
 CALLS_MAX = 8
+# The timeout of an async hook.
 HOOK_S = 60.0
 # The jobs that wait for a hook may take this much memory. Each counts with its body, and with a guess for its exception.
-WAITING_BYTES_MAX, JOB_BYTES = 128 * 1024 * 1024, 8192
+WAITING_BYTES_MAX = 128 * 1024 * 1024
+JOB_BYTES = 8192
 # A worker that ends waits this long for its hooks.
 END_S = 5.0
 
@@ -53,12 +55,15 @@ class Death(NamedTuple):
     reason: str
 
     def line(self) -> bytes:
-        return base64.b64encode(packer()(self)) + b"\n"
+        pack = packer()
+        return base64.b64encode(pack(self)) + b"\n"
 
     @staticmethod
     def of(line: bytes) -> Death:
-        raw: Any = unpack(base64.b64decode(line))
-        return Death(*raw)._replace(delivery=wire.READERS[wire.Delivery](raw[1]))
+        fields: Any = unpack(base64.b64decode(line))
+        queue, delivery, task, reason = fields
+        read_delivery = wire.READERS[wire.Delivery]
+        return Death(queue, read_delivery(delivery), task, reason)
 
 
 async def why_dead(job: Job, outcome: str, verdict: Verdict) -> str | None:
@@ -66,9 +71,11 @@ async def why_dead(job: Job, outcome: str, verdict: Verdict) -> str | None:
     if outcome in ("dead", "rejected"):
         return job.claim.reason or verdict.reason
     if outcome == "lost" or verdict.is_assumed:
+        # The answer to the report does not say what has become of the job, so the cluster is asked.
         with suppress(TrineError):
-            message = (await show(job.claim.caller, job.queue, {"Id": job.id}, as_consumer=True)).message
-            # After a later delivery, the hooks are the matter of that one's worker.
+            shown = await show(job.claim.caller, job.queue, {"Id": job.id}, as_consumer=True)
+            message = shown.message
+            # After a later delivery, the worker of that delivery calls the hooks.
             if message and message.dead and message.token == job.token:
                 return message.dead.note or "WorkerLost: the worker of the last attempt has not reported in time"
     return None
@@ -76,57 +83,69 @@ async def why_dead(job: Job, outcome: str, verdict: Verdict) -> str | None:
 
 class Deaths:
     def __init__(self, caller: Caller, hooks: list[DeadHook]) -> None:
-        self._caller, self.hooks = caller, hooks
-        self._places: defaultdict[int, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(CALLS_MAX))
+        self._caller = caller
+        self.hooks = hooks
+        # Both by the index of the hook.
+        self._semaphores: defaultdict[int, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(CALLS_MAX))
         self._waiting_bytes: Counter[int] = Counter()
         self.calls: set[asyncio.Task[None]] = set()
+        # Set once the start hooks have run.
         self.may_begin = asyncio.Event()
-        """Set after the hooks for the start."""
 
     def inherit(self, death: Death) -> None:
+        """Calls the hooks for a job of the previous process."""
         job = Job(self._caller, death.queue, death.delivery, lease_time(), 0)
         job.claim.end("dead")
         self.announce(job, death.task, death.reason, None)
 
     def announce(self, job: Job, task: str, reason: str, error: BaseException | None) -> None:
+        """Starts a call of each hook, and does not wait for them."""
         if error is None:
             error = Dead(f"job {job.id} of '{job.queue}' is dead: {reason}", 0, reason)
-        for number in range(len(self.hooks)):
+        for index in range(len(self.hooks)):
             with unguarded():
-                call = asyncio.create_task(self._call(number, job, task, error))
+                call = asyncio.create_task(self._call(index, job, task, error))
             self.calls.add(call)
             call.add_done_callback(self.calls.discard)
 
     async def finish(self) -> None:
-        if self.calls and (late := (await asyncio.wait(self.calls, timeout=END_S))[1]):
-            say("stopping before its hooks have ended", logging.ERROR, calls=len(late))
+        if not self.calls:
+            return
+        _, late = await asyncio.wait(self.calls, timeout=END_S)
+        if late:
+            log_event("stopping before its hooks have ended", logging.ERROR, calls=len(late))
             for call in late:
                 call.cancel()
 
-    async def _call(self, number: int, job: Job, task: str, error: BaseException) -> None:
-        hook, size = self.hooks[number], len(job.body) + JOB_BYTES
-        about = {"hook": getattr(hook, "__name__", ""), "queue": job.queue, "job": job.id}
-        if self._waiting_bytes[number] + size > WAITING_BYTES_MAX:
-            say("a hook is too far behind, and misses a job", logging.ERROR, None, **about)
+    async def _call(self, index: int, job: Job, task: str, error: BaseException) -> None:
+        hook = self.hooks[index]
+        size = len(job.body) + JOB_BYTES
+        fields = {"hook": getattr(hook, "__name__", ""), "queue": job.queue, "job": job.id}
+        if self._waiting_bytes[index] + size > WAITING_BYTES_MAX:
+            log_event("a hook is too far behind, and misses a job", logging.ERROR, None, **fields)
             return
-        self._waiting_bytes[number] += size
+        self._waiting_bytes[index] += size
         try:
             await self.may_begin.wait()
-            async with self._places[number]:
+            async with self._semaphores[index]:
                 failure = await _run(hook, job, task, error)
         finally:
-            self._waiting_bytes[number] -= size
+            self._waiting_bytes[index] -= size
         if failure is not None:
-            say("a hook failed", logging.ERROR, failure, error=describe(failure), **about)
+            log_event("a hook failed", logging.ERROR, failure, error=describe(failure), **fields)
 
 
 async def _run(hook: DeadHook, job: Job, task: str, error: BaseException) -> BaseException | None:
-    """Returns what the hook has raised. Nothing ends a thread, so a plain hook keeps its place for as long as it runs."""
+    """Returns what the hook has raised. Nothing ends a thread, so a synchronous hook has no timeout."""
     try:
         if inspect.iscoroutinefunction(hook):
-            return await within(_in_loop(hook(job, task, error)), HOOK_S)
-        value, failure = await _in_thread(partial(hook, SyncJob(job, Portal(asyncio.get_running_loop())), task, error))
-        return await within(_in_loop(value), HOOK_S) if inspect.isawaitable(value) else failure
+            pending = hook(job, task, error)
+            return await within(_in_loop(pending), HOOK_S)
+        sync_job = SyncJob(job, Portal(asyncio.get_running_loop()))
+        value, failure = await _in_thread(partial(hook, sync_job, task, error))
+        if inspect.isawaitable(value):
+            return await within(_in_loop(value), HOOK_S)
+        return failure
     except asyncio.TimeoutError:
         return TimeoutError(f"the hook took longer than {HOOK_S:g} s")
 
@@ -142,19 +161,29 @@ async def _in_loop(pending: Awaitable[object]) -> BaseException | None:
 
 
 async def _in_thread(call: Callable[[], object]) -> tuple[object, BaseException | None]:
-    """A thread of `asyncio.to_thread` that hangs would be missing for the tasks, and would hold up the exit."""
+    """Returns the value and the exception of a call.
+
+    It has a thread of its own. One of `asyncio.to_thread` that hangs would be missing for the tasks, and would hold up the exit.
+    """
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[tuple[object, BaseException | None]] = loop.create_future()
 
+    def finish(value: object, failure: BaseException | None) -> None:
+        if not ended.done():  # The wait may have been cancelled.
+            ended.set_result((value, failure))
+
     def run() -> None:
-        value, failure = None, None
+        value = None
+        failure = None
         try:
             value = call()
         except BaseException as raised:  # noqa: BLE001 - whatever a program raises
             failure = raised
         close_connections()
         with suppress(RuntimeError):  # The loop has ended.
-            loop.call_soon_threadsafe(lambda: None if ended.done() else ended.set_result((value, failure)))
+            loop.call_soon_threadsafe(finish, value, failure)
 
-    threading.Thread(target=contextvars.copy_context().run, args=[run], name="trine-hook", daemon=True).start()
+    context = contextvars.copy_context()
+    thread = threading.Thread(target=context.run, args=[run], name="trine-hook", daemon=True)
+    thread.start()
     return await ended

@@ -1,8 +1,8 @@
 """One call of a task's function, from its start to a verdict.
 
-The value that the function returns decides, and not its declaration: an awaitable is awaited, also if it comes from a thread, and a
-generator is refused. The function and the worker race for the verdict, from different threads. The first verdict stands, so a function
-that swallows its cancellation and returns is not done.
+What counts is the value that the function returns, and not how it is declared: an awaitable is awaited, even if it comes from a thread,
+and a generator is refused. The function and the worker race for the verdict, from different threads. The first verdict stands, so a
+function that swallows its cancellation and returns is not done.
 """
 
 from __future__ import annotations
@@ -35,42 +35,63 @@ from .reports import DONE, Verdict, not_stored
 from .threads import Threads, interrupt
 
 CURRENT: contextvars.ContextVar[Execution | None] = contextvars.ContextVar("trine_execution", default=None)
-LOOK_S = 0.02
+# How often the worker checks whether an interrupted function has ended.
+END_POLL_S = 0.02
+
+PackResult = Callable[[object], tuple[object, Duration]]
+"""Turns the return value of a function into the result to store, and says how long to keep it."""
 
 
 class Execution:
     def __init__(
-        self, claim: Claim, call: Callable[[], object], keep: Callable[[object], tuple[object, Duration]] | None, journal: Journal, slot: int, layers: Layers | None
+        self,
+        claim: Claim,
+        call: Callable[[], object],
+        pack_result: PackResult | None,
+        journal: Journal,
+        journal_slot: int,
+        layers: Layers | None,
     ) -> None:
-        """keep: Makes the result to store, with its time, of what the function returns."""
-        self._call, self._keep, self._journal, self._slot, self._layers = call, keep, journal, slot, layers
-        self._claim, self._process = claim, os.getpid()
-        # `setdefault` is atomic, and cannot be left locked by an interruption.
+        self._claim = claim
+        self._call = call
+        self._pack_result = pack_result
+        self._journal = journal
+        self._journal_slot = journal_slot
+        self._layers = layers
+        self._pid = os.getpid()
+        # The winners of two races between the event loop and the function's thread: "verdict" is the first verdict, and "thread" says
+        # whether the thread has "ended" or was "interrupted" first. `setdefault` is atomic, and unlike a lock, it cannot be left locked
+        # by an interruption.
         self._first: dict[str, Any] = {}
         self._thread: threading.Thread | None = None
         self._task: asyncio.Task[None] | None = None
         self._context = contextvars.copy_context()
+        # The work that an async function has passed to threads, and that its cancellation does not end.
         self.helpers: set[concurrent.futures.Future[Any]] = set()
-        """The work that an async function has passed to threads, and that its cancellation does not end."""
         self.verdict: asyncio.Future[Verdict] = asyncio.get_running_loop().create_future()
         self.is_interrupted = False
 
     def start(self, threads: Threads | None) -> None:
+        """Calls the function in one of the threads, or without them in the event loop."""
         if threads:
-            threads.start(self._in_thread)
+            threads.start(self._run_in_thread)
         else:
-            self._in_loop(None)
+            self._start_in_loop(None)
 
     def interrupt(self, verdict: Verdict) -> bool:
-        """Stops the function, unless it has ended already."""
-        if not self._decide(verdict):
+        """Stops the function. Returns False if it has a verdict already."""
+        is_first = self._decide(verdict)
+        if not is_first:
             return False
         self.is_interrupted = True
         if self._task:
             self._task.cancel()
-        elif self._first.setdefault("thread", "interrupted") == "interrupted" and self._thread:
-            interrupt(self._thread)
-        self._announce()
+        else:
+            # A thread that has ended the function may be running another job by now.
+            winner = self._first.setdefault("thread", "interrupted")
+            if winner == "interrupted" and self._thread:
+                interrupt(self._thread)
+        self._publish_verdict()
         return True
 
     @property
@@ -85,120 +106,138 @@ class Execution:
         return self._first["thread"] == "interrupted" and self._thread is not None and self._thread.is_alive()
 
     async def ends_within(self, seconds: float) -> bool:
-        # The end of a thread has no event that a loop could wait for.
+        # This polls, because the end of a thread has no event that a loop could wait for.
         until = time.monotonic() + seconds
         await asyncio.sleep(0)
         while self.is_running and time.monotonic() < until:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(END_POLL_S)
         return not self.is_running
 
     def frames(self) -> Iterator[tuple[FrameType, int]]:
-        """Where the function is now, the innermost frame first."""
-        found: list[FrameType] = []
+        """Where the function is now, as frames with their line numbers. The innermost comes first."""
+        frames: list[FrameType] = []
         if self._task:
-            awaited: Any = self._task.get_coro()
-            while frame := getattr(awaited, "cr_frame", None):
-                found.insert(0, frame)
-                awaited = awaited.cr_await
-        elif self._thread and (frame := sys._current_frames().get(self._thread.ident or 0)):
-            found = [frame for frame, _ in traceback.walk_stack(frame) if frame.f_code.co_filename != threading.__file__]
-        return ((frame, frame.f_lineno) for frame in found)
+            frames = _frames_of_task(self._task)
+        elif self._thread:
+            frames = _frames_of_thread(self._thread)
+        return ((frame, frame.f_lineno) for frame in frames)
 
-    def _in_thread(self) -> Callable[[], None] | None:
+    def _run_in_thread(self) -> Callable[[], None] | None:
+        """Returns what the event loop has to do next, or None if the thread was interrupted."""
         self._thread = threading.current_thread()
-        value, error = None, None
-        if "thread" not in self._first:
+        value = None
+        error = None
+        was_interrupted = "thread" in self._first
+        if not was_interrupted:
             try:
-                self._journal.begin(self._slot, lease_time())
+                self._journal.begin(self._journal_slot, lease_time())
                 close_old_connections()
                 if self._layers:
                     self._context.run(self._layers.enter)
                 value = self._context.run(self._call)
             except BaseException as raised:  # noqa: BLE001 - whatever a task raises
                 error = raised
-        self._end_if_forked(error)
+        self._exit_if_forked(error)
+        # For an awaitable, the middleware ends in the event loop, once the value is there.
         if self._layers and not _is_pending(value):
             error = self._context.run(self._layers.leave, value, put_off(self._claim, error))
         close_old_connections()
-        if self._first.setdefault("thread", "ended") != "ended":
+
+        winner = self._first.setdefault("thread", "ended")
+        if winner != "ended":
             return None
         if _is_pending(value):
-            return functools.partial(self._in_loop, value)
+            return functools.partial(self._start_in_loop, value)
         self._conclude(value, error)
-        return self._announce
+        return self._publish_verdict
 
-    def _in_loop(self, pending: object) -> None:
+    def _start_in_loop(self, pending: object) -> None:
         if not self.is_interrupted:
-            self._task = self._context.run(asyncio.create_task, self._await(pending))
-            self._task.add_done_callback(self._task_ended)
+            self._task = self._context.run(asyncio.create_task, self._run_in_loop(pending))
+            self._task.add_done_callback(self._on_task_done)
 
-    async def _await(self, value: Any) -> None:
-        error, began_here = None, value is None
+    async def _run_in_loop(self, value: Any) -> None:
+        """value: The awaitable that the function has returned in a thread, or None to call the function here."""
+        error = None
+        is_called_here = value is None
         CURRENT.set(self)
         self._claim.task = self._task
         try:
-            if began_here:
-                self._journal.begin(self._slot, lease_time())
+            if is_called_here:
+                self._journal.begin(self._journal_slot, lease_time())
                 if self._layers:
                     self._layers.enter()
                 value = self._call()
             while _is_pending(value):
-                value = await (asyncio.wrap_future(value) if isinstance(value, concurrent.futures.Future) else value)
+                if isinstance(value, concurrent.futures.Future):
+                    value = await asyncio.wrap_future(value)
+                else:
+                    value = await value
         except BaseException as raised:  # noqa: BLE001 - `SystemExit` would end the event loop
             error = raised
-        self._end_if_forked(error)
-        self._claim.task = None  # The task refers to this object, and so to the claim.
+        self._exit_if_forked(error)
+        self._claim.task = None  # This breaks a cycle: the task refers to this object, and so to the claim.
+
         if self._claim.running_steps:
             with suppress(asyncio.CancelledError):
                 await self._claim.store_steps(error)
         if self._layers:
             error = put_off(self._claim, error)
-            # A context variable can be reset only in the context that has set it, of which this task has a copy.
-            error = self._layers.leave(value, error) if began_here else self._context.run(self._layers.leave, value, error)
+            if is_called_here:
+                error = self._layers.leave(value, error)
+            else:
+                # A context variable can be reset only in the context that has set it, and this task has a copy of that.
+                error = self._context.run(self._layers.leave, value, error)
         if isinstance(error, Exception):
             with suppress(asyncio.CancelledError):  # The job ends now in any case.
                 await close_broken_connections()
         self._conclude(value, error)
-        self._announce()
+        self._publish_verdict()
 
-    def _task_ended(self, _: asyncio.Task[None]) -> None:
+    def _on_task_done(self, _: asyncio.Task[None]) -> None:
         if not self.verdict.done():  # Another task has cancelled this one before its first step.
             self._conclude(None, asyncio.CancelledError())
-            self._announce()
+            self._publish_verdict()
 
-    def _end_if_forked(self, error: BaseException | None) -> None:
+    def _exit_if_forked(self, error: BaseException | None) -> None:
         """A child of `os.fork` that leaves the function must not go on as the worker."""
-        if os.getpid() != self._process:
-            code = error.code if isinstance(error, SystemExit) else error and 1
-            os._exit(code if isinstance(code, int) else int(code is not None))
+        if os.getpid() != self._pid:
+            os._exit(_exit_code(error))
 
     def _conclude(self, value: object, error: BaseException | None) -> None:
+        """Turns what the function has returned or raised into the verdict."""
         error = put_off(self._claim, error)
         if isinstance(error, Snooze):
-            self._decide(Verdict(State.UNFINISHED, snooze=error))
+            verdict = Verdict(State.UNFINISHED, snooze=error)
+        elif isinstance(error, StepNotStored):
+            verdict = Verdict(State.REJECTED, reason_of(error), error)
         elif error is not None:
-            self._decide(Verdict(State.REJECTED if isinstance(error, StepNotStored) else State.FAILED, reason_of(error), error))
+            verdict = Verdict(State.FAILED, reason_of(error), error)
         elif value is not None and (inspect.isgenerator(value) or inspect.isasyncgen(value)):
-            self._decide(Verdict(State.REJECTED, "TypeError: the task returns a generator, whose body has not run; a task has no `yield`"))
-        elif self._keep is None:
-            self._decide(DONE)
+            verdict = Verdict(State.REJECTED, "TypeError: the task returns a generator, whose body has not run; a task has no `yield`")
+        elif self._pack_result is None:
+            verdict = DONE
         else:
             try:
-                verdict = Verdict(State.DONE, result=self._keep(value))
+                verdict = Verdict(State.DONE, result=self._pack_result(value))
             except BaseException as refused:  # noqa: BLE001 - the conversion runs code of the program
                 verdict = not_stored(refused)
-            self._decide(verdict)
+        self._decide(verdict)
 
     def _decide(self, verdict: Verdict) -> bool:
-        if self._first.setdefault("verdict", verdict) is not verdict:
+        """Records the verdict if it is the first one, and returns whether it is. Any thread may call this."""
+        first = self._first.setdefault("verdict", verdict)
+        if first is not verdict:
             return False
         if self.verdict.cancelled():  # Some task has cancelled all others. The journal keeps this job among the suspects.
             return True
-        # A result is only in this process: after its death the job has to run again.
-        self._journal.mark(self._slot, State.UNFINISHED if verdict.result else verdict.state, verdict.reason)
+        # A result exists only in this process. If the process dies, the job has to run again.
+        state = State.UNFINISHED if verdict.result else verdict.state
+        self._journal.mark(self._journal_slot, state, verdict.reason)
         return True
 
-    def _announce(self) -> None:
+    def _publish_verdict(self) -> None:
+        """Wakes the attempt. Only the event loop may call this."""
         if not self.verdict.done():
             self.verdict.set_result(self._first["verdict"])
 
@@ -207,13 +246,42 @@ def _is_pending(value: object) -> bool:
     return value is not None and (inspect.isawaitable(value) or isinstance(value, concurrent.futures.Future))
 
 
+def _exit_code(error: BaseException | None) -> int:
+    """The code with which Python would exit after this exception."""
+    if error is None:
+        return 0
+    if not isinstance(error, SystemExit):
+        return 1
+    if isinstance(error.code, int):
+        return error.code
+    return 0 if error.code is None else 1
+
+
+def _frames_of_task(task: asyncio.Task[None]) -> list[FrameType]:
+    """Follows the chain of coroutines that await each other."""
+    frames: list[FrameType] = []
+    awaited: Any = task.get_coro()
+    while frame := getattr(awaited, "cr_frame", None):
+        frames.insert(0, frame)
+        awaited = awaited.cr_await
+    return frames
+
+
+def _frames_of_thread(thread: threading.Thread) -> list[FrameType]:
+    innermost = sys._current_frames().get(thread.ident or 0)
+    if innermost is None:
+        return []
+    return [frame for frame, _ in traceback.walk_stack(innermost) if frame.f_code.co_filename != threading.__file__]
+
+
 class Helpers(concurrent.futures.ThreadPoolExecutor):
-    """The executor of `asyncio.to_thread`, which notes the job that each thread works for."""
+    """The executor of `asyncio.to_thread`. It records the job that each thread works for."""
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> concurrent.futures.Future[Any]:
         future = super().submit(fn, *args, **kwargs)
+        execution = CURRENT.get()
         # The lookup of a host name is no work of the job, and may hang in each attempt.
-        if (execution := CURRENT.get()) and getattr(fn, "__name__", "") != "getaddrinfo":
+        if execution and getattr(fn, "__name__", "") != "getaddrinfo":
             execution.helpers.add(future)
             future.add_done_callback(execution.helpers.discard)
         return future

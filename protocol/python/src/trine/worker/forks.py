@@ -18,14 +18,16 @@ SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 def keep_from_children(descriptors: Sequence[int]) -> None:
     """descriptors: Further ones that a child must not have."""
-    worker, forking = os.getpid(), threading.local()
+    worker_pid = os.getpid()
+    # Several threads may fork at the same time.
+    forking = threading.local()
 
     def before() -> None:
         # A signal may reach the child before `in_child` runs.
         forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
-        forking.is_worker = os.getpid() == worker
+        forking.is_worker = os.getpid() == worker_pid
 
-    def after() -> None:
+    def restore_signals() -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, forking.mask)
 
     def in_child() -> None:
@@ -33,12 +35,13 @@ def keep_from_children(descriptors: Sequence[int]) -> None:
             signal.set_wakeup_fd(-1)
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             signal.signal(signal.SIGINT, signal.default_int_handler)
-            # The numbers stay in use, because the objects that own them close them later.
-            nothing = os.open(os.devnull, os.O_RDWR)
-            for descriptor in (*descriptors, *(connection.descriptor for connection in list(OPEN))):
+            # The descriptors are redirected and not closed, because the objects that own them close them later.
+            null = os.open(os.devnull, os.O_RDWR)
+            of_connections = [connection.descriptor for connection in list(OPEN)]
+            for descriptor in (*descriptors, *of_connections):
                 if descriptor >= 0:
-                    os.dup2(nothing, descriptor, inheritable=False)
-            os.close(nothing)
-        after()
+                    os.dup2(null, descriptor, inheritable=False)
+            os.close(null)
+        restore_signals()
 
-    os.register_at_fork(before=before, after_in_parent=after, after_in_child=in_child)
+    os.register_at_fork(before=before, after_in_parent=restore_signals, after_in_child=in_child)

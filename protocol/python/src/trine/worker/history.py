@@ -10,38 +10,52 @@ from ..client import Caller
 from ..errors import TrineError
 from ..jobs import Job
 
-# By these words in a reason, any worker of the cluster knows a job that has cost a process.
-DIED, REPLACED = "ProcessDied", ", and its process is replaced"
+# By these words in a reason, any worker of the cluster recognises a job that has ended a process.
+DIED = "ProcessDied"
+REPLACED = ", and its process is replaced"
+# The outcome of an attempt whose visibility timeout has passed without a report.
 TIMED_OUT = "TimedOut"
 
 
-async def in_flight(caller: Caller, queue: str, identity: int, token: int) -> wire.PeekedMessage | None:
+async def in_flight(caller: Caller, queue: str, job_id: int, token: int) -> wire.PeekedMessage | None:
     """The message of a delivery, unless the delivery is over or the cluster does not tell."""
     with suppress(TrineError):
-        for message in (await caller.call(wire.Peek(queue, "InFlight", identity - 1, 1))).messages:
-            if (message.id, message.token) == (identity, token):
+        # The page begins after the given id.
+        page = await caller.call(wire.Peek(queue, "InFlight", job_id - 1, 1))
+        for message in page.messages:
+            if message.id == job_id and message.token == token:
                 return message
     return None
 
 
-async def earlier_ends(job: Job) -> list[str]:
-    """The reason of each earlier attempt, or `TIMED_OUT`."""
+async def earlier_outcomes(job: Job) -> list[str]:
+    """The reason of each earlier attempt, or `TIMED_OUT`. The oldest comes first."""
     message = await in_flight(job.claim.caller, job.queue, job.id, job.token)
     if message is None:
         return []
-    ends = [str(*end.values()) if isinstance(end := attempt.end, Mapping) else end for attempt in message.history]
-    # A message without limits has a history only from its first reason on, and a worker always gives a reason.
-    return ends or [TIMED_OUT] * min(job.attempt - 1, wire.HISTORY_MAX)
+    if not message.history:
+        # A message without limits has a history only from its first reason on, and a worker always gives a reason.
+        return [TIMED_OUT] * min(job.attempt - 1, wire.HISTORY_MAX)
+    outcomes = []
+    for attempt in message.history:
+        # On the wire, a case with a value is a map with one entry, and a case without one is its name.
+        if isinstance(attempt.end, Mapping):
+            outcomes.append(str(*attempt.end.values()))
+        else:
+            outcomes.append(attempt.end)
+    return outcomes
 
 
-def is_dangerous(ends: list[str], is_last: bool) -> bool:
-    """Whether a job has to run alone.
+def must_run_alone(outcomes: list[str], is_last: bool) -> bool:
+    """Whether a job may crash its process, and so must not run beside others.
 
-    A delivery times out if a worker dies with its supervisor, and nobody knows the culprit then. One such end is mostly that of a machine,
-    whose jobs should not slow all other workers down.
+    A delivery times out if a worker dies with its supervisor, and then nobody knows which job is to blame. One timeout usually means that
+    a machine has failed, whose jobs should not slow all other workers down. So it takes two in a row, unless this is the last attempt.
     """
-    if not ends:
+    if not outcomes:
         return False
-    if ends[-1] == TIMED_OUT:
-        return is_last or ends[-2:-1] == [TIMED_OUT]
-    return ends[-1].startswith(DIED) or REPLACED in ends[-1]
+    previous = outcomes[-1]
+    if previous == TIMED_OUT:
+        timed_out_twice = len(outcomes) >= 2 and outcomes[-2] == TIMED_OUT
+        return is_last or timed_out_twice
+    return previous.startswith(DIED) or REPLACED in previous

@@ -1,12 +1,25 @@
 """Takes as many jobs as the worker can start now, over all its queues.
 
-A queue that may have jobs is busy. It asks only for the places that it was dealt, in the step that acknowledges its last jobs. The busy
-queues share the places by their weights: a free place goes to one below its share, and among equals to the one whose turn it is.
+The worker has `concurrency` slots, one for each running job. Each of its queues is either busy or idle:
 
-Any other queue waits at the node for one job of each partition. That needs no place, which queues with work would lack. A job that arrives
-is kept for the next place of its queue, and goes back uncounted if that does not come soon. A queue with a rate cannot make up for such a
-delay, so it keeps one place while it waits for its next job. If it has to take turns, its turn is a time and not a job: it may start jobs
-for as long as the turn before has taken. So it runs all that the rate allows, and waits at the node again, before a long job gets the place.
+               a request finds no job
+    busy ---------------------------------> idle
+      ^                                      |
+      +--------------------------------------+
+                a long poll returns
+
+- A *busy* queue probably has jobs. It is assigned free slots and requests exactly that many jobs, if possible in the request that
+  acknowledges its previous ones. Busy queues share the slots by weight: a free slot goes to a queue that is below its share, and among
+  those to the one that has started the fewest jobs for its weight.
+- An *idle* queue long-polls each of its partitions for one job. It has no slot meanwhile, so that busy queues can use them all. A job may
+  therefore arrive while no slot is free. It is then *pending*: it gets the queue's next slot, or goes back to the cluster without using an
+  attempt if none is free soon.
+
+A queue with a rate limit cannot catch up on the time that it spends waiting for a slot, so it has two privileges:
+
+- After a job, it reserves one slot for a while, although it is idle.
+- When it competes for slots, its turn is a period and not a single job: it has priority for as long as the previous queue's turn took. So
+  it runs all the jobs that its rate allows, and is long-polling again, before a long job of another queue gets the slot.
 """
 
 from __future__ import annotations
@@ -26,206 +39,295 @@ from ..jobs.partitions import Partitions
 from ..jobs.queue import ROUND_S, Taker
 from ..routes import Backoff
 from ..within import within
-from .logs import say
+from .logs import log_event
 from .pool import Pool
 
-# The wait of a busy queue. A node takes back the answer to a request that waits, if the consumer has gone meanwhile.
-GLANCE_S = 0.001
-# The part of its visibility timeout after which a job is not started any more. Later, the supervisor may have given it back.
-FRESH = 0.5
-# A job waits this long for a place. Another worker may have one.
-KEEP_S = 2.0
-# A queue with a rate keeps a place this long after a job.
-PATIENCE_S = 3.0
-# The longest turn of a queue with a rate.
-TURN_S = 1.0
+# How long the request of a busy queue waits at the node. It is not 0, because only for a request that waits does the node take the jobs
+# back if the consumer has disconnected meanwhile.
+BUSY_WAIT_S = 0.001
+# A pending job is started only within this fraction of its visibility timeout. Later, the supervisor may have given it back.
+FRESH_FRACTION = 0.5
+# A pending job waits this long for a slot. Then it goes back, because another worker may have one.
+SLOT_WAIT_S = 2.0
+# A queue with a rate limit reserves a slot for this long after a job.
+RESERVE_S = 3.0
+# The longest turn of a queue with a rate limit.
+TURN_S_MAX = 1.0
 
 
 class Source:
-    """One queue of the worker."""
+    """The state of one of the worker's queues."""
 
     def __init__(self, partitions: Partitions, weight: int) -> None:
-        self.name, self.partitions, self.taker, self.weight = partitions.queue, partitions, Taker(partitions), weight
+        self.name = partitions.queue
+        self.partitions = partitions
+        self.taker = Taker(partitions)
+        self.weight = weight
         self.is_busy = True
-        # The places that it was dealt, and those of them for which a request is under way.
-        self.places = self.asked = 0
-        # Grows with each job by the inverse of the weight. The lowest comes first.
-        self.turn = 0.0
-        self.kept: list[Job] = []
-        self.has_had_job = self.may_have_rate = False
-        self.patience_s = PATIENCE_S
-        self.listeners: dict[str, asyncio.Task[None]] = {}
+        # The slots that are assigned to the queue and have no job yet.
+        self.slots = 0
+        # How many of those slots are for the request that is in flight.
+        self.requested = 0
+        # As in weighted fair queueing: each job adds the inverse of the weight, and the queue with the lowest value goes first.
+        self.virtual_time = 0.0
+        # Jobs that have arrived and wait for a slot.
+        self.pending: list[Job] = []
+        # Whether a job has arrived since the queue was last idle.
+        self.has_had_job = False
+        self.may_have_rate = False
+        self.reserve_s = RESERVE_S
+        # By the name of the partition.
+        self.long_polls: dict[str, asyncio.Task[None]] = {}
         self.backoff = Backoff()
+        # Set when the queue's task should check its state again.
         self.wake = asyncio.Event()
+
+    def partition_names(self) -> list[str]:
+        return self.partitions.names(self.partitions.count)
 
 
 class Intake:
+    """Assigns the free slots of a pool to queues, and fills them with jobs."""
+
     def __init__(self, pool: Pool, weights: Mapping[str, int]) -> None:
         self._pool = pool
-        # Equal turns go by this order, in which a queue that has started a job comes last.
+        # The order breaks ties. A queue moves to the end when it starts a job, so the last one is the one whose turn it is.
         self._sources = [Source(Partitions(pool.t.caller, name), weight) for name, weight in weights.items()]
-        # The turn of the latest job. A queue that is behind it has saved nothing up.
-        self._turn = 0.0
-        # When the last queue in that order began its turn, and until when it keeps it.
-        self._turn_began = self._turn_ends = lease_time()
-        # A job must not inherit the context variables of the one whose end has freed its place.
+        # The virtual time of the latest job. No queue counts as further behind, so an idle queue does not save up credit.
+        self._virtual_time = 0.0
+        # When the current turn began, and until when its queue has priority.
+        now = lease_time()
+        self._turn_began = now
+        self._turn_ends = now
+        # A job must not inherit the context variables of the one whose end has freed its slot.
         context = contextvars.copy_context()
-        pool.on_free_place = lambda: context.run(self._deal)
+        pool.on_free_slot = lambda: context.run(self._assign_slots)
 
     def start(self) -> list[asyncio.Task[None]]:
-        """Starts a task for each queue. It raises the error of a queue that cannot be worked on."""
-        self._deal()
+        """Starts a task for each queue. The task raises an error if the cluster refuses its queue."""
+        self._assign_slots()
         return [asyncio.create_task(self._poll(source)) for source in self._sources]
 
-    # Dealing the places.
+    # Assigning slots.
 
     @property
-    def _undealt(self) -> int:
-        return self._pool.free_places - sum(source.places for source in self._sources)
+    def _unassigned_slots(self) -> int:
+        assigned = sum(source.slots for source in self._sources)
+        return self._pool.free_slots - assigned
 
-    def _deal(self) -> None:
+    def _assign_slots(self) -> None:
+        """Distributes the free slots among the busy queues, and starts the pending jobs that get one."""
         pool = self._pool
         busy = [source for source in self._sources if source.is_busy]
-        weights = sum(source.weight for source in busy)
+        if not busy:
+            return
+        total_weight = sum(source.weight for source in busy)
 
-        def lack(source: Source) -> float:
-            return pool.concurrency * source.weight / weights - pool.running_of[source.name] - source.places
+        def shortfall(source: Source) -> float:
+            """How many slots the queue is below its share."""
+            share = pool.concurrency * source.weight / total_weight
+            return share - pool.running_by_queue[source.name] - source.slots
 
         def rank(source: Source) -> tuple[bool, bool, bool, float]:
-            keeps_turn = source is self._sources[-1] and lease_time() < self._turn_ends
-            return lack(source) < 1, lack(source) <= 0, not keeps_turn, max(source.turn, self._turn) + source.places / source.weight
+            """The lowest rank gets the next slot. False sorts before True."""
+            missing = shortfall(source)
+            lacks_whole_slot = missing >= 1
+            is_below_share = missing > 0
+            has_turn = source is self._sources[-1] and lease_time() < self._turn_ends
+            next_virtual_time = max(source.virtual_time, self._virtual_time) + source.slots / source.weight
+            return not lacks_whole_slot, not is_below_share, not has_turn, next_virtual_time
 
-        while busy and (undealt := self._undealt) > 0:
+        unassigned = self._unassigned_slots
+        while unassigned > 0:
             first = min(busy, key=rank)
-            first.places += max(1, min(int(lack(first)), undealt))
+            whole_slots = min(int(shortfall(first)), unassigned)
+            # A queue gets a slot beyond its share rather than leave it unused.
+            count = max(1, whole_slots)
+            first.slots += count
+            unassigned -= count
+
         for source in busy:
-            self._start(source)
-            if source.places:
+            self._start_pending(source)
+            if source.slots:
                 source.wake.set()
 
-    def _start(self, source: Source) -> None:
-        count = min(source.places - source.asked, self._pool.free_places)
-        if not source.kept or count <= 0:
+    def _start_pending(self, source: Source) -> None:
+        """Starts pending jobs in those slots of the queue that are not needed for a request in flight."""
+        count = min(source.slots - source.requested, self._pool.free_slots)
+        if not source.pending or count <= 0:
             return
         now = lease_time()
-        self._give_back(source, [job for job in source.kept if now >= _fresh_until(job)])
-        jobs, source.kept = source.kept[:count], source.kept[count:]
+        stale = [job for job in source.pending if now >= _fresh_until(job)]
+        self._give_back(source, stale)
+
+        jobs = source.pending[:count]
+        source.pending = source.pending[count:]
         if not jobs:
             return
-        source.places -= len(jobs)
-        source.patience_s = PATIENCE_S
-        self._turn = max(source.turn, self._turn)
-        source.turn = self._turn + len(jobs) / source.weight
-        if source is not (last := self._sources[-1]):
-            turn_s = min((now - self._turn_began) * source.weight / last.weight, TURN_S) if source.may_have_rate else 0
-            self._turn_began, self._turn_ends = now, now + turn_s
-        self._sources.remove(source)
-        self._sources.append(source)
+        source.slots -= len(jobs)
+        source.reserve_s = RESERVE_S
+        self._virtual_time = max(source.virtual_time, self._virtual_time)
+        source.virtual_time = self._virtual_time + len(jobs) / source.weight
+        self._take_turn(source, now)
         self._pool.start(jobs, source.name)
 
+    def _take_turn(self, source: Source, now: float) -> None:
+        """Begins the turn of a queue that starts a job, unless it is its turn already."""
+        previous = self._sources[-1]
+        if source is previous:
+            return
+        turn_s = 0.0
+        if source.may_have_rate:
+            previous_turn_s = now - self._turn_began
+            turn_s = min(previous_turn_s * source.weight / previous.weight, TURN_S_MAX)
+        self._turn_began = now
+        self._turn_ends = now + turn_s
+        self._sources.remove(source)
+        self._sources.append(source)
+
     def _receive(self, source: Source, jobs: list[Job]) -> None:
-        """Starts the jobs that have a place, and keeps the others."""
-        source.kept += jobs
-        source.has_had_job = source.has_had_job or bool(jobs)
+        """Marks the queue as busy, and starts the jobs that have a slot. The others stay pending for a limited time."""
+        source.pending += jobs
+        if jobs:
+            source.has_had_job = True
         source.is_busy = True
-        self._deal()
+        self._assign_slots()
         source.wake.set()
-        if jobs and source.kept:
-            keep_s = min(KEEP_S, _fresh_until(jobs[0]) - lease_time())
-            asyncio.get_running_loop().call_later(keep_s, self._give_back, source, jobs)
+        if jobs and source.pending:
+            fresh_s = _fresh_until(jobs[0]) - lease_time()
+            wait_s = min(SLOT_WAIT_S, fresh_s)
+            asyncio.get_running_loop().call_later(wait_s, self._give_back, source, jobs)
 
     def _give_back(self, source: Source, jobs: list[Job]) -> None:
-        if jobs := [job for job in jobs if job in source.kept]:
-            source.kept = [job for job in source.kept if job not in jobs]
-            # Below feature level 4 this costs the queue an interval of its rate. In the end, its place outlasts that.
-            source.patience_s *= 2
-            source.wake.set()
-            self._pool.t.caller.spawn(give_back_all(jobs))
+        """Returns those of the jobs to the cluster that are still pending."""
+        unstarted = [job for job in jobs if job in source.pending]
+        if not unstarted:
+            return
+        source.pending = [job for job in source.pending if job not in unstarted]
+        # Below feature level 4, giving a job back costs the queue one interval of its rate. The reservation doubles until it outlasts
+        # that interval, so that a job finally finds a slot.
+        source.reserve_s *= 2
+        source.wake.set()
+        self._pool.t.caller.spawn(give_back_all(unstarted))
 
-    # Asking the cluster.
+    # Requesting jobs.
 
     async def _poll(self, source: Source) -> None:
+        """The task of one queue. It runs until it is cancelled, or the cluster refuses the queue."""
         try:
             while True:
-                while source.kept or not (count := min(source.places, self._pool.free_places, wire.BATCH_MAX)):
+                count = self._jobs_to_request(source)
+                if not count:
                     source.wake.clear()
                     await source.wake.wait()
+                    continue
                 try:
-                    if (jobs := await self._take(source, count)) or source.kept:
+                    jobs = await self._request(source, count)
+                    # A long poll from the last idle period may have brought a job meanwhile.
+                    if jobs or source.pending:
                         self._receive(source, jobs)
                         continue
-                    keeps_place = source.has_had_job and source.may_have_rate
+                    wants_reservation = source.has_had_job and source.may_have_rate
                 except Refused:
                     raise
                 except TrineError as error:
-                    self._note(source, error)
-                    keeps_place = False
-                await self._wait(source, keeps_place)
+                    self._log_error(source, error)
+                    wants_reservation = False
+                await self._idle(source, wants_reservation)
         finally:
             source.is_busy = False
-            for listener in source.listeners.values():
-                listener.cancel()
-            await asyncio.gather(*source.listeners.values(), return_exceptions=True)
-            self._give_back(source, source.kept)
+            for long_poll in source.long_polls.values():
+                long_poll.cancel()
+            await asyncio.gather(*source.long_polls.values(), return_exceptions=True)
+            self._give_back(source, source.pending)
 
-    async def _take(self, source: Source, count: int) -> list[Job]:
-        pool, source.asked = self._pool, count
+    def _jobs_to_request(self, source: Source) -> int:
+        if source.pending:  # These get the next slots.
+            return 0
+        return min(source.slots, self._pool.free_slots, wire.BATCH_MAX)
+
+    async def _request(self, source: Source, count: int) -> list[Job]:
+        """Takes up to `count` jobs of a busy queue."""
+        pool = self._pool
+        source.requested = count
         # A wait at all partitions at once may take more jobs than it has asked for.
-        wait_s = GLANCE_S if source.partitions.count == 1 else 0
+        wait_s = BUSY_WAIT_S if source.partitions.count == 1 else 0
         try:
             source.may_have_rate = await source.taker.may_have_rate()
             if source.may_have_rate and source.partitions.count > 1:
-                # The next job of a key is not ready before that, and the queue would lose its turn.
-                await pool.reporter.acknowledge_now(source.partitions.names(source.partitions.count))
-            return await pool.reporter.exchange(source.taker, count, pool.consumer) or await source.taker.get_many(count, wait_s, None, pool.consumer)
+                # The next job of a key is ready only once the previous one is acknowledged. An empty answer would cost the queue its turn.
+                await pool.reporter.acknowledge_now(source.partition_names())
+            jobs = await pool.reporter.exchange(source.taker, count, pool.consumer)
+            if jobs:
+                return jobs
+            return await source.taker.get_many(count, wait_s, None, pool.consumer)
         finally:
-            source.asked = 0
+            source.requested = 0
 
-    async def _wait(self, source: Source, keeps_place: bool) -> None:
-        """Returns once the queue is busy again."""
-        if source.kept:
-            self._deal()
+    async def _idle(self, source: Source, wants_reservation: bool) -> None:
+        """Makes the queue idle, and returns once it is busy again."""
+        if source.pending:
+            self._assign_slots()
             return
-        idle_places = sum(other.places for other in self._sources if not other.is_busy)
-        source.places = min(source.places, int(keeps_place and idle_places < self._pool.concurrency // 2))
-        source.is_busy = source.has_had_job = False
-        until = lease_time() + source.patience_s
+
+        # Idle queues may reserve at most half of the slots.
+        reserved = sum(other.slots for other in self._sources if not other.is_busy)
+        may_reserve = wants_reservation and reserved < self._pool.concurrency // 2
+        source.slots = min(source.slots, 1) if may_reserve else 0
+        source.is_busy = False
+        source.has_had_job = False
+        reserved_until = lease_time() + source.reserve_s
+
         while not source.is_busy:
-            if (left_s := until - lease_time()) <= 0:
-                source.places = 0
-            self._deal()
-            for name in source.partitions.names(source.partitions.count):
-                if name not in source.listeners or source.listeners[name].done():
-                    source.listeners[name] = asyncio.create_task(self._listen(source, name))
+            reserved_s = reserved_until - lease_time()
+            if reserved_s <= 0:
+                source.slots = 0
+            self._assign_slots()
+            self._start_long_polls(source)
+
+            wait_s = min(reserved_s, ROUND_S) if source.slots else ROUND_S
             source.wake.clear()
             with suppress(asyncio.TimeoutError):
-                await within(source.wake.wait(), min(left_s, ROUND_S) if source.places else ROUND_S)
+                await within(source.wake.wait(), wait_s)
             if not source.is_busy:
+                # No long poll tells a consumer that partitions were added.
                 await source.taker.refresh()
 
-    async def _listen(self, source: Source, name: str) -> None:
-        """Waits for one job of a queue or partition. A worker without a free place does not ask again before the queue has its turn."""
+    def _start_long_polls(self, source: Source) -> None:
+        for name in source.partition_names():
+            long_poll = source.long_polls.get(name)
+            if long_poll is None or long_poll.done():
+                source.long_polls[name] = asyncio.create_task(self._long_poll(source, name))
+
+    async def _long_poll(self, source: Source, name: str) -> None:
+        """Waits for one job of a queue or partition. However the wait ends, the queue is busy afterwards."""
         jobs: list[Job] = []
-        while name in source.partitions.names(source.partitions.count):
+        while name in source.partition_names():
             try:
-                jobs = await source.taker.take(name, 1, POLL_S, await source.taker.own_visibility_ms(), self._pool.consumer)
+                visibility_ms = await source.taker.own_visibility_ms()
+                jobs = await source.taker.take(name, 1, POLL_S, visibility_ms, self._pool.consumer)
             except Refused:
-                # The queue's own request follows a change of partitions, and raises any other refusal.
+                # The next request of the busy queue follows a change of partitions, and raises any other refusal.
                 await asyncio.sleep(source.backoff.next())
                 break
             except TrineError as error:
-                self._note(source, error)
+                self._log_error(source, error)
                 await asyncio.sleep(source.backoff.next())
                 continue
             source.backoff = Backoff()
-            if jobs or source.is_busy or not (source.places or self._undealt > 0):
+            if jobs or source.is_busy:
+                break
+            # A worker without a free slot does not ask again before the queue is assigned one.
+            has_slot = source.slots > 0 or self._unassigned_slots > 0
+            if not has_slot:
                 break
         self._receive(source, jobs)
 
-    def _note(self, source: Source, error: TrineError) -> None:
+    def _log_error(self, source: Source, error: TrineError) -> None:
         self._pool.metrics.add("poll_errors_total", queue=source.name)
-        say("cannot take jobs", logging.WARNING, queue=source.name, error=str(error))
+        log_event("cannot take jobs", logging.WARNING, queue=source.name, error=str(error))
 
 
 def _fresh_until(job: Job) -> float:
-    return job.claim.taken + FRESH * job.claim.visibility_ms / 1000
+    """The `lease_time` from which a pending job may not be started any more."""
+    return job.claim.taken + FRESH_FRACTION * job.claim.visibility_ms / 1000

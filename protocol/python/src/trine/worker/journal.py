@@ -7,7 +7,8 @@ process died, and which are overdue while it is blocked.
                ^          '------> OVERDUE: past its timeout, and perhaps still running
     SUSPECT ---'     the supervisor has entered it: the job ran beside others when the previous process died
 
-The process writes all fields of a slot but the renewal, which belongs to the supervisor.
+Each job has one fixed-size slot of the journal. The process writes all fields of a slot but the renewal, which belongs to the supervisor.
+There is no lock: the state is written last, so a reader that sees it also finds the fields that belong to it.
 """
 
 from __future__ import annotations
@@ -26,8 +27,15 @@ from ..jobs.reasons import cut
 TASK_BYTES_MAX = 256
 SLOT_BYTES = 1280
 # The offsets of the fields, after the byte of the state.
-_BEGUN_AT, _RENEWAL_AT, _REASON_AT, _ENTRY_AT = 8, 16, 40, 304
-_BEGUN, _RENEWAL, _LENGTH = struct.Struct("d"), struct.Struct("QQd"), struct.Struct("H")
+_BEGUN_AT = 8
+_RENEWAL_AT = 16
+_REASON_AT = 40
+_ENTRY_AT = 304
+_BEGUN = struct.Struct("d")
+# The id and token of the delivery, and when its renewal was sent.
+_RENEWAL = struct.Struct("QQd")
+# The reason and the entry each begin with their length.
+_LENGTH = struct.Struct("H")
 
 
 class State(enum.IntEnum):
@@ -71,51 +79,65 @@ class Record(NamedTuple):
 class Journal:
     def __init__(self, concurrency: int, descriptor: int = -1) -> None:
         """Without a file, nobody else sees the journal."""
-        # A job keeps its slot while it is reported, and the next one runs meanwhile.
+        # A job stays in the journal while it is reported, and the next one runs meanwhile.
         self.slots = 2 * concurrency
+        size = self.slots * SLOT_BYTES
         if descriptor >= 0:
-            os.ftruncate(descriptor, self.slots * SLOT_BYTES)
-        self._memory, self._pack = mmap.mmap(descriptor, self.slots * SLOT_BYTES), packer()
+            os.ftruncate(descriptor, size)
+        self._memory = mmap.mmap(descriptor, size)
+        self._pack = packer()
 
     def enter(self, slot: int, entry: Entry, state: State = State.TAKEN) -> None:
-        self._write(slot * SLOT_BYTES + _ENTRY_AT, self._pack(entry))
-        self._memory[slot * SLOT_BYTES] = state
+        start = slot * SLOT_BYTES
+        self._write(start + _ENTRY_AT, self._pack(entry))
+        self._memory[start] = state
 
     def begin(self, slot: int, now: float) -> None:
-        _BEGUN.pack_into(self._memory, slot * SLOT_BYTES + _BEGUN_AT, now)
-        self._memory[slot * SLOT_BYTES] = State.RUNNING
+        start = slot * SLOT_BYTES
+        _BEGUN.pack_into(self._memory, start + _BEGUN_AT, now)
+        self._memory[start] = State.RUNNING
 
     def mark(self, slot: int, state: State, reason: str = "") -> None:
-        self._write(slot * SLOT_BYTES + _REASON_AT, cut(reason, wire.REASON_BYTES_MAX).encode() if reason else b"")
-        self._memory[slot * SLOT_BYTES] = state
+        start = slot * SLOT_BYTES
+        encoded = cut(reason, wire.REASON_BYTES_MAX).encode() if reason else b""
+        self._write(start + _REASON_AT, encoded)
+        self._memory[start] = state
 
     def note_renewal(self, slot: int, entry: Entry, sent: float) -> None:
         _RENEWAL.pack_into(self._memory, slot * SLOT_BYTES + _RENEWAL_AT, entry.id, entry.token, sent)
 
     def renewed(self, slot: int, entry: Entry) -> float:
         """The latest instant from which the supervisor knows the visibility timeout to count."""
-        identity, token, sent = _RENEWAL.unpack_from(self._memory, slot * SLOT_BYTES + _RENEWAL_AT)
-        return max(entry.taken, float(sent)) if (identity, token) == (entry.id, entry.token) else entry.taken
+        job_id, token, sent = _RENEWAL.unpack_from(self._memory, slot * SLOT_BYTES + _RENEWAL_AT)
+        if job_id != entry.id or token != entry.token:  # The renewal is that of an earlier job in this slot.
+            return entry.taken
+        return max(entry.taken, float(sent))
 
     def records(self) -> Iterator[Record]:
+        """The slots that are in use."""
         for slot in range(self.slots):
             start = slot * SLOT_BYTES
-            if not self._memory[start]:
+            if self._memory[start] == State.FREE:
                 continue
-            copy = self._memory[start : start + SLOT_BYTES]
-            # A slot that changes just now is not overdue, and needs no renewal.
-            if copy[0] and copy == self._memory[start : start + SLOT_BYTES]:
-                entry = Entry._make(unpack(_read(copy, _ENTRY_AT)))  # type: ignore[arg-type]
-                (begun,), reason = _BEGUN.unpack_from(copy, _BEGUN_AT), _read(copy, _REASON_AT).decode(errors="replace")
-                yield Record(slot, State(copy[0]), entry, begun, self.renewed(slot, entry), reason)
+            end = start + SLOT_BYTES
+            copy = self._memory[start:end]
+            # A second read detects a torn copy. A slot that changes just now is not overdue, and needs no renewal.
+            if copy[0] == State.FREE or copy != self._memory[start:end]:
+                continue
+            entry = Entry._make(unpack(_read(copy, _ENTRY_AT)))  # type: ignore[arg-type]
+            (begun,) = _BEGUN.unpack_from(copy, _BEGUN_AT)
+            reason = _read(copy, _REASON_AT).decode(errors="replace")
+            yield Record(slot, State(copy[0]), entry, begun, self.renewed(slot, entry), reason)
 
     def close(self) -> None:
         self._memory.close()
 
-    def _write(self, at: int, field: bytes) -> None:
-        self._memory[at : at + _LENGTH.size + len(field)] = _LENGTH.pack(len(field)) + field
+    def _write(self, offset: int, field: bytes) -> None:
+        data = _LENGTH.pack(len(field)) + field
+        self._memory[offset : offset + len(data)] = data
 
 
-def _read(slot: bytes, at: int) -> bytes:
-    (length,) = _LENGTH.unpack_from(slot, at)
-    return slot[at + _LENGTH.size :][:length]
+def _read(slot: bytes, offset: int) -> bytes:
+    (length,) = _LENGTH.unpack_from(slot, offset)
+    start = offset + _LENGTH.size
+    return slot[start : start + length]

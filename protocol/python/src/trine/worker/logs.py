@@ -13,17 +13,26 @@ from datetime import datetime, timezone
 from typing import Any
 
 log = logging.getLogger("trine.worker")
-ABOUT: ContextVar[dict[str, Any] | None] = ContextVar("trine_job", default=None)
+# The fields of the job that the current thread or task works on.
+JOB_FIELDS: ContextVar[dict[str, Any] | None] = ContextVar("trine_job", default=None)
 # Control characters, separators of lines, marks that change the direction of text, and lone surrogates.
 _UNSAFE = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 
 def _escaped(text: str) -> str:
     """The text with escapes that JSON knows too."""
-    return _UNSAFE.sub(lambda found: json.dumps(found[0])[1:-1] if found[0] != "\x7f" else "\\u007f", text)
+    return _UNSAFE.sub(_escape_character, text)
 
 
-def say(event: str, level: int = logging.INFO, exc_info: BaseException | None = None, **fields: Any) -> None:
+def _escape_character(match: re.Match[str]) -> str:
+    character = match[0]
+    if character == "\x7f":  # JSON does not require an escape for DEL.
+        return "\\u007f"
+    quoted = json.dumps(character)
+    return quoted[1:-1]
+
+
+def log_event(event: str, level: int = logging.INFO, exc_info: BaseException | None = None, **fields: Any) -> None:
     log.log(level, event, extra={"fields": fields}, exc_info=exc_info)
 
 
@@ -35,13 +44,33 @@ class Lines(logging.Formatter):
         self._as_json = as_json
 
     def format(self, record: logging.LogRecord) -> str:
-        at = datetime.fromtimestamp(record.created, timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        fields: dict[str, Any] = {**(ABOUT.get() or {}), **getattr(record, "fields", {})}
-        trace = self.formatException(record.exc_info) if record.exc_info else ""
+        created = datetime.fromtimestamp(record.created, timezone.utc)
+        timestamp = created.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        job_fields = JOB_FIELDS.get() or {}
+        fields: dict[str, Any] = {**job_fields, **getattr(record, "fields", {})}
+        traceback = self.formatException(record.exc_info) if record.exc_info else ""
         if self._as_json:
-            line = {"timestamp": at, "level": record.levelname, "target": record.name, "message": record.getMessage(), **fields}
-            line.setdefault("pid", record.process)
-            return _escaped(json.dumps(line | ({"trace": trace} if trace else {}), default=str, ensure_ascii=False))
-        shown = " ".join(f"{name}={json.dumps(value, default=str, ensure_ascii=False)}" for name, value in fields.items())
-        head = " ".join(filter(None, [at, record.levelname, record.getMessage(), shown]))
-        return "\n  ".join(map(_escaped, [head, *(trace.split("\n") if trace else ())]))
+            return _json_line(record, timestamp, fields, traceback)
+        return _text_lines(record, timestamp, fields, traceback)
+
+
+def _json_line(record: logging.LogRecord, timestamp: str, fields: dict[str, Any], traceback: str) -> str:
+    line = {"timestamp": timestamp, "level": record.levelname, "target": record.name, "message": record.getMessage(), **fields}
+    line.setdefault("pid", record.process)
+    if traceback:
+        line["trace"] = traceback
+    return _escaped(_to_json(line))
+
+
+def _text_lines(record: logging.LogRecord, timestamp: str, fields: dict[str, Any], traceback: str) -> str:
+    pairs = [f"{name}={_to_json(value)}" for name, value in fields.items()]
+    parts = [timestamp, record.levelname, record.getMessage(), *pairs]
+    lines = [" ".join(part for part in parts if part)]
+    if traceback:
+        lines += traceback.split("\n")
+    # The lines of a traceback are indented, so that none can pass for an event.
+    return "\n  ".join(_escaped(line) for line in lines)
+
+
+def _to_json(value: object) -> str:
+    return json.dumps(value, default=str, ensure_ascii=False)

@@ -12,7 +12,11 @@ def resident_mb() -> float:
     """The resident memory on Linux, and its peak on another Unix."""
     if sys.platform == "linux":
         with open("/proc/self/statm", "rb", buffering=0) as file:
-            return int(file.read().split()[1]) * mmap.PAGESIZE / MIB
-    import resource
+            resident_pages = int(file.read().split()[1])
+        return resident_pages * mmap.PAGESIZE / MIB
+    import resource  # Windows has no such module.
 
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / (MIB if sys.platform == "darwin" else 1024)
+    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    # macOS counts in bytes, and the others in KiB.
+    units_per_mib = MIB if sys.platform == "darwin" else 1024
+    return peak / units_per_mib

@@ -8,10 +8,11 @@ import math
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from typing import NamedTuple
 
 from ..connection import host_and_port
 from ..within import within
-from .logs import say
+from .logs import log_event
 
 PREFIX = "trine_worker_"
 FAMILIES = {
@@ -29,14 +30,18 @@ FAMILIES = {
 }
 GAUGES = {name for name, (kind, _) in FAMILIES.items() if kind == "gauge"}
 BUCKETS_S = (0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0, 300.0, 1800.0, math.inf)
-# Bounds for those who ask: how many at a time, the size of a request, and the time for request and answer.
-SCRAPES_MAX, REQUEST_BYTES_MAX, SCRAPE_S_MAX = 32, 16_384, 10.0
+# Limits for scrapes: how many at a time, the size of a request, and the time for request and answer.
+SCRAPES_MAX = 32
+REQUEST_BYTES_MAX = 16_384
+SCRAPE_S_MAX = 10.0
+_LABEL_ESCAPES = {ord("\\"): "\\\\", ord('"'): '\\"', ord("\n"): "\\n"}
 
 
 @functools.lru_cache(maxsize=4096)
 def series(name: str, **labels: str) -> str:
-    escapes = {ord("\\"): "\\\\", ord('"'): '\\"', ord("\n"): "\\n"}
-    return name + "{" + ",".join(f'{label}="{value.translate(escapes)}"' for label, value in labels.items()) + "}"
+    """The name of a time series, such as `poll_errors_total{queue="mail"}`."""
+    pairs = [f'{label}="{value.translate(_LABEL_ESCAPES)}"' for label, value in labels.items()]
+    return name + "{" + ",".join(pairs) + "}"
 
 
 class Metrics:
@@ -47,27 +52,59 @@ class Metrics:
         self.samples[series(name, **labels)] += by
 
     def ended(self, task: str, outcome: str, seconds: float) -> None:
-        samples, (total, buckets, of_sum, count) = self.samples, _series_of_job(task, outcome)
-        for bound, bucket in buckets:
-            samples[bucket] += seconds <= bound
-        samples[total] += 1
-        samples[of_sum] += seconds
-        samples[count] += 1
+        samples = self.samples
+        names = _series_of_job(task, outcome)
+        for bound, bucket in names.buckets:
+            # Adding 0 creates the series: a histogram needs all its buckets.
+            samples[bucket] += 1 if seconds <= bound else 0
+        samples[names.total] += 1
+        samples[names.seconds_sum] += seconds
+        samples[names.seconds_count] += 1
+
+
+class _JobSeries(NamedTuple):
+    """The series that the end of a job changes."""
+
+    total: str
+    buckets: list[tuple[float, str]]
+    seconds_sum: str
+    seconds_count: str
 
 
 @functools.lru_cache(maxsize=4096)
-def _series_of_job(task: str, outcome: str) -> tuple[str, list[tuple[float, str]], str, str]:
-    buckets = [(bound, series("job_seconds_bucket", task=task, le="+Inf" if bound == math.inf else str(bound))) for bound in BUCKETS_S]
-    total = series("jobs_total", task=task, outcome=outcome.replace(" ", "_"))
-    return total, buckets, series("job_seconds_sum", task=task), series("job_seconds_count", task=task)
+def _series_of_job(task: str, outcome: str) -> _JobSeries:
+    buckets = []
+    for bound in BUCKETS_S:
+        label = "+Inf" if bound == math.inf else str(bound)
+        buckets.append((bound, series("job_seconds_bucket", task=task, le=label)))
+    return _JobSeries(
+        total=series("jobs_total", task=task, outcome=outcome.replace(" ", "_")),
+        buckets=buckets,
+        seconds_sum=series("job_seconds_sum", task=task),
+        seconds_count=series("job_seconds_count", task=task),
+    )
 
 
 def render(samples: Mapping[str, float]) -> str:
     lines = []
     for family, (kind, meaning) in FAMILIES.items():
-        lines += [f"# HELP {PREFIX}{family} {meaning}", f"# TYPE {PREFIX}{family} {kind}"]
-        lines += [f"{PREFIX}{name} {value:.15g}" for name, value in samples.items() if name.startswith(family)]
-    return "\n".join([*lines, ""])
+        lines.append(f"# HELP {PREFIX}{family} {meaning}\n")
+        lines.append(f"# TYPE {PREFIX}{family} {kind}\n")
+        for name, value in samples.items():
+            if name.startswith(family):
+                lines.append(f"{PREFIX}{name} {value:.15g}\n")
+    return "".join(lines)
+
+
+def _response(status: str, body: bytes) -> bytes:
+    head = (
+        f"HTTP/1.1 {status}\r\n"
+        "Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
+        f"Content-Length: {len(body)}\r\n"
+        "Connection: close\r\n"
+        "\r\n"
+    )
+    return head.encode() + body
 
 
 @asynccontextmanager
@@ -79,10 +116,12 @@ async def serving(address: str, samples: Callable[[], Mapping[str, float]]) -> A
     writers: set[asyncio.StreamWriter] = set()
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        is_known = (await reader.readuntil(b"\r\n\r\n")).startswith((b"GET /metrics ", b"GET /metrics?"))
-        status, body = ("200 OK", render(samples()).encode()) if is_known else ("404 Not Found", b"there is only GET /metrics\n")
-        head = [f"HTTP/1.1 {status}", "Content-Type: text/plain; version=0.0.4; charset=utf-8", f"Content-Length: {len(body)}"]
-        writer.write("\r\n".join([*head, "Connection: close", "", ""]).encode() + body)
+        request = await reader.readuntil(b"\r\n\r\n")
+        if request.startswith((b"GET /metrics ", b"GET /metrics?")):
+            response = _response("200 OK", render(samples()).encode())
+        else:
+            response = _response("404 Not Found", b"there is only GET /metrics\n")
+        writer.write(response)
         writer.close()
         await writer.wait_closed()
 
@@ -102,7 +141,8 @@ async def serving(address: str, samples: Callable[[], Mapping[str, float]]) -> A
         server = await asyncio.start_server(accept, host, port, limit=REQUEST_BYTES_MAX)
     except (OSError, OverflowError) as error:
         raise ValueError(f"cannot serve metrics at {address}: {error}") from error
-    say("serving metrics", host=host, port=server.sockets[0].getsockname()[1])
+    bound_port = server.sockets[0].getsockname()[1]  # The address may ask for port 0.
+    log_event("serving metrics", host=host, port=bound_port)
     try:
         yield
     finally:

@@ -1,4 +1,8 @@
-"""The places of a worker, and the jobs that have them."""
+"""The slots of a worker, and the jobs that occupy them.
+
+A job has one of the `concurrency` slots only while its function runs. It stays *held*, with an entry in the journal, until the cluster has
+its outcome. So the next job can run while the previous one is being reported.
+"""
 
 from __future__ import annotations
 
@@ -17,15 +21,15 @@ from ..within import within
 from .attempt import Attempt, Report
 from .deaths import Deaths
 from .journal import Journal, State
-from .logs import say
+from .logs import log_event
 from .memory import resident_mb
 from .metrics import Metrics
 from .reports import Reporter
 from .threads import Threads
 
-# The time that the other jobs have to finish beside a task that cannot be stopped. Then they go back, uncounted.
+# The time that the other jobs have to finish beside a task that cannot be stopped. Then they go back without using an attempt.
 NEIGHBOURS_S = 5.0
-# A job that has cost a process waits this long for the other jobs to end. A longer wait would leave all other places empty.
+# A job that has crashed a process waits this long for the other jobs to end. A longer wait would leave all other slots empty.
 ALONE_WAIT_S = 10.0
 # Jobs that were taken together and end within this time are acknowledged and replaced together.
 LINGER_S = 0.002
@@ -35,77 +39,96 @@ class Pool:
     portal: Portal
 
     def __init__(self, t: Trine, concurrency: int, grace: float, max_jobs: int, max_memory: float) -> None:
-        self.t, self.concurrency, self.grace, self._max_jobs, self._max_memory = t, concurrency, grace, max_jobs, max_memory
+        self.t = t
+        self.concurrency = concurrency
+        self.grace = grace
+        self._max_jobs = max_jobs
+        self._max_memory = max_memory
         self.metrics = Metrics(concurrency)
         self.why_retired = ""
 
         # `trine-worker` sets these: its process ends with the worker, and a supervisor may read the journal.
-        self.journal, self.consumer = Journal(concurrency), cut(t.caller.name, wire.CONSUMER_BYTES_MAX)
+        self.journal = Journal(concurrency)
+        self.consumer = cut(t.caller.name, wire.CONSUMER_BYTES_MAX)
         self.is_replaceable = False
         self.is_supervised: Callable[[], bool] = lambda: False
         self.on_finished: Callable[[], None] = lambda: None
 
-        self.reporter, self.threads = Reporter(t.caller, self.metrics), Threads()
+        self.reporter = Reporter(t.caller, self.metrics)
+        self.threads = Threads()
         self.deaths = Deaths(t.caller, t.program.dead_hooks)
-        self.slots: list[int] = []
-        # A job is held until the cluster has its outcome. It takes a place only while it runs.
+
+        self.free_journal_slots: list[int] = []
         self.held: dict[Attempt, asyncio.Task[None]] = {}
+        # The attempts that occupy a slot, each with its queue as the worker names it, which is never a partition.
         self._running: dict[Attempt, str] = {}
-        self.running_of: Counter[str] = Counter()
-        """By the queue, as the worker names it."""
+        self.running_by_queue: Counter[str] = Counter()
+        # Attempts that are reported only when the worker ends, because their code may still be running.
         self.interrupted: list[Attempt] = []
+        # The attempts that are still running of those that were last started together.
         self._batch: set[Attempt] = set()
+        # While this attempt runs, no other one starts.
         self._alone: Attempt | None = None
         self._started = 0
-        self._turning: asyncio.Handle | None = None
-        self.renewing: asyncio.TimerHandle | None = None
-        self.is_ending = False
-        self._fewer = asyncio.Event()
-        self.on_free_place: Callable[[], None] = lambda: None
-        """Called when there may be more free places."""
+        # The scheduled call of `_refill`.
+        self._refill_handle: asyncio.Handle | None = None
+        self.renewal_timer: asyncio.TimerHandle | None = None
+        self._job_ended = asyncio.Event()
+        # Called when there may be more free slots.
+        self.on_free_slot: Callable[[], None] = lambda: None
+
+        # The three stages of a shutdown: no new job starts, the grace period is cut short, the remaining jobs are being interrupted.
         self.stopping = asyncio.Event()
         self.hurrying = asyncio.Event()
+        self.is_ending = False
 
-    # Taking jobs.
+    # Starting jobs.
 
     @property
-    def free_places(self) -> int:
+    def free_slots(self) -> int:
+        """How many jobs may start now."""
         if self._alone or self.stopping.is_set():
             return 0
-        free = min(self.concurrency - len(self._running), len(self.slots))
-        return min(free, self._max_jobs - self._started) if self._max_jobs else free
+        free = min(self.concurrency - len(self._running), len(self.free_journal_slots))
+        if self._max_jobs:
+            free = min(free, self._max_jobs - self._started)
+        return free
 
     def start(self, jobs: list[Job], queue: str) -> None:
         self._batch = set()
         for job in jobs:
-            attempt = Attempt(self, job, self.slots.pop())
-            self.journal.enter(attempt.slot, attempt.entry)
+            journal_slot = self.free_journal_slots.pop()
+            attempt = Attempt(self, job, journal_slot)
+            self.journal.enter(journal_slot, attempt.entry)
             self._running[attempt] = queue
             self._batch.add(attempt)
             self.held[attempt] = asyncio.create_task(self._work(attempt))
         self.metrics.samples["jobs_running"] = len(self._running)
-        self.running_of[queue] += len(jobs)
+        self.running_by_queue[queue] += len(jobs)
         self._started += len(jobs)
         if jobs:
-            self._renew_within(min(jobs[0].claim.visibility_ms / 20_000, 1.0))
+            # A twentieth of the visibility timeout, in seconds.
+            delay_s = jobs[0].claim.visibility_ms / 20_000
+            self._start_renewals_within(min(delay_s, 1.0))
         if 0 < self._max_jobs <= self._started:
             self.retire(f"it has taken {self._started} jobs")
 
-    def _renew_within(self, seconds: float) -> None:
+    def _start_renewals_within(self, seconds: float) -> None:
         """Most jobs end before their first renewal, so they share one timer until then."""
         loop = asyncio.get_running_loop()
-        if self.renewing is None or loop.time() + seconds < self.renewing.when():
-            if self.renewing:
-                self.renewing.cancel()
-            self.renewing = loop.call_later(seconds, self._renew)
+        if self.renewal_timer is not None:
+            if self.renewal_timer.when() <= loop.time() + seconds:
+                return
+            self.renewal_timer.cancel()
+        self.renewal_timer = loop.call_later(seconds, self._start_renewals)
 
-    def _renew(self) -> None:
-        self.renewing = None
+    def _start_renewals(self) -> None:
+        self.renewal_timer = None
         for attempt in (*self.held, *self.interrupted):
-            attempt.keep_hidden()
+            attempt.start_renewing()
 
     async def isolate(self, attempt: Attempt) -> bool:
-        """Lets a job run alone, unless another one does."""
+        """Lets a job run alone. Returns False if another one does already."""
         if self._alone:
             return False
         self._alone = attempt
@@ -117,59 +140,77 @@ class Pool:
 
     async def _work(self, attempt: Attempt) -> None:
         try:
-            if await attempt.run() is Report.NOW:
+            report = await attempt.run()
+            if report is Report.NOW:
                 self.forget(attempt)
             else:
                 self.interrupted.append(attempt)
         except Exception as error:  # noqa: BLE001 - the other jobs go on
-            say("a job failed in an unexpected way", logging.ERROR, error)
-            self.forget(attempt)  # Otherwise nobody else would ever get it.
+            log_event("a job failed in an unexpected way", logging.ERROR, error)
+            self.forget(attempt)  # Otherwise its delivery would be renewed for ever, and nobody else would get it.
         finally:
             del self.held[attempt]
-            self._fewer.set()
+            self._job_ended.set()
 
     def release(self, attempt: Attempt) -> None:
-        """The function has ended, so its place is free."""
-        self.running_of[self._running.pop(attempt)] -= 1
+        """Frees the slot of an attempt whose function has ended."""
+        queue = self._running.pop(attempt)
+        self.running_by_queue[queue] -= 1
         self._batch.discard(attempt)
         self.metrics.samples["jobs_running"] = len(self._running)
         if self._alone is attempt:
             self._alone = None
-        self._fewer.set()
-        if not self._batch and isinstance(self._turning, asyncio.TimerHandle):
-            self._turning.cancel()
-            self._turning = None
-        if not self._turning:
-            loop = asyncio.get_running_loop()
-            self._turning = loop.call_later(LINGER_S, self._turn) if self._batch else loop.call_soon(self._turn)
+        self._job_ended.set()
 
-    def _turn(self) -> None:
-        self._turning = None
-        if self._max_memory and (used := resident_mb()) >= self._max_memory:
-            self.retire(f"it has {used:.0f} MiB")
-        self.on_free_place()
+        # The refill lingers for the rest of the batch, so that one request acknowledges and replaces all of it.
+        is_lingering = isinstance(self._refill_handle, asyncio.TimerHandle)
+        if self._refill_handle and is_lingering and not self._batch:
+            self._refill_handle.cancel()
+            self._refill_handle = None
+        if self._refill_handle:
+            return
+        loop = asyncio.get_running_loop()
+        if self._batch:
+            self._refill_handle = loop.call_later(LINGER_S, self._refill)
+        else:
+            self._refill_handle = loop.call_soon(self._refill)
+
+    def _refill(self) -> None:
+        """Offers the free slots to the intake, and has the waiting acknowledgements sent."""
+        self._refill_handle = None
+        if self._max_memory:
+            used_mb = resident_mb()
+            if used_mb >= self._max_memory:
+                self.retire(f"it has {used_mb:.0f} MiB")
+        self.on_free_slot()
         self.reporter.flush()
 
     def forget(self, attempt: Attempt) -> None:
+        """Removes an attempt that needs no further report from the journal."""
         if attempt in self._running:
             self.release(attempt)
         attempt.end()
-        self.journal.mark(attempt.slot, State.FREE)
-        self.slots.append(attempt.slot)
-        if not self._turning:
-            self.on_free_place()
+        self.journal.mark(attempt.journal_slot, State.FREE)
+        self.free_journal_slots.append(attempt.journal_slot)
+        # A full journal may have kept jobs from starting.
+        if not self._refill_handle:
+            self.on_free_slot()
 
     # The end of the worker.
 
     def retire(self, why: str, *, hurry: bool = False) -> None:
+        """Stops taking jobs, so that a new process can replace this one. With `hurry`, the running jobs have only a short time left."""
         if not self.stopping.is_set():
-            say("retiring", logging.WARNING if hurry else logging.INFO, why=why)
+            level = logging.WARNING if hurry else logging.INFO
+            log_event("retiring", level, why=why)
             self.why_retired = why
             self.stopping.set()
         if hurry:
-            asyncio.get_running_loop().call_later(min(self.grace, NEIGHBOURS_S), self.hurrying.set)
+            delay_s = min(self.grace, NEIGHBOURS_S)
+            asyncio.get_running_loop().call_later(delay_s, self.hurrying.set)
 
     async def until(self, condition: Callable[[], bool]) -> None:
+        """Waits for a condition, which is checked whenever a job ends."""
         while not condition():
-            self._fewer.clear()
-            await self._fewer.wait()
+            self._job_ended.clear()
+            await self._job_ended.wait()

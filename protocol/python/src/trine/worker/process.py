@@ -1,4 +1,4 @@
-"""The process of a worker: its event loop, its signals, its line to the supervisor, and an end that no task can hold up."""
+"""The process of a worker: its event loop, its signals, its link to the supervisor, and an exit that no task can hold up."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .deaths import Death
 from .execution import Helpers
 from .forks import SIGNALS, keep_from_children
 from .journal import Journal
-from .logs import say
+from .logs import log_event
 from .runner import Worker
 
 A = TypeVar("A")
@@ -37,82 +37,120 @@ EXIT_S = 5.0
 class Link:
     """The worker's end of what `trine.worker.child` describes."""
 
-    def __init__(self, given: str, grace: float) -> None:
-        descriptor, self.journal, path = json.loads(given)
-        sys.path += [folder for folder in path if folder not in sys.path]
-        self.socket, self._supervisor = socket.socket(fileno=descriptor), os.getppid()
+    def __init__(self, argument: str, grace: float) -> None:
+        """argument: The value of `--supervisor`."""
+        socket_descriptor, self.journal_descriptor, import_path = json.loads(argument)
+        sys.path += [folder for folder in import_path if folder not in sys.path]
+        self.socket = socket.socket(fileno=socket_descriptor)
+        self._supervisor_pid = os.getppid()
+        # The rest of a line that did not fit into the socket's buffer.
         self._unsent = b""
-        for inherited in (descriptor, self.journal):
-            os.set_inheritable(inherited, False)
+        for descriptor in (socket_descriptor, self.journal_descriptor):
+            os.set_inheritable(descriptor, False)
         self.socket.setblocking(False)
         # If `threading` knows a second thread, gevent's patch breaks the import of the program that applies it.
         _thread.start_new_thread(self._end_as_orphan, (grace,))
 
     @property
     def is_up(self) -> bool:
-        return os.getppid() == self._supervisor
+        """Whether the supervisor lives. An orphan gets another parent."""
+        return os.getppid() == self._supervisor_pid
 
-    def tell(self, **said: object) -> None:
-        """Waits until the supervisor has room for the line."""
+    def send(self, **message: object) -> None:
+        """Sends a line, and blocks until the supervisor has room for it."""
         with suppress(OSError):
             self.socket.settimeout(END_S)
-            self.socket.sendall(self._unsent + json.dumps(said).encode() + b"\n")
+            self.socket.sendall(self._unsent + _line(message))
             self._unsent = b""
             self.socket.setblocking(False)
 
     async def serve(self, worker: Worker) -> None:
         """Runs the worker, reports its metrics, and passes the requests to stop on."""
-        caller, cluster = worker.pool.t.caller, None
+        pool = worker.pool
+        caller = pool.t.caller
+        cluster = None
         if isinstance(caller, PerLoop):
-            settings = caller.settings
-            tls = os.path.abspath(settings.tls.path) if settings.tls else ""
-            cluster = {"endpoints": settings.endpoints, "credentials": settings.credentials.hex(), "deadline_s": settings.deadline_s, "tls": tls}
-            worker.pool.is_supervised = lambda: self.is_up
-        worker.pool.on_finished = lambda: self.tell(ends_within=worker.pool.grace)
-        self.tell(ready={"cluster": cluster, "queues": worker.queues, "consumer": worker.pool.consumer, "on_dead": bool(worker.pool.deaths.hooks)})
-        obeying, running = asyncio.create_task(self._obey(worker)), asyncio.create_task(worker.run())
+            cluster = _cluster_settings(caller)
+            pool.is_supervised = lambda: self.is_up
+        pool.on_finished = lambda: self.send(ends_within=pool.grace)
+        self.send(ready={"cluster": cluster, "queues": worker.queues, "consumer": pool.consumer, "on_dead": bool(pool.deaths.hooks)})
+
+        listening = asyncio.create_task(self._listen(worker))
+        running = asyncio.create_task(worker.run())
         try:
             while not running.done():
                 await asyncio.wait([running], timeout=REPORT_S)
-                self._unsent = self._unsent or json.dumps({"samples": worker.metrics.samples}).encode() + b"\n"
-                with suppress(OSError):
-                    self._unsent = self._unsent[self.socket.send(self._unsent) :]
+                self._send_samples(worker)
         finally:
-            obeying.cancel()
+            listening.cancel()
         await running
 
-    async def _obey(self, worker: Worker) -> None:
-        unread, stops = b"", 0
+    def _send_samples(self, worker: Worker) -> None:
+        """Never blocks. If the supervisor is behind, this continues the previous line and skips the current samples."""
+        if not self._unsent:
+            self._unsent = _line({"samples": worker.metrics.samples})
         with suppress(OSError):
-            while more := await asyncio.get_running_loop().sock_recv(self.socket, 65536):
-                *lines, unread = (unread + more).split(b"\n")
+            sent_bytes = self.socket.send(self._unsent)
+            self._unsent = self._unsent[sent_bytes:]
+
+    async def _listen(self, worker: Worker) -> None:
+        loop = asyncio.get_running_loop()
+        partial_line = b""
+        stops = 0
+        with suppress(OSError):
+            while received := await loop.sock_recv(self.socket, 65536):
+                *lines, partial_line = (partial_line + received).split(b"\n")
                 for line in lines:
                     if line != b"stop":
                         worker.pool.deaths.inherit(Death.of(line))
                         continue
+                    # Only these lines are counted, because the process may also get the signal that has caused the first.
+                    stops += 1
                     worker.drain()
-                    if (stops := stops + 1) > 1:
+                    if stops > 1:
                         worker.stop()
+        # The supervisor is gone.
         worker.drain()
 
     def _end_as_orphan(self, grace: float) -> None:
         """Without a supervisor, nobody else ends a process whose event loop is blocked."""
         while self.is_up:
             time.sleep(1)
-        time.sleep(min(grace, threading.TIMEOUT_MAX - END_S) + END_S)
+        # The grace period may be infinite, which `sleep` refuses.
+        grace = min(grace, threading.TIMEOUT_MAX - END_S)
+        time.sleep(grace + END_S)
         os.killpg(0, signal.SIGKILL)
+
+
+def _line(message: dict[str, Any]) -> bytes:
+    return json.dumps(message).encode() + b"\n"
+
+
+def _cluster_settings(caller: PerLoop) -> dict[str, Any]:
+    """What the supervisor needs to connect as the program does."""
+    settings = caller.settings
+    return {
+        "endpoints": settings.endpoints,
+        "credentials": settings.credentials.hex(),
+        "deadline_s": settings.deadline_s,
+        "tls": os.path.abspath(settings.tls.path) if settings.tls else "",
+    }
 
 
 def adopt(worker: Worker, link: Link | None) -> None:
     """Makes this process the worker's own."""
-    worker.pool.is_replaceable = True
+    pool = worker.pool
+    pool.is_replaceable = True
     asyncio.get_running_loop().set_default_executor(Helpers(thread_name_prefix="asyncio"))
+    private_descriptors = []
     if link:
-        worker.pool.journal = Journal(worker.pool.concurrency, link.journal)
+        pool.journal = Journal(pool.concurrency, link.journal_descriptor)
         # The supervisor finds the deliveries of this process by the name, so no other process may have it.
-        worker.pool.consumer = f"{cut(worker.pool.consumer, wire.CONSUMER_BYTES_MAX - 9)}-{secrets.token_hex(4)}"
+        suffix = f"-{secrets.token_hex(4)}"
+        pool.consumer = cut(pool.consumer, wire.CONSUMER_BYTES_MAX - len(suffix)) + suffix
+        private_descriptors = [link.socket.fileno(), link.journal_descriptor]
     if os.name == "posix":
-        keep_from_children([link.socket.fileno(), link.journal] if link else [])
+        keep_from_children(private_descriptors)
 
 
 def on_signals(stop: Callable[[], None]) -> None:
@@ -134,35 +172,35 @@ def run(work: Coroutine[Any, Any, A]) -> A:
             result = loop.run_until_complete(main)
             break
         except (SystemExit, KeyboardInterrupt):
-            # The task that has raised it keeps it for whoever awaits that task.
+            # If another task has raised it, that task keeps it for whoever awaits it, and the loop goes on.
             if main.done() and not main.cancelled() and main.exception():
                 raise
         except (RuntimeError, asyncio.CancelledError) as error:
             if main.done() and not main.cancelled():
                 raise
             # A task has stopped the loop, or cancelled the worker's own tasks. That counts as the death of the process.
-            say("a task has ended the event loop", logging.ERROR, error=describe(error))
-            end_now(1, None)
-    if left := asyncio.all_tasks(loop):
-        for task in left:
+            log_event("a task has ended the event loop", logging.ERROR, error=describe(error))
+            exit_now(1, None)
+    leftover_tasks = asyncio.all_tasks(loop)
+    if leftover_tasks:
+        for task in leftover_tasks:
             task.cancel()
-        loop.run_until_complete(asyncio.wait(left, timeout=REPORT_S))
+        loop.run_until_complete(asyncio.wait(leftover_tasks, timeout=REPORT_S))
     loop.close()
     return result
 
 
-def end(code: int, link: Link) -> int:
+def limit_exit_time(code: int, link: Link) -> None:
     """Bounds the exit of the interpreter, which waits for threads and child processes."""
-    timer = threading.Timer(EXIT_S, end_now, [code, link])
+    timer = threading.Timer(EXIT_S, exit_now, [code, link])
     timer.daemon = True
     timer.start()
-    return code
 
 
-def end_now(code: int, link: Link | None) -> NoReturn:
+def exit_now(code: int, link: Link | None) -> NoReturn:
     for stream in (sys.stdout, sys.stderr):
         with suppress(Exception):
             stream.flush()
-    if link and not link.is_up:
+    if link and not link.is_up:  # No supervisor is left to kill the children of this process.
         os.killpg(0, signal.SIGKILL)
     os._exit(code)

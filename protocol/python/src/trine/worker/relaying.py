@@ -17,7 +17,8 @@ class Relaying:
     """Relays while the body of `async with` runs, unless `dsn` is empty."""
 
     def __init__(self, dsn: str, cluster: Trine | Awaitable[Caller]) -> None:
-        self._cluster, self._relay = cluster, None
+        self._cluster = cluster
+        self._relay = None
         self._running: asyncio.Task[None] | None = None
         if dsn:
             try:
@@ -28,9 +29,16 @@ class Relaying:
         self.samples = self._relay.samples if self._relay else {}
 
     async def _run(self) -> None:
-        if self._relay:
-            async with self._cluster if isinstance(self._cluster, Trine) else Trine(await self._cluster) as t:
-                await self._relay.run(t)
+        if not self._relay:
+            return
+        if isinstance(self._cluster, Trine):
+            client = self._cluster
+        else:
+            # A supervisor learns the settings only once a process has loaded the program.
+            caller = await self._cluster
+            client = Trine(caller)
+        async with client as t:
+            await self._relay.run(t)
 
     async def __aenter__(self) -> Self:
         self._running = asyncio.create_task(self._run())

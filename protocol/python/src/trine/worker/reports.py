@@ -1,4 +1,7 @@
-"""Tells the cluster, the log and the metrics how a job has ended. A failure to report is no failure of the work: only the report is repeated."""
+"""Tells the cluster, the log and the metrics how a job has ended.
+
+A failure to report is not a failure of the work, so only the report is repeated.
+"""
 
 from __future__ import annotations
 
@@ -22,16 +25,21 @@ from ..jobs.queue import Taker
 from ..jobs.reasons import describe, reason_of, traceback_of
 from ..routes import Backoff
 from .journal import State
-from .logs import log, say
+from .logs import log, log_event
 from .metrics import Metrics
 
-# A result needs a feature level, and a node that has just started may not know yet that its cluster has it.
+# How long a refused result is retried. It needs a feature level, and a node that has just started may not know yet that its cluster has it.
 LEVEL_S = 30.0
-# How long a dead job's slot waits for its traceback to be stored.
+# How long a dead job stays in the journal while its traceback is being stored.
 TRACEBACK_WAIT_S = 1.0
+# By outcome. All others are errors.
 LOG_LEVELS = {
-    **dict.fromkeys(["done", "snoozed", "cancelled"], logging.INFO),
-    **dict.fromkeys(["returned", "given back", "lost"], logging.WARNING),
+    "done": logging.INFO,
+    "snoozed": logging.INFO,
+    "cancelled": logging.INFO,
+    "returned": logging.WARNING,
+    "given back": logging.WARNING,
+    "lost": logging.WARNING,
 }
 
 
@@ -47,13 +55,18 @@ class Verdict(NamedTuple):
     is_assumed: bool = False
     """The answer to the report was lost, so a job that counts as returned may be dead."""
 
+    @property
+    def is_failure(self) -> bool:
+        return self.state in (State.FAILED, State.OVERDUE)
+
 
 DONE = Verdict(State.DONE)
 
 Batch = list[tuple[Job, "asyncio.Future[TrineError | None]"]]
 """Jobs to acknowledge, each with the future of its error."""
 Exchanged = tuple[dict[int, TrineError], list[Job]]
-"""The errors by the places of their receipts, and the jobs that were taken."""
+"""The errors by the index of their receipt, and the jobs that were taken."""
+SendReceipts = Callable[[list[wire.Receipt]], Awaitable[Exchanged]]
 
 
 def not_stored(error: BaseException) -> Verdict:
@@ -62,40 +75,52 @@ def not_stored(error: BaseException) -> Verdict:
 
 class Reporter:
     def __init__(self, caller: Caller, metrics: Metrics) -> None:
-        self._caller, self._metrics = caller, metrics
+        self._caller = caller
+        self._metrics = metrics
+        # The acknowledgements that wait to be sent, by queue or partition.
         self._batches: dict[str, Batch] = {}
+        # The event loop keeps only weak references to its tasks.
         self._sending: set[asyncio.Task[list[Job]]] = set()
+        # The queues whose tracebacks this client has no permission to store.
         self._without_tracebacks: set[str] = set()
 
     async def report(self, job: Job, verdict: Verdict, *, batched: bool = False) -> tuple[str, Verdict]:
-        """Returns the outcome, once the cluster has it or the job is another's. A batched acknowledgement waits for `flush`."""
-        backoff, maybe_done, begun = None, False, time.monotonic()
+        """Sends a verdict until the cluster has it, or the job belongs to another worker.
+
+        Returns the outcome and the final verdict, which differs from the given one if, for example, the result could not be stored.
+
+        batched: The first attempt at an acknowledgement without a result waits for `flush` or `exchange`.
+        """
+        backoff: Backoff | None = None
+        may_have_arrived = False
+        begun = time.monotonic()
         while not job.claim.outcome:
             if job.is_cancelled:
-                await give_back_all([job])  # It keeps its place in the limits until then.
+                await give_back_all([job])  # Until then, it counts towards the limits of its queue.
                 job.claim.end("cancelled")
                 return "cancelled", Verdict(State.UNFINISHED)
             try:
                 if batched and verdict is DONE and not backoff:
                     batched = False
-                    await self._acknowledge_with_others(job)
+                    await self._acknowledge_in_batch(job)
                 else:
                     await _send(job, verdict)
             except (StaleReceipt, NotInFlight) as refused:
                 job.claim.note(refused)
                 if job.is_cancelled:
                     continue
-                if not (maybe_done and isinstance(refused, NotInFlight)):
-                    return "lost", verdict._replace(reason=f"{verdict.reason}; {refused}" if verdict.reason else str(refused))
-                # The attempt whose answer was lost has ended the delivery.
-                job.claim.end({State.DONE: "done", State.REJECTED: "rejected"}.get(verdict.state, "snoozed" if verdict.snooze else "returned"))
-                verdict = verdict._replace(is_assumed=verdict.state in (State.FAILED, State.OVERDUE))
-                if verdict.state is State.DONE and not verdict.result:
-                    job.claim.drop_bookmark()
+                if may_have_arrived and isinstance(refused, NotInFlight):
+                    verdict = _assume_reported(job, verdict)
+                else:
+                    reason = f"{verdict.reason}; {refused}" if verdict.reason else str(refused)
+                    return "lost", verdict._replace(reason=reason)
             except (NotDone, Unknown) as error:
                 if not backoff:
-                    say("cannot acknowledge yet" if verdict.state is State.DONE else "cannot report yet", logging.WARNING, error=str(error))
-                backoff, maybe_done = backoff or Backoff(), maybe_done or isinstance(error, Unknown)
+                    event = "cannot acknowledge yet" if verdict.state is State.DONE else "cannot report yet"
+                    log_event(event, logging.WARNING, error=str(error))
+                    backoff = Backoff()
+                if isinstance(error, Unknown):
+                    may_have_arrived = True
                 await asyncio.sleep(max(backoff.next(), error.retry_after_ms / 1000))
             except (TrineError, TypeError, ValueError, RecursionError) as error:
                 if verdict.result and isinstance(error, InvalidArgument) and time.monotonic() < begun + LEVEL_S:
@@ -104,109 +129,153 @@ class Reporter:
                 elif verdict.result and not isinstance(error, Lost):
                     verdict = not_stored(error)
                 elif verdict.snooze:
+                    # A snooze that is refused, for example for its delay, is a failure of the task.
                     verdict = Verdict(State.FAILED, reason_of(error), error)
                 else:
                     return "lost", verdict._replace(reason=describe(error))
-        if job.claim.outcome in ("dead", "rejected") and verdict.error:
-            await self._leave_traceback(job, verdict.error)
-        is_failure = job.claim.outcome == "returned" and verdict.state in (State.FAILED, State.OVERDUE)
-        return "failed" if is_failure else job.claim.outcome, verdict
 
-    async def _leave_traceback(self, job: Job, error: BaseException) -> None:
+        if job.claim.outcome in ("dead", "rejected") and verdict.error:
+            await self._store_traceback(job, verdict.error)
+        if job.claim.outcome == "returned" and verdict.is_failure:
+            return "failed", verdict
+        return job.claim.outcome, verdict
+
+    async def _store_traceback(self, job: Job, error: BaseException) -> None:
         """Tries once: the job has its reason, and the log has the traceback anyway."""
         if job.queue in self._without_tracebacks:
             return
         try:
             put = await job.claim.record.traceback_put(job.token, traceback_of(error))
             # Unless they are evictable, the tracebacks of many queues could fill the cache for a week.
-            await asyncio.wait_for(write_each(self._caller, [put], evictable=True, anywhere=True), TRACEBACK_WAIT_S)
+            writing = write_each(self._caller, [put], evictable=True, anywhere=True)
+            await asyncio.wait_for(writing, TRACEBACK_WAIT_S)
         except Forbidden:
             self._without_tracebacks.add(job.queue)
         except (TrineError, asyncio.TimeoutError):
             pass
 
-    def tell(self, task: str, outcome: str, verdict: Verdict, seconds: float, about: dict[str, Any]) -> None:
+    def record(self, task: str, outcome: str, verdict: Verdict, seconds: float, job_fields: dict[str, Any]) -> None:
+        """Counts the outcome in the metrics, and logs it."""
         self._metrics.ended(task, outcome, seconds)
-        level = logging.ERROR if verdict.reason and outcome == "done" else LOG_LEVELS.get(outcome, logging.ERROR)
-        if log.isEnabledFor(level):
-            fields = {**about, "seconds": round(seconds, 3)}
-            if outcome == "dead":
-                fields["last_attempt"] = "returned" if verdict.state is State.DONE else "failed"
-            if verdict.reason:
-                fields["error"] = verdict.reason if verdict.error is None else describe(verdict.error)
-            say(outcome, level, verdict.error, **fields)
+        level = LOG_LEVELS.get(outcome, logging.ERROR)
+        if outcome == "done" and verdict.reason:  # The function has acknowledged its job itself, and failed afterwards.
+            level = logging.ERROR
+        if not log.isEnabledFor(level):
+            return
+        fields = {**job_fields, "seconds": round(seconds, 3)}
+        if outcome == "dead":
+            fields["last_attempt"] = "returned" if verdict.state is State.DONE else "failed"
+        if verdict.reason:
+            fields["error"] = verdict.reason if verdict.error is None else describe(verdict.error)
+        log_event(outcome, level, verdict.error, **fields)
+
+    # Acknowledgements in batches.
 
     def flush(self) -> None:
-        """Sends the acknowledgements that wait, after the tasks that are ready now: the intake may take some into `exchange`."""
+        """Sends the waiting acknowledgements. The tasks that are ready now run first, so that the intake can take some into `exchange`."""
         if self._batches:
-            asyncio.get_running_loop().call_soon(self._send_batches)
+            asyncio.get_running_loop().call_soon(self._send_all)
 
-    def _send_batches(self) -> None:
+    def _send_all(self) -> None:
         for queue in list(self._batches):
             self._send_for(queue)
 
     def _send_for(self, queue: str) -> list[asyncio.Task[list[Job]]]:
-        batch, send = self._batches.pop(queue, []), partial(self._only_acknowledge, queue)
-        return [self._start(batch[start : start + wire.BATCH_MAX], send) for start in range(0, len(batch), wire.BATCH_MAX)]
+        waiting = self._batches.pop(queue, [])
+        send = partial(self._only_acknowledge, queue)
+        tasks = []
+        for start in range(0, len(waiting), wire.BATCH_MAX):
+            batch = waiting[start : start + wire.BATCH_MAX]
+            tasks.append(self._start_sending(batch, send))
+        return tasks
 
     async def acknowledge_now(self, queues: list[str]) -> None:
         """Sends the acknowledgements that wait for these queues, and waits for their answers."""
-        if sending := [task for queue in queues for task in self._send_for(queue)]:
-            await asyncio.wait(sending)
+        tasks = []
+        for queue in queues:
+            tasks += self._send_for(queue)
+        if tasks:
+            await asyncio.wait(tasks)
 
     async def _only_acknowledge(self, queue: str, receipts: list[wire.Receipt]) -> Exchanged:
-        return (await acknowledge(self._caller, wire.AckBatch(queue, receipts)))[0], []
+        errors, _ = await acknowledge(self._caller, wire.AckBatch(queue, receipts))
+        return errors, []
 
     async def exchange(self, taker: Taker, count: int, consumer: str) -> list[Job]:
-        """Sends the acknowledgements that wait for a queue, and takes its next jobs in the same step. Takes none if none wait."""
-        if not 0 < len(self._batches.get(taker.name, ())) <= wire.BATCH_MAX:
+        """Sends the acknowledgements that wait for a queue, and takes its next jobs in the same request. Takes none if none wait."""
+        waiting = len(self._batches.get(taker.name, ()))
+        if waiting == 0 or waiting > wire.BATCH_MAX:
             return []
-        sending = self._start(self._batches.pop(taker.name), lambda receipts: taker.exchange(receipts, count, None, consumer))
+        batch = self._batches.pop(taker.name)
+        sending = self._start_sending(batch, lambda receipts: taker.exchange(receipts, count, None, consumer))
         try:
             # The acknowledgements go on if the worker stops taking jobs.
             return await asyncio.shield(sending)
         except asyncio.CancelledError:
-            self._caller.spawn(_give_back(sending))
+            self._caller.spawn(_give_back_taken(sending))
             raise
 
-    def _start(self, batch: Batch, send: Callable[[list[wire.Receipt]], Awaitable[Exchanged]]) -> asyncio.Task[list[Job]]:
+    def _start_sending(self, batch: Batch, send: SendReceipts) -> asyncio.Task[list[Job]]:
         with unguarded():
             sending = asyncio.create_task(_send_batch(batch, send))
         self._sending.add(sending)
         sending.add_done_callback(self._sending.discard)
         return sending
 
-    async def _acknowledge_with_others(self, job: Job) -> None:
+    async def _acknowledge_in_batch(self, job: Job) -> None:
         answer: asyncio.Future[TrineError | None] = asyncio.get_running_loop().create_future()
-        self._batches.setdefault(job.queue, []).append((job, answer))
+        batch = self._batches.setdefault(job.queue, [])
+        batch.append((job, answer))
         error = await answer
         if isinstance(error, Unexplained):
-            return  # The job goes on by itself.
+            return  # The job has no outcome yet, so `report` acknowledges it alone and learns the cause.
         if error:
             raise error
         job.claim.end()
         job.claim.drop_bookmark()
 
 
-async def _give_back(sending: asyncio.Task[list[Job]]) -> None:
-    await give_back_all(await sending)
+def _assume_reported(job: Job, verdict: Verdict) -> Verdict:
+    """Ends a delivery that is no longer in flight after a report whose answer was lost: that report has ended it."""
+    if verdict.state is State.DONE:
+        outcome = "done"
+    elif verdict.state is State.REJECTED:
+        outcome = "rejected"
+    elif verdict.snooze:
+        outcome = "snoozed"
+    else:
+        outcome = "returned"
+    job.claim.end(outcome)
+    if verdict.state is State.DONE and not verdict.result:
+        job.claim.drop_bookmark()
+    return verdict._replace(is_assumed=verdict.is_failure)
 
 
-async def _send_batch(batch: Batch, send: Callable[[list[wire.Receipt]], Awaitable[Exchanged]]) -> list[Job]:
+async def _give_back_taken(sending: asyncio.Task[list[Job]]) -> None:
+    taken = await sending
+    await give_back_all(taken)
+
+
+async def _send_batch(batch: Batch, send: SendReceipts) -> list[Job]:
+    """Gives each job of the batch its answer, and returns the jobs that were taken in the same request."""
     try:
-        errors, taken = await send([job.claim.receipt for job, _ in batch])
+        receipts = [job.claim.receipt for job, _ in batch]
+        errors, taken = await send(receipts)
     except TrineError as error:
-        # Each job goes on by itself, and gets a refusal of its own.
-        errors, taken = dict.fromkeys(range(len(batch)), NotDone(str(error)) if isinstance(error, Refused) else error), []
-    for place, (_, answer) in enumerate(batch):
+        # A refusal of the batch says nothing about one job. After `NotDone`, each is sent alone and gets a refusal of its own.
+        error_of_each = NotDone(str(error)) if isinstance(error, Refused) else error
+        errors = dict.fromkeys(range(len(batch)), error_of_each)
+        taken = []
+    for index, (_, answer) in enumerate(batch):
         if not answer.done():
-            answer.set_result(errors.get(place))
+            answer.set_result(errors.get(index))
     return taken
 
 
 async def _send(job: Job, verdict: Verdict) -> None:
     if verdict.result:
-        await job.ack(result=verdict.result[0], keep=verdict.result[1])
+        result, keep = verdict.result
+        await job.ack(result=result, keep=keep)
     elif verdict.snooze:
         await job.snooze(verdict.snooze.delay, hold=verdict.snooze.hold)
     elif verdict.state is State.DONE:

@@ -24,7 +24,7 @@ from .crons import Crons
 from .history import in_flight
 from .intake import Intake
 from .journal import Record, State
-from .logs import say
+from .logs import log_event
 from .pool import Pool
 
 # The time for the last reports of a worker that ends.
@@ -35,7 +35,7 @@ WEIGHT_MAX = 1_000_000
 class Worker:
     """Runs the tasks of a program until `stop`, or until it has run `max_jobs` jobs or its process has `max_memory` MiB.
 
-    weights: By queue, its part of the places while several queues have jobs; 1 for one that is not named.
+    weights: By queue, its share of the slots while several queues have jobs; 1 for one that is not named.
     """
 
     def __init__(
@@ -52,16 +52,14 @@ class Worker:
     ) -> None:
         if concurrency < 1:
             raise ValueError(f"the concurrency is {concurrency}, at least 1 is needed")
-        self.queues = list(dict.fromkeys(queues)) or sorted({task.settings.queue for task in t.tasks.values()})
+        self.queues = list(dict.fromkeys(queues))  # Without duplicates, in the given order.
+        if not self.queues:
+            self.queues = sorted({task.settings.queue for task in t.tasks.values()})
         if not self.queues:
             raise ValueError("there is no task, so there is no queue to work on")
-        self._weights = {**dict.fromkeys(self.queues, 1), **(weights or {})}
-        for queue, weight in self._weights.items():
-            if queue not in self.queues:
-                raise ValueError(f"'{queue}' has a weight, and is none of the worker's queues {self.queues}")
-            if not isinstance(weight, int) or not 1 <= weight <= WEIGHT_MAX:
-                raise ValueError(f"the weight of '{queue}' is {weight!r}, a whole number from 1 to {WEIGHT_MAX} is needed")
-        self._t, self._grace = t, grace
+        self._weights = _checked_weights(self.queues, weights or {})
+        self._t = t
+        self._grace = grace
         self._crons = Crons(t, self.queues, prune=prune_schedules)
         self.pool = Pool(t, concurrency, grace, max_jobs, max_memory)
         self.metrics = self.pool.metrics
@@ -69,7 +67,7 @@ class Worker:
 
     @property
     def why_retired(self) -> str:
-        """Why the worker has ended unasked, so that a new one should take its place."""
+        """Why the worker has ended unasked, so that a new one should replace it."""
         return self.pool.why_retired
 
     def stop(self) -> None:
@@ -80,7 +78,9 @@ class Worker:
 
     def drain(self) -> None:
         """Takes no new jobs, however often it is called."""
-        if not self._is_asked_to_stop and self.pool.stopping.is_set():
+        is_retiring = self.pool.stopping.is_set() and not self._is_asked_to_stop
+        if is_retiring:
+            # `_finish` may be waiting without a timeout, so the grace period has to begin here.
             asyncio.get_running_loop().call_later(self._grace, self.pool.hurrying.set)
         self._is_asked_to_stop = True
         self.pool.stopping.set()
@@ -93,17 +93,19 @@ class Worker:
     async def run(self) -> None:
         """Works until `stop`. Raises the error of a queue that cannot be worked on, of a wrong schedule, or of a hook for the start."""
         self.pool.portal = Portal(asyncio.get_running_loop())
-        if not await self._prepare():
-            say("stopped before its start hooks had ended", logging.WARNING)
+        is_prepared = await self._prepare()
+        if not is_prepared:
+            log_event("stopped before its start hooks had ended", logging.WARNING)
             return
         self.pool.deaths.may_begin.set()
-        say("started", queues=self.queues, concurrency=self.pool.concurrency, tasks=sorted(self._t.tasks))
-        taking, stopping = asyncio.create_task(self._take()), asyncio.create_task(self.pool.stopping.wait())
+        log_event("started", queues=self.queues, concurrency=self.pool.concurrency, tasks=sorted(self._t.tasks))
+        taking = asyncio.create_task(self._take())
+        stopping = asyncio.create_task(self.pool.stopping.wait())
         try:
             either: list[asyncio.Task[Any]] = [taking, stopping]
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
             if taking.done():
-                taking.result()
+                taking.result()  # Raises its error.
         finally:
             self.pool.stopping.set()
             taking.cancel()
@@ -112,12 +114,15 @@ class Worker:
             self.pool.threads.close()
             self.pool.on_finished()
             await self.pool.deaths.finish()
-            for hook in reversed(self._t.program.stop_hooks):
-                try:
-                    await _call_hook(hook)
-                except Exception as error:  # noqa: BLE001 - the other hooks have their turn
-                    say("a hook failed", logging.ERROR, error, error=describe(error))
-            say("stopped")
+            await self._call_stop_hooks()
+            log_event("stopped")
+
+    async def _call_stop_hooks(self) -> None:
+        for hook in reversed(self._t.program.stop_hooks):
+            try:
+                await _call_hook(hook)
+            except Exception as error:  # noqa: BLE001 - the other hooks still run
+                log_event("a hook failed", logging.ERROR, error, error=describe(error))
 
     async def _prepare(self) -> bool:
         """Calls the start hooks, which a stop interrupts as it does a job. Returns whether they have all ended."""
@@ -136,7 +141,7 @@ class Worker:
             for hook in self._t.program.start_hooks:
                 await _call_hook(hook)
         except asyncio.CancelledError:
-            if not interrupting.done():
+            if not interrupting.done():  # Somebody else has cancelled the worker.
                 raise
             if sys.version_info >= (3, 11):
                 preparing.uncancel()
@@ -146,32 +151,39 @@ class Worker:
         return True
 
     async def _take(self) -> None:
+        """Runs the suspects that the supervisor has entered in the journal, and then takes jobs until it is cancelled."""
         for record in list(self.pool.journal.records()):
             await self._try_suspect(record)
-        self.pool.slots = list(range(self.pool.journal.slots))
-        polls = Intake(self.pool, self._weights).start()
-        polls.append(asyncio.create_task(self._crons.run()))
+        self.pool.free_journal_slots = list(range(self.pool.journal.slots))
+        intake = Intake(self.pool, self._weights)
+        tasks = intake.start()
+        tasks.append(asyncio.create_task(self._crons.run()))
         try:
-            await asyncio.gather(*polls)
+            await asyncio.gather(*tasks)
         finally:
-            for poll in polls:
-                poll.cancel()
-            await asyncio.gather(*polls, return_exceptions=True)
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _try_suspect(self, record: Record) -> None:
         """Runs a job of the previous process by itself. The delivery goes on, so the attempt stays the same."""
-        entry, caller = record.entry, self._t.caller
+        entry = record.entry
+        caller = self._t.caller
         message = await in_flight(caller, entry.queue, entry.id, entry.token)
-        delivery = wire.Delivery(entry.id, entry.token, entry.attempt, message.body if message else b"", message and message.attributes)
+        body = message.body if message else b""
+        attributes = message.attributes if message else None
+        delivery = wire.Delivery(entry.id, entry.token, entry.attempt, body, attributes)
         job = Job(caller, entry.queue, delivery, lease_time(), entry.visibility_ms)
+        can_run = message is not None
         try:
             await job.claim.extend()
         except TrineError:
-            message = None
-        if self.pool.stopping.is_set():
+            can_run = False
+        if self.pool.stopping.is_set():  # The job stays in the journal, and the supervisor gives it back.
             return
-        if message:
-            self.pool.slots.append(record.slot)
+        if can_run:
+            # The pool takes the slot that was added last, so the job keeps the one that it has.
+            self.pool.free_journal_slots.append(record.slot)
             self.pool.start([job], job.queue)
             await asyncio.wait(self.pool.held.values())
         else:
@@ -179,42 +191,77 @@ class Worker:
             self.pool.journal.mark(record.slot, State.FREE)
 
     async def _finish(self) -> None:
-        if self.pool.held:
-            # A process that is recycled interrupts no job.
-            grace = None if self.why_retired and not self._is_asked_to_stop else self._grace
-            say("finishing", jobs=len(self.pool.held), grace_s=grace)
-            either: list[asyncio.Task[Any]] = [asyncio.create_task(wait) for wait in (self.pool.hurrying.wait(), self.pool.until(lambda: not self.pool.held))]
-            await asyncio.wait(either, timeout=grace, return_when=asyncio.FIRST_COMPLETED)
-            for wait in either:
-                wait.cancel()
-        self.pool.is_ending = True
-        if self.pool.held or self.pool.interrupted:
+        """Gives the jobs their grace period, and interrupts those that are left."""
+        pool = self.pool
+        if pool.held:
+            await self._wait_for_jobs()
+        pool.is_ending = True
+        if pool.held or pool.interrupted:
             # The node has to know that we take no more. Otherwise a job that is given back could come to us again.
             await self._t.caller.settle()
-        left = dict(self.pool.held)
-        for attempt in left:
-            attempt.stop()
-        if left:
-            _, late = await asyncio.wait(left.values(), timeout=CANCEL_S + 1)
-            self.pool.interrupted += [attempt for attempt, work in left.items() if work in late and work.cancel()]
+        if pool.held:
+            await self._interrupt_jobs()
         # A supervisor reports these once the process has ended, and with it all their threads and children.
-        if not self.pool.is_supervised():
-            await asyncio.gather(*map(self._report_last, self.pool.interrupted))
-        for attempt in self.pool.interrupted:
+        if not pool.is_supervised():
+            reports = [self._report_last(attempt) for attempt in pool.interrupted]
+            await asyncio.gather(*reports)
+        for attempt in pool.interrupted:
             attempt.job.claim.hold.stop()
-        if self.pool.renewing:
-            self.pool.renewing.cancel()
+        if pool.renewal_timer:
+            pool.renewal_timer.cancel()
+
+    async def _wait_for_jobs(self) -> None:
+        """Returns when no job is left, the grace period is over, or the worker has to hurry."""
+        pool = self.pool
+        # A process that is recycled interrupts no job.
+        is_recycled = self.why_retired and not self._is_asked_to_stop
+        grace = None if is_recycled else self._grace
+        log_event("finishing", jobs=len(pool.held), grace_s=grace)
+        hurrying = asyncio.create_task(pool.hurrying.wait())
+        all_ended = asyncio.create_task(pool.until(lambda: not pool.held))
+        either: list[asyncio.Task[Any]] = [hurrying, all_ended]
+        await asyncio.wait(either, timeout=grace, return_when=asyncio.FIRST_COMPLETED)
+        hurrying.cancel()
+        all_ended.cancel()
+
+    async def _interrupt_jobs(self) -> None:
+        remaining = dict(self.pool.held)
+        for attempt in remaining:
+            attempt.stop()
+        _, late = await asyncio.wait(remaining.values(), timeout=CANCEL_S + 1)
+        for attempt, task in remaining.items():
+            if task not in late:
+                continue
+            was_running = task.cancel()
+            if was_running:
+                self.pool.interrupted.append(attempt)
 
     async def _report_last(self, attempt: Attempt) -> None:
         try:
             await within(attempt.report(), REPORTS_S)
         except asyncio.TimeoutError:
-            say("cannot report", logging.ERROR, queue=attempt.job.queue, job=attempt.job.id)
+            log_event("cannot report", logging.ERROR, queue=attempt.job.queue, job=attempt.job.id)
             self._t.caller.spawn(give_back_all([attempt.job]))
 
 
+def _checked_weights(queues: list[str], given: Mapping[str, int]) -> dict[str, int]:
+    """The weight of each queue. Raises `ValueError` for one that is not valid."""
+    weights = dict.fromkeys(queues, 1)
+    weights.update(given)
+    for queue, weight in weights.items():
+        if queue not in queues:
+            raise ValueError(f"'{queue}' has a weight, and is none of the worker's queues {queues}")
+        if not isinstance(weight, int) or not 1 <= weight <= WEIGHT_MAX:
+            raise ValueError(f"the weight of '{queue}' is {weight!r}, a whole number from 1 to {WEIGHT_MAX} is needed")
+    return weights
+
+
 async def _call_hook(hook: Callable[[], object]) -> None:
-    # A plain function runs beside the event loop, as a task does.
-    value = hook() if inspect.iscoroutinefunction(hook) else await asyncio.to_thread(hook)
+    value: object
+    if inspect.iscoroutinefunction(hook):
+        value = hook()
+    else:
+        # A synchronous function runs beside the event loop, as a task does.
+        value = await asyncio.to_thread(hook)
     if inspect.isawaitable(value):
         await value

@@ -1,8 +1,8 @@
 """Keeps a number of worker processes running, and starts new ones when the source changes.
 
-The supervisor does not import the program, so no task can harm it. A process that ends unasked is replaced. One that cannot load its program
-or is refused by the cluster ends them all, because its successor would fail in the same way; with `reload`, its successor waits for the next
-change instead.
+The supervisor does not import the program, so no task can harm it. A process that ends unasked is replaced. One that is *unfit*, because
+it cannot load its program or is refused by the cluster, ends them all: its successor would fail in the same way. With `reload`, its
+successor waits for the next change instead.
 """
 
 from __future__ import annotations
@@ -23,50 +23,74 @@ from ..within import within
 from .child import Child
 from .deaths import Death
 from .journal import Entry
-from .logs import say
+from .logs import log_event
 from .metrics import GAUGES, Metrics
 
 # The exit code if a worker cannot work, as for a wrong argument.
 UNFIT = 2
+# How often `reload` scans the source files.
 WATCH_S = 0.3
 # The pause before a replacement doubles within these bounds, while workers die without a job and live for less than the longest.
-RESTART_S_MIN, RESTART_S_MAX = 0.1, 10.0
+RESTART_S_MIN = 0.1
+RESTART_S_MAX = 10.0
 
 
 def sources(root: str) -> dict[str, tuple[int, int]]:
     """Time and size of the Python files below a folder, without hidden folders, caches and virtual environments."""
     found = {}
-    for folder, folders, files in os.walk(root):
-        is_foreign = folder != root and ("pyvenv.cfg" in files or "CACHEDIR.TAG" in files)
-        folders[:] = [name for name in folders if not (is_foreign or name.startswith(".") or name in ("__pycache__", "node_modules"))]
-        for path in (os.path.join(folder, name) for name in files if name.endswith(".py")):
+    for folder, subfolders, files in os.walk(root):
+        # `os.walk` enters only the folders that are left in its list.
+        is_made_by_tool = folder != root and ("pyvenv.cfg" in files or "CACHEDIR.TAG" in files)
+        if is_made_by_tool:
+            subfolders.clear()
+        else:
+            subfolders[:] = [name for name in subfolders if not _is_ignored(name)]
+        for name in files:
+            if not name.endswith(".py"):
+                continue
+            path = os.path.join(folder, name)
             with suppress(OSError):  # An editor replaces it just now.
                 status = os.stat(path)
                 found[path] = (status.st_mtime_ns, status.st_size)
     return found
 
 
+def _is_ignored(folder: str) -> bool:
+    return folder.startswith(".") or folder in ("__pycache__", "node_modules")
+
+
 class Supervisor:
     def __init__(self, arguments: Sequence[str], processes: int, concurrency: int, grace: float, *, reload: bool) -> None:
-        self._arguments, self._processes, self._concurrency, self._grace, self._reload = arguments, processes, concurrency, grace, reload
+        self._arguments = arguments
+        self._processes = processes
+        self._concurrency = concurrency
+        self._grace = grace
+        self._reload = reload
         self._children: set[Child] = set()
-        self._clusters: dict[str, PerLoop] = {}
+        # By their settings, as JSON.
+        self._clients: dict[str, PerLoop] = {}
         # Of the processes that have ended, and of the jobs that the supervisor has reported.
         self._metrics = Metrics(0)
-        self._stops = self._code = 0
+        # How often a stop was requested.
+        self._stops = 0
+        self._exit_code = 0
+        # A client for the relay, once a process has loaded the program and sent its settings.
         self.cluster: asyncio.Future[PerLoop] = asyncio.get_running_loop().create_future()
-        """A client for the relay, once a process has loaded the program and told its settings."""
-        # Set by a stop or a change of the source. Each version of the source has its own.
-        self._over = asyncio.Event()
+        # Set by a stop or a change of the source. Each version of the source has its own event.
+        self._version_over = asyncio.Event()
 
     def stop(self) -> None:
         self._stops += 1
-        self._end_children()
+        self._stop_children()
 
-    def _end_children(self) -> None:
-        self._over.set()
+    def _stop_children(self) -> None:
+        self._version_over.set()
         for child in self._children:
-            child.stop(max(self._stops, 1), self._grace)
+            self._stop_child(child)
+
+    def _stop_child(self, child: Child) -> None:
+        # For the child, a reload is a first request to stop.
+        child.stop(max(self._stops, 1), self._grace)
 
     def samples(self) -> dict[str, float]:
         total = self._metrics.samples.copy()
@@ -77,68 +101,95 @@ class Supervisor:
 
     async def run(self) -> int:
         """Returns the exit code."""
-        watching = asyncio.create_task(self._watch(sources("."))) if self._reload else None
-        await asyncio.gather(*(self._keep_one() for _ in range(self._processes)))
+        watching = None
+        if self._reload:
+            watching = asyncio.create_task(self._watch(sources(".")))
+        loops = [self._keep_one_running() for _ in range(self._processes)]
+        await asyncio.gather(*loops)
         if watching:
             watching.cancel()
-        for caller in self._clusters.values():
+        for caller in self._clients.values():
             await caller.close()
-        return self._code
+        return self._exit_code
 
-    async def _watch(self, seen: dict[str, tuple[int, int]]) -> None:
+    async def _watch(self, previous: dict[str, tuple[int, int]]) -> None:
         while True:
             await asyncio.sleep(WATCH_S)
-            before, seen = seen, await asyncio.to_thread(sources, ".")
-            if seen != before and not self._stops:
-                say("reloading", file=min(seen.items() ^ before.items())[0])
-                self._end_children()
-                self._over = asyncio.Event()
+            current = await asyncio.to_thread(sources, ".")
+            if current != previous and not self._stops:
+                changes = current.items() ^ previous.items()
+                first_path, _ = min(changes)
+                log_event("reloading", file=first_path)
+                self._stop_children()
+                self._version_over = asyncio.Event()
+            previous = current
 
-    async def _keep_one(self) -> None:
-        pause_s, ready = RESTART_S_MIN, None
+    async def _keep_one_running(self) -> None:
+        """Runs one process after another, and passes what each leaves behind to its successor."""
+        pause_s = RESTART_S_MIN
+        ready: dict[str, Any] | None = None
         suspects: list[Entry] = []
         deaths: list[Death] = []
         # Suspects get a process even after a stop, which has them given back. So do dead jobs, for their hooks.
         while not self._stops or suspects or deaths:
-            over, begun = self._over, time.monotonic()
+            version_over = self._version_over
+            begun = time.monotonic()
             child = Child(self._concurrency, suspects, self._connect, self._metrics)
-            code = await self._run(child, ready, over, deaths)
-            had_jobs, ready = child.had_jobs, child.said.get("ready", ready)
-            is_unfit = "unfit" in child.said or ("ready" not in child.said and code >= 0)
-            suspects = await child.settle(code, has_successor=not over.is_set() and not is_unfit)
-            # A process that has been ready may have called the hooks, and may have died of one.
-            unheard = deaths if "ready" not in child.said and not self._stops else []
-            deaths = [*unheard, *(child.keeper.deaths if child.keeper else ())]
-            if over.is_set():
-                # A service manager signals each process, also one that has no handler yet.
-                if self._stops and "ended" not in child.said and code != -signal.SIGTERM:
-                    self._code = self._code or 1
+            code = await self._run(child, ready, version_over, deaths)
+
+            had_jobs = child.had_jobs  # `settle` closes the journal.
+            ready = child.status.get("ready", ready)
+            # A negative code is a signal, which says nothing about the program.
+            failed_to_load = not child.was_ready and code >= 0
+            is_unfit = "unfit" in child.status or failed_to_load
+            has_successor = not version_over.is_set() and not is_unfit
+            suspects = await child.settle(code, has_successor=has_successor)
+
+            # A process that was ready may have called the hooks, and may have died of one, so its deaths are not passed on again.
+            if child.was_ready or self._stops:
+                deaths = []
+            if child.keeper:
+                deaths = deaths + child.keeper.deaths
+
+            if version_over.is_set():
+                # A service manager sends SIGTERM to each process, even to one that has no handler yet. That is no failure.
+                has_failed = not child.has_ended_in_order and code != -signal.SIGTERM
+                if self._stops and has_failed and not self._exit_code:
+                    self._exit_code = 1
             elif is_unfit and self._reload:
-                say("waiting for a change", logging.WARNING)
-                await over.wait()
+                log_event("waiting for a change", logging.WARNING)
+                await version_over.wait()
             elif is_unfit:
-                self._code = UNFIT if self._processes > 1 else code or 1
+                self._exit_code = UNFIT if self._processes > 1 else (code or 1)
                 self.stop()
             else:
                 self._metrics.samples["restarts_total"] += 1
-                if child.said.get("ended"):
+                has_retired = bool(child.status.get("ended"))
+                if has_retired:
                     continue
-                pause_s = RESTART_S_MIN if had_jobs or time.monotonic() - begun > RESTART_S_MAX else min(2 * pause_s, RESTART_S_MAX)
-                is_at_once = had_jobs or bool(suspects)
-                say("replacing a process", logging.ERROR, exit_code=code, pause_s=0 if is_at_once else pause_s, suspects=len(suspects))
-                if not is_at_once:
+                lived_s = time.monotonic() - begun
+                if had_jobs or lived_s > RESTART_S_MAX:
+                    pause_s = RESTART_S_MIN
+                else:
+                    pause_s = min(2 * pause_s, RESTART_S_MAX)
+                # A crash that a job may have caused is no reason to hold up the other jobs.
+                delay_s = 0 if had_jobs or suspects else pause_s
+                log_event("replacing a process", logging.ERROR, exit_code=code, pause_s=delay_s, suspects=len(suspects))
+                if delay_s:
                     with suppress(asyncio.TimeoutError):
-                        await within(over.wait(), pause_s)
+                        await within(version_over.wait(), delay_s)
 
-    async def _run(self, child: Child, ready: dict[str, Any] | None, over: asyncio.Event, deaths: list[Death]) -> int:
+    async def _run(self, child: Child, ready: dict[str, Any] | None, version_over: asyncio.Event, deaths: list[Death]) -> int:
+        """Runs a process to its end, and returns its exit code."""
         # Cached bytecode has the time of its source in whole seconds, so it could hide a quick edit.
         await child.start(self._arguments, ready, cache_bytecode=not self._reload)
         self._children.add(child)
-        child.pass_on(deaths)
-        if over.is_set():
-            child.stop(max(self._stops, 1), self._grace)
+        child.send_deaths(deaths)
+        if version_over.is_set():
+            self._stop_child(child)
         code = await child.wait()
         self._children.remove(child)
+        # The counters of a process outlast it, so that the sums never fall.
         for name, value in child.samples.items():
             if name not in GAUGES:
                 self._metrics.samples[name] += value
@@ -147,10 +198,11 @@ class Supervisor:
     def _connect(self, cluster: dict[str, Any]) -> PerLoop:
         """A client with the settings of the program. It connects when a job first needs it."""
         key = json.dumps(cluster)
-        if key not in self._clusters:
-            credentials, tls = bytes.fromhex(cluster["credentials"]), Tls(cluster["tls"]) if cluster["tls"] else None
+        if key not in self._clients:
+            credentials = bytes.fromhex(cluster["credentials"])
+            tls = Tls(cluster["tls"]) if cluster["tls"] else None
             settings = Settings(cluster["endpoints"], f"supervisor-{os.getpid()}", credentials, cluster["deadline_s"], tls=tls)
-            self._clusters[key] = PerLoop(settings)
+            self._clients[key] = PerLoop(settings)
             if not self.cluster.done():
                 self.cluster.set_result(PerLoop(settings))
-        return self._clusters[key]
+        return self._clients[key]

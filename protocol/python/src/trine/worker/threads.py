@@ -1,4 +1,7 @@
-"""The threads of plain functions. `concurrent.futures` takes several locks for each call, and Python waits for its threads at the exit."""
+"""The threads of synchronous functions.
+
+`concurrent.futures` does not fit: it takes several locks for each call, and Python waits for its threads at the exit.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ Work = Callable[[], Callable[[], None] | None]
 
 
 class Interrupted(SystemExit):
-    """Ends a plain function whose time is over. `except Exception` lets it pass, and a thread ends of it without a word."""
+    """Ends a synchronous function whose time is over. `except Exception` lets it pass, and it ends a thread silently."""
 
 
 def interrupt(thread: threading.Thread) -> None:
@@ -22,23 +25,29 @@ def interrupt(thread: threading.Thread) -> None:
     with suppress(ImportError, AttributeError):  # Only CPython can do that.
         import ctypes
 
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(Interrupted))
+        thread_id = ctypes.c_ulong(thread.ident or 0)
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(thread_id, ctypes.py_object(Interrupted))
 
 
 class Threads:
     """Has a thread for each piece of work, so that none waits for another."""
 
     def __init__(self) -> None:
+        # None tells a thread to end.
         self._work: queue.SimpleQueue[Work | None] = queue.SimpleQueue()
-        self._ended: deque[Callable[[], None]] = deque()
-        self._is_called = False
-        self._count = self._idle = 0
+        # What the event loop has to call for the work that has ended.
+        self._callbacks: deque[Callable[[], None]] = deque()
+        self._is_collect_scheduled = False
+        self._count = 0
+        self._idle = 0
 
     def start(self, work: Work) -> None:
         if self._idle:
             self._idle -= 1
         else:
-            threading.Thread(target=self._serve, args=[asyncio.get_running_loop()], name=f"trine-task_{self._count}", daemon=True).start()
+            loop = asyncio.get_running_loop()
+            thread = threading.Thread(target=self._serve, args=[loop], name=f"trine-task_{self._count}", daemon=True)
+            thread.start()
             self._count += 1
         self._work.put(work)
 
@@ -47,17 +56,25 @@ class Threads:
             self._work.put(None)
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
-        while (work := self._work.get()) and (then := work()):
-            self._ended.append(then)
-            del work, then  # An idle thread keeps no arguments alive.
+        while True:
+            work = self._work.get()
+            if work is None:
+                return
+            callback = work()
+            if callback is None:
+                return
+            self._callbacks.append(callback)
+            del work, callback  # An idle thread keeps no arguments alive.
             # One wake-up of the loop serves all work that ends until the loop runs.
-            if not self._is_called:
-                self._is_called = True
+            if not self._is_collect_scheduled:
+                self._is_collect_scheduled = True
                 with suppress(RuntimeError):  # The loop has ended.
                     loop.call_soon_threadsafe(self._collect)
 
     def _collect(self) -> None:
-        self._is_called = False
-        while self._ended:
+        # The flag is cleared first, so that work that ends during the loop below schedules another call.
+        self._is_collect_scheduled = False
+        while self._callbacks:
             self._idle += 1
-            self._ended.popleft()()
+            callback = self._callbacks.popleft()
+            callback()

@@ -55,7 +55,7 @@ class Fetch:
     sent: float
 
 
-class Kept:
+class NearCache:
     """The copies from one connection."""
 
     def __init__(self, bytes_max: int) -> None:
@@ -176,13 +176,13 @@ class Kept:
             self.bytes -= copy.size
 
 
-_ALL: WeakSet[Kept] = WeakSet()
-NOTHING = Kept(0)
+_ALL: WeakSet[NearCache] = WeakSet()
+NOTHING = NearCache(0)
 
 
 def drop_all() -> None:
-    for kept in list(_ALL):
-        kept.clear()
+    for cache in list(_ALL):
+        cache.clear()
 
 
 if hasattr(os, "register_at_fork"):
