@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// An envelope is the body of a task in every language. Searches by task need the name in the first place.
+// An envelope is the body of a task in every language. Searches by task need the name as the first member.
 type envelope struct {
 	Task   string                     `json:"task"`
 	Args   []json.RawMessage          `json:"args"`
@@ -41,8 +41,9 @@ func pack[A any](task string, args A) (data, error) {
 	if err != nil {
 		return nil, err
 	}
-	body := envelope{task, []json.RawMessage{}, map[string]json.RawMessage{}}
-	switch t, kind := shapeOf(reflect.TypeFor[A]()); {
+	body := envelope{Task: task, Args: []json.RawMessage{}, Kwargs: map[string]json.RawMessage{}}
+	t, kind := shapeOf(reflect.TypeFor[A]())
+	switch {
 	case kind == reflect.Map && string(text) == "null":
 		body.Args = append(body.Args, []byte("{}"))
 	case kind != reflect.Struct && kind != reflect.Array:
@@ -62,11 +63,15 @@ func pack[A any](task string, args A) (data, error) {
 
 // unpack is the reverse of pack. Another language may give by position what Go gives by name, and the other way round.
 func unpack[A any](body envelope) (args A, err error) {
+	// plain is the value whose JSON has the form of A.
 	var plain any
-	positional, named := len(body.Args), len(body.Kwargs)
-	switch t, kind := shapeOf(reflect.TypeFor[A]()); {
+	positional := len(body.Args)
+	named := len(body.Kwargs)
+	t, kind := shapeOf(reflect.TypeFor[A]())
+	switch {
 	case kind == reflect.Struct:
-		if plain, err = byName(body, t); err != nil {
+		plain, err = byName(body, t)
+		if err != nil {
 			return args, err
 		}
 	case kind == reflect.Map && positional == 0:
@@ -74,10 +79,12 @@ func unpack[A any](body envelope) (args A, err error) {
 	case kind == reflect.Array && positional == t.Len() && named == 0:
 		plain = body.Args
 	case kind == reflect.Interface && positional+named == 0:
+		plain = nil
 	case positional == 1 && named == 0:
 		plain = body.Args[0]
 	case positional == 0 && named == 1:
-		for _, plain = range body.Kwargs {
+		for _, only := range body.Kwargs {
+			plain = only
 		}
 	default:
 		return args, fmt.Errorf("trine: %d arguments by position and %d by name do not fit %v", positional, named, t)
@@ -96,12 +103,14 @@ func unpack[A any](body envelope) (args A, err error) {
 
 // byName gives the arguments by position to the fields of a struct, in their order.
 func byName(body envelope, t reflect.Type) (any, error) {
-	members, named := fieldsOf(t), map[string]json.RawMessage{}
+	members := fieldsOf(t)
 	if len(body.Args) == 1 && len(body.Kwargs) == 0 && isWhole(body.Args[0], members) {
 		return body.Args[0], nil
-	} else if len(body.Args) > len(members) {
+	}
+	if len(body.Args) > len(members) {
 		return nil, fmt.Errorf("trine: %d arguments by position do not fit the %d fields of %v", len(body.Args), len(members), t)
 	}
+	named := map[string]json.RawMessage{}
 	maps.Copy(named, body.Kwargs)
 	for i, value := range body.Args {
 		if members[i].isIn(body.Kwargs) {
@@ -119,7 +128,10 @@ func isWhole(argument json.RawMessage, members []member) bool {
 	if json.Unmarshal(argument, &object) != nil || object == nil {
 		return len(members) == 0 && string(argument) == "null"
 	}
-	return len(members) == 0 || !members[0].takesObject || slices.ContainsFunc(members, func(m member) bool { return m.isIn(object) })
+	if len(members) == 0 || !members[0].takesObject {
+		return true
+	}
+	return slices.ContainsFunc(members, func(m member) bool { return m.isIn(object) })
 }
 
 // A member is a field of a struct in JSON.
@@ -130,20 +142,32 @@ type member struct {
 
 // isIn ignores case, as encoding/json does.
 func (m member) isIn(object map[string]json.RawMessage) bool {
-	return slices.ContainsFunc(slices.Collect(maps.Keys(object)), func(name string) bool { return strings.EqualFold(name, m.name) })
+	for name := range object {
+		if strings.EqualFold(name, m.name) {
+			return true
+		}
+	}
+	return false
 }
 
+// fieldsOf returns the members that encoding/json makes of a struct, in their order.
 func fieldsOf(t reflect.Type) (members []member) {
 	for i := range t.NumField() {
 		field := t.Field(i)
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		inner, kind := shapeOf(field.Type)
-		if field.Anonymous && name == "" && kind == reflect.Struct && inner != t {
+		// A struct that embeds a pointer to itself must not be followed.
+		isEmbedded := field.Anonymous && name == "" && kind == reflect.Struct && inner != t
+		if isEmbedded {
 			members = append(members, fieldsOf(inner)...)
-		} else if field.IsExported() && name != "-" {
-			isAny := kind == reflect.Interface || inner == reflect.TypeFor[json.RawMessage]()
-			members = append(members, member{cmp.Or(name, field.Name), isAny || kind == reflect.Struct || kind == reflect.Map})
+			continue
 		}
+		if !field.IsExported() || name == "-" {
+			continue
+		}
+		takesAnything := kind == reflect.Interface || inner == reflect.TypeFor[json.RawMessage]()
+		takesObject := takesAnything || kind == reflect.Struct || kind == reflect.Map
+		members = append(members, member{name: cmp.Or(name, field.Name), takesObject: takesObject})
 	}
 	return members
 }

@@ -29,8 +29,8 @@ type attempt struct {
 	steps   steps
 	// interrupt ends the context of the handler.
 	interrupt context.CancelCauseFunc
-	// stuck is set if the handler is left behind, and tells of its end.
-	stuck <-chan outcome
+	// abandoned is set if the attempt has ended without its handler. It gets the outcome if the handler ever returns.
+	abandoned <-chan outcome
 }
 
 // An outcome is what a handler has returned.
@@ -39,35 +39,55 @@ type outcome struct {
 	err    error
 }
 
-// work owns a place, and one count of busy.
+// work runs one job and reports on it. It owns a slot, and one count of busy.
 func (in *intake) work(d delivery, asked instant) {
-	job := &JobInfo{JobRef: JobRef{Queue: in.queue, ID: d.ID}, Attempt: d.Attempt, Token: d.Token, Headers: d.Headers}
-	job.client, job.receipt = in.client, d.Receipt
-	if _, number, ok := strings.Cut(d.Receipt, "#"); ok {
-		partition, _ := strconv.Atoi(number)
-		job.Partition = &partition
-	}
-	a := &attempt{delivery: d, in: in, job: job}
-	extension := job.delivery().with(fields{"visibility_ms": d.VisibilityMs})
-	a.lease = in.client.hold(in.reporting, asked, fromMs(d.VisibilityMs), "queue/extend", extension)
+	a := in.newAttempt(d, asked)
 	ended := a.run()
 	keep := max(a.handler.keep, fromMs(d.KeepMs))
 	if ended.err == nil && keep == 0 {
-		in.done <- a
+		// With no result to store, a batch acknowledges the job. It takes over the slot and the count of busy.
+		in.succeeded <- a
 		return
 	}
+
 	in.running.Add(-1)
-	if ended.err == nil {
-		ended.err = a.store(ended.result, keep)
+	err := ended.err
+	if err == nil {
+		err = a.ackWithResult(ended.result, keep)
 	}
-	if ended.err != nil {
-		a.fail(ended.err)
+	if err != nil {
+		a.fail(err)
 	}
 	a.end()
-	if a.stuck != nil {
-		in.outlast(a.stuck)
+	if a.abandoned != nil {
+		in.awaitAbandoned(a.abandoned)
 	}
-	in.release(1)
+	in.releaseSlots(1)
+}
+
+// newAttempt starts to renew the lease of a delivery.
+func (in *intake) newAttempt(d delivery, asked instant) *attempt {
+	job := &JobInfo{
+		JobRef:  JobRef{Queue: in.queue, ID: d.ID, Partition: partitionOf(d.Receipt)},
+		Attempt: d.Attempt,
+		Token:   d.Token,
+		Headers: d.Headers,
+		client:  in.client,
+		receipt: d.Receipt,
+	}
+	extend := job.delivery().with(fields{"visibility_ms": d.VisibilityMs})
+	lease := in.client.keepLease(in.reporting, asked, fromMs(d.VisibilityMs), "queue/extend", extend)
+	return &attempt{delivery: d, in: in, job: job, lease: lease}
+}
+
+// partitionOf returns the number after the # of a receipt, or nil for a queue without partitions.
+func partitionOf(receipt string) *int {
+	_, number, found := strings.Cut(receipt, "#")
+	if !found {
+		return nil
+	}
+	partition, _ := strconv.Atoi(number)
+	return &partition
 }
 
 // end follows the report. Until then the job is extended, so a report that a silent node holds up is not too late.
@@ -76,50 +96,66 @@ func (a *attempt) end() {
 	a.in.busy.Done()
 }
 
+// run finds the handler and runs it, unless the job cannot start.
 func (a *attempt) run() outcome {
 	var body envelope
 	if err := json.Unmarshal(a.Body, &body); err != nil || body.Task == "" {
 		return outcome{err: Reject(errors.New("no task: the body is not a JSON object with task, args and kwargs"))}
 	}
-	a.job.Task, a.handler = body.Task, a.in.handlers[body.Task]
-	switch {
-	case a.MaxAttempts == 0 && a.Attempt > cmp.Or(a.handler.maxAttempts, attemptsDefault):
-		return outcome{err: Reject(errors.New("WorkerLost: the worker of the last attempt has never reported"))}
-	case a.in.taking.Err() != nil:
-		return outcome{err: Snooze(0)}
-	case a.lease.check() != nil:
-		return outcome{err: a.lease.check()}
-	case a.handler.run == nil:
-		// A newer worker may know the task.
-		return outcome{err: fmt.Errorf("no task %.200q in this worker", body.Task)}
+	a.job.Task = body.Task
+	a.handler = a.in.handlers[body.Task]
+	if err := a.checkStart(); err != nil {
+		return outcome{err: err}
 	}
+
+	// The handler's context ends with the lease, with the grace period, at the timeout, or by a step.
 	ctx, interrupt := context.WithCancelCause(WithTrace(a.lease.ctx, a.Headers))
 	defer interrupt(nil)
 	a.interrupt = interrupt
-	defer context.AfterFunc(a.in.working, func() { interrupt(ErrStopping) })()
+	stopWatchingGrace := context.AfterFunc(a.in.working, func() { interrupt(ErrStopping) })
+	defer stopWatchingGrace()
 	if limit := a.handler.timeout; limit > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w: over %v", ErrTimeout, limit))
 		defer cancel()
 	}
-	return a.judge(ctx, a.await(leased{ctx, a.lease}, body))
+
+	ended := a.awaitHandler(leaseContext{ctx, a.lease}, body)
+	ended.err = a.finalError(ctx, ended.err)
+	return ended
 }
 
-// await runs the handler in a goroutine of its own, which nothing can end. A handler that ignores its context is left
-// behind, or its job would be extended for ever. The report makes its receipt void, which fences its writes.
-func (a *attempt) await(ctx context.Context, body envelope) outcome {
+// checkStart returns the error to report if the handler must not run.
+func (a *attempt) checkStart() error {
+	// Unless the job or its queue has a limit, the node learns the task's limit only from the report of a failure.
+	// A job that kills its worker never gets such a report, so the limit is applied here.
+	nodeHasLimit := a.MaxAttempts != 0
+	if !nodeHasLimit && a.Attempt > cmp.Or(a.handler.maxAttempts, attemptsDefault) {
+		return Reject(errors.New("WorkerLost: the worker of the last attempt has never reported"))
+	}
+	if a.in.taking.Err() != nil {
+		// The worker stops. A snooze gives the job back without using an attempt.
+		return Snooze(0)
+	}
+	if err := a.lease.check(); err != nil {
+		return err
+	}
+	if a.handler.run == nil {
+		// This is no rejection, because a newer worker may know the task.
+		return fmt.Errorf("no task %.200q in this worker", a.job.Task)
+	}
+	return nil
+}
+
+// awaitHandler runs the handler in a goroutine of its own, which nothing can end. A handler that ignores its context is
+// abandoned, or its job would be extended for ever. The report makes its receipt void, which fences its writes.
+func (a *attempt) awaitHandler(ctx context.Context, body envelope) outcome {
 	returned := make(chan outcome, 1)
 	go func() {
+		// runtime.Goexit skips the assignment below, but runs the deferred send.
 		ended := outcome{err: errGoexit}
 		defer func() { returned <- ended }()
-		var result any
-		handle := func(ctx context.Context) (err error) {
-			result, err = a.handler.run(ctx, a.job, body)
-			return err
-		}
-		root := &branch{attempt: a, isRoot: true}
-		err := a.surround(ctx, func(ctx context.Context) error { return root.follow(ctx, handle) })
-		ended = outcome{result, err}
+		ended = a.callHandler(ctx, body)
 	}()
 	select {
 	case ended := <-returned:
@@ -131,12 +167,25 @@ func (a *attempt) await(ctx context.Context, body envelope) outcome {
 		return ended
 	case <-time.After(stopTime):
 		a.log("trine: the handler goes on although its context has ended", context.Cause(ctx))
-		a.stuck = returned
+		a.abandoned = returned
 		return outcome{err: fmt.Errorf("%w, and the handler has not returned", context.Cause(ctx))}
 	}
 }
 
-func (a *attempt) surround(ctx context.Context, next func(context.Context) error) (err error) {
+// callHandler runs the handler as the root branch, inside the middleware.
+func (a *attempt) callHandler(ctx context.Context, body envelope) outcome {
+	// The middleware passes on only an error, so the result goes around it.
+	var result any
+	handle := func(ctx context.Context) (err error) {
+		result, err = a.handler.run(ctx, a.job, body)
+		return err
+	}
+	root := &branch{attempt: a, isRoot: true}
+	err := a.withMiddleware(ctx, func(ctx context.Context) error { return root.run(ctx, handle) })
+	return outcome{result: result, err: err}
+}
+
+func (a *attempt) withMiddleware(ctx context.Context, next func(context.Context) error) (err error) {
 	defer catch(&err)
 	if a.in.config.Middleware == nil {
 		return next(ctx)
@@ -144,30 +193,41 @@ func (a *attempt) surround(ctx context.Context, next func(context.Context) error
 	return a.in.config.Middleware(ctx, a.job, next)
 }
 
-// judge lets the steps and the end of the context override what the handler has returned. A handler that returns no
-// error after that end has perhaps only given up.
-func (a *attempt) judge(ctx context.Context, ended outcome) outcome {
+// finalError lets the steps and the end of the context override the error that the handler has returned.
+func (a *attempt) finalError(ctx context.Context, returned error) error {
 	cause := context.Cause(ctx)
-	switch verdict := a.steps.decide(nil); {
-	case verdict != nil:
-		ended.err = verdict
-	case cause == nil || errors.As(ended.err, new(rejection)) || errors.As(ended.err, new(snooze)):
-	case errors.Is(cause, ErrStopping):
-		ended.err = Snooze(0)
-	case ended.err == nil:
-		ended.err = cause
-	case !errors.Is(ended.err, cause):
-		ended.err = fmt.Errorf("%w: %w", cause, ended.err)
+	if verdict := a.steps.currentVerdict(); verdict != nil {
+		return verdict
 	}
-	return ended
+	if cause == nil {
+		return returned
+	}
+	switch {
+	case isRejection(returned) || errors.As(returned, new(snooze)):
+		// The handler has said what is to become of the job.
+		return returned
+	case errors.Is(cause, ErrStopping):
+		return Snooze(0)
+	case returned == nil:
+		// A handler that returns no error after the end of its context has perhaps only given up.
+		return cause
+	case errors.Is(returned, cause):
+		return returned
+	default:
+		return fmt.Errorf("%w: %w", cause, returned)
+	}
 }
 
-// store acknowledges the job with its result. It rejects a result that no retry could store.
-func (a *attempt) store(result any, keep time.Duration) (err error) {
+func isRejection(err error) bool { return errors.As(err, new(rejection)) }
+
+// ackWithResult acknowledges the job and stores its result. It rejects a result that no retry could store.
+func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
+	// The result's own MarshalJSON may panic.
 	defer catch(&err)
 	text, err := marshal(result)
 	if err == nil {
-		err = a.report("queue/ack", fields{"result": fields{"value": data(text), "keep_ms": ms(keep)}})
+		stored := fields{"value": data(text), "keep_ms": ms(keep)}
+		err = a.report("queue/ack", fields{"result": stored})
 	}
 	if err != nil {
 		return Reject(fmt.Errorf("the result cannot be stored: %w", err))
@@ -175,49 +235,87 @@ func (a *attempt) store(result any, keep time.Duration) (err error) {
 	return nil
 }
 
+// fail reports an error, as a snooze if it is one, and otherwise as a nack.
 func (a *attempt) fail(err error) {
 	var delay snooze
 	if errors.As(err, &delay) {
-		if err = a.report("queue/snooze", fields{"delay_ms": ms(time.Duration(delay))}); err == nil {
+		refusal := a.report("queue/snooze", fields{"delay_ms": ms(time.Duration(delay))})
+		if refusal == nil {
 			return
 		}
+		// For example, the delay is too long. The attempt fails with that reason.
+		err = refusal
 	}
 	a.log("trine: a job has failed", err)
-	// Some libraries print the stack of an error with %+v. Unlike Error, fmt survives a nil pointer.
-	reason, traceback := fmt.Sprint(err), fmt.Sprintf("%+v", err)
-	if p := new(panicked); errors.As(err, &p) {
-		traceback += "\n\n" + p.stack
-	} else if a.handler.place != "" {
-		traceback += "\n\nin the handler " + a.handler.place
-	}
+
+	// Unlike Error, fmt survives a nil pointer.
+	reason := fmt.Sprint(err)
+	defaults := fields{}.with(fields{
+		"max_deliveries": a.handler.maxAttempts,
+		"back_off":       a.handler.backOff.fields(),
+	})
 	nack := fields{
-		"reason": cut(reason, textBytesMax), "traceback": cut(traceback, textBytesMax), "reject": errors.As(err, new(rejection)),
-		"defaults": fields{}.with(fields{"max_deliveries": a.handler.maxAttempts, "back_off": a.handler.backOff.fields()}),
+		"reason":    truncate(reason, textBytesMax),
+		"traceback": truncate(a.traceback(err), textBytesMax),
+		"reject":    isRejection(err),
+		"defaults":  defaults,
 	}
-	if a.report("queue/nack", nack) != nil {
+	if refusal := a.report("queue/nack", nack); refusal != nil {
 		// The node refuses a setting of the task. Without any, the job still comes to an end, with its reason.
-		_ = a.report("queue/nack", nack.with(fields{"defaults": fields{}}))
+		nack["defaults"] = fields{}
+		_ = a.report("queue/nack", nack)
 	}
 }
 
+// traceback returns an error with the stack of its panic, or else with the source location of the handler.
+func (a *attempt) traceback(err error) string {
+	// Some libraries print the stack of an error with %+v.
+	text := fmt.Sprintf("%+v", err)
+	var p *panicked
+	if errors.As(err, &p) {
+		return text + "\n\n" + p.stack
+	}
+	if a.handler.location != "" {
+		return text + "\n\nin the handler " + a.handler.location
+	}
+	return text
+}
+
 // report repeats a request about the delivery through any outage. It returns an error only if the node refuses the
-// content. A void receipt means that an earlier try has worked, or that the job is somebody else's.
+// content.
 func (a *attempt) report(route string, request fields) error {
-	request.with(a.job.delivery())
-	err := a.in.client.do(a.in.reporting, call{route: route, request: request, patient: true, patience: a.lease.renewal.patience}, nil)
-	if err == nil || errors.Is(err, ErrStaleReceipt) || errors.Is(err, ErrNotInFlight) {
+	report := call{
+		route:        route,
+		request:      request.with(a.job.delivery()),
+		retryForever: true,
+		overlapAfter: a.lease.renewal.overlapAfter,
+	}
+	err := a.in.client.do(a.in.reporting, report, nil)
+	if err == nil {
+		return nil
+	}
+	// A void receipt means that an earlier try has worked, or that the job is somebody else's.
+	if errors.Is(err, ErrStaleReceipt) || errors.Is(err, ErrNotInFlight) {
 		return nil
 	}
 	a.log("trine: cannot report on a job", err)
-	if errors.Is(err, ErrInvalidArgument) || errors.Is(err, ErrTooLarge) || errors.Is(err, ErrForbidden) {
+	isContentRefused := errors.Is(err, ErrInvalidArgument) || errors.Is(err, ErrTooLarge) || errors.Is(err, ErrForbidden)
+	if isContentRefused {
 		return err
 	}
 	return nil
 }
 
 func (a *attempt) log(message string, err error) {
-	values := []any{"queue", a.job.Queue, "job", a.ID, "task", cut(a.job.Task, 200), "attempt", a.Attempt, "error", err}
-	if p := new(panicked); errors.As(err, &p) {
+	values := []any{
+		"queue", a.job.Queue,
+		"job", a.ID,
+		"task", truncate(a.job.Task, 200),
+		"attempt", a.Attempt,
+		"error", err,
+	}
+	var p *panicked
+	if errors.As(err, &p) {
 		values = append(values, "stack", p.stack)
 	}
 	a.in.client.config.Logger.Warn(message, values...)
@@ -235,11 +333,12 @@ func (p *panicked) Error() string { return fmt.Sprintf("panic: %v", p.value) }
 // catch turns a panic into an error. Defer it.
 func catch(err *error) {
 	if value := recover(); value != nil {
-		*err = &panicked{value, string(debug.Stack())}
+		*err = &panicked{value: value, stack: string(debug.Stack())}
 	}
 }
 
-// cut returns the start of a text as valid UTF-8.
-func cut(text string, bytesMax int) string {
-	return strings.ToValidUTF8(text[:min(len(text), bytesMax)], "\uFFFD")
+// truncate returns the start of a text as valid UTF-8.
+func truncate(text string, bytesMax int) string {
+	start := text[:min(len(text), bytesMax)]
+	return strings.ToValidUTF8(start, "\uFFFD")
 }

@@ -15,55 +15,77 @@ type branchKey struct{}
 // Nothing tells when another goroutine has taken its steps, so a wait could put the job off for ever without them.
 // So such a step ends the attempt, or makes the job dead if the job is put off already.
 type branch struct {
-	attempt   *attempt
+	attempt *attempt
+	// goroutine is the id of the goroutine that runs the branch.
 	goroutine string
-	isRoot    bool
+	// isRoot is set for the handler's own flow.
+	isRoot bool
+	// interrupt ends the context of the branch.
 	interrupt context.CancelCauseFunc
 	isInStep  bool
-	// wake is set once the branch waits.
+	// wake is when the wait of the branch ends. It is zero unless the branch waits.
 	wake time.Time
 }
 
-// follow runs a function as a branch in this goroutine, and turns its panic into an error.
-func (b *branch) follow(ctx context.Context, fn func(context.Context) error) (err error) {
+func (b *branch) isWaiting() bool { return !b.wake.IsZero() }
+
+// run calls a function as this branch in the calling goroutine, and turns its panic into an error.
+func (b *branch) run(ctx context.Context, fn func(context.Context) error) (err error) {
 	defer catch(&err)
-	ctx, b.interrupt = context.WithCancelCause(context.WithValue(ctx, branchKey{}, b))
+	ctx = context.WithValue(ctx, branchKey{}, b)
+	ctx, b.interrupt = context.WithCancelCause(ctx)
 	defer b.interrupt(nil)
-	b.goroutine = goroutine()
-	return fn(leased{ctx, b.attempt.lease})
+	b.goroutine = goroutineID()
+	return fn(leaseContext{ctx, b.attempt.lease})
 }
 
-// goroutine returns the number of the calling goroutine, which Go tells only in the first line of a stack.
-func goroutine() string {
-	var head [32]byte
-	number, _, _ := strings.Cut(strings.TrimPrefix(string(head[:runtime.Stack(head[:], false)]), "goroutine "), " ")
-	return number
+// goroutineID returns the id of the calling goroutine. Go tells it only in the first line of a stack, such as
+// "goroutine 18 [running]:".
+func goroutineID() string {
+	var buffer [32]byte
+	length := runtime.Stack(buffer[:], false)
+	afterPrefix := strings.TrimPrefix(string(buffer[:length]), "goroutine ")
+	id, _, _ := strings.Cut(afterPrefix, " ")
+	return id
 }
 
-// enter returns the caller's branch, if that may go on.
-func enter(ctx context.Context, what string) (*branch, error) {
-	switch b, _ := ctx.Value(branchKey{}).(*branch); {
-	case b == nil || b.goroutine != goroutine():
+// currentBranch returns the caller's branch, if that may go on. what names the caller in errors.
+func currentBranch(ctx context.Context, what string) (*branch, error) {
+	b, _ := ctx.Value(branchKey{}).(*branch)
+	if b == nil || b.goroutine != goroutineID() {
 		err := invalid("%s needs the context and the goroutine of a handler; run steps side by side with trine.All", what)
-		if b != nil && b.attempt.steps.decide(err) != err {
-			late := call{route: "queue/late-step", request: b.attempt.job.delivery().with(fields{"name": cut(what, 128)}), patient: true}
-			_ = b.attempt.in.client.do(b.attempt.in.reporting, late, nil)
+		if b != nil {
+			b.attempt.refuseForeignStep(what, err)
 		}
 		return nil, err
-	case b.isInStep:
-		return nil, invalid("%s is inside a step, which a later attempt would skip; put one after the other", what)
-	case !b.wake.IsZero():
-		return nil, ErrSuspended
-	default:
-		return b, b.attempt.steps.decide(nil)
 	}
+	if b.isInStep {
+		return nil, invalid("%s is inside a step, which a later attempt would skip; put one after the other", what)
+	}
+	if b.isWaiting() {
+		return nil, ErrSuspended
+	}
+	return b, b.attempt.steps.currentVerdict()
 }
 
-// suspend ends the context too, in case the function ignores the error.
+// refuseForeignStep fails the attempt for a step that comes from the wrong goroutine.
+func (a *attempt) refuseForeignStep(what string, err error) {
+	verdict := a.steps.decide(err)
+	if verdict == err {
+		return
+	}
+	// An earlier verdict holds, and may have put the job off. Only the cluster can end the job then.
+	request := a.job.delivery().with(fields{"name": truncate(what, stepNameBytesMax)})
+	late := call{route: "queue/late-step", request: request, retryForever: true}
+	_ = a.in.client.do(a.in.reporting, late, nil)
+}
+
+// suspend makes the branch wait. It ends the context too, in case the function ignores the error. Only the root puts
+// the job off: All collects the waits of the other branches.
 func (b *branch) suspend(until time.Time) error {
 	if b.isRoot {
-		if err := b.attempt.steps.mayWait(); err != nil {
-			return b.decide(err)
+		if err := b.attempt.steps.checkWait(); err != nil {
+			return b.failAttempt(err)
 		}
 		_ = b.attempt.steps.decide(Snooze(time.Until(until)))
 		b.attempt.interrupt(ErrSuspended)
@@ -73,40 +95,51 @@ func (b *branch) suspend(until time.Time) error {
 	return ErrSuspended
 }
 
-func (b *branch) decide(verdict error) error {
-	_ = b.attempt.steps.decide(verdict)
-	b.attempt.interrupt(verdict)
-	return verdict
+// failAttempt ends the attempt whatever the handler returns, and returns the error.
+func (b *branch) failAttempt(err error) error {
+	_ = b.attempt.steps.decide(err)
+	b.attempt.interrupt(err)
+	return err
 }
 
 // All runs functions with steps side by side, each with a context of its own, until each has returned. It returns their
 // errors. Without any, it returns [ErrSuspended] if a function waits, and the job resumes when one of the waits ends.
 func All(ctx context.Context, functions ...func(context.Context) error) error {
-	outer, err := enter(ctx, "All")
+	outer, err := currentBranch(ctx, "All")
 	if err != nil {
 		return err
 	}
-	branches, errs := make([]branch, len(functions)), make([]error, len(functions))
+	branches := make([]branch, len(functions))
+	errs := make([]error, len(functions))
 	var running sync.WaitGroup
 	for i, fn := range functions {
-		branches[i].attempt, errs[i] = outer.attempt, errGoexit
+		branches[i].attempt = outer.attempt
+		// This error stays if the function ends its goroutine and never returns.
+		errs[i] = errGoexit
 		running.Add(1)
 		go func() {
 			defer running.Done()
-			errs[i] = branches[i].follow(ctx, fn)
+			errs[i] = branches[i].run(ctx, fn)
 		}()
 	}
 	running.Wait()
-	var wake time.Time
+
+	var earliestWake time.Time
 	for i, b := range branches {
-		if !b.wake.IsZero() {
-			if errs[i] = nil; wake.IsZero() || b.wake.Before(wake) {
-				wake = b.wake
-			}
+		if !b.isWaiting() {
+			continue
+		}
+		// Whatever a branch returns after its suspension is no failure.
+		errs[i] = nil
+		if earliestWake.IsZero() || b.wake.Before(earliestWake) {
+			earliestWake = b.wake
 		}
 	}
-	if err := errors.Join(errs...); err != nil || wake.IsZero() {
+	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	return outer.suspend(wake)
+	if earliestWake.IsZero() {
+		return nil
+	}
+	return outer.suspend(earliestWake)
 }

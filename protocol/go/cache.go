@@ -46,7 +46,12 @@ func (opts *WriteOpts) addTo(request fields) fields {
 	if o.IfAbsent {
 		request["if_exists"] = false
 	}
-	return request.under(o.If).with(fields{"ttl_ms": ms(o.TTL), "if_version": o.IfVersion, "through": o.Through, "evictable": o.Evictable})
+	return request.under(o.If).with(fields{
+		"ttl_ms":     ms(o.TTL),
+		"if_version": o.IfVersion,
+		"through":    o.Through,
+		"evictable":  o.Evictable,
+	})
 }
 
 // A cacheAnswer has the members of all answers of the cache.
@@ -76,19 +81,22 @@ func (c Cache) Get(ctx context.Context, key string) (Entry, error) {
 
 // Put writes a key.
 func (c Cache) Put(ctx context.Context, key string, value []byte, opts *WriteOpts) (Version, error) {
-	answer, err := c.ask(ctx, call{route: "cache/put", request: opts.addTo(fields{"key": key, "value": data(value)}), once: true})
+	request := opts.addTo(fields{"key": key, "value": data(value)})
+	answer, err := c.ask(ctx, call{route: "cache/put", request: request, once: true})
 	return answer.Version, err
 }
 
 // Delete deletes a key.
 func (c Cache) Delete(ctx context.Context, key string, opts *WriteOpts) error {
-	_, err := c.ask(ctx, call{route: "cache/delete", request: opts.addTo(fields{"key": key}), once: true})
+	request := opts.addTo(fields{"key": key})
+	_, err := c.ask(ctx, call{route: "cache/delete", request: request, once: true})
 	return err
 }
 
 // Add adds to the decimal number in a key, and returns the sum. A missing key counts as 0.
 func (c Cache) Add(ctx context.Context, key string, by int64, opts *WriteOpts) (int64, error) {
-	answer, err := c.ask(ctx, call{route: "cache/add", request: opts.addTo(fields{"key": key, "by": by}), once: true})
+	request := opts.addTo(fields{"key": key, "by": by})
+	answer, err := c.ask(ctx, call{route: "cache/add", request: request, once: true})
 	return answer.Sum, err
 }
 
@@ -97,7 +105,7 @@ type FillOpts struct {
 	// TTL and Evictable are those of [WriteOpts].
 	TTL       time.Duration
 	Evictable bool
-	// Lease is the time for computing the value, by default 30 s. The right to fill then goes to the next caller.
+	// Lease is the time for computing the value, by default 30 s. The fill lease then goes to the next caller.
 	Lease time.Duration
 }
 
@@ -111,26 +119,34 @@ func (c Cache) GetOrFill(ctx context.Context, key string, opts *FillOpts, comput
 		answer, err := c.ask(ctx, call{route: "cache/fill", request: request, wait: longPoll})
 		if err != nil || answer.Status == "found" {
 			return answer.Entry.Value, err
-		} else if answer.Status == "yours" {
+		}
+		if answer.Status == "yours" {
 			return c.fill(ctx, key, answer.Fill, o, compute)
 		}
 	}
 }
 
-func (c Cache) fill(ctx context.Context, key, right string, o FillOpts, compute func(context.Context) ([]byte, error)) ([]byte, error) {
+// fill computes and stores the value of a key whose fill lease the caller has.
+func (c Cache) fill(ctx context.Context, key, fillLease string, o FillOpts, compute func(context.Context) ([]byte, error)) ([]byte, error) {
 	inTime, cancel := context.WithTimeout(ctx, o.Lease)
 	defer cancel()
 	granted := now()
 	value, err := compute(inTime)
 	if err == nil {
-		// A repetition is harmless, because the first write ends the right.
-		request := fields{"key": key, "value": data(value), "fill": right}.with(fields{"ttl_ms": ms(o.TTL), "evictable": o.Evictable})
-		if _, err = c.ask(ctx, call{route: "cache/put", request: request}); err == nil || errors.Is(err, Code("StaleFill")) {
+		// A repetition is harmless, because the first write ends the fill lease.
+		request := fields{"key": key, "value": data(value), "fill": fillLease}.with(fields{
+			"ttl_ms":    ms(o.TTL),
+			"evictable": o.Evictable,
+		})
+		_, err = c.ask(ctx, call{route: "cache/put", request: request})
+		// After a write or a deletion of the key, the value is still right for this caller, who asked before.
+		if err == nil || errors.Is(err, Code("StaleFill")) {
 			return value, nil
 		}
 	}
-	// A deletion passes the right on, so that the others do not wait for its end. The condition spares any value.
-	ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), min(o.Lease-granted.age(), time.Second))
+	// A deletion passes the fill lease on, so that the others do not wait for its end. The condition spares any value.
+	leaseLeft := o.Lease - granted.age()
+	ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), min(leaseLeft, time.Second))
 	defer cancel()
 	_ = c.Delete(ctx, key, &WriteOpts{IfAbsent: true})
 	return nil, err
@@ -140,7 +156,7 @@ func (c Cache) fill(ctx context.Context, key, right string, o FillOpts, compute 
 func (c Cache) Changed(ctx context.Context, key string, seen Version) (Entry, error) {
 	request := fields{"key": key, "wait_ms": ms(longPoll)}.with(fields{"seen": seen})
 	for {
-		answer, err := c.ask(ctx, call{route: "cache/watch", request: request, wait: longPoll, patient: true})
+		answer, err := c.ask(ctx, call{route: "cache/watch", request: request, wait: longPoll, retryForever: true})
 		if err != nil || answer.Changed {
 			return answer.entry(), err
 		}
@@ -152,7 +168,11 @@ func (c Cache) Changed(ctx context.Context, key string, seen Version) (Entry, er
 func (c Cache) Watch(ctx context.Context, key string) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		entry, err := c.Get(ctx, key)
-		for yield(entry, err) && err == nil {
+		for {
+			wantsMore := yield(entry, err)
+			if !wantsMore || err != nil {
+				return
+			}
 			entry, err = c.Changed(ctx, key, entry.Version)
 		}
 	}

@@ -17,13 +17,15 @@ const (
 	longPoll = 5 * time.Second
 	// A try without an answer is joined by another after a time between these two. The first goes on, since the whole
 	// cluster may be slow.
-	overlapTimeMin, overlapTimeMax = 100 * time.Millisecond, 2 * time.Second
+	overlapTimeMin = 100 * time.Millisecond
+	overlapTimeMax = 2 * time.Second
 	// overlapsMax bounds the tries at a time of one call.
 	overlapsMax = 8
 	// roundMin is the least number of tries without a pause, because one address may stand for three nodes.
 	roundMin = 3
 	// For failoverTime, pauses end within failoverPause, and nothing is logged. After that it is an outage.
-	failoverTime, failoverPause = 4 * time.Second, 100 * time.Millisecond
+	failoverTime  = 4 * time.Second
+	failoverPause = 100 * time.Millisecond
 	// requestBytesMax is a node's limit. The node hangs up on a larger request, which looks like an outage without end.
 	requestBytesMax = 3<<20 + 64<<10
 )
@@ -36,12 +38,12 @@ type call struct {
 	wait time.Duration
 	// once forbids a repetition after a try that may have been executed.
 	once bool
-	// patient goes on trying until the context ends, and not only for Config.Timeout.
-	patient bool
-	// patience shortens overlapTimeMax.
-	patience time.Duration
-	// retrying learns the outcome of each try that is repeated.
-	retrying func(Outcome)
+	// retryForever goes on trying until the context ends, and not only for Config.Timeout.
+	retryForever bool
+	// overlapAfter shortens overlapTimeMax.
+	overlapAfter time.Duration
+	// onRetry learns the outcome of each try that is repeated.
+	onRetry func(Outcome)
 	// asked gets a time before the try that has succeeded, from which a lease counts.
 	asked *instant
 }
@@ -49,7 +51,11 @@ type call struct {
 // noteUnknown returns a flag that tells whether another try than the answered one may have been executed.
 func (c *call) noteUnknown() *bool {
 	mayBeDone := false
-	c.retrying = func(outcome Outcome) { mayBeDone = mayBeDone || outcome == Unknown }
+	c.onRetry = func(outcome Outcome) {
+		if outcome == Unknown {
+			mayBeDone = true
+		}
+	}
 	return &mayBeDone
 }
 
@@ -62,11 +68,17 @@ type flight struct {
 	replies chan reply
 
 	// next is where the next try starts its search for a node.
-	next                                 *node
-	tries, underWay, failures, tlsFaults int
-	failingSince                         time.Time
-	failure                              *Error
-	mayBeDone                            bool
+	next *node
+	// tries counts the tries that have started, and underWay those whose reply has not been read.
+	tries    int
+	underWay int
+	// failures counts the tries that have failed, and tlsFaults the latest ones in a row that have failed in TLS.
+	failures     int
+	tlsFaults    int
+	failingSince time.Time
+	lastErr      *Error
+	// mayBeDone is set once a try has ended with an unknown outcome.
+	mayBeDone bool
 }
 
 // do asks one node after the other, until one answers or refuses, or the time is over.
@@ -79,7 +91,14 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 		detail := fmt.Sprintf("the request has %d bytes, and the limit is %d", len(body), requestBytesMax)
 		return &Error{Code: ErrTooLarge, Detail: detail, Outcome: Refused}
 	}
-	f := &flight{call: call, client: c, header: c.header(), body: body, replies: make(chan reply, overlapsMax), next: c.current.Load()}
+	f := &flight{
+		call:    call,
+		client:  c,
+		header:  c.header(),
+		body:    body,
+		replies: make(chan reply, overlapsMax),
+		next:    c.current.Load(),
+	}
 	switch call.route {
 	case "queue/send", "queue/send-batch", "queue/step", "queue/join":
 		c.addTrace(ctx, f.header)
@@ -90,77 +109,94 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 func (f *flight) run(caller context.Context, answer any) error {
 	ctx, cancel := context.WithCancel(caller)
 	defer cancel()
-	if !f.patient {
+	if !f.retryForever {
 		ctx, cancel = context.WithTimeout(ctx, f.wait+f.client.config.Timeout)
 		defer cancel()
 	}
-	for again := f.start(ctx); ctx.Err() == nil; {
+	nextTry := f.startTry(ctx)
+	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
-		case <-again:
-			again = f.start(ctx)
+		case <-nextTry:
+			nextTry = f.startTry(ctx)
 		case r := <-f.replies:
 			if ctx.Err() != nil {
+				// The end of the context may have cut this try short. Leave its reply to expire.
 				f.replies <- r
 				continue
 			}
-			failure := f.take(r, answer)
+			failure := f.readReply(r, answer)
 			if failure == nil {
 				return nil
 			}
-			if f.failure = failure; failure.isFinal() || f.mayBeDone && f.once {
+			f.lastErr = failure
+			isUnsafeToRepeat := f.mayBeDone && f.once
+			if failure.isFinal() || isUnsafeToRepeat {
 				// The refusal of one try says nothing about the others.
-				if (f.mayBeDone || f.underWay > 0) && !f.patient {
+				othersMayBeDone := f.mayBeDone || f.underWay > 0
+				if othersMayBeDone && !f.retryForever {
 					failure.Outcome = Unknown
 				}
 				return failure
 			}
-			if f.retrying != nil {
-				f.retrying(failure.Outcome)
+			if f.onRetry != nil {
+				f.onRetry(failure.Outcome)
 			}
-			again = time.After(f.pause())
+			f.countFailure()
+			nextTry = time.After(f.pause())
 			f.warn()
 		}
 	}
 	return f.expire(caller, ctx, answer)
 }
 
-// start begins a try. The channel tells when another is due even without a reply.
-func (f *flight) start(ctx context.Context) <-chan time.Time {
+// startTry begins a try. The channel tells when another is due even without a reply, and is nil if none is.
+func (f *flight) startTry(ctx context.Context) <-chan time.Time {
 	if ctx.Err() != nil || f.underWay == overlapsMax {
 		return nil
 	}
-	c, n, mayOverlap := f.client, f.next, routes[f.route].mayOverlap && !f.once
-	if f.underWay > 0 && f.retrying != nil {
-		f.retrying(Unknown)
+	c := f.client
+	mayOverlap := routes[f.route].mayOverlap && !f.once
+	isRepeated := f.tries > 0
+	if f.underWay > 0 && f.onRetry != nil {
+		f.onRetry(Unknown)
 	}
-	if f.tries > 0 && len(c.nodes) == 1 && (f.failure == nil || f.failure.isOfNode()) {
+	wantsOtherNode := isRepeated && (f.lastErr == nil || f.lastErr.isOfNode())
+	if wantsOtherNode && len(c.nodes) == 1 {
 		// A balancer of TCP chooses another node only for a new connection.
 		c.http.CloseIdleConnections()
 	}
 	// A probe costs a round trip, but a request to a frozen node costs seconds and leaves an unknown outcome.
-	needsSearch := f.tries > 0 || !mayOverlap || c.isUnsure.Load()
-	f.next, f.tries, f.underWay = n.next, f.tries+1, f.underWay+1
+	needsSearch := isRepeated || !mayOverlap || c.isUnsure.Load()
+
+	target := f.next
+	f.next = target.next
+	f.tries++
+	f.underWay++
 	go func() {
 		if needsSearch {
-			n = c.findRunning(ctx, n)
+			target = c.findRunning(ctx, target)
 		}
-		r := f.try(ctx, n)
+		r := f.try(ctx, target)
 		if needsSearch && r.status == http.StatusOK {
-			c.current.Store(n)
+			c.current.Store(target)
 			c.isUnsure.Store(false)
 		}
 		f.replies <- r
 	}()
+
 	if !mayOverlap {
 		return nil
 	}
-	return time.After(f.wait + max(share(ctx, min(cmp.Or(f.patience, overlapTimeMax), overlapTimeMax)), overlapTimeMin))
+	overlapAfter := min(cmp.Or(f.overlapAfter, overlapTimeMax), overlapTimeMax)
+	overlapAfter = max(share(ctx, overlapAfter), overlapTimeMin)
+	return time.After(f.wait + overlapAfter)
 }
 
-// take reads a reply, and leaves its node if another may do better.
-func (f *flight) take(r reply, answer any) *Error {
-	c, failure := f.client, r.read(f.route, answer)
+// readReply decodes a reply into the answer, and leaves its node if another may do better.
+func (f *flight) readReply(r reply, answer any) *Error {
+	c := f.client
+	failure := r.read(f.route, answer)
 	f.underWay--
 	if failure == nil {
 		c.wasServed.Store(true)
@@ -169,13 +205,21 @@ func (f *flight) take(r reply, answer any) *Error {
 		}
 		return nil
 	}
+
 	// Certificates that have worked before fit, but a balancer may start with a placeholder.
-	if f.tlsFaults++; !failure.isTLSFault || c.wasServed.Load() {
+	if failure.isTLSFault && !c.wasServed.Load() {
+		f.tlsFaults++
+		if f.tlsFaults >= len(c.nodes) {
+			failure.Outcome = Refused
+		}
+	} else {
 		f.tlsFaults = 0
-	} else if f.tlsFaults >= len(c.nodes) {
-		failure.Outcome = Refused
 	}
-	f.mayBeDone, f.next = f.mayBeDone || failure.Outcome == Unknown, r.node.next
+	if failure.Outcome == Unknown {
+		f.mayBeDone = true
+	}
+	f.next = r.node.next
+
 	if failure.isFinal() {
 		c.current.Store(r.node)
 	} else if c.current.Load() == r.node {
@@ -188,54 +232,85 @@ func (f *flight) take(r reply, answer any) *Error {
 	return failure
 }
 
-// pause counts a failure, and returns the time until the next try.
-func (f *flight) pause() time.Duration {
-	if f.failures++; f.failures == 1 {
+func (f *flight) countFailure() {
+	if f.failures == 0 {
 		f.failingSince = time.Now()
 	}
-	backOff := func(count int, most time.Duration) time.Duration {
-		pause := min(10*time.Millisecond<<min(count, 10), most)
-		return pause/2 + rand.N(pause/2)
+	f.failures++
+}
+
+// isOutage tells whether the call has failed for longer than a failover explains.
+func (f *flight) isOutage() bool { return time.Since(f.failingSince) >= failoverTime }
+
+// pause returns the time from a failure until the next try.
+func (f *flight) pause() time.Duration {
+	if !f.lastErr.isOfNode() {
+		// The cluster asks the client to slow down.
+		return max(fromMs(f.lastErr.RetryAfterMs), retryPause(f.failures, time.Second))
 	}
-	switch round := max(len(f.client.nodes), roundMin); {
-	case !f.failure.isOfNode():
-		return max(fromMs(f.failure.RetryAfterMs), backOff(f.failures, time.Second))
-	case f.failures%round != 0:
+	// Another node may serve the request, so the call pauses only after a round of all nodes.
+	round := max(len(f.client.nodes), roundMin)
+	if f.failures%round != 0 {
 		return 0
-	case time.Since(f.failingSince) < failoverTime:
-		return backOff(f.failures/round, failoverPause)
-	default:
-		return backOff(f.failures/round, time.Second)
 	}
+	rounds := f.failures / round
+	if f.isOutage() {
+		return retryPause(rounds, time.Second)
+	}
+	return retryPause(rounds, failoverPause)
+}
+
+// retryPause is an exponential back-off from 10 ms up to a limit, whose second half is random.
+func retryPause(doublings int, limit time.Duration) time.Duration {
+	pause := min(10*time.Millisecond<<min(doublings, 10), limit)
+	return pause/2 + rand.N(pause/2)
 }
 
 // warn logs the failure of a call that may never return it, such as that of a worker with a wrong address.
 func (f *flight) warn() {
-	last, moment := f.client.warned.Load(), now()
-	isDue := f.patient && time.Since(f.failingSince) >= failoverTime && (last == nil || last.age() >= failoverTime)
-	if isDue && f.client.warned.CompareAndSwap(last, &moment) {
-		f.client.config.Logger.Warn("trine: no node serves a request, which is repeated", "route", f.route, "error", f.failure)
+	if !f.retryForever || !f.isOutage() {
+		return
+	}
+	// All calls of a client share one warning for each failoverTime.
+	lastWarning := f.client.warned.Load()
+	if lastWarning != nil && lastWarning.age() < failoverTime {
+		return
+	}
+	warning := now()
+	if f.client.warned.CompareAndSwap(lastWarning, &warning) {
+		f.client.config.Logger.Warn("trine: no node serves a request, which is repeated", "route", f.route, "error", f.lastErr)
 	}
 }
 
 // expire ends a call whose context has ended. Its tries end at once, and tell whether they were sent.
 func (f *flight) expire(caller, ctx context.Context, answer any) error {
-	isWaiting := f.failure == nil
+	// A node may have been holding the request if no try has failed, or if one that is cut short here was sent.
+	wasWaiting := f.lastErr == nil
 	for f.underWay > 0 {
-		failure := f.take(<-f.replies, answer)
+		failure := f.readReply(<-f.replies, answer)
 		if failure == nil {
 			return nil
 		}
 		// An earlier failure says more than a try that was cut short.
-		f.failure, isWaiting = cmp.Or(f.failure, failure), isWaiting || failure.Outcome == Unknown
+		if f.lastErr == nil {
+			f.lastErr = failure
+		}
+		if failure.Outcome == Unknown {
+			wasWaiting = true
+		}
 	}
-	if f.wait > 0 && isWaiting && caller.Err() != nil {
+	// A wait that its caller ends is no failure of the cluster.
+	if f.wait > 0 && wasWaiting && caller.Err() != nil {
 		if cause := context.Cause(caller); cause != caller.Err() {
 			return fmt.Errorf("%w: %w", caller.Err(), cause)
 		}
 		return caller.Err()
 	}
-	failure := cmp.Or(f.failure, &Error{Code: ErrUnreachable, Detail: "no node was asked", Outcome: NotDone})
+
+	failure := f.lastErr
+	if failure == nil {
+		failure = &Error{Code: ErrUnreachable, Detail: "no node was asked", Outcome: NotDone}
+	}
 	if f.mayBeDone {
 		failure.Outcome = Unknown
 	}

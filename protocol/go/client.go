@@ -32,7 +32,7 @@ type Config struct {
 	URLs []string
 	// Token names an identity of the access file. The default is TRINE_TOKEN.
 	Token string
-	// TLS applies to https addresses. The default is [LoadTLS] of TRINE_TLS_DIR, or else the system's authorities.
+	// TLS applies to https addresses. The default is [LoadTLS] of TRINE_TLS_DIR, or else the system's CAs.
 	TLS *tls.Config
 	// Timeout is how long a call that does not wait goes on trying, by default 30 s. Keep the time below the
 	// deduplication window of the queues, which keeps a repeated send from doubling a job.
@@ -66,10 +66,11 @@ func NewClient(config Config) (*Client, error) {
 		config.URLs = strings.Split(cmp.Or(os.Getenv("TRINE_URLS"), local), ",")
 	}
 	if path := os.Getenv("TRINE_TLS_DIR"); config.TLS == nil && path != "" {
-		var err error
-		if config.TLS, err = LoadTLS(path); err != nil {
+		loaded, err := LoadTLS(path)
+		if err != nil {
 			return nil, err
 		}
+		config.TLS = loaded
 	}
 	config.Token = strings.TrimSpace(cmp.Or(config.Token, os.Getenv("TRINE_TOKEN")))
 	if !isPrintable(config.Token) {
@@ -85,8 +86,7 @@ func NewClient(config Config) (*Client, error) {
 	c.Cache = Cache{c}
 	for _, address := range config.URLs {
 		address = strings.TrimRight(strings.TrimSpace(address), "/")
-		u, err := url.Parse(address)
-		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || strings.ContainsAny(address, "?#@") {
+		if !isNodeURL(address) {
 			return nil, invalid("address %d is not of the form http://HOST:PORT or https://HOST:PORT", len(c.nodes)+1)
 		}
 		c.nodes = append(c.nodes, &node{url: address})
@@ -96,6 +96,16 @@ func NewClient(config Config) (*Client, error) {
 	}
 	c.current.Store(c.nodes[0])
 	return c, nil
+}
+
+// isNodeURL accepts an HTTP address without a user, a query or a fragment.
+func isNodeURL(address string) bool {
+	u, err := url.Parse(address)
+	if err != nil {
+		return false
+	}
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	return isHTTP && u.Host != "" && !strings.ContainsAny(address, "?#@")
 }
 
 func newHTTP(config *tls.Config) *http.Client {
@@ -123,27 +133,35 @@ func (c *Client) Do(ctx context.Context, route string, request, answer any) erro
 	return c.do(ctx, call{route: route, request: request, once: true}, answer)
 }
 
-// LoadTLS reads a file of `trine cert client`, a file with only the authority's certificate, or a directory with
+// LoadTLS reads a file of `trine cert client`, a file with only the CA's certificate, or a directory with
 // ca.crt, tls.crt and tls.key.
 func LoadTLS(path string) (*tls.Config, error) {
-	files := []string{path, path, path}
+	caFile := path
+	certFile := path
+	keyFile := path
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
-		files = []string{filepath.Join(path, "ca.crt"), filepath.Join(path, "tls.crt"), filepath.Join(path, "tls.key")}
+		caFile = filepath.Join(path, "ca.crt")
+		certFile = filepath.Join(path, "tls.crt")
+		keyFile = filepath.Join(path, "tls.key")
 	}
-	authority, err := os.ReadFile(files[0])
+	ca, err := os.ReadFile(caFile)
 	if err != nil {
 		return nil, fmt.Errorf("trine: cannot read the certificates: %w", err)
 	}
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
-	if !config.RootCAs.AppendCertsFromPEM(authority) {
-		return nil, invalid("%s has no certificate in PEM", files[0])
+	if !config.RootCAs.AppendCertsFromPEM(ca) {
+		return nil, invalid("%s has no certificate in PEM", caFile)
 	}
-	if key, err := os.ReadFile(files[2]); errors.Is(err, os.ErrNotExist) || err == nil && !strings.Contains(string(key), "PRIVATE KEY") {
+	// Without a key, the client shows no certificate. Any other error of the file is reported below.
+	key, err := os.ReadFile(keyFile)
+	isMissing := errors.Is(err, os.ErrNotExist)
+	hasNoKey := err == nil && !strings.Contains(string(key), "PRIVATE KEY")
+	if isMissing || hasNoKey {
 		return config, nil
 	}
 	// Each new connection reads the files, so a renewed certificate needs no restart.
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		pair, err := tls.LoadX509KeyPair(files[1], files[2])
+		pair, err := tls.LoadX509KeyPair(certFile, keyFile)
 		return &pair, err
 	}
 	if _, err := config.GetClientCertificate(nil); err != nil {

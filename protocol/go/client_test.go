@@ -70,7 +70,7 @@ func TestAnErrorSaysWhetherTheCallMayHaveWorked(t *testing.T) {
 	b.is(err, context.DeadlineExceeded)
 }
 
-// guardedNode starts a node with TLS and grants. Its own loopback address keeps its ports free.
+// guardedNode starts a node with TLS and permissions. Its own loopback address keeps its ports free.
 func (b *bench) guardedNode(access string) (address, folder string) {
 	folder, host := b.TempDir(), fmt.Sprintf("127.%d.%d.%d", 1+rand.N(254), rand.N(256), 1+rand.N(254))
 	b.ok(os.WriteFile(filepath.Join(folder, "access.toml"), []byte(access), 0o600))
@@ -93,7 +93,7 @@ func (b *bench) guardedNode(access string) (address, folder string) {
 	return "https://" + host + ":3403", folder
 }
 
-func TestAWorkerNeedsOnlyTheAuthorityAndQueueTake(t *testing.T) {
+func TestAWorkerNeedsOnlyTheCAAndQueueTake(t *testing.T) {
 	b := setUp(t)
 	address, folder := b.guardedNode(fmt.Sprintf(`mode = "enforce"
 		identity.admin.may = ["queue:* *", "cache:* *"]
@@ -105,10 +105,10 @@ func TestAWorkerNeedsOnlyTheAuthorityAndQueueTake(t *testing.T) {
 	passing, failing := must(task.Send(b.ctx, b.Client, "", nil)), must(task.Send(b.ctx, b.Client, "down", nil))
 	b.has(errorOf(b.connect(Config{URLs: urls}).Cache.Get(b.ctx, b.name)).Error(), "certificate")
 
-	authority := string(must(os.ReadFile(own)))
-	authority = authority[strings.LastIndex(authority, "-----BEGIN CERTIFICATE"):]
-	authority, _, _ = strings.Cut(authority, "-----BEGIN PRIVATE")
-	b.ok(os.WriteFile(filepath.Join(folder, "ca.crt"), []byte(authority), 0o600))
+	ca := string(must(os.ReadFile(own)))
+	ca = ca[strings.LastIndex(ca, "-----BEGIN CERTIFICATE"):]
+	ca, _, _ = strings.Cut(ca, "-----BEGIN PRIVATE")
+	b.ok(os.WriteFile(filepath.Join(folder, "ca.crt"), []byte(ca), 0o600))
 	worker := NewWorker(b.connect(Config{URLs: urls, TLS: must(LoadTLS(folder)), Token: "secret"}), WorkerConfig{})
 	handle := func(ctx context.Context, job *Job[string]) (int, error) {
 		if job.Args != "" {

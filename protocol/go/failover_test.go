@@ -149,7 +149,7 @@ func TestALateAnswerCountsAndItsLeaseStartsWithItsOwnTry(t *testing.T) {
 			_, _ = io.WriteString(w, `{"token": 1}`)
 		}
 	})
-	l := &lease{client: client, renewal: call{route: "lock/renew", request: fields{}, patience: 100 * time.Millisecond}}
+	l := &lease{client: client, renewal: call{route: "lock/renew", request: fields{}, overlapAfter: 100 * time.Millisecond}}
 	l.ctx, l.end = context.WithCancelCause(b.ctx)
 	l.renew(b.ctx)
 	b.ok(context.Cause(l.ctx))

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// receiveWait is short, because a drain lets the last receive end by itself. Breaking one off could lose an answer
-	// that is under way, whose jobs would then stay hidden and use up an attempt.
+	// receiveWait is short, because a drain lets the last receive end by itself. Aborting it could lose an answer that
+	// is in flight, whose jobs would then stay hidden and use up an attempt.
 	receiveWait = 2 * time.Second
 	// linger is how long a batch waits for more jobs. That is less than one more request would take.
 	linger = time.Millisecond
@@ -29,36 +29,69 @@ type delivery struct {
 
 // An intake takes the jobs of one queue, and never more than it can start at once.
 //
-// Each place is free, or belongs to a request for jobs, or to a job. A job that is done hands its place to a batch of
-// acknowledgements, which asks for the next jobs in the same request. So a busy queue needs one request for each batch.
-// That request does not wait: the places that it cannot fill go to the loop that does.
+// It has one slot for each job that may run at a time. A slot is free, or belongs to a request for jobs, or to a job.
+// A job that succeeds hands its slot to a batch of acknowledgements, which asks for the next jobs in the same request.
+// So a busy queue needs only one request for each batch. That request does not wait for jobs: it frees the slots that
+// it cannot fill, and pollLoop waits for them.
 type intake struct {
-	*shift
-	queue, consumer string
-	free            chan struct{}
-	done            chan *attempt
-	// running counts the jobs that may yet join a batch, and stuck the places of handlers that are left behind.
-	running, stuck atomic.Int64
+	*workerRun
+	queue    string
+	consumer string
+	// freeSlots has one element for each free slot. Its capacity is the concurrency.
+	freeSlots chan struct{}
+	// succeeded has the jobs that wait for a batch of acknowledgements.
+	succeeded chan *attempt
+	// running counts the jobs that may yet join a batch.
+	running atomic.Int64
+	// stuck counts the slots of abandoned handlers.
+	stuck atomic.Int64
 }
 
-func (s *shift) open(queue string, places int) {
-	in := &intake{shift: s, queue: queue, consumer: processName(), free: make(chan struct{}, places), done: make(chan *attempt, places)}
-	in.release(places)
-	s.busy.Add(1)
-	go in.receive()
-	go in.acknowledge()
+// startIntake starts the two loops that serve a queue.
+func (r *workerRun) startIntake(queue string, slots int) {
+	in := &intake{
+		workerRun: r,
+		queue:     queue,
+		consumer:  processName(),
+		freeSlots: make(chan struct{}, slots),
+		succeeded: make(chan *attempt, slots),
+	}
+	in.releaseSlots(slots)
+	r.busy.Add(1)
+	go in.pollLoop()
+	go in.ackLoop()
 }
 
-func (in *intake) release(places int) {
-	for range places {
-		in.free <- struct{}{}
+func (in *intake) concurrency() int { return cap(in.freeSlots) }
+
+// acquireSlots waits for a free slot, and then takes as many as one request can fill. It returns 0 if the worker stops
+// first.
+func (in *intake) acquireSlots() int {
+	select {
+	case <-in.taking.Done():
+		return 0
+	case <-in.freeSlots:
+	}
+	// Only pollLoop takes slots, so taking those that are free now cannot block.
+	slots := min(1+len(in.freeSlots), batchMax)
+	for range slots - 1 {
+		<-in.freeSlots
+	}
+	return slots
+}
+
+func (in *intake) releaseSlots(slots int) {
+	for range slots {
+		in.freeSlots <- struct{}{}
 	}
 }
 
-// outlast waits for a handler that is left behind. Only a new process helps a queue whose places all wait so.
-func (in *intake) outlast(returned <-chan outcome) {
-	if in.stuck.Add(1) == int64(cap(in.free)) {
-		in.stop(fmt.Errorf("trine: all places of queue %q have handlers that ignore the end of their context", in.queue))
+// awaitAbandoned keeps the slot of an abandoned handler until that returns. If such handlers have all slots of a queue,
+// the worker stops, because only a new process can help.
+func (in *intake) awaitAbandoned(returned <-chan outcome) {
+	stuck := in.stuck.Add(1)
+	if stuck == int64(in.concurrency()) {
+		in.stop(fmt.Errorf("trine: all slots of queue %q have handlers that ignore the end of their context", in.queue))
 	}
 	select {
 	case <-returned:
@@ -67,106 +100,144 @@ func (in *intake) outlast(returned <-chan outcome) {
 	}
 }
 
-func (in *intake) request(places int) fields {
-	request := fields{"queue": in.queue, "count_max": places, "consumer": in.consumer}
+// receiveFields returns the part of a request that asks for jobs.
+func (in *intake) receiveFields(slots int) fields {
+	request := fields{"queue": in.queue, "count_max": slots, "consumer": in.consumer}
 	return request.with(fields{"visibility_ms": ms(in.config.Visibility)})
 }
 
-func (in *intake) receive() {
+// pollLoop fills the free slots until the worker stops. It owns one count of busy.
+func (in *intake) pollLoop() {
 	defer in.busy.Done()
 	for in.taking.Err() == nil {
-		select {
-		case <-in.taking.Done():
+		slots := in.acquireSlots()
+		if slots == 0 {
 			return
-		case <-in.free:
 		}
-		places := min(1+len(in.free), batchMax)
-		for range places - 1 {
-			<-in.free
-		}
-		ctx, cancel := context.WithCancel(in.reporting)
-		var asked instant
-		receive := call{route: "queue/receive", wait: receiveWait, patient: true, asked: &asked}
-		receive.request = in.request(places).with(fields{"wait_ms": ms(receiveWait)})
-		receive.retrying = func(Outcome) {
-			if in.taking.Err() != nil {
-				cancel()
-			}
-		}
-		var answer batchAnswer
-		err := in.client.do(ctx, receive, &answer)
-		cancel()
-		if err == nil && len(answer.Messages) > 0 && answer.Messages[0].VisibilityMs == 0 {
-			err = invalid("the node is older than this worker, which needs Trine 0.3")
-		}
+		deliveries, asked, err := in.poll(slots)
 		if err != nil {
 			in.stop(err)
 			return
 		}
-		in.start(answer.Messages, asked, places)
+		in.startJobs(deliveries, asked, slots)
 	}
 }
 
-// start gives places to these jobs, and frees the rest.
-func (in *intake) start(deliveries []delivery, asked instant, places int) {
+// poll waits for jobs, through any outage. It also returns the time from which their leases count.
+func (in *intake) poll(slots int) ([]delivery, instant, error) {
+	ctx, cancel := context.WithCancel(in.reporting)
+	defer cancel()
+	var asked instant
+	receive := call{
+		route:        "queue/receive",
+		request:      in.receiveFields(slots).with(fields{"wait_ms": ms(receiveWait)}),
+		wait:         receiveWait,
+		retryForever: true,
+		asked:        &asked,
+		// A worker that stops lets the try in flight end, but starts no other.
+		onRetry: func(Outcome) {
+			if in.taking.Err() != nil {
+				cancel()
+			}
+		},
+	}
+	var answer batchAnswer
+	if err := in.client.do(ctx, receive, &answer); err != nil {
+		return nil, asked, err
+	}
+	// An older node does not tell the visibility timeout, without which no lease can be renewed in time.
+	if len(answer.Messages) > 0 && answer.Messages[0].VisibilityMs == 0 {
+		return nil, asked, invalid("the node is older than this worker, which needs Trine 0.3")
+	}
+	return answer.Messages, asked, nil
+}
+
+// startJobs gives a slot to each of these jobs, and frees the rest.
+func (in *intake) startJobs(deliveries []delivery, asked instant, slots int) {
 	in.busy.Add(len(deliveries))
 	in.running.Add(int64(len(deliveries)))
 	for _, d := range deliveries {
 		go in.work(d, asked)
 	}
-	in.release(places - len(deliveries))
+	in.releaseSlots(slots - len(deliveries))
 }
 
-// acknowledge collects the jobs that are done. It lingers for those that still run, because short jobs that have started
-// together can end in one batch.
-func (in *intake) acknowledge() {
-	// With more batches at a time than the places need, small ones would never merge again.
-	underWay := make(chan struct{}, 1+cap(in.free)/batchMax)
+// ackLoop acknowledges the jobs that have succeeded, in batches, until the worker is idle.
+func (in *intake) ackLoop() {
+	// With more batches at a time than the slots need, small ones would never merge again.
+	batchesMax := 1 + in.concurrency()/batchMax
+	inFlight := make(chan struct{}, batchesMax)
 	for {
-		jobs := make([]*attempt, 1)
+		var first *attempt
 		select {
 		case <-in.idle:
 			return
-		case jobs[0] = <-in.done:
+		case first = <-in.succeeded:
 		}
-		underWay <- struct{}{}
-		for late := time.After(linger); len(jobs) < batchMax && in.running.Load() > int64(len(jobs)) && (late != nil || len(in.done) > 0); {
-			select {
-			case job := <-in.done:
-				jobs = append(jobs, job)
-			case <-late:
-				late = nil
-			}
-		}
+		inFlight <- struct{}{}
+		jobs := in.collectBatch(first)
 		in.running.Add(-int64(len(jobs)))
 		go func() {
-			in.exchange(jobs)
-			<-underWay
+			in.ackAndReceive(jobs)
+			<-inFlight
 		}()
 	}
 }
 
-// exchange acknowledges jobs, and fills their places. A job that the batch fails for reports by itself.
-func (in *intake) exchange(jobs []*attempt) {
+// collectBatch lingers for the jobs that still run, because short jobs that have started together can end in one batch.
+func (in *intake) collectBatch(first *attempt) []*attempt {
+	jobs := []*attempt{first}
+	lingerEnd := time.After(linger)
+	isLingering := true
+	for len(jobs) < batchMax {
+		othersRun := in.running.Load() > int64(len(jobs))
+		if !othersRun {
+			break
+		}
+		// After the linger, the batch takes only the jobs that wait already.
+		if !isLingering && len(in.succeeded) == 0 {
+			break
+		}
+		select {
+		case job := <-in.succeeded:
+			jobs = append(jobs, job)
+		case <-lingerEnd:
+			isLingering = false
+		}
+	}
+	return jobs
+}
+
+// ackAndReceive acknowledges jobs, and fills their slots with new ones unless the worker stops.
+func (in *intake) ackAndReceive(jobs []*attempt) {
 	receipts := make([]string, len(jobs))
 	for i, job := range jobs {
 		receipts[i] = job.Receipt
 	}
-	batch := call{route: "queue/ack-and-receive", request: in.request(len(jobs)).with(fields{"receipts": receipts}), once: true}
-	if in.taking.Err() != nil {
-		batch.route, batch.request = "queue/ack-batch", fields{"queue": in.queue, "receipts": receipts}
+	batch := call{once: true}
+	if in.taking.Err() == nil {
+		batch.route = "queue/ack-and-receive"
+		batch.request = in.receiveFields(len(jobs)).with(fields{"receipts": receipts})
+	} else {
+		batch.route = "queue/ack-batch"
+		batch.request = fields{"queue": in.queue, "receipts": receipts}
 	}
+
 	var answer batchAnswer
 	asked := now()
-	if in.client.do(in.reporting, batch, &answer) != nil {
+	if err := in.client.do(in.reporting, batch, &answer); err != nil {
+		// Drop whatever was decoded of an answer that did not fit.
 		answer = batchAnswer{}
 	}
-	in.start(answer.Messages, asked, len(jobs))
+	in.startJobs(answer.Messages, asked, len(jobs))
+
 	for i, job := range jobs {
-		if i < len(answer.Results) && answer.Results[i].Error == nil {
+		isAcknowledged := i < len(answer.Results) && answer.Results[i].Error == nil
+		if isAcknowledged {
 			job.end()
 			continue
 		}
+		// The batch is sent only once. A request of the job's own is repeated through any outage.
 		go func() {
 			defer job.end()
 			_ = job.report("queue/ack", fields{})

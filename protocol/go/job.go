@@ -55,7 +55,7 @@ type Status struct {
 	Progress, Result json.RawMessage
 }
 
-// Status looks at a job.
+// Status returns what the cluster knows of a job.
 func (c *Client) Status(ctx context.Context, job Ref) (Status, error) {
 	return c.status(ctx, call{route: "queue/state", request: job.ref().fields()}, job.ref())
 }
@@ -66,18 +66,24 @@ func (c *Client) status(ctx context.Context, call call, ref JobRef) (Status, err
 		Progress, Result data
 		Message          struct{ Dead struct{ Note string } }
 	}
-	answer.Queue, answer.Unique = ref.Queue, ref.Unique
+	answer.Queue = ref.Queue
+	answer.Unique = ref.Unique
 	err := c.do(ctx, call, &answer)
 	status := answer.Status
-	status.Reason, status.Progress, status.Result = answer.Message.Dead.Note, []byte(answer.Progress), []byte(answer.Result)
+	status.Reason = answer.Message.Dead.Note
+	status.Progress = []byte(answer.Progress)
+	status.Result = []byte(answer.Result)
 	return status, err
 }
 
 // Cancel removes a job in any state, and returns [ErrNoSuchJob] if the job has left its queue. The context of a running
 // job ends within about 2 s.
 func (c *Client) Cancel(ctx context.Context, job Ref) error {
+	ref := job.ref()
 	// A repetition by the unique key could hit a later job.
-	err := c.do(ctx, call{route: "queue/cancel", request: job.ref().fields(), once: job.ref().ID == 0}, nil)
+	cancel := call{route: "queue/cancel", request: ref.fields(), once: ref.ID == 0}
+	err := c.do(ctx, cancel, nil)
+	// The job may be cancelled already, perhaps by an earlier try of this call.
 	var e *Error
 	if errors.As(err, &e) && e.Code == ErrNoSuchJob && e.Hint == string(StateCancelled) {
 		return nil
@@ -93,8 +99,10 @@ func (c *Client) Signal(ctx context.Context, job Ref, name string, value any) (l
 		return false, err
 	}
 	var answer struct{ Late bool }
-	request := job.ref().fields().with(fields{"name": name, "value": data(text)})
-	err = c.do(ctx, call{route: "queue/signal", request: request, once: job.ref().ID == 0}, &answer)
+	ref := job.ref()
+	request := ref.fields().with(fields{"name": name, "value": data(text)})
+	// A repetition by the unique key could hit a later job.
+	err = c.do(ctx, call{route: "queue/signal", request: request, once: ref.ID == 0}, &answer)
 	return answer.Late, err
 }
 
@@ -128,7 +136,8 @@ func (j *JobInfo) SaveProgress(ctx context.Context, progress any) error {
 	if err != nil {
 		return err
 	}
-	return j.client.do(ctx, call{route: "queue/progress", request: j.delivery().with(fields{"progress": data(text)})}, nil)
+	request := j.delivery().with(fields{"progress": data(text)})
+	return j.client.do(ctx, call{route: "queue/progress", request: request}, nil)
 }
 
 // LoadProgress reads the value that any attempt has saved last into a pointer. Without one, nothing changes.

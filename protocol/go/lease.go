@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// tick is the longest time between two looks at the clock. Go's timers stand still while the machine sleeps.
-const tick = 100 * time.Millisecond
+// clockPollTime is the longest time between two readings of the clock. Go's timers stand still while the machine sleeps.
+const clockPollTime = 100 * time.Millisecond
 
 // renewalTimeMax bounds the time between renewals, by which a holder also learns of a cancel or a forced release.
 const renewalTimeMax = 2 * time.Second
@@ -22,7 +22,8 @@ type instant struct{ monotonic, wall time.Time }
 
 func now() instant {
 	t := time.Now()
-	return instant{t, t.Round(0)}
+	// Round(0) strips the monotonic reading, so that differences use the wall clock.
+	return instant{monotonic: t, wall: t.Round(0)}
 }
 
 func (i instant) age() time.Duration {
@@ -43,11 +44,17 @@ type lease struct {
 	isRenewing atomic.Bool
 }
 
-// hold keeps a lease that was granted after since, until the parent ends. If a wait has used up much of the lease,
-// hold renews it first. The lease may be lost by the time that hold returns.
-func (c *Client) hold(parent context.Context, since instant, length time.Duration, route string, request fields) *lease {
-	// A silent node must leave time to ask the others.
-	l := &lease{client: c, length: length, renewal: call{route: route, request: request, patient: true, patience: length / 12}}
+// keepLease renews a lease that was granted after since, until the parent ends. If a wait has used up much of the
+// lease, the first renewal comes before the return. The lease may be lost by then.
+func (c *Client) keepLease(parent context.Context, since instant, length time.Duration, route string, request fields) *lease {
+	renewal := call{
+		route:        route,
+		request:      request,
+		retryForever: true,
+		// A silent node must leave time to ask the others.
+		overlapAfter: length / 12,
+	}
+	l := &lease{client: c, length: length, renewal: renewal}
 	l.ctx, l.end = context.WithCancelCause(parent)
 	l.since.Store(&since)
 	if since.age() >= length/3 {
@@ -55,12 +62,16 @@ func (c *Client) hold(parent context.Context, since instant, length time.Duratio
 		l.renew(ctx)
 		cancel()
 	}
-	l.look()
+	l.poll()
 	return l
 }
 
-// left keeps a tenth of the lease back: clocks differ in speed, timers are late, and the holder needs time to stop.
-func (l *lease) left() time.Duration { return l.length - l.length/10 - l.since.Load().age() }
+// left returns the time for which the lease is still certain.
+func (l *lease) left() time.Duration {
+	// Clocks differ in speed, timers are late, and the holder needs time to stop.
+	margin := l.length / 10
+	return l.length - margin - l.since.Load().age()
+}
 
 // check ends the lease if its time is over, and returns the cause of any end.
 func (l *lease) check() error {
@@ -70,21 +81,33 @@ func (l *lease) check() error {
 	return context.Cause(l.ctx)
 }
 
-func (l *lease) look() {
+// poll starts a renewal if one is due, and schedules itself again until the lease ends.
+func (l *lease) poll() {
 	if l.check() != nil {
 		return
 	}
-	if l.since.Load().age() >= min(l.length/3, renewalTimeMax) && l.isRenewing.CompareAndSwap(false, true) {
-		go func() {
-			l.renew(l.ctx)
-			l.isRenewing.Store(false)
-		}()
+	interval := min(l.length/3, renewalTimeMax)
+	if l.since.Load().age() >= interval {
+		l.startRenewal()
 	}
-	time.AfterFunc(min(tick, l.length/10, l.left()), l.look)
+	time.AfterFunc(min(clockPollTime, l.length/10, l.left()), l.poll)
+}
+
+// startRenewal renews in the background, unless a renewal is in flight.
+func (l *lease) startRenewal() {
+	if !l.isRenewing.CompareAndSwap(false, true) {
+		return
+	}
+	go func() {
+		l.renew(l.ctx)
+		l.isRenewing.Store(false)
+	}()
 }
 
 func (l *lease) renew(ctx context.Context) {
-	asked, renewal := now(), l.renewal
+	// The call moves asked up to the start of the try that succeeds.
+	asked := now()
+	renewal := l.renewal
 	renewal.asked = &asked
 	if err := l.client.do(ctx, renewal, nil); err != nil {
 		l.end(fmt.Errorf("%w: %w", ErrLost, err))
@@ -93,19 +116,19 @@ func (l *lease) renew(ctx context.Context) {
 	l.since.Store(&asked)
 }
 
-// A leased context descends from that of a lease, and reads the clock when it is asked. So a process that wakes from
+// A leaseContext descends from the context of a lease, and reads the clock when it is asked. So a process that wakes from
 // a pause learns of a loss at its first check, and not only when a timer has run.
-type leased struct {
+type leaseContext struct {
 	context.Context
 	lease *lease
 }
 
-func (c leased) Done() <-chan struct{} {
+func (c leaseContext) Done() <-chan struct{} {
 	_ = c.lease.check()
 	return c.Context.Done()
 }
 
-func (c leased) Err() error {
+func (c leaseContext) Err() error {
 	_ = c.lease.check()
 	return c.Context.Err()
 }
@@ -114,6 +137,7 @@ func (c leased) Err() error {
 // lost, however late the write arrives. The names of both need a common {tag}.
 type Guard interface{ condition() fields }
 
+// under adds the condition of a guard, which may be nil.
 func (f fields) under(guard Guard) fields {
 	if guard == nil {
 		return f

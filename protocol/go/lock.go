@@ -14,8 +14,8 @@ import (
 // lockWait is the wait of one request. A proxy would cut a longer one.
 const lockWait = 25 * time.Second
 
-// placeTime is how long its place in line waits for the next request.
-const placeTime = 3 * time.Second
+// keepPositionTime is how long the node keeps a waiter's position in line for its next request.
+const keepPositionTime = 3 * time.Second
 
 // LockOpts has the options of a lock. A nil pointer stands for the defaults.
 type LockOpts struct {
@@ -46,7 +46,8 @@ type Lock struct {
 // Lock waits in line for a lock. The context bounds only that wait.
 func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, error) {
 	o := orZero(opts)
-	if o.Lease = cmp.Or(o.Lease, 10*time.Second); o.Lease < leaseMin {
+	o.Lease = cmp.Or(o.Lease, 10*time.Second)
+	if o.Lease < leaseMin {
 		return nil, invalid("Lease is %v; give at least %v, or 0 for the default", o.Lease, leaseMin)
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -55,33 +56,46 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 		ctx, cancel = context.WithTimeout(ctx, c.config.Timeout)
 		defer cancel()
 	}
-	for holder := ""; ; {
+	holder := newHolderName()
+	for {
 		if err := c.releaseEarlier(ctx, name); err != nil {
 			return nil, err
 		}
-		lock := &Lock{Name: name, holder: cmp.Or(holder, processName()+"-"+rand.Text())}
+		lock := &Lock{Name: name, holder: holder}
 		asked := now()
 		err := c.acquire(ctx, lock, o)
-		if holder = ""; errors.Is(err, Code("LockTimeout")) {
-			// The place in line is reserved for that name.
-			holder = lock.holder
-		} else if err == nil {
+		hasTimedOut := errors.Is(err, Code("LockTimeout"))
+		if err == nil {
 			renewal := lock.grant().with(fields{"lease_ms": ms(o.Lease)})
-			lock.lease = c.hold(context.WithoutCancel(ctx), asked, o.Lease, "lock/renew", renewal)
-			if err = lock.lease.check(); err == nil {
+			lock.lease = c.keepLease(context.WithoutCancel(ctx), asked, o.Lease, "lock/renew", renewal)
+			err = lock.lease.check()
+			if err == nil {
 				return lock, nil
 			}
+			// The lease is lost already, but the cluster may still have the grant.
 			c.unreleased.add(lock)
 		}
-		// The error includes the cause of a context that has ended, which is ErrLost under a lost job or lock.
-		mayAskAgain := errors.Is(err, ErrLost) || errors.Is(err, Code("LockTimeout")) || errors.Is(err, Code("WaitCancelled")) || isHeld(err)
-		if o.NoWait || ctx.Err() != nil || !mayAskAgain {
+		// Check the context too: under a lost job or lock, the error includes its cause, which is also ErrLost.
+		if o.NoWait || ctx.Err() != nil || !mayAskAgain(err) {
 			return nil, err
 		}
 		if isHeld(err) {
 			go c.sweep(ctx, lock)
 		}
+		// After a timeout, the position in line is reserved for the name. Any other request gets a new one.
+		if !hasTimedOut {
+			holder = newHolderName()
+		}
 	}
+}
+
+// newHolderName makes each holder exclude the others of its process.
+func newHolderName() string { return processName() + "-" + rand.Text() }
+
+// mayAskAgain tells whether a wait for a lock goes on after this error.
+func mayAskAgain(err error) bool {
+	hasWaitEnded := errors.Is(err, Code("LockTimeout")) || errors.Is(err, Code("WaitCancelled"))
+	return hasWaitEnded || errors.Is(err, ErrLost) || isHeld(err)
 }
 
 // acquire asks for the lock once, and sets its token.
@@ -96,34 +110,45 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
 	acquire := call{route: "lock/acquire", request: request}
 	mayBeGranted := acquire.noteUnknown()
 	if !o.NoWait {
-		acquire.wait, acquire.patient = lockWait, true
+		acquire.wait = lockWait
+		acquire.retryForever = true
 		if len(c.nodes) == 1 {
 			// The address may be a balancer.
 			acquire.wait = longPoll
 		}
-		request["wait_ms"], request["keep_ms"] = ms(acquire.wait), ms(placeTime)
+		request["wait_ms"] = ms(acquire.wait)
+		request["keep_ms"] = ms(keepPositionTime)
 	}
-	err := c.do(ctx, acquire, &struct{ Token *uint64 }{&lock.Token})
+	answer := struct{ Token *uint64 }{&lock.Token}
+	err := c.do(ctx, acquire, &answer)
 	if err != nil && ctx.Err() != nil {
 		// A grant may have crossed the end of the wait.
-		go func() {
-			if ctx := context.WithoutCancel(ctx); c.findGrant(ctx, lock) {
-				_ = c.Do(ctx, "lock/release", lock.grant(), nil)
-			}
-		}()
-	} else if *mayBeGranted && isHeld(err) && c.findGrant(ctx, lock) {
-		// The node that failed takes this grant back when it returns, so it is not safe to use.
-		c.unreleased.add(&Lock{Name: lock.Name, holder: lock.holder, Token: lock.Token})
-		lock.Token = 0
-		if err := c.releaseEarlier(ctx, lock.Name); err != nil {
-			return err
-		}
-		return c.acquire(ctx, lock, o)
+		go c.releaseIfGranted(context.WithoutCancel(ctx), lock)
+		return err
 	}
-	return err
+
+	// The lock may be held by an earlier try of this call, whose answer was lost.
+	mayHoldIt := *mayBeGranted && isHeld(err)
+	if !mayHoldIt || !c.findGrant(ctx, lock) {
+		return err
+	}
+	// The node that failed takes this grant back when it returns, so it is not safe to use.
+	c.unreleased.add(&Lock{Name: lock.Name, holder: lock.holder, Token: lock.Token})
+	lock.Token = 0
+	if err := c.releaseEarlier(ctx, lock.Name); err != nil {
+		return err
+	}
+	return c.acquire(ctx, lock, o)
 }
 
-// findGrant sets the token of a grant whose answer was lost. Without lock:look, that grant has to expire.
+func (c *Client) releaseIfGranted(ctx context.Context, lock *Lock) {
+	if c.findGrant(ctx, lock) {
+		_ = c.Do(ctx, "lock/release", lock.grant(), nil)
+	}
+}
+
+// findGrant sets the token of a grant whose answer was lost. Without the permission lock:look, that grant has
+// to expire.
 func (c *Client) findGrant(ctx context.Context, lock *Lock) bool {
 	holders, _ := c.Holders(ctx, lock.Name)
 	for _, holder := range holders {
@@ -138,7 +163,7 @@ func (c *Client) findGrant(ctx context.Context, lock *Lock) bool {
 func isHeld(err error) bool { return errors.Is(err, ErrLockHeld) || errors.Is(err, Code("Deadlock")) }
 
 // Context ends before the cluster can give the lock to somebody else, with [ErrLost] as its cause, or at the release.
-func (l *Lock) Context() context.Context { return leased{l.lease.ctx, l.lease} }
+func (l *Lock) Context() context.Context { return leaseContext{l.lease.ctx, l.lease} }
 
 // Release frees the lock, also if the context has ended. It returns [ErrLost] if the lock was lost before. After any
 // other error, the lock is free when its lease ends, or when this client next asks for it. A second call returns
@@ -151,22 +176,30 @@ func (l *Lock) Release(ctx context.Context) error {
 func (l *Lock) release(ctx context.Context) error {
 	lost := l.lease.check()
 	l.lease.end(nil)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(l.lease.length, l.lease.client.config.Timeout))
+	client := l.lease.client
+	// The lease ends by itself, so a cluster that does not answer must not hold up the caller for longer.
+	limit := min(l.lease.length, client.config.Timeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 	defer cancel()
 	var answer struct {
 		WasHeld bool `json:"was_held"`
 	}
-	release := call{route: "lock/release", request: l.grant(), patience: l.lease.renewal.patience}
+	release := call{route: "lock/release", request: l.grant(), overlapAfter: l.lease.renewal.overlapAfter}
 	mayBeFreed := release.noteUnknown()
-	err := l.lease.client.do(ctx, release, &answer)
+	err := client.do(ctx, release, &answer)
 	if isUnanswered(err) {
-		l.lease.client.unreleased.add(l)
+		client.unreleased.add(l)
 	}
-	wasGone := err == nil && !answer.WasHeld || errors.Is(err, Code("LockHeldByOther")) || errors.Is(err, ErrStaleToken)
-	switch {
-	case lost != nil || !wasGone:
-		return cmp.Or(lost, err)
-	case *mayBeFreed:
+	if lost != nil {
+		return lost
+	}
+	wasFree := err == nil && !answer.WasHeld
+	wasTaken := errors.Is(err, Code("LockHeldByOther")) || errors.Is(err, ErrStaleToken)
+	if !wasFree && !wasTaken {
+		return err
+	}
+	if *mayBeFreed {
+		// The grant was gone, but an earlier try of this release explains that.
 		return nil
 	}
 	return fmt.Errorf("%w: the grant of %q had ended before its release", ErrLost, l.Name)
@@ -197,8 +230,9 @@ func (l *Lock) run(ctx context.Context, fn func(context.Context, *Lock) error) (
 	}()
 	held, cancel := context.WithCancelCause(l.lease.ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(ctx, func() { cancel(context.Cause(ctx)) })()
-	return fn(leased{held, l.lease}, l)
+	stopWatchingCaller := context.AfterFunc(ctx, func() { cancel(context.Cause(ctx)) })
+	defer stopWatchingCaller()
+	return fn(leaseContext{held, l.lease}, l)
 }
 
 // Lead takes part in an election, and runs a function for each term as the leader, as [Client.WithLock] does. After a
@@ -209,7 +243,9 @@ func (c *Client) Lead(ctx context.Context, name string, opts *LockOpts, fn func(
 		if err != nil {
 			return err
 		}
-		if err := lock.run(ctx, fn); !errors.Is(context.Cause(lock.lease.ctx), ErrLost) {
+		err = lock.run(ctx, fn)
+		wasTermLost := errors.Is(context.Cause(lock.lease.ctx), ErrLost)
+		if !wasTermLost {
 			return err
 		}
 	}
@@ -231,7 +267,14 @@ func (c *Client) Holders(ctx context.Context, name string) ([]Holder, error) {
 // processName tells an operator who holds a lock or a job.
 func processName() string {
 	host, _ := os.Hostname()
-	return fmt.Sprintf("%s-%d", cut(host, 50), os.Getpid())
+	return fmt.Sprintf("%s-%d", truncate(host, 50), os.Getpid())
 }
 
-func orZero[T any](opts *T) T { return *cmp.Or(opts, new(T)) }
+// orZero reads a pointer, for which nil stands for the zero value.
+func orZero[T any](pointer *T) T {
+	if pointer == nil {
+		var zero T
+		return zero
+	}
+	return *pointer
+}

@@ -64,7 +64,7 @@ func TestAWaitForALockEndsWithTheLossOfAnOuterOne(t *testing.T) {
 	b.is(next(b, ended), ErrLost)
 }
 
-func TestAWaiterAsksForItsPlaceAgainAndOutlastsACut(t *testing.T) {
+func TestAWaiterAsksForItsPositionAgainAndOutlastsACut(t *testing.T) {
 	b := setUp(t)
 	names := make(chan string, 2)
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
@@ -110,7 +110,7 @@ func TestKindsOfLocks(t *testing.T) {
 	b.is(errorOf(b.Lock(short, b.name+"read", nil)), context.DeadlineExceeded)
 }
 
-func TestAFillThatFailsPassesItsRightOn(t *testing.T) {
+func TestAFillThatFailsPassesItsFillLeaseOn(t *testing.T) {
 	b := setUp(t)
 	opts, down := &FillOpts{Lease: 5 * time.Minute}, errors.New("down")
 	b.is(errorOf(b.Cache.GetOrFill(b.ctx, b.name, opts, func(context.Context) ([]byte, error) { return nil, down })), down)

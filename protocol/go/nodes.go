@@ -3,6 +3,7 @@ package trine
 import (
 	"context"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -82,20 +83,26 @@ func (c *Client) findRunning(ctx context.Context, first *node) *node {
 	defer cancel()
 	// A probe that fails sends nil.
 	answered := make(chan *node, len(c.nodes))
-	for n, asked, failed := first, 0, 0; failed < len(c.nodes); n = n.next {
+	asked := 0
+	failed := 0
+	for n := first; failed < len(c.nodes); n = n.next {
+		// This stays nil, and never fires, once all nodes are asked.
 		var askNext <-chan time.Time
 		if asked < len(c.nodes) {
-			if asked++; n.isFresh() {
+			if n.isFresh() {
 				return n
 			}
+			asked++
 			askNext = time.After(min(headStart, limit/time.Duration(len(c.nodes))))
-			go func(p *probe) {
-				if <-p.done; p.isAnswered.Load() {
+			p := c.probe(n)
+			go func() {
+				<-p.done
+				if p.isAnswered.Load() {
 					answered <- n
 				} else {
 					answered <- nil
 				}
-			}(c.probe(n))
+			}()
 		}
 		select {
 		case running := <-answered:
@@ -131,24 +138,31 @@ func (c *Client) untilSilent(ctx context.Context, n *node) (context.Context, con
 
 // watch runs while a node has requests.
 func (c *Client) watch(n *node) {
+	lastHeard := n.heard.Load()
+	quietTicks := 0
+	// others has the probes of the other nodes during this silence.
 	var others []*probe
-	for heard, quiet := n.heard.Load(), 1; ; quiet++ {
+	for {
 		time.Sleep(watchTick)
-		if last := n.heard.Load(); last != heard {
-			heard, quiet, others = last, 0, nil
+		if heard := n.heard.Load(); heard == lastHeard {
+			quietTicks++
+		} else {
+			lastHeard = heard
+			quietTicks = 0
+			others = nil
 		}
-		isSilent := quiet >= silentTicks
-		for _, other := range others {
-			isSilent = isSilent || other.isAnswered.Load()
-		}
+		hasOtherAnswered := slices.ContainsFunc(others, func(p *probe) bool { return p.isAnswered.Load() })
+		isSilent := quietTicks >= silentTicks || hasOtherAnswered
 		if n.endWatch(isSilent) {
 			return
 		}
-		if quiet > 0 && quiet%probeTicks == 0 {
+		if quietTicks > 0 && quietTicks%probeTicks == 0 {
 			c.probe(n)
 		}
-		for other := n.next; quiet == compareTicks && other != n; other = other.next {
-			others = append(others, c.probe(other))
+		if quietTicks == compareTicks {
+			for other := n.next; other != n; other = other.next {
+				others = append(others, c.probe(other))
+			}
 		}
 	}
 }

@@ -43,7 +43,8 @@ func (b BackOff) fields() fields {
 	if b.Max != 0 {
 		// The jitter keeps jobs that have failed together from coming back together.
 		return fields{"exponential": fields{"first_ms": ms(b.First), "max_ms": ms(b.Max), "jitter_percent": 20}}
-	} else if b.First != 0 {
+	}
+	if b.First != 0 {
 		return fields{"fixed_ms": ms(b.First)}
 	}
 	return nil
@@ -62,7 +63,7 @@ type SendOpts struct {
 	Key string
 	// Tenant is whose share the job counts for in a fair queue.
 	Tenant string
-	// Unique is a key that only one unfinished job has. With Replace, this job takes the place of one that waits.
+	// Unique is a key that only one unfinished job has. With Replace, this job replaces one that waits.
 	// With Again, this job runs after one that has begun, and is not dropped.
 	Unique         string
 	Replace, Again bool
@@ -94,9 +95,16 @@ func (t Task[A, R]) message(args A, o SendOpts) (fields, error) {
 		return nil, err
 	}
 	message := fields{"body": body}.with(fields{
-		"delay_ms": ms(max(o.Delay, 0)), "at_ms": unixMs(o.At), "ttl_ms": ms(o.TTL),
-		"priority": o.Priority, "key": o.Key, "tenant": o.Tenant, "dedup_id": o.DedupID, "headers": o.Headers,
-		"max_deliveries": cmp.Or(o.MaxAttempts, t.MaxAttempts), "back_off": cmp.Or(o.BackOff, t.BackOff).fields(),
+		"delay_ms":       ms(max(o.Delay, 0)),
+		"at_ms":          unixMs(o.At),
+		"ttl_ms":         ms(o.TTL),
+		"priority":       o.Priority,
+		"key":            o.Key,
+		"tenant":         o.Tenant,
+		"dedup_id":       o.DedupID,
+		"headers":        o.Headers,
+		"max_deliveries": cmp.Or(o.MaxAttempts, t.MaxAttempts),
+		"back_off":       cmp.Or(o.BackOff, t.BackOff).fields(),
 	})
 	return message, message.check()
 }
@@ -116,23 +124,39 @@ func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts)
 	} else if o.Replace || o.Again {
 		return Sent{}, invalid("Replace and Again need a unique key: set Unique")
 	}
-	request.under(o.If).with(fields{"queue": t.queue(), "keep_ms": ms(t.Keep), "dedup_id": cmp.Or(o.DedupID, rand.Text())})
+	request = request.under(o.If).with(fields{
+		"queue":   t.queue(),
+		"keep_ms": ms(t.Keep),
+		// With an id, a repeated request cannot double the job.
+		"dedup_id": cmp.Or(o.DedupID, rand.Text()),
+	})
 	sent := Sent{JobRef: JobRef{Queue: t.queue()}}
 	err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
-	if errors.Is(err, Code("NotColocated")) && o.Key == "" && o.DedupID == "" && o.Unique == "" {
-		// The random id has chosen a partition. Only the first one is sure to be in the group of the guard, or that of
-		// a guarding job. A queue without partitions is in the same group as its "#0", which is refused too.
-		partition := 0
-		if job, ok := o.If.(Ref); ok && job.ref().Queue == t.queue() {
-			partition = orZero(job.ref().Partition)
-		}
-		request["queue"], sent.Partition = fmt.Sprintf("%s#%d", t.queue(), partition), &partition
+
+	isPartitionRandom := o.Key == "" && o.DedupID == "" && o.Unique == ""
+	if errors.Is(err, Code("NotColocated")) && isPartitionRandom {
+		partition := t.partitionWith(o.If)
+		request["queue"] = fmt.Sprintf("%s#%d", t.queue(), partition)
+		sent.Partition = &partition
 		// With keep_ms, a partition may refuse the id of another one. The worker stores the result anyway, as for a batch.
 		delete(request, "keep_ms")
 		err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
 	}
-	sent.Duplicate = sent.Duplicate && (o.DedupID != "" || o.Unique != "")
+	if o.DedupID == "" && o.Unique == "" {
+		// The job can be a duplicate only of a try whose answer was lost.
+		sent.Duplicate = false
+	}
 	return sent, err
+}
+
+// partitionWith returns the partition that is sure to be in the group of a guard: that of a guarding job of the same
+// queue, or else the first. A queue without partitions is in the same group as its "#0", which is refused too.
+func (t Task[A, R]) partitionWith(guard Guard) int {
+	job, isJob := guard.(Ref)
+	if isJob && job.ref().Queue == t.queue() {
+		return orZero(job.ref().Partition)
+	}
+	return 0
 }
 
 // SendMany sends a job for each of the arguments, in batches unless the jobs are unique. Nothing is sent if an
@@ -140,57 +164,77 @@ func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts)
 // [SendOpts.DedupID] gets each job's position as a suffix, so that a repeated call stores only the missing jobs.
 func (t Task[A, R]) SendMany(ctx context.Context, c *Client, args []A, opts *SendOpts) ([]Sent, error) {
 	o := orZero(opts)
-	prefix, messages := cmp.Or(o.DedupID, rand.Text()), make([]fields, len(args))
+	prefix := cmp.Or(o.DedupID, rand.Text())
+	messages := make([]fields, len(args))
 	for i := range args {
-		var err error
-		if messages[i], err = t.message(args[i], o); err != nil {
+		message, err := t.message(args[i], o)
+		if err != nil {
 			return nil, err
 		}
-		messages[i]["dedup_id"] = fmt.Sprintf("%s:%d", prefix, i)
+		message["dedup_id"] = fmt.Sprintf("%s:%d", prefix, i)
+		messages[i] = message
 	}
 	sent := make([]Sent, len(args))
-	for from, count := 0, 1; from < len(args); from += count {
-		var err error
-		if t.Unique != nil || o.Unique != "" || o.Replace || o.Again || o.If != nil {
-			one := o
+
+	// A batch has no unique keys and no guard.
+	needsSingleSends := t.Unique != nil || o.Unique != "" || o.Replace || o.Again || o.If != nil
+	if needsSingleSends {
+		for i := range args {
+			own := o
 			if o.DedupID != "" {
-				one.DedupID = messages[from]["dedup_id"].(string)
+				own.DedupID = messages[i]["dedup_id"].(string)
 			}
-			sent[from], err = t.Send(ctx, c, args[from], &one)
-		} else {
-			count = batchSize(messages[from:], o.Headers)
-			err = t.sendBatch(ctx, c, messages[from:from+count], o, sent[from:])
+			var err error
+			sent[i], err = t.Send(ctx, c, args[i], &own)
+			if err != nil {
+				return sent, err
+			}
 		}
-		if err != nil {
+		return sent, nil
+	}
+
+	for start := 0; start < len(messages); {
+		end := start + batchSize(messages[start:], o.Headers)
+		if err := t.sendBatch(ctx, c, messages[start:end], o, sent[start:]); err != nil {
 			return sent, err
 		}
+		start = end
 	}
 	return sent, nil
 }
 
-func batchSize(messages []fields, headers map[string]string) (count int) {
+// batchSize returns how many of the first messages fit into a batch. The first one always counts, however large.
+func batchSize(messages []fields, headers map[string]string) int {
 	headerBytes := len(fmt.Sprint(headers))
-	for bytes := 0; count < min(len(messages), batchMax); count++ {
-		if bytes += len(messages[count]["body"].(data)) + headerBytes; bytes > batchBytesMax && count > 0 {
-			break
+	countMax := min(len(messages), batchMax)
+	bytes := 0
+	for i, message := range messages[:countMax] {
+		bytes += len(message["body"].(data)) + headerBytes
+		if bytes > batchBytesMax && i > 0 {
+			return i
 		}
 	}
-	return count
+	return countMax
 }
 
+// sendBatch fills in sent for the messages that are stored, and returns the first error.
 func (t Task[A, R]) sendBatch(ctx context.Context, c *Client, messages []fields, o SendOpts, sent []Sent) error {
 	var answer batchAnswer
-	err := c.do(ctx, call{route: "queue/send-batch", request: fields{"queue": t.queue(), "messages": messages}}, &answer)
+	batch := fields{"queue": t.queue(), "messages": messages}
+	err := c.do(ctx, call{route: "queue/send-batch", request: batch}, &answer)
 	for i, result := range answer.Results {
-		if result.Error != nil && err != nil {
-			continue
-		} else if result.Error != nil {
+		if result.Error != nil {
+			if err != nil {
+				// After an error, only the messages that the batch has stored are of interest.
+				continue
+			}
 			// A message fails alone if its partition has no leader. A send of its own goes on trying.
 			request := messages[i].with(fields{"queue": t.queue()})
 			err = c.do(ctx, call{route: "queue/send", request: request}, &result.Sent)
 		}
 		sent[i] = result.Sent
-		sent[i].Queue, sent[i].Duplicate = t.queue(), result.Sent.Duplicate && o.DedupID != ""
+		sent[i].Queue = t.queue()
+		sent[i].Duplicate = result.Sent.Duplicate && o.DedupID != ""
 	}
 	return err
 }
@@ -205,9 +249,11 @@ type batchAnswer struct {
 
 // Result waits for the end of a job, through any outage. The error is a [JobError] if the job has no result.
 func (t Task[A, R]) Result(ctx context.Context, c *Client, job Ref) (result R, err error) {
-	for ref := job.ref(); ; {
+	ref := job.ref()
+	for {
 		request := ref.fields().with(fields{"wait_ms": ms(longPoll)})
-		status, err := c.status(ctx, call{route: "queue/result", request: request, wait: longPoll, patient: true}, ref)
+		poll := call{route: "queue/result", request: request, wait: longPoll, retryForever: true}
+		status, err := c.status(ctx, poll, ref)
 		switch {
 		case err != nil:
 			return result, err
@@ -246,8 +292,14 @@ func (t Task[A, R]) Schedule(ctx context.Context, c *Client, name string, args A
 	}
 	// A put moves the schedule of the same name and source out of any other queue.
 	request := fields{"schedule": name, "source": t.Name, "queue": t.queue(), "message": message}.with(fields{
-		"cron": o.Cron, "zone": o.Zone, "every_ms": ms(o.Every), "skip_if_unfinished": o.SkipIfUnfinished, "keep_ms": ms(t.Keep),
-		"start_ms": unixMs(o.Start), "end_ms": unixMs(o.End), "jitter_ms": ms(o.Jitter),
+		"cron":               o.Cron,
+		"zone":               o.Zone,
+		"every_ms":           ms(o.Every),
+		"skip_if_unfinished": o.SkipIfUnfinished,
+		"keep_ms":            ms(t.Keep),
+		"start_ms":           unixMs(o.Start),
+		"end_ms":             unixMs(o.End),
+		"jitter_ms":          ms(o.Jitter),
 	})
 	return c.do(ctx, call{route: "schedule/put", request: request}, nil)
 }

@@ -41,18 +41,20 @@ type reply struct {
 // try sends the request to one node.
 func (f *flight) try(callCtx context.Context, n *node) reply {
 	// A fixed limit has a fixed number of probes, so a balancer that takes turns could give each try to the same node.
-	ctx, cancel := context.WithTimeout(callCtx, f.wait+answerTime-time.Second+rand.N(2*time.Second))
+	jitter := rand.N(2*time.Second) - time.Second
+	ctx, cancel := context.WithTimeout(callCtx, f.wait+answerTime+jitter)
 	defer cancel()
 	ctx, unwatch := f.client.untilSilent(ctx, n)
 	defer unwatch()
 
 	// Go asks for a second connection only if it has written nothing to the first.
 	var isConnected atomic.Bool
-	asked := now()
-	status, text, err := f.client.exchange(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+	traced := httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		GetConn: func(string) { isConnected.Store(false) },
 		GotConn: func(httptrace.GotConnInfo) { isConnected.Store(true) },
-	}), n, http.MethodPost, "/v1/"+f.route, f.header, f.body)
+	})
+	asked := now()
+	status, text, err := f.client.exchange(traced, n, http.MethodPost, "/v1/"+f.route, f.header, f.body)
 	if err == nil {
 		return reply{node: n, asked: asked, status: status, text: text}
 	}
@@ -73,28 +75,56 @@ func (r reply) read(route string, answer any) *Error {
 	if r.broken != nil {
 		return r.broken
 	}
-	var problem Error
 	if r.status == http.StatusOK {
-		member := routes[route].member
-		hasMember := member == "" || bytes.Contains(r.text, []byte(`"`+member+`"`))
-		if hasMember && (answer == nil && json.Valid(r.text) || newDecoder(r.text).Decode(answer) == nil) {
+		if r.decodeAnswer(route, answer) {
 			return nil
 		}
-	} else if json.Unmarshal(r.text, &problem) == nil && problem.Code != "" && problem.Outcome != "" {
-		if problem.Outcome != Refused && problem.Outcome != NotDone {
-			problem.Outcome = Unknown
-		}
-		return &problem
+	} else if failure := r.decodeFailure(); failure != nil {
+		return failure
 	}
+	return r.foreignError(route)
+}
+
+// decodeAnswer tells whether the text is a node's answer. The answer may be nil.
+func (r reply) decodeAnswer(route string, answer any) bool {
+	member := routes[route].member
+	if member != "" && !bytes.Contains(r.text, []byte(`"`+member+`"`)) {
+		return false
+	}
+	if answer == nil && json.Valid(r.text) {
+		return true
+	}
+	return newDecoder(r.text).Decode(answer) == nil
+}
+
+// decodeFailure returns nil unless the text is a node's error.
+func (r reply) decodeFailure() *Error {
+	var failure Error
+	if err := json.Unmarshal(r.text, &failure); err != nil || failure.Code == "" || failure.Outcome == "" {
+		return nil
+	}
+	// A newer node may have outcomes that this client does not know.
+	if failure.Outcome != Refused && failure.Outcome != NotDone {
+		failure.Outcome = Unknown
+	}
+	return &failure
+}
+
+// foreignError returns the error for the answer of a proxy or another program.
+func (r reply) foreignError(route string) *Error {
 	detail := fmt.Sprintf("%s/v1/%s answers with %d and %.200q, which is not the answer of a node", r.node.url, route, r.status, r.text)
 	_, isOwnRoute := routes[route]
+	isNoSuchPath := string(bytes.TrimSpace(r.text)) == noSuchPath
+	mayBeWrongPath := !isOwnRoute || strings.HasSuffix(r.node.url, "/v1")
+	// A proxy may answer with these after it has passed the request on. With any other 3xx or 4xx, it has not.
+	isInterrupted := r.status == http.StatusRequestTimeout || r.status == statusClientClosed
 	switch {
-	case string(bytes.TrimSpace(r.text)) == noSuchPath && (!isOwnRoute || strings.HasSuffix(r.node.url, "/v1")):
+	case isNoSuchPath && mayBeWrongPath:
 		detail = fmt.Sprintf("%s/v1/%s does not exist; check the route, and give the address without /v1", r.node.url, route)
 		return &Error{Code: ErrUnreachable, Outcome: Refused, Detail: detail}
 	case r.status == http.StatusRequestEntityTooLarge:
 		return &Error{Code: ErrTooLarge, Outcome: Refused, Detail: detail + "; raise the proxy's limit on request bodies"}
-	case r.status >= 300 && r.status < 500 && r.status != http.StatusRequestTimeout && r.status != statusClientClosed:
+	case r.status >= 300 && r.status < 500 && !isInterrupted:
 		return &Error{Code: ErrUnreachable, Outcome: NotDone, Detail: detail + "; check the address"}
 	}
 	return &Error{Code: ErrUnreachable, Outcome: Unknown, Detail: detail}
@@ -128,7 +158,10 @@ func (c *Client) exchange(ctx context.Context, n *node, method, path string, hea
 
 // isTLSFault tells whether one side has refused the other's TLS.
 func isTLSFault(err error) bool {
-	var alert *net.OpError
-	return errors.As(err, new(*tls.CertificateVerificationError)) || errors.As(err, new(tls.RecordHeaderError)) ||
-		errors.Is(err, http.ErrSchemeMismatch) || errors.As(err, &alert) && alert.Op == "remote error"
+	isUntrusted := errors.As(err, new(*tls.CertificateVerificationError))
+	isNotTLS := errors.As(err, new(tls.RecordHeaderError)) || errors.Is(err, http.ErrSchemeMismatch)
+	// This is how crypto/tls reports an alert of the other side.
+	var opErr *net.OpError
+	isAlert := errors.As(err, &opErr) && opErr.Op == "remote error"
+	return isUntrusted || isNotTLS || isAlert
 }

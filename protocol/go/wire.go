@@ -68,7 +68,9 @@ func newDecoder(text []byte) *json.Decoder {
 type data []byte
 
 func (d data) MarshalJSON() ([]byte, error) {
-	return append(base64.StdEncoding.AppendEncode([]byte(`{"base64":"`), d), `"}`...), nil
+	text := []byte(`{"base64":"`)
+	text = base64.StdEncoding.AppendEncode(text, d)
+	return append(text, `"}`...), nil
 }
 
 func (d *data) UnmarshalJSON(text []byte) error {
@@ -77,7 +79,9 @@ func (d *data) UnmarshalJSON(text []byte) error {
 		Base64 []byte
 	}
 	err := json.Unmarshal(text, &forms)
-	*d = append(append(data{}, forms.Text...), forms.Base64...)
+	// A node gives one of the two forms. An empty value is not nil, which would mean no value.
+	*d = append(data{}, forms.Text...)
+	*d = append(*d, forms.Base64...)
 	return err
 }
 
@@ -94,7 +98,8 @@ func decode[T any](text []byte, what string) (value T, err error) {
 
 // ms rounds away from 0, which mostly means "none". The node refuses a negative time.
 func ms(d time.Duration) int64 {
-	return d.Milliseconds() + int64(cmp.Compare(d%time.Millisecond, 0))
+	remainderSign := cmp.Compare(d%time.Millisecond, 0)
+	return d.Milliseconds() + int64(remainderSign)
 }
 
 // unixMs is 0 only for the zero time.

@@ -32,19 +32,20 @@ type Worker struct {
 	client   *Client
 	config   WorkerConfig
 	handlers map[string]handler
-	// mistake is the first wrong call of Handle, which Run reports.
-	mistake error
+	// handleErr is the error of the first wrong call of Handle, which Run reports.
+	handleErr error
 }
 
 // A handler is a task without its types.
 type handler struct {
-	queue         string
-	maxAttempts   int
-	backOff       BackOff
-	timeout, keep time.Duration
-	// place is where the function stands, since most errors have no stack.
-	place string
-	run   func(context.Context, *JobInfo, envelope) (any, error)
+	queue       string
+	maxAttempts int
+	backOff     BackOff
+	timeout     time.Duration
+	keep        time.Duration
+	// location is the function's source location. It stands in for a stack trace, which most errors lack.
+	location string
+	run      func(context.Context, *JobInfo, envelope) (any, error)
 }
 
 // NewWorker returns a worker without tasks.
@@ -58,34 +59,66 @@ func NewWorker(client *Client, config WorkerConfig) *Worker {
 // context ends, which [context.Cause] explains: [ErrLost], [ErrTimeout], [ErrStopping] or [ErrSuspended].
 // The job is then not done, even without an error.
 func (t Task[A, R]) Handle(w *Worker, fn func(context.Context, *Job[A]) (R, error)) {
-	if _, taken := w.handlers[t.Name]; taken || t.Name == "" {
-		w.mistake = cmp.Or(w.mistake, invalid("task %q: each handler needs a Name of its own", t.Name))
-	}
-	if b := t.BackOff; t.MaxAttempts < 0 || min(t.Timeout, t.Keep, b.First, b.Max) < 0 || b.Max != 0 && (b.First == 0 || b.First > b.Max) {
-		w.mistake = cmp.Or(w.mistake, invalid("task %q: no setting may be negative, and BackOff.Max needs a First below it", t.Name))
+	if w.handleErr == nil {
+		w.handleErr = t.checkFor(w)
 	}
 	run := func(ctx context.Context, job *JobInfo, body envelope) (any, error) {
 		args, err := unpack[A](body)
 		if err != nil {
 			return nil, err
 		}
-		result, err := fn(ctx, &Job[A]{job, args})
-		if _, isNone := any(result).(struct{}); isNone {
+		result, err := fn(ctx, &Job[A]{JobInfo: job, Args: args})
+		if _, hasNoResult := any(result).(struct{}); hasNoResult {
 			return nil, err
 		}
+		// Through a pointer, encoding/json also finds a MarshalJSON that has a pointer receiver.
 		return &result, err
 	}
-	frame, _ := runtime.CallersFrames([]uintptr{reflect.ValueOf(fn).Pointer() + 1}).Next()
-	place := fmt.Sprintf("%s\n\t%s:%d", frame.Function, frame.File, frame.Line)
-	w.handlers[t.Name] = handler{t.queue(), t.MaxAttempts, t.BackOff, t.Timeout, t.Keep, place, run}
+	w.handlers[t.Name] = handler{
+		queue:       t.queue(),
+		maxAttempts: t.MaxAttempts,
+		backOff:     t.BackOff,
+		timeout:     t.Timeout,
+		keep:        t.Keep,
+		location:    sourceLocation(fn),
+		run:         run,
+	}
 }
 
-// A shift is one call of Run. Its contexts end one after the other.
-type shift struct {
+// checkFor returns an error if the task cannot be added to the worker.
+func (t Task[A, R]) checkFor(w *Worker) error {
+	_, isTaken := w.handlers[t.Name]
+	if isTaken || t.Name == "" {
+		return invalid("task %q: each handler needs a Name of its own", t.Name)
+	}
+	backOff := t.BackOff
+	hasNegative := t.MaxAttempts < 0 || min(t.Timeout, t.Keep, backOff.First, backOff.Max) < 0
+	hasBadRange := backOff.Max != 0 && (backOff.First == 0 || backOff.First > backOff.Max)
+	if hasNegative || hasBadRange {
+		return invalid("task %q: no setting may be negative, and BackOff.Max needs a First below it", t.Name)
+	}
+	return nil
+}
+
+// sourceLocation returns the name, file and line of a function, in the form of a stack trace.
+func sourceLocation(fn any) string {
+	// CallersFrames takes return addresses, and looks at the instruction before each.
+	entry := reflect.ValueOf(fn).Pointer()
+	frame, _ := runtime.CallersFrames([]uintptr{entry + 1}).Next()
+	return fmt.Sprintf("%s\n\t%s:%d", frame.Function, frame.File, frame.Line)
+}
+
+// A workerRun is the state of one call of Run. Its three contexts end one after the other.
+type workerRun struct {
 	*Worker
-	// taking ends when the worker stops, working after the grace period, and reporting when Run returns.
-	taking, working, reporting context.Context
-	stop                       context.CancelCauseFunc
+	// taking ends when the worker stops. It takes no job after that.
+	taking context.Context
+	// working ends after the grace period, and interrupts the handlers.
+	working context.Context
+	// reporting ends when Run returns, and ends all requests and leases.
+	reporting context.Context
+	// stop ends taking. Run returns the cause, unless its own context has ended.
+	stop context.CancelCauseFunc
 	// busy counts the loops that take jobs, and the jobs that are not reported yet.
 	busy sync.WaitGroup
 	// idle closes when the worker has stopped and nothing is busy.
@@ -96,59 +129,75 @@ type shift struct {
 // contexts end, and they go back to their queues without using an attempt.
 //
 // Run outlasts any outage. It returns an error if the cluster refuses the worker, if handlers that never return fill
-// the places of a queue, or if a job could not be reported in the drain.
+// the slots of a queue, or if a job could not be reported in the drain.
 func (w *Worker) Run(ctx context.Context) error {
 	queues, err := w.queues()
 	if err != nil {
 		return err
 	}
-	s := &shift{Worker: w, idle: make(chan struct{})}
-	var interrupt, abandon context.CancelCauseFunc
-	s.taking, s.stop = context.WithCancelCause(ctx)
-	s.working, interrupt = context.WithCancelCause(context.WithoutCancel(ctx))
-	s.reporting, abandon = context.WithCancelCause(context.WithoutCancel(ctx))
-	defer interrupt(ErrStopping)
-	defer abandon(ErrStopping)
-	for queue, places := range queues {
-		s.open(queue, places)
+	run := &workerRun{Worker: w, idle: make(chan struct{})}
+	run.taking, run.stop = context.WithCancelCause(ctx)
+	// Handlers and reports outlive ctx during the drain, but keep its values.
+	var interruptHandlers, abandonReports context.CancelCauseFunc
+	run.working, interruptHandlers = context.WithCancelCause(context.WithoutCancel(ctx))
+	run.reporting, abandonReports = context.WithCancelCause(context.WithoutCancel(ctx))
+	defer interruptHandlers(ErrStopping)
+	defer abandonReports(ErrStopping)
+
+	for queue, slots := range queues {
+		run.startIntake(queue, slots)
 	}
-	<-s.taking.Done()
+	<-run.taking.Done()
+	var stopErr error
 	if ctx.Err() == nil {
-		err = context.Cause(s.taking)
+		// The worker has stopped by itself.
+		stopErr = context.Cause(run.taking)
 	}
+
 	grace := cmp.Or(w.config.Grace, 30*time.Second)
-	defer time.AfterFunc(grace, func() { interrupt(ErrStopping) }).Stop()
+	graceTimer := time.AfterFunc(grace, func() { interruptHandlers(ErrStopping) })
+	defer graceTimer.Stop()
+	// After the grace period, handlers get stopTime to return, and their reports get it again.
+	drainErr := run.awaitIdle(grace + 2*stopTime)
+	return cmp.Or(stopErr, drainErr)
+}
+
+// awaitIdle waits until all jobs are reported, and fails if that takes longer than the limit.
+func (r *workerRun) awaitIdle(limit time.Duration) error {
 	go func() {
-		s.busy.Wait()
-		close(s.idle)
+		r.busy.Wait()
+		close(r.idle)
 	}()
 	select {
-	case <-s.idle:
-		return err
-	case <-time.After(grace + 2*stopTime):
-		return cmp.Or(err, fmt.Errorf("%w, and leaves jobs that it could not report", ErrStopping))
+	case <-r.idle:
+		return nil
+	case <-time.After(limit):
+		return fmt.Errorf("%w, and leaves jobs that it could not report", ErrStopping)
 	}
 }
 
 // queues checks the settings, and returns the concurrency of each queue.
 func (w *Worker) queues() (map[string]int, error) {
-	c := w.config
-	if c.Concurrency < 0 || c.Grace < 0 || c.Visibility != 0 && c.Visibility < leaseMin {
+	config := w.config
+	isVisibilityTooShort := config.Visibility != 0 && config.Visibility < leaseMin
+	if config.Concurrency < 0 || config.Grace < 0 || isVisibilityTooShort {
 		return nil, invalid("Concurrency and Grace may not be negative, nor Visibility below %v; give 0 for the default", leaseMin)
-	} else if len(w.handlers) == 0 {
+	}
+	if len(w.handlers) == 0 {
 		return nil, invalid("the worker has no task: call Handle before Run")
 	}
-	queues, usual := map[string]int{}, cmp.Or(c.Concurrency, 100)
-	for queue, places := range c.Queues {
-		if places < 0 {
-			return nil, invalid("the concurrency of queue %q is %d; give a positive number, or 0 for the default", queue, places)
+	defaultSlots := cmp.Or(config.Concurrency, 100)
+	queues := map[string]int{}
+	for queue, slots := range config.Queues {
+		if slots < 0 {
+			return nil, invalid("the concurrency of queue %q is %d; give a positive number, or 0 for the default", queue, slots)
 		}
-		queues[queue] = cmp.Or(places, usual)
+		queues[queue] = cmp.Or(slots, defaultSlots)
 	}
 	if len(queues) == 0 {
 		for _, h := range w.handlers {
-			queues[h.queue] = usual
+			queues[h.queue] = defaultSlots
 		}
 	}
-	return queues, w.mistake
+	return queues, w.handleErr
 }

@@ -95,7 +95,7 @@ func TestAHandlerThatNeverReturnsIsFencedAndStopsAFullWorker(t *testing.T) {
 	ended := b.start(worker)
 	b.has(b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead).Reason, "has not returned")
 	b.equal(hasOutcome(errorOf(b.Cache.Put(b.ctx, b.name, nil, &WriteOpts{If: next(b, jobs)})), Refused), true)
-	b.has(next(b, ended).Error(), "all places")
+	b.has(next(b, ended).Error(), "all slots")
 }
 
 func TestProgressOutlastsASnoozeThatUsesNoAttempt(t *testing.T) {
@@ -141,7 +141,7 @@ func TestManyJobsRunOnceInBatchesAlthoughAnswersAreLost(t *testing.T) {
 	task.Handle(worker, func(context.Context, *Job[string]) (struct{}, error) {
 		defer running.Add(-1)
 		if runs.Add(1); running.Add(1) > 16 {
-			t.Error("more jobs run than there are places")
+			t.Error("more jobs run than there are slots")
 		}
 		return struct{}{}, nil
 	})

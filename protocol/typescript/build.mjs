@@ -9,7 +9,8 @@ import { fileURLToPath } from "node:url";
 
 const here = fileURLToPath(new URL(".", import.meta.url));
 const dist = resolve(process.argv[2] ?? join(here, "dist"));
-const [cjs, esm] = [join(dist, "cjs"), join(dist, "esm")];
+const cjs = join(dist, "cjs");
+const esm = join(dist, "esm");
 
 function compile(folder, type, flags) {
   rmSync(folder, { recursive: true, force: true });
@@ -22,8 +23,9 @@ function script(entry) {
   const modules = new Map();
   const add = (name) => {
     if (modules.has(name)) return;
-    modules.set(name, readFileSync(join(cjs, name), "utf8"));
-    for (const [, other] of modules.get(name).matchAll(/require\("(\.\/.+?)"\)/g)) add(other);
+    const code = readFileSync(join(cjs, name), "utf8");
+    modules.set(name, code);
+    for (const [, required] of code.matchAll(/require\("(\.\/.+?)"\)/g)) add(required);
   };
   add(entry);
   const table = [...modules].map(([name, code]) => `"${name}": (exports, require) => {\n${code}}`);

@@ -15,13 +15,18 @@ const ROUTES = {
 const WIDE = ["id", "token", "replaced", "replaced_by", "by", "sum"];
 
 export async function generate(url) {
-  const { paths, components } = await (await fetch(`${url}/openapi.json`)).json();
+  const response = await fetch(`${url}/openapi.json`);
+  const { paths, components } = await response.json();
   const named = new Map();
 
   function type(schema, field) {
     if (schema.$ref) {
       const name = schema.$ref.split("/").pop();
-      if (!named.has(name)) named.set(name, "").set(name, type(components.schemas[name]));
+      if (!named.has(name)) {
+        // The placeholder ends the recursion of a type that refers to itself.
+        named.set(name, "");
+        named.set(name, type(components.schemas[name]));
+      }
       return name;
     }
     if (schema.enum) return schema.enum.map((word) => JSON.stringify(word)).join(" | ");
@@ -38,7 +43,8 @@ export async function generate(url) {
   const routes = Object.entries(ROUTES).flatMap(([area, verbs]) => verbs.split(" ").map((verb) => `${area}/${verb}`));
   const rows = routes.map((route) => {
     const { requestBody, responses } = paths[`/v1/${route}`].post;
-    const [request, answer] = [requestBody, responses[200]].map(({ content }) => type(content["application/json"].schema));
+    const request = type(requestBody.content["application/json"].schema);
+    const answer = type(responses[200].content["application/json"].schema);
     return `  "${route}": { request: ${request}; answer: ${answer} };`;
   });
   const types = [...named.keys()].sort().map((name) => `export type ${name} = ${named.get(name)};`);

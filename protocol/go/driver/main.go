@@ -60,7 +60,7 @@ func main() {
 			log.Fatal(err)
 		}
 		go func() {
-			if value, err := obey(context.Background(), command); err != nil {
+			if value, err := execute(context.Background(), command); err != nil {
 				say(object{"n": command.N, "error": codeOf(err), "detail": err.Error()})
 			} else {
 				say(object{"n": command.N, "ok": value})
@@ -94,19 +94,21 @@ func task[A any](queue, name string) trine.Task[A, any] {
 	case "echo", "play":
 		t.Keep = time.Hour
 	case "brief":
-		t.MaxAttempts, t.BackOff = 2, trine.BackOff{First: millis(100)}
+		t.MaxAttempts = 2
+		t.BackOff = trine.BackOff{First: millis(100)}
 	}
 	return t
 }
 
-func obey(ctx context.Context, o order) (any, error) {
+func execute(ctx context.Context, o order) (any, error) {
 	o.Job.Queue = o.Queue
 	switch o.Do {
 	case "send":
 		if o.Traceparent != "" {
 			ctx = trine.WithTrace(ctx, map[string]string{"traceparent": o.Traceparent})
 		}
-		sent, err := task[any](o.Queue, o.Task).Send(ctx, client, o.Arg, &trine.SendOpts{Unique: o.Unique, Key: o.Key, Delay: millis(o.DelayMs)})
+		opts := trine.SendOpts{Unique: o.Unique, Key: o.Key, Delay: millis(o.DelayMs)}
+		sent, err := task[any](o.Queue, o.Task).Send(ctx, client, o.Arg, &opts)
 		job := object{"id": sent.ID, "duplicate": sent.Duplicate}
 		if sent.Partition != nil {
 			job["partition"] = sent.Partition
@@ -138,7 +140,7 @@ func obey(ctx context.Context, o order) (any, error) {
 	case "fill":
 		value, err := client.Cache.GetOrFill(ctx, o.Key, nil, func(ctx context.Context) ([]byte, error) {
 			say(object{"event": "filling"})
-			return o.Value, pass(ctx, o.Gate)
+			return o.Value, awaitGate(ctx, o.Gate)
 		})
 		return json.RawMessage(value), err
 	}
@@ -159,12 +161,13 @@ func hold(ctx context.Context, o order) (any, error) {
 	return strconv.FormatUint(lock.Token, 10), nil
 }
 
+// isOpen tells whether a scenario has made the file that lets the driver go on.
 func isOpen(gate string) bool {
 	_, err := os.Stat(gate)
 	return err == nil
 }
 
-func pass(ctx context.Context, gate string) error {
+func awaitGate(ctx context.Context, gate string) error {
 	for ctx.Err() == nil && !isOpen(gate) {
 		time.Sleep(millis(20))
 	}

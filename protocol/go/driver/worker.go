@@ -18,12 +18,12 @@ import (
 type script = [1]order
 
 func work(queue, concurrency, graceMs string) error {
-	places, err := strconv.Atoi(concurrency)
-	grace, err2 := strconv.Atoi(graceMs)
-	if err := errors.Join(err, err2); err != nil {
+	slots, slotsErr := strconv.Atoi(concurrency)
+	grace, graceErr := strconv.Atoi(graceMs)
+	if err := errors.Join(slotsErr, graceErr); err != nil {
 		return err
 	}
-	worker := trine.NewWorker(client, trine.WorkerConfig{Concurrency: places, Grace: millis(grace)})
+	worker := trine.NewWorker(client, trine.WorkerConfig{Concurrency: slots, Grace: millis(grace)})
 	task[any](queue, "empty").Handle(worker, func(context.Context, *trine.Job[any]) (any, error) { return nil, nil })
 	task[any](queue, "echo").Handle(worker, func(_ context.Context, job *trine.Job[any]) (any, error) { return job.Args, nil })
 	task[script](queue, "play").Handle(worker, play)
@@ -53,7 +53,8 @@ func (p player) say(event string, more object) {
 func (p player) perform(ctx context.Context, acts []order) (values []any, err error) {
 	values = make([]any, len(acts))
 	for i, act := range acts {
-		if values[i], err = p.act(ctx, act); err != nil {
+		values[i], err = p.act(ctx, act)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -65,7 +66,7 @@ func (p player) act(ctx context.Context, o order) (_ any, err error) {
 	case "pause":
 		time.Sleep(millis(o.Ms))
 	case "gate":
-		if err = pass(ctx, o.Gate); err != nil {
+		if err = awaitGate(ctx, o.Gate); err != nil {
 			p.say("stopped", nil)
 		}
 	case "block":
@@ -73,6 +74,7 @@ func (p player) act(ctx context.Context, o order) (_ any, err error) {
 		}
 	case "fail":
 		if o.Cut {
+			// Half a character makes the text invalid UTF-8.
 			o.Text += "😀"[:2]
 		}
 		if o.Until == 0 || p.Attempt < o.Until {
@@ -82,7 +84,8 @@ func (p player) act(ctx context.Context, o order) (_ any, err error) {
 		err = trine.Reject(errors.New(o.Text))
 	case "add":
 		var sum int64
-		if sum, err = client.Cache.Add(ctx, o.Key, 1, &trine.WriteOpts{If: p.Job}); err == nil {
+		sum, err = client.Cache.Add(ctx, o.Key, 1, &trine.WriteOpts{If: p.Job})
+		if err == nil {
 			p.say("added", object{"sum": sum})
 		}
 	case "send":

@@ -41,7 +41,10 @@ const COMMANDS = {
       const hold = (token, signal) =>
         new Promise((unlock) => {
           grants.set(lock, { token, unlock, ended });
-          signal.addEventListener("abort", () => unlock(say({ event: "lost", lock })));
+          signal.addEventListener("abort", () => {
+            say({ event: "lost", lock });
+            unlock();
+          });
           resolve(`${token}`);
         });
       const ended = trine.withLock(lock, hold, { lease: lease_ms });
@@ -92,8 +95,13 @@ const ACTS = {
   reject(_, { text }) {
     throw new UnrecoverableError(text);
   },
-  add: async (job, { key }, tell) => void tell("added", { sum: await trine.cache.add(key, 1, { ifDelivery: job }) }),
-  send: async (_, { queue, task, arg }) => void (await sender(queue, task).send(arg)),
+  async add(job, { key }, tell) {
+    const sum = await trine.cache.add(key, 1, { ifDelivery: job });
+    tell("added", { sum });
+  },
+  async send(_, { queue, task, arg }) {
+    await sender(queue, task).send(arg);
+  },
   step: (job, { name, acts }, tell) =>
     job.step(name, async (key) => {
       tell("step", { name, key });
@@ -108,7 +116,10 @@ const ACTS = {
 
 async function perform(job, acts, tell) {
   const values = [];
-  for (const act of acts) values.push((await ACTS[act.do](job, act, tell)) ?? null);
+  for (const act of acts) {
+    const value = await ACTS[act.do](job, act, tell);
+    values.push(value ?? null);
+  }
   return values;
 }
 

@@ -12,7 +12,7 @@ import type { Connection } from "./http.js";
 const TICK_MS = 200;
 /** The silence between two probes. */
 const PROBE_TICKS = 3;
-/** Now the other nodes are probed too. If one answers first, although it was asked a second later, the network is not to blame. */
+/** After so many ticks, the other nodes are probed too. If one answers first, although asked later, the network is not to blame. */
 const COMPARE_TICKS = 8;
 /** Ends the requests even if no other node answers, because a new connection may fare better. */
 const SILENT_TICKS = 30;
@@ -24,6 +24,11 @@ const HEAD_START_MS = 100;
 /** Below the 75 s after which a node closes a connection. */
 const IDLE_MS = 30_000;
 
+/** A proxy answers with 5xx for a node that is down. */
+function showsRunningNode(response: http.IncomingMessage): boolean {
+  return (response.statusCode ?? 0) < 500;
+}
+
 /** That of a node, or of a load balancer. */
 export class Address {
   /** `node` once a node has answered here, and until then `wrong` if another program has. */
@@ -34,7 +39,7 @@ export class Address {
   /** Ends each request that is outstanding. */
   readonly #outstanding = new Set<() => void>();
   #isWatched = false;
-  /** Any answer deletes this. */
+  /** Any answer deletes this. `isAlone` means that another node has answered meanwhile. */
   #silence?: { ticks: number; isAlone: boolean };
   #heard?: Moment;
   #used = moment();
@@ -47,11 +52,13 @@ export class Address {
   ) {
     this.#module = url.startsWith("https:") ? https : http;
     this.#agent = new this.#module.Agent({ keepAlive: true, timeout: IDLE_MS, ...tls });
-    this.#headers = { "content-type": "application/json", ...(token && { authorization: `Bearer ${token}` }) };
+    this.#headers = { "content-type": "application/json" };
+    if (token) this.#headers.authorization = `Bearer ${token}`;
   }
 
   get next(): Address {
-    return this.all[(this.all.indexOf(this) + 1) % this.all.length] as Address;
+    const index = (this.all.indexOf(this) + 1) % this.all.length;
+    return this.all[index] as Address;
   }
 
   get isFresh(): boolean {
@@ -62,11 +69,12 @@ export class Address {
     // The agent's own timeout is a timer, which does not run while the process is blocked or frozen.
     if (left(after(this.#used, IDLE_MS)) <= 0) this.closeIdle();
     this.#used = moment();
-    return this.#module.request(this.url + path, { method, headers: this.#headers, agent: this.#agent }).on("response", (response) => {
-      // A proxy answers with 5xx for a node that is down.
-      this.#heard = (response.statusCode ?? 0) < 500 ? moment() : undefined;
+    const request = this.#module.request(this.url + path, { method, headers: this.#headers, agent: this.#agent });
+    request.on("response", (response) => {
+      this.#heard = showsRunningNode(response) ? moment() : undefined;
       this.#silence = undefined;
     });
+    return request;
   }
 
   closeIdle(): void {
@@ -87,27 +95,40 @@ export class Address {
     const { length } = this.all;
     if (length === 1) return this;
     const timers: NodeJS.Timeout[] = [];
-    let [candidate, asked, failed]: [Address, number, number] = [this, 0, 0];
+    let candidate: Address = this;
+    let unasked = length;
+    let failed = 0;
     const found = await new Promise<Address>((resolve) => {
+      // The next address is asked when a probe fails, or has had its head start.
       const askNext = async () => {
-        if (asked++ >= length) return;
+        if (unasked === 0) return;
+        unasked--;
         const address = candidate;
         candidate = address.next;
         timers.push(afterReading(Math.min(HEAD_START_MS, limitMs / length), askNext));
-        if (address.isFresh || (await address.#probe())) resolve(address);
-        else if (++failed === length) resolve(this);
+        const isRunning = address.isFresh || (await address.#probe());
+        if (isRunning) {
+          resolve(address);
+          return;
+        }
+        failed++;
+        if (failed === length) resolve(this);
         else void askNext();
       };
-      timers.push(afterReading(Math.min(limitMs, PROBE_MS), () => resolve(this)).unref());
+      const giveUpTimer = afterReading(Math.min(limitMs, PROBE_MS), () => resolve(this));
+      timers.push(giveUpTimer.unref());
       void askNext();
     });
-    asked = length;
-    timers.forEach(clearTimeout);
+    // A probe that fails after the search must not start another.
+    unasked = 0;
+    for (const timer of timers) clearTimeout(timer);
     return found;
   }
 
+  /** Repeats while requests are outstanding. */
   #tick(): void {
-    const silence = (this.#silence ??= { ticks: 0, isAlone: false });
+    this.#silence ??= { ticks: 0, isAlone: false };
+    const silence = this.#silence;
     if (silence.isAlone || silence.ticks >= SILENT_TICKS) {
       for (const onSilent of this.#outstanding) onSilent();
       this.#outstanding.clear();
@@ -117,24 +138,38 @@ export class Address {
       this.#silence = undefined;
       return;
     }
-    if (silence.ticks && silence.ticks % PROBE_TICKS === 0) void this.#probe();
-    if (silence.ticks === COMPARE_TICKS) {
-      for (const other of this.all) if (other !== this) void other.#probe().then((isAnswered) => (silence.isAlone ||= isAnswered));
-    }
+    if (silence.ticks > 0 && silence.ticks % PROBE_TICKS === 0) void this.#probe();
+    if (silence.ticks === COMPARE_TICKS) this.#probeOthers(silence);
     silence.ticks++;
     afterReading(TICK_MS, () => this.#tick()).unref();
+  }
+
+  /** Marks only this silence, so that an answer that comes after its end does not count against a later one. */
+  #probeOthers(silence: { isAlone: boolean }): void {
+    for (const other of this.all) {
+      if (other === this) continue;
+      void other.#probe().then((isAnswered) => {
+        if (isAnswered) silence.isAlone = true;
+      });
+    }
   }
 
   /** Callers that ask at about the same time share one request. */
   #probe(): Promise<boolean> {
     if (this.#lastProbe && now() - this.#lastProbe.sent < TICK_MS) return this.#lastProbe.isAnswered;
     const isAnswered = new Promise<boolean>((resolve, reject) => {
-      const request = this.open("GET", "/healthz").end();
+      const request = this.open("GET", "/healthz");
+      request.end();
+      // A probe does not keep the process alive.
       const limit = afterReading(PROBE_MS, () => request.destroy()).unref();
-      request.on("socket", (socket) => socket.unref()).on("error", reject);
+      request.on("socket", (socket) => socket.unref());
+      request.on("error", reject);
       request.on("close", () => clearTimeout(limit));
-      // By the time of `close`, the connection is free for the request that has waited for the probe.
-      request.on("response", (response) => response.resume().on("close", () => resolve((response.statusCode ?? 0) < 500)));
+      request.on("response", (response) => {
+        response.resume();
+        // By the time of `close`, the connection is free for the request that has waited for the probe.
+        response.on("close", () => resolve(showsRunningNode(response)));
+      });
     }).catch(() => false);
     this.#lastProbe = { sent: now(), isAnswered };
     return isAnswered;

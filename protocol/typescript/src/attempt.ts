@@ -1,12 +1,13 @@
 // One delivery in a worker: finds its task, runs the handler within its time, and decides the report.
 
+import type { BackgroundThread } from "./background.js";
 import { now } from "./clock.js";
 import { type Context, type Scope, scope } from "./context.js";
 import { LostError, Snooze, TimeoutError, UnrecoverableError } from "./errors.js";
 import { Job } from "./job.js";
 import { decode, encode } from "./json.js";
-import { type Keeper, Lease } from "./keeper.js";
-import type { News, Report } from "./messages.js";
+import { Lease } from "./lease.js";
+import { type EventOf, GIVE_BACK, type Report, type ThreadEvent } from "./messages.js";
 import { retries } from "./options.js";
 import { describe } from "./reasons.js";
 import { Steps } from "./steps.js";
@@ -17,152 +18,215 @@ const ATTEMPTS_DEFAULT = 10;
 /** The time for a handler to end after its signal. Nothing can stop it later, but the cluster refuses its guarded writes. */
 export const NOTICE_MS = 2_000;
 
+/** How an attempt ends: the report for the cluster, and the result or the error for the worker's listeners. */
 export interface Verdict {
   report: Report;
   result?: unknown;
   error?: unknown;
 }
 
-const GIVEN_BACK: Verdict = { report: { route: "snooze", delay_ms: 0 } };
+const GIVEN_BACK: Verdict = { report: GIVE_BACK };
+
+/** The body of a task in every language. */
+interface Envelope {
+  task: string;
+  args: unknown[];
+  kwargs: object;
+}
+
+function readEnvelope(body: Delivery["body"]): Envelope {
+  const envelope: Envelope = { args: [], kwargs: {}, ...decode<{ task: string }>(body) };
+  const { task, args, kwargs } = envelope;
+  const areKwargsValid = kwargs instanceof Object && !Array.isArray(kwargs);
+  if (typeof task !== "string" || !Array.isArray(args) || !areKwargsValid) {
+    throw new TypeError("`task` is a text, `args` a list, and `kwargs` an object");
+  }
+  return envelope;
+}
 
 export class Attempt {
   readonly job: Job;
   readonly lease: Lease;
+  /** Is set once, when the attempt ends. */
   verdict?: Verdict;
   readonly #delivery: Delivery;
   readonly #scope: Scope;
   readonly #timers: NodeJS.Timeout[] = [];
   #task?: Task<unknown, unknown>;
   #steps?: Steps;
-  /** What an interruption makes of the attempt. */
-  #interrupted?: Verdict;
-  #onEnd = () => {};
+  /** Is set by an interruption, and replaces the handler's own verdict. */
+  #interruptVerdict?: Verdict;
+  #onEnd?: (verdict: Verdict) => void;
 
   constructor(
     private readonly context: Context,
-    private readonly keeper: Keeper,
+    private readonly thread: BackgroundThread,
     private readonly tasks: ReadonlyMap<string, Task<unknown, unknown>>,
-    private readonly complain: (error: Error) => void,
-    { id, queue, delivery, until }: News & { is: "job" },
+    private readonly emitError: (error: Error) => void,
+    { id, queue, delivery, until }: EventOf<"job">,
   ) {
     this.#delivery = delivery;
     this.#scope = { id, headers: delivery.headers, abandoned: { listeners: new Set() }, locks: [] };
-    this.lease = new Lease(keeper, `job ${delivery.id} of '${queue}'`, until);
+    this.lease = new Lease(thread, `job ${delivery.id} of '${queue}'`, until);
     this.job = new Job(context, queue, delivery, this.lease, () => this.#getSteps());
   }
 
   async run(): Promise<void> {
-    const refusal = this.#read();
-    if (refusal || this.lease.isStopped()) return this.#end(refusal ?? GIVEN_BACK);
-    if (!this.context.tracing.around) return scope.run(this.#scope, () => this.#execute());
-    let ended: Promise<void> | undefined;
-    const run = () =>
-      (ended ??= new Promise((resolve, reject) => {
-        this.#onEnd = () => (this.verdict?.report.route === "nack" ? reject(this.verdict.error) : resolve());
-        void scope.run(this.#scope, () => this.#execute());
-      }));
-    let error: unknown = new TypeError("tracing.around has not called its function");
-    try {
-      await this.context.tracing.around(this.job, run);
-    } catch (thrown) {
-      error = thrown;
-    }
-    if (ended) await ended.catch(() => {});
-    else this.#end(this.#failure(error));
+    const refusal = this.#prepare();
+    if (refusal) return this.#end(refusal);
+    if (this.lease.isStopped()) return this.#end(GIVEN_BACK);
+    if (this.context.tracing.around) return this.#runTraced();
+    return this.#runInScope();
   }
 
-  hear(news: News): void {
-    this.lease.hear(news);
-    if (news.is === "lost") this.interrupt(this.lease.reason as Error);
+  onEvent(event: ThreadEvent): void {
+    this.lease.onEvent(event);
+    if (event.type === "lost") this.interrupt(this.lease.reason as Error);
   }
 
   /** Tells the handler to stop, and ends the attempt without it if it goes on. */
   interrupt(reason: Error, verdict = GIVEN_BACK): void {
-    if (this.verdict || this.#interrupted) return;
-    this.#interrupted = verdict;
+    if (this.verdict || this.#interruptVerdict) return;
+    this.#interruptVerdict = verdict;
     this.#timers.push(setTimeout(() => this.#abandon(verdict, reason), NOTICE_MS));
     this.lease.abort(reason);
   }
 
-  /** Returns a verdict if the job cannot run. */
-  #read(): Verdict | undefined {
-    const { job } = this;
-    let body: { task: string; args: unknown[]; kwargs: object };
+  /** Finds the task, and sets the name and the data of the job. Returns a verdict if the job cannot run. */
+  #prepare(): Verdict | undefined {
+    let envelope: Envelope;
     try {
-      body = { args: [], kwargs: {}, ...decode<{ task: string }>(this.#delivery.body) };
-      const { task, args, kwargs } = body;
-      if (typeof task !== "string" || !Array.isArray(args) || !(kwargs instanceof Object) || Array.isArray(kwargs)) {
-        throw new TypeError("`task` is a text, `args` a list, and `kwargs` an object");
-      }
+      envelope = readEnvelope(this.#delivery.body);
     } catch (error) {
       return this.#rejection(`no task: ${error}`);
     }
-    job.name = body.task;
-    const task = (this.#task = this.tasks.get(body.task));
-    if (this.#delivery.max_attempts === undefined && job.attempt > (task?.options.attempts ?? ATTEMPTS_DEFAULT)) {
+    const task = this.tasks.get(envelope.task);
+    this.#task = task;
+    this.job.name = envelope.task;
+
+    // Unless the job or its queue has a limit, the node learns the task's limit only from the report of a failure. A job that kills its
+    // worker never gets such a report, so the limit is applied here.
+    const nodeHasLimit = this.#delivery.max_attempts !== undefined;
+    const attemptsMax = task?.options.attempts ?? ATTEMPTS_DEFAULT;
+    if (!nodeHasLimit && this.job.attempt > attemptsMax) {
       return this.#rejection("WorkerLost: the worker of the last attempt has never reported");
     }
+
+    // These are failures and not rejections, because a newer worker may know the task, or its new parameters.
+    if (!task?.handler) return this.#failure(new ReferenceError(`no task '${envelope.task.slice(0, 200)}' in this worker`));
     try {
-      // A newer worker may know the task, or its new parameters.
-      if (!task?.handler) throw new ReferenceError(`no task '${body.task.slice(0, 200)}' in this worker`);
-      job.data = task.unpack(body.args, body.kwargs);
-      return undefined;
+      this.job.data = task.unpack(envelope.args, envelope.kwargs);
     } catch (error) {
       return this.#failure(error);
     }
+    return undefined;
+  }
+
+  /** Runs the handler inside the program's `tracing.around`, whose own errors count only if the handler has not started. */
+  async #runTraced(): Promise<void> {
+    let ended: Promise<void> | undefined;
+    const runOnce = () => {
+      ended ??= this.#runUntilVerdict();
+      return ended;
+    };
+    let error: unknown = new TypeError("tracing.around has not called its function");
+    try {
+      await this.context.tracing.around?.(this.job, runOnce);
+    } catch (thrown) {
+      error = thrown;
+    }
+    if (ended) {
+      // The tracer may have ignored the promise, whose rejection must not end the process.
+      await ended.catch(() => {});
+    } else {
+      this.#end(this.#failure(error));
+    }
+  }
+
+  /** Settles with the attempt, and not with the handler, which may never return. Rejects if the attempt fails. */
+  #runUntilVerdict(): Promise<void> {
+    return new Promise((resolve, reject) => {
+      this.#onEnd = ({ report, error }) => {
+        if (report.route === "nack") reject(error);
+        else resolve();
+      };
+      void this.#runInScope();
+    });
+  }
+
+  #runInScope(): Promise<void> {
+    return scope.run(this.#scope, () => this.#execute());
   }
 
   async #execute(): Promise<void> {
     const { handler, options } = this.#task as Task<unknown, unknown>;
-    if (options.timeout) this.#limit(options.timeout);
+    if (options.timeout) this.#startTimeout(options.timeout);
     let verdict: Verdict;
     let hasReturned = false;
     try {
-      verdict = this.#success(await handler?.(this.job));
+      const result = await handler?.(this.job);
+      verdict = this.#success(result);
       hasReturned = true;
     } catch (error) {
       verdict = this.#failure(error);
     }
     // A handler that returns at its signal has not done its work.
-    if (this.lease.reason) verdict = this.#interrupted ?? GIVEN_BACK;
+    if (this.lease.reason) verdict = this.#interruptVerdict ?? GIVEN_BACK;
     if (this.#steps) await this.#steps.close(hasReturned);
     this.#end(verdict);
   }
 
-  #limit(timeout: number): void {
-    const error = new TimeoutError(`the task took longer than ${timeout} ms`);
+  /** A timeout is watched in three ways, because the handler may block the event loop. */
+  #startTimeout(timeoutMs: number): void {
+    const error = new TimeoutError(`the task took longer than ${timeoutMs} ms`);
     const verdict = this.#failure(error);
-    this.lease.limit = { at: now() + timeout, end: () => this.interrupt(error, verdict) };
-    this.#timers.push(setTimeout(this.lease.limit.end, timeout));
-    this.keeper.watch();
-    this.keeper.order({ is: "limit", id: this.#scope.id, ms: timeout + 2 * NOTICE_MS, report: verdict.report });
+    const expire = () => this.interrupt(error, verdict);
+    // For a handler that blocks the loop, but checks its signal.
+    this.lease.timeout = { at: now() + timeoutMs, expire };
+    // For a handler that lets the loop run.
+    this.#timers.push(setTimeout(expire, timeoutMs));
+    // For one that does neither. The background thread waits longer than this one would take to abandon the handler.
+    this.thread.trackActiveJob();
+    this.thread.sendNow({ type: "watchTimeout", id: this.#scope.id, ms: timeoutMs + 2 * NOTICE_MS, report: verdict.report });
   }
 
+  /** Most jobs have no steps, so the first one makes this object. */
   #getSteps(): Steps {
-    const { queue, receipt } = this.job;
+    const { id, queue, receipt } = this.job;
     this.#steps ??= new Steps(this.context.nodes, { queue, receipt }, this.lease, this.#scope, {
-      suspend: (delay_ms) => this.#abandon({ report: { route: "snooze", delay_ms } }, new Snooze(delay_ms)),
+      suspend: (delayMs) => {
+        const report: Report = { route: "snooze", delay_ms: delayMs };
+        this.#abandon({ report }, new Snooze(delayMs));
+      },
       fail: (error, reject) => this.#abandon(this.#failure(error, reject), error as Error),
-      complain: (error) => this.complain(new TypeError(`job ${this.job.id} of '${queue}': ${error.message}`)),
+      emitError: (error) => this.emitError(new TypeError(`job ${id} of '${queue}': ${error.message}`)),
     });
     return this.#steps;
   }
 
   #success(result: unknown): Verdict {
-    const keep_ms = Math.max(this.#task?.options.keep ?? 0, this.#delivery.keep_ms ?? 0);
+    // Both the task and the sender can ask to keep the result.
+    const keepMs = Math.max(this.#task?.options.keep ?? 0, this.#delivery.keep_ms ?? 0);
+    if (!keepMs) return { result, report: { route: "ack" } };
     try {
-      return { result, report: keep_ms ? { route: "ack", result: { value: encode(result), keep_ms } } : { route: "ack" } };
+      const stored = { value: encode(result), keep_ms: keepMs };
+      return { result, report: { route: "ack", result: stored } };
     } catch (error) {
       return this.#rejection(`the result cannot be stored: ${error}`);
     }
   }
 
   #failure(error: unknown, reject = error instanceof UnrecoverableError): Verdict {
-    if (error instanceof Snooze) return { report: { route: "snooze", delay_ms: Math.ceil(error.delay), hold: error.options.hold } };
-    const next = reject ? { reject } : { defaults: retries(this.#task?.options ?? {}) };
-    return { error, report: { route: "nack", ...describe(error), ...next } };
+    if (error instanceof Snooze) {
+      return { report: { route: "snooze", delay_ms: Math.ceil(error.delay), hold: error.options.hold } };
+    }
+    const { reason, traceback } = describe(error);
+    if (reject) return { error, report: { route: "nack", reason, traceback, reject } };
+    const defaults = retries(this.#task?.options ?? {});
+    return { error, report: { route: "nack", reason, traceback, defaults } };
   }
 
+  /** Makes the job dead at once. */
   #rejection(reason: string): Verdict {
     return { error: new UnrecoverableError(reason), report: { route: "nack", reason, reject: true } };
   }
@@ -172,17 +236,19 @@ export class Attempt {
     if (this.verdict) return;
     this.#end(verdict);
     this.lease.abort(reason);
+    // The handler may be inside `withLock`, whose renewals must not go on for ever.
     const { abandoned } = this.#scope;
     abandoned.reason = new LostError("the lock is lost: the attempt of its job has ended");
     for (const listener of abandoned.listeners) listener(abandoned.reason);
   }
 
+  /** Only the first verdict counts. */
   #end(verdict: Verdict): void {
     if (this.verdict) return;
     this.verdict = verdict;
-    this.#timers.forEach(clearTimeout);
+    for (const timer of this.#timers) clearTimeout(timer);
     this.lease.end();
-    this.keeper.outbox.add({ is: "report", id: this.#scope.id, report: verdict.report });
-    this.#onEnd();
+    this.thread.outbox.add({ type: "report", id: this.#scope.id, report: verdict.report });
+    this.#onEnd?.(verdict);
   }
 }

@@ -1,7 +1,7 @@
 // The cache, with values as JSON.
 
-import { known, ms } from "./check.js";
-import { after, left, moment } from "./clock.js";
+import { checkOptions, ms } from "./check.js";
+import { after, left, type Moment, moment } from "./clock.js";
 import { GUARDS, type Guards, guards } from "./context.js";
 import { hasCode } from "./errors.js";
 import type { Abortable, Nodes } from "./http.js";
@@ -9,7 +9,7 @@ import { decode, encode } from "./json.js";
 
 /** Behind a balancer, only the end of a wait shows that it has gone to a frozen node. */
 const FILL_WAIT_MS = 5_000;
-/** How long a fill that has failed holds up its error to pass the right on. */
+/** How long a fill that has failed holds up its error to pass the fill lease on. */
 const PASS_ON_MS = 1_000;
 
 export interface Conditions extends Guards, Abortable {
@@ -47,7 +47,8 @@ export class Cache {
   constructor(private readonly nodes: Nodes) {}
 
   async get<T = unknown>(key: string, options?: Abortable): Promise<T | undefined> {
-    return (await this.entry<T>(key, options))?.value;
+    const entry = await this.entry<T>(key, options);
+    return entry?.value;
   }
 
   /** The value with its version, for `ifVersion`. */
@@ -58,13 +59,14 @@ export class Cache {
 
   /** Returns the new version. */
   async set(key: string, value: unknown, options: Conditions & Keeping = {}): Promise<string> {
-    known(options, "cache.set", [...CONDITIONS, "ttl", "evictable"]);
+    checkOptions(options, "cache.set", [...CONDITIONS, "ttl", "evictable"]);
     const request = { key, value: encode(value), ttl_ms: ms(options.ttl), evictable: options.evictable, ...conditions(options) };
-    return (await this.nodes.call("cache/put", request, { once: true, signal: options.signal })).version;
+    const { version } = await this.nodes.call("cache/put", request, { once: true, signal: options.signal });
+    return version;
   }
 
   async delete(key: string, options: Conditions = {}): Promise<void> {
-    known(options, "cache.delete", CONDITIONS);
+    checkOptions(options, "cache.delete", CONDITIONS);
     await this.nodes.call("cache/delete", { key, ...conditions(options) }, { once: true, signal: options.signal });
   }
 
@@ -72,7 +74,7 @@ export class Cache {
   add(key: string, by?: number, options?: Guards & Abortable & { ttl?: number }): Promise<number>;
   add(key: string, by: bigint, options?: Guards & Abortable & { ttl?: number }): Promise<bigint>;
   async add(key: string, by: number | bigint = 1, options: Guards & Abortable & { ttl?: number } = {}): Promise<number | bigint> {
-    known(options, "cache.add", [...GUARDS, "ttl", "signal"]);
+    checkOptions(options, "cache.add", [...GUARDS, "ttl", "signal"]);
     const request = { key, by, ttl_ms: ms(options.ttl), ...guards(options) };
     const { sum } = await this.nodes.call("cache/add", request, { once: true, signal: options.signal });
     return typeof by === "bigint" ? BigInt(sum) : Number(sum);
@@ -80,25 +82,32 @@ export class Cache {
 
   /** Returns the value of a key. If it is missing, one caller in the cluster computes it, and the others wait. */
   async getOrFill<T>(key: string, compute: () => T | Promise<T>, options: FillOptions = {}): Promise<T> {
-    known(options, "cache.getOrFill", ["ttl", "evictable", "lease", "signal"]);
+    checkOptions(options, "cache.getOrFill", ["ttl", "evictable", "lease", "signal"]);
     const { lease = 30_000, signal } = options;
     for (;;) {
       const { entry, fill } = await this.nodes.call("cache/fill", { key, lease_ms: ms(lease), wait_ms: FILL_WAIT_MS }, { signal });
       if (entry) return decode(entry.value);
+      // Another caller still has the fill lease.
       if (!fill) continue;
       const until = after(moment(), lease);
       try {
         const value = encode(await compute());
         const request = { key, value, fill, ttl_ms: ms(options.ttl), evictable: options.evictable };
-        // After a write or a deletion of the key, the value is still right for this caller, who asked before.
-        await this.nodes.call("cache/put", request, { signal }).catch((error) => hasCode(error, "StaleFill") || Promise.reject(error));
+        await this.nodes.call("cache/put", request, { signal }).catch((error) => {
+          // After a write or a deletion of the key, the value is still right for this caller, who asked before.
+          if (!hasCode(error, "StaleFill")) throw error;
+        });
         return decode(value);
       } catch (error) {
-        // A deletion ends the right, so that the others need not wait for the lease.
-        const deadline = Math.min(left(until), PASS_ON_MS);
-        if (deadline > 0) await this.nodes.call("cache/delete", { key, if_exists: false }, { once: true, deadline }).catch(() => {});
+        await endFillLease(this.nodes, key, until);
         throw error;
       }
     }
   }
+}
+
+/** A deletion ends a fill lease, so that the others need not wait for it to expire. The condition spares any value. */
+async function endFillLease(nodes: Nodes, key: string, until: Moment): Promise<void> {
+  const deadline = Math.min(left(until), PASS_ON_MS);
+  if (deadline > 0) await nodes.call("cache/delete", { key, if_exists: false }, { once: true, deadline }).catch(() => {});
 }

@@ -5,7 +5,7 @@ import { TIMER_MS_MAX } from "./check.js";
 import { moment, now } from "./clock.js";
 import { TrineError } from "./errors.js";
 import { afterReading, type Exchange, errorOf, post, read } from "./exchange.js";
-import type { Calling, Nodes } from "./http.js";
+import type { CallOptions, Nodes } from "./http.js";
 import { stringify } from "./json.js";
 import { ROUTES, type Traits } from "./routes.js";
 import type { Routes } from "./wire.js";
@@ -17,14 +17,16 @@ const ANSWER_JITTER_MS = 2_000;
 /** The time for an answer that was under way when its request was aborted. */
 const LINGER_MS = 1_000;
 /** A try without an answer is joined by another after a time between these two. The first goes on, since the whole cluster may be slow. */
-const [OVERLAP_MS_MIN, OVERLAP_MS_MAX] = [100, 2_000];
+const OVERLAP_MS_MIN = 100;
+const OVERLAP_MS_MAX = 2_000;
 /** Tries at a time. */
 const OVERLAPS_MAX = 8;
 /** The least number of tries without a pause, because one address may stand for three nodes. */
 const ROUND_MIN = 3;
 /** For so long, pauses are short. After that it is an outage. */
 const FAILOVER_MS = 4_000;
-const [FAILOVER_PAUSE_MS, PAUSE_MS_MAX] = [100, 1_000];
+const FAILOVER_PAUSE_MS = 100;
+const PAUSE_MS_MAX = 1_000;
 /** The limit of a node. It hangs up on a larger request, which looks like an outage without end. */
 const REQUEST_BYTES_MAX = (3 << 20) + (64 << 10);
 /** After these errors, another node may serve the request right now. The others ask the client to slow down. */
@@ -52,11 +54,18 @@ function listen(signal: AbortSignal, abort: () => void): () => void {
     },
   };
   listeners.set(signal, listener);
-  if (listener.aborts.add(abort).size === 1) signal.addEventListener("abort", listener.handleEvent);
+  listener.aborts.add(abort);
+  if (listener.aborts.size === 1) signal.addEventListener("abort", listener.handleEvent);
   return () => {
     listener.aborts.delete(abort);
     if (!listener.aborts.size) signal.removeEventListener("abort", listener.handleEvent);
   };
+}
+
+/** An exponential back-off from 10 ms up to a limit, whose second half is random. */
+function backOff(doublings: number, maxMs: number): number {
+  const pauseMs = Math.min(10 * 2 ** doublings, maxMs);
+  return (pauseMs * (1 + Math.random())) / 2;
 }
 
 export class Call<A> {
@@ -69,51 +78,60 @@ export class Call<A> {
   readonly #start = () => void this.#try().catch((error) => this.#throw(error));
   /** Where the next try starts its search for a node. */
   #next?: Address;
-  #again?: NodeJS.Timeout;
-  #limit?: NodeJS.Timeout;
+  #retryTimer?: NodeJS.Timeout;
+  #deadlineTimer?: NodeJS.Timeout;
   #unlisten?: () => void;
-  #error?: TrineError;
+  #lastError?: TrineError;
   #failingSince?: number;
   #tries = 0;
   #failures = 0;
   #tlsFaults = 0;
+  /** Is set once a try has ended with an unknown outcome. */
   #mayBeDone = false;
   #isOver = false;
-  /** Whether the call has a slot, or a place in the line for one. */
+  /** Whether the call has a slot, or a position in the line for one. */
   #hasEntered = false;
 
   constructor(
     private readonly nodes: Nodes,
     private readonly route: keyof Routes,
     private readonly request: object,
-    private readonly calling: Calling<A>,
+    private readonly options: CallOptions<A>,
     private readonly resolve: (answer: A) => void,
     private readonly reject: (error: unknown) => void,
   ) {
     this.#traits = ROUTES[route] ?? {};
     this.#body = stringify(request);
     this.#waitMs = (request as { wait_ms?: number }).wait_ms ?? 0;
-    this.#limitMs = Math.max(Math.ceil((calling.deadline ?? nodes.connection.deadline) + this.#waitMs), 1);
+    const deadline = options.deadline ?? nodes.connection.deadline;
+    this.#limitMs = Math.max(Math.ceil(deadline + this.#waitMs), 1);
   }
 
   begin(): void {
-    const [bytes, { signal }] = [Buffer.byteLength(this.#body), this.calling];
-    if (bytes > REQUEST_BYTES_MAX)
+    const bytes = Buffer.byteLength(this.#body);
+    if (bytes > REQUEST_BYTES_MAX) {
       throw new TrineError("TooLarge", "refused", `the request has ${bytes} bytes, and the limit is ${REQUEST_BYTES_MAX}`);
+    }
+    const { signal } = this.options;
     signal?.throwIfAborted();
     if (signal) this.#unlisten = listen(signal, () => this.#abort(signal.reason));
-    if (this.#limitMs <= TIMER_MS_MAX) this.#limit = afterReading(this.#limitMs, () => this.#expire());
+    if (this.#limitMs <= TIMER_MS_MAX) this.#deadlineTimer = afterReading(this.#limitMs, () => this.#expire());
     this.#enter();
   }
 
   /** Starts a try once the call has a slot. A wait needs none. */
   #enter(): void {
     if (this.#isOver) return;
-    if (this.#waitMs || this.#hasEntered) this.#start();
-    else {
-      this.#hasEntered = true;
-      this.nodes.enter(this.#start);
+    if (this.#waitMs || this.#hasEntered) {
+      this.#start();
+      return;
     }
+    this.#hasEntered = true;
+    this.nodes.enter(this.#start);
+  }
+
+  get #triesInFlight(): number {
+    return this.#tries - this.#failures;
   }
 
   #leave(): void {
@@ -122,124 +140,158 @@ export class Call<A> {
   }
 
   async #try(): Promise<void> {
-    if (this.#isOver || this.#tries - this.#failures >= OVERLAPS_MAX) return;
+    if (this.#isOver || this.#triesInFlight >= OVERLAPS_MAX) return;
     // The deadline's timer is about to fire. Sending now would only make the outcome unknown.
     if (now() >= this.#began + this.#limitMs) return;
-    const { nodes, calling } = this;
-    calling.onTry?.(this.#error);
-    const [isRepeated, mayOverlap] = [this.#tries++ > 0, this.#traits.mayOverlap && !calling.once];
+    const { nodes, options } = this;
+    options.onTry?.(this.#lastError);
+    const isRepeated = this.#tries > 0;
+    this.#tries++;
+    const mayOverlap = this.#traits.mayOverlap && !options.once;
     // One node must not use up the deadline.
-    const shareMs = Math.max(this.#began + this.#limitMs - now() - this.#waitLeft(), 0) / 3;
+    const spareMs = this.#began + this.#limitMs - now() - this.#waitLeft();
+    const shareMs = Math.max(spareMs, 0) / 3;
+
     let address = this.#next ?? nodes.current;
+    const wantsOtherNode = isRepeated && (!this.#lastError || OF_NODE.has(this.#lastError.code));
     // A balancer of TCP chooses another node only for a new connection.
-    if (isRepeated && nodes.addresses.length === 1 && (!this.#error || OF_NODE.has(this.#error.code))) address.closeIdle();
+    if (wantsOtherNode && nodes.addresses.length === 1) address.closeIdle();
     // A probe costs a round trip, but a request to a frozen node costs seconds and leaves an unknown outcome.
     const needsSearch = isRepeated || !mayOverlap || nodes.isUnsure;
     if (needsSearch && !address.isFresh) address = await address.findRunning(shareMs);
     if (this.#isOver) return;
     this.#next = address.next;
 
-    const [asked, wait_ms] = [moment(), this.#waitLeft()];
-    const body = wait_ms === this.#waitMs ? this.#body : stringify({ ...this.request, wait_ms });
-    const exchange = post(address, this.route, body, wait_ms + ANSWER_MS + Math.round(Math.random() * ANSWER_JITTER_MS));
-    this.#exchanges.add(exchange);
-    if (mayOverlap) this.#tryAfter(wait_ms + Math.max(Math.min(calling.overlapMs ?? Infinity, shareMs, OVERLAP_MS_MAX), OVERLAP_MS_MIN));
+    const asked = moment();
+    const waitMs = this.#waitLeft();
+    const exchange = this.#post(address, waitMs);
+    if (mayOverlap) {
+      const overlapMs = Math.min(options.overlapMs ?? Infinity, shareMs, OVERLAP_MS_MAX);
+      this.#tryAfter(waitMs + Math.max(overlapMs, OVERLAP_MS_MIN));
+    }
     try {
-      const answer = read(address, this.route, ...(await exchange.answered), this.#traits.member) as A;
-      const failure = calling.failure?.(answer);
+      const [status, text] = await exchange.answered;
+      const answer = read(address, this.route, status, text, this.#traits.member) as A;
+      const failure = options.failure?.(answer);
       if (failure) throw errorOf(failure);
-      if (!this.#end()) return;
+      const isFirstEnd = this.#end();
+      if (!isFirstEnd) return;
       if (needsSearch) nodes.stayAt(address);
-      calling.onAnswer?.(asked);
+      options.onAnswer?.(asked);
       this.resolve(answer);
     } catch (error) {
       this.#exchanges.delete(exchange);
-      calling.signal?.throwIfAborted();
+      options.signal?.throwIfAborted();
       if (!(error instanceof TrineError)) throw error;
       if (!this.#isOver) this.#fail(address, error);
     }
   }
 
+  /** Sends the request with what is left of its wait. */
+  #post(address: Address, waitMs: number): Exchange {
+    const body = waitMs === this.#waitMs ? this.#body : stringify({ ...this.request, wait_ms: waitMs });
+    const jitterMs = Math.round(Math.random() * ANSWER_JITTER_MS);
+    const exchange = post(address, this.route, body, waitMs + ANSWER_MS + jitterMs);
+    this.#exchanges.add(exchange);
+    return exchange;
+  }
+
   /** A wait never shrinks to 0, which would make it another kind of request. */
   #waitLeft(): number {
-    return this.#waitMs > 0 ? Math.max(this.#waitMs - Math.floor(now() - this.#began), 1) : this.#waitMs;
+    const elapsedMs = Math.floor(now() - this.#began);
+    return this.#waitMs > 0 ? Math.max(this.#waitMs - elapsedMs, 1) : this.#waitMs;
   }
 
   #tryAfter(ms: number): void {
-    clearTimeout(this.#again);
-    this.#again = afterReading(ms, () => this.#enter());
+    clearTimeout(this.#retryTimer);
+    this.#retryTimer = afterReading(ms, () => this.#enter());
   }
 
+  /** Schedules the next try after a failure, or throws the error of the call. */
   #fail(address: Address, error: TrineError): void {
     const { nodes } = this;
-    this.#error = error;
+    this.#lastError = error;
     this.#failures++;
     this.#failingSince ??= now();
-    this.#mayBeDone ||= error.outcome === "unknown";
+    if (error.outcome === "unknown") this.#mayBeDone = true;
     // Certificates that have worked before fit, but a balancer may start with a placeholder.
-    this.#tlsFaults = error.code === "Tls" && !nodes.hasReachedNode ? this.#tlsFaults + 1 : 0;
+    const mayHaveWrongCertificates = error.code === "Tls" && !nodes.hasReachedNode;
+    this.#tlsFaults = mayHaveWrongCertificates ? this.#tlsFaults + 1 : 0;
+
     const isFinal = error.outcome === "refused" || error.code === "QueueFull" || this.#tlsFaults >= nodes.addresses.length;
-    if (isFinal) nodes.stayAt(address);
-    else nodes.moveFrom(address);
-    if (isFinal || (this.#mayBeDone && this.calling.once)) throw this.#verdict(error);
+    if (isFinal) {
+      nodes.stayAt(address);
+      throw this.#finalError(error);
+    }
+    nodes.moveFrom(address);
+    if (this.#mayBeDone && this.options.once) throw this.#finalError(error);
+
     const isOutage = now() - this.#failingSince >= FAILOVER_MS;
-    if (isOutage) this.calling.onOutage?.(error);
-    const pause = this.#pause(error, isOutage);
+    if (isOutage) this.options.onOutage?.(error);
+    const pauseMs = this.#pause(error, isOutage);
     // A wait may have hours left, but no more than the deadline is spent on failures.
     const end = Math.min(this.#began, this.#failingSince - this.#waitMs) + this.#limitMs;
-    if (now() + pause >= end && this.#tries === this.#failures) throw this.#verdict(error);
+    const wasLastInFlight = this.#triesInFlight === 0;
+    if (wasLastInFlight && now() + pauseMs >= end) throw this.#finalError(error);
     this.#next = address.next;
-    // Calls that wait for the owner of a key, say, would otherwise keep all others out until their deadlines.
-    if (pause && this.#tries === this.#failures) this.#leave();
-    this.#tryAfter(pause);
+    // A pause frees the slot. Calls that wait for the owner of a key, say, would otherwise keep all others out until their deadlines.
+    if (wasLastInFlight && pauseMs) this.#leave();
+    this.#tryAfter(pauseMs);
   }
 
   #pause({ code, retryAfter }: TrineError, isOutage: boolean): number {
-    const backOff = (count: number, max: number) => (Math.min(10 * 2 ** count, max) * (1 + Math.random())) / 2;
     if (!OF_NODE.has(code)) return retryAfter + backOff(this.#failures, PAUSE_MS_MAX);
+    // Another node may serve the request, so the call pauses only after a round of all nodes.
     const round = Math.max(this.nodes.addresses.length, ROUND_MIN);
-    return this.#failures % round ? 0 : backOff(this.#failures / round, isOutage ? PAUSE_MS_MAX : FAILOVER_PAUSE_MS);
+    if (this.#failures % round !== 0) return 0;
+    return backOff(this.#failures / round, isOutage ? PAUSE_MS_MAX : FAILOVER_PAUSE_MS);
   }
 
   /** The refusal of one try says nothing about those that went unanswered. */
-  #verdict({ code, outcome, detail, hint, retryAfter }: TrineError): TrineError {
-    return new TrineError(code, this.#mayBeDone || this.#sent() ? "unknown" : outcome, detail, hint, retryAfter);
+  #finalError({ code, outcome, detail, hint, retryAfter }: TrineError): TrineError {
+    const mayBeDone = this.#mayBeDone || this.#findSent() !== undefined;
+    return new TrineError(code, mayBeDone ? "unknown" : outcome, detail, hint, retryAfter);
   }
 
-  #sent(): Exchange | undefined {
+  #findSent(): Exchange | undefined {
     return [...this.#exchanges].find(({ isSent }) => isSent);
   }
 
   #expire(): void {
     if (this.#isOver) return;
-    const [sent, [oldest]] = [this.#sent(), this.#exchanges];
+    const sent = this.#findSent();
+    const [oldest] = this.#exchanges;
     // A caller whose deadlines are short would otherwise never leave a silent node.
     if (oldest) this.nodes.moveFrom(oldest.address);
     const what = sent ? `${sent.address.url} has not answered` : "the request could not be sent";
     const late = new TrineError(sent ? "NoAnswer" : "Unreachable", "not_done", `${what} within the deadline of ${this.#limitMs} ms`);
-    this.#throw(this.#verdict(this.#error ?? late));
+    this.#throw(this.#finalError(this.#lastError ?? late));
   }
 
   #abort(reason: unknown): void {
-    const sent = this.#sent();
+    const sent = this.#findSent();
     // The signal may be a timeout that is too short for any other sign of a silent node.
     if (this.#exchanges.size) this.nodes.isUnsure = true;
     if (sent && this.#traits.wins) {
+      // An answer that is under way may hand out something that would be stuck if nobody read it.
       sent.hangUp();
-      this.#again = afterReading(LINGER_MS, () => this.#throw(reason));
-    } else this.#throw(reason);
+      this.#retryTimer = afterReading(LINGER_MS, () => this.#throw(reason));
+    } else {
+      this.#throw(reason);
+    }
   }
 
   #throw(error: unknown): void {
-    if (this.#end()) this.reject(error);
+    const isFirstEnd = this.#end();
+    if (isFirstEnd) this.reject(error);
   }
 
   /** Returns false if the call had ended before. */
   #end(): boolean {
     if (this.#isOver) return false;
     this.#isOver = true;
-    clearTimeout(this.#again);
-    clearTimeout(this.#limit);
+    clearTimeout(this.#retryTimer);
+    clearTimeout(this.#deadlineTimer);
     this.#unlisten?.();
     for (const exchange of this.#exchanges) exchange.giveUp("the call has ended");
     this.#leave();

@@ -5,20 +5,24 @@ import { inspect, types } from "node:util";
 /** A longer timer of Node.js fires at once. */
 export const TIMER_MS_MAX = 2 ** 31 - 1;
 
-export function known(options: object, what: string, names: readonly string[]): void {
+/** Refuses an option that is not among the names. */
+export function checkOptions(options: object, what: string, names: readonly string[]): void {
   if (typeof options !== "object" || options === null) throw new TypeError(`the options of ${what} are an object, not ${inspect(options)}`);
   for (const name of Object.keys(options)) {
     if (!names.includes(name)) throw new TypeError(`${what} has no option '${name}'; there are ${names.join(", ")}`);
   }
 }
 
-export function whole(name: string, value: number | undefined, min: number, max = Number.MAX_SAFE_INTEGER): void {
-  if (value === undefined || (Number.isInteger(value) && value >= min && value <= max)) return;
+/** Accepts undefined, or an integer within the bounds. */
+export function checkInteger(name: string, value: number | undefined, min: number, max = Number.MAX_SAFE_INTEGER): void {
+  if (value === undefined) return;
+  if (Number.isInteger(value) && value >= min && value <= max) return;
   throw new RangeError(`${name} is ${inspect(value)}; give a whole number from ${min} to ${max}`);
 }
 
-export function date(name: string, value: Date | undefined): number | undefined {
-  if (value === undefined || (types.isDate(value) && !Number.isNaN(value.getTime()))) return value?.getTime();
+export function unixMs(name: string, value: Date | undefined): number | undefined {
+  if (value === undefined) return undefined;
+  if (types.isDate(value) && !Number.isNaN(value.getTime())) return value.getTime();
   throw new TypeError(`${name} is ${inspect(value)}; give a valid Date`);
 }
 

@@ -7,20 +7,20 @@ export function now(): number {
 }
 
 /**
- * A time of a lease, by two clocks: the monotonic one stops while the machine sleeps, and the date may be set back. The clock that has gone
- * further counts, so a lease may seem shorter than it is, and not longer.
+ * A time of a lease, by two clocks: the monotonic one stops while the machine sleeps, and the wall clock may be set back. The clock that has
+ * gone further counts, so a lease may seem shorter than it is, and not longer.
  */
-export type Moment = readonly [monotonic: number, date: number];
+export type Moment = readonly [monotonic: number, wall: number];
 
 export function moment(): Moment {
   return [now(), Date.now()];
 }
 
-export function after([monotonic, date]: Moment, ms: number): Moment {
-  return [monotonic + ms, date + ms];
+export function after([monotonic, wall]: Moment, ms: number): Moment {
+  return [monotonic + ms, wall + ms];
 }
 
 /** The milliseconds until a moment, which are negative after it. */
-export function left([monotonic, date]: Moment): number {
-  return Math.min(monotonic - now(), date - Date.now());
+export function left([monotonic, wall]: Moment): number {
+  return Math.min(monotonic - now(), wall - Date.now());
 }

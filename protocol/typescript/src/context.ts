@@ -1,9 +1,9 @@
 // What the parts of one client share, and the job in which the calling code runs.
 
 import { AsyncLocalStorage } from "node:async_hooks";
+import type { BackgroundThread } from "./background.js";
 import type { Nodes, Request } from "./http.js";
 import type { Job } from "./job.js";
-import type { Keeper } from "./keeper.js";
 import type { LockToken, QueueReceipt } from "./wire.js";
 
 /** Connects a tracer, such as OpenTelemetry. */
@@ -17,14 +17,14 @@ export interface Tracing {
 export interface Context {
   nodes: Nodes;
   tracing: Tracing;
-  /** Starts the thread unless it runs. */
-  keeper(): Keeper;
+  /** Starts the background thread unless it runs. */
+  thread(): BackgroundThread;
   /** The releases that have reached no node. Leases stand still while the cluster is down, so their grants outlast the outage. */
   unreleased: Set<Request<"lock/release">>;
 }
 
 export interface Scope {
-  /** Names the delivery to the thread. */
+  /** Names the delivery to the background thread. */
   id: number;
   headers: Record<string, string>;
   /** Has a reason once the attempt has ended while its handler may still run. */
@@ -59,6 +59,11 @@ export function traced({ tracing }: Context, own?: Record<string, string>): Reco
   const headers: Record<string, string> = {};
   tracing.inject?.(headers);
   const { traceparent, tracestate } = scope.getStore()?.headers ?? {};
-  if (traceparent && !headers.traceparent) Object.assign(headers, { traceparent }, tracestate && { tracestate });
-  return own || Object.keys(headers).length ? { ...headers, ...own } : undefined;
+  // Without a trace from the tracer, a job that a handler sends continues the trace of that handler's job.
+  if (traceparent && !headers.traceparent) {
+    headers.traceparent = traceparent;
+    if (tracestate) headers.tracestate = tracestate;
+  }
+  if (!own && Object.keys(headers).length === 0) return undefined;
+  return { ...headers, ...own };
 }

@@ -29,44 +29,63 @@ export interface Exchange {
 export function post(address: Address, route: string, body: string, limitMs: number): Exchange {
   const request = address.open("POST", `/v1/${route}`);
   let isOver = false;
-  const giveUp = (why: string) => void (isOver || request.destroy(new Error(why)));
+  const giveUp = (why: string) => {
+    if (!isOver) request.destroy(new Error(why));
+  };
   const timers = [afterReading(limitMs, () => giveUp(`no answer in ${limitMs} ms`))];
   const unwatch = address.watch(() => giveUp("the node is silent"));
+
+  // The request counts as sent once it has a connection. Until then, a failure certainly has no effect.
+  const markSent = () => {
+    exchange.isSent = true;
+  };
   request.on("socket", (socket) => {
-    if (request.reusedSocket || !socket.connecting) exchange.isSent = true;
-    else {
-      timers.push(afterReading(CONNECT_MS, () => socket.connecting && giveUp("no connection")));
-      socket.once(address.url.startsWith("https:") ? "secureConnect" : "connect", () => (exchange.isSent = true));
+    if (request.reusedSocket || !socket.connecting) {
+      markSent();
+      return;
     }
+    const connectTimer = afterReading(CONNECT_MS, () => {
+      if (socket.connecting) giveUp("no connection");
+    });
+    timers.push(connectTimer);
+    socket.once(address.url.startsWith("https:") ? "secureConnect" : "connect", markSent);
   });
+
   const answered = new Promise<[number, string]>((resolve, reject) => {
     const fail = (error: NodeJS.ErrnoException) => reject(broken(address.url, error, exchange.isSent));
-    request.on("error", fail).end(body);
+    request.on("error", fail);
+    request.end(body);
     request.on("response", (response) => {
       let text = "";
-      response.setEncoding("utf8").on("error", fail);
-      response.on("data", (chunk) => (text += chunk)).on("end", () => resolve([response.statusCode ?? 0, text]));
+      response.setEncoding("utf8");
+      response.on("error", fail);
+      response.on("data", (chunk) => {
+        text += chunk;
+      });
+      response.on("end", () => resolve([response.statusCode ?? 0, text]));
     });
   }).finally(() => {
     isOver = true;
-    timers.forEach(clearTimeout);
+    for (const timer of timers) clearTimeout(timer);
     unwatch();
   });
   const exchange: Exchange = { address, isSent: false, answered, giveUp, hangUp: () => request.socket?.end() };
   return exchange;
 }
 
+/** The error of a request whose connection has failed. */
 function broken(url: string, { code = "", message }: NodeJS.ErrnoException, isSent: boolean): TrineError {
   const detail = `${url}: ${message.trim() || code}`;
   // In TLS 1.3, a node refuses a client's certificate after the client has sent its request.
-  if (isSent ? /ALERT_.*(CERT|UNKNOWN_CA)/.test(code) : /CERT|SSL|TLS|SIGNATURE|EPROTO/.test(code)) {
-    return new TrineError("Tls", "not_done", detail);
-  }
+  const tlsCodes = isSent ? /ALERT_.*(CERT|UNKNOWN_CA)/ : /CERT|SSL|TLS|SIGNATURE|EPROTO/;
+  if (tlsCodes.test(code)) return new TrineError("Tls", "not_done", detail);
   return isSent ? new TrineError("NoAnswer", "unknown", detail) : new TrineError("Unreachable", "not_done", detail);
 }
 
 export function errorOf({ code, outcome, detail, hint, retry_after_ms }: Failure): TrineError {
-  return new TrineError(code, outcome === "refused" || outcome === "not_done" ? outcome : "unknown", detail, hint, retry_after_ms);
+  // A newer node may have outcomes that this client does not know.
+  const knownOutcome = outcome === "refused" || outcome === "not_done" ? outcome : "unknown";
+  return new TrineError(code, knownOutcome, detail, hint, retry_after_ms);
 }
 
 /** Only a node can refuse: a proxy that restarts may answer with any status. */
@@ -78,14 +97,16 @@ export function read(address: Address, route: string, status: number, text: stri
     // A proxy or another program has answered.
   }
   const isSuccess = status === 200 && answer && typeof answer === "object" && (!member || member in answer);
-  if (isSuccess || (typeof answer?.code === "string" && typeof answer.outcome === "string")) {
-    address.seems = "node";
-    if (isSuccess) return answer;
-    throw errorOf(answer as Failure);
-  }
+  const isFailure = typeof answer?.code === "string" && typeof answer.outcome === "string";
+  if (isSuccess || isFailure) address.seems = "node";
+  if (isSuccess) return answer;
+  if (isFailure) throw errorOf(answer as Failure);
+
   const detail = `${address.url}/v1/${route} answers ${status}: ${answer?.detail ?? text.slice(0, 200)}`;
-  if (text.trim() === NO_SUCH_PATH && (!(route in ROUTES) || address.url.endsWith("/v1")))
+  const mayBeWrongPath = !(route in ROUTES) || address.url.endsWith("/v1");
+  if (mayBeWrongPath && text.trim() === NO_SUCH_PATH) {
     throw new TrineError("UnknownCommand", "refused", `${detail}; check the route, and give the address without /v1`);
+  }
   if (status === 413) throw new TrineError("TooLarge", "refused", `${detail}; raise the proxy's limit on request bodies`);
   if (status >= 500 || INTERRUPTED.includes(status)) throw new TrineError("NoAnswer", "unknown", detail);
   address.seems ??= "wrong";

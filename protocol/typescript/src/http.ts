@@ -26,7 +26,7 @@ export interface Abortable {
   signal?: AbortSignal;
 }
 
-export interface Calling<A> extends Abortable {
+export interface CallOptions<A> extends Abortable {
   /** A repetition could do harm, so an unknown outcome ends the call. */
   once?: boolean;
   /** The call ends after so many milliseconds and the request's wait. */
@@ -49,6 +49,7 @@ export class Nodes {
   current: Address;
   /** Is set from a failure until a node has answered. */
   isUnsure = false;
+  /** Starts each call that waits for a slot, oldest first. */
   readonly #line = new Set<() => void>();
   #running = 0;
 
@@ -66,8 +67,8 @@ export class Nodes {
     return this.addresses.every(({ seems }) => seems === "wrong");
   }
 
-  call<R extends keyof Routes>(route: R, request: Request<R>, calling: Calling<Answer<R>> = {}): Promise<Answer<R>> {
-    return new Promise((resolve, reject) => new Call(this, route, request, calling, resolve, reject).begin());
+  call<R extends keyof Routes>(route: R, request: Request<R>, options: CallOptions<Answer<R>> = {}): Promise<Answer<R>> {
+    return new Promise((resolve, reject) => new Call(this, route, request, options, resolve, reject).begin());
   }
 
   stayAt(address: Address): void {
@@ -90,19 +91,25 @@ export class Nodes {
 
   /** Calls `start` once a slot is free. */
   enter(start: () => void): void {
-    if (this.#running === CALLS_MAX) this.#line.add(start);
-    else {
-      this.#running++;
-      start();
+    if (this.#running === CALLS_MAX) {
+      this.#line.add(start);
+      return;
     }
+    this.#running++;
+    start();
   }
 
-  /** Gives up the slot, or the place in line. */
+  /** Gives up the slot, or the position in line. */
   leave(start: () => void): void {
-    if (this.#line.delete(start)) return;
+    const wasInLine = this.#line.delete(start);
+    if (wasInLine) return;
     const [next] = this.#line;
-    // If one signal ends many calls, those in line must not be sent in between.
-    if (next && this.#line.delete(next)) queueMicrotask(next);
-    else this.#running--;
+    if (!next) {
+      this.#running--;
+      return;
+    }
+    // The slot passes to the next call. That starts later: if one signal ends many calls, those in line must not be sent in between.
+    this.#line.delete(next);
+    queueMicrotask(next);
   }
 }

@@ -1,157 +1,217 @@
-// Takes the jobs of one queue, keeps them, and reports their ends. Runs in the client's own thread, so a handler that blocks the
+// Takes the jobs of one queue, renews their leases, and reports their ends. Runs in the background thread, so a handler that blocks the
 // event loop costs no job its delivery: neither its own, nor one that arrives meanwhile.
+//
+// An intake has one slot for each job that may run at a time. A slot is free, or reserved by a request for jobs, or held by a job until the
+// main thread ends its attempt. A batch of acknowledgements asks for the next jobs in the same request, so a busy queue needs only one
+// request for each batch. That request does not wait for jobs. A poll waits for those of the slots that stay free.
 
 import { type Moment, moment, now } from "./clock.js";
 import { hasCode, TrineError } from "./errors.js";
-import type { Calling, Nodes, Request } from "./http.js";
-import type { News, Report, Taking } from "./messages.js";
+import type { CallOptions, Nodes, Request } from "./http.js";
+import { GIVE_BACK, type IntakeConfig, type Report, type ThreadEvent } from "./messages.js";
 import { Renewal } from "./renewal.js";
 import type { AckResult, Delivery } from "./wire.js";
 
 const BATCH_MAX = 256;
 /** Behind a balancer, only the end of a poll shows that it has gone to a frozen node. */
 const WAIT_MS = 2_000;
-/** The time between two reports of an outage. */
-const COMPLAINT_MS = 4_000;
+/** The time between two error events of an outage. */
+const OUTAGE_EVENT_MS = 4_000;
 /** How long acknowledgements wait for those of jobs that have just arrived. Otherwise two small batches would take turns for ever. */
 const LINGER_MS = 3;
-const GIVE_BACK: Report = { route: "snooze", delay_ms: 0 };
 
 /** A job from its delivery until the main thread has ended it and the cluster has its report. */
-export interface Taken {
+export interface HeldJob {
+  /** Names the delivery between the threads. It is not the job's id in its queue. */
   id: number;
   receipt: string;
   intake: Intake;
   renewal: Renewal;
-  limit?: NodeJS.Timeout;
+  /** Fires if the main thread has not ended the attempt long after its timeout. */
+  overdueTimer?: NodeJS.Timeout;
+  /** The main thread knows of the job. */
   isHandedOver?: boolean;
+  /** Its report is decided, although perhaps not sent yet. */
   isReported?: boolean;
   /** Why this thread has reported in place of the main one. */
   overruled?: string;
 }
 
-/** The jobs that have a place, by their ids. Those of locks are negative. */
-export const taken = new Map<number, Taken>();
-/** No job is taken from an overdue timeout until the main thread is heard again. */
-export const main = { isBlocked: false };
+/** Sends a request that asks for jobs, and returns them. */
+type Fetch = (fields: Request<"queue/receive">, options: CallOptions<unknown>) => Promise<Delivery[]>;
+
+/** The jobs that hold a slot of any intake, by their ids. */
+export const heldJobs = new Map<number, HeldJob>();
+/** Counts as blocked from an overdue timeout until its next message. No job is taken meanwhile. */
+export const mainThread = { isBlocked: false };
 let lastId = 0;
 
 export class Intake {
   readonly #stopping = new AbortController();
-  /** Places that have no job, and for which no request asks. */
-  #free: number;
-  #acks: Taken[] = [];
-  #reports = 0;
-  #batches = 0;
-  #lingering?: NodeJS.Timeout;
-  #complainedAt = -Infinity;
+  /** Slots that have no job, and that no request has reserved. */
+  #freeSlots: number;
+  /** The jobs that wait for a batch of acknowledgements. */
+  #pendingAcks: HeldJob[] = [];
+  #batchesInFlight = 0;
+  /** Counts the reports that have a request of their own. */
+  #reportsInFlight = 0;
+  /** Is set while the pending acknowledgements wait for more. */
+  #lingerTimer?: NodeJS.Timeout;
+  #lastOutageEventAt = -Infinity;
   #isPolling = false;
   #isStopped = false;
 
   constructor(
     private readonly nodes: Nodes,
-    readonly taking: Taking,
-    private readonly tell: (news: News) => void,
+    readonly config: IntakeConfig,
+    private readonly emit: (event: ThreadEvent) => void,
   ) {
-    this.#free = taking.concurrency;
+    this.#freeSlots = config.concurrency;
   }
 
+  /** Aborts the poll, and takes no more jobs. The event `stopped` follows when all jobs are reported. */
   stop(): void {
     this.#stopping.abort();
   }
 
-  /** The main thread has ended an attempt. */
-  end(job: Taken, report: Report): void {
-    taken.delete(job.id);
-    clearTimeout(job.limit);
-    this.#free++;
+  /** Frees the slot of a job whose attempt has ended, and reports it. */
+  end(job: HeldJob, report: Report): void {
+    heldJobs.delete(job.id);
+    clearTimeout(job.overdueTimer);
+    this.#freeSlots++;
     this.#stopLingering();
     this.#report(job, report);
   }
 
   /** The main thread has not ended an attempt long after its timeout, so its event loop is blocked, perhaps for ever. */
-  overdue(job: Taken, report: Report, isBlocker: boolean): void {
-    main.isBlocked = true;
+  failOverdue(job: HeldJob, report: Report, isBlocker: boolean): void {
+    mainThread.isBlocked = true;
     this.#report(job, report, "it has timed out");
     // A job may compute for as long as it likes. If it were given back for the timeouts of others, it might never end.
     if (!isBlocker) return;
-    for (const other of taken.values()) other.intake.#report(other, GIVE_BACK, "a job that has timed out blocks the event loop");
-  }
-
-  /** Starts the requests that are due. */
-  pump(): void {
-    // With one request at a time that is not full, the batches stay large.
-    while (this.#acks.length >= (this.#batches || this.#lingering ? BATCH_MAX : 1)) void this.#acknowledge(this.#acks.splice(0, BATCH_MAX));
-    // Acknowledgements that wait will ask for the free places.
-    if (!this.#isPolling && !this.#acks.length && this.#wanted()) void this.#poll();
-    const isIdle = this.#free === this.taking.concurrency && !this.#acks.length && !this.#batches && !this.#reports;
-    if (isIdle && this.#stopping.signal.aborted && !this.#isStopped) {
-      this.#isStopped = true;
-      this.tell({ is: "stopped", worker: this.taking.worker });
+    for (const other of heldJobs.values()) {
+      other.intake.#report(other, GIVE_BACK, "a job that has timed out blocks the event loop");
     }
   }
 
-  #wanted(): number {
-    return this.#stopping.signal.aborted || main.isBlocked ? 0 : Math.min(this.#free, BATCH_MAX);
+  /** Starts the requests that are due. Call it after any change of state. */
+  pump(): void {
+    while (this.#pendingAcks.length > 0) {
+      // While a batch is in flight or we linger, send only full batches. That keeps the batches large.
+      const canWait = this.#batchesInFlight > 0 || this.#lingerTimer !== undefined;
+      if (canWait && this.#pendingAcks.length < BATCH_MAX) break;
+      const batch = this.#pendingAcks.splice(0, BATCH_MAX);
+      void this.#acknowledge(batch);
+    }
+
+    // If acknowledgements are pending, their batch will ask for the free slots.
+    const needsPoll = this.#pendingAcks.length === 0 && this.#jobsWanted() > 0;
+    if (needsPoll && !this.#isPolling) void this.#poll();
+
+    if (this.#isStopping && !this.#isStopped && this.#isIdle()) {
+      this.#isStopped = true;
+      this.emit({ type: "stopped", worker: this.config.worker });
+    }
   }
 
-  /** Sets places aside for one request, and fills them with the jobs that it brings. */
-  async #receive(ask: (fields: Request<"queue/receive">, calling: Calling<unknown>) => Promise<Delivery[]>): Promise<void> {
-    const count = this.#wanted();
-    let [asked, deliveries] = [moment(), [] as Delivery[]];
-    this.#free -= count;
-    const onOutage = (error: TrineError) => {
-      if (now() - this.#complainedAt < COMPLAINT_MS) return;
-      this.#complainedAt = now();
-      this.#trouble(error, false);
-    };
+  get #isStopping(): boolean {
+    return this.#stopping.signal.aborted;
+  }
+
+  get #acceptsJobs(): boolean {
+    return !this.#isStopping && !mainThread.isBlocked;
+  }
+
+  #isIdle(): boolean {
+    // A poll has slots reserved, so this covers it too.
+    const areAllSlotsFree = this.#freeSlots === this.config.concurrency;
+    const hasReports = this.#pendingAcks.length > 0 || this.#batchesInFlight > 0 || this.#reportsInFlight > 0;
+    return areAllSlotsFree && !hasReports;
+  }
+
+  /** How many jobs the next request asks for. */
+  #jobsWanted(): number {
+    return this.#acceptsJobs ? Math.min(this.#freeSlots, BATCH_MAX) : 0;
+  }
+
+  /** Reserves slots for one request, and fills them with the jobs that it brings. */
+  async #fillSlots(fetchJobs: Fetch): Promise<void> {
+    const reserved = this.#jobsWanted();
+    this.#freeSlots -= reserved;
+    const { queue, consumer, visibility } = this.config;
+    const fields = { queue, consumer, count_max: reserved, visibility_ms: visibility };
+    let asked = moment();
+    let deliveries: Delivery[] = [];
     try {
-      deliveries = await ask(this.#fields(count), { deadline: Infinity, onOutage, onAnswer: (time) => (asked = time) });
+      deliveries = await fetchJobs(fields, {
+        deadline: Infinity,
+        onOutage: (error) => this.#onOutage(error),
+        onAnswer: (time) => {
+          asked = time;
+        },
+      });
     } catch (error) {
-      if (error instanceof TrineError) this.#trouble(error, true);
-      else if (!this.#stopping.signal.aborted) throw error;
+      // A call without a deadline ends only if the cluster refuses it, or if `stop` aborts it. Anything else is a bug.
+      if (error instanceof TrineError) {
+        this.#emitError(error, { isFatal: true });
+      } else if (!this.#isStopping) {
+        throw error;
+      }
       this.stop();
     }
-    this.#free += count - deliveries.length;
-    for (const delivery of deliveries) this.#keep(delivery, asked);
-    if (!deliveries.length || !this.#acks.length || this.#lingering) return;
-    this.#lingering = setTimeout(() => {
+    this.#freeSlots += reserved - deliveries.length;
+    for (const delivery of deliveries) this.#hold(delivery, asked);
+    if (deliveries.length > 0 && this.#pendingAcks.length > 0) this.#startLingering();
+  }
+
+  #onOutage(error: TrineError): void {
+    if (now() - this.#lastOutageEventAt < OUTAGE_EVENT_MS) return;
+    this.#lastOutageEventAt = now();
+    this.#emitError(error, { isFatal: false });
+  }
+
+  #startLingering(): void {
+    if (this.#lingerTimer) return;
+    this.#lingerTimer = setTimeout(() => {
       this.#stopLingering();
       this.pump();
     }, LINGER_MS);
   }
 
   #stopLingering(): void {
-    clearTimeout(this.#lingering);
-    this.#lingering = undefined;
-  }
-
-  #fields(count_max: number): Request<"queue/receive"> {
-    const { queue, consumer, visibility } = this.taking;
-    return { queue, consumer, count_max, visibility_ms: visibility };
+    clearTimeout(this.#lingerTimer);
+    this.#lingerTimer = undefined;
   }
 
   async #poll(): Promise<void> {
     this.#isPolling = true;
-    await this.#receive(async (fields, calling) => {
+    await this.#fillSlots(async (fields, options) => {
       const request = { ...fields, wait_ms: WAIT_MS };
-      return (await this.nodes.call("queue/receive", request, { ...calling, signal: this.#stopping.signal })).messages;
+      const answer = await this.nodes.call("queue/receive", request, { ...options, signal: this.#stopping.signal });
+      return answer.messages;
     });
     this.#isPolling = false;
     this.pump();
   }
 
-  async #acknowledge(jobs: Taken[]): Promise<void> {
-    this.#batches++;
+  /** Acknowledges a batch of jobs, and fills the free slots in the same request. */
+  async #acknowledge(jobs: HeldJob[]): Promise<void> {
+    this.#batchesInFlight++;
+    const receipts = jobs.map((job) => job.receipt);
     let results: AckResult[] = [];
     let tries = 0;
-    await this.#receive(async (fields, receiving) => {
-      const receipts = jobs.map((job) => job.receipt);
-      const calling = { ...receiving, onTry: () => tries++ };
+    const countTry = () => {
+      tries++;
+    };
+    await this.#fillSlots(async (fields, receiveOptions) => {
+      const options = { ...receiveOptions, onTry: countTry };
       try {
-        const answer = fields.count_max
-          ? await this.nodes.call("queue/ack-and-receive", { ...fields, receipts }, calling)
-          : { ...(await this.nodes.call("queue/ack-batch", { queue: fields.queue, receipts }, calling)), messages: [] };
+        if (fields.count_max === 0) {
+          const answer = await this.nodes.call("queue/ack-batch", { queue: fields.queue, receipts }, options);
+          results = answer.results;
+          return [];
+        }
+        const answer = await this.nodes.call("queue/ack-and-receive", { ...fields, receipts }, options);
         results = answer.results;
         return answer.messages;
       } catch {
@@ -159,80 +219,130 @@ export class Intake {
         return [];
       }
     });
-    for (const [place, job] of jobs.entries()) {
-      const result = results[place];
-      if (!result || (result.error && result.error.outcome !== "refused")) void this.#send(job, { route: "ack" }, true);
-      else this.#settle(job, tries === 1 ? result.error?.detail : undefined);
+
+    for (const [index, job] of jobs.entries()) {
+      const result = results[index];
+      const isFinal = result && (!result.error || result.error.outcome === "refused");
+      if (isFinal) {
+        // After a repetition, a refusal may only mean that an earlier try has worked.
+        const refusal = tries === 1 ? result.error?.detail : undefined;
+        this.#settle(job, refusal);
+      } else {
+        void this.#sendReport(job, { route: "ack" }, { mayBeDone: true });
+      }
     }
-    this.#batches--;
+    this.#batchesInFlight--;
     this.pump();
   }
 
-  #keep(delivery: Delivery, asked: Moment): void {
-    const { worker, queue } = this.taking;
-    const [id, { receipt, visibility_ms = 0 }] = [++lastId, delivery];
+  /** Starts to renew the lease of a delivery. The main thread gets the job as soon as that lease is certain. */
+  #hold(delivery: Delivery, asked: Moment): void {
+    const { queue } = this.config;
+    const { receipt, visibility_ms = 0 } = delivery;
     const renewal = new Renewal({
       leaseMs: visibility_ms,
-      renew: (calling) => this.nodes.call("queue/extend", { queue, receipt, visibility_ms }, calling),
-      onHeld: (until) => {
-        if (job.isHandedOver) return this.tell({ is: "held", id, until });
-        if (this.#stopping.signal.aborted || main.isBlocked) return this.end(job, GIVE_BACK);
-        job.isHandedOver = true;
-        this.tell({ is: "job", id, worker, queue, delivery, until });
-      },
-      onLost: (why) => {
-        if (job.isHandedOver) return this.tell({ is: "lost", id, why });
-        this.#trouble({ code: "NotInFlight", detail: `job ${delivery.id} of '${queue}' is lost before its start: ${why}` }, false);
-        this.end(job, GIVE_BACK);
-      },
+      renew: (options) => this.nodes.call("queue/extend", { queue, receipt, visibility_ms }, options),
+      onHeld: (until) => this.#onHeld(job, delivery, until),
+      onLost: (why) => this.#onLost(job, delivery, why),
     });
-    const job: Taken = { id, receipt, intake: this, renewal };
-    taken.set(id, job);
-    if (visibility_ms) renewal.start(asked);
-    else {
-      this.#trouble({ code: "UnknownCommand", detail: "a node is older than Trine 0.3, which a worker needs" }, true);
+    lastId++;
+    const job: HeldJob = { id: lastId, receipt, intake: this, renewal };
+    heldJobs.set(job.id, job);
+
+    // An older node does not tell the visibility timeout, without which no lease can be renewed in time.
+    if (!visibility_ms) {
+      this.#emitError({ code: "UnknownCommand", detail: "a node is older than Trine 0.3, which a worker needs" }, { isFatal: true });
       this.stop();
       this.end(job, GIVE_BACK);
+      return;
     }
+    renewal.start(asked);
   }
 
-  #report(job: Taken, report: Report, overruled?: string): void {
+  #onHeld(job: HeldJob, delivery: Delivery, until: Moment): void {
+    if (job.isHandedOver) {
+      this.emit({ type: "held", id: job.id, until });
+      return;
+    }
+    if (!this.#acceptsJobs) {
+      this.end(job, GIVE_BACK);
+      return;
+    }
+    job.isHandedOver = true;
+    const { worker, queue } = this.config;
+    this.emit({ type: "job", id: job.id, worker, queue, delivery, until });
+  }
+
+  #onLost(job: HeldJob, delivery: Delivery, why: string): void {
+    if (job.isHandedOver) {
+      this.emit({ type: "lost", id: job.id, why });
+      return;
+    }
+    const detail = `job ${delivery.id} of '${this.config.queue}' is lost before its start: ${why}`;
+    this.#emitError({ code: "NotInFlight", detail }, { isFatal: false });
+    this.end(job, GIVE_BACK);
+  }
+
+  /** Only the first report of a job counts. `overruled` is the reason for a report that does not come from the main thread. */
+  #report(job: HeldJob, report: Report, overruled?: string): void {
     if (job.isReported) return;
     job.isReported = true;
     job.overruled = overruled;
     if (overruled) job.renewal.lose(overruled);
-    if (report.route === "ack" && !report.result) this.#acks.push(job);
-    else void this.#send(job, report, false);
+    // A batch cannot store results.
+    const fitsBatch = report.route === "ack" && !report.result;
+    if (fitsBatch) {
+      this.#pendingAcks.push(job);
+    } else {
+      void this.#sendReport(job, report, { mayBeDone: false });
+    }
   }
 
-  async #send(job: Taken, { route, ...fields }: Report, mayBeDone: boolean): Promise<void> {
-    this.#reports++;
-    const request = { queue: this.taking.queue, receipt: job.receipt, ...fields };
+  /** Sends a report in a request of its own, through any outage. `mayBeDone` means that a batch may have executed it. */
+  async #sendReport(job: HeldJob, report: Report, { mayBeDone }: { mayBeDone: boolean }): Promise<void> {
+    this.#reportsInFlight++;
+    const { route, ...fields } = report;
+    const request = { queue: this.config.queue, receipt: job.receipt, ...fields };
     try {
       await this.nodes.call(`queue/${route}`, request, { deadline: Infinity });
       this.#settle(job);
-    } catch (thrown) {
-      const error = thrown as TrineError;
-      const isStale = hasCode(thrown, "StaleReceipt", "NotInFlight");
-      if (isStale) this.#settle(job, mayBeDone || error.outcome === "unknown" ? undefined : error.detail);
-      else if (route === "nack" || !("result" in fields || route === "snooze")) this.#settle(job, error.message);
-      else {
-        // Such as a result that is too large or lacks its grant. Another attempt would repeat the work, and end the same way.
-        const reason = `the ${route === "ack" ? "result" : "snooze"} is refused: ${error.message}`;
-        this.#settle(job, reason);
-        void this.#send({ ...job, isHandedOver: false }, { route: "nack", reject: true, reason }, false);
-      }
+    } catch (error) {
+      this.#onReportRefused(job, report, error as TrineError, mayBeDone);
     }
-    this.#reports--;
+    this.#reportsInFlight--;
     this.pump();
   }
 
-  #settle({ id, renewal, isHandedOver, overruled }: Taken, refusal?: string): void {
-    renewal.stop();
-    if (isHandedOver) this.tell({ is: "reported", id, refusal: overruled ?? refusal });
+  #onReportRefused(job: HeldJob, report: Report, error: TrineError, mayBeDone: boolean): void {
+    const { outcome, detail, message } = error;
+    if (hasCode(error, "StaleReceipt", "NotInFlight")) {
+      // The receipt is void because the job is lost, or because an earlier try of this report has worked.
+      const mayHaveWorked = mayBeDone || outcome === "unknown";
+      this.#settle(job, mayHaveWorked ? undefined : detail);
+      return;
+    }
+    const hasResult = report.route === "ack" && "result" in report;
+    if (!hasResult && report.route !== "snooze") {
+      this.#settle(job, message);
+      return;
+    }
+    // For example, the result is too large, or the worker has no permission to store it. Another attempt would repeat the work and end
+    // the same way, so the job is rejected.
+    const reason = `the ${hasResult ? "result" : "snooze"} is refused: ${message}`;
+    this.#settle(job, reason);
+    // The main thread has its event, and must not get a second one.
+    const settled = { ...job, isHandedOver: false };
+    void this.#sendReport(settled, { route: "nack", reject: true, reason }, { mayBeDone: false });
   }
 
-  #trouble({ code, detail }: { code: string; detail: string }, isFatal: boolean): void {
-    this.tell({ is: "trouble", worker: this.taking.worker, error: { code, detail }, isFatal });
+  /** The report of a job is over. Until now its lease was renewed, so that a report that a silent node holds up is not too late. */
+  #settle({ id, renewal, isHandedOver, overruled }: HeldJob, refusal?: string): void {
+    renewal.stop();
+    if (isHandedOver) this.emit({ type: "reported", id, refusal: overruled ?? refusal });
+  }
+
+  /** Copies the fields of the error, because a message between threads would lose them. */
+  #emitError({ code, detail }: { code: string; detail: string }, { isFatal }: { isFatal: boolean }): void {
+    this.emit({ type: "error", worker: this.config.worker, error: { code, detail }, isFatal });
   }
 }

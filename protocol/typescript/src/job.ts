@@ -1,15 +1,22 @@
 // A job as its handler sees it.
 
-import { known, ms } from "./check.js";
+import { checkOptions, ms } from "./check.js";
 import { type Context, traced } from "./context.js";
 import { JobError, TimeoutError } from "./errors.js";
 import type { Abortable } from "./http.js";
 import { decode, encode } from "./json.js";
-import type { Lease } from "./keeper.js";
+import type { Lease } from "./lease.js";
 import { type JobOptions, MESSAGE_OPTIONS } from "./options.js";
 import type { Steps } from "./steps.js";
 import type { Task } from "./task.js";
 import type { Delivery } from "./wire.js";
+
+/** The id of a job in a partition ends like its receipt, as in `21#1`. */
+function jobId({ id, receipt }: Delivery): string {
+  const suffixStart = receipt.indexOf("#");
+  if (suffixStart < 0) return `${id}`;
+  return `${id}${receipt.slice(suffixStart)}`;
+}
 
 export class Job<Data = unknown> {
   /** The same as `send` has returned. */
@@ -40,8 +47,7 @@ export class Job<Data = unknown> {
     this.#context = context;
     this.#lease = lease;
     this.#steps = steps;
-    const partition = delivery.receipt.indexOf("#");
-    this.id = `${delivery.id}${partition < 0 ? "" : delivery.receipt.slice(partition)}`;
+    this.id = jobId(delivery);
     this.attempt = delivery.attempt ?? delivery.deliveries;
     this.token = BigInt(delivery.token);
     this.receipt = delivery.receipt;
@@ -63,25 +69,31 @@ export class Job<Data = unknown> {
 
   /** Runs a function unless an earlier attempt has stored its result, and returns that result as JSON gives it back. */
   async step<T>(name: string, run: (idempotencyKey: string) => T | Promise<T>): Promise<T> {
-    return decode((await this.#steps().take("run", name, async (key) => ({ result: await run(key) }))).value);
+    const step = await this.#steps().take("run", name, async (key) => {
+      const result = await run(key);
+      return { result };
+    });
+    return decode(step.value);
   }
 
   /** Runs functions with steps side by side, each until it ends or waits. Then it throws the first error, waits, or returns their values. */
   all<const T extends readonly (() => unknown)[]>(functions: T): Promise<{ -readonly [I in keyof T]: Awaited<ReturnType<T[I]>> }> {
-    return this.#steps().unraced("job.all", this.#steps().all(functions)) as never;
+    const steps = this.#steps();
+    const values = steps.all(functions);
+    return steps.forbidRace("job.all", values) as never;
   }
 
   /** Sleeps without a worker. The handler then runs again from its start. */
   sleep(name: string, time: number): Promise<void> {
-    return this.#waiting(name, async (steps) => {
+    return this.#waitingStep(name, async (steps) => {
       await steps.take("sleep", name, () => ({ sleep_ms: ms(Math.max(time, 0)) }));
     });
   }
 
   /** Sleeps until `task.signal`, and returns its value. Throws a `TimeoutError` after `timeout`. */
   wait<T = unknown>(name: string, options: { timeout?: number } = {}): Promise<T> {
-    return this.#waiting(name, async (steps) => {
-      known(options, "wait", ["timeout"]);
+    return this.#waitingStep(name, async (steps) => {
+      checkOptions(options, "wait", ["timeout"]);
       const step = await steps.take("wait", name, () => ({ wait: { timeout_ms: ms(options.timeout) } }));
       if (step.state === "timed_out") throw new TimeoutError(`the signal '${name}' has not come in time`);
       return decode<T>(step.value);
@@ -90,16 +102,21 @@ export class Job<Data = unknown> {
 
   /** Sends another task once, and sleeps until it has a result. Throws a `JobError` if that job is dead or gone. */
   call<D, R>(name: string, task: Task<D, R>, data: D, options: Omit<JobOptions, "unique"> = {}): Promise<R> {
-    return this.#waiting(name, async (steps) => {
-      known(options, "call", [...MESSAGE_OPTIONS, "at"]);
-      const call = { queue: task.queue, ...task.pack(data, options), headers: traced(this.#context, options.headers) };
+    return this.#waitingStep(name, async (steps) => {
+      checkOptions(options, "call", [...MESSAGE_OPTIONS, "at"]);
+      const message = task.pack(data, options);
+      const headers = traced(this.#context, options.headers);
+      const call = { queue: task.queue, ...message, headers };
       const step = await steps.take("call", name, () => ({ call }));
       if (step.state === "failed") throw new JobError("failed", `the job of '${task.name}' has failed: ${step.reason}`);
       return decode<R>(step.value);
     });
   }
 
-  #waiting<T>(name: string, take: (steps: Steps) => Promise<T>): Promise<T> {
-    return this.#steps().unraced(`the step '${name}'`, take(this.#steps()));
+  /** Takes a step that may put the job off. */
+  #waitingStep<T>(name: string, take: (steps: Steps) => Promise<T>): Promise<T> {
+    const steps = this.#steps();
+    const value = take(steps);
+    return steps.forbidRace(`the step '${name}'`, value);
   }
 }

@@ -1,23 +1,25 @@
-// Runs a function under a lock, whose lease the client's own thread renews.
+// Runs a function under a lock, whose lease the background thread renews.
 
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
-import { known, ms, whole } from "./check.js";
+import { checkInteger, checkOptions, ms } from "./check.js";
 import { left, type Moment, moment, now } from "./clock.js";
 import { type Context, scope } from "./context.js";
-import { hasCode, LostError, TrineError } from "./errors.js";
+import { LostError, TrineError } from "./errors.js";
 import type { Nodes, Request } from "./http.js";
-import { Lease } from "./keeper.js";
+import { Lease } from "./lease.js";
 
 /** The wait of one request. A proxy would cut a longer one. */
 const WAIT_MS_MAX = 25_000;
 /** A single address may be a balancer, behind which only the end of a wait shows that it has gone to a frozen node. */
 const BALANCED_WAIT_MS_MAX = 5_000;
-/** So long its place in line waits for the next request. */
+/** How long the node keeps a waiter's position in line for its next request. */
 const KEEP_MS = 3_000;
 const PAUSE_MS = 100;
-/** The time between two looks for the grant of an abandoned request. */
+/** A release gets this time even if its lease is over. */
+const RELEASE_MS_MIN = 1_000;
+/** The time between two polls for the grant of an abandoned request. */
 const SWEEP_MS = 250;
 /** A client remembers so many failed releases. The grants of older ones have to expire. */
 const UNRELEASED_MAX = 1_024;
@@ -45,126 +47,187 @@ interface Grant {
 }
 
 interface Wait {
-  /** The end of the wait in line, and that of the whole call. */
+  /** The end of the wait in line. */
   until: number;
+  /** The end of the whole call, which gives a slow cluster time to answer. */
   end: number;
   /** Aborts when the call no longer waits. */
   over: AbortSignal;
 }
 
 export async function withLock<T>(context: Context, lock: string, holder: Holder<T>, options: LockOptions): Promise<T> {
-  known(options, "withLock", ["lease", "wait", "signal", "shared", "permits", "note"]);
-  whole("lease", options.lease, 100, 86_400_000);
+  checkOptions(options, "withLock", ["lease", "wait", "signal", "shared", "permits", "note"]);
+  checkInteger("lease", options.lease, 100, 86_400_000);
   if (typeof holder !== "function") throw new TypeError("withLock takes a name, a function, and then the options");
   const waitMs = options.wait ?? Infinity;
-  const [until, end] = [now() + waitMs, now() + context.nodes.limitFor(waitMs)];
+  const until = now() + waitMs;
+  const end = now() + context.nodes.limitFor(waitMs);
   for (;;) {
-    // The start of the thread must not take a part of the lease.
-    const keeper = context.keeper();
-    const unuse = keeper.use();
+    const thread = context.thread();
+    const releaseThread = thread.retain();
     const waiting = new AbortController();
-    const grant = await keeper.ready
-      .then(() => acquire(context, lock, { until, end, over: waiting.signal }, options))
-      .finally(() => {
-        waiting.abort();
-        unuse();
-      });
+    let grant: Grant;
+    try {
+      // The start of the thread must not take a part of the lease.
+      await thread.ready;
+      grant = await acquire(context, lock, { until, end, over: waiting.signal }, options);
+    } finally {
+      waiting.abort();
+      releaseThread();
+    }
     const ended = await hold(context, grant, holder, options.signal);
     if (ended) return ended.value;
   }
 }
 
+/** A name of its own makes each holder exclude the others of its process. */
+function newHolderName(): string {
+  return `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
+}
+
+/** Asks for the lock until it is granted, or the wait is over. */
 async function acquire({ nodes, unreleased }: Context, lock: string, { until, end, over }: Wait, options: LockOptions): Promise<Grant> {
   const { lease: lease_ms = 10_000, signal, shared, permits, note } = options;
+  const mode = shared ? ("shared" as const) : undefined;
   const waitMsMax = nodes.addresses.length === 1 ? BALANCED_WAIT_MS_MAX : WAIT_MS_MAX;
-  const calling = (waitMs = 0) => ({ signal, deadline: Math.min(end - now() - waitMs, nodes.connection.deadline) });
-  // A name of its own makes each holder exclude the others of its process.
-  const newName = (): string => `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
-  for (let client = newName(); ; ) {
-    try {
-      for (const earlier of unreleased) {
-        if (earlier.lock !== lock) continue;
-        await nodes.call("lock/release", earlier, calling()).catch((error) => isRefusal(error) || Promise.reject(error));
-        unreleased.delete(earlier);
+  const callOptions = (waitMs = 0) => ({ signal, deadline: Math.min(end - now() - waitMs, nodes.connection.deadline) });
+  let client = newHolderName();
+
+  /** Repeats the failed releases of this lock, whose grants would keep it from being granted. */
+  async function releaseEarlier(): Promise<void> {
+    for (const earlier of unreleased) {
+      if (earlier.lock !== lock) continue;
+      try {
+        await nodes.call("lock/release", earlier, callOptions());
+      } catch (error) {
+        if (!isRefusal(error)) throw error;
       }
-      const wait_ms = ms(Math.min(Math.max(until - now(), 0), waitMsMax));
-      const keep_ms = until - now() > waitMsMax ? KEEP_MS : 0;
-      const request = { lock, client, lease_ms, wait_ms, keep_ms, mode: shared ? ("shared" as const) : undefined, permits, note };
-      let asked = moment();
-      const { token } = await nodes.call("lock/acquire", request, { ...calling(wait_ms), once: true, onAnswer: (time) => (asked = time) });
-      return { renew: { lock, client, token, lease_ms }, asked };
+      unreleased.delete(earlier);
+    }
+  }
+
+  async function ask(): Promise<Grant> {
+    const waitLeft = Math.max(until - now(), 0);
+    const wait_ms = ms(Math.min(waitLeft, waitMsMax));
+    // If the wait needs another request, the node has to keep the position in line for it.
+    const keep_ms = waitLeft > waitMsMax ? KEEP_MS : 0;
+    const request = { lock, client, lease_ms, wait_ms, keep_ms, mode, permits, note };
+    let asked = moment();
+    const onAnswer = (time: Moment) => {
+      asked = time;
+    };
+    const { token } = await nodes.call("lock/acquire", request, { ...callOptions(wait_ms), once: true, onAnswer });
+    return { renew: { lock, client, token, lease_ms }, asked };
+  }
+
+  for (;;) {
+    try {
+      await releaseEarlier();
+      return await ask();
     } catch (error) {
-      if (!(error instanceof TrineError) || (error.code === "Tls" && !nodes.hasReachedNode) || now() >= end) throw error;
+      if (!(error instanceof TrineError)) throw error;
+      const hasWrongCertificates = error.code === "Tls" && !nodes.hasReachedNode;
+      if (hasWrongCertificates || now() >= end) throw error;
+
       // Each holder has a name of its own, so the only deadlock is a wait for its own earlier try.
-      if (error.outcome === "unknown" || error.code === "Deadlock") {
-        // The lock may be ours. Without the grant to look, it stays so until its lease ends.
-        const shown = await nodes.call("lock/explain", { lock }, calling()).catch(() => undefined);
+      const mayBeGranted = error.outcome === "unknown" || error.code === "Deadlock";
+      if (mayBeGranted) {
+        // Without the permission `lock:look`, this finds nothing, and such a grant stays until its lease ends.
+        const shown = await nodes.call("lock/explain", { lock }, callOptions()).catch(() => undefined);
         const token = shown?.holders.find((held) => held.client === client)?.token;
         // The node that failed takes this grant back when it returns, so it is not safe to use.
         if (token) unreleased.add({ lock, client, token });
         if (now() >= end) throw error;
         if (token) continue;
-      } else if (error.code === "LockHeld" && options.wait) throw new TrineError("LockTimeout", "refused", error.detail, error.hint);
-      else if (now() >= until || (error.outcome === "refused" && !hasCode(error, "LockTimeout", "WaitCancelled"))) throw error;
+      } else {
+        // The last request of a wait may have no time left, which the node takes for one that does not wait.
+        if (error.code === "LockHeld" && options.wait) throw new TrineError("LockTimeout", "refused", error.detail, error.hint);
+        const hasRequestEnded = error.code === "LockTimeout" || error.code === "WaitCancelled";
+        const isFinal = error.outcome === "refused" && !hasRequestEnded;
+        if (isFinal || now() >= until) throw error;
+      }
+
       // A wait without a limit would hide a wrong address for ever.
       if (nodes.isMisdirected) throw error;
-      // The place in line may be reserved for the name, and would hold up a request under any other.
+      // The position in line may be reserved for the name, and would hold up a request under any other.
       if (error.code === "LockTimeout") continue;
       if (error.code === "Deadlock") {
         sweep(nodes, lock, client, over).catch(() => {});
-        client = newName();
+        client = newHolderName();
       }
       await sleep(PAUSE_MS);
     }
   }
 }
 
-const isRefusal = (error: unknown) => error instanceof TrineError && error.outcome === "refused";
+function isRefusal(error: unknown): boolean {
+  return error instanceof TrineError && error.outcome === "refused";
+}
 
 /** Watches a request that may still wait in line although its node has failed, and releases the grant that it gets. */
 async function sweep(nodes: Nodes, lock: string, client: string, signal: AbortSignal): Promise<void> {
-  for (let isWaiting = true; isWaiting; ) {
+  for (;;) {
     await sleep(SWEEP_MS, undefined, { ref: false });
     const { holders, waiters } = await nodes.call("lock/explain", { lock }, { signal });
     const token = holders.find((held) => held.client === client)?.token;
     if (token) await nodes.call("lock/release", { lock, client, token }, { signal });
-    isWaiting = waiters.some((waiter) => waiter.client === client);
+    const isWaiting = waiters.some((waiter) => waiter.client === client);
+    if (!isWaiting) return;
   }
 }
 
-/** Returns nothing if the grant has ended before the holder could begin. */
-async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, waiting?: AbortSignal): Promise<{ value: T } | undefined> {
-  const keeper = context.keeper();
+/** Resolves to false if the grant had certainly ended before. `until` is the end of its lease. */
+async function releaseGrant({ nodes, unreleased }: Context, grant: Grant, until: Moment): Promise<boolean> {
   const { lock, client, token } = grant.renew;
-  const [id, unuse, lease] = [keeper.newId(), keeper.use(), new Lease(keeper, `the lock '${lock}'`, grant.asked)];
+  const request = { lock, client, token };
+  // The lease ends by itself, so a cluster that does not answer must not hold up the caller for longer.
+  const deadline = Math.max(Math.min(left(until), nodes.connection.deadline), RELEASE_MS_MIN);
+  let tries = 0;
+  const onTry = () => {
+    tries++;
+  };
+  try {
+    const { was_held } = await nodes.call("lock/release", request, { deadline, onTry });
+    // After a repetition, an earlier try may have freed the lock.
+    return was_held || tries > 1;
+  } catch (error) {
+    if (isRefusal(error)) return false;
+    unreleased.add(request);
+    const [oldest] = unreleased;
+    if (oldest && unreleased.size > UNRELEASED_MAX) unreleased.delete(oldest);
+    return true;
+  }
+}
+
+/** Runs the holder while the grant is renewed, and releases it. Returns nothing if the grant has ended before the holder could begin. */
+async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, waiting?: AbortSignal): Promise<{ value: T } | undefined> {
+  const { lock, token } = grant.renew;
+  const thread = context.thread();
+  const id = thread.newId();
+  const releaseThread = thread.retain();
+  const lease = new Lease(thread, `the lock '${lock}'`, grant.asked);
+  // The first event tells how long the lease is certain, or that it is lost.
   await new Promise<void>((resolve) => {
-    keeper.leases.set(id, (news) => resolve(lease.hear(news)));
-    keeper.order({ is: "hold", id, ...grant });
+    thread.leases.set(id, (event) => {
+      lease.onEvent(event);
+      resolve();
+    });
+    thread.sendNow({ type: "holdLock", id, ...grant });
   });
 
   const stopRenewing = () => {
     lease.end();
-    if (!keeper.leases.delete(id)) return;
-    keeper.order({ is: "drop", id });
-    unuse();
+    const wasRenewing = thread.leases.delete(id);
+    if (!wasRenewing) return;
+    thread.sendNow({ type: "dropLock", id });
+    releaseThread();
   };
   let released: Promise<boolean> | undefined;
-  /** Resolves to false if the grant had certainly ended before. */
   const release = () => {
-    if (released) return released;
-    stopRenewing();
-    let tries = 0;
-    // The lease ends by itself, so a cluster that does not answer must not hold up the caller for longer.
-    const calling = { deadline: Math.max(Math.min(left(lease.until), context.nodes.connection.deadline), 1_000), onTry: () => tries++ };
-    released = context.nodes.call("lock/release", { lock, client, token }, calling).then(
-      ({ was_held }) => was_held || tries > 1,
-      (error) => {
-        if (isRefusal(error)) return false;
-        const [oldest] = context.unreleased.add({ lock, client, token });
-        if (oldest && context.unreleased.size > UNRELEASED_MAX) context.unreleased.delete(oldest);
-        return true;
-      },
-    );
+    if (!released) {
+      stopRenewing();
+      released = releaseGrant(context, grant, lease.until);
+    }
     return released;
   };
   // A handler that has outlived its attempt may never leave its function. It may still be at work, so the lease has to run out.
@@ -172,10 +235,12 @@ async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, waitin
     lease.abort(reason);
     stopRenewing();
   };
+  // A step that waits ends its flow inside the holder, which does no more work. So the lock can be released at once.
   const leave = (reason: Error) => {
     lease.abort(reason);
     void release();
   };
+  // Is set if the caller is the handler of a job.
   const outer = scope.getStore();
   outer?.abandoned.listeners.add(abandon);
   const run = () => holder(BigInt(token), lease.signal);
@@ -185,7 +250,8 @@ async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, waitin
     if (lease.isStopped()) return undefined;
     const value = await (outer ? scope.run({ ...outer, locks: [...outer.locks, leave] }, run) : run());
     lease.check();
-    if (!(await release())) throw new LostError(`the lock '${lock}' is lost: its grant had ended before the release`);
+    const wasHeld = await release();
+    if (!wasHeld) throw new LostError(`the lock '${lock}' is lost: its grant had ended before the release`);
     return { value };
   } finally {
     outer?.abandoned.listeners.delete(abandon);

@@ -1,16 +1,19 @@
-// What the main thread and the client's own thread tell each other. Each `id` names one lease: a delivery or a grant.
+// The messages between the main thread and the background thread. Each `id` names one lease, of a delivery or of a lock.
 
 import type { Moment } from "./clock.js";
 import type { Request } from "./http.js";
 import type { Delivery } from "./wire.js";
 
-/** The request that ends an attempt, without its queue and receipt. */
-export type Report = { [R in "ack" | "nack" | "snooze"]: { route: R } & Omit<Request<`queue/${R}`>, "queue" | "receipt"> }[
-  | "ack"
-  | "nack"
-  | "snooze"];
+type ReportTo<R extends "ack" | "nack" | "snooze"> = { route: R } & Omit<Request<`queue/${R}`>, "queue" | "receipt">;
 
-export interface Taking {
+/** The request that ends an attempt, without its queue and receipt. */
+export type Report = ReportTo<"ack"> | ReportTo<"nack"> | ReportTo<"snooze">;
+
+/** Returns a job to its queue without using an attempt. */
+export const GIVE_BACK: Report = { route: "snooze", delay_ms: 0 };
+
+/** How one worker takes the jobs of one queue. */
+export interface IntakeConfig {
   worker: number;
   queue: string;
   concurrency: number;
@@ -18,25 +21,33 @@ export interface Taking {
   visibility?: number;
 }
 
-export type Order =
-  | { is: "take"; taking: Taking }
-  | { is: "stop"; worker: number }
-  | { is: "hold"; id: number; renew: Request<"lock/renew">; asked: Moment }
-  | { is: "drop"; id: number }
-  /** The thread sends the report by itself if none has come within the time. */
-  | { is: "limit"; id: number; ms: number; report: Report }
-  | { is: "report"; id: number; report: Report };
+/** From the main thread to the background thread. */
+export type Command =
+  | { type: "startIntake"; config: IntakeConfig }
+  | { type: "stopWorker"; worker: number }
+  /** Starts to renew the lease of a lock, which counts from `asked`. */
+  | { type: "holdLock"; id: number; renew: Request<"lock/renew">; asked: Moment }
+  /** Ends those renewals, but does not release the lock. */
+  | { type: "dropLock"; id: number }
+  /** The background thread sends this report by itself if none has come within the time. */
+  | { type: "watchTimeout"; id: number; ms: number; report: Report }
+  | { type: "report"; id: number; report: Report };
 
-export type News =
-  | { is: "ready" }
-  | { is: "job"; id: number; worker: number; queue: string; delivery: Delivery; until: Moment }
-  | { is: "held"; id: number; until: Moment }
-  | { is: "lost"; id: number; why: string }
+/** From the background thread to the main thread. */
+export type ThreadEvent =
+  | { type: "ready" }
+  | { type: "job"; id: number; worker: number; queue: string; delivery: Delivery; until: Moment }
+  /** The lease is certain until then. */
+  | { type: "held"; id: number; until: Moment }
+  | { type: "lost"; id: number; why: string }
   /** `refusal` is present if the report has certainly had no effect. */
-  | { is: "reported"; id: number; refusal?: string }
-  | { is: "trouble"; worker: number; error: { code: string; detail: string }; isFatal: boolean }
+  | { type: "reported"; id: number; refusal?: string }
+  | { type: "error"; worker: number; error: { code: string; detail: string }; isFatal: boolean }
   /** One queue of the worker has no request and no job left. */
-  | { is: "stopped"; worker: number };
+  | { type: "stopped"; worker: number };
+
+export type CommandOf<T extends Command["type"]> = Extract<Command, { type: T }>;
+export type EventOf<T extends ThreadEvent["type"]> = Extract<ThreadEvent, { type: T }>;
 
 /** Sends what comes up in one turn of the event loop as one message. */
 export class Outbox<T> {
@@ -45,10 +56,15 @@ export class Outbox<T> {
   constructor(private readonly port: { postMessage(items: T[]): void }) {}
 
   add(item: T): void {
-    if (this.#items.push(item) === 1) setImmediate(() => this.flush());
+    const isFirst = this.#items.length === 0;
+    this.#items.push(item);
+    if (isFirst) setImmediate(() => this.flush());
   }
 
   flush(): void {
-    if (this.#items.length) this.port.postMessage(this.#items.splice(0));
+    if (this.#items.length === 0) return;
+    const batch = this.#items;
+    this.#items = [];
+    this.port.postMessage(batch);
   }
 }

@@ -1,7 +1,7 @@
 // The options of jobs, and their forms on the wire. Times are milliseconds.
 
 import { inspect } from "node:util";
-import { date, known, ms, whole } from "./check.js";
+import { checkInteger, checkOptions, ms, unixMs } from "./check.js";
 import type * as wire from "./wire.js";
 
 const BACK_OFF_MS_MAX = 600_000;
@@ -45,12 +45,14 @@ export const JOB_OPTIONS = [...MESSAGE_OPTIONS, "at", "unique"];
 
 function backOff(backoff: Backoff): wire.BackOff {
   const rule = typeof backoff === "number" ? ({ type: "fixed", delay: backoff } as const) : backoff;
-  known(rule, "backoff", ["type", "delay", "max", "jitter"]);
+  checkOptions(rule, "backoff", ["type", "delay", "max", "jitter"]);
   const { delay, max = Math.max(delay, BACK_OFF_MS_MAX), jitter = 0 } = rule as { delay: number; max?: number; jitter?: number };
-  const [first_ms, max_ms, jitter_percent] = [ms(delay), ms(max), Math.round(100 * jitter)];
-  whole("the delay of backoff", first_ms ?? Number.NaN, 0);
-  whole("the max of backoff", max_ms, first_ms);
-  whole("the jitter of backoff, in percent,", jitter_percent, 0, rule.type === "exponential" ? 100 : 0);
+  const first_ms = ms(delay);
+  const max_ms = ms(max);
+  const jitter_percent = Math.round(100 * jitter);
+  checkInteger("the delay of backoff", first_ms ?? Number.NaN, 0);
+  checkInteger("the max of backoff", max_ms, first_ms);
+  checkInteger("the jitter of backoff, in percent,", jitter_percent, 0, rule.type === "exponential" ? 100 : 0);
   if (rule.type === "fixed") return { fixed_ms: first_ms };
   if (rule.type === "linear") return { linear: { step_ms: first_ms, max_ms } };
   if (rule.type === "exponential") return { exponential: { first_ms, max_ms, jitter_percent } };
@@ -58,19 +60,20 @@ function backOff(backoff: Backoff): wire.BackOff {
 }
 
 export function retries({ attempts, backoff }: Retries): { max_deliveries?: number; back_off?: wire.BackOff } {
-  whole("attempts", attempts, 1, 2 ** 32 - 1);
+  checkInteger("attempts", attempts, 1, 2 ** 32 - 1);
   return { max_deliveries: attempts, back_off: backoff === undefined ? undefined : backOff(backoff) };
 }
 
 export function message(options: JobOptions): Omit<wire.Message, "body"> & { unique?: wire.Unique } {
   const { priority, key, tenant, headers, delay, at, ttl } = options;
-  const times = { delay_ms: ms(delay), at_ms: date("at", at), ttl_ms: ms(ttl) };
+  const times = { delay_ms: ms(delay), at_ms: unixMs("at", at), ttl_ms: ms(ttl) };
   return { priority, key, tenant, headers, ...times, ...retries(options), unique: unique(options.unique) };
 }
 
 function unique(given: JobOptions["unique"]): wire.Unique | undefined {
-  if (typeof given !== "object") return given === undefined ? undefined : { key: given };
-  known(given, "unique", ["key", "replace", "latest", "again"]);
+  if (given === undefined) return undefined;
+  if (typeof given !== "object") return { key: given };
+  checkOptions(given, "unique", ["key", "replace", "latest", "again"]);
   const { latest, ...rest } = given;
   return { ...rest, latest_ms: ms(latest) };
 }

@@ -1,80 +1,105 @@
-// Keeps one lease, of a delivery or of a lock. Runs in the client's own thread.
+// Renews one lease, of a delivery or of a lock. Runs in the background thread.
 
 import { after, left, type Moment, moment } from "./clock.js";
 import { TrineError } from "./errors.js";
-import type { Calling } from "./http.js";
+import type { CallOptions } from "./http.js";
 
 /** The share of a lease that counts as certain. The rest is for clocks that differ, and for the holder to stop. */
 const CERTAIN = 0.9;
 /** A holder also learns of a cancel or a forced release by a renewal. */
 const INTERVAL_MS_MAX = 2_000;
-
 /** Timers stand still while the machine sleeps, so the clocks are read this often. */
-const LOOK_MS = 200;
+const CLOCK_POLL_MS = 200;
 const TOO_LATE = "no node has renewed it in time";
 
-const at = (time: Moment, call: () => void) => setTimeout(call, Math.max(Math.ceil(left(time)), 0));
+function runAt(time: Moment, callback: () => void): NodeJS.Timeout {
+  const delayMs = Math.max(Math.ceil(left(time)), 0);
+  return setTimeout(callback, delayMs);
+}
 
 /** The end of each lease that is held. */
-const ends = new Map<Renewal, Moment>();
-setInterval(() => {
-  for (const [renewal, until] of ends) if (left(until) <= 0) renewal.lose(TOO_LATE);
-}, LOOK_MS);
+const leaseEnds = new Map<Renewal, Moment>();
 
-export interface Renewing {
+function loseExpiredLeases(): void {
+  for (const [renewal, until] of leaseEnds) {
+    if (left(until) <= 0) renewal.lose(TOO_LATE);
+  }
+}
+
+setInterval(loseExpiredLeases, CLOCK_POLL_MS);
+
+export interface Renewable {
   leaseMs: number;
-  renew(calling: Calling<unknown>): Promise<unknown>;
+  renew(options: CallOptions<unknown>): Promise<unknown>;
   /** The lease is certain until then. The first call comes before the holder may begin. */
   onHeld(until: Moment): void;
   onLost(why: string): void;
 }
 
 export class Renewal {
-  #next?: NodeJS.Timeout;
-  #end?: NodeJS.Timeout;
-  #asking?: AbortController;
+  /** Starts the next renewal. */
+  #renewTimer?: NodeJS.Timeout;
+  /** Loses the lease if the renewal in flight comes too late. */
+  #expiryTimer?: NodeJS.Timeout;
+  #inFlight?: AbortController;
   #isOver = false;
 
-  constructor(private readonly of: Renewing) {}
+  constructor(private readonly lease: Renewable) {}
 
-  /** `asked` is the time before the request that has won the lease. After a long wait, only a renewal tells how long it lasts. */
+  /** `asked` is the time before the request that has won the lease. */
   start(asked: Moment): void {
-    if (left(after(asked, this.of.leaseMs / 3)) > 0) this.#held(asked);
-    else void this.#renew(undefined);
+    const isRecent = left(after(asked, this.lease.leaseMs / 3)) > 0;
+    if (isRecent) {
+      this.#confirm(asked);
+    } else {
+      // The lease may have begun at any time of a long wait. Only a renewal tells how long it lasts.
+      void this.#renew(undefined);
+    }
   }
 
   stop(): void {
     this.#isOver = true;
-    ends.delete(this);
-    clearTimeout(this.#next);
-    clearTimeout(this.#end);
-    this.#asking?.abort();
+    leaseEnds.delete(this);
+    clearTimeout(this.#renewTimer);
+    clearTimeout(this.#expiryTimer);
+    this.#inFlight?.abort();
   }
 
   lose(why: string): void {
     if (this.#isOver) return;
     this.stop();
-    this.of.onLost(why);
+    this.lease.onLost(why);
   }
 
-  #held(asked: Moment): void {
-    const until = after(asked, CERTAIN * this.of.leaseMs);
-    ends.set(this, until);
-    clearTimeout(this.#end);
-    this.#next = at(after(asked, Math.min(this.of.leaseMs / 3, INTERVAL_MS_MAX)), () => this.#renew(until));
-    this.of.onHeld(until);
+  /** The cluster has started the lease at some time after `asked`. */
+  #confirm(asked: Moment): void {
+    const { leaseMs } = this.lease;
+    const until = after(asked, CERTAIN * leaseMs);
+    leaseEnds.set(this, until);
+    clearTimeout(this.#expiryTimer);
+    const intervalMs = Math.min(leaseMs / 3, INTERVAL_MS_MAX);
+    this.#renewTimer = runAt(after(asked, intervalMs), () => this.#renew(until));
+    this.lease.onHeld(until);
   }
 
+  /** `until` is the end of the lease, if that is known. */
   async #renew(until: Moment | undefined): Promise<void> {
-    const { leaseMs } = this.of;
-    this.#end = at(until ?? after(moment(), leaseMs), () => this.lose(TOO_LATE));
-    this.#asking = new AbortController();
-    // A silent node must leave time for another.
-    const overlapMs = leaseMs / 12;
+    const { leaseMs } = this.lease;
+    const giveUpAt = until ?? after(moment(), leaseMs);
+    this.#expiryTimer = runAt(giveUpAt, () => this.lose(TOO_LATE));
+    this.#inFlight = new AbortController();
     let asked = moment();
     try {
-      await this.of.renew({ deadline: Infinity, overlapMs, signal: this.#asking.signal, onAnswer: (time) => (asked = time) });
-      if (!this.#isOver) this.#held(asked);
+      await this.lease.renew({
+        deadline: Infinity,
+        // A silent node must leave time for another.
+        overlapMs: leaseMs / 12,
+        signal: this.#inFlight.signal,
+        onAnswer: (time) => {
+          asked = time;
+        },
+      });
+      if (!this.#isOver) this.#confirm(asked);
     } catch (error) {
       this.lose(error instanceof TrineError ? error.message : String(error));
     }

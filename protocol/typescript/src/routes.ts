@@ -7,7 +7,7 @@ export interface Traits<Member = string> {
   member?: Member;
   /** Two tries at a time do no harm, whichever is executed last. */
   mayOverlap?: boolean;
-  /** The answer hands out a job, a lock or a right, which is stuck if nobody reads it. */
+  /** The answer hands out a job, a lock or a fill lease, which is stuck if nobody reads it. */
   wins?: boolean;
 }
 

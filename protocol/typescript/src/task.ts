@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { inspect } from "node:util";
-import { date, known, ms, TIMER_MS_MAX, whole } from "./check.js";
+import { checkInteger, checkOptions, ms, TIMER_MS_MAX, unixMs } from "./check.js";
 import { now } from "./clock.js";
 import { type Context, GUARDS, type Guards, guards, traced } from "./context.js";
 import { hasCode, JobError, TimeoutError } from "./errors.js";
@@ -74,16 +74,62 @@ export interface JobStatus<Result> {
   traceback?: string;
 }
 
+/** A job that `sendMany` has encoded. */
+interface Prepared<Data> {
+  data: Data;
+  options: SendOptions;
+  message: wire.Message & { body: { text: string } };
+}
+
+/** The fields by which a request names a job. */
 function which(job: JobRef): { job: wire.WhichJob; partition?: number } {
   if (typeof job === "object" && !("id" in job)) return { job: { unique: job.unique } };
-  const [, id, partition] = /^(\d+)(?:#(\d+))?$/.exec(typeof job === "object" ? job.id : job) ?? [];
+  const text = typeof job === "object" ? job.id : job;
+  const [, id, partition] = /^(\d+)(?:#(\d+))?$/.exec(text) ?? [];
   if (!id) throw new TypeError(`${inspect(job)} names no job; give what send has returned, its id, or { unique: key }`);
   return { job: { id: BigInt(id) }, partition: partition ? Number(partition) : undefined };
 }
 
 function sent({ id, partition, duplicate }: wire.Sent, { unique, dedupId }: SendOptions): Sent {
-  // Otherwise the job is a duplicate only of a try whose answer was lost.
-  return { id: partition === undefined ? `${id}` : `${id}#${partition}`, duplicate: duplicate && (unique ?? dedupId) !== undefined };
+  // Without one of these, the job can be a duplicate only of a try whose answer was lost.
+  const hasOwnKey = (unique ?? dedupId) !== undefined;
+  return { id: partition === undefined ? `${id}` : `${id}#${partition}`, duplicate: duplicate && hasOwnKey };
+}
+
+/** The partition that is sure to be in the group of a guard: that of a guarding job of the same queue, or else the first. */
+function partitionWithGuard(target: string, { ifDelivery }: Guards): number {
+  const { queue = "", receipt = "" } = ifDelivery ?? {};
+  const [guardQueue] = queue.split("#");
+  if (guardQueue !== target) return 0;
+  // The number is in the queue's name if the worker takes from one partition, and otherwise in the receipt.
+  const withSuffix = queue.includes("#") ? queue : receipt;
+  const number = /#(\d+)$/.exec(withSuffix)?.[1];
+  return Number(number ?? 0);
+}
+
+/** The options of the job at an index of `sendMany`. */
+function optionsAt(index: number, shared: SendOptions): SendOptions {
+  return { ...shared, dedupId: shared.dedupId && `${shared.dedupId}:${index}` };
+}
+
+/** The jobs from `start` on that can share a request. There are none if the first needs a send of its own. */
+function nextBatch<Data>(jobs: Prepared<Data>[], start: number): Prepared<Data>[] {
+  const batch: Prepared<Data>[] = [];
+  const signal = jobs[start]?.options.signal;
+  let bytes = 0;
+  for (const job of jobs.slice(start, start + BATCH_MAX)) {
+    const { message, options } = job;
+    bytes += Buffer.byteLength(message.body.text + JSON.stringify(message.headers ?? {}));
+    // A batch has no unique keys, and its guards could not follow its messages into other partitions.
+    const needsOwnSend = options.unique !== undefined || options.ifToken || options.ifDelivery;
+    if (bytes > BATCH_BYTES_MAX || needsOwnSend || options.signal !== signal) break;
+    batch.push(job);
+  }
+  return batch;
+}
+
+function firstFailure({ results }: wire.SentBatch): wire.Failure | undefined {
+  return results.find((result) => result.error)?.error;
 }
 
 export class Task<Data = void, Result = void> {
@@ -99,9 +145,9 @@ export class Task<Data = void, Result = void> {
     readonly options: TaskOptions<Data>,
   ) {
     if (typeof name !== "string" || !name) throw new TypeError(`the name of a task is a text, not ${inspect(name)}`);
-    known(options, `the task '${name}'`, ["queue", "timeout", "keep", "params", "attempts", "backoff"]);
-    whole("timeout", options.timeout, 1, TIMER_MS_MAX - 10_000);
-    whole("keep", options.keep, 1);
+    checkOptions(options, `the task '${name}'`, ["queue", "timeout", "keep", "params", "attempts", "backoff"]);
+    checkInteger("timeout", options.timeout, 1, TIMER_MS_MAX - 10_000);
+    checkInteger("keep", options.keep, 1);
     retries(options);
     this.queue = options.queue ?? "tasks";
   }
@@ -116,17 +162,21 @@ export class Task<Data = void, Result = void> {
   /** When this resolves, a majority of the nodes has the job on disk. */
   async send(data: Data, options: SendOptions = {}): Promise<Sent> {
     const request = { queue: this.queue, ...this.#job(data, options), keep_ms: this.options.keep, ...guards(options) };
+    const { nodes } = this.context;
+    const { signal } = options;
     try {
-      return sent(await this.context.nodes.call("queue/send", request, { signal: options.signal }), options);
+      const answer = await nodes.call("queue/send", request, { signal });
+      return sent(answer, options);
     } catch (error) {
-      if (!hasCode(error, "NotColocated") || (options.key ?? options.unique ?? options.dedupId) !== undefined) throw error;
-      // The random id has chosen a partition. Only the first is sure to be in the group of the guard, or that of a guarding job.
-      const { queue = "", receipt = "" } = options.ifDelivery ?? {};
-      const partition = queue.split("#")[0] === this.queue ? Number(/#(\d+)$/.exec(queue.includes("#") ? queue : receipt)?.[1] ?? 0) : 0;
+      const isPartitionRandom = (options.key ?? options.unique ?? options.dedupId) === undefined;
+      if (!hasCode(error, "NotColocated") || !isPartitionRandom) throw error;
+      // The random id has chosen a partition outside the group of the guard, so name one.
+      const partition = partitionWithGuard(this.queue, options);
       // With `keep_ms`, a partition may refuse the id of another one. The worker stores the result anyway, as for a batch.
-      const placed = { ...request, queue: `${this.queue}#${partition}`, keep_ms: undefined, if_declared: true };
-      const answer = await this.context.nodes.call("queue/send", placed, { signal: options.signal }).catch((other) => {
-        throw hasCode(other, "NoSuchQueue", "NotColocated") ? error : other;
+      const routed = { ...request, queue: `${this.queue}#${partition}`, keep_ms: undefined, if_declared: true };
+      const answer = await nodes.call("queue/send", routed, { signal }).catch((routedError) => {
+        // If no partition helps, the first error is the one that names the caller's queue.
+        throw hasCode(routedError, "NoSuchQueue", "NotColocated") ? error : routedError;
       });
       return sent({ ...answer, partition }, options);
     }
@@ -134,55 +184,57 @@ export class Task<Data = void, Result = void> {
 
   /** Sends jobs in their order, in batches. Nothing is sent if one has no JSON; after an error of the cluster, some may be stored. */
   async sendMany(items: Iterable<Data>, options: SendOptions | ((data: Data) => SendOptions) = {}): Promise<Sent[]> {
-    const jobs = Array.from(items, (data, place) => {
-      const own = typeof options === "function" ? options(data) : { ...options, dedupId: options.dedupId && `${options.dedupId}:${place}` };
-      return { data, own, message: this.#job(data, own) };
+    const jobs = Array.from(items, (data, index): Prepared<Data> => {
+      const own = typeof options === "function" ? options(data) : optionsAt(index, options);
+      return { data, options: own, message: this.#job(data, own) };
     });
-    const all: Sent[] = [];
-    while (all.length < jobs.length) {
-      const batch: typeof jobs = [];
-      let bytes = 0;
-      for (const job of jobs.slice(all.length, all.length + BATCH_MAX)) {
-        bytes += Buffer.byteLength(job.message.body.text + JSON.stringify(job.message.headers ?? {}));
-        // A batch has no unique keys, and its guards could not follow its messages into other partitions.
-        if (bytes > BATCH_BYTES_MAX || job.own.unique !== undefined || job.own.ifToken || job.own.ifDelivery) break;
-        if (batch.length && job.own.signal !== batch[0]?.own.signal) break;
-        batch.push(job);
+    const stored: Sent[] = [];
+    for (;;) {
+      const first = jobs[stored.length];
+      if (!first) return stored;
+      const batch = nextBatch(jobs, stored.length);
+      if (batch.length === 0) {
+        stored.push(await this.send(first.data, first.options));
+        continue;
       }
-      const next = jobs[all.length];
-      if (next && !batch.length) all.push(await this.send(next.data, next.own));
-      else {
-        const request = { queue: this.queue, messages: batch.map((job) => job.message) };
-        const failure = ({ results }: wire.SentBatch) => results.find((result) => result.error)?.error;
-        const { results } = await this.context.nodes.call("queue/send-batch", request, { failure, signal: next?.own.signal });
-        all.push(...batch.map((job, place) => sent(results[place]?.sent as wire.Sent, job.own)));
+      const request = { queue: this.queue, messages: batch.map((job) => job.message) };
+      const callOptions = { failure: firstFailure, signal: first.options.signal };
+      const { results } = await this.context.nodes.call("queue/send-batch", request, callOptions);
+      for (const [index, job] of batch.entries()) {
+        stored.push(sent(results[index]?.sent as wire.Sent, job.options));
       }
     }
-    return all;
   }
 
   /** Waits for what the handler returns, by default for 30 s. Throws a `JobError` if the job ends otherwise. The task needs `keep`. */
   async result(job: JobRef, options: { timeout?: number; signal?: AbortSignal } = {}): Promise<Result> {
-    known(options, "result", ["timeout", "signal"]);
+    checkOptions(options, "result", ["timeout", "signal"]);
     if (!this.options.keep) throw new TypeError(`the task '${this.name}' keeps no results: give it a time, as in { keep: 3_600_000 }`);
-    const [{ nodes }, timeout] = [this.context, options.timeout ?? 30_000];
-    const [until, end] = [now() + timeout, now() + nodes.limitFor(timeout)];
-    for (let named = which(job); ; ) {
-      const wait_ms = ms(Math.min(Math.max(until - now(), 0), RESULT_WAIT_MS));
-      const deadline = Math.min(end - now() - wait_ms, nodes.connection.deadline);
+    const { nodes } = this.context;
+    const timeout = options.timeout ?? 30_000;
+    const waitEnd = now() + timeout;
+    const callEnd = now() + nodes.limitFor(timeout);
+    let named = which(job);
+    for (;;) {
+      const waitLeft = Math.max(waitEnd - now(), 0);
+      const wait_ms = ms(Math.min(waitLeft, RESULT_WAIT_MS));
+      const deadline = Math.min(callEnd - now() - wait_ms, nodes.connection.deadline);
       const shown = await nodes.call("queue/result", { queue: this.queue, ...named, wait_ms }, { deadline, signal: options.signal });
       const { state, summary, result, reason, traceback } = this.#status(shown);
       if (state === "done" && shown.result) return result as Result;
       const text = `the job of '${this.name}' is ${state}: ${reason ?? summary}`;
-      if (!["waiting", "delayed", "running"].includes(state)) throw new JobError(state, text, traceback);
-      if (now() >= until) throw new TimeoutError(text);
+      const isUnfinished = ["waiting", "delayed", "running"].includes(state);
+      if (!isUnfinished) throw new JobError(state, text, traceback);
+      if (now() >= waitEnd) throw new TimeoutError(text);
       // A job gives up its unique key when it ends.
       if (shown.id !== undefined) named = { job: { id: shown.id }, partition: shown.partition };
     }
   }
 
   async state(job: JobRef, options?: Abortable): Promise<JobStatus<Result>> {
-    return this.#status(await this.context.nodes.call("queue/state", { queue: this.queue, ...which(job) }, { signal: options?.signal }));
+    const request = { queue: this.queue, ...which(job) };
+    const shown = await this.context.nodes.call("queue/state", request, { signal: options?.signal });
+    return this.#status(shown);
   }
 
   /** Removes a job in any state, and aborts its handler's signal. Returns false if the job has ended before. */
@@ -199,15 +251,15 @@ export class Task<Data = void, Result = void> {
   async signal(job: JobRef, name: string, value?: unknown, options?: Abortable): Promise<{ duplicate: boolean; late: boolean }> {
     const request = { queue: this.queue, ...which(job), name, value: encode(value) };
     // By the time of a repetition, another job may hold the unique key.
-    const calling = { once: request.job.id === undefined, signal: options?.signal };
-    const { duplicate, late } = await this.context.nodes.call("queue/signal", request, calling);
+    const callOptions = { once: request.job.id === undefined, signal: options?.signal };
+    const { duplicate, late } = await this.context.nodes.call("queue/signal", request, callOptions);
     return { duplicate, late };
   }
 
   /** Creates or replaces a schedule, by which the cluster sends this task. A program may do so at every start. */
   async schedule(name: string, options: ScheduleOptions, data: Data): Promise<void> {
-    known(options, "schedule", [...MESSAGE_OPTIONS, ...SCHEDULE_OPTIONS, "signal"]);
-    const window = { start_ms: date("start", options.start), end_ms: date("end", options.end), jitter_ms: ms(options.jitter) };
+    checkOptions(options, "schedule", [...MESSAGE_OPTIONS, ...SCHEDULE_OPTIONS, "signal"]);
+    const window = { start_ms: unixMs("start", options.start), end_ms: unixMs("end", options.end), jitter_ms: ms(options.jitter) };
     const request = {
       schedule: name,
       queue: this.queue,
@@ -228,8 +280,11 @@ export class Task<Data = void, Result = void> {
   /** @internal */
   pack(data: Data, options: JobOptions) {
     const { params, attempts, backoff } = this.options;
-    if (params) known(data as object, `the data of '${this.name}'`, params);
-    const body = encode({ task: this.name, args: params || data === undefined ? [] : [data], kwargs: params ? data : {} });
+    if (params) checkOptions(data as object, `the data of '${this.name}'`, params);
+    // With `params`, the data is the arguments by name. Otherwise it is the only argument, if there is any.
+    const args = params || data === undefined ? [] : [data];
+    const kwargs = params ? data : {};
+    const body = encode({ task: this.name, args, kwargs });
     return { body, ...message({ ...options, attempts: options.attempts ?? attempts, backoff: options.backoff ?? backoff }) };
   }
 
@@ -237,8 +292,10 @@ export class Task<Data = void, Result = void> {
   unpack(args: unknown[], kwargs: object): Data {
     const { params } = this.options;
     const named = Object.keys(kwargs);
-    if (params && args.length <= params.length)
-      return { ...Object.fromEntries(args.map((arg, at) => [params[at], arg])), ...kwargs } as Data;
+    if (params && args.length <= params.length) {
+      const positional = Object.fromEntries(args.map((arg, index) => [params[index], arg]));
+      return { ...positional, ...kwargs } as Data;
+    }
     if (args.length <= 1 && !named.length) return args[0] as Data;
     if (!args.length) return kwargs as Data;
     throw new TypeError(
@@ -247,7 +304,7 @@ export class Task<Data = void, Result = void> {
   }
 
   #job(data: Data, options: SendOptions) {
-    known(options, "send", [...JOB_OPTIONS, ...GUARDS, "dedupId", "signal"]);
+    checkOptions(options, "send", [...JOB_OPTIONS, ...GUARDS, "dedupId", "signal"]);
     return { ...this.pack(data, options), headers: traced(this.context, options.headers), dedup_id: options.dedupId ?? randomUUID() };
   }
 
@@ -264,7 +321,9 @@ export class Task<Data = void, Result = void> {
       return true;
     } catch (error) {
       if (!hasCode(error, "NoSuchJob")) throw error;
-      return error.outcome === "unknown" && error.hint === (route === "queue/cancel" ? "cancelled" : "done");
+      // An earlier try whose answer was lost may be why the job is gone. The hint tells how it has ended.
+      const intendedEnd = route === "queue/cancel" ? "cancelled" : "done";
+      return error.outcome === "unknown" && error.hint === intendedEnd;
     }
   }
 }

@@ -1,54 +1,90 @@
-// The program of the client's own thread, which takes jobs and renews leases whatever the main thread does.
+// The program of the background thread, which takes jobs and renews leases whatever the main thread does.
 
 import { type MessagePort, workerData } from "node:worker_threads";
 import { type Connection, Nodes } from "./http.js";
-import { Intake, main, taken } from "./intake.js";
-import { type News, type Order, Outbox } from "./messages.js";
+import { heldJobs, Intake, mainThread } from "./intake.js";
+import { type Command, type CommandOf, type IntakeConfig, Outbox, type ThreadEvent } from "./messages.js";
 import { Renewal } from "./renewal.js";
 
-const { connection, port, active } = workerData as { connection: Connection; port: MessagePort; active: Int32Array };
+const { connection, port, activeJob } = workerData as { connection: Connection; port: MessagePort; activeJob: Int32Array };
 const nodes = new Nodes(connection);
-const outbox = new Outbox<News>(port);
+const outbox = new Outbox<ThreadEvent>(port);
 const intakes = new Set<Intake>();
 const locks = new Map<number, Renewal>();
 
-function take(order: Order & { is: "take" }): void {
-  const intake = new Intake(nodes, order.taking, (news) => {
-    if (news.is === "stopped") intakes.delete(intake);
-    outbox.add(news);
+function startIntake(config: IntakeConfig): void {
+  const intake = new Intake(nodes, config, (event) => {
+    if (event.type === "stopped") intakes.delete(intake);
+    outbox.add(event);
   });
   intakes.add(intake);
 }
 
-function hold({ id, renew, asked }: Order & { is: "hold" }): void {
+function stopWorker(worker: number): void {
+  for (const intake of intakes) {
+    if (intake.config.worker === worker) intake.stop();
+  }
+}
+
+function holdLock({ id, renew, asked }: CommandOf<"holdLock">): void {
   const renewal = new Renewal({
     leaseMs: renew.lease_ms,
-    renew: (calling) => nodes.call("lock/renew", renew, calling),
-    onHeld: (until) => outbox.add({ is: "held", id, until }),
-    onLost: (why) => outbox.add({ is: "lost", id, why }),
+    renew: (options) => nodes.call("lock/renew", renew, options),
+    onHeld: (until) => outbox.add({ type: "held", id, until }),
+    onLost: (why) => outbox.add({ type: "lost", id, why }),
   });
   locks.set(id, renewal);
   renewal.start(asked);
 }
 
-function obey(order: Order): void {
-  if (order.is === "take") take(order);
-  else if (order.is === "hold") hold(order);
-  else if (order.is === "stop") {
-    for (const intake of intakes) if (intake.taking.worker === order.worker) intake.stop();
-  } else if (order.is === "drop") {
-    locks.get(order.id)?.stop();
-    locks.delete(order.id);
-  } else {
-    const job = taken.get(order.id);
-    if (order.is === "report") job?.intake.end(job, order.report);
-    else if (job) job.limit = setInterval(() => job.intake.overdue(job, order.report, Atomics.load(active, 0) === (job.id | 0)), order.ms);
+function dropLock(id: number): void {
+  locks.get(id)?.stop();
+  locks.delete(id);
+}
+
+function watchTimeout({ id, ms, report }: CommandOf<"watchTimeout">): void {
+  const job = heldJobs.get(id);
+  if (!job) return;
+  // The check repeats, because this job may get the event loop, and block it, only after another one lets go.
+  job.overdueTimer = setInterval(() => {
+    // The shared cell has only the low 32 bits of an id.
+    const isBlocker = Atomics.load(activeJob, 0) === (job.id | 0);
+    job.intake.failOverdue(job, report, isBlocker);
+  }, ms);
+}
+
+function endJob({ id, report }: CommandOf<"report">): void {
+  const job = heldJobs.get(id);
+  job?.intake.end(job, report);
+}
+
+function execute(command: Command): void {
+  switch (command.type) {
+    case "startIntake":
+      startIntake(command.config);
+      break;
+    case "stopWorker":
+      stopWorker(command.worker);
+      break;
+    case "holdLock":
+      holdLock(command);
+      break;
+    case "dropLock":
+      dropLock(command.id);
+      break;
+    case "watchTimeout":
+      watchTimeout(command);
+      break;
+    case "report":
+      endJob(command);
+      break;
   }
 }
 
-port.on("message", (orders: Order[]) => {
-  main.isBlocked = false;
-  orders.forEach(obey);
+port.on("message", (commands: Command[]) => {
+  mainThread.isBlocked = false;
+  for (const command of commands) execute(command);
+  // Requests start only after all commands, so that the acknowledgements among them share a batch.
   for (const intake of intakes) intake.pump();
 });
-outbox.add({ is: "ready" });
+outbox.add({ type: "ready" });

@@ -2,11 +2,11 @@
 
 import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
+import { BackgroundThread } from "./background.js";
 import { Cache } from "./cache.js";
-import { known, whole } from "./check.js";
+import { checkInteger, checkOptions } from "./check.js";
 import type { Context, Tracing } from "./context.js";
 import { type Abortable, type Answer, type Connection, Nodes, type Request } from "./http.js";
-import { Keeper } from "./keeper.js";
 import { type Holder, type LockOptions, withLock } from "./lock.js";
 import { type Handler, Task, type TaskOptions } from "./task.js";
 import type { Routes } from "./wire.js";
@@ -29,33 +29,43 @@ export interface TrineOptions {
 }
 
 function address(text: string): string {
-  const url = /^https?:\/\/[^/]/i.test(text.trim()) ? new URL(text.trim()) : undefined;
+  const trimmed = text.trim();
+  const isHttp = /^https?:\/\/[^/]/i.test(trimmed);
+  const url = isHttp ? new URL(trimmed) : undefined;
   if (!url || url.username || url.search || url.hash) {
-    throw new TypeError(`'${text.replace(/\/\/.*@/, "//...@")}' is not the HTTP address of a node, such as http://127.0.0.1:8000`);
+    const withoutPassword = text.replace(/\/\/.*@/, "//...@");
+    throw new TypeError(`'${withoutPassword}' is not the HTTP address of a node, such as http://127.0.0.1:8000`);
   }
   return url.origin + url.pathname.replace(/\/+$/, "");
 }
 
 function certificates(tls: NonNullable<TrineOptions["tls"]>): Connection["tls"] {
   if (typeof tls !== "string") {
-    known(tls, "tls", ["ca", "cert", "key"]);
+    checkOptions(tls, "tls", ["ca", "cert", "key"]);
     return { ca: tls.ca?.toString(), cert: tls.cert?.toString(), key: tls.key?.toString() };
   }
-  const read = (path: string) => (statSync(path, { throwIfNoEntry: false }) ? readFileSync(path, "utf8") : undefined);
-  if (statSync(tls).isDirectory())
-    return { ca: read(join(tls, "ca.crt")), cert: read(join(tls, "tls.crt")), key: read(join(tls, "tls.key")) };
-  const pem = read(tls);
+  if (statSync(tls).isDirectory()) {
+    return { ca: readIfExists(join(tls, "ca.crt")), cert: readIfExists(join(tls, "tls.crt")), key: readIfExists(join(tls, "tls.key")) };
+  }
+  // One file has either all three parts, or only the CA's certificate.
+  const pem = readIfExists(tls);
   return pem?.includes("PRIVATE KEY") ? { ca: pem, cert: pem, key: pem } : { ca: pem };
+}
+
+function readIfExists(path: string): string | undefined {
+  const exists = statSync(path, { throwIfNoEntry: false }) !== undefined;
+  return exists ? readFileSync(path, "utf8") : undefined;
 }
 
 function connection(options: TrineOptions): Connection {
   const { env } = process;
   const { urls: given = env.TRINE_URLS || URLS, token = env.TRINE_TOKEN, tls = env.TRINE_TLS_DIR, deadline = 30_000 } = options;
-  const urls = (typeof given === "string" ? given.split(",").filter((url) => url.trim()) : given).map(address);
+  const listed = typeof given === "string" ? given.split(",").filter((url) => url.trim()) : given;
+  const urls = listed.map(address);
   if (!urls.length) throw new TypeError("urls is empty; give the HTTP address of a node, such as http://127.0.0.1:8000");
   if (tls && urls.some((url) => url.startsWith("http:"))) throw new TypeError("with certificates, each address has to begin with https://");
   if (token && !/^[!-~]+$/.test(token.trim())) throw new TypeError("the token has a space or a character that is not ASCII");
-  whole("deadline", deadline, 1, DEADLINE_MS_MAX);
+  checkInteger("deadline", deadline, 1, DEADLINE_MS_MAX);
   return { urls, token: token?.trim(), tls: tls ? certificates(tls) : undefined, deadline };
 }
 
@@ -66,11 +76,14 @@ export class Trine {
   readonly #tasks = new Map<string, Task<unknown, unknown>>();
 
   constructor(options: TrineOptions = {}) {
-    known(options, "Trine", ["urls", "token", "tls", "deadline", "tracing"]);
+    checkOptions(options, "Trine", ["urls", "token", "tls", "deadline", "tracing"]);
     const nodes = new Nodes(connection(options));
-    let running: Keeper | undefined;
-    const keeper = () => (running = running && !running.hasEnded ? running : new Keeper(nodes.connection));
-    this.#context = { nodes, tracing: options.tracing ?? {}, keeper, unreleased: new Set() };
+    let running: BackgroundThread | undefined;
+    const thread = () => {
+      if (!running || running.hasEnded) running = new BackgroundThread(nodes.connection);
+      return running;
+    };
+    this.#context = { nodes, tracing: options.tracing ?? {}, thread, unreleased: new Set() };
     this.cache = new Cache(nodes);
   }
 

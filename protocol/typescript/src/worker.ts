@@ -1,21 +1,23 @@
-// Runs the handlers of the jobs that the client's own thread takes, and drains on a signal.
+// Runs the handlers of the jobs that the background thread takes, and drains on a signal.
 
 import { EventEmitter } from "node:events";
 import { hostname } from "node:os";
 import { inspect } from "node:util";
 import { Attempt, NOTICE_MS } from "./attempt.js";
-import { known, TIMER_MS_MAX, whole } from "./check.js";
+import type { BackgroundThread } from "./background.js";
+import { checkInteger, checkOptions, TIMER_MS_MAX } from "./check.js";
 import type { Context } from "./context.js";
 import { LostError, TrineError } from "./errors.js";
 import type { Job } from "./job.js";
-import type { Keeper } from "./keeper.js";
-import type { News } from "./messages.js";
+import type { EventOf, ThreadEvent } from "./messages.js";
 import type { Task } from "./task.js";
 
 /** After the grace period, the time for a cluster that does not answer to take the last reports. */
 const REPORTS_MS = 10_000;
 /** After a drain on a signal, the time for the program to end by itself. */
 const EXIT_MS = 5_000;
+/** For so long, the standard error gets no second error with the same code. */
+const REPEAT_LOG_MS = 10_000;
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
 
 export interface WorkerOptions {
@@ -38,29 +40,61 @@ export interface WorkerEvents {
   error: [error: Error];
 }
 
+/** The workers that a signal closes. They share one listener for each signal. */
 const signalled = new Set<Worker>();
+
+function closeOnSignals(worker: Worker): void {
+  signalled.add(worker);
+  if (signalled.size > 1) return;
+  for (const signal of SIGNALS) process.on(signal, onSignal);
+}
+
+function stopClosingOnSignals(worker: Worker): void {
+  const wasListening = signalled.delete(worker);
+  if (!wasListening || signalled.size > 0) return;
+  for (const signal of SIGNALS) process.off(signal, onSignal);
+}
 
 function onSignal(signal: NodeJS.Signals): void {
   // A listener keeps Node.js from ending at the signal. If the program has one of its own, the end is left to it.
-  const isAlone = process.listenerCount(signal) === 1;
-  const closing = [...signalled].map((worker) => worker.close({ force: worker.isClosing }));
-  void Promise.allSettled(closing).then(() => isAlone && setTimeout(() => process.exit(), EXIT_MS).unref());
+  const isOnlyListener = process.listenerCount(signal) === 1;
+  const closing: Promise<void>[] = [];
+  for (const worker of signalled) {
+    // A second signal skips the rest of the grace period.
+    closing.push(worker.close({ force: worker.isClosing }));
+  }
+  void Promise.allSettled(closing).then(() => {
+    if (isOnlyListener) setTimeout(() => process.exit(), EXIT_MS).unref();
+  });
+}
+
+/** The queues that the options name, or else those of the tasks that have a handler. */
+function chooseQueues(tasks: ReadonlyMap<string, Task<unknown, unknown>>, options: WorkerOptions): Set<string> {
+  const handled = [...tasks.values()].filter((task) => task.handler);
+  if (handled.length === 0) throw new TypeError("a worker needs a task with a handler");
+  const names = options.queues ?? handled.map((task) => task.queue);
+  if (!Array.isArray(names) || names.length === 0) throw new TypeError(`queues is ${inspect(names)}; give a list of names`);
+  return new Set(names);
 }
 
 export class Worker {
-  /** Resolves after a drain. Rejects if the cluster refuses the worker, as for a missing grant. */
+  /** Resolves after a drain. Rejects if the cluster refuses the worker, as for a missing permission. */
   readonly closed: Promise<void>;
   /** @internal */
   isClosing = false;
   readonly #events = new EventEmitter();
+  /** The attempts that are not reported yet, by the ids of their leases. */
   readonly #attempts = new Map<number, Attempt>();
   readonly #timers: NodeJS.Timeout[] = [];
-  readonly #keeper: Keeper;
+  readonly #thread: BackgroundThread;
   readonly #id: number;
   readonly #grace: number;
+  /** Counts the queues whose intake has not stopped. */
   #queuesLeft: number;
+  /** Why the cluster has refused the worker. */
   #refusal?: Error;
-  #lastLogged = "";
+  #lastLoggedCode = "";
+  /** Ends the drain. */
   #finish = () => {};
 
   /** @internal */
@@ -69,34 +103,34 @@ export class Worker {
     private readonly tasks: ReadonlyMap<string, Task<unknown, unknown>>,
     options: WorkerOptions,
   ) {
-    known(options, "worker", ["concurrency", "queues", "grace", "visibility", "signals"]);
+    checkOptions(options, "worker", ["concurrency", "queues", "grace", "visibility", "signals"]);
     const { concurrency = 8, grace = 30_000, visibility, signals = true } = options;
-    whole("concurrency", concurrency, 1, 100_000);
-    whole("grace", grace, 0, TIMER_MS_MAX);
-    whole("visibility", visibility, 100, 43_200_000);
-    const handled = [...tasks.values()].filter((task) => task.handler).map((task) => task.queue);
-    if (!handled.length) throw new TypeError("a worker needs a task with a handler");
-    const names = options.queues ?? handled;
-    if (!Array.isArray(names) || !names.length) throw new TypeError(`queues is ${inspect(names)}; give a list of names`);
-    const queues = new Set(names);
-    const keeper = (this.#keeper = context.keeper());
-    const [worker, unuse] = [keeper.newId(), keeper.use()];
-    [this.#id, this.#grace, this.#queuesLeft] = [worker, grace, queues.size];
-    this.closed = new Promise<void>((resolve) => (this.#finish = resolve)).then(() => {
-      this.#timers.forEach(clearTimeout);
-      keeper.workers.delete(worker);
-      for (const [id, { job }] of this.#attempts) {
-        keeper.leases.delete(id);
-        this.#tell("error", new LostError(`job ${job.id} of '${job.queue}' may run again: no node has taken its report in time`));
-      }
-      if (signalled.delete(this) && !signalled.size) for (const signal of SIGNALS) process.off(signal, onSignal);
-      unuse();
+    checkInteger("concurrency", concurrency, 1, 100_000);
+    checkInteger("grace", grace, 0, TIMER_MS_MAX);
+    checkInteger("visibility", visibility, 100, 43_200_000);
+    const queues = chooseQueues(tasks, options);
+    this.#grace = grace;
+    this.#queuesLeft = queues.size;
+
+    this.#thread = context.thread();
+    this.#id = this.#thread.newId();
+    const releaseThread = this.#thread.retain();
+    const finished = new Promise<void>((resolve) => {
+      this.#finish = resolve;
+    });
+    this.closed = finished.then(() => {
+      this.#cleanUp();
+      releaseThread();
       if (this.#refusal) throw this.#refusal;
     });
-    if (signals && signalled.add(this).size === 1) for (const signal of SIGNALS) process.on(signal, onSignal);
-    keeper.workers.set(worker, (news) => this.#hear(news));
+    if (signals) closeOnSignals(this);
+
+    this.#thread.workers.set(this.#id, (event) => this.#onEvent(event));
     const consumer = `${hostname().slice(0, 50)}-${process.pid}`;
-    for (const queue of queues) keeper.outbox.add({ is: "take", taking: { worker, queue, concurrency, consumer, visibility } });
+    for (const queue of queues) {
+      const config = { worker: this.#id, queue, concurrency, consumer, visibility };
+      this.#thread.outbox.add({ type: "startIntake", config });
+    }
   }
 
   /** Without a listener, `failed` and `error` go to the standard error. */
@@ -107,64 +141,117 @@ export class Worker {
 
   /** Takes no more jobs, and lets the running ones finish. After the grace period, or with `force`, they are given back. */
   close({ force = false } = {}): Promise<void> {
-    const keeper = this.#keeper;
-    if (!keeper.workers.has(this.#id)) return this.closed;
-    if (!this.isClosing) keeper.order({ is: "stop", worker: this.#id });
-    this.isClosing = true;
-    const interrupt = () => {
-      for (const attempt of this.#attempts.values()) attempt.interrupt(new LostError("the worker stops"));
-      this.#timers.push(setTimeout(this.#finish, NOTICE_MS + REPORTS_MS));
-    };
-    this.#timers.push(setTimeout(interrupt, force ? 0 : this.#grace));
+    const isClosed = !this.#thread.workers.has(this.#id);
+    if (isClosed) return this.closed;
+    if (!this.isClosing) {
+      this.#thread.sendNow({ type: "stopWorker", worker: this.#id });
+      this.isClosing = true;
+    }
+    const graceMs = force ? 0 : this.#grace;
+    this.#timers.push(setTimeout(() => this.#endGracePeriod(), graceMs));
     return this.closed;
   }
 
-  #hear(news: News): void {
-    if (news.is === "job") this.#start(news);
-    else if (news.is === "stopped" && --this.#queuesLeft === 0) this.#finish();
-    else if (news.is === "trouble") {
-      const error = new TrineError(news.error.code, news.isFatal ? "refused" : "not_done", news.error.detail);
-      if (!news.isFatal) this.#tell("error", error);
-      else {
-        this.#refusal ??= error;
-        void this.close();
-      }
+  #endGracePeriod(): void {
+    for (const attempt of this.#attempts.values()) attempt.interrupt(new LostError("the worker stops"));
+    // The drain ends when the last intake has stopped. This bounds it if the cluster takes no reports.
+    this.#timers.push(setTimeout(this.#finish, NOTICE_MS + REPORTS_MS));
+  }
+
+  #cleanUp(): void {
+    for (const timer of this.#timers) clearTimeout(timer);
+    this.#thread.workers.delete(this.#id);
+    for (const [id, { job }] of this.#attempts) {
+      this.#thread.leases.delete(id);
+      this.#emitError(new LostError(`job ${job.id} of '${job.queue}' may run again: no node has taken its report in time`));
+    }
+    stopClosingOnSignals(this);
+  }
+
+  #onEvent(event: ThreadEvent): void {
+    switch (event.type) {
+      case "job":
+        this.#startAttempt(event);
+        break;
+      case "error":
+        this.#onIntakeError(event);
+        break;
+      case "stopped":
+        this.#queuesLeft--;
+        if (this.#queuesLeft === 0) this.#finish();
+        break;
     }
   }
 
-  #start(news: News & { is: "job" }): void {
-    const { leases } = this.#keeper;
-    const attempt = new Attempt(this.context, this.#keeper, this.tasks, (error) => this.#tell("error", error), news);
-    this.#attempts.set(news.id, attempt);
-    leases.set(news.id, (later) => {
-      if (later.is !== "reported") return attempt.hear(later);
-      leases.delete(news.id);
-      this.#attempts.delete(news.id);
-      this.#announce(attempt, later.refusal);
+  #onIntakeError({ error: { code, detail }, isFatal }: EventOf<"error">): void {
+    if (!isFatal) {
+      this.#emitError(new TrineError(code, "not_done", detail));
+      return;
+    }
+    this.#refusal ??= new TrineError(code, "refused", detail);
+    void this.close();
+  }
+
+  #startAttempt(delivered: EventOf<"job">): void {
+    const { id } = delivered;
+    const attempt = new Attempt(this.context, this.#thread, this.tasks, (error) => this.#emitError(error), delivered);
+    this.#attempts.set(id, attempt);
+    this.#thread.leases.set(id, (event) => {
+      if (event.type !== "reported") {
+        attempt.onEvent(event);
+        return;
+      }
+      this.#thread.leases.delete(id);
+      this.#attempts.delete(id);
+      this.#announce(attempt, event.refusal);
     });
     if (this.isClosing) attempt.interrupt(new LostError("the worker stops"));
-    // News are also read inside a handler that asks its signal, where no other handler may begin.
+    // Events are also read inside a handler that checks its signal. Another handler must not begin there.
     queueMicrotask(() => attempt.run());
   }
 
+  /** Tells the program how an attempt has ended, once its report is over. A snooze has no event. */
   #announce({ job, verdict, lease }: Attempt, refusal?: string): void {
-    if (refusal === undefined && verdict?.report.route === "ack") this.#tell("completed", job, verdict.result);
-    else if (refusal === undefined && verdict?.report.route === "nack") this.#tell("failed", job, verdict.error);
-    else if (lease.isLost) this.#tell("error", lease.reason as Error);
-    else if (refusal) this.#tell("error", new LostError(`job ${job.id} of '${job.queue}' is lost: ${refusal}`));
+    const isAccepted = refusal === undefined;
+    if (isAccepted && verdict?.report.route === "ack") {
+      this.#emit("completed", job, verdict.result);
+    } else if (isAccepted && verdict?.report.route === "nack") {
+      this.#emitFailure(job, verdict.error);
+    } else if (lease.isLost) {
+      this.#emitError(lease.reason as Error);
+    } else if (refusal) {
+      this.#emitError(new LostError(`job ${job.id} of '${job.queue}' is lost: ${refusal}`));
+    }
   }
 
-  #tell<E extends keyof WorkerEvents>(event: E, ...values: WorkerEvents[E]): void {
-    const [first, second] = values;
-    // A listener that throws must not keep the other news from their jobs.
-    if (this.#events.listenerCount(event)) queueMicrotask(() => this.#events.emit(event, ...values));
-    else if (!(first instanceof Error)) {
-      if (event === "failed") console.error("trine: attempt %d of job %s (%s) has failed:", first.attempt, first.id, first.name, second);
-    } else if (!(first instanceof TrineError && first.code === this.#lastLogged)) {
-      // An outage fails several requests a second.
-      this.#lastLogged = first instanceof TrineError ? first.code : "";
-      setTimeout(() => (this.#lastLogged = ""), 10_000).unref();
-      console.error("trine: %s", first.message);
-    }
+  /** Returns false if the event has no listener. */
+  #emit<E extends keyof WorkerEvents>(event: E, ...values: WorkerEvents[E]): boolean {
+    if (this.#events.listenerCount(event) === 0) return false;
+    // Listeners run later, so that one that throws does not keep the other events of the thread from their jobs.
+    queueMicrotask(() => this.#events.emit(event, ...values));
+    return true;
+  }
+
+  #emitFailure(job: Job, error: unknown): void {
+    const hasListener = this.#emit("failed", job, error);
+    if (hasListener) return;
+    console.error("trine: attempt %d of job %s (%s) has failed:", job.attempt, job.id, job.name, error);
+  }
+
+  #emitError(error: Error): void {
+    const hasListener = this.#emit("error", error);
+    if (!hasListener) this.#logError(error);
+  }
+
+  #logError(error: Error): void {
+    // An outage fails several requests a second, all with the same code.
+    const isRepeated = error instanceof TrineError && error.code === this.#lastLoggedCode;
+    if (isRepeated) return;
+    this.#lastLoggedCode = error instanceof TrineError ? error.code : "";
+    const forgetCode = () => {
+      this.#lastLoggedCode = "";
+    };
+    setTimeout(forgetCode, REPEAT_LOG_MS).unref();
+    console.error("trine: %s", error.message);
   }
 }

@@ -11,7 +11,7 @@ import { api, ephemeral, fixture, PATIENCE_MS, program, project, run, standIn, s
 
 const { Trine, LostError } = api;
 
-// Sleep moves the date and no monotonic clock. The program gives both threads such a date.
+// Sleep moves the wall clock and no monotonic clock. The program gives both threads such a wall clock.
 const SLEEPER = `const threads = require("node:worker_threads");
 const slept = new Int32Array(new SharedArrayBuffer(4));
 const move = \`{ const slept = require("node:worker_threads").getEnvironmentData("slept"), real = Date.now; Date.now = () => real() + slept[0]; }\`;
@@ -99,7 +99,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert(elsewhere.every(({ reason }) => reason.outcome === "refused"));
   });
 
-  test("passes the right to fill on if the function throws", async (t) => {
+  test("passes the fill lease on if the function throws", async (t) => {
     const { trine, queue } = fixture(t);
     const failing = trine.cache.getOrFill(queue, () => Promise.reject(new Error("down")), { lease: 300_000 });
     await assert.rejects(failing, /down/);
@@ -168,7 +168,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(note.send("x", { at: new Date("soon") }), /at is Invalid Date/);
   });
 
-  test("works with an authority and the grant to take alone, and refuses a node that it cannot trust", async (t) => {
+  test("works with a CA and the permission to take alone, and refuses a node that it cannot trust", async (t) => {
     const cwd = join(project, "secure");
     mkdirSync(cwd);
     // On a loopback address of its own, the node finds its ports free.

@@ -26,7 +26,7 @@ setInterval(() => {}, 1_000);
 writeFileSync(join(project, "program.cjs"), PROGRAM);
 
 describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
-  test("fails a job at its timeout, whether the handler throws, returns, hangs or computes, and frees its place", async (t) => {
+  test("fails a job at its timeout, whether the handler throws, returns, hangs or computes, and frees its slot", async (t) => {
     const { task, work } = fixture(t);
     const ends = { throws: (signal) => signal.throwIfAborted(), returns: () => {}, hangs: never };
     function handler({ data, signal }) {
@@ -95,12 +95,12 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     work();
     const first = await sync.send(1, { unique });
     await until(() => runs.length);
-    const follower = await sync.send(2, { unique });
-    assert.deepEqual([follower.duplicate, await sync.send(3, { unique })], [false, { id: follower.id, duplicate: true }]);
-    assert.equal((await sync.state(follower)).state, "delayed");
+    const rerun = await sync.send(2, { unique });
+    assert.deepEqual([rerun.duplicate, await sync.send(3, { unique })], [false, { id: rerun.id, duplicate: true }]);
+    assert.equal((await sync.state(rerun)).state, "delayed");
     runs[0]();
     (await until(() => runs[1]))();
-    assert.deepEqual([await sync.result(first, WAIT), await sync.result(follower, WAIT)], [1, 2]);
+    assert.deepEqual([await sync.result(first, WAIT), await sync.result(rerun, WAIT)], [1, 2]);
     await assert.rejects(sync.send(4, { unique: { key: queue, agian: true } }), /agian/);
   });
 

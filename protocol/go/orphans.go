@@ -12,7 +12,7 @@ import (
 const (
 	// unreleasedMax bounds the failed releases that a client remembers. The grants of older ones have to expire.
 	unreleasedMax = 1024
-	// sweepTick is the time between two looks for the grant of an abandoned request.
+	// sweepTick is the time between two polls for the grant of an abandoned request.
 	sweepTick = 250 * time.Millisecond
 )
 
@@ -26,7 +26,11 @@ type unreleased struct {
 func (u *unreleased) add(lock *Lock) {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
-	u.locks = append(u.locks[max(len(u.locks)+1-unreleasedMax, 0):], lock)
+	if len(u.locks) >= unreleasedMax {
+		// Forget the oldest.
+		u.locks = u.locks[1:]
+	}
+	u.locks = append(u.locks, lock)
 }
 
 func (u *unreleased) remove(lock *Lock) {
@@ -38,21 +42,28 @@ func (u *unreleased) remove(lock *Lock) {
 func (u *unreleased) find(name string) *Lock {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
-	if i := slices.IndexFunc(u.locks, func(lock *Lock) bool { return lock.Name == name }); i >= 0 {
-		return u.locks[i]
+	for _, lock := range u.locks {
+		if lock.Name == name {
+			return lock
+		}
 	}
 	return nil
 }
 
 // releaseEarlier repeats the failed releases of a lock.
 func (c *Client) releaseEarlier(ctx context.Context, name string) error {
-	for lock := c.unreleased.find(name); lock != nil; lock = c.unreleased.find(name) {
-		if err := c.do(ctx, call{route: "lock/release", request: lock.grant(), patient: true}, nil); isUnanswered(err) {
+	for {
+		lock := c.unreleased.find(name)
+		if lock == nil {
+			return nil
+		}
+		release := call{route: "lock/release", request: lock.grant(), retryForever: true}
+		if err := c.do(ctx, release, nil); isUnanswered(err) {
 			return err
 		}
+		// Any answer settles the grant, a refusal too.
 		c.unreleased.remove(lock)
 	}
-	return nil
 }
 
 func isUnanswered(err error) bool {
@@ -62,9 +73,10 @@ func isUnanswered(err error) bool {
 // sweep watches a request that still waits in line although its node has failed, and releases the grant that it gets.
 func (c *Client) sweep(ctx context.Context, abandoned *Lock) {
 	isOurs := func(h Holder) bool { return h.Client == abandoned.holder }
-	for ; ; sleep(ctx, sweepTick) {
+	explain := call{route: "lock/explain", request: fields{"lock": abandoned.Name}, retryForever: true}
+	for {
 		var shown struct{ Holders, Waiters []Holder }
-		if c.do(ctx, call{route: "lock/explain", request: fields{"lock": abandoned.Name}, patient: true}, &shown) != nil {
+		if err := c.do(ctx, explain, &shown); err != nil {
 			return
 		}
 		if i := slices.IndexFunc(shown.Holders, isOurs); i >= 0 {
@@ -74,5 +86,6 @@ func (c *Client) sweep(ctx context.Context, abandoned *Lock) {
 		if !slices.ContainsFunc(shown.Waiters, isOurs) {
 			return
 		}
+		sleep(ctx, sweepTick)
 	}
 }

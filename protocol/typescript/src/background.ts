@@ -1,0 +1,117 @@
+// The main thread's handle to the background thread, whose program is in `thread.ts`.
+
+import { createHook } from "node:async_hooks";
+import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
+import { scope } from "./context.js";
+import type { Connection } from "./http.js";
+import { type Command, Outbox, type ThreadEvent } from "./messages.js";
+import { source } from "./thread-source.js";
+
+/** An unused thread ends after this time. */
+const IDLE_MS = 30_000;
+
+type Listener = (event: ThreadEvent) => void;
+
+export class BackgroundThread {
+  hasEnded = false;
+  readonly ready: Promise<void>;
+  readonly outbox: Outbox<Command>;
+  /** Who gets the events of each lease, by its id. */
+  readonly leases = new Map<number, Listener>();
+  /** Who gets the events of each worker, by its id. */
+  readonly workers = new Map<number, Listener>();
+  readonly #port: MessagePort;
+  readonly #thread: Worker;
+  /** The id of the job whose code has the event loop, or 0. The thread reads it when that loop is blocked. */
+  readonly #activeJob = new Int32Array(new SharedArrayBuffer(4));
+  readonly #activeJobHook = createHook({ before: () => this.#noteActiveJob() });
+  #onReady = () => {};
+  #idleTimer?: NodeJS.Timeout;
+  #users = 0;
+  #lastId = 0;
+
+  constructor(connection: Connection) {
+    const { port1: ownPort, port2: threadPort } = new MessageChannel();
+    this.#port = ownPort;
+    this.outbox = new Outbox(ownPort);
+    this.ready = new Promise((resolve) => {
+      this.#onReady = resolve;
+    });
+    // The thread has no listener for errors, so one ends the process, as it must: nothing renews the leases any more.
+    this.#thread = new Worker(source, {
+      eval: true,
+      // The program's loaders and agents stay out of the thread.
+      execArgv: [],
+      env: {},
+      workerData: { connection, port: threadPort, activeJob: this.#activeJob },
+      transferList: [threadPort],
+    });
+    // Only `retain` keeps the process alive.
+    this.#thread.unref();
+    ownPort.on("message", (events) => this.#dispatch(events));
+    ownPort.unref();
+  }
+
+  /** An id for a lock or a worker. These are negative, because the thread gives the positive ones to jobs. */
+  newId(): number {
+    this.#lastId--;
+    return this.#lastId;
+  }
+
+  /** Keeps the thread and the process alive until the returned function is called. */
+  retain(): () => void {
+    this.#users++;
+    this.#port.ref();
+    clearTimeout(this.#idleTimer);
+    return () => this.#release();
+  }
+
+  /** From now on, the thread can tell which job blocks the event loop. Only a timeout needs that, and each callback pays for it. */
+  trackActiveJob(): void {
+    this.#activeJobHook.enable();
+    this.#noteActiveJob();
+  }
+
+  /** Sends a command before the caller can block the event loop. */
+  sendNow(command: Command): void {
+    this.outbox.add(command);
+    this.outbox.flush();
+  }
+
+  /** Reads the events that wait behind a blocked event loop. */
+  catchUp(): void {
+    for (;;) {
+      const received = receiveMessageOnPort(this.#port);
+      if (!received) return;
+      this.#dispatch(received.message);
+    }
+  }
+
+  #release(): void {
+    this.#users--;
+    if (this.#users !== 0) return;
+    this.#port.unref();
+    this.#activeJobHook.disable();
+    this.#idleTimer = setTimeout(() => this.#terminate(), IDLE_MS).unref();
+  }
+
+  #terminate(): void {
+    this.hasEnded = true;
+    void this.#thread.terminate();
+  }
+
+  #noteActiveJob(): void {
+    this.#activeJob[0] = scope.getStore()?.id ?? 0;
+  }
+
+  #dispatch(events: ThreadEvent[]): void {
+    for (const event of events) {
+      if (event.type === "ready") {
+        this.#onReady();
+        continue;
+      }
+      const listener = "worker" in event ? this.workers.get(event.worker) : this.leases.get(event.id);
+      listener?.(event);
+    }
+  }
+}
