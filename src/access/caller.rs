@@ -507,7 +507,7 @@ fn check_revocation(rules: &Rules, caller: &Caller) -> Result<(), Error> {
     }
 }
 
-impl trine_core::queue::Grants for Access {
+impl trine_core::queue::Permissions for Access {
     fn sender(&self, identity: &Identity, queue: &str) -> Option<Payer> {
         self.acting_for(identity.as_str(), &[Need::On(Action::QueueSend, queue)]).ok()
     }

@@ -86,7 +86,7 @@ impl Sample {
             sample.locks = machine.lock().stats();
             sample.lock_counts = machine.lock().counts();
             sample.cache_memory_bytes = machine.memory().bytes();
-            sample.cache_evictable_bytes = machine.memory().yielding_bytes(&Default::default());
+            sample.cache_evictable_bytes = machine.memory().evictable_bytes(&Default::default());
             sample.cache_room_bytes = replica.room_bytes().unwrap_or_default();
             sample.cache_memory_resident_bytes = machine.memory().footprint();
             // Before the first entry of its term, a leader has the counts that the last one has reported.
@@ -128,9 +128,9 @@ const GAUGES: &[Series<f64>] = &[
     ("trine_queue_bytes", &[], |sample| sample.queue.bytes as f64),
     ("trine_queue_oldest_ready_seconds", &[], |sample| sample.age_seconds(sample.queue.oldest_ready_ms)),
     ("trine_queue_unique_keys", &[], |sample| sample.queue.jobs.unique_keys as f64),
-    ("trine_queue_endings", &[], |sample| sample.queue.jobs.endings as f64),
+    ("trine_queue_endings", &[], |sample| sample.queue.jobs.tombstones as f64),
     ("trine_queue_joins", &[], |sample| sample.queue.jobs.joins as f64),
-    ("trine_queue_limited", &[], |sample| sample.queue.jobs.gates as f64),
+    ("trine_queue_limited", &[], |sample| sample.queue.jobs.limiters as f64),
     ("trine_schedules", &[], |sample| sample.queue.jobs.schedules as f64),
     ("trine_locks_held", &[], |sample| sample.locks.held as f64),
     ("trine_lock_oldest_held_seconds", &[], |sample| sample.age_seconds(sample.locks.oldest_granted_ms)),

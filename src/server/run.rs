@@ -86,7 +86,7 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
         tokio::task::spawn_blocking(move || start::open(&task_config)).await.expect("opening does not panic")?;
     let cluster_id = started.cluster_id;
     let access = Arc::new(access);
-    started.replicas.iter_mut().for_each(|replica| replica.set_grants(Arc::<Access>::clone(&access)));
+    started.replicas.iter_mut().for_each(|replica| replica.set_permissions(Arc::<Access>::clone(&access)));
     let mut node = Node::start(&config, &tls, (ports, connections), started, access, None)?;
     tracing::info!(
         node = %config.flags.node,

@@ -88,7 +88,7 @@ bugs! {
         /// Leases use the leader's wall clock.
         LeasesByWallClock,
         /// Delays and times to live follow every leap of a leader's wall clock.
-        SpansByWallClock,
+        DelaysByWallClock,
         /// After an outage of all replicas, the leader estimates its length from the wall clock and adds that to new
         /// delays.
         OutageGuessed,
@@ -105,7 +105,7 @@ bugs! {
         /// A replica that restarts forgets the batches in its log, and so looks for bodies in the wrong entries.
         BatchesForgottenAtRestart,
         /// A command is executed although the queue does not meet its condition.
-        QueueNotDemanded,
+        QueueNotRequired,
         /// A pack of a key continues with its newest message.
         PackOutOfOrder,
         /// A delivery that has timed out takes its key back, which another consumer may hold.
@@ -129,7 +129,7 @@ bugs! {
         /// A hand-off acknowledges and enqueues although its lock is not held.
         HandOffHalfDone,
         /// A write that depends on a delivery is executed without checking the queue.
-        DeliveryNotDemanded,
+        DeliveryNotRequired,
         /// The cache write of a transaction is executed although its other steps are refused.
         WriteWithoutItsSteps,
         /// The steps of a transaction are executed while other nodes may still have copies of the key that it writes.
@@ -181,7 +181,7 @@ bugs! {
         /// The result of a wait is sent to the waiting node, but not stored for a repeated request.
         GrantNotKept,
         /// A write that requires a grant is executed without checking the lock.
-        TokenNotDemanded,
+        TokenNotRequired,
     }
 
     /// Bugs of the cache.

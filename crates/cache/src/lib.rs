@@ -140,14 +140,14 @@ pub use home::{
 pub use journal::JournalRecord;
 pub use line::{ByState, Found, Line, LineChange, Lines};
 pub use memory::{
-    Applied, BLOB_BYTES_MIN, Batch, BatchDone, Cell, Command, Evictable, Filed, Lacking, MEMBER_PREFIX, Memory, Own,
+    Applied, BLOB_BYTES_MIN, Batch, BatchDone, BlobRef, Cell, Command, Evictable, Lacking, MEMBER_PREFIX, Memory, Own,
     Owner, REDIS_KEY, Summary, WriteBack, WriteDone,
 };
 pub use message::{BusMessage, LeaseTag, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId};
 pub use mutation::{Expires, Mutation, MutationKind};
 pub use steps::{Steps, StepsDone};
 pub use uses::{Uses, UsesNews};
-pub use watches::{LOOK_US_MAX, WatchStep, Watches};
+pub use watches::{POLL_US_MAX, WatchStep, Watches};
 
 #[cfg(test)]
 mod tests;

@@ -22,7 +22,7 @@ use trine_protocol::{Error, Response};
 use super::LineChange;
 
 /// For so long a poll may fail before its watchers hear of it. A failover takes less.
-pub const LOOK_US_MAX: u64 = 3_000_000;
+pub const POLL_US_MAX: u64 = 3_000_000;
 /// The longest time between two polls that find nothing new.
 const PAUSE_US_MAX: u64 = 250_000;
 
@@ -67,8 +67,8 @@ struct Watched {
 /// What the node has to do for a key.
 #[derive(Debug)]
 pub enum WatchStep {
-    /// Read the key, and tell [`Watches::looked`].
-    Look(Arc<str>),
+    /// Read the key, and tell [`Watches::polled`].
+    Poll(Arc<str>),
     /// Answer, and [remove](Watches::remove) these callers.
     Answer(Answers),
 }
@@ -163,7 +163,7 @@ impl Watches {
                 Some((got, until_us)) => (WatchStep::Answer(watched.answers(got, poll, ended)), *until_us),
                 None => {
                     watched.poll = Some((poll, ended));
-                    (WatchStep::Look(Arc::clone(&key)), u64::MAX)
+                    (WatchStep::Poll(Arc::clone(&key)), u64::MAX)
                 }
             }
         };
@@ -172,7 +172,7 @@ impl Watches {
     }
 
     /// A poll has ended. `until_us` is there if the node now has a line with what the poll has read.
-    pub fn looked(
+    pub fn polled(
         &mut self,
         now_us: u64,
         (key, poll): (&Arc<str>, u64),
@@ -189,7 +189,7 @@ impl Watches {
                 answers
             }
             Err(error) => {
-                if now_us >= *watched.failing_since_us.get_or_insert(now_us) + LOOK_US_MAX {
+                if now_us >= *watched.failing_since_us.get_or_insert(now_us) + POLL_US_MAX {
                     ended = watched.callers.iter().map(|(_, caller)| *caller).collect();
                 }
                 ended.into_iter().map(|caller| (caller, Err(error.clone()))).collect()
@@ -230,9 +230,9 @@ mod tests {
         watches.add(1, "k", got(5).seen(), HOUR_US);
         for now_us in (0..10_000_000).step_by(1_000) {
             while let Some(step) = watches.next(now_us, true, polls + 2) {
-                let WatchStep::Look(key) = step else { continue };
+                let WatchStep::Poll(key) = step else { continue };
                 polls += 1;
-                if !watches.looked(now_us, (&key, polls + 1), read.clone(), until_us).is_empty() {
+                if !watches.polled(now_us, (&key, polls + 1), read.clone(), until_us).is_empty() {
                     return (polls, Some(now_us));
                 }
             }
@@ -249,18 +249,18 @@ mod tests {
     #[test]
     fn a_watcher_hears_only_of_an_error_that_outlasts_a_failover() {
         let (_, answered_us) = polls(&Err(Error::new(ErrorCode::BusLeaseLapsed, "")), None);
-        assert!((LOOK_US_MAX..=LOOK_US_MAX + PAUSE_US_MAX).contains(&answered_us.unwrap()));
+        assert!((POLL_US_MAX..=POLL_US_MAX + PAUSE_US_MAX).contains(&answered_us.unwrap()));
     }
 
     #[test]
     fn an_earlier_poll_does_not_answer_a_later_watcher() {
         let mut watches = Watches::default();
         watches.add(1, "k", got(4).seen(), HOUR_US);
-        let Some(WatchStep::Look(key)) = watches.next(0, true, 2) else { panic!("it polls") };
+        let Some(WatchStep::Poll(key)) = watches.next(0, true, 2) else { panic!("it polls") };
         watches.add(3, "k", got(6).seen(), HOUR_US);
-        assert!(matches!(watches.looked(0, (&key, 2), Ok(got(5)), None)[..], [(1, Ok(_))]));
+        assert!(matches!(watches.polled(0, (&key, 2), Ok(got(5)), None)[..], [(1, Ok(_))]));
         watches.remove(1);
-        assert!(matches!(watches.next(0, true, 4), Some(WatchStep::Look(_))));
+        assert!(matches!(watches.next(0, true, 4), Some(WatchStep::Poll(_))));
         watches.remove(3);
         assert!(watches.keys.is_empty() && watches.rests(u64::MAX));
     }

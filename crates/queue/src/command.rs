@@ -5,6 +5,9 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
+use std::borrow::Cow;
+use std::slice;
+
 use serde::{Deserialize, Serialize};
 use trine_base::fingerprint::Fingerprint;
 use trine_base::ids::{At, Index};
@@ -59,7 +62,7 @@ macro_rules! commands {
         impl Command {
             /// The command for a request in the table's section `Queue`.
             pub fn of(request: Request) -> Option<Self> {
-                $(if let Request::$name(it) = request { return Some(Self::$name(it)); })*
+                $(if let Request::$name(request) = request { return Some(Self::$name(request)); })*
                 None
             }
 
@@ -77,24 +80,24 @@ macro_rules! commands {
 
             pub fn spec(&self) -> &dyn Spec {
                 match self {
-                    Self::Enqueue(it) => it,
-                    Self::Dequeue(it) => it,
-                    Self::DeclareGradual(it) => it,
-                    Self::AckAndDequeue(it) => &**it,
-                    Self::Receive(it) => &**it,
-                    $(Self::$name(it) => std::borrow::Borrow::<wire::$name>::borrow(it),)*
+                    Self::Enqueue(request) => request,
+                    Self::Dequeue(request) => request,
+                    Self::DeclareGradual(request) => request,
+                    Self::AckAndDequeue(request) => &**request,
+                    Self::Receive(request) => &**request,
+                    $(Self::$name(request) => std::borrow::Borrow::<wire::$name>::borrow(request),)*
                 }
             }
 
             pub fn fingerprint(&self) -> Fingerprint {
                 let print = Fingerprint::of(self.row());
                 match self {
-                    Self::Enqueue(it) => print.enqueue(it),
-                    Self::Dequeue(it) => print.text(&it.queue).text(&it.consumer),
-                    Self::DeclareGradual(it) => print.all(it),
-                    Self::AckAndDequeue(it) => print.all(it),
-                    Self::Receive(it) => print.all(it),
-                    $(Self::$name(it) => print.all(it),)*
+                    Self::Enqueue(request) => print.enqueue(request),
+                    Self::Dequeue(request) => print.text(&request.queue).text(&request.consumer),
+                    Self::DeclareGradual(request) => print.all(request),
+                    Self::AckAndDequeue(request) => print.all(request),
+                    Self::Receive(request) => print.all(request),
+                    $(Self::$name(request) => print.all(request),)*
                 }
             }
         }
@@ -114,7 +117,7 @@ macro_rules! commands {
             pub fn into_response(self) -> Option<Response> {
                 match self {
                     Self::Enqueued { .. } | Self::Delivered(_) | Self::AckedAndDelivered(..) | Self::Received(_) => None,
-                    $(Self::$answer(it) => Some(Response::$name(it)),)*
+                    $(Self::$answer(answer) => Some(Response::$name(answer)),)*
                 }
             }
         }
@@ -123,18 +126,18 @@ macro_rules! commands {
             /// Passes the command to its handler.
             pub(crate) fn execute(&self, engine: &mut Engine, at: At, from: Progress) -> Result<Answer, Error> {
                 match self {
-                    Self::Enqueue(it) => {
-                        let stored = enqueue::enqueue(engine, at, it)?;
+                    Self::Enqueue(request) => {
+                        let stored = enqueue::enqueue(engine, at, request)?;
                         Ok(Answer::Enqueued { id: stored.id, duplicate: stored.duplicate })
                     }
-                    Self::Dequeue(it) => dequeue::dequeue(engine, at, it).map(Answer::Delivered),
-                    Self::AckAndDequeue(it) => {
-                        let (acked, delivered) = dequeue::ack_and_dequeue(engine, at, it)?;
+                    Self::Dequeue(request) => dequeue::dequeue(engine, at, request).map(Answer::Delivered),
+                    Self::AckAndDequeue(request) => {
+                        let (acked, delivered) = dequeue::ack_and_dequeue(engine, at, request)?;
                         Ok(Answer::AckedAndDelivered(acked, delivered))
                     }
-                    Self::Receive(it) => Ok(Answer::Received(Box::new(receive::receive(engine, at, it)?))),
-                    Self::DeclareGradual(it) => declare::declare(engine, it, true).map(Answer::Declared),
-                    $(Self::$name(it) => <wire::$name as Handle>::handle(it, engine, at, from).map(Answer::$answer),)*
+                    Self::Receive(request) => Ok(Answer::Received(Box::new(receive::receive(engine, at, request)?))),
+                    Self::DeclareGradual(request) => declare::declare(engine, request, true).map(Answer::Declared),
+                    $(Self::$name(request) => <wire::$name as Handle>::handle(request, engine, at, from).map(Answer::$answer),)*
                 }
             }
         }
@@ -151,8 +154,8 @@ impl Command {
         if !engine.jobs.held_slots.is_empty()
             && let Some((queue, receipts)) = self.returned_receipts(engine)
         {
-            for receipt in receipts {
-                engine.release_slot_of(queue, receipt);
+            for receipt in receipts.iter() {
+                engine.release_slot_of(queue, *receipt);
             }
         }
         self.execute(engine, at, Progress::new(engine.store.first_id(at)))
@@ -160,16 +163,16 @@ impl Command {
 
     /// The deliveries that a command ends, and their queue.
     #[expect(clippy::wildcard_enum_match_arm, reason = "few commands end deliveries")]
-    fn returned_receipts(&self, engine: &Engine) -> Option<(&str, Vec<Receipt>)> {
+    fn returned_receipts(&self, engine: &Engine) -> Option<(&str, Cow<'_, [Receipt]>)> {
         Some(match self {
             Self::Ack(wire::Ack { queue, which: AckWhich::Receipt { id, token }, .. }) => {
-                (queue, vec![Receipt { id: *id, token: *token }])
+                (queue, vec![Receipt { id: *id, token: *token }].into())
             }
-            Self::AckMany(ack) => (&ack.queue, ack.receipts.clone()),
-            Self::AckBatch(ack) => (&ack.queue, ack.receipts.clone()),
-            Self::AckAndDequeue(step) => (&step.ack.queue, step.ack.receipts.clone()),
-            Self::Nack(nack) => (&nack.queue, vec![nack.receipt]),
-            Self::Snooze(snooze) => (&snooze.queue, vec![snooze.receipt]),
+            Self::AckMany(ack) => (&ack.queue, ack.receipts.as_slice().into()),
+            Self::AckBatch(ack) => (&ack.queue, ack.receipts.as_slice().into()),
+            Self::AckAndDequeue(step) => (&step.ack.queue, step.ack.receipts.as_slice().into()),
+            Self::Nack(nack) => (&nack.queue, slice::from_ref(&nack.receipt).into()),
+            Self::Snooze(snooze) => (&snooze.queue, slice::from_ref(&snooze.receipt).into()),
             Self::Retime(retime) => {
                 let released = retime.timeouts.iter().filter(|timeout| timeout.visibility_ms == 0);
                 (&retime.queue, released.map(|timeout| timeout.receipt).collect())
@@ -180,7 +183,7 @@ impl Command {
                     // A worker may have got the same delivery in another answer.
                     return None;
                 }
-                (queue, receipts.to_vec())
+                (queue, receipts.into())
             }
             _ => return None,
         })

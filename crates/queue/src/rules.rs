@@ -108,7 +108,7 @@ impl Rules {
     }
 }
 
-/// The rules of the newest level.
+/// The rules of the newest level, but without a budget, so that a caller who sets no rules never has to resume a command.
 impl Default for Rules {
     fn default() -> Self {
         Self { budgeted: false, ..Self::at(level::HIGHEST) }

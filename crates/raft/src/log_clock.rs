@@ -133,7 +133,7 @@ impl LogClock {
     /// The log time and the elapsed time for an entry created at `now`.
     pub(super) fn entry_times(&mut self, now: Now) -> EntryTimes {
         let log_ms = self.issue_log_ms(now);
-        if bugs::has(Bug::LeasesByWallClock) || bugs::has(Bug::SpansByWallClock) {
+        if bugs::has(Bug::LeasesByWallClock) || bugs::has(Bug::DelaysByWallClock) {
             let elapsed_ms = self.elapsed_ms(now).max(now.wall_ms);
             self.elapsed_from = EntryTimes { log_ms, elapsed_ms };
         }

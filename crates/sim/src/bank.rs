@@ -89,13 +89,13 @@ bank! {
     SessionsLeftOutOfSnapshots 19 10 as_drawn "copycat 14: sessions missing from the snapshot";
     WaitersKeptAcrossTerms 18 10 as_drawn "Raft, section 8: an index answered with another leader's entry";
     LeasesByWallClock 7 10 as_drawn "Redlock: leases that end when a clock jumps";
-    SpansByWallClock 0 10 leaping_clocks "rabbitmq-delayed-message-exchange 167: a delay is longer by the leap of a clock";
+    DelaysByWallClock 0 10 leaping_clocks "rabbitmq-delayed-message-exchange 167: a delay is longer by the leap of a clock";
     OutageGuessed 94 10 leaping_outages "rabbitmq-delayed-message-exchange 167, after an outage: a delay keeps the leap";
     NewLevelWrittenEarly 1 10 two_versions "Trine 0.1.0: a replica that skips an entry of a newer version differs from then on";
     StaleReceiptTaken 1 10 busy_queues "bullmq 3183: the stalled worker and its replacement both finish";
     BatchHalfDone 5 10 batches "a batch that fails half-way and reports that nothing was done";
     BatchesForgottenAtRestart 16 10 batches "an index in memory that a restart does not rebuild";
-    QueueNotDemanded 0 10 moves "a check before the command, which a deletion overtakes";
+    QueueNotRequired 0 10 moves "a check before the command, which a deletion overtakes";
     PackOutOfOrder 0 10 steady_moves "a batch that is gathered from the wrong end";
     KeyTakenBackLate 0 10 steady_moves "a heartbeat after the timeout gives a group two consumers";
     ChangedAttemptRepeated 0 10 steady_moves "SQS repeats an attempt only while none of its messages has changed";
@@ -107,7 +107,7 @@ bank! {
     TurnsNotTaken 2 30 busy_queues "nats-server 7340: one tenant gets everything";
     DedupLeftOutOfSnapshots 23 30 busy_queues "copycat 14, for ids: what a snapshot forgets is done twice";
     HandOffHalfDone 13 10 busy_queues "transactional outbox: one of two writes";
-    DeliveryNotDemanded 14 10 bookmarks "bullmq 3183: the stalled worker overwrites the result of its replacement";
+    DeliveryNotRequired 14 10 bookmarks "bullmq 3183: the stalled worker overwrites the result of its replacement";
     WriteWithoutItsSteps 3 10 bookmarks "transactional outbox: a result without its acknowledgement";
     StepsBeforeCopiesAreGone 96 10 bookmarks "Trine itself: the consumer of a hand-off reads the value from before it";
     ExpiredDelivered 5 10 managed_queues "rabbitmq-server 10718: messages outlive their time to live";
@@ -129,7 +129,7 @@ bank! {
     DeadlocksNotSearched 2 10 long_wait_queues "no lock service detects it: two clients that wait for each other";
     SilentWaiterStays 1 10 long_wait_queues "curator 600, 726: abandoned waiters block everybody behind them";
     GrantNotKept 0 10 long_wait_queues "curator 727: a grant that its waiter never learns of";
-    TokenNotDemanded 13 10 long_wait_queues "Kleppmann, 2016: a write of a holder that was paused past its lease";
+    TokenNotRequired 13 10 long_wait_queues "Kleppmann, 2016: a write of a holder that was paused past its lease";
     HomeBeforeNoOp 342 10 slow_no_ops "etcd 7331, tikv 6340: reads before the term's own entry";
     NewHomeNotSilent 103 10 as_drawn "Gray and Cheriton, 1989: leases of a server that failed";
     GrantWithoutLeaseCheck 495 10 as_drawn "tikv 964: a lease that is not checked again";

@@ -144,7 +144,7 @@ impl Cluster {
         if operation.request.command() != Command::Submit || !operation.number.is_multiple_of(2) {
             return false;
         }
-        let node = &self.nodes[self.workload.place(operation.client)];
+        let node = &self.nodes[self.workload.node_index(operation.client)];
         let replica = node.replicas.get(&operation.group);
         replica.is_some_and(|replica| replica.roster().level() >= Command::SendJob.level())
     }

@@ -133,7 +133,7 @@ impl NodeDisk {
     /// Ends failures. A full disk stays full.
     pub(crate) fn fix(&mut self) {
         self.fails = false;
-        self.disk.mend();
+        self.disk.clear_faults();
         if self.is_full {
             self.disk.fill();
         }
@@ -290,7 +290,7 @@ impl NodeDisk {
     /// Another disk with the same content, if this kind can be copied. The process must be dead.
     pub(crate) fn copy(&self) -> Option<Self> {
         let mut copy = Self { disk: self.disk.copy()?, ..Self::new(self.faults.clone()) };
-        copy.disk.mend();
+        copy.disk.clear_faults();
         Some(copy)
     }
 

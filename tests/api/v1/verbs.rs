@@ -155,6 +155,22 @@ fn a_join_reads_the_results_of_its_members() {
 }
 
 #[test]
+fn a_join_is_refused_if_its_key_belongs_to_a_job_that_cannot_take_its_members() {
+    let api = Api::start(1);
+    let member = json!({ "queue": "sum", "body": { "text": "m" } });
+    let join = |key: &str, members: usize| json!({ "queue": "sum", "body": { "text": "sum" }, "unique": { "key": key }, "members": vec![&member; members] });
+    let smaller_join = api.ok("queue/join", join("smaller", 1))["join"].clone();
+    let plain_job = api.send("sum", "plain", json!({ "unique": { "key": "plain" } }));
+    // A retry cannot help with either, so the answer must not be `OutcomeUnknown`.
+    for (key, earlier) in [("smaller", smaller_join), ("plain", plain_job)] {
+        let answer = api.ask("queue/join", &join(key, 2));
+        assert_eq!((answer.status, &answer.json()["code"]), (400, &json!("InvalidArgument")), "{}", answer.text());
+        let names_earlier = format!("job {} was sent earlier", earlier["id"].to_string().trim_matches('"'));
+        assert!(answer.text().contains(&names_earlier), "{}", answer.text());
+    }
+}
+
+#[test]
 fn a_schedule_is_found_by_its_name_and_moves_with_its_pause() {
     let api = Api::start(1);
     let named = json!({ "schedule": "nightly" });

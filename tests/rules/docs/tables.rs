@@ -43,9 +43,9 @@ fn limits_are_those_of_the_code() {
         ("QUEUES_MAX", trine_core::queue::QUEUES_MAX),
         ("POLLS_MAX", trine_core::node::POLLS_MAX),
         ("DEDUP_IDS_MAX", trine_core::queue::DEDUP_IDS_MAX),
-        ("ENDINGS_MAX", trine_core::queue::ENDINGS_MAX),
+        ("TOMBSTONES_MAX", trine_core::queue::TOMBSTONES_MAX),
         ("JOIN_MEMBERS_PER_GROUP_MAX", trine_core::queue::JOIN_MEMBERS_PER_GROUP_MAX),
-        ("GATES_MAX", trine_core::queue::GATES_MAX),
+        ("LIMITERS_MAX", trine_core::queue::LIMITERS_MAX),
         ("SCHEDULES_MAX", trine_core::queue::SCHEDULES_MAX),
     ];
     for row in rows {

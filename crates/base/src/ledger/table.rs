@@ -52,14 +52,14 @@ tables! {
     18 Schedules "schedules", "schedules in this group", TooLarge 0, "remove schedules";
     19 ScheduleBytes "schedule_bytes", "bytes of messages in this group's schedules", TooLarge 0, "remove schedules or shorten their messages";
     20 JoinMembers "join_members", "members of joins in this group", QueueFull 1_000, "finish or cancel joins";
-    21 Gates "limited_keys", "keys and tenants in this group that wait for their rate or are held", Overloaded 1_000, "wait for rates and holds to end";
+    21 RateLimiters "limited_keys", "keys and tenants in this group that wait for their rate or are held", Overloaded 1_000, "wait for rates and holds to end";
     22 JobWaits "job_waits", "requests that wait for a job at this group's leader", Overloaded 1_000, "wait for fewer jobs at once";
     24 ProfileBytes "attribute_bytes", "bytes of attributes and moves of this group's queues", TooLarge 0, "remove attributes or delete queues";
     25 StepBytes "step_bytes", "bytes of jobs' steps in this group", QueueFull 1_000, "finish or purge jobs that have steps";
     // These evict and never refuse.
     16 Marks "marks", "marks of partitions in this group", Internal 0, "";
     17 PreviousGrants "previous_grants", "previous grants in this group", Internal 0, "";
-    23 Endings "endings", "ends of jobs in this group", Internal 0, "";
+    23 Tombstones "endings", "ends of jobs in this group", Internal 0, "";
 }
 
 impl Table {

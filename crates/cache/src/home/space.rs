@@ -74,8 +74,8 @@ impl Scope {
     pub(super) fn evictable_bytes(&self, memory: &Memory) -> u64 {
         match self {
             _ if bugs::has(Bug::UnevictableValueEvicted) => memory.bytes() as u64,
-            Self::Own(own) => memory.yielding_bytes(own),
-            Self::All | Self::AllFor(_) | Self::Room => memory.yielding_bytes(&Identity::default()),
+            Self::Own(own) => memory.evictable_bytes(own),
+            Self::All | Self::AllFor(_) | Self::Room => memory.evictable_bytes(&Identity::default()),
         }
     }
 }

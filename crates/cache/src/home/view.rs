@@ -79,7 +79,7 @@ impl Home {
             None => {
                 let stored = turn.memory.stored(key);
                 // The home does not have a blob's bytes. The body file has a checksum for them.
-                let is_blob = turn.memory.filed(key).is_some();
+                let is_blob = turn.memory.blob(key).is_some();
                 let checksum = if is_blob { None } else { Some(checksum(&stored)) };
                 (stored.version, checksum)
             }

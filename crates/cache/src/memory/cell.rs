@@ -51,12 +51,12 @@ pub struct Cell {
     pub evictable: bool,
     /// The blob that holds a large value. Main memory sets this; a cell with a new value has None.
     #[serde(default)]
-    pub blob: Option<Filed>,
+    pub blob: Option<BlobRef>,
 }
 
 /// Refers to a blob: a large value that is in the state store's body files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Filed {
+pub struct BlobRef {
     /// Its number among the group's blobs.
     pub number: u64,
     /// Its length.

@@ -86,7 +86,7 @@ impl Memory {
 
     /// Bytes that eviction can free for `identity`. For [`Identity::NOBODY`], the total of all identities. With Redis
     /// as main memory nothing is evicted, so this is 0.
-    pub fn yielding_bytes(&self, identity: &Identity) -> u64 {
+    pub fn evictable_bytes(&self, identity: &Identity) -> u64 {
         if self.is_backed_by_redis() { 0 } else { self.evictable.bytes_of(identity) }
     }
 
@@ -94,8 +94,8 @@ impl Memory {
     /// no write to be refused.
     pub fn usage(&self, bytes_max: usize) -> impl Iterator<Item = Usage> {
         self.ledger.usage(Table::CacheBytes.at(self.bytes, bytes_max)).map(|mut usage| {
-            usage.own -= self.yielding_bytes(&usage.identity);
-            usage.fill.used -= self.yielding_bytes(&Identity::default());
+            usage.own -= self.evictable_bytes(&usage.identity);
+            usage.fill.used -= self.evictable_bytes(&Identity::default());
             usage
         })
     }

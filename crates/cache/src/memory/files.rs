@@ -19,7 +19,7 @@ use trine_base::ids::Index;
 use trine_base::record::{self, BadRecord, Change, prefix};
 
 use super::packed::Parts;
-use super::{Cell, Filed, Memory};
+use super::{BlobRef, Cell, Memory};
 use crate::mutation::number_in;
 
 /// Values of this length and more become blobs. Replicas must agree on it, so a change needs a new feature level.
@@ -73,7 +73,7 @@ impl Files {
     }
 
     /// No cell refers to this value any more.
-    pub(super) fn release(&mut self, blob: Filed) {
+    pub(super) fn release(&mut self, blob: BlobRef) {
         if let Some(value) = self.unwritten.remove(&blob.number) {
             self.unwritten_bytes -= value.len();
         } else {
@@ -170,7 +170,7 @@ impl Memory {
         if has_redis || !belongs_in_blob(value) {
             return;
         }
-        cell.blob = Some(Filed { number: *next, bytes: value.len() as u64 });
+        cell.blob = Some(BlobRef { number: *next, bytes: value.len() as u64 });
         self.files.unwritten_bytes += value.len();
         self.files.unwritten.insert(*next, std::mem::take(value));
         *next += 1;
@@ -178,20 +178,20 @@ impl Memory {
     }
 
     /// The key's blob, if its value is one. [`Memory::stored`] and [`Memory::cell`] then have an empty value.
-    pub fn filed(&self, key: &str) -> Option<Filed> {
+    pub fn blob(&self, key: &str) -> Option<BlobRef> {
         self.cells.get(key)?.parts().blob
     }
 
     /// The bytes of a blob that is still in memory, because the state store may lack it. Any other blob is read from
     /// there.
-    pub fn at_hand(&self, number: u64) -> Option<&Bytes> {
+    pub fn blob_in_memory(&self, number: u64) -> Option<&Bytes> {
         self.files.unwritten.get(&number).or_else(|| self.files.writing.get(&number))
     }
 
-    /// The id of each blob among the bodies, and the value if it is [still in memory](Memory::at_hand).
+    /// The id of each blob among the bodies, and the value if it is [still in memory](Memory::blob_in_memory).
     pub fn blobs(&self) -> impl Iterator<Item = (Index, Option<&Bytes>)> {
         let blobs = self.cells.from("").filter_map(|cell| cell.parts().blob);
-        blobs.map(|blob| (record::blob_id(blob.number), self.at_hand(blob.number)))
+        blobs.map(|blob| (record::blob_id(blob.number), self.blob_in_memory(blob.number)))
     }
 
     /// The changes that were taken last are durable.

@@ -33,7 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) use batch::size_of;
 pub use batch::{Batch, BatchDone};
 use bytes::Bytes;
-pub use cell::{Cell, Filed, Owner, Summary};
+pub use cell::{BlobRef, Cell, Owner, Summary};
 pub(super) use ephemeral::expiry_of_grant;
 pub use evictable::Evictable;
 pub use files::BLOB_BYTES_MIN;
@@ -500,7 +500,7 @@ impl Memory {
     }
 
     /// The value of a key in main memory. An absence has a version too: the log's index, above all earlier versions of
-    /// the key. A [blob](Memory::filed) is empty here.
+    /// the key. A [blob](Memory::blob) is empty here.
     pub fn stored(&self, key: &str) -> Versioned {
         match self.cells.get(key) {
             Some(packed) if packed.parts().has_value() => packed.stored(),

@@ -19,7 +19,7 @@ use trine_base::ids::NodeId;
 use trine_base::ledger::Identity;
 use trine_protocol::cache::Version;
 
-use super::cell::{Cell, Filed, Owner, Summary};
+use super::cell::{BlobRef, Cell, Owner, Summary};
 use crate::message::Versioned;
 
 const VALUE: u8 = 1;
@@ -51,7 +51,7 @@ pub(super) struct Parts<'a> {
     content_type: &'a [u8],
     identity: &'a [u8],
     pub(super) expires_ms: u64,
-    pub(super) blob: Option<Filed>,
+    pub(super) blob: Option<BlobRef>,
     /// Empty for a blob.
     pub(super) value: &'a [u8],
 }
@@ -138,7 +138,7 @@ impl Packed {
         self.after_key()[0] & VALUE != 0
     }
 
-    pub(super) fn blob(&self) -> Option<Filed> {
+    pub(super) fn blob(&self) -> Option<BlobRef> {
         if self.after_key()[0] & BLOB == 0 { None } else { self.parts().blob }
     }
 
@@ -203,7 +203,7 @@ impl<'a> Parts<'a> {
         let expires_ms = if flags & EXPIRES != 0 { take_number(rest)? } else { 0 };
         let blob = match flags & BLOB {
             0 => None,
-            _ => Some(Filed { number: take_number(rest)?, bytes: take_number(rest)? }),
+            _ => Some(BlobRef { number: take_number(rest)?, bytes: take_number(rest)? }),
         };
         Some(Self { key, flags, version, writer, content_type, identity, expires_ms, blob, value: rest })
     }

@@ -54,7 +54,7 @@ pub(crate) enum FetchFor {
     /// before the others arrive.
     Bodies { reply_to: ReplyTo, answer: WithoutBodies, found: Contents },
     /// A large value of the cache.
-    Value(cache::Filed),
+    Value(cache::BlobRef),
     /// The oldest slabs of the cache's cells.
     Slabs,
 }

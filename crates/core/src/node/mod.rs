@@ -130,7 +130,7 @@ pub struct Replica {
     redis: redis::Link,
     /// The node's access file, for the schedules. Without one, they send with the permissions and quotas that applied
     /// when they were created.
-    permissions: Option<std::sync::Arc<dyn crate::queue::Grants>>,
+    permissions: Option<std::sync::Arc<dyn crate::queue::Permissions>>,
     /// When the last tick came. None if an input since then needs another.
     ticked_us: Option<u64>,
     /// Some on a node for tests, whose clock can be moved.

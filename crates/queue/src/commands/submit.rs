@@ -18,7 +18,9 @@
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
 use trine_protocol::Error;
-use trine_protocol::queue::{FencedSubmitted, JobState, Member, Overflow, Submit, SubmitFenced, Submitted};
+use trine_protocol::queue::{
+    FencedSubmitted, JobSent, JobState, Member, Overflow, SendJob, Submit, SubmitFenced, Submitted,
+};
 
 use super::Handle;
 use super::enqueue::{check_message, queue_full, store_message};
@@ -38,6 +40,14 @@ impl Handle for Submit {
 impl Handle for SubmitFenced {
     fn handle(&self, engine: &mut Engine, at: At, from: Progress) -> Result<FencedSubmitted, Error> {
         Ok(FencedSubmitted { job: self.job.handle(engine, at, from)? })
+    }
+}
+
+/// The replica checks the fence here too.
+impl Handle for SendJob {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<JobSent, Error> {
+        let job = NewJob::decode_send(self, &engine.store.rules)?;
+        submit(engine, at, engine.store.first_id(at), &job).map(JobSent::new)
     }
 }
 

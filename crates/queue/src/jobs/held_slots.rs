@@ -72,7 +72,7 @@ impl HeldSlot {
 
 impl Row for HeldSlot {
     const LETTER: u8 = b'r';
-    const TABLES: &[Table] = &[Table::Endings];
+    const TABLES: &[Table] = &[Table::Tombstones];
     const IS_BY_IDENTITY: bool = true;
 
     fn identity(&self) -> &Identity {
@@ -171,7 +171,7 @@ impl HeldSlots {
         if self.rows.len() < HELD_SLOTS_MAX {
             return None;
         }
-        self.rows.next_to_evict(Table::Endings)
+        self.rows.next_to_evict(Table::Tombstones)
     }
 
     pub(crate) fn insert(&mut self, key: HeldSlotKey, held: HeldSlot) {

@@ -33,7 +33,7 @@ struct Tombstone {
 
 impl Row for Tombstone {
     const LETTER: u8 = b'e';
-    const TABLES: &[Table] = &[Table::Endings];
+    const TABLES: &[Table] = &[Table::Tombstones];
     const IS_BY_IDENTITY: bool = true;
 
     fn identity(&self) -> &Identity {
@@ -85,7 +85,7 @@ impl Tombstones {
             return;
         }
         if self.by_job.len() >= TOMBSTONES_MAX {
-            self.by_job.evict(Table::Endings);
+            self.by_job.evict(Table::Tombstones);
         }
         let tombstone = Tombstone {
             queue: store.queues[job.slot].name.to_string(),

@@ -32,14 +32,15 @@ pub struct Finishing {
 }
 
 impl Engine {
-    fn side_tables(&self) -> Vec<&dyn Records> {
+    fn side_tables(&self) -> impl Iterator<Item = &dyn Records> {
         let of_parts = self.jobs.parts().into_iter().flat_map(|part| part.tables());
-        of_parts.chain(self.store.side_tables()).collect()
+        self.store.side_tables().into_iter().chain(of_parts)
     }
 
-    fn side_tables_mut(&mut self) -> Vec<&mut dyn Records> {
+    fn side_tables_mut(&mut self) -> impl Iterator<Item = &mut dyn Records> {
         let of_parts = self.jobs.parts_mut().into_iter().flat_map(|part| part.tables_mut());
-        of_parts.chain(self.store.side_tables_mut()).collect()
+        // The store's tables come first, because a restore looks for them most often.
+        self.store.side_tables_mut().into_iter().chain(of_parts)
     }
 
     /// The records that changed since the last call, in key order.
@@ -75,7 +76,7 @@ impl Engine {
             Kind::Turn => self.order_tables.restore_turn(key, value),
             Kind::Job => {
                 let letter = key.get(2).copied();
-                match self.side_tables_mut().into_iter().find(|table| Some(table.letter()) == letter) {
+                match self.side_tables_mut().find(|table| Some(table.letter()) == letter) {
                     Some(table) => table.restore(key, value),
                     None => Err(BadRecord::new(key, "no table of jobs has this letter")),
                 }
@@ -158,8 +159,8 @@ mod tests {
     #[test]
     fn each_side_table_has_the_letter_that_released_versions_store() {
         let mut engine = Engine::default();
-        let letters: Vec<u8> = engine.side_tables().iter().map(|table| table.letter()).collect();
-        let for_writing: Vec<u8> = engine.side_tables_mut().iter().map(|table| table.letter()).collect();
+        let letters: Vec<u8> = engine.side_tables().map(|table| table.letter()).collect();
+        let for_writing: Vec<u8> = engine.side_tables_mut().map(|table| table.letter()).collect();
         assert_eq!(letters, for_writing);
         let distinct: BTreeSet<u8> = letters.iter().copied().collect();
         assert_eq!(distinct.len(), letters.len(), "two tables share a letter");

@@ -66,7 +66,7 @@ impl<'a> MovedCopy<'a> {
             None => kind == CopyKind::DeadLetter && !has_room_for_headers(message),
         };
         Self {
-            unique_key: required_key.or(key_of_dead_letter),
+            unique_key: required_key.or(key_of_dead_letter).filter(|key| !key.is_empty()),
             requires_key: required_key.is_some(),
             previous_ids: JobPlace::earlier(&message.headers).collect(),
             keep_ms: job.map_or(0, |job| job.keep_ms),
@@ -89,4 +89,21 @@ pub(crate) fn steps_header(steps: &JobSteps) -> Header {
 fn decode_steps(text: &str) -> Option<JobSteps> {
     let bytes: Vec<u8> = text.chars().map(|character| character as u8).collect();
     record::decode(&[], &bytes).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dead_letter_gets_its_unique_key_back_in_its_first_queue_unless_the_key_is_empty() {
+        let key_in = |queue: &str, key: &str| {
+            let headers = vec![Header::new(Header::FIRST_ID, "1@first"), Header::new(Header::UNIQUE, key)];
+            let message = BatchMessage { headers, ..BatchMessage::default() };
+            MovedCopy::decode(queue, &message, CopyKind::DeadLetter).unique_key.map(str::to_owned)
+        };
+        assert_eq!(key_in("first", "k").as_deref(), Some("k"));
+        assert_eq!(key_in("other", "k"), None);
+        assert_eq!(key_in("first", ""), None);
+    }
 }

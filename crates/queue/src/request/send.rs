@@ -5,7 +5,7 @@ use trine_protocol::Error;
 use trine_protocol::limits::VALUE_BYTES_MAX;
 use trine_protocol::queue::{
     BackOff, BatchMessage, Enqueue, EnqueueBatch, EnqueueOptions, Header, Join, MOVED_DEDUP_PREFIX, Member,
-    QueueReceipt, Submit, Unique,
+    QueueReceipt, SendJob, Submit, Unique,
 };
 
 use crate::rules::Rules;
@@ -159,6 +159,16 @@ impl<'a> NewJob<'a> {
             partition_key: submit.partition_key().unwrap_or_default(),
         })
     }
+
+    /// Validates and decodes a job with the options that only a [`SendJob`] has. A new option is decoded here.
+    pub(crate) fn decode_send(send: &'a SendJob, rules: &Rules) -> Result<Self, Error> {
+        send.check()?;
+        let mut job = Self::decode(&send.job, rules)?;
+        if let Some(unique) = &mut job.unique {
+            unique.rerun |= send.again;
+        }
+        Ok(job)
+    }
 }
 
 /// A job of a batch as a request of its own, for [`NewJob::decode`].
@@ -204,6 +214,14 @@ mod tests {
         let rerun_at = |level| NewJob::decode(&job, &Rules::at(level)).unwrap().unique.unwrap().rerun;
         assert!(rerun_at(level::QUEUE_RULES_V4));
         assert!(!rerun_at(level::JOBS));
+    }
+
+    #[test]
+    fn a_send_asks_for_a_rerun_by_its_option_or_by_the_header() {
+        let reruns = |send: SendJob| NewJob::decode_send(&send, &Rules::default()).unwrap().unique.unwrap().rerun;
+        assert!(reruns(SendJob::new(unique_job(0)).again()));
+        assert!(reruns(SendJob::new(unique_job(0).again())));
+        assert!(!reruns(SendJob::new(unique_job(0))));
     }
 
     #[test]

@@ -254,13 +254,18 @@ impl Order<'_> {
 
     /// Undoes [`Order::count_message`].
     pub(crate) fn uncount_message(&mut self, slot: Slot, id: Index) {
-        let Some(tenant) = self.fair_tenant(slot, id) else { return };
-        let tenants = &mut self.features(slot).tenants;
-        let count = tenants.get_mut(&tenant).expect("a message's tenant is counted");
+        let store = &mut *self.store;
+        let Some(features) = store.queues[slot].features.as_deref_mut() else { return };
+        if !features.is_fair_to(id) {
+            return;
+        }
+        // Borrowed from the field, because `fair_tenant` would copy the name for every acknowledgement.
+        let tenant = store.attributes.get(&id).map_or("", |attributes| &attributes.tenant);
+        let count = features.tenants.get_mut(tenant).expect("a message's tenant is counted");
         *count -= 1;
         if *count == 0 {
-            tenants.remove(&tenant);
-            self.tables.passes.remove_tenant(&self.store.queues[slot], &tenant);
+            features.tenants.remove(tenant);
+            self.tables.passes.remove_tenant(&store.queues[slot], tenant);
         }
     }
 

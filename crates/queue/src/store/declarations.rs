@@ -49,7 +49,7 @@ impl Row for QueueLimits {
 /// Whether a queue meets a condition. `version` is None if the queue is not declared.
 pub(crate) fn meets(condition: IfQueue, version: Option<u64>) -> bool {
     match condition {
-        _ if bugs::has(Bug::QueueNotDemanded) => true,
+        _ if bugs::has(Bug::QueueNotRequired) => true,
         IfQueue::Declared => version.is_some(),
         IfQueue::Undeclared => version.is_none(),
         IfQueue::Version(wanted) => version == Some(wanted),

@@ -283,7 +283,7 @@ mod tests {
 
     impl Row for TestRow {
         const LETTER: u8 = b'z';
-        const TABLES: &[Table] = &[Table::Endings];
+        const TABLES: &[Table] = &[Table::Tombstones];
         const IS_BY_IDENTITY: bool = true;
 
         fn due_ms(&self) -> Option<u64> {
@@ -301,7 +301,7 @@ mod tests {
         for (key, identity, due_ms) in [(1, "", 1), (2, "a", 2), (3, "b", 9), (4, "b", 7), (5, "b", 8)] {
             table.insert(key, TestRow(Identity::named(identity), due_ms));
         }
-        table.evict(Table::Endings);
+        table.evict(Table::Tombstones);
         assert_eq!(Vec::from_iter(table.all_due(9).copied()), [1, 2, 5, 3]);
     }
 }

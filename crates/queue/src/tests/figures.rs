@@ -102,9 +102,9 @@ fn the_pages_of_a_ranking_are_the_sorted_queues() {
     for by in [RankBy::Name, RankBy::Ready, RankBy::Sent, RankBy::OldestReady] {
         for descending in [false, true] {
             let mut sorted = Vec::from_iter(lines.iter().enumerate());
-            sorted.sort_by_key(|(place, line)| {
+            sorted.sort_by_key(|(index, line)| {
                 let figure = match by {
-                    RankBy::Name => *place as u64,
+                    RankBy::Name => *index as u64,
                     RankBy::OldestReady => line.oldest_ready_ms,
                     _ => line.ready,
                 };

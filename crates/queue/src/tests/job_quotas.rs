@@ -56,7 +56,7 @@ fn an_identity_at_its_share_is_named_and_others_go_on() {
     let tables: [(Table, ErrorCode, Make<'_>); 4] = [
         (Table::Schedules, ErrorCode::TooLarge, &put),
         (Table::ScheduleBytes, ErrorCode::TooLarge, &put),
-        (Table::Gates, ErrorCode::Overloaded, &hold),
+        (Table::RateLimiters, ErrorCode::Overloaded, &hold),
         (Table::JoinMembers, ErrorCode::QueueFull, &member),
     ];
     for (table, code, command) in tables {
@@ -190,7 +190,7 @@ fn an_expression_that_means_other_days_in_quartz_is_refused_unless_it_is_stored(
 #[test]
 fn a_group_keeps_the_quota_of_an_identity_only_while_it_has_messages() {
     let mut group = Group::default();
-    group.by("a", Table::Gates, Command::Submit(job())).unwrap();
+    group.by("a", Table::RateLimiters, Command::Submit(job())).unwrap();
     let at = group.next(100_000_000);
     group.state.apply(at, &Command::Purge(Purge { queue: "q".into(), state: None })).unwrap();
     assert!(group.state.has_jobs());

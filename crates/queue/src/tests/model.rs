@@ -26,7 +26,7 @@ struct Message {
     handed: Vec<(u64, u64)>,
     gone: bool,
     /// The id at which it stands, and how far behind that.
-    place: (Index, u64),
+    position: (Index, u64),
 }
 
 impl Message {
@@ -52,9 +52,10 @@ impl Model {
         for (count, at) in order.iter().enumerate() {
             let message = &self.messages[*at];
             let ready = order[..count].iter().map(|at| &self.messages[*at]).filter(|it| it.queue == message.queue);
-            let gives_way = message.handed.len() >= 3 && message.hidden(before_ms) && !message.hidden(now_ms);
-            if let Some((id, behind)) = ready.map(|it| it.place.max(message.place)).max().filter(|_| gives_way) {
-                self.messages[*at].place = (id, behind + 1);
+            let goes_to_back = message.handed.len() >= 3 && message.hidden(before_ms) && !message.hidden(now_ms);
+            if let Some((id, behind)) = ready.map(|it| it.position.max(message.position)).max().filter(|_| goes_to_back)
+            {
+                self.messages[*at].position = (id, behind + 1);
             }
         }
     }
@@ -66,7 +67,7 @@ impl Model {
                 let queue = queue.clone();
                 let body = body.clone();
                 let (id, enqueued_ms) = (at.index, at.log_ms);
-                let message = Message { id, queue, body, enqueued_ms, handed: vec![], gone: false, place: (id, 0) };
+                let message = Message { id, queue, body, enqueued_ms, handed: vec![], gone: false, position: (id, 0) };
                 self.messages.push(message);
                 Ok(Answer::Enqueued { id: at.index, duplicate: false })
             }
@@ -74,7 +75,7 @@ impl Model {
                 let mut handed = Vec::new();
                 let mut bytes = 0;
                 let mut line: Vec<&mut Message> = self.messages.iter_mut().collect();
-                line.sort_by_key(|message| message.place);
+                line.sort_by_key(|message| message.position);
                 for message in line {
                     let wanted = message.queue == *queue && !message.gone && !message.hidden(at.log_ms);
                     if wanted {
@@ -121,8 +122,8 @@ impl Model {
             AckWhich::Body(body) => {
                 let mut best: Option<(bool, u64, Index)> = None;
                 for message in candidates.filter(|message| message.body == *body && !message.handed.is_empty()) {
-                    let place = (!message.hidden(now_ms), message.handed.last().unwrap().0, message.id);
-                    best = Some(best.map_or(place, |best| best.min(place)));
+                    let position = (!message.hidden(now_ms), message.handed.last().unwrap().0, message.id);
+                    best = Some(best.map_or(position, |best| best.min(position)));
                 }
                 best.map(|(_, _, id)| id).ok_or(ErrorCode::NotInFlight)
             }
@@ -133,11 +134,11 @@ impl Model {
     fn stats(&self, now_ms: u64) -> Vec<(String, u64, u64, u64, u64)> {
         let mut all: Vec<(String, u64, u64, u64, u64)> = Vec::new();
         for message in self.messages.iter().filter(|message| !message.gone) {
-            let place = all.iter().position(|(queue, ..)| *queue == message.queue).unwrap_or_else(|| {
+            let position = all.iter().position(|(queue, ..)| *queue == message.queue).unwrap_or_else(|| {
                 all.push((message.queue.clone(), 0, 0, message.enqueued_ms, 0));
                 all.len() - 1
             });
-            let (_, ready, in_flight, _, bytes) = &mut all[place];
+            let (_, ready, in_flight, _, bytes) = &mut all[position];
             *(if message.hidden(now_ms) { in_flight } else { ready }) += 1;
             *bytes += message.body.len() as u64;
         }

@@ -12,7 +12,7 @@ use crate::{Command, State};
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// The tables whose quotas a script can set.
-const TABLES: [Table; 3] = [Table::MessageBytes, Table::ProfileBytes, Table::Gates];
+const TABLES: [Table; 3] = [Table::MessageBytes, Table::ProfileBytes, Table::RateLimiters];
 
 pub(super) fn condition(word: &str) -> Outcome<Option<IfQueue>> {
     Ok(match word {

@@ -222,9 +222,9 @@ fn name_of(key: &[u8]) -> String {
             let (queue, tenant) = stored::pass_entry(key).unwrap();
             format!("pass of '{tenant}' in {queue}")
         }
-        Kind::Position => format!("place of {}", stored::message_id(key).unwrap()),
+        Kind::Position => format!("position of {}", stored::message_id(key).unwrap()),
         Kind::Turn => format!("turn {:?}", stored::turn_entry(key).unwrap()),
-        Kind::IdOffset => "skew of ids".into(),
+        Kind::IdOffset => "id offset".into(),
         Kind::Job => format!("row of table {}", char::from(key[2])),
         Kind::Payer => format!("payer of {}", stored::queue_name(key).unwrap()),
         Kind::Mark => format!("mark of {}", stored::queue_name(key).unwrap()),
@@ -490,8 +490,9 @@ impl Runner {
             }
             Step::Members(queue, id) => {
                 let members = self.state.list_members(&ListMembers { queue, id, from: 0 })?.members;
-                output
-                    .extend(members.iter().map(|it| format!("place {}: {} is {}\n", it.place, it.id, it.state.name())));
+                output.extend(
+                    members.iter().map(|it| format!("member {}: {} is {}\n", it.place, it.id, it.state.name())),
+                );
             }
             _ => return self.look(step),
         }

@@ -198,7 +198,7 @@ pub(super) enum Step {
     },
     /// `moves`: those that are due.
     Moves,
-    /// `payer IDENTITY SHARE`: who sends the next commands, and its quota of gates and of the two kinds of bytes.
+    /// `payer IDENTITY SHARE`: who sends the next commands, and its quota of rate limiters and of the two kinds of bytes.
     Payer(String, u64),
     /// `usage`: how many of those bytes each identity pays for.
     Usage,
@@ -255,7 +255,7 @@ pub(super) enum Step {
     Checkpoint,
     /// `restart`: takes a checkpoint, and restores the state from it.
     Restart,
-    /// `old_rules true|false`: whether the group is below the feature level of progress.
+    /// `old_rules true|false`: whether the group is below feature level 4.
     OldRules(bool),
     /// `records`: shows all records.
     Records,

@@ -94,7 +94,7 @@ impl ByteDisk {
     fn compare_with_sound(&mut self, found: &LogsRecovered) -> Result<(), StorageError> {
         let Some(sound) = self.sound.take() else { return Ok(()) };
         // The copy may have been made while the disk was failing.
-        sound.mend();
+        sound.clear_faults();
         let (_, expected) = self.open_log(sound)?;
         if *found == expected {
             return Ok(());
@@ -172,9 +172,9 @@ impl SimulatedDisk for ByteDisk {
         self.bodies.fill();
     }
 
-    fn mend(&mut self) {
-        self.files.mend();
-        self.bodies.mend();
+    fn clear_faults(&mut self) {
+        self.files.clear_faults();
+        self.bodies.clear_faults();
         self.state.records_mut().refuses = false;
     }
 
@@ -236,7 +236,7 @@ mod tests {
         disk.fail(Failing::Sync);
         assert!(disk.sync().is_err());
         disk.die(false, &mut |_| 0);
-        disk.mend();
+        disk.clear_faults();
         // The restarted process reads the entry back and may acknowledge it to its leader, so from here on it must be
         // durable.
         assert_eq!(found(&mut disk), 21);
@@ -289,7 +289,7 @@ mod tests {
         assert!(refused.is_retryable(), "{refused} at {index}");
         disk.sync().unwrap();
         disk.idle(0).unwrap();
-        disk.mend();
+        disk.clear_faults();
         disk.append(&entries(G, index + 1, index + 1, 3)).expect("a refusal is not final");
         disk.sync().unwrap();
         disk.die(true, &mut |_| 0);

@@ -127,7 +127,7 @@ impl SimFiles {
         }
     }
 
-    /// Makes these operations fail until [`SimFiles::mend`].
+    /// Makes these operations fail until [`SimFiles::clear_faults`].
     pub(crate) fn fail(&self, failing: Failing) {
         self.disk.borrow_mut().failing = Some(failing);
     }
@@ -138,7 +138,7 @@ impl SimFiles {
     }
 
     /// Ends all faults.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn clear_faults(&self) {
         let mut disk = self.disk.borrow_mut();
         disk.failing = None;
         disk.full = false;
@@ -371,7 +371,7 @@ mod tests {
         file.write_at(&[2; 10], 0).unwrap();
         files.fail(Failing::Sync);
         assert!(file.sync_bytes().is_err());
-        files.mend();
+        files.clear_faults();
         file.sync_bytes().unwrap();
         let before = files.copy();
         files.cut_power(&mut |_| 0);
@@ -389,7 +389,7 @@ mod tests {
         let (files, file) = ones();
         files.fail(Failing::Write);
         assert!(file.write_at(&[2], 0).is_err() && files.rename("a", "b").is_err());
-        files.mend();
+        files.clear_faults();
         files.fill();
         assert!(matches!(files.allocate("b", 1), Err(StorageError::Io { .. })));
         file.write_at(&[1], 0).unwrap();

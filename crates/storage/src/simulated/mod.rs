@@ -65,7 +65,7 @@ pub trait SimulatedDisk: LogStore + std::fmt::Debug {
     fn fill(&mut self);
 
     /// Ends all faults set by `fail` and `fill`.
-    fn mend(&mut self);
+    fn clear_faults(&mut self);
 
     /// Flips one durable bit, chosen so that the damage cannot pass for a torn write. Returns false if no data is old
     /// enough. The process must be dead.

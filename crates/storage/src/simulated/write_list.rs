@@ -140,7 +140,7 @@ impl SimulatedDisk for SimDisk {
         self.state.refuses = true;
     }
 
-    fn mend(&mut self) {
+    fn clear_faults(&mut self) {
         self.failing = None;
         self.state.refuses = false;
     }

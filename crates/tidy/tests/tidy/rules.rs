@@ -20,7 +20,7 @@ pub(super) struct Layers {
     pub(super) modules: &'static [(&'static str, &'static [&'static str])],
 }
 
-/// Cargo keeps the walls between packages; these are the ones inside of two of them. A module that is missing here is a complaint.
+/// Cargo enforces the boundaries between packages. These are the ones inside a package, whose modules must all be here.
 pub(super) const LAYERS: &[Layers] = &[
     Layers {
         folder: "crates/base/src/",
@@ -36,6 +36,31 @@ pub(super) const LAYERS: &[Layers] = &[
             ("refusal", &[]),
             ("sequence", &[]),
             ("testing", &[]),
+        ],
+    },
+    Layers {
+        folder: "crates/queue/src/",
+        modules: &[
+            ("answer", &[]),
+            ("rules", &[]),
+            ("time", &[]),
+            ("request", &["rules"]),
+            ("store", &["answer", "request", "rules", "time"]),
+            ("jobs", &["request", "store"]),
+            ("legacy", &["request", "rules", "store"]),
+            ("monitor", &["store", "time"]),
+            ("scheduling", &["jobs", "legacy", "store"]),
+            ("lifecycle", &["answer", "jobs", "monitor", "request", "scheduling", "store", "time"]),
+            ("commands", &["answer", "jobs", "legacy", "lifecycle", "request", "scheduling", "store", "time"]),
+            ("inspect", &["jobs", "lifecycle", "monitor", "scheduling", "store", "time"]),
+            ("command", &["answer", "commands", "lifecycle", "request"]),
+            (
+                "state",
+                &["command", "commands", "inspect", "jobs", "lifecycle", "request", "rules", "scheduling", "time"],
+            ),
+            ("mover", &["legacy", "request"]),
+            // Test files may use anything.
+            ("tests", &[]),
         ],
     },
     Layers {

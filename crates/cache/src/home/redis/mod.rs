@@ -156,7 +156,7 @@ impl CopiedValue {
     pub(super) fn sent(memory: &Memory, key: &str, value: &Versioned) -> Self {
         let is_empty = value.value.as_ref().is_some_and(|value| value.is_empty());
         // A blob is empty in main memory. The node reads its bytes from the state store before it sends the message.
-        let is_blob = is_empty && memory.is_authoritative(key) && memory.filed(key).is_some();
+        let is_blob = is_empty && memory.is_authoritative(key) && memory.blob(key).is_some();
         if is_blob { Self { version: value.version, checksum: UNKNOWN_CHECKSUM } } else { Self::of(value) }
     }
 

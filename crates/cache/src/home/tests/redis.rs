@@ -251,7 +251,7 @@ fn a_copy_of_a_blob_is_not_taken_for_an_empty_one_once_redis_has_the_value() {
     let mut scene = Scene::new();
     scene.memory.begin_entry(0, true);
     let version = lacking(&mut scene, "k", std::str::from_utf8(&LARGE).ok(), Expires::Never);
-    assert!(scene.memory.filed("k").is_some());
+    assert!(scene.memory.blob("k").is_some());
     scene.redis = RedisStatus::Ready;
     apply(&mut scene, Command::UseRedis);
     let tag = scene.registers(1).expect("a lease");

@@ -115,7 +115,7 @@ fn each_field_of_a_cell_survives_the_table_and_the_record() {
     for (fields, length) in (0..128_u8).zip([0, 1, 127, 128, 255, 256, 20_000].into_iter().cycle()) {
         let has = |bit: u8| fields & (1 << bit) != 0;
         let key = "k".repeat(length % 600);
-        let blob = (has(0) && has(1)).then_some(Filed { number: 1 << 40, bytes: 9_000 });
+        let blob = (has(0) && has(1)).then_some(BlobRef { number: 1 << 40, bytes: 9_000 });
         let stored = Versioned {
             version: Version { epoch: u64::MAX, count: length as u64 },
             value: has(0).then(|| vec![0x80; if blob.is_some() { 0 } else { length }].into()),

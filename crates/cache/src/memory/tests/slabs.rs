@@ -140,7 +140,7 @@ fn below_level_3_each_key_is_a_record_and_later_they_move_into_slabs() {
     stored.memory.begin_entry(stored.index, false);
     stored.checkpoint();
     stored.tidy_up();
-    assert!(stored.memory.filed("large").is_some());
+    assert!(stored.memory.blob("large").is_some());
     assert!(stored.records.len() < 5 && stored.records.keys().all(|key| key[0] != prefix::CACHE));
     stored.restart();
     assert_eq!(stored.values(), stored.expected);
@@ -189,13 +189,13 @@ fn a_large_value_is_in_memory_until_its_checkpoint_is_durable_and_a_number_stays
     let large = Bytes::from(vec![b'x'; BLOB_BYTES_MIN]);
     stored.write("k", Some(large.clone()), false);
     stored.write("number", Some(format!("{:1$}", 7, BLOB_BYTES_MIN).into()), true);
-    let blob = stored.memory.filed("k").expect("it is large");
-    assert_eq!((stored.memory.filed("number"), stored.memory.bytes()), (None, 7 + 2 * BLOB_BYTES_MIN));
+    let blob = stored.memory.blob("k").expect("it is large");
+    assert_eq!((stored.memory.blob("number"), stored.memory.bytes()), (None, 7 + 2 * BLOB_BYTES_MIN));
     stored.memory.take_changes();
-    assert_eq!(stored.memory.at_hand(blob.number), Some(&large));
+    assert_eq!(stored.memory.blob_in_memory(blob.number), Some(&large));
     stored.memory.checkpointed();
     stored.apply(&write_back("k", 1, 1, None, true));
-    assert_eq!((stored.memory.filed("k"), stored.memory.at_hand(blob.number)), (Some(blob), None));
+    assert_eq!((stored.memory.blob("k"), stored.memory.blob_in_memory(blob.number)), (Some(blob), None));
     assert!(!stored.memory.has_waste(usize::MAX / 2), "the end of an ownership writes no value again");
 }
 

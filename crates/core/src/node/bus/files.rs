@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::cache::{Filed, HomeOut, Memory, RedisAnswer, RedisCall, StoreRefusal, ToNode, Versioned};
+use crate::cache::{BlobRef, HomeOut, Memory, RedisAnswer, RedisCall, StoreRefusal, ToNode, Versioned};
 use crate::ids::{NodeId, Term};
 use crate::marks::{Rare, mark};
 use crate::node::apply::FetchFor;
@@ -50,9 +50,9 @@ impl Reading {
 }
 
 /// The blob with the bytes of a value that the home has read from a key's cell. None if the value is not a blob.
-fn blob_of(memory: &Memory, key: &str, value: &Versioned) -> Option<Filed> {
+fn blob_of(memory: &Memory, key: &str, value: &Versioned) -> Option<BlobRef> {
     let is_from_cell = value.value.as_ref().is_some_and(Bytes::is_empty) && memory.version(key) == value.version;
-    if is_from_cell { memory.filed(key) } else { None }
+    if is_from_cell { memory.blob(key) } else { None }
 }
 
 impl Replica {
@@ -86,8 +86,8 @@ impl Replica {
         }
     }
 
-    fn hold(&mut self, step: &mut Step, blob: Filed, held: Held) {
-        if let Some(value) = self.member.machine.memory().at_hand(blob.number).cloned() {
+    fn hold(&mut self, step: &mut Step, blob: BlobRef, held: Held) {
+        if let Some(value) = self.member.machine.memory().blob_in_memory(blob.number).cloned() {
             return self.release(step, held, Some(value));
         }
         let reading = &mut self.member.reading;
@@ -110,14 +110,14 @@ impl Replica {
     }
 
     /// Sends the messages that waited for a blob. `value` is None if a later write has removed the blob.
-    pub(crate) fn value_read(&mut self, step: &mut Step, blob: Filed, value: Option<&Bytes>) {
+    pub(crate) fn value_read(&mut self, step: &mut Step, blob: BlobRef, value: Option<&Bytes>) {
         self.member.reading.bytes -= blob.bytes;
         let waiting = self.member.reading.values.remove(&blob.number).unwrap_or_default();
         for held in waiting {
             // If the key's cell still points to the missing blob, no write has removed it.
             if value.is_none()
                 && let Held::Fill(_, ToNode::Filled { key, .. }) | Held::Store(_, key, _) = &held
-                && self.member.machine.memory().filed(key) == Some(blob)
+                && self.member.machine.memory().blob(key) == Some(blob)
             {
                 self.fatal.get_or_insert_with(|| format!("the state store has lost the value of key '{key}'"));
             }

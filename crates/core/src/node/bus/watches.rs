@@ -21,7 +21,7 @@ impl Replica {
                         self.reply(step, id, result);
                     }
                 }
-                WatchStep::Look(key) => {
+                WatchStep::Poll(key) => {
                     let read_id = self.requests.insert_watch_read(Arc::clone(&key), now_us);
                     self.with_agent(step, |agent, turn| agent.operation(turn, read_id, &key, CacheOperation::Get));
                 }
@@ -40,7 +40,7 @@ impl Replica {
         let read =
             result.map(|response| Get::answer(response).expect("the agent answers a read with what it has read"));
         let until_us = read.as_ref().ok().and_then(|got| self.agent.stable_until_us(key, got.version));
-        for (caller, result) in self.watches.looked(step.now.mono_us, (key, read_id), read, until_us) {
+        for (caller, result) in self.watches.polled(step.now.mono_us, (key, read_id), read, until_us) {
             self.reply(step, caller, result);
         }
     }

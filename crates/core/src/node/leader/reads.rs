@@ -19,7 +19,7 @@ use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 use crate::ids::GroupId;
 use crate::ledger::Payer;
 use crate::level;
-use crate::queue::{Demand, Instants};
+use crate::queue::{Instants, Waiters};
 
 use crate::node::apply::{Read, WithoutBodies};
 use crate::node::leader::lock_waits::Observer;
@@ -108,8 +108,8 @@ impl Replica {
             }
             Request::ExplainQueue(explain) => {
                 let consumer = if let About::Consumer(consumer) = &explain.about { consumer.as_str() } else { "" };
-                let demand = dequeues.demand(&explain.queue, consumer, step.now.mono_us);
-                Ok(self.explain_queue(now, explain, demand))
+                let waiters = dequeues.waiters(&explain.queue, consumer, step.now.mono_us);
+                Ok(self.explain_queue(now, explain, waiters))
             }
             Request::Peek(peek) => return self.peek(step, now, reply_to, peek),
             Request::PeekMove(peek) => match queues.peek_move(now, peek) {
@@ -228,8 +228,8 @@ impl Replica {
         self.observe(step, reply_to, &observe.lock, observer);
     }
 
-    fn explain_queue(&self, now: Instants, explain: &ExplainQueue, demand: Demand) -> Response {
-        let mut explained = self.member.machine.queue().explain(now, &explain.queue, &explain.about, demand);
+    fn explain_queue(&self, now: Instants, explain: &ExplainQueue, waiters: Waiters) -> Response {
+        let mut explained = self.member.machine.queue().explain(now, &explain.queue, &explain.about, waiters);
         if self.roster.level() < level::JOBS {
             // An older node that forwards the answer could not read the further causes.
             explained.further.clear();

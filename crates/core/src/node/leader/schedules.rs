@@ -15,7 +15,7 @@ use trine_protocol::{Error, Request};
 
 use crate::ids::Now;
 use crate::ledger::Identity;
-use crate::queue::{Firing, Grants, ScheduleKey};
+use crate::queue::{Firing, Permissions, ScheduleKey};
 use crate::{level, record};
 
 use crate::node::leader::Leadership;
@@ -43,7 +43,7 @@ pub(crate) struct Firings {
 
 impl Replica {
     /// Lets schedules send under the current permissions and quotas of the identities that created them.
-    pub fn set_grants(&mut self, permissions: Arc<dyn Grants>) {
+    pub fn set_permissions(&mut self, permissions: Arc<dyn Permissions>) {
         self.permissions = Some(permissions);
     }
 

@@ -41,7 +41,7 @@ use trine_protocol::{Error, Request};
 use crate::ids::NodeId;
 use crate::ledger::{Fill, Identity, Ledger, Payer, Table, Usage};
 use crate::marks::{Rare, mark};
-use crate::queue::{self, Demand};
+use crate::queue::{self, Waiters};
 use crate::{level, record};
 
 use crate::node::apply::{Delivered, Waiter, WithoutBodies};
@@ -245,13 +245,13 @@ impl WaitingDequeues {
     }
 
     /// The dequeues that wait at a queue.
-    pub(crate) fn demand(&self, queue: &str, consumer: &str, now_us: u64) -> Demand {
-        let Some(tickets) = self.by_queue.get(queue) else { return Demand::default() };
+    pub(crate) fn waiters(&self, queue: &str, consumer: &str, now_us: u64) -> Waiters {
+        let Some(tickets) = self.by_queue.get(queue) else { return Waiters::default() };
         let waiting = tickets.iter().map(|ticket| &self.by_ticket[ticket]);
         let of_consumer = waiting.filter(|poll| poll.dequeue().consumer == consumer);
         let since_us = of_consumer.map(|poll| poll.since_us).min();
         let consumer_since_ms = since_us.map(|since_us| now_us.saturating_sub(since_us) / 1_000);
-        Demand { waiting: tickets.len() as u64, consumer_since_ms }
+        Waiters { waiting: tickets.len() as u64, consumer_since_ms }
     }
 }
 
@@ -468,9 +468,9 @@ mod tests {
     fn what_is_answered_leaves_nothing_behind() {
         let mut polls = WaitingDequeues::default();
         [poll(1, 1), poll(2, 1)].into_iter().for_each(|poll| polls.park(poll));
-        assert_eq!(polls.demand("q", "c2", 7_000), Demand { waiting: 2, consumer_since_ms: Some(5) });
+        assert_eq!(polls.waiters("q", "c2", 7_000), Waiters { waiting: 2, consumer_since_ms: Some(5) });
         polls.remove(1);
-        assert_eq!(polls.demand("q", "c1", 7_000), Demand { waiting: 1, consumer_since_ms: None });
+        assert_eq!(polls.waiters("q", "c1", 7_000), Waiters { waiting: 1, consumer_since_ms: None });
         polls.remove(2);
         assert!(polls.by_origin.is_empty() && polls.by_queue.is_empty() && polls.by_deadline.is_empty());
     }

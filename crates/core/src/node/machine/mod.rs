@@ -133,9 +133,9 @@ impl Machine {
         messages_max: usize,
     ) -> Result<bool, BadRecord> {
         if let Some(ahead_ms) = self.wall_offset_ms {
-            self.queue.set_date_ahead(ahead_ms);
+            self.queue.set_wall_offset(ahead_ms);
         }
-        self.queue.set_old_rules(self.level() < level::QUEUE_RULES_V4);
+        self.queue.set_rules(queue::Rules::at(self.level()));
         let finished = self.queue.finish_restore_part(finishing, messages_max)?;
         if finished {
             self.memory.advance(self.applied.index);
@@ -220,7 +220,7 @@ impl Machine {
             Command::Date(ahead_ms) => {
                 self.wall_offset_ms = Some(*ahead_ms);
                 self.changed.insert(wall_clock::KEY);
-                self.queue.set_date_ahead(*ahead_ms);
+                self.queue.set_wall_offset(*ahead_ms);
                 Outcome::Nothing
             }
             Command::Fire(firing) => {
@@ -269,8 +269,7 @@ impl Machine {
     /// same entry.
     fn expire(&mut self, at: At, level: u32) {
         let budgeted = level >= level::GRADUAL;
-        self.queue.set_budgeted(budgeted);
-        self.queue.set_old_rules(level < level::QUEUE_RULES_V4);
+        self.queue.set_rules(queue::Rules::at(level));
         self.lock.set_fixed_sizes(level < level::RESIZES);
         self.queue.begin_entry(at);
         self.queue.expire(at.log_ms, at.elapsed_ms);
@@ -400,7 +399,7 @@ impl Machine {
     /// Refuses a write whose lock grant is not active.
     pub(crate) fn check_required_token(&self, required: Option<&IfToken>) -> Result<(), Error> {
         match required {
-            Some(grant) if !bugs::has(Bug::TokenNotDemanded) => self.lock.check_token(&grant.lock, grant.token),
+            Some(grant) if !bugs::has(Bug::TokenNotRequired) => self.lock.check_token(&grant.lock, grant.token),
             _ => Ok(()),
         }
     }

@@ -50,10 +50,10 @@ impl Machine {
     pub(crate) fn transact(&mut self, at: At, by: lock::Caller, transact: &Transact) -> Result<StepsDone, Error> {
         let Transact { if_delivery, ack, enqueue, headers: _, lock, fence, write: _ } = transact;
         if let Some(ack) = ack {
-            self.queue.note_report(&ack.queue, ack.receipt);
+            self.queue.release_slot_of(&ack.queue, ack.receipt);
         }
         if let Some(delivery) = if_delivery
-            && !bugs::has(Bug::DeliveryNotDemanded)
+            && !bugs::has(Bug::DeliveryNotRequired)
         {
             self.queue.check_delivery(delivery)?;
         }

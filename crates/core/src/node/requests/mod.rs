@@ -44,7 +44,7 @@ use trine_protocol::cluster::{Backup, BackupReplica};
 use trine_protocol::command::AnsweredBy;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use crate::cache::{CacheOperation, LOOK_US_MAX};
+use crate::cache::{CacheOperation, POLL_US_MAX};
 use crate::ids::{NodeId, Term};
 use crate::ledger::{Payer, Usage};
 use crate::level;
@@ -116,7 +116,7 @@ impl ClientRequests {
 
     /// Adds the node's own read of a watched key.
     pub(crate) fn insert_watch_read(&mut self, key: Arc<str>, now_us: u64) -> u64 {
-        self.table.insert(None, Payer::default(), now_us + LOOK_US_MAX, Kind::Cache(CacheReply::WatchRead(key)))
+        self.table.insert(None, Payer::default(), now_us + POLL_US_MAX, Kind::Cache(CacheReply::WatchRead(key)))
     }
 
     fn remove(&mut self, id: u64) -> Option<Entry> {

@@ -65,7 +65,7 @@ impl Served {
     /// Checks only the first delivery, because deliveries that reached no client all time out together.
     fn is_in_flight(&self, queues: &queue::State) -> bool {
         let first = self.delivered.messages.first().map(|first| Receipt { id: first.id, token: first.token });
-        first.is_some_and(|receipt| queues.find_in_flight(&self.queue, receipt).is_ok())
+        first.is_some_and(|receipt| queues.is_in_flight(&self.queue, receipt))
     }
 }
 

@@ -60,7 +60,7 @@ impl Forwarding {
 
 impl Row for Forwarding {
     const LETTER: u8 = b't';
-    const TABLES: &[Table] = &[Table::Endings];
+    const TABLES: &[Table] = &[Table::Tombstones];
     const IS_BY_IDENTITY: bool = true;
 
     fn identity(&self) -> &Identity {
@@ -91,7 +91,7 @@ pub(super) struct MovedKey {
 
 impl Row for MovedKey {
     const LETTER: u8 = b'u';
-    const TABLES: &[Table] = &[Table::Endings];
+    const TABLES: &[Table] = &[Table::Tombstones];
     const IS_BY_IDENTITY: bool = true;
 
     fn identity(&self) -> &Identity {

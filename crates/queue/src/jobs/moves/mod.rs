@@ -95,7 +95,7 @@ impl Moves {
             dead = Some(Box::new(PeekedMessage { attributes: Default::default(), history: Vec::new(), ..message }));
         }
         if self.forwardings.len() >= FORWARDINGS_MAX {
-            self.forwardings.evict(Table::Endings);
+            self.forwardings.evict(Table::Tombstones);
         }
         let until_ms = at.log_ms + keep_ms.max(FORWARDING_MS_MIN);
         if let Some(unique_key) = store.unique_key_of(id) {
@@ -111,7 +111,7 @@ impl Moves {
         let key = (store.queue_of(id).name.to_string(), unique_key.to_owned());
         let mut moved_key = self.moved_keys.remove(&key).unwrap_or_default();
         if self.moved_keys.len() >= FORWARDINGS_MAX {
-            self.moved_keys.evict(Table::Endings);
+            self.moved_keys.evict(Table::Tombstones);
         }
         if store.is_outdated(id) {
             moved_key.outdated_below = moved_key.outdated_below.max(id + 1);

@@ -102,7 +102,7 @@ impl Limiter {
 
 impl Row for Limiter {
     const LETTER: u8 = b'g';
-    const TABLES: &[Table] = &[Table::Gates];
+    const TABLES: &[Table] = &[Table::RateLimiters];
 
     fn identity(&self) -> &Identity {
         &self.identity

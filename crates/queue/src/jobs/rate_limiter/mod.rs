@@ -157,7 +157,7 @@ impl RateLimiter {
     }
 
     fn fill(&self) -> Fill {
-        Table::Gates.at(self.limiters.len(), LIMITERS_MAX)
+        Table::RateLimiters.at(self.limiters.len(), LIMITERS_MAX)
     }
 
     /// A copy of a limiter to change, or a new one for which this identity pays.
@@ -227,7 +227,7 @@ impl RateLimiter {
         let is_restricted = payer.quota(0, empty_table) < empty_table.max;
         // A group without limits need not know its administrators. But a quota has to hold from the first rate on.
         let is_needed = known.is_some() || !store.queue_limits.is_empty() || is_restricted;
-        let wanted = if is_needed && !payer.has_default_quota(Table::Gates) { Some(payer) } else { None };
+        let wanted = if is_needed && !payer.has_default_quota(Table::RateLimiters) { Some(payer) } else { None };
         if wanted != known {
             self.parking.set_payer(payer.identity(), wanted.cloned(), store.time.now.log_ms);
         }
@@ -275,7 +275,7 @@ impl RateLimiter {
     /// The sender that is due to be checked, and for how many more limiters it has room.
     pub(crate) fn sender_to_check(&self, store: &Store) -> Option<(Identity, u64)> {
         let sender = self.parking.sender_to_check(store.time.now.log_ms)?;
-        let own = self.limiters.ledger.of(Table::Gates, &sender);
+        let own = self.limiters.ledger.of(Table::RateLimiters, &sender);
         let room = self.parking.payer(&sender).quota(own, self.fill()).saturating_sub(own);
         Some((sender, room))
     }

@@ -27,7 +27,7 @@ static FIELDS: [(&str, u32); 6] =
 static NAMES: &str = "monday tuesday wednesday thursday friday saturday sunday \
     january february march april june july august september october november december";
 
-/// A [`Timing`] that was read.
+/// A parsed [`Timing`].
 #[derive(Clone, Debug)]
 pub enum Calendar {
     /// The multiples of so many milliseconds.
@@ -67,6 +67,57 @@ pub(super) fn check_dialect(cron: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// The name of the zone, if this word of an expression sets one.
+fn zone_prefix(word: &str) -> Option<&str> {
+    word.strip_prefix("CRON_TZ=").or(word.strip_prefix("TZ="))
+}
+
+/// Looks a zone up in the bundled database. The system's database could differ between replicas.
+fn find_zone(name: &str) -> Result<TimeZone, Error> {
+    if name.is_empty() {
+        return Ok(TimeZone::UTC);
+    }
+    match TimeZoneDatabase::bundled().get(name) {
+        Ok(zone) if !zone.is_unknown() => Ok(zone),
+        _ => Err(invalid(format!("'{name}' is no time zone: use an IANA name such as Europe/Berlin, or UTC"))),
+    }
+}
+
+/// Parses an expression without its zone, or says why it cannot.
+fn parse_cron(expression: &str) -> Result<Cron, String> {
+    let mut text = expression.to_ascii_lowercase();
+    if text.starts_with("@every") {
+        return Err("give an interval in place of an expression".to_owned());
+    }
+    if !text.is_ascii() {
+        return Err("it has a character that is not ASCII".to_owned());
+    }
+    if text == "@midnight" {
+        text = "@daily".to_owned();
+    }
+    for name in NAMES.split(' ') {
+        text = text.replace(name, &name[..3]);
+    }
+    let parser = CronParser::builder()
+        .seconds(Seconds::Optional)
+        .year(Year::Disallowed)
+        .sloppy_ranges(true)
+        .fixed_time_rule(FixedTimeRule::NoWildcard)
+        .build();
+    parser.parse(&text).map_err(|error| error.to_string())
+}
+
+/// The error for an expression that does not parse, with an example of a right one.
+fn unreadable(expression: &str, why: &str) -> Error {
+    let form = if why.contains("Range out of bounds") {
+        "each range upwards and within its field, such as 22-23,0-2 for the hours around midnight"
+    } else {
+        "minute, hour, day, month and weekday, as in '0 3 * * MON-FRI', or a word such as @daily"
+    };
+    let why = why.trim_end_matches('.');
+    invalid(format!("cannot read the cron expression '{expression}' ({why}). Write {form}"))
+}
+
 impl Calendar {
     /// Reads a timing. The expression may begin with its zone as in a crontab: `CRON_TZ=Asia/Jakarta 0 7 * * MON`.
     ///
@@ -77,43 +128,18 @@ impl Calendar {
             return Ok(Self::Every(timing.every_ms));
         }
         let mut words: Vec<&str> = timing.cron.split_whitespace().collect();
-        let mut zone = timing.zone.trim();
-        if let Some(named) = words.first().and_then(|word| word.strip_prefix("CRON_TZ=").or(word.strip_prefix("TZ="))) {
-            if !zone.is_empty() && zone != named {
-                return Err(invalid(format!("the schedule names the zones '{named}' and '{zone}': leave one out")));
+        let mut zone_name = timing.zone.trim();
+        if let Some(in_expression) = words.first().and_then(|word| zone_prefix(word)) {
+            if !zone_name.is_empty() && zone_name != in_expression {
+                let why = format!("the schedule names the zones '{in_expression}' and '{zone_name}': leave one out");
+                return Err(invalid(why));
             }
-            zone = named;
+            zone_name = in_expression;
             words.remove(0);
         }
-        let zone = match zone {
-            "" => TimeZone::UTC,
-            name => TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
-                invalid(format!("'{name}' is no time zone: use an IANA name such as Europe/Berlin, or UTC"))
-            })?,
-        };
+        let zone = find_zone(zone_name)?;
         let expression = words.join(" ");
-        let parser = CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).sloppy_ranges(true);
-        let parser = parser.fixed_time_rule(FixedTimeRule::NoWildcard).build();
-        let parsed = match expression.to_ascii_lowercase().as_str() {
-            "@midnight" => parser.parse("@daily").map_err(|error| error.to_string()),
-            word if word.starts_with("@every") => Err("give an interval in place of an expression".to_owned()),
-            _ if !expression.is_ascii() => Err("it has a character that is not ASCII".to_owned()),
-            lower => {
-                let short = NAMES.split(' ').fold(lower.to_owned(), |text, name| text.replace(name, &name[..3]));
-                parser.parse(&short).map_err(|error| error.to_string())
-            }
-        };
-        let cron = parsed.map_err(|why| {
-            let form = if why.contains("Range out of bounds") {
-                "each range upwards and within its field, such as 22-23,0-2 for the hours around midnight"
-            } else {
-                "minute, hour, day, month and weekday, as in '0 3 * * MON-FRI', or a word such as @daily"
-            };
-            invalid(format!(
-                "cannot read the cron expression '{expression}' ({}). Write {form}",
-                why.trim_end_matches('.')
-            ))
-        })?;
+        let cron = parse_cron(&expression).map_err(|why| unreadable(&expression, &why))?;
         check_steps(&words)?;
         Ok(Self::Cron(Box::new(cron), zone))
     }

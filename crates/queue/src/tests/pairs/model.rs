@@ -109,7 +109,7 @@ impl Model {
         self.in_queue().filter(|(_, job)| job.state == Some(Ready))
     }
 
-    /// The holder of a job's unique key, and then its follower.
+    /// The holder of a job's unique key, and then its rerun.
     pub(super) fn with_key_of(&self, job: &Job) -> Vec<usize> {
         let has_key =
             |other: &Job| job.unique().is_some() && other.unique() == job.unique() && other.state != Some(Dead);
@@ -254,9 +254,9 @@ impl Model {
             job.backs_off &= job.state == Some(Delayed) && job.due_ms > self.now_ms;
         }
         for (_, job) in self.in_queue() {
-            if let [holder, follower, ref more @ ..] = self.with_key_of(job)[..] {
-                let replaces = self.jobs[follower].parts.unique.as_ref().is_some_and(|unique| unique.replace);
-                let waits = (self.jobs[holder].has_begun || replaces) && self.jobs[follower].state == Some(Delayed);
+            if let [holder, rerun, ref more @ ..] = self.with_key_of(job)[..] {
+                let replaces = self.jobs[rerun].parts.unique.as_ref().is_some_and(|unique| unique.replace);
+                let waits = (self.jobs[holder].has_begun || replaces) && self.jobs[rerun].state == Some(Delayed);
                 promise(waits && more.is_empty(), "one job follows a holder that has begun, and waits for its end")?;
             }
         }

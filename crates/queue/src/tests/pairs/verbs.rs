@@ -29,11 +29,11 @@ pub(super) const OF_OPERATORS: &[(&str, Verb)] = &[
 impl Run<'_> {
     /// A worker ends a delivery, in time or late.
     pub(super) fn report(&mut self) -> Kept {
-        let place = self.random.below(self.model.flights.len() as u64) as usize;
+        let index = self.random.below(self.model.flights.len() as u64) as usize;
         if self.uses("time_out", 400) {
             return Ok(());
         }
-        let flight @ Flight { job: number, receipt, .. } = self.model.flights.remove(place);
+        let flight @ Flight { job: number, receipt, .. } = self.model.flights.remove(index);
         let (queue, now_ms) = (QUEUE.to_owned(), self.model.now_ms);
         let reject = self.uses("reject", 300);
         if flight.until_ms <= now_ms {

@@ -71,7 +71,7 @@ fn probe() -> u64 {
     full.queue("amend", queue::Command::Amend(Amend { queue: "limited".into(), settings, if_queue: None }));
     (0..2 * LIMITED_KEYS).for_each(|number| full.put("limited", format!("customer:{:07}", number / 2), ""));
     let limiter = full.bytes_of(LIMITED_KEYS, Full::use_rates);
-    assert_eq!(full.machine.queue().totals().jobs.gates, LIMITED_KEYS);
+    assert_eq!(full.machine.queue().totals().jobs.limiters, LIMITED_KEYS);
     full.pass("reopen rate limiters", 11_000);
     full.use_rates();
     full.fire_all(2 * 3_600_000);
