@@ -33,7 +33,7 @@ fn only_a_whole_that_fits_replaces_the_old_certificate() {
     let cases = [
         // Half a file: the parser's error depends on where the file is cut.
         (newer[..newer.len() / 2].to_owned(), ""),
-        (String::new(), "authority"),
+        (String::new(), "no certificate of a CA"),
         (ca.pem().to_owned(), "no certificate with a key"),
         (ca.node("node2"), "node2"),
         (ca.client("billing"), "billing"),
@@ -135,7 +135,7 @@ fn a_chain_ends_with_the_first_certificate_that_it_needs() {
     assert_eq!(days_left(issue(&root, 90)), 10, "the root counts");
     assert_eq!(days_left(issue(&root, 5) + middle.pem()), 5, "a certificate off the path does not");
     assert_eq!(days_left(issue(&root, 5) + root.intermediate("old link", [-3, -2]).pem()), 5);
-    for (days, words) in [([-3, -2], "authority 'middle', which ended on"), ([2, 3], "'middle', which begins on")] {
+    for (days, words) in [([-3, -2], "CA 'middle', which ended on"), ([2, 3], "'middle', which begins on")] {
         let certificates = Files::in_one(issue(&root.intermediate("middle", days), 90)).certificates().unwrap();
         let why = certificates.judge_own(Side::Listens, clock::wall_seconds()).unwrap_err();
         assert!(why.contains(words), "{why}");

@@ -29,8 +29,8 @@ impl Clocks {
         Self { log_ms: self.log_ms + ms, elapsed_ms: self.elapsed_ms.saturating_add(ms), ..self }
     }
 
-    /// The same instant if the wall clock is right.
-    pub(super) fn with_outage(self) -> Self {
+    /// The same instant, plus an outage that the wall clock suggests and elapsed time does not include yet.
+    pub(super) fn including_uncounted_outage(self) -> Self {
         Self { elapsed_ms: self.elapsed_ms.saturating_add(self.uncounted_ms), uncounted_ms: 0, ..self }
     }
 

@@ -19,7 +19,7 @@ use crate::answer::{DeliveredMessage, Received};
 use crate::commands::settings::declare;
 use crate::commands::{Handle, dequeue, enqueue, receive};
 use crate::lifecycle::Engine;
-use crate::request::{Progress, Return};
+use crate::request::{Progress, UnseenDeliveries};
 
 macro_rules! commands {
     ($($name:ident -> $answer:ident;)*) => {
@@ -178,7 +178,8 @@ impl Command {
                 (&retime.queue, released.map(|timeout| timeout.receipt).collect())
             }
             Self::GiveBack(give_back) => {
-                let Return { queue, receipts, only_unrepeated } = Return::decode(give_back, &engine.store.rules);
+                let UnseenDeliveries { queue, receipts, only_unrepeated } =
+                    UnseenDeliveries::decode(give_back, &engine.store.rules);
                 if only_unrepeated {
                     // A worker may have got the same delivery in another answer.
                     return None;

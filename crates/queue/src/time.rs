@@ -67,7 +67,7 @@ pub(crate) struct Time {
     pub(crate) wall_offset_ms: Option<i64>,
     /// Whether the current entry was proposed after an outage of all replicas that elapsed time does not include yet.
     /// False between entries.
-    pub(crate) before_gap: bool,
+    pub(crate) outage_is_uncounted: bool,
 }
 
 impl Time {
@@ -88,7 +88,7 @@ impl Time {
 
     /// The clock for the delays, times to live and deduplication windows that begin with the current entry.
     pub(crate) fn duration_clock(&self) -> Clock {
-        if self.before_gap { Clock::Log } else { Clock::Elapsed }
+        if self.outage_is_uncounted { Clock::Log } else { Clock::Elapsed }
     }
 
     /// The end of such a duration that begins at `now`.
@@ -149,7 +149,7 @@ mod tests {
     fn a_duration_counts_in_log_time_while_elapsed_time_is_about_to_jump() {
         let mut time = Time::default();
         assert_eq!(time.deadline_after(NOW, 5), Deadline { clock: Clock::Elapsed, ms: 505 });
-        time.before_gap = true;
+        time.outage_is_uncounted = true;
         assert_eq!(time.deadline_after(NOW, 5), Deadline { clock: Clock::Log, ms: 15 });
     }
 

@@ -69,7 +69,7 @@ impl SendJob {
     }
 
     /// The text that chooses the partition, as in [`Submit::partition_key`].
-    pub(crate) fn partition_key(&self) -> Option<&str> {
+    pub fn partition_key(&self) -> Option<&str> {
         match self.job.partition_key() {
             // Only the first partition is sure to be in the group of the queue's name, and so in that of the fence.
             None if self.fence.is_some() => Some(""),

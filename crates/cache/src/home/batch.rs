@@ -157,7 +157,7 @@ impl Home {
         // No message names this transaction, so it takes an id that none has.
         let hold = Arc::new(Transaction { id: u64::MAX, request, phase: Phase::Held, sent_us: turn.now_us() });
         for key in &keys {
-            let has_expired = has_conditions && expiry::meets_expired(turn, key, &hold.request);
+            let has_expired = has_conditions && expiry::would_read_expired(turn, key, &hold.request);
             let needs_transaction = has_expired || turn.memory.owner(key).is_some();
             if !needs_transaction && self.directory.try_hold(key, &hold) {
                 self.key_is_held(turn, id);

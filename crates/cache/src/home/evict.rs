@@ -305,7 +305,7 @@ impl Home {
                 if !scope.may_evict(memory, key, &cell) {
                     continue;
                 }
-                hand.met_bytes += cell.size as u64;
+                hand.passed_bytes += cell.size as u64;
                 let owner_is_away =
                     memory.owner(key).is_some_and(|owner| !self.leases.is_present(owner, turn.now_us()));
                 if owner_is_away {

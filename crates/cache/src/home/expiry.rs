@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - No request sees an expired value, however far the removals are behind: the home removes the value first.
-//! - A node stops serving a line before its value expires, and asks the home again. Only the log makes a key absent, so
+//! - A node stops serving its cached copy before the value expires, and asks the home again. Only the log makes a key absent, so
 //!   no two nodes disagree.
 //! - A request for a value that may have expired in an outage waits until the length of the outage is known.
 
@@ -20,15 +20,16 @@ use crate::{Clocks, Memory};
 const EXPIRIES_MAX: usize = 256;
 /// An entry with so many removals shows a backlog.
 const BACKLOG_MIN: usize = 64;
-/// Keys of a backlog whose removal is under way. Sixteen full batches bring as many with one commit.
+/// Keys of a backlog whose removal begins at once. That keeps up with writers: sixteen batches of 256 keys can add as
+/// many in one commit.
 const BACKLOG_EXPIRIES_MAX: usize = 4_096;
 /// With so many transactions, a backlog waits for the ticks: each removal may wait for a node that is silent.
 const BUSY_MAX: usize = 32_768;
 /// Keys that one page of a list scans: some milliseconds' worth.
 const LIST_SCAN_MAX: usize = 131_072;
 
-/// Whether a request would see a value that has expired, at least if the wall clock is right.
-pub(super) fn meets_expired(turn: &HomeTurn<'_>, key: &str, request: &BusRequest) -> bool {
+/// Whether a request would see a value that has expired, or may have expired in an outage that is not counted yet.
+pub(super) fn would_read_expired(turn: &HomeTurn<'_>, key: &str, request: &BusRequest) -> bool {
     let reads_value = match &request.kind {
         RequestKind::Read | RequestKind::FillLease { .. } => true,
         RequestKind::Write { mutation, .. } => mutation.depends_on_value(),
@@ -38,7 +39,7 @@ pub(super) fn meets_expired(turn: &HomeTurn<'_>, key: &str, request: &BusRequest
             false
         }
     };
-    if !reads_value || !turn.memory.has_expired(key, turn.leader.clocks.with_outage()) {
+    if !reads_value || !turn.memory.has_expired(key, turn.leader.clocks.including_uncounted_outage()) {
         return false;
     }
     // While Redis is away, a value that only Redis has can be neither removed nor read.
@@ -54,7 +55,7 @@ impl Memory {
     pub fn list(&self, prefix: &str, after: &str, now: Clocks) -> Result<Keys, Error> {
         let mut all = self.keys(prefix, after);
         let scanned = all.by_ref().take(LIST_SCAN_MAX);
-        let live = scanned.filter(|(_, cell)| !self.is_over(cell.expires_ms, now.with_outage()));
+        let live = scanned.filter(|(_, cell)| !self.is_over(cell.expires_ms, now.including_uncounted_outage()));
         let keys: Vec<String> = live.take(KEYS_MAX).map(|(key, _)| key.to_owned()).collect();
         let more = all.next().is_some();
         if more && keys.is_empty() {
@@ -66,9 +67,9 @@ impl Memory {
 }
 
 impl Home {
-    /// Begins to remove the value that a key's next request must not see. If the value has expired only by the wall
-    /// clock, the key stays busy, and a later tick checks it again.
-    pub(super) fn remove_first(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
+    /// Begins to remove the value that a key's next request must not see. If the value has expired only in an outage
+    /// that is not counted yet, the key stays busy, and a later tick checks it again.
+    pub(super) fn remove_before_request(&mut self, turn: &mut HomeTurn<'_>, key: &str) {
         self.busy.insert(key.to_owned());
         if turn.memory.has_expired(key, turn.leader.clocks) {
             mark(Rare::KeyExpires);
@@ -96,7 +97,8 @@ impl Home {
         }
         let now = turn.leader.clocks;
         let mut expired: Vec<String> = turn.memory.expired(now).take(count).cloned().collect();
-        // While Redis is away, values that only Redis has are not read.
+        // While Redis is away, values that only Redis has are not read. Each of those needs a call to Redis, so a backlog
+        // does not raise their number.
         if turn.leader.redis == RedisStatus::Ready {
             expired.extend(turn.memory.expired_in_redis(now).take(EXPIRIES_MAX).cloned());
         }

@@ -15,9 +15,9 @@ use crate::uses::UNREAD;
 /// The most samples of one round. Beyond it, every second sample is dropped.
 const SAMPLES_MAX: usize = 2_048;
 /// A round evicts one value in this many, unless more space is needed quickly.
-const LOWEST_PART: u64 = 16;
+const EVICT_ONE_IN: u64 = 16;
 /// The newest values, one in this many, are not evicted.
-const NEWEST_PART: usize = 32;
+const SPARE_NEWEST_ONE_IN: usize = 32;
 
 /// The order of eviction: the lowest rank goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,12 +39,12 @@ pub(super) struct Hand {
     /// The next key.
     pub(super) key: String,
     /// Bytes of the evictable values that it has passed.
-    pub(super) met_bytes: u64,
+    pub(super) passed_bytes: u64,
     /// None in a round that only samples.
     cutoff: Option<Cutoff>,
     samples: Vec<Rank>,
-    /// How often the samples were halved. One in `2^thinned` spared values is sampled.
-    thinned: u32,
+    /// How often the samples were halved. One in `2^halvings` spared values is sampled.
+    halvings: u32,
     /// The number of values that this round has passed without evicting them.
     spared: u64,
 }
@@ -57,51 +57,51 @@ impl Hand {
 
     /// Records that a value stays, and samples it for the next round's cutoff.
     pub(super) fn spare(&mut self, rank: Rank) {
-        // Holds for every multiple of `2^thinned`.
-        let is_sampled = self.spared.trailing_zeros() >= self.thinned;
+        // Holds for every multiple of `2^halvings`.
+        let is_sampled = self.spared.trailing_zeros() >= self.halvings;
         if is_sampled {
             self.samples.push(rank);
         }
         self.spared += 1;
         if self.samples.len() > SAMPLES_MAX {
             self.samples = self.samples.iter().copied().step_by(2).collect();
-            self.thinned += 1;
+            self.halvings += 1;
         }
     }
 
     /// Lets a long round that only samples begin to evict, because a write is waiting. The samples so far may all come
     /// from one hot prefix, so the rest of the round evicts only unread values.
     pub(super) fn hurry(&mut self) {
-        let is_long = self.thinned > 0;
+        let is_long = self.halvings > 0;
         if self.cutoff.is_some() || !is_long {
             return;
         }
-        let Some(sampled) = self.lowest(LOWEST_PART) else { return };
+        let Some(sampled) = self.lowest(EVICT_ONE_IN) else { return };
         let highest_unread = Rank { reads: UNREAD, written: Index::MAX };
         let rank_max = sampled.rank_max.min(highest_unread);
         self.cutoff = Some(Cutoff { rank_max, written_max: Index::MAX });
     }
 
-    /// Begins the next round, which evicts one value in `part`: at most a half, and at least one in [`LOWEST_PART`].
-    pub(super) fn end_round(&mut self, evictable_bytes: u64, part: u64) {
+    /// Begins the next round, which evicts one in so many values: at most a half, and at least one in [`EVICT_ONE_IN`].
+    pub(super) fn end_round(&mut self, evictable_bytes: u64, one_in: u64) {
         // Values that were written behind the hand were not sampled. If they are more than a quarter of the evictable
         // bytes, the samples are not representative, and the next round only samples.
-        let is_representative = self.met_bytes >= evictable_bytes - evictable_bytes / 4;
-        let cutoff = if is_representative { self.lowest(part.clamp(2, LOWEST_PART)) } else { None };
+        let is_representative = self.passed_bytes >= evictable_bytes - evictable_bytes / 4;
+        let cutoff = if is_representative { self.lowest(one_in.clamp(2, EVICT_ONE_IN)) } else { None };
         *self = Self { cutoff, ..Self::default() };
     }
 
-    /// The cutoff that selects the lowest-ranked samples, one in `part`. None if there are no samples.
-    fn lowest(&self, part: u64) -> Option<Cutoff> {
+    /// The cutoff that selects the lowest-ranked samples, one in so many. None if there are no samples.
+    fn lowest(&self, one_in: u64) -> Option<Cutoff> {
         // Leave out the newest values, which have had no chance to be read.
         let mut samples = self.samples.clone();
         samples.sort_unstable_by_key(|rank| (rank.written, rank.reads));
-        let too_new = samples.len() / NEWEST_PART;
+        let too_new = samples.len() / SPARE_NEWEST_ONE_IN;
         samples.truncate(samples.len() - too_new);
         let written_max = samples.last()?.written;
 
         samples.sort_unstable();
-        let quantile = (samples.len() - 1) / part as usize;
+        let quantile = (samples.len() - 1) / one_in as usize;
         Some(Cutoff { rank_max: samples[quantile], written_max })
     }
 }

@@ -35,7 +35,7 @@ impl Home {
                 _ => entry.copied = Some(sent),
             }
         }
-        let left_ms = turn.leader.clocks.with_outage().left_ms(value.expires_ms);
+        let left_ms = turn.leader.clocks.including_uncounted_outage().left_ms(value.expires_ms);
         let BusRequest { node, number, tag, .. } = *request;
         turn.send(node, ToNode::Filled { request: number, key: key.to_owned(), tag, state, value, writer, left_ms });
     }

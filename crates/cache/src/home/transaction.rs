@@ -144,8 +144,8 @@ impl Home {
                 }
                 return;
             }
-            if entry.waiting.front().is_some_and(|next| expiry::meets_expired(turn, key, next)) {
-                return self.remove_first(turn, key);
+            if entry.waiting.front().is_some_and(|next| expiry::would_read_expired(turn, key, next)) {
+                return self.remove_before_request(turn, key);
             }
             let Some(request) = entry.waiting.pop_front() else {
                 self.directory.settle(key, turn.memory.is_backed_by_redis());

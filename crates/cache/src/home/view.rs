@@ -44,7 +44,7 @@ impl Home {
         let fill_lease = entry.and_then(|entry| entry.fill_lease.as_ref());
         let filling = fill_lease.map_or(0, |lease| lease.requests());
         // 0 means that the key never expires, so one that is overdue reports 1.
-        let left_ms = leader.clocks.with_outage().left_ms(stored.expires_ms);
+        let left_ms = leader.clocks.including_uncounted_outage().left_ms(stored.expires_ms);
         let expires_in_ms = left_ms.map_or(0, |left_ms| left_ms.max(1));
 
         HomeView {

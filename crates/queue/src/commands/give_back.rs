@@ -14,12 +14,12 @@ use trine_protocol::{Error, ErrorCode};
 use super::Handle;
 use crate::jobs::event::{JobEvent, JobRef};
 use crate::lifecycle::Engine;
-use crate::request::{Progress, Return};
+use crate::request::{Progress, UnseenDeliveries};
 
 impl Handle for GiveBack {
     fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<GivenBack, Error> {
         self.check()?;
-        let Return { queue, receipts, only_unrepeated } = Return::decode(self, &engine.store.rules);
+        let UnseenDeliveries { queue, receipts, only_unrepeated } = UnseenDeliveries::decode(self, &engine.store.rules);
         let mut refused = Vec::new();
         for (index, receipt) in (0..).zip(receipts) {
             let Receipt { id, token } = *receipt;

@@ -34,7 +34,7 @@ impl Handle for Extend {
         let slot = engine.find_in_flight(&self.queue, self.receipt)?;
         let store = &mut engine.store;
         let visibility_ms = store.queues[slot].visibility_ms(self.visibility_ms).min(VISIBILITY_MS_MAX);
-        store.forget_attempt(slot, id);
+        store.forget_receive_name(slot, id);
         store.move_timeout(slot, id, at.log_ms.saturating_add(visibility_ms.into()));
         store.counts.extended += 1;
         Ok(Extended { id })

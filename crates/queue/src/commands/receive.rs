@@ -79,7 +79,7 @@ fn repeat_attempt(engine: &mut Engine, at: At, receive: &Receive) -> Option<Vec<
     let is_late = at.log_ms >= since_ms.saturating_add(DEDUP_WINDOW_MS_DEFAULT.into());
     if !is_whole || is_late || engine.jobs.tasks.is_deleting(&receive.dequeue.queue) {
         for id in ids {
-            store.forget_attempt(slot, id);
+            store.forget_receive_name(slot, id);
         }
         return None;
     }
@@ -143,7 +143,7 @@ fn retime(
         return Ok(());
     }
     if delivery.is_in_flight() {
-        engine.store.forget_attempt(slot, id);
+        engine.store.forget_receive_name(slot, id);
         engine.store.move_timeout(slot, id, deadline_ms);
     } else {
         // The delivery has timed out. It can go on only if no other one can have taken its key, or its room under a

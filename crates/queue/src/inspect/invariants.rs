@@ -239,11 +239,11 @@ fn check_tenants(engine: &Engine, queue: &Queue, features: &Features) {
         let is_blocked = engine.jobs.is_tenant_blocked(queue, tenant);
         assert_eq!(features.lanes.is_blocked(tenant), is_blocked, "whether '{tenant}' is blocked in {name}");
     }
-    let mut flights: BTreeMap<String, u32> = BTreeMap::new();
+    let mut in_flight_by_tenant: BTreeMap<String, u32> = BTreeMap::new();
     for id in queue.in_state(MessageState::InFlight, 0).filter(|id| !store.tenant_of(*id).is_empty()) {
-        *flights.entry(store.tenant_of(id).to_owned()).or_default() += 1;
+        *in_flight_by_tenant.entry(store.tenant_of(id).to_owned()).or_default() += 1;
     }
-    assert_eq!(features.flights, flights, "flights of queue {name}");
+    assert_eq!(features.in_flight_by_tenant, in_flight_by_tenant, "in_flight_by_tenant of queue {name}");
 }
 
 /// Whether a message is in its lane, and listed under its tenant exactly if the queue is fair to it.

@@ -15,10 +15,11 @@ use crate::store::Store;
 use crate::store::queues::Queue;
 use crate::time::Instants;
 
-/// The rank of an age of 0. A message that is younger than the first page ranks below that, and above an empty queue.
+/// Added to an age to make a rank. Ages count from when the first page was asked for, so a later message has a negative
+/// one. With this offset its rank still is above 0, which is that of an empty queue.
 const AGE_RANK_ZERO: u64 = 1 << 40;
 
-/// A queue that exists or is idle.
+/// A queue that exists, or an *idle* one: it was removed when it became empty, and only its traffic counters remain.
 #[derive(Clone, Copy)]
 struct Row<'a> {
     name: &'a str,
@@ -44,7 +45,7 @@ impl<'a> Row<'a> {
 }
 
 /// The first items of an order, in linear time and the memory of twice their number.
-struct First<T, F> {
+struct TopK<T, F> {
     items: Vec<T>,
     count_max: usize,
     order: F,
@@ -52,7 +53,7 @@ struct First<T, F> {
     dropped: Option<T>,
 }
 
-impl<T: Copy, F: Fn(&T, &T) -> Ordering> First<T, F> {
+impl<T: Copy, F: Fn(&T, &T) -> Ordering> TopK<T, F> {
     fn new(count_max: usize, order: F) -> Self {
         Self { items: Vec::new(), count_max, order, dropped: None }
     }
@@ -82,13 +83,14 @@ impl<T: Copy, F: Fn(&T, &T) -> Ordering> First<T, F> {
     }
 }
 
+/// One page of a ranking. `waiting` tells how many dequeues wait at a queue.
 pub(crate) fn rank(store: &Store, now: Instants, request: &RankQueues, waiting: &dyn Fn(&str) -> u32) -> QueueRanking {
     let as_of_ms = if request.as_of_ms == 0 { now.log_ms } else { request.as_of_ms };
     let line_of = |row: Row<'_>| QueueLine { waiting: waiting(row.name), ..row.figures(store, now) };
     let order = |(one_rank, one): &(u64, Row<'_>), (other_rank, other): &(u64, Row<'_>)| {
         request.order((*one_rank, one.name), (*other_rank, other.name))
     };
-    let mut first = First::new(request.count_max as usize, order);
+    let mut first = TopK::new(request.count_max as usize, order);
     let mut ranking = QueueRanking { as_of_ms, ..QueueRanking::default() };
     let mut rows = rows_within(store, now, request.within.as_ref(), &request.from);
     for row in rows.by_ref().take(QUEUES_RANKED_MAX).filter(|row| row.name.contains(&request.contains)) {
@@ -123,11 +125,13 @@ pub(crate) fn rank(store: &Store, now: Instants, request: &RankQueues, waiting: 
     for (rank, row) in page {
         ranking.queues.push(RankedQueue { rank, line: QueueLine { queue: row.name.to_owned(), ..line_of(row) } });
     }
+    // `more` says that the queues which were scanned fill another page. `rest` is the first queue that was not scanned.
     ranking.more = more;
     ranking.rest = rows.next().map(|row| row.name.to_owned()).unwrap_or_default();
     ranking
 }
 
+/// The queues that get metrics of their own, and how many others were left out.
 pub(crate) fn busiest(
     store: &Store,
     now: Instants,
@@ -136,6 +140,7 @@ pub(crate) fn busiest(
 ) -> (Vec<QueueLine>, usize) {
     let load = |row: &Row<'_>| (row.queue.map_or(0, Queue::len), row.traffic.sent);
     let order = |one: &Row<'_>, other: &Row<'_>| load(other).cmp(&load(one)).then_with(|| one.name.cmp(other.name));
+    // A partitioned queue is left out, because its partitions have all its messages.
     let queues = store.queues.each().filter(|queue| queue.policy().partitions <= 1).map(Row::of);
     let idle = store.queues.idle.from(now, "").map(Row::idle);
 
@@ -147,7 +152,7 @@ pub(crate) fn busiest(
             None => store.queues.idle.payer(row.name),
         };
         let payer = payer.filter(|payer| !payer.is_nobody());
-        by_payer.entry(payer).or_insert_with(|| First::new(count_max, order)).offer(row);
+        by_payer.entry(payer).or_insert_with(|| TopK::new(count_max, order)).offer(row);
         total += 1;
     }
     // The busiest queue of each payer comes first, then the second of each, and so on.

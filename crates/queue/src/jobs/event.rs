@@ -23,14 +23,17 @@ pub(crate) struct JobRef {
 /// Something that happens to a stored job. Every part matches this without a wildcard, so a new event does not compile
 /// until each part has said what it means there.
 ///
-/// A send is not an event, because a part may refuse it or answer it with another job: see `commands::submit`.
+/// An event reports what the lifecycle has decided, and a part cannot prevent it. So a send is not an event, because a
+/// part may refuse it or answer it with another job (`commands::submit`). Nor is the question whether a failed job gets
+/// another delivery (`Store::deliveries_exhausted`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum JobEvent {
     /// It has been put in flight.
     Delivered,
     /// Its delivery in flight, with this token, is about to end without having done any work.
     DeliveryUnused { token: u64 },
-    /// It is about to be ready again, after a delivery or a wait.
+    /// It is about to be ready again, after a delivery, a back-off or a wait. It is in no state meanwhile, so an effect
+    /// must not change its state.
     Requeued,
     /// A client wants it to run now, whatever it waits for.
     RunNow { was_delayed: bool },

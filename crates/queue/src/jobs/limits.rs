@@ -1,7 +1,9 @@
 //! Whether a queue, a key or a tenant may get another delivery now.
 //!
-//! The answer needs several parts: a rate or a hold may block it, a cancelled job may still hold its slot, and the
-//! queue may be being deleted.
+//! The answer needs several [parts](super::event::Part). Any of these can prevent a delivery:
+//! - A rate limit, or a *hold*: a pause that a client or a running move has put on it (`rate_limiter`).
+//! - A maximum in flight. That also counts *held slots*: cancelled jobs whose workers may still run (`held_slots`).
+//! - The deletion of the queue (`tasks`).
 
 use trine_base::ids::Index;
 use trine_protocol::queue::LimitBy;
@@ -14,7 +16,7 @@ use crate::store::Store;
 use crate::store::queues::Queue;
 
 impl Jobs {
-    /// Whether a limit keeps the messages of a key from being delivered, apart from the key's own holders.
+    /// Whether a limit keeps the messages of a key from being delivered, apart from the order within the key.
     pub(crate) fn is_key_blocked(&self, queue: &Queue, key: &str) -> bool {
         self.rate_limiter.blocks(&queue.name, LimitBy::Key, key) || self.is_key_filled_by_cancelled(queue, key)
     }
@@ -27,8 +29,8 @@ impl Jobs {
         }
         let Some(features) = queue.features.as_deref() else { return false };
         let max = features.holders_max(key);
-        let holders = features.keys.get(key).map_or(0, |of_key| of_key.load(max));
-        held_slots + holders >= max
+        let live_messages = features.keys.get(key).map_or(0, |of_key| of_key.counted_holders(max));
+        held_slots + live_messages >= max
     }
 
     /// Whether a limit keeps a tenant from taking its turns.
@@ -42,7 +44,7 @@ impl Jobs {
         if features.limits.by != LimitBy::Tenant || features.limits.in_flight_max == 0 {
             return false;
         }
-        let in_flight = features.flights.get(tenant).copied().unwrap_or(0);
+        let in_flight = features.in_flight_by_tenant.get(tenant).copied().unwrap_or(0);
         in_flight + self.held_slots.count(&queue.name, LimitBy::Tenant, tenant) >= features.limits.in_flight_max
     }
 
@@ -78,9 +80,9 @@ impl Jobs {
         if !self.rate_limiter.is_held_by_move(&queue.name) || !queue.ready.contains(id) {
             return Ok(());
         }
-        // A task takes the messages that were there when it began, and its number is the first id after those.
-        let is_taken = store.profiles.running_task(&queue.name).is_some_and(|running| id < running.task);
-        if is_taken {
+        // A move takes the messages that were there when it began. Its number is the first id after those.
+        let first_id_left_alone = store.profiles.running_task(&queue.name).map_or(0, |running| running.task);
+        if id < first_id_left_alone {
             let why = format!("a move may be copying job {id} to another queue: try again");
             return Err(Error::new(ErrorCode::Overloaded, why).retry_after(RETRY_AFTER_MS));
         }

@@ -16,8 +16,8 @@
 //! A message that uses none of this takes no more memory, and its commands only find that the tables are empty.
 //!
 //! # To add a part
-//! Implement [`Part`], and add a field to [`Jobs`]. The compiler then asks for it in [`Jobs::parts`], and from there it
-//! gets its events, timers, records and checks.
+//! Implement [`Part`], and add a field to [`Jobs`] and a row to the table above. The compiler then asks for it in
+//! [`Jobs::parts`], and from there it gets its events, timers, records and checks. CONTRIBUTING.md has the steps.
 //!
 //! # Invariants
 //! - A part reads the [`Store`], and uses no other part. Questions that need several parts are in `limits`.

@@ -6,7 +6,7 @@
 //!
 //! | module | below level | what it does |
 //! | --- | --- | --- |
-//! | `passes` | 4 | orders the tenants of a fair queue |
+//! | `passes` | 4 | orders the tenants of a fair queue by how much of its share each has used |
 //! | `copy_ids` | 4 | the deduplication ids of messages that move |
 
 pub(crate) mod copy_ids;

@@ -77,7 +77,7 @@ impl Engine {
     /// Ends the flight of a message. The caller puts it into its next state.
     pub(super) fn leave_flight(&mut self, slot: Slot, id: Index) {
         let store = &mut self.store;
-        store.forget_attempt(slot, id);
+        store.forget_receive_name(slot, id);
         let queue = &mut store.queues[slot];
         let delivery = queue.deliveries.get_mut(id).expect("a message in flight has a delivery");
         let deadline_ms = delivery.deadline_ms.take().expect("a message in flight has a deadline");

@@ -99,7 +99,7 @@ impl Engine {
     }
 
     /// Goes on where an earlier entry had to stop.
-    pub(super) fn continue_dropping(&mut self) {
+    pub(super) fn continue_overflow_drops(&mut self) {
         let mut drops_left = DUE_MAX;
         while drops_left > 0
             && let Some(name) = self.store.timers.overfull.first().cloned()

@@ -254,7 +254,7 @@ impl Engine {
         if let Some(expiry) = store.attributes.remove(&id).and_then(|attributes| attributes.expiry()) {
             store.timers.expiries.remove(expiry, id);
         }
-        store.close_queue_if_drained(slot);
+        store.close_queue_keeping_traffic(slot);
         self.removed.push(id);
     }
 

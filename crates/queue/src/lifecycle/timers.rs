@@ -32,7 +32,9 @@ impl Engine {
         }
         self.expire_too_old(now);
         self.store.dedup.expire(&mut self.store.ledger, &self.store.time, DUE_MAX);
-        self.continue_dropping();
+        // An earlier entry may have left some of this: dropping what is over a queue's limits, and reordering a queue
+        // whose policy has changed.
+        self.continue_overflow_drops();
         self.order().continue_transition();
         self.expire_parts(now);
         timed_out
@@ -75,6 +77,7 @@ impl Engine {
             let first = self.store.timers.timeouts.first();
             let Some((_, id)) = first.filter(|(due_ms, _)| *due_ms <= now.log_ms) else { break };
             let slot = self.store.slot_of(id);
+            // Timeouts and back-offs share this timer. A nack or a snooze, which begins a back-off, voids the receipt.
             let is_back_off = self.store.queues[slot].deliveries[id].is_void();
             if is_back_off {
                 self.leave_state(slot, id);
@@ -103,9 +106,8 @@ impl Engine {
         while expired < DUE_MAX {
             let Some((expiry, id)) = self.store.timers.expiries.first_due(clock, now_ms) else { break };
             self.store.timers.expiries.remove(expiry, id);
-            // A message in flight is checked again when its delivery ends. It does not count towards the maximum,
-            // because a restored replica has its timer once more, and both must expire the same messages at the same
-            // entry.
+            // A message in flight only loses its timer, and is checked again when its delivery ends. A restore creates
+            // that timer again. If it counted towards the maximum, a restored replica would stop earlier than the others.
             let queue = self.store.queue_of(id);
             let waits = queue.has(MessageState::Ready, id) || queue.has(MessageState::Delayed, id);
             if waits && !bugs::has(Bug::ExpiredDelivered) {
@@ -140,7 +142,8 @@ impl Engine {
         }
     }
 
-    /// Lets as many parked keys and tenants of one sender return as its quota has room for.
+    /// Unblocks keys and tenants that wait (are *parked*) because their sender had no quota for another rate limiter, as
+    /// many of one sender as its quota now has room for.
     fn unpark_due_sender(&mut self) {
         let Some((sender, room)) = self.jobs.rate_limiter.sender_to_check(&self.store) else { return };
         let budget = self.store.capacity.budget.changes_max as u64;
@@ -149,6 +152,7 @@ impl Engine {
             let effects = self.jobs.rate_limiter.unpark(key);
             self.perform(effects);
         }
-        self.jobs.rate_limiter.finish_check(&self.store, &sender, room >= budget);
+        let has_room_left = room >= budget;
+        self.jobs.rate_limiter.finish_check(&self.store, &sender, has_room_left);
     }
 }

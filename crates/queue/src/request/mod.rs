@@ -9,7 +9,7 @@
 //! | the header `trine:again` | [`UniqueKey::rerun`] |
 //! | a delay of `u64::MAX` | [`Delay::UntilReleased`] |
 //! | a receipt with the token `ANY_TOKEN` | [`Acknowledgement::any_delivery`] |
-//! | the first receipt is [`ONLY_UNREPEATED`] | [`Return::only_unrepeated`] |
+//! | the first receipt is [`ONLY_UNREPEATED`] | [`UnseenDeliveries::only_unrepeated`] |
 //! | the prefix of a deduplication id, and the headers that a move writes | [`MovedCopy`] |
 
 mod moved_copy;
@@ -18,7 +18,7 @@ mod send;
 
 pub(crate) use moved_copy::{CopyKind, MovedCopy, TASK_PREFIX, steps_header};
 pub use receipts::ONLY_UNREPEATED;
-pub(crate) use receipts::{Acknowledgement, Return};
+pub(crate) use receipts::{Acknowledgement, UnseenDeliveries};
 pub(crate) use send::{Delay, MessageOptions, NewJob, NewMessage, UniqueKey, check_body, dedup_id_of, job_of_batch};
 use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;

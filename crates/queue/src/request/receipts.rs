@@ -4,9 +4,11 @@ use trine_protocol::queue::{GiveBack, Receipt};
 
 use crate::rules::Rules;
 
-/// A receipt that no delivery has. A node puts it first in a `GiveBack` for a named receive whose answer has reached
-/// no client. The deliveries then stay in flight if the receive was repeated, because the other answer may have
-/// arrived.
+/// A receipt that no delivery has, which marks a `GiveBack` if it comes first.
+///
+/// A `Receive` can have a name (`attempt`). A retry with the same name then returns the same deliveries. If the answer
+/// to such a receive reaches no client, the node gives its deliveries back with this mark. They stay in flight if there
+/// was a retry, because the client may have got them from that one.
 pub const ONLY_UNREPEATED: Receipt = Receipt { id: u64::MAX, token: u64::MAX };
 
 /// The acknowledgement of one message.
@@ -23,17 +25,17 @@ impl Acknowledgement {
     }
 }
 
-/// Deliveries that no consumer has seen, and that return to their queue.
+/// A decoded `GiveBack`: deliveries that no consumer has seen, and that return to their queue.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Return<'a> {
+pub(crate) struct UnseenDeliveries<'a> {
     pub(crate) queue: &'a str,
-    /// As on the wire, because the answer refers to them by their positions.
+    /// As on the wire, with the mark if there is one, because the answer refers to them by their positions.
     pub(crate) receipts: &'a [Receipt],
     /// Only those return whose receive was not repeated.
     pub(crate) only_unrepeated: bool,
 }
 
-impl<'a> Return<'a> {
+impl<'a> UnseenDeliveries<'a> {
     pub(crate) fn decode(give_back: &'a GiveBack, rules: &Rules) -> Self {
         let has_marker = give_back.receipts.first() == Some(&ONLY_UNREPEATED);
         let only_unrepeated = has_marker && rules.tracks_repeated_receives;

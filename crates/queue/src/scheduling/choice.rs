@@ -39,7 +39,7 @@ fn exceeds_new_key_max(store: &Store, jobs: &Jobs, queue: &Queue, features: &Fea
     let Some((key, of_key)) = store.key_of(id).and_then(|key| features.keys.get_key_value(key)) else { return false };
     let max = features.policy.key_in_flight_max.max(1) as usize;
     let held_slots = jobs.held_slots.count(&queue.name, LimitBy::Key, key) as usize;
-    of_key.load(max) + held_slots >= max
+    of_key.counted_holders(max) + held_slots >= max
 }
 
 /// The next ready message with the key of one that was just delivered, unless a holder of the key is between the two.

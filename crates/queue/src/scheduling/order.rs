@@ -1,4 +1,5 @@
 //! Puts the ready messages of a queue into its lanes, or lets them wait for an earlier message with the same key.
+//! A *lane* has the deliverable messages of one priority: see `store::lanes`.
 //!
 //! ```text
 //!   ready messages --- without a key -------------------------------> lanes --> delivered
@@ -45,8 +46,10 @@ fn moves_to_back(store: &Store, id: Index) -> bool {
     let queue = store.queue_of(id);
     let delivery = &queue.deliveries[id];
     let keeps_failing = store.max_deliveries(queue, id) == 0 && delivery.count >= DELIVERIES_IN_PLACE_MAX;
+    // A nack voids the receipt, so a valid one means that the delivery has timed out, or was given a timeout of 0.
+    let receive_timed_out = delivery.reception().is_some() && !delivery.is_void();
     // One without a delivery left dies when a consumer reaches it, which should be soon.
-    let is_released = delivery.reception().is_some() && !delivery.is_void() && !store.deliveries_exhausted(id);
+    let is_released = receive_timed_out && !store.deliveries_exhausted(id);
     keeps_failing || delivery.is_snoozed() || (is_released && store.key_of(id).is_none())
 }
 
@@ -56,13 +59,15 @@ fn ordering_key(store: &Store, id: Index) -> Option<String> {
 }
 
 impl Order<'_> {
-    fn is_plain(&self, slot: Slot) -> bool {
+    /// Whether a queue has not used a declaration, a priority, a key, a tenant or a move to the back. It then has no
+    /// lanes, and delivers by id.
+    fn is_simple_fifo(&self, slot: Slot) -> bool {
         self.store.queues[slot].features.is_none()
     }
 
     /// Puts a message that has become ready into its lane, or lets it wait for its key.
     pub(crate) fn add_ready(&mut self, slot: Slot, id: Index, origin: Origin) {
-        if self.is_plain(slot) {
+        if self.is_simple_fifo(slot) {
             return;
         }
         let Some(key) = ordering_key(self.store, id) else { return self.add_to_lane(slot, id, origin) };
@@ -73,7 +78,7 @@ impl Order<'_> {
 
     /// Undoes [`Order::add_ready`].
     pub(crate) fn remove_ready(&mut self, slot: Slot, id: Index) {
-        if self.is_plain(slot) {
+        if self.is_simple_fifo(slot) {
             return;
         }
         let Some(key) = ordering_key(self.store, id) else { return self.remove_from_lane(slot, id) };
@@ -102,7 +107,7 @@ impl Order<'_> {
 
     /// Notes that a message in flight or backing off holds its key.
     pub(crate) fn hold_key(&mut self, slot: Slot, id: Index) {
-        if self.is_plain(slot) {
+        if self.is_simple_fifo(slot) {
             return;
         }
         let Some(key) = self.store.key_of(id).map(str::to_owned) else { return };
@@ -113,7 +118,7 @@ impl Order<'_> {
 
     /// Undoes [`Order::hold_key`].
     pub(crate) fn release_key(&mut self, slot: Slot, id: Index) {
-        if self.is_plain(slot) {
+        if self.is_simple_fifo(slot) {
             return;
         }
         let Some(key) = self.store.key_of(id).map(str::to_owned) else { return };
@@ -125,7 +130,7 @@ impl Order<'_> {
 
     /// Notes that a message is in flight: it holds its key, and counts for its tenant.
     pub(crate) fn flight_began(&mut self, slot: Slot, id: Index) {
-        if self.is_plain(slot) {
+        if self.is_simple_fifo(slot) {
             return;
         }
         self.hold_key(slot, id);
@@ -140,16 +145,16 @@ impl Order<'_> {
 
     /// Undoes [`Order::flight_began`].
     pub(crate) fn flight_ended(&mut self, slot: Slot, id: Index) {
-        if self.is_plain(slot) {
+        if self.is_simple_fifo(slot) {
             return;
         }
         self.release_key(slot, id);
         let tenant = self.store.tenant_of(id).to_owned();
-        let flights = &mut self.features(slot).flights;
-        if let Some(count) = flights.get_mut(&tenant) {
+        let in_flight_by_tenant = &mut self.features(slot).in_flight_by_tenant;
+        if let Some(count) = in_flight_by_tenant.get_mut(&tenant) {
             *count -= 1;
             if *count == 0 {
-                flights.remove(&tenant);
+                in_flight_by_tenant.remove(&tenant);
             }
             self.update_tenant(slot, &tenant);
         }
@@ -164,7 +169,7 @@ impl Order<'_> {
         if tenant.is_empty() {
             return None;
         }
-        *self.features(slot).flights.entry(tenant.clone()).or_default() += 1;
+        *self.features(slot).in_flight_by_tenant.entry(tenant.clone()).or_default() += 1;
         Some(tenant)
     }
 
@@ -173,7 +178,7 @@ impl Order<'_> {
         let Some(slot) = self.store.queues.find(&key.queue) else { return };
         match key.by {
             LimitBy::Queue => self.tables.wake(slot),
-            LimitBy::Key | LimitBy::Tenant if self.is_plain(slot) => {}
+            LimitBy::Key | LimitBy::Tenant if self.is_simple_fifo(slot) => {}
             LimitBy::Key => self.update_candidate(slot, &key.subject, Origin::Entry),
             LimitBy::Tenant => self.update_tenant(slot, &key.subject),
         }
@@ -222,6 +227,7 @@ impl Order<'_> {
         let Some(tenant) = self.fair_tenant(slot, id) else {
             return self.features(slot).lanes.insert(priority, None, position);
         };
+        // A tenant's standing says when its next turn in the lane comes.
         let standing = match self.features(slot).lanes.standing(priority, &tenant) {
             Some(standing) => standing,
             None => self.enter_lane(slot, priority, &tenant, origin),

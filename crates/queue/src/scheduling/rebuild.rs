@@ -55,7 +55,7 @@ impl Order<'_> {
         features.lanes = Lanes::default();
         features.keys.clear();
         features.tenants.clear();
-        features.flights.clear();
+        features.in_flight_by_tenant.clear();
         let counts_tenants = features.policy.fair || features.transition.is_some();
 
         let queue = &self.store.queues[slot];

@@ -82,7 +82,7 @@ impl State {
     /// Sets whether elapsed time has yet to include an outage of all replicas. If so, the delays and times to live of
     /// the commands that follow count in log time.
     pub fn expect_gap(&mut self, before_gap: bool) {
-        self.engine.store.time.before_gap = before_gap;
+        self.engine.store.time.outage_is_uncounted = before_gap;
     }
 
     /// The ledger of the messages and queues. It also says who pays for the current entry.

@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_message_without_options_has_no_attributes() {
-        let time = Time { before_gap: true, ..Time::default() };
+        let time = Time { outage_is_uncounted: true, ..Time::default() };
         let attributes = |options| Attributes::from_options(&options, &time, Instants { log_ms: 5, elapsed_ms: 0 });
         assert_eq!(attributes(MessageOptions::default()), None);
         let past = MessageOptions { at_ms: 5, ..MessageOptions::default() };

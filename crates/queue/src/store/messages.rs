@@ -104,8 +104,8 @@ impl Store {
 
     /// The deliveries of a message since its last redrive.
     pub(crate) fn counted_deliveries(&self, queue: &Queue, id: Index) -> u32 {
-        let forgiven = self.attributes.get(&id).map_or(0, |attributes| attributes.forgiven);
-        queue.delivery_count(id).saturating_sub(forgiven)
+        let before_redrive = self.attributes.get(&id).map_or(0, |attributes| attributes.forgiven);
+        queue.delivery_count(id).saturating_sub(before_redrive)
     }
 
     /// Whether a message has been delivered as often as it may be.
@@ -194,8 +194,9 @@ impl Store {
         valid.map(|(id, delivery)| BodyKey::new(id, &self.messages[id], delivery)).collect()
     }
 
-    /// Takes the mark of its named receive off a delivery, so that this receive can no longer be repeated.
-    pub(crate) fn forget_attempt(&mut self, slot: Slot, id: Index) {
+    /// Takes the name of its receive (`Receive::attempt`) off a delivery, so that a retry of that receive no longer
+    /// returns it.
+    pub(crate) fn forget_receive_name(&mut self, slot: Slot, id: Index) {
         if self.by_attempt.is_empty() {
             return;
         }

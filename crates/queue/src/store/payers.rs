@@ -2,6 +2,9 @@
 //!
 //! The sender pays for a message. The identity whose message or declaration created a queue pays for the queue until it
 //! is gone. Both are kept apart from the messages and queues, so that those take no more memory without an access file.
+//!
+//! Messages are stored in *buckets* of 64 consecutive ids. For each bucket, every payer has a mask with one bit for each
+//! of its messages there. Queues are created and removed here too, because that is when their payers change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -87,7 +90,10 @@ impl Store {
         let payers = self.payers.of_buckets.entry(bucket_of(id)).or_insert_with(|| Vec::with_capacity(1));
         // The list is sorted, so that a restored replica writes the same record.
         match payers.binary_search_by(|(other, _)| other.cmp(&identity)) {
-            Ok(position) => payers[position].1 |= bit_of(id),
+            Ok(position) => {
+                let (_, bits) = &mut payers[position];
+                *bits |= bit_of(id);
+            }
             Err(position) => payers.insert(position, (identity, bit_of(id))),
         }
     }
@@ -173,8 +179,9 @@ impl Store {
         }
     }
 
-    /// Removes a queue if its last message has just left and it is not declared. Its traffic counters are kept.
-    pub(crate) fn close_queue_if_drained(&mut self, slot: Slot) {
+    /// [`Store::close_queue_if_unused`] for a queue whose last message has just left. It becomes *idle*: its traffic
+    /// counters are kept for a while.
+    pub(crate) fn close_queue_keeping_traffic(&mut self, slot: Slot) {
         let queue = &self.queues[slot];
         if !queue.is_unused() {
             return;

@@ -71,7 +71,7 @@ pub(crate) struct Features {
     /// Number of messages of each tenant, in all states. Only those count that have a fair share.
     pub(crate) tenants: BTreeMap<String, u64>,
     /// Number of messages in flight of each tenant that has a name.
-    pub(crate) flights: BTreeMap<String, u32>,
+    pub(crate) in_flight_by_tenant: BTreeMap<String, u32>,
     /// None if lanes, keys and tenants follow the policy throughout.
     pub(crate) transition: Option<Transition>,
     /// This queue's entry in [`Timers::ages`](super::Timers::ages).

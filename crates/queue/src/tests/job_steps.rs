@@ -79,6 +79,14 @@ pub(super) fn submit(queue: &str, body: &str, mut words: Words) -> Outcome<Submi
     Ok(if again { job.again() } else { job })
 }
 
+/// A `SendJob`. Its own options are taken first, and the other words are those of [`submit`].
+pub(super) fn send(queue: &str, body: &str, mut words: Words) -> Outcome<SendJob> {
+    let again = words.take("again")?;
+    let mut send = SendJob::new(submit(queue, body, words)?);
+    send.again = again;
+    Ok(send)
+}
+
 pub(super) fn settings(words: &Words) -> Outcome<Vec<Setting>> {
     let setting = |(word, value): (&String, &String)| {
         Ok(match (word.as_str(), value.split_once('/')) {
@@ -138,6 +146,7 @@ pub(super) fn describe(answer: &Answer) -> String {
         Answer::Submitted(Submitted { id, duplicate: true, .. }) => format!("a duplicate of {id}"),
         Answer::Submitted(Submitted { id, replaced: 0, .. }) => format!("submitted {id}"),
         Answer::Submitted(Submitted { id, replaced, .. }) => format!("submitted {id} in place of {replaced}"),
+        Answer::JobSent(sent) => describe(&Answer::Submitted(sent.job)),
         Answer::SchedulePutWithin(within) => format!("{:?}", within.put),
         Answer::JobCancelled(JobCancelled { id, was }) => format!("cancelled {id}, was {}", was.name()),
         Answer::JobReadied(JobReadied { id, was }) => format!("readied {id}, was {}", was.name()),

@@ -423,6 +423,7 @@ impl Runner {
     fn what_of_jobs(&mut self, step: &Step) -> Result<What, Box<dyn Error>> {
         let command = match step.clone() {
             Step::Submit { queue, body, words } => Command::Submit(job_steps::submit(&queue, &body, Words(words))?),
+            Step::Send { queue, body, words } => Command::SendJob(job_steps::send(&queue, &body, Words(words))?),
             Step::Cancel(queue, job) => Command::CancelJob(CancelJob { queue, job: job_steps::which(&job)? }),
             Step::Run(queue, job) => Command::RunJob(RunJob { queue, job: job_steps::which(&job)? }),
             Step::Amend { queue, mut words } => {

@@ -126,6 +126,13 @@ pub(super) enum Step {
         #[arg(key, many, optional)]
         words: BTreeMap<String, String>,
     },
+    /// `send QUEUE BODY`, with the words of `submit`: the same job as a `SendJob`
+    Send {
+        queue: String,
+        body: String,
+        #[arg(key, many, optional)]
+        words: BTreeMap<String, String>,
+    },
     /// `cancel QUEUE JOB`
     Cancel(String, String),
     /// `run QUEUE JOB`

@@ -266,7 +266,7 @@ fn layers(path: &str, text: &str) -> Vec<Complaint> {
     else {
         return Vec::new();
     };
-    if matches!(module, "lib" | "main") {
+    if matches!(module, "lib" | "main") || !path.ends_with(".rs") {
         return Vec::new();
     }
     let Some((_, allowed)) = layers.modules.iter().find(|(name, _)| *name == module) else {

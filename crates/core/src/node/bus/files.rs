@@ -1,8 +1,11 @@
-//! Reads what the cache keeps in the body files: blobs (large values) for the home, and slabs of cells that are to be
-//! cleaned.
+//! Reads what the cache keeps in the body files: large values that a message needs, and old records to compact.
 //!
-//! The home decides everything from the cells, in which a blob is empty. A message of the home that carries such
-//! a value is held back here until the value is read. To the protocol that is a delay of the network.
+//! A key's *home* is its group's leader, which keeps one *cell* for each key in memory. A large value (a *blob*) is only
+//! on disk, and its cell has an empty value instead. The home decides everything from the cells. A message of the home
+//! that carries a blob is held back here until the blob is read. To the protocol that is a delay of the network.
+//!
+//! A checkpoint stores the changed cells together, as a *slab*. *Cleaning* compacts old slabs: their cells that are
+//! still current go into the next checkpoint, and the slabs are removed.
 //!
 //! # Invariants
 //! - No message leaves the replica with an empty blob: it is sent with its value, or dropped.
@@ -51,6 +54,7 @@ impl Reading {
 
 /// The blob with the bytes of a value that the home has read from a key's cell. None if the value is not a blob.
 fn blob_of(memory: &Memory, key: &str, value: &Versioned) -> Option<BlobRef> {
+    // With another version, the value has come from a node or a write, and really is empty.
     let is_from_cell = value.value.as_ref().is_some_and(Bytes::is_empty) && memory.version(key) == value.version;
     if is_from_cell { memory.blob(key) } else { None }
 }
@@ -81,6 +85,7 @@ impl Replica {
             };
             match (blob, call) {
                 (Some(blob), RedisCall::Store { key, value }) => self.hold(step, blob, Held::Store(term, key, value)),
+                // This effect is for Redis as main memory.
                 (_, call) => step.effects.main_memory.push(MainMemory::Call(term, call)),
             }
         }
@@ -88,7 +93,7 @@ impl Replica {
 
     fn hold(&mut self, step: &mut Step, blob: BlobRef, held: Held) {
         if let Some(value) = self.member.machine.memory().blob_in_memory(blob.number).cloned() {
-            return self.release(step, held, Some(value));
+            return self.send_or_drop(step, held, Some(value));
         }
         let reading = &mut self.member.reading;
         if let Some(waiting) = reading.values.get_mut(&blob.number) {
@@ -121,11 +126,12 @@ impl Replica {
             {
                 self.fatal.get_or_insert_with(|| format!("the state store has lost the value of key '{key}'"));
             }
-            self.release(step, held, value.cloned());
+            self.send_or_drop(step, held, value.cloned());
         }
     }
 
-    fn release(&mut self, step: &mut Step, held: Held, read: Option<Bytes>) {
+    /// Sends a message with the value that it has waited for. Without a value, a fill is dropped, and its node asks again.
+    fn send_or_drop(&mut self, step: &mut Step, held: Held, read: Option<Bytes>) {
         match held {
             Held::Fill(node, mut message) => {
                 if let (ToNode::Filled { value, .. }, Some(read)) = (&mut message, read) {
@@ -150,7 +156,9 @@ impl Replica {
     pub(crate) fn clean_slabs(&mut self, step: &mut Step) {
         let memory = self.member.machine.memory();
         let timing = &self.setup.timing;
-        if self.member.reading.is_cleaning || memory.carried_bytes() >= timing.checkpoint_bytes {
+        // The cells that cleaning has moved already are waiting for the next checkpoint.
+        let checkpoint_is_full = memory.carried_bytes() >= timing.checkpoint_bytes;
+        if self.member.reading.is_cleaning || checkpoint_is_full {
             return;
         }
         let keys = memory.slabs_to_clean(timing.slabs_slack_bytes);

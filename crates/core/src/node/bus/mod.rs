@@ -157,7 +157,7 @@ impl Replica {
             ToNode::NotHome { leader: Some(leader), term } => self.learn_leader(step, *leader, *term),
             ToNode::Registered { tag, .. } => self.learn_leader(step, from, tag.term),
             ToNode::WriteFailed { write, error, .. } if error.code == ErrorCode::SessionExpired => {
-                self.requests.sessions.ended(write.session);
+                self.requests.sessions.session_expired(write.session);
                 let what = "this node's session ended while the write was on its way";
                 *error = Error::new(ErrorCode::OutcomeUnknown, what);
             }

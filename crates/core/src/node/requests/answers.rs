@@ -116,7 +116,7 @@ impl Replica {
             None
         };
         if let Some(session) = session {
-            self.requests.sessions.ended(session);
+            self.requests.sessions.session_expired(session);
         }
         match error {
             Some(error) => self.reply(step, id, Err(error)),

@@ -120,7 +120,7 @@ impl ClientRequests {
     }
 
     fn remove(&mut self, id: u64) -> Option<Entry> {
-        self.sessions.removed(id);
+        self.sessions.request_removed(id);
         let entry = self.table.remove(id)?;
         if let Kind::Leader(LeaderRequest {
             request: Request::Acquire(_), slot: Some(slot), own_session: false, ..
@@ -134,7 +134,7 @@ impl ClientRequests {
     /// Notes that the slot of a request in one of this node's own sessions is free.
     fn release_slot(&mut self, entry: &Entry) {
         if let Kind::Leader(LeaderRequest { slot: Some(slot), own_session: true, .. }) = &entry.kind {
-            self.sessions.done(*slot);
+            self.sessions.command_done(*slot);
         }
     }
 }
@@ -167,7 +167,7 @@ impl Replica {
             let result = if explains { Ok(no_quorum(self.setup.group)) } else { Err(error) };
             return step.effects.reply.push((client, result));
         }
-        waits::cap(&mut request, deadline_us.saturating_sub(step.now.mono_us));
+        waits::cap_wait(&mut request, deadline_us.saturating_sub(step.now.mono_us));
         let asked = match request.answered_by() {
             AnsweredBy::Cache => self.ask_cache(step, client, deadline_us, payer, request),
             AnsweredBy::Leader | AnsweredBy::Log => self.ask_leader(step, client, session, deadline_us, payer, request),

@@ -45,6 +45,11 @@ impl OwnSessions {
         if waits_for_lock && !bugs::has(Bug::WaitHoldsTheWindow) {
             return self.waits.take(now_us);
         }
+        self.take_for_command()
+    }
+
+    /// The next slot in the session for commands. None if that is not open.
+    pub(super) fn take_for_command(&mut self) -> Option<SessionSlot> {
         let (session, sequence) = self.commands.take()?;
         Some(SessionSlot { session, sequence, acked_below: 0 })
     }
@@ -52,14 +57,14 @@ impl OwnSessions {
     /// The next slot in the session with this id. None if that session has expired.
     pub(super) fn take_in(&mut self, session: u64, now_us: u64) -> Option<SessionSlot> {
         if self.commands.session() == Some(session) {
-            self.take(false, now_us)
+            self.take_for_command()
         } else {
             self.waits.take_in(session, now_us)
         }
     }
 
     /// Notes that a command was answered or abandoned.
-    pub(super) fn done(&mut self, slot: SessionSlot) {
+    pub(super) fn command_done(&mut self, slot: SessionSlot) {
         self.commands.done(slot.session, slot.sequence);
         self.waits.done(slot);
     }
@@ -79,7 +84,7 @@ impl OwnSessions {
     }
 
     /// Notes that a session has expired.
-    pub(crate) fn ended(&mut self, session: u64) {
+    pub(crate) fn session_expired(&mut self, session: u64) {
         if self.commands.session() == Some(session) {
             self.commands.closed();
         }
@@ -87,7 +92,7 @@ impl OwnSessions {
     }
 
     /// Notes that a request is no longer in flight. It may have been one that opens a session.
-    pub(super) fn removed(&mut self, id: u64) {
+    pub(super) fn request_removed(&mut self, id: u64) {
         for opening in [&mut self.opening, &mut self.waits.opening] {
             if *opening == Some(id) {
                 *opening = None;
@@ -97,7 +102,8 @@ impl OwnSessions {
 }
 
 impl Replica {
-    /// Opens the session for commands, or sends its keepalive.
+    /// Opens the session for commands, or sends its keepalive. Also opens a session for waits if one is needed, and
+    /// forgets those that are unused.
     pub(super) fn keep_sessions(&mut self, step: &mut Step) {
         self.open_wait_session(step);
         let now_us = step.now.mono_us;

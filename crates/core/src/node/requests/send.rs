@@ -121,7 +121,7 @@ impl Replica {
         if bugs::EXTRA_CHECKS {
             assert!(!matches!(request, Request::Cancel(_)), "in this session, it would cancel another command");
         }
-        let slot = self.requests.sessions.take(false, step.now.mono_us);
+        let slot = self.requests.sessions.take_for_command();
         let id = self.insert_own(step, request, slot);
         self.dispatch(step, id);
     }

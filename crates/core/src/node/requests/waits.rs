@@ -1,4 +1,8 @@
 //! Waits of clients at the leader: dequeues for messages, acquires for locks, observers for the next holder.
+//!
+//! A command travels in a session: that of its client, or, if the client has none (as over REST), one of this node's
+//! *own*. That decides what can become of a wait when this node stops or dies. A client with a session repeats its
+//! command at another node, and keeps its position in the line. A wait in the node's own session ends with the node.
 
 use trine_protocol::lock::{Acquire, AcquireInLine, Cancel};
 use trine_protocol::queue::Receive;
@@ -28,6 +32,7 @@ pub(super) fn waits_for_lock(request: &Request) -> bool {
 /// Whether a request needs no sequence. An `OpenSession` creates its session. A request for a message, a holder or
 /// the end of a job waits outside the log, and would block a sequence for its whole wait.
 pub(super) fn is_sessionless(request: &Request) -> bool {
+    // `wait_ms` is 0 for an acquire, whose wait is in the log.
     matches!(request, Request::OpenSession(_) | Request::Observe(_)) || request.wait_ms() > 0
 }
 
@@ -42,7 +47,7 @@ pub(super) fn resend_us(sent: &LeaderRequest, shortest_us: u64) -> u64 {
 }
 
 /// Caps the wait of a dequeue or a watch, so that its answer comes before this node times the request out.
-pub(super) fn cap(request: &mut Request, left_us: u64) {
+pub(super) fn cap_wait(request: &mut Request, left_us: u64) {
     let wait_ms = match request {
         Request::Dequeue(dequeue) | Request::Receive(Receive { dequeue, .. }) => &mut dequeue.wait_ms,
         Request::WatchKey(watch) => &mut watch.wait_ms,
@@ -55,7 +60,9 @@ pub(super) fn cap(request: &mut Request, left_us: u64) {
 
 /// Whether the client can continue the wait through another node.
 pub(super) fn continues_elsewhere(sent: &LeaderRequest) -> bool {
-    sent.waits_at_leader && (!sent.own_session || matches!(sent.request, Request::Observe(_) | Request::ShowJob(_)))
+    // These two only read, so anyone can ask again without a session.
+    let is_read = matches!(sent.request, Request::Observe(_) | Request::ShowJob(_));
+    sent.waits_at_leader && (!sent.own_session || is_read)
 }
 
 /// Replaces an `AcquireInLine` by its acquire, so that the table has one kind of them. Returns its `keep_ms`.
@@ -66,18 +73,31 @@ pub(super) fn unwrap_acquire(request: &mut Request) -> Option<u32> {
     Some(keep_ms)
 }
 
-/// A request in the form that the leader gets. An `AcquireInLine` tells it that the client is still there. So an
-/// abandoned acquire is sent plain: it confirms no turn, and takes over no wait that its client has begun since.
+/// A request in the form that the leader gets. Only an acquire has more than one form.
+///
+/// The log does not show when a node dies, so a lock must not simply go to a waiter in a node's own session. Such a
+/// waiter is sent as an `AcquireInLine`. It gets the lock only when it is sent once more in its turn, which shows that
+/// its client is still there (see `confirm` in the crate of the lock). A client can also choose that form, with a
+/// `keep_ms` for which its position in the line outlasts the wait.
+///
+/// | an acquire in that form | is sent as | because |
+/// | --- | --- | --- |
+/// | whose node is stopping | `AcquireInLine` without a wait | that ends the wait, and keeps the position for `keep_ms` |
+/// | whose client is there | `AcquireInLine` | |
+/// | whose client has gone | plain `Acquire` | it must neither take the lock, nor replace a newer wait of that client |
 pub(super) fn for_leader(sent: &LeaderRequest, has_client: bool, level: u32) -> Request {
     let Request::Acquire(acquire) = &sent.request else { return sent.request.clone() };
-    let confirms = sent.own_session && acquire.wait_ms > 0 && level >= level::CONFIRMED_WAITS;
-    let keep_ms = if confirms { Some(sent.keep_ms.unwrap_or(0)) } else { sent.keep_ms };
-    match keep_ms {
-        Some(keep_ms) if sent.is_interrupted => {
-            AcquireInLine::new(Acquire { wait_ms: 0, ..acquire.clone() }, keep_ms).into()
-        }
-        Some(keep_ms) if has_client => AcquireInLine::new(acquire.clone(), keep_ms).into(),
-        _ => sent.request.clone(),
+    let must_confirm_turn = sent.own_session && acquire.wait_ms > 0 && level >= level::CONFIRMED_WAITS;
+    if !must_confirm_turn && sent.keep_ms.is_none() {
+        return sent.request.clone();
+    }
+    let keep_ms = sent.keep_ms.unwrap_or(0);
+    if sent.is_interrupted {
+        AcquireInLine::new(Acquire { wait_ms: 0, ..acquire.clone() }, keep_ms).into()
+    } else if has_client {
+        AcquireInLine::new(acquire.clone(), keep_ms).into()
+    } else {
+        sent.request.clone()
     }
 }
 
@@ -89,8 +109,8 @@ pub(super) fn interrupted() -> Error {
 impl Replica {
     /// Ends a request that waits at the leader, because this node is about to stop.
     ///
-    /// An acquire in this node's session keeps its client until the leader has ended the wait. So the client gets a
-    /// grant that came first, and its next request does not meet this one in line.
+    /// An acquire in this node's session is not answered until the leader has ended its wait. So if the lock was granted
+    /// just before, the client gets it. And its request at the next node does not wait behind this one.
     pub(super) fn interrupt_wait(&mut self, step: &mut Step, id: u64) {
         let has_client = self.requests.table.has_client(id);
         let Some(sent) = self.requests.table.for_leader_mut(id) else { return };
@@ -105,6 +125,7 @@ impl Replica {
         let Some(slot) = sent.slot else { return };
         sent.is_interrupted = true;
         if sent.keep_ms.is_some() {
+            // A cancel would give up its position in the line. `for_leader` now sends it without a wait instead.
             return self.dispatch(step, id);
         }
         let cancel = Cancel { give_back: false, ..cancellation(acquire, slot.sequence) };

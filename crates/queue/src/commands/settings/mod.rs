@@ -35,22 +35,26 @@ fn find_or_check_room<'a>(store: &'a Store, name: &str) -> Result<Option<&'a Que
 }
 
 /// Stores a declaration, and lets the queue follow it. Returns whether it is the queue's first one.
+///
+/// If the queue is over its new limits, `gradual` spreads the dropping of messages over several entries.
 fn set_declaration(engine: &mut Engine, name: &str, mut policy: Policy, flow: Flow, gradual: bool) -> bool {
     let store = &mut engine.store;
     let slot = store.open_queue(name);
-    // Limits by key or by tenant imply a part of the policy.
+    // Limits by key or by tenant imply settings of the policy, such as `fair`. This sets those.
     store.queues[slot].limits().suit(&mut policy);
     let name = Arc::clone(&store.queues[slot].name);
     if !gradual {
-        // The next message drops the rest at once.
+        // No later entry goes on dropping: the next enqueue drops all messages that are over the limits.
         store.timers.overfull.remove(&name);
     }
     let overfull = store.timers.overfull.contains(&name);
-    let paused_ms = match store.declarations.get(&name) {
-        _ if flow != Flow::Paused || !store.rules.records_pause_time => None,
-        Some(old) if old.flow == Flow::Paused => old.paused_ms,
-        _ => Some(store.time.now.elapsed_ms),
-    };
+    let mut paused_ms = None;
+    if flow == Flow::Paused && store.rules.records_pause_time {
+        paused_ms = match store.declarations.get(&name) {
+            Some(old) if old.flow == Flow::Paused => old.paused_ms,
+            _ => Some(store.time.now.elapsed_ms),
+        };
+    }
     store.declarations.insert(name, Declaration { policy: policy.clone(), flow, gradual, overfull, paused_ms });
 
     let features = store.queues[slot].enable_features();
@@ -99,7 +103,7 @@ fn set_limits(engine: &mut Engine, slot: Slot, new: QueueLimits) {
         engine.store.queue_limits.insert(name.clone(), new);
     }
     if old.in_flight_max != new.in_flight_max || old.by != new.by {
-        let in_flight = engine.store.queues[slot].features_mut().flights.keys();
+        let in_flight = engine.store.queues[slot].features_mut().in_flight_by_tenant.keys();
         let with_held_slots = engine.jobs.held_slots.subjects(&name, LimitBy::Tenant);
         let tenants: Vec<String> = in_flight.chain(with_held_slots).cloned().collect();
         for tenant in &tenants {
@@ -108,9 +112,11 @@ fn set_limits(engine: &mut Engine, slot: Slot, new: QueueLimits) {
     }
     let changes_rate = old.rate != new.rate || old.by != new.by || old.burst != new.burst;
     if old.rate.is_some() && changes_rate {
+        // Keys and tenants that wait under the old rate may not have to wait as long under the new one.
         engine.jobs.tasks.start(&engine.store, &name, TaskKind::NewRate);
     }
     if old.dead_ms_max != new.dead_ms_max {
+        // Dead messages that are older than the new limit have to be dropped.
         engine.jobs.tasks.start(&engine.store, &name, TaskKind::OldDead);
     }
 }

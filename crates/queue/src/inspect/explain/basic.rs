@@ -49,6 +49,7 @@ impl Explainer<'_> {
         let deadlines = self.queue.deliveries.values().filter_map(|delivery| delivery.deadline_ms);
         let timeouts = deadlines.map(|deadline_ms| deadline_ms.saturating_sub(self.now.log_ms));
         let delays = self.queue.delayed.iter().filter_map(|id| self.store.scheduled_in_ms(self.now, *id));
+        // At least 1, because 0 would say that none does.
         timeouts.chain(delays).min().map_or(0, |in_ms| in_ms.max(1))
     }
 
@@ -61,8 +62,8 @@ impl Explainer<'_> {
             limits.push(("bytes_max", self.queue.bytes, policy.bytes_max));
         }
         limits.push(("group", self.store.messages.len() as u64, self.store.capacity.messages_max as u64));
-        let reached = limits.into_iter().filter(|(_, is, max)| *max > 0 && is >= max);
-        reached.map(|(limit, is, max)| Cause::LimitReached { limit: limit.to_owned(), is, max }).collect()
+        let reached = limits.into_iter().filter(|(_, used, max)| *max > 0 && used >= max);
+        reached.map(|(limit, used, max)| Cause::LimitReached { limit: limit.to_owned(), is: used, max }).collect()
     }
 
     fn message_causes(self, id: Index) -> Vec<Cause> {
@@ -97,8 +98,10 @@ impl Explainer<'_> {
         // It is in no lane, so it waits for another message with its key.
         let key = self.store.key_of(id).unwrap_or_default();
         let of_key = &features.keys[key];
+        // A message in its back-off holds its key only if the key has an order to keep.
         let back_offs_hold_key = features.holders_max(key) == 1;
-        let holder = of_key.holders.iter().find(|id| back_offs_hold_key || !of_key.yielding.contains(id));
+        let holder = of_key.holders.iter().find(|id| back_offs_hold_key || !of_key.backing_off.contains(id));
+        // If no message holds the key, this one waits for the key's message that is in a lane, or else for its oldest.
         let Some(before) = holder.copied().or(of_key.candidate).or(of_key.ready.oldest()) else { return behind(0) };
         let delivery = queue.deliveries.get(before);
         Cause::HeldByKey {
@@ -117,6 +120,7 @@ impl Explainer<'_> {
         let mut causes = match waiters.consumer_since_ms {
             Some(since_ms) => [vec![Cause::Asks { since_ms }], self.queue_causes(waiters)].concat(),
             None if deliveries.is_empty() => vec![Cause::NoConsumer],
+            // It has messages and asks for no more, as a subscriber does that has used up its prefetch (its credit).
             None => vec![Cause::NoCredit { holds: deliveries.len() as u64 }],
         };
         causes.extend(deliveries.into_iter().map(|delivery| self.in_flight(delivery)));

@@ -24,9 +24,11 @@ impl Explainer<'_> {
             return Some(cause("Join", format!("it follows the {members} of its join: {states}")));
         }
         if store.is_blocked(id) {
+            // Clients know this cause as `InFlightMax`: a unique key allows one job in flight.
             if let Some(holder) = jobs.unique_keys.runs_after(store, id) {
                 return Some(cause("InFlightMax", format!("it runs when job {holder} with its unique key has ended")));
             }
+            // A job is blocked only by its join, by the holder of its key, or by such a predecessor.
             let cancelled = jobs.held_slots.of_predecessor(store, id)?.id;
             let sentence = format!("job {cancelled} with its unique key was cancelled or purged, and may still run");
             return Some(cause("InFlightMax", sentence));

@@ -50,7 +50,7 @@ impl Explainer<'_> {
         let mut waiting_keys = keys.filter(|key| key_has_ready(features, key));
         causes.extend(waiting_keys.find_map(|key| self.key_at_max_cause(key)));
 
-        let tenants = features.flights.keys().chain(self.jobs.held_slots.subjects(name, LimitBy::Tenant));
+        let tenants = features.in_flight_by_tenant.keys().chain(self.jobs.held_slots.subjects(name, LimitBy::Tenant));
         let mut waiting_tenants = tenants.filter(|tenant| features.lanes.has_tenant(tenant));
         causes.extend(waiting_tenants.find_map(|tenant| self.tenant_at_max_cause(tenant)));
         causes

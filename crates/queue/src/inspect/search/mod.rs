@@ -62,14 +62,15 @@ pub(crate) fn search(
         scan.found.examined = scan.found.total;
         return Ok(scan);
     }
-    // If bodies decide, the unread messages may turn out not to match, so they do not count as found yet.
+    // If bodies decide, the unread messages may turn out not to match, so they do not fill a page of messages yet.
     let bodies_decide = !filter.text.is_empty() || !filter.task.is_empty() || !filter.cause.is_empty();
-    let counts_unread = !bodies_decide || *wants != Wanted::Messages;
+    let may_read_beyond_page = bodies_decide && *wants == Wanted::Messages;
     let mut bytes = 0;
     let mut last_scanned = *after;
     for (scanned, cursor) in candidates::candidates(engine, queue, request).enumerate() {
         let has_read_enough = scan.unread.len() == BATCH_MAX as usize || bytes >= READ_BYTES_MAX;
-        let has_found_enough = scan.is_full(if counts_unread { scan.unread.len() } else { 0 });
+        let expected_matches = if may_read_beyond_page { 0 } else { scan.unread.len() };
+        let has_found_enough = scan.is_full(expected_matches);
         if scanned == SEARCH_LOOKS_MAX || has_read_enough || has_found_enough {
             scan.found.next = last_scanned;
             break;
@@ -120,6 +121,7 @@ impl Scan {
             if !self.matches_body(&found, &needle) {
                 continue;
             }
+            // The wire calls the cursor of a search its place.
             let cursor = found.place;
             let PeekedMessage { id, token, state, .. } = found.message;
             self.tally(Pick { id, token, state }, || found.failure.clone());
@@ -143,7 +145,9 @@ impl Scan {
         let SearchMessages { filter, wants, as_of, .. } = &self.request;
         let id = cursor.id;
         let token = queue.deliveries.get(id).map_or(0, |delivery| delivery.token);
-        let changed_token = token.max(monitor.changes.token_of(id));
+        // Tokens grow with the log, so that of a message's last delivery or other change tells when that was.
+        let last_change = token.max(monitor.changes.token_of(id));
+        let is_unchanged_since = |moment: Moment| id < moment.id && last_change <= moment.token;
         let unique = store.unique_key_of(id).unwrap_or_default();
         let task = monitor.histories.task(id);
         let retrying = queue.retrying.contains(&id);
@@ -153,7 +157,7 @@ impl Scan {
         let has_wanted_cause =
             failure.is_some_and(|failure| filter.cause.is_empty() || has_cause(failure.reason, &filter.cause));
 
-        let may_match = as_of.is_none_or(|as_of| id < as_of.id && changed_token <= as_of.token)
+        let may_match = as_of.is_none_or(is_unchanged_since)
             && meets(&filter.unique, unique)
             && meets(&filter.key, store.key_of(id).unwrap_or_default())
             && meets(&filter.tenant, store.tenant_of(id))

@@ -66,7 +66,7 @@ pub(crate) struct Schedules {
 
 /// The wall-clock time of an entry. None if the log does not know it, or elapsed time has yet to include an outage.
 fn known_wall_ms(store: &Store, at: At) -> Option<u64> {
-    if store.time.before_gap { None } else { store.time.known_wall_ms(at.into()) }
+    if store.time.outage_is_uncounted { None } else { store.time.known_wall_ms(at.into()) }
 }
 
 /// The queue that gets the messages of a schedule, or its first partition: only that one is sure to be in this group.

@@ -74,6 +74,7 @@ class Source:
         self.pending: list[Job] = []
         # Whether a job has arrived since the queue was last idle.
         self.has_had_job = False
+        # Whether the queue has a rate limit, or the worker could not read its settings to find out.
         self.may_have_rate = False
         self.reserve_s = RESERVE_S
         # By the name of the partition.
@@ -111,6 +112,11 @@ class Intake:
     # Assigning slots.
 
     @property
+    def _turn_holder(self) -> Source:
+        """The queue that has started a job last."""
+        return self._sources[-1]
+
+    @property
     def _unassigned_slots(self) -> int:
         assigned = sum(source.slots for source in self._sources)
         return self._pool.free_slots - assigned
@@ -133,7 +139,7 @@ class Intake:
             missing = shortfall(source)
             lacks_whole_slot = missing >= 1
             is_below_share = missing > 0
-            has_turn = source is self._sources[-1] and lease_time() < self._turn_ends
+            has_turn = source is self._turn_holder and lease_time() < self._turn_ends
             next_virtual_time = max(source.virtual_time, self._virtual_time) + source.slots / source.weight
             return not lacks_whole_slot, not is_below_share, not has_turn, next_virtual_time
 
@@ -173,7 +179,7 @@ class Intake:
 
     def _take_turn(self, source: Source, now: float) -> None:
         """Begins the turn of a queue that starts a job, unless it is its turn already."""
-        previous = self._sources[-1]
+        previous = self._turn_holder
         if source is previous:
             return
         turn_s = 0.0
@@ -257,10 +263,11 @@ class Intake:
             if source.may_have_rate and source.partitions.count > 1:
                 # The next job of a key is ready only once the previous one is acknowledged. An empty answer would cost the queue its turn.
                 await pool.reporter.acknowledge_now(source.partition_names())
+            # If acknowledgements are waiting, the request that sends them also takes the next jobs.
             jobs = await pool.reporter.exchange(source.taker, count, pool.consumer)
             if jobs:
                 return jobs
-            return await source.taker.get_many(count, wait_s, None, pool.consumer)
+            return await source.taker.get_many(count, wait_s, visibility=None, consumer=pool.consumer)
         finally:
             source.requested = 0
 

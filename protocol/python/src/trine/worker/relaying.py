@@ -1,4 +1,4 @@
-"""The relay of `--outbox`, beside the work of the command."""
+"""Runs the relay of `--outbox` in the background while the worker runs."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ class Relaying:
             except ImportError as error:
                 raise ValueError(f"the relay of an outbox needs psycopg 3, which the extra `trine[outbox]` installs: {error}") from error
             self._relay = Relay(dsn)
+        # The values of the relay's metrics, which it updates in place.
         self.samples = self._relay.samples if self._relay else {}
 
     async def _run(self) -> None:
@@ -38,6 +39,7 @@ class Relaying:
             caller = await self._cluster
             client = Trine(caller)
         async with client as t:
+            # It logs its errors and retries, so it ends only when it is cancelled.
             await self._relay.run(t)
 
     async def __aenter__(self) -> Self:
