@@ -17,8 +17,8 @@ use crate::limits::{BATCH_MAX, JOIN_MEMBERS_MAX, MULTI_MAX, WAIT_MS_MAX};
 use crate::placement::{Ring, partition, partition_name, partition_of};
 use crate::queue::{
     CacheWrite, CancelJob, EARLIER_MAX, EnqueueBatch, Held, Hold, JobCancelled, JobPlace, JobReadied, JobShown,
-    JobState, Join, LimitBy, ListMembers, Member, MemberLine, QueueReceipt, RunJob, ShowJob, Submit, Transact,
-    WhichJob,
+    JobState, Join, LimitBy, ListMembers, Member, MemberLine, QueueReceipt, RunJob, ShowJob, Submit, Submitted,
+    Transact, WhichJob,
 };
 
 /// The content type of a record with progress.
@@ -254,7 +254,8 @@ pub fn result_steps(ring: &Ring, delivery: QueueReceipt, result: Bytes, keep_ms:
 /// job has a unique key, a second call sends only the members that the first one has not.
 ///
 /// # Errors
-/// Those of `Submit`; `OutcomeUnknown` if the join exists and lacks members, with its id as the hint.
+/// Those of `Submit`; `OutcomeUnknown` if the join exists and lacks members, with its id as the hint; `InvalidArgument`
+/// or `NoSuchJob` if its key belongs to an earlier job that cannot take these members.
 pub async fn join(node: &dyn Call, ring: &Ring, mut job: Submit, mut members: Vec<Submit>) -> Result<Joined, Error> {
     let count = u32::try_from(members.len()).unwrap_or(JOIN_MEMBERS_MAX + 1);
     job.join = Some(Join { members: count, ..job.join.unwrap_or_default() });
@@ -271,12 +272,27 @@ pub async fn join(node: &dyn Call, ring: &Ring, mut job: Submit, mut members: Ve
     }
     match send_members(node, &members).await {
         Ok(members) => Ok(Joined { join, members }),
-        Err(error) => {
-            let id = join.submitted.id;
-            let why = format!("join {id} may lack members, and fails unless they are sent again soon: {error}");
-            Err(Error::new(ErrorCode::OutcomeUnknown, why).with_hint(id.to_string()))
-        }
+        Err(error) => Err(members_failed(&join.submitted, error)),
     }
+}
+
+/// The error for a join whose members could not all be sent.
+fn members_failed(join: &Submitted, error: Error) -> Error {
+    let id = join.id;
+    // The earlier job has fewer members, is no join, or has ended. Sending again would change none of that.
+    let is_permanent = join.duplicate && matches!(error.code, ErrorCode::InvalidArgument | ErrorCode::NoSuchJob);
+    let failed = if is_permanent {
+        let why = format!(
+            "job {id} was sent earlier with the same unique key or deduplication id, and does not take these members \
+             ({}): send the same members as then, or use another key",
+            error.message
+        );
+        Error::new(error.code, why)
+    } else {
+        let why = format!("join {id} may lack members, and fails unless they are sent again soon: {error}");
+        Error::new(ErrorCode::OutcomeUnknown, why)
+    };
+    failed.with_hint(id.to_string())
 }
 
 async fn send_members(node: &dyn Call, members: &[Submit]) -> Result<Vec<Sent>, Error> {
