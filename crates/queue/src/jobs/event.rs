@@ -76,7 +76,7 @@ pub(crate) type Effects = Vec<Effect>;
 
 /// One feature of jobs, with the tables that only it may change.
 pub(crate) trait Part {
-    /// Updates the tables for an event.
+    /// Updates the tables for an event. Every message pays for this call, so keep it short and mark it `inline(always)`.
     fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects;
 
     /// The log time at which the part next has something to do.

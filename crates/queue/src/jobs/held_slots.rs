@@ -204,7 +204,7 @@ impl HeldSlots {
 }
 
 impl Part for HeldSlots {
-    #[inline]
+    #[inline(always)]
     fn on_event(&mut self, _: &Store, _: JobRef, event: JobEvent) -> Effects {
         match event {
             // Whether a job leaves a slot behind depends on the command that removes it, which then calls `insert`. A

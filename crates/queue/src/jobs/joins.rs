@@ -293,7 +293,7 @@ impl Joins {
 }
 
 impl Part for Joins {
-    #[inline]
+    #[inline(always)]
     fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
         // The rows of members are removed before that of their join.
         if self.joins.is_empty() {

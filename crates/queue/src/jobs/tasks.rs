@@ -109,7 +109,7 @@ impl BackgroundTasks {
 }
 
 impl Part for BackgroundTasks {
-    #[inline]
+    #[inline(always)]
     fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
         match event {
             JobEvent::Died { .. } => self.plan_dead_scan(store, &store.queues[job.slot]),

@@ -99,7 +99,7 @@ impl Tombstones {
 }
 
 impl Part for Tombstones {
-    #[inline]
+    #[inline(always)]
     fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
         match event {
             JobEvent::Left { end, .. } => self.job_left(store, job, end),

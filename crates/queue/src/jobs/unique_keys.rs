@@ -151,7 +151,7 @@ impl UniqueKeys {
 }
 
 impl Part for UniqueKeys {
-    #[inline]
+    #[inline(always)]
     fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
         match event {
             JobEvent::Died { .. } => {

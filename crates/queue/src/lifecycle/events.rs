@@ -12,13 +12,28 @@ use crate::jobs::event::{Effect, Effects, JobEvent, JobRef};
 use crate::jobs::keys::HeldSlotKey;
 
 impl Engine {
-    /// Tells every part of an event. It is inlined so that the compiler drops the parts that ignore the event.
+    /// Tells every part of an event.
+    ///
+    /// This is inlined and has no loop, so that the compiler knows both the part and the event, and drops the parts that
+    /// ignore it. With a loop, a batch of plain messages costs a sixth more instructions.
     #[inline(always)]
     pub(crate) fn emit(&mut self, job: JobRef, event: JobEvent) {
-        for index in 0..Jobs::PARTS {
-            let effects = self.jobs.parts_mut()[index].on_event(&self.store, job, event);
-            self.perform(effects);
-        }
+        const { assert!(Jobs::PARTS == 9, "each part needs a line here") };
+        self.emit_to::<0>(job, event);
+        self.emit_to::<1>(job, event);
+        self.emit_to::<2>(job, event);
+        self.emit_to::<3>(job, event);
+        self.emit_to::<4>(job, event);
+        self.emit_to::<5>(job, event);
+        self.emit_to::<6>(job, event);
+        self.emit_to::<7>(job, event);
+        self.emit_to::<8>(job, event);
+    }
+
+    #[inline(always)]
+    fn emit_to<const PART: usize>(&mut self, job: JobRef, event: JobEvent) {
+        let effects = self.jobs.parts_mut()[PART].on_event(&self.store, job, event);
+        self.perform(effects);
     }
 
     #[inline(always)]

@@ -216,6 +216,7 @@ impl Order<'_> {
     }
 
     /// The tenant under which a message is listed; None if its queue is not fair to it.
+    #[inline]
     pub(super) fn fair_tenant(&self, slot: Slot, id: Index) -> Option<String> {
         let features = self.store.queues[slot].features.as_deref()?;
         features.is_fair_to(id).then(|| self.store.tenant_of(id).to_owned())

@@ -61,7 +61,11 @@ export const empty = (symbol, title, text, command) =>
 
 /** @param {string} permission @param {string} what */
 export const forbidden = (permission, what) =>
-  empty("locks", `${access().data?.identity} may not see ${what}`, ["This needs the permission ", h("code", permission), " in the access file."]);
+  empty("locks", `${access().data?.identity} may not see ${what}`, [
+    "This needs the permission ",
+    h("code", permission),
+    " in the access file.",
+  ]);
 
 /**
  * Names and values. A row without a value is left out.

@@ -245,7 +245,7 @@ fn due_moves_of(store: &Store, slot: Slot, has_dead_letters: bool) -> DueMoves {
 }
 
 impl Part for Moves {
-    #[inline]
+    #[inline(always)]
     fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
         match event {
             JobEvent::Died { in_join } => self.job_died(store, job, in_join),

@@ -306,7 +306,7 @@ impl RateLimiter {
 }
 
 impl Part for RateLimiter {
-    #[inline]
+    #[inline(always)]
     fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
         let queue = &store.queues[job.slot];
         // A plain queue has no rate, and nothing of it is parked.

@@ -398,7 +398,7 @@ fn fill_in_firing(
 }
 
 impl Part for Schedules {
-    #[inline]
+    #[inline(always)]
     fn on_event(&mut self, _: &Store, _: JobRef, event: JobEvent) -> Effects {
         match event {
             // A schedule does not follow its jobs. One that skips while a job is unfinished gives its jobs a unique key.

@@ -404,7 +404,7 @@ fn await_call(step: &mut Step, job: &JobPlace, now_ms: u64, is_notified: bool) {
 }
 
 impl Part for Steps {
-    #[inline]
+    #[inline(always)]
     fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
         if !self.has_rows() {
             return Effects::new();
