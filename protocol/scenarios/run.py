@@ -132,18 +132,18 @@ class Play:
 
 
 async def passes(scenario: Scenario, variables: dict[str, str], programs: Mapping[str, Path], nodes: Cluster, faults: Proxy) -> bool:
-    folder, began, place = Path(variables["dir"]), time.monotonic(), ""
+    folder, began, location = Path(variables["dir"]), time.monotonic(), ""
     title = f"{variables['language']}{' with ' + variables['other'] if scenario.mentions('$other') else ''}: {scenario.name}"
     folder.mkdir()
     try:
         async with drivers(programs, folder) as cast, AsyncExitStack() as stack:
             play = Play(stack, nodes, faults, cast, dict(variables))
             for number, text in scenario.lines:
-                place = f"scenarios.txt:{number}: {text}"
+                location = f"scenarios.txt:{number}: {text}"
                 await play.perform(text)
             play.finish()
     except Exception as error:  # noqa: BLE001 - The other scenarios go on.
-        print(f"FAILED {title}\n  {place}\n  {type(error).__name__}: {str(error)[:2000]}")
+        print(f"FAILED {title}\n  {location}\n  {type(error).__name__}: {str(error)[:2000]}")
         for driver in cast.started:
             print(f"  {driver.log}, after the events {driver.events[-5:]}")
             print("".join(f"    {line[:300]}\n" for line in driver.log.read_text(errors="replace").splitlines()[-12:]), end="", flush=True)
@@ -162,11 +162,11 @@ async def main(asked: argparse.Namespace, folder: Path) -> bool:
             others = asked.other or [other for other in BUILDS if other != language]
             runs += [(scenario, language, other) for other in (others if scenario.mentions("$other") else [language])]
     programs = await build({language for run in runs for language in run[1:]}, folder)
-    places = asyncio.Semaphore(asked.jobs)
+    slots = asyncio.Semaphore(asked.jobs)
 
     async def run(number: int, scenario: Scenario, language: str, other: str) -> bool:
         variables = {"q": f"q{number:03}", "dir": str(folder / f"q{number:03}"), "language": language, "other": other}
-        async with places:
+        async with slots:
             return await passes(scenario, variables, programs, nodes, faults)
 
     async with cluster(folder / "nodes", groups=3, is_proxied=True) as nodes, proxy(nodes) as faults:
