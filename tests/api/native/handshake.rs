@@ -105,9 +105,10 @@ async fn a_connection_cut_anywhere_leaves_the_node_as_it_was() {
 async fn who_is_slow_with_its_hello_is_not_waited_for() {
     let bench = Bench::start().await;
     let bytes = hello().to_frame().to_bytes().unwrap();
+    // Before the connection, because the node's time limit begins with that.
+    let started = wait::now();
     let mut silent = bench.connect().await;
     let mut dripping = bench.connect().await;
-    let started = wait::now();
     let drip = async {
         for byte in &bytes[..20] {
             dripping.send_raw(&[*byte]).await;
