@@ -164,7 +164,7 @@ fn a_join_is_refused_if_its_key_belongs_to_a_job_that_cannot_take_its_members() 
     // A retry cannot help with either, so the answer must not be `OutcomeUnknown`.
     for (key, earlier) in [("smaller", smaller_join), ("plain", plain_job)] {
         let answer = api.ask("queue/join", &join(key, 2));
-        assert_eq!((answer.status, &answer.json()["code"]), (400, &json!("InvalidArgument")), "{}", answer.text());
+        assert_eq!((answer.status, &answer.json()["code"]), (409, &json!("InvalidArgument")), "{}", answer.text());
         let names_earlier = format!("job {} was sent earlier", earlier["id"].to_string().trim_matches('"'));
         assert!(answer.text().contains(&names_earlier), "{}", answer.text());
     }
