@@ -1,6 +1,10 @@
 //! The queue's public type. It has no logic of its own: each method passes its arguments to the module that has.
 //!
 //! This file has what log entries, checkpoints and restores call. `reads` has the questions that change nothing.
+//!
+//! # Invariants
+//! - The same calls in the same order give the same answers and the same records on every replica.
+//! - A state that was restored from its records continues like the one that wrote them.
 
 mod reads;
 

@@ -2,6 +2,9 @@
 //!
 //! Bodies and headers are on disk. So [`search`] applies the criteria that memory can answer, and [`Scan::finish`] the
 //! others, once the caller has read the rest. `monitor::changes` tells which messages are unchanged since a moment.
+//!
+//! # Invariants
+//! - One step scans a bounded number of messages and reads a bounded number of bytes. Its cursor says where to go on.
 
 mod candidates;
 mod text;
