@@ -180,7 +180,7 @@ walks! {
     disks_take_their_time: SlowDisks all 224_719;
     votes_wait_for_the_disk: SlowVotes all 105_432;
     figure_eight: FigureEight all 54_975;
-    an_old_suffix_meets_a_new_leader: OldSuffix all 72_460;
+    an_old_suffix_meets_a_new_leader: OldSuffix all 521_742;
     voters_are_exchanged: Exchange all 97_151;
     voters_are_exchanged_behind_a_proposal: ExchangeBehindProposal at_least 50_000;
     two_changes_are_asked_for: TwoChanges at_least 50_000;
