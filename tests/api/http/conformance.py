@@ -29,7 +29,8 @@ import schemathesis
 def before_call(context, case, kwargs):
     longest = {"/v1/queue/receive": 30_000, "/v1/queue/result": 30_000, "/v1/lock/acquire": 86_400_000}.get(case.path, 55_000)
     if isinstance(case.body, dict):
-        wait = case.body.get("wait_ms", 10_000 if case.path in ("/v1/cache/fill", "/v1/queue/result") else 0)
+        waits_by_default = case.path in ("/v1/cache/fill", "/v1/cache/watch", "/v1/queue/result")
+        wait = case.body.get("wait_ms", 10_000 if waits_by_default else 0)
         if type(wait) in (int, float) and 100 < wait <= longest and wait == int(wait):
             case.body["wait_ms"] = 100
 """
