@@ -67,7 +67,7 @@ async fn what_a_dead_node_has_is_given_up_by_a_person_and_not_before() {
     let name = format!("node{owner}");
     let error = client.evacuate(GROUP, name.as_str()).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::InvalidArgument, "the node is alive: {error}");
-    let mut away = None;
+    let mut given_up = None;
     for round in 0..10 {
         let key = name_where(&format!("given-up-{round}"), |key| client.ring().group_of_key(key) == GROUP);
         let writer = cluster.sandbox.patient_client(&[owner]).await;
@@ -84,22 +84,24 @@ async fn what_a_dead_node_has_is_given_up_by_a_person_and_not_before() {
             Err(_) => None,
         });
         if is_away.await {
-            away = Some(key);
-            break;
+            let view = cluster.sandbox.client(home).await.explain(&key).await.unwrap().home.expect("the home's view");
+            assert_eq!((view.owner.as_str(), view.owner_present), (name.as_str(), false));
+            wait::until("the dead node to own no key", wait::PATIENCE, async || {
+                client.evacuate(GROUP, name.as_str()).await.ok().filter(|evacuated| evacuated.keys == 0)
+            })
+            .await;
+            let kept = client.get(&key).await.expect("the read waits for nobody any more").value.expect("a value");
+            // A node can own a key whose newest value is in main memory too. Then nothing was given up.
+            if kept != "20" {
+                given_up = Some((key, kept));
+                break;
+            }
         }
-        // The timed write-back was faster than the kill.
+        // The last write reached main memory before the kill.
         cluster.restart(owner);
         cluster.sandbox.ready(&[1, 2, 3]).await;
     }
-    let key = away.expect("in one of ten rounds the kill comes before the write-back");
-    let view = cluster.sandbox.client(home).await.explain(&key).await.unwrap().home.expect("the home's view");
-    assert_eq!((view.owner.as_str(), view.owner_present), (name.as_str(), false));
-    wait::until("the dead node to own no key", wait::PATIENCE, async || {
-        client.evacuate(GROUP, name.as_str()).await.ok().filter(|evacuated| evacuated.keys == 0)
-    })
-    .await;
-    let kept = client.get(&key).await.expect("the read waits for nobody any more").value.expect("a value");
-    assert_ne!(kept, "20", "the key falls back to the older value in main memory");
+    let (key, kept) = given_up.expect("in one of ten rounds the key falls back to an older value in main memory");
     // The node comes back with the newest value. That one was given up and stays so.
     cluster.restart(owner);
     cluster.sandbox.ready(&[1, 2, 3]).await;
