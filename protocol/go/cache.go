@@ -4,9 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"iter"
+	"strings"
 	"time"
 )
+
+// conflictPauseMax bounds the pause of an update that has lost a race.
+const conflictPauseMax = time.Second
 
 // A Cache reads and writes the keys of a cluster. Each key is linearizable.
 //
@@ -14,7 +19,8 @@ import (
 // its own condition. Its [Error] has the outcome [Unknown]: read the key to learn what has happened.
 type Cache struct{ client *Client }
 
-// A Version names one value of a key. The empty version stands for a key that does not exist.
+// A Version names one value of a key. The entry of a missing key has the empty version, which as
+// [WriteOpts.IfVersion] is no condition.
 type Version string
 
 // An Entry is the state of a key.
@@ -30,40 +36,74 @@ func (e Entry) Exists() bool { return e.Version != "" }
 type WriteOpts struct {
 	// TTL is the time to live; by default for ever.
 	TTL time.Duration
-	// IfVersion and IfAbsent are conditions, which fail with [ErrConditionFailed].
+	// KeepTTL lets the new value of a [Cache.Put] end when the old one would have: it keeps the time to live, the lock
+	// grant of an ephemeral key, and the evictable mark. It excludes TTL and Evictable, and needs feature level 5.
+	KeepTTL bool
+	// IfUnchanged writes only if the key still has the version of this entry, or is still missing. Like the next two
+	// conditions, it fails with [ErrConditionFailed]. Set at most one of the three.
+	IfUnchanged *Entry
+	// IfVersion writes only if the key has this version. The empty version is no condition, so for an entry that may
+	// be missing, use IfUnchanged.
 	IfVersion Version
-	IfAbsent  bool
+	// IfAbsent writes only if the key does not exist.
+	IfAbsent bool
 	// If is a lock or a job that must still be the caller's.
 	If Guard
-	// Through waits for a majority, and not only for one node's disk.
+	// Through waits for a majority. From feature level 5 that is the default, except under a write-back prefix.
 	Through bool
+	// WriteBack waits only for one node's disk, which is faster for a key that keeps changing. The key is unavailable
+	// while that node is down, and its latest writes are lost with that disk. It excludes Through.
+	WriteBack bool
 	// Evictable lets a full cache drop the value.
 	Evictable bool
 }
 
-func (opts *WriteOpts) addTo(request fields) fields {
+func (o WriteOpts) countConditions() (count int) {
+	for _, isSet := range []bool{o.IfUnchanged != nil, o.IfVersion != "", o.IfAbsent} {
+		if isSet {
+			count++
+		}
+	}
+	return count
+}
+
+// write adds the options to a request, and sends it at most once.
+func (c Cache) write(ctx context.Context, route string, request fields, opts *WriteOpts) (cacheAnswer, error) {
 	o := orZero(opts)
+	if o.countConditions() > 1 {
+		return cacheAnswer{}, invalid("a write takes only one of IfUnchanged, IfVersion and IfAbsent")
+	}
+	if o.IfUnchanged != nil {
+		o.IfVersion = o.IfUnchanged.Version
+		o.IfAbsent = !o.IfUnchanged.Exists()
+	}
 	if o.IfAbsent {
 		request["if_exists"] = false
 	}
-	return request.under(o.If).with(fields{
+	request.under(o.If).with(fields{
 		"ttl_ms":     ms(o.TTL),
+		"keep_ttl":   o.KeepTTL,
 		"if_version": o.IfVersion,
 		"through":    o.Through,
+		"write_back": o.WriteBack,
 		"evictable":  o.Evictable,
 	})
+	return c.ask(ctx, call{route: route, request: request, once: true})
 }
 
 // A cacheAnswer has the members of all answers of the cache.
 type cacheAnswer struct {
 	Entry struct {
-		Value   data
-		Version Version
+		Value       data
+		Version     Version
+		ContentType string `json:"content_type"`
 	}
 	Version      Version
-	Sum          int64
+	Sum, Deleted int64
 	Changed      bool
 	Status, Fill string
+	Keys         []string
+	State        string
 }
 
 func (a cacheAnswer) entry() Entry { return Entry{a.Entry.Value, a.Entry.Version} }
@@ -79,25 +119,87 @@ func (c Cache) Get(ctx context.Context, key string) (Entry, error) {
 	return answer.entry(), err
 }
 
-// Put writes a key.
+// Put writes a key. To compute the new value from the old one, use [Cache.Update].
 func (c Cache) Put(ctx context.Context, key string, value []byte, opts *WriteOpts) (Version, error) {
-	request := opts.addTo(fields{"key": key, "value": data(value)})
-	answer, err := c.ask(ctx, call{route: "cache/put", request: request, once: true})
+	answer, err := c.write(ctx, "cache/put", fields{"key": key, "value": data(value)}, opts)
 	return answer.Version, err
 }
 
 // Delete deletes a key.
 func (c Cache) Delete(ctx context.Context, key string, opts *WriteOpts) error {
-	request := opts.addTo(fields{"key": key})
-	_, err := c.ask(ctx, call{route: "cache/delete", request: request, once: true})
+	_, err := c.write(ctx, "cache/delete", fields{"key": key}, opts)
 	return err
+}
+
+// DeletePrefix deletes all keys that begin with a prefix, each by itself, and returns their number. The prefix is
+// literal, and * is no wildcard: pass "user:", not "user:*".
+func (c Cache) DeletePrefix(ctx context.Context, prefix string) (int64, error) {
+	answer, err := c.write(ctx, "cache/delete-prefix", fields{"prefix": prefix}, nil)
+	if err == nil && answer.Deleted == 0 && strings.HasSuffix(prefix, "*") {
+		c.client.config.Logger.Warn("trine: no key has this prefix, in which * is no wildcard", "prefix", prefix)
+	}
+	return answer.Deleted, err
 }
 
 // Add adds to the decimal number in a key, and returns the sum. A missing key counts as 0.
 func (c Cache) Add(ctx context.Context, key string, by int64, opts *WriteOpts) (int64, error) {
-	request := opts.addTo(fields{"key": key, "by": by})
-	answer, err := c.ask(ctx, call{route: "cache/add", request: request, once: true})
+	if orZero(opts).countConditions() > 0 {
+		return 0, invalid("Add takes no IfUnchanged, IfVersion or IfAbsent; use Update")
+	}
+	answer, err := c.write(ctx, "cache/add", fields{"key": key, "by": by}, opts)
 	return answer.Sum, err
+}
+
+// UpdateOpts has the options of [Cache.Update]. A nil pointer stands for the defaults.
+type UpdateOpts struct {
+	// TTL gives the key a new time to live. By default the key keeps its own, as with [WriteOpts.KeepTTL].
+	TTL time.Duration
+	// Evictable applies if the update creates the key or has a TTL. Otherwise the key keeps its mark.
+	Evictable bool
+	// If is a lock or a job that must still be the caller's.
+	If Guard
+}
+
+// Update replaces the value of a key with what a function makes of it, and returns the new value. If another write
+// comes in between, Update pauses and starts over, until it succeeds or the context ends. So the function may run
+// several times, and should have no side effects. If it returns an error, nothing is written.
+//
+// After an error with the outcome [Unknown], the update may have happened, and is not repeated. Below feature level 5,
+// an update of an existing key fails unless it has a TTL.
+func (c Cache) Update(ctx context.Context, key string, opts *UpdateOpts, change func(current Entry) ([]byte, error)) ([]byte, error) {
+	o := orZero(opts)
+	for conflicts := 0; ; conflicts++ {
+		read, err := c.ask(ctx, call{route: "cache/get", request: fields{"key": key}})
+		if err != nil {
+			return nil, err
+		}
+		current := read.entry()
+		value, err := change(current)
+		if err != nil {
+			return nil, err
+		}
+
+		keepTTL := current.Exists() && o.TTL == 0
+		put := &WriteOpts{IfUnchanged: &current, If: o.If, TTL: o.TTL, KeepTTL: keepTTL, Evictable: o.Evictable && !keepTTL}
+		request := fields{"key": key, "value": data(value)}.with(fields{"content_type": read.Entry.ContentType})
+		_, err = c.write(ctx, "cache/put", request, put)
+		if err == nil {
+			return value, nil
+		}
+		if !isRefusal(err, ErrConditionFailed) {
+			return nil, explainKeepTTL(err, keepTTL)
+		}
+		sleep(ctx, retryPause(conflicts, conflictPauseMax))
+	}
+}
+
+// explainKeepTTL adds advice if a node or a cluster is too old for keep_ttl, which the caller of Update has not named.
+func explainKeepTTL(err error, keepTTL bool) error {
+	isTooOld := strings.Contains(err.Error(), "/keep_ttl is unknown") || strings.Contains(err.Error(), "needs feature level 5")
+	if keepTTL && isTooOld {
+		return fmt.Errorf("trine: Update cannot keep the time to live; upgrade the cluster, or give a TTL: %w", err)
+	}
+	return err
 }
 
 // FillOpts has the options of [Cache.GetOrFill]. A nil pointer stands for the defaults.
@@ -174,6 +276,33 @@ func (c Cache) Watch(ctx context.Context, key string) iter.Seq2[Entry, error] {
 				return
 			}
 			entry, err = c.Changed(ctx, key, entry.Version)
+		}
+	}
+}
+
+// WatchKeys yields the keys that begin with a prefix, and again whenever one appears or goes, until an error such as the
+// end of the context. It may skip a state, but never the latest. The prefix is literal, and may have up to 1,000 keys.
+// After the first answer, the watch outlasts any outage. It needs nodes of version 0.4.0.
+func (c Cache) WatchKeys(ctx context.Context, prefix string) iter.Seq2[[]string, error] {
+	return func(yield func([]string, error) bool) {
+		answer, err := c.ask(ctx, call{route: "cache/watch-keys", request: fields{"prefix": prefix}})
+		for {
+			wantsMore := yield(answer.Keys, err)
+			if !wantsMore || err != nil {
+				return
+			}
+			answer, err = c.keysChanged(ctx, prefix, answer.State)
+		}
+	}
+}
+
+// keysChanged waits until the keys with a prefix differ from the state that the caller has seen.
+func (c Cache) keysChanged(ctx context.Context, prefix, seen string) (cacheAnswer, error) {
+	request := fields{"prefix": prefix, "seen": seen, "wait_ms": ms(longPoll)}
+	for {
+		answer, err := c.ask(ctx, call{route: "cache/watch-keys", request: request, wait: longPoll, retryForever: true})
+		if err != nil || answer.Changed {
+			return answer, err
 		}
 	}
 }

@@ -37,7 +37,8 @@ type Config struct {
 	// Timeout is how long a call that does not wait goes on trying, by default 30 s. Keep the time below the
 	// deduplication window of the queues, which keeps a repeated send from doubling a job.
 	Timeout time.Duration
-	// Logger gets the failures of jobs, and of requests that are repeated without a time limit. The default is [slog.Default].
+	// Logger gets warnings, such as the failures of jobs, and of requests that are repeated without a time limit. The
+	// default is [slog.Default].
 	Logger *slog.Logger
 	// InjectTrace writes the traceparent and tracestate of a context into the headers of a job that is sent.
 	InjectTrace func(ctx context.Context, headers map[string]string)

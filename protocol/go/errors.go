@@ -74,6 +74,12 @@ func (e *Error) Error() string {
 // Unwrap returns the code, and the errors of the network and of the context, if there are any.
 func (e *Error) Unwrap() []error { return append([]error{e.Code}, e.causes...) }
 
+// isRefusal tells whether a call has failed with this code, and has certainly had no effect.
+func isRefusal(err error, code Code) bool {
+	var failure *Error
+	return errors.As(err, &failure) && failure.Code == code && failure.Outcome == Refused
+}
+
 func invalid(format string, values ...any) error {
 	return &Error{Code: ErrInvalidArgument, Detail: fmt.Sprintf(format, values...), Outcome: Refused}
 }

@@ -17,12 +17,18 @@ const lockWait = 25 * time.Second
 // keepPositionTime is how long the node keeps a waiter's position in line for its next request.
 const keepPositionTime = 3 * time.Second
 
+// atLeastMax is a node's limit on the minimum hold time.
+const atLeastMax = 24 * time.Hour
+
 // LockOpts has the options of a lock. A nil pointer stands for the defaults.
 type LockOpts struct {
 	// Lease is how long the lock outlasts a holder that has died, by default 10 s. It has to cover a failover.
 	Lease time.Duration
 	// NoWait returns [ErrLockHeld] if the lock is not free.
 	NoWait bool
+	// AtLeast is the minimum hold time of an exclusive lock, up to a day: nobody gets the lock until so long after its
+	// grant, even if the holder releases it or dies. See [Client.TryWithLock].
+	AtLeast time.Duration
 	// Shared makes a read lock.
 	Shared bool
 	// Permits makes a semaphore for so many holders.
@@ -50,6 +56,12 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 	if o.Lease < leaseMin {
 		return nil, invalid("Lease is %v; give at least %v, or 0 for the default", o.Lease, leaseMin)
 	}
+	if o.AtLeast < 0 || o.AtLeast > atLeastMax {
+		return nil, invalid("AtLeast is %v; give a time from 0 to %v", o.AtLeast, atLeastMax)
+	}
+	if o.AtLeast > 0 && (o.Shared || o.Permits != 0) {
+		return nil, invalid("AtLeast needs an exclusive lock; leave out Shared and Permits")
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if o.NoWait {
@@ -70,7 +82,7 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 			lock.lease = c.keepLease(context.WithoutCancel(ctx), asked, o.Lease, "lock/renew", renewal)
 			err = lock.lease.check()
 			if err == nil {
-				return lock, nil
+				return lock.holdAtLeast(ctx, o.AtLeast)
 			}
 			// The lease is lost already, but the cluster may still have the grant.
 			c.unreleased.add(lock)
@@ -87,6 +99,19 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 			holder = newHolderName()
 		}
 	}
+}
+
+// holdAtLeast sets the minimum hold time of a new grant, if there is one. If that fails, it releases the lock.
+func (l *Lock) holdAtLeast(ctx context.Context, atLeast time.Duration) (*Lock, error) {
+	if atLeast == 0 {
+		return l, nil
+	}
+	request := l.grant().with(fields{"at_least_ms": ms(atLeast)})
+	if err := l.lease.client.do(ctx, call{route: "lock/hold-at-least", request: request}, nil); err != nil {
+		_ = l.Release(ctx)
+		return nil, err
+	}
+	return l, nil
 }
 
 // newHolderName makes each holder exclude the others of its process.
@@ -219,6 +244,21 @@ func (c *Client) WithLock(ctx context.Context, name string, opts *LockOpts, fn f
 		return err
 	}
 	return lock.run(ctx, fn)
+}
+
+// TryWithLock is like [Client.WithLock], but skips the function if the lock is not free, and tells whether it has run.
+// With [LockOpts.AtLeast], only one of the hosts that start the same cron job runs it.
+func (c *Client) TryWithLock(ctx context.Context, name string, opts *LockOpts, fn func(context.Context, *Lock) error) (ran bool, err error) {
+	o := orZero(opts)
+	o.NoWait = true
+	lock, err := c.Lock(ctx, name, &o)
+	if isRefusal(err, ErrLockHeld) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	return true, lock.run(ctx, fn)
 }
 
 func (l *Lock) run(ctx context.Context, fn func(context.Context, *Lock) error) (err error) {

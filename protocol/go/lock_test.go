@@ -110,6 +110,35 @@ func TestKindsOfLocks(t *testing.T) {
 	b.is(errorOf(b.Lock(short, b.name+"read", nil)), context.DeadlineExceeded)
 }
 
+func TestAMinimumHoldTimeMakesLaterCallersSkip(t *testing.T) {
+	b := setUp(t)
+	opts := &LockOpts{AtLeast: time.Hour}
+	// The function's own ErrLockHeld is no skip.
+	nested := func(ctx context.Context, _ *Lock) error { return errorOf(b.Lock(ctx, b.name, &LockOpts{NoWait: true})) }
+	ran, err := b.TryWithLock(b.ctx, b.name, opts, nested)
+	b.equal(ran, true)
+	b.is(err, ErrLockHeld)
+	b.equal(len(must(b.Holders(b.ctx, b.name))), 0)
+	b.equal(must(b.TryWithLock(b.ctx, b.name, opts, nested)), false)
+
+	for _, bad := range []*LockOpts{{AtLeast: -1}, {AtLeast: 25 * time.Hour}, {AtLeast: 1, Shared: true}, {AtLeast: 1, Permits: 2}} {
+		b.is(errorOf(b.TryWithLock(b.ctx, b.name, bad, nested)), ErrInvalidArgument)
+	}
+}
+
+func TestALockWhoseMinimumHoldTimeIsRefusedIsReleased(t *testing.T) {
+	b := setUp(t)
+	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if r.URL.Path == "/v1/lock/hold-at-least" {
+			http.Error(w, `{"code": "Forbidden", "outcome": "refused"}`, http.StatusForbidden)
+			return
+		}
+		node.ServeHTTP(w, r)
+	})
+	b.is(errorOf(client.Lock(b.ctx, b.name, &LockOpts{AtLeast: time.Hour, Lease: time.Hour})), ErrForbidden)
+	b.equal(len(must(b.Holders(b.ctx, b.name))), 0)
+}
+
 func TestAFillThatFailsPassesItsFillLeaseOn(t *testing.T) {
 	b := setUp(t)
 	opts, down := &FillOpts{Lease: 5 * time.Minute}, errors.New("down")
