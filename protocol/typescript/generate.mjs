@@ -8,8 +8,8 @@ const ROUTES = {
     "send send-batch receive ack ack-batch ack-and-receive nack extend snooze progress state result cancel run declare " +
     "steps step late-step signal",
   schedule: "put run pause resume delete",
-  lock: "acquire renew release explain",
-  cache: "get put add delete fill",
+  lock: "acquire renew hold-at-least release explain",
+  cache: "get put add delete delete-prefix fill watch-keys",
 };
 /** The integers that may need all 64 bits. */
 const WIDE = ["id", "token", "replaced", "replaced_by", "by", "sum"];

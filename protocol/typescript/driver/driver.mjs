@@ -57,7 +57,8 @@ const COMMANDS = {
   get: ({ key }) => trine.cache.entry(key),
   put({ key, value, if_version, if_absent, lock }) {
     const ifToken = lock && { lock, token: grants.get(lock).token };
-    return trine.cache.set(key, value, { ifVersion: if_version, ifExists: if_absent ? false : undefined, ifToken });
+    const ifVersion = if_absent ? null : if_version;
+    return trine.cache.set(key, value, ifVersion === undefined ? { ifToken } : { ifVersion, ifToken });
   },
   fill: ({ key, value, gate }) =>
     trine.cache.getOrFill(key, async () => {

@@ -1,30 +1,57 @@
 // The cache, with values as JSON.
 
-import { checkOptions, ms } from "./check.js";
+import { backOff, pause } from "./call.js";
+import { checkOptions, ms, warnOnce } from "./check.js";
 import { after, left, type Moment, moment } from "./clock.js";
+import { type KeyConditions, keyConditions } from "./conditions.js";
 import { GUARDS, type Guards, guards } from "./context.js";
-import { hasCode } from "./errors.js";
+import { hasCode, TrineError } from "./errors.js";
 import type { Abortable, Nodes } from "./http.js";
 import { decode, encode } from "./json.js";
 
 /** Behind a balancer, only the end of a wait shows that it has gone to a frozen node. */
-const FILL_WAIT_MS = 5_000;
+const POLL_MS = 5_000;
+/** The longest pause of an update that has lost a race. */
+const CONFLICT_PAUSE_MS_MAX = 1_000;
 /** How long a fill that has failed holds up its error to pass the fill lease on. */
 const PASS_ON_MS = 1_000;
 
-export interface Conditions extends Guards, Abortable {
-  /** Only if the key has this version. */
-  ifVersion?: string;
-  /** Only if the key exists, or only if it does not. */
-  ifExists?: boolean;
-  /** Waits for a majority, and not only for one node's disk. */
+export interface WriteMode {
+  /** Waits for a majority. From feature level 5 that is the default, except under a write-back prefix. */
   through?: boolean;
+  /**
+   * Waits only for one node's disk, which is faster for a key that keeps changing. The key is unavailable while that node is down, and its
+   * latest writes are lost with that disk. Excludes `through`.
+   */
+  writeBack?: boolean;
 }
+
+export interface Conditions extends KeyConditions, WriteMode, Guards, Abortable {}
 
 export interface Keeping {
   /** The time to live in milliseconds; by default for ever. */
   ttl?: number;
   /** A full cache may evict the value. */
+  evictable?: boolean;
+}
+
+export interface SetOptions extends Conditions, Keeping {
+  /**
+   * The new value ends when the old one would have: it keeps the time to live, the lock grant of an ephemeral key, and the evictable mark.
+   * Excludes `ttl` and `evictable`, and needs feature level 5.
+   */
+  keepTtl?: boolean;
+}
+
+export interface AddOptions extends WriteMode, Guards, Abortable {
+  /** The time to live in milliseconds, if the key is missing or has none. */
+  ttl?: number;
+}
+
+export interface UpdateOptions extends Guards, Abortable {
+  /** A new time to live in milliseconds. By default the key keeps its own, as with `keepTtl`. */
+  ttl?: number;
+  /** Applies if the update creates the key or has a `ttl`. Otherwise the key keeps its mark. */
   evictable?: boolean;
 }
 
@@ -35,10 +62,25 @@ export interface FillOptions extends Keeping {
   signal?: AbortSignal;
 }
 
-const CONDITIONS = [...GUARDS, "ifVersion", "ifExists", "through", "signal"];
+const WRITE_OPTIONS = [...GUARDS, "through", "writeBack", "signal"];
+const CONDITIONS = [...WRITE_OPTIONS, "ifVersion", "ifExists"];
+
+/** An older node refuses a field that it does not know, even if that is false. */
+function flag(isSet: boolean | undefined): boolean | undefined {
+  return isSet === false ? undefined : isSet;
+}
+
+function writeOptions(options: WriteMode & Guards) {
+  return { ...guards(options), through: options.through, write_back: flag(options.writeBack) };
+}
 
 function conditions(options: Conditions) {
-  return { ...guards(options), if_version: options.ifVersion, if_exists: options.ifExists, through: options.through };
+  return { ...writeOptions(options), ...keyConditions(options) };
+}
+
+function putRequest(key: string, value: unknown, options: SetOptions) {
+  const { ttl, keepTtl, evictable } = options;
+  return { key, value: encode(value), ttl_ms: ms(ttl), keep_ttl: flag(keepTtl), evictable, ...conditions(options) };
 }
 
 /** A write whose answer is lost throws with the outcome `unknown`: a repetition could undo a later write, or count twice. */
@@ -57,12 +99,44 @@ export class Cache {
     return entry && { value: decode<T>(entry.value), version: entry.version };
   }
 
-  /** Returns the new version. */
-  async set(key: string, value: unknown, options: Conditions & Keeping = {}): Promise<string> {
-    checkOptions(options, "cache.set", [...CONDITIONS, "ttl", "evictable"]);
-    const request = { key, value: encode(value), ttl_ms: ms(options.ttl), evictable: options.evictable, ...conditions(options) };
+  /** Returns the new version. To compute the new value from the old one, use `update`. */
+  async set(key: string, value: unknown, options: SetOptions = {}): Promise<string> {
+    checkOptions(options, "cache.set", [...CONDITIONS, "ttl", "keepTtl", "evictable"]);
+    const request = putRequest(key, value, options);
     const { version } = await this.nodes.call("cache/put", request, { once: true, signal: options.signal });
     return version;
+  }
+
+  /**
+   * Replaces the value of a key with what a function makes of it, and returns the new value. A missing key is `undefined`. If another write
+   * comes in between, the call pauses and starts over, until it succeeds or its signal aborts. So the function may run several times, and
+   * should have no side effects. If it throws, nothing is written.
+   *
+   * After an error with the outcome `unknown`, the update may have happened, and is not repeated. Below feature level 5, an update of an
+   * existing key fails unless it has a `ttl`.
+   */
+  async update<T>(key: string, change: (current: T | undefined) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
+    checkOptions(options, "cache.update", [...GUARDS, "ttl", "evictable", "signal"]);
+    if (typeof change !== "function") throw new TypeError("cache.update takes a key, a function, and then the options");
+    const { signal } = options;
+    for (let conflicts = 0; ; conflicts++) {
+      const { entry } = await this.nodes.call("cache/get", { key }, { signal });
+      const value = await change(entry && decode<T>(entry.value));
+      // A function that changes its argument and forgets to return it would replace the value with null.
+      if (value === undefined) throw new TypeError("the function of cache.update has returned undefined; return the new value");
+
+      const keepTtl = entry !== undefined && options.ttl === undefined;
+      const evictable = keepTtl ? undefined : options.evictable;
+      const put = putRequest(key, value, { ...options, ifVersion: entry?.version ?? null, keepTtl, evictable });
+      try {
+        await this.nodes.call("cache/put", { ...put, content_type: entry?.content_type }, { once: true, signal });
+        return decode(put.value);
+      } catch (error) {
+        const hasLostRace = hasCode(error, "ConditionFailed") && error.outcome === "refused";
+        if (!hasLostRace) throw keepTtl ? explainKeepTtl(error) : error;
+      }
+      await pause(backOff(conflicts, CONFLICT_PAUSE_MS_MAX), signal);
+    }
   }
 
   async delete(key: string, options: Conditions = {}): Promise<void> {
@@ -70,12 +144,22 @@ export class Cache {
     await this.nodes.call("cache/delete", { key, ...conditions(options) }, { once: true, signal: options.signal });
   }
 
+  /** Deletes all keys that begin with a prefix, each by itself, and returns their number. `*` is no wildcard: pass `user:`, not `user:*`. */
+  async deletePrefix(prefix: string, options: Abortable = {}): Promise<number> {
+    checkOptions(options, "cache.deletePrefix", ["signal"]);
+    const { deleted } = await this.nodes.call("cache/delete-prefix", { prefix }, { once: true, signal: options.signal });
+    if (!deleted && prefix.endsWith("*")) {
+      warnOnce("TRINE_LITERAL_PREFIX", `trine: no key has the prefix '${prefix}', in which * is no wildcard`);
+    }
+    return deleted;
+  }
+
   /** Adds to a counter, and returns the sum. The first addition starts `ttl`. */
-  add(key: string, by?: number, options?: Guards & Abortable & { ttl?: number }): Promise<number>;
-  add(key: string, by: bigint, options?: Guards & Abortable & { ttl?: number }): Promise<bigint>;
-  async add(key: string, by: number | bigint = 1, options: Guards & Abortable & { ttl?: number } = {}): Promise<number | bigint> {
-    checkOptions(options, "cache.add", [...GUARDS, "ttl", "signal"]);
-    const request = { key, by, ttl_ms: ms(options.ttl), ...guards(options) };
+  add(key: string, by?: number, options?: AddOptions): Promise<number>;
+  add(key: string, by: bigint, options?: AddOptions): Promise<bigint>;
+  async add(key: string, by: number | bigint = 1, options: AddOptions = {}): Promise<number | bigint> {
+    checkOptions(options, "cache.add", [...WRITE_OPTIONS, "ttl"]);
+    const request = { key, by, ttl_ms: ms(options.ttl), ...writeOptions(options) };
     const { sum } = await this.nodes.call("cache/add", request, { once: true, signal: options.signal });
     return typeof by === "bigint" ? BigInt(sum) : Number(sum);
   }
@@ -85,7 +169,7 @@ export class Cache {
     checkOptions(options, "cache.getOrFill", ["ttl", "evictable", "lease", "signal"]);
     const { lease = 30_000, signal } = options;
     for (;;) {
-      const { entry, fill } = await this.nodes.call("cache/fill", { key, lease_ms: ms(lease), wait_ms: FILL_WAIT_MS }, { signal });
+      const { entry, fill } = await this.nodes.call("cache/fill", { key, lease_ms: ms(lease), wait_ms: POLL_MS }, { signal });
       if (entry) return decode(entry.value);
       // Another caller still has the fill lease.
       if (!fill) continue;
@@ -104,6 +188,31 @@ export class Cache {
       }
     }
   }
+
+  /**
+   * Yields the keys that begin with a prefix, and again whenever one appears or goes. It may skip a state, but never the latest. The prefix
+   * is literal, and may have up to 1,000 keys. After the first answer, the watch outlasts any outage. It needs nodes of version 0.4.0.
+   */
+  async *watchKeys(prefix: string, options: Abortable = {}): AsyncGenerator<string[], void, undefined> {
+    checkOptions(options, "cache.watchKeys", ["signal"]);
+    const { signal } = options;
+    let answer = await this.nodes.call("cache/watch-keys", { prefix }, { signal });
+    for (;;) {
+      yield answer.keys ?? [];
+      const request = { prefix, seen: answer.state, wait_ms: POLL_MS };
+      do {
+        answer = await this.nodes.call("cache/watch-keys", request, { signal, deadline: Infinity });
+      } while (!answer.changed);
+    }
+  }
+}
+
+/** Adds advice if a node or a cluster is too old for `keep_ttl`, which the caller of `update` has not named. */
+function explainKeepTtl(error: unknown): unknown {
+  const isTooOld = hasCode(error, "InvalidArgument") && /\/keep_ttl is unknown|needs feature level 5/.test(error.detail);
+  if (!isTooOld) return error;
+  const advice = "cache.update cannot keep the time to live; upgrade the cluster, or give a ttl";
+  return new TrineError(error.code, error.outcome, `${advice}: ${error.detail}`);
 }
 
 /** A deletion ends a fill lease, so that the others need not wait for it to expire. The condition spares any value. */

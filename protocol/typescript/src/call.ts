@@ -62,8 +62,23 @@ function listen(signal: AbortSignal, abort: () => void): () => void {
   };
 }
 
+/** Waits for a time, or throws the reason of the signal. */
+export function pause(ms: number, signal?: AbortSignal): Promise<void> {
+  return new Promise((resolve, reject) => {
+    signal?.throwIfAborted();
+    const end = () => {
+      clearTimeout(timer);
+      unlisten?.();
+      if (signal?.aborted) reject(signal.reason);
+      else resolve();
+    };
+    const timer = setTimeout(end, ms);
+    const unlisten = signal && listen(signal, end);
+  });
+}
+
 /** An exponential back-off from 10 ms up to a limit, whose second half is random. */
-function backOff(doublings: number, maxMs: number): number {
+export function backOff(doublings: number, maxMs: number): number {
   const pauseMs = Math.min(10 * 2 ** doublings, maxMs);
   return (pauseMs * (1 + Math.random())) / 2;
 }

@@ -13,6 +13,15 @@ export function checkOptions(options: object, what: string, names: readonly stri
   }
 }
 
+const warned = new Set<string>();
+
+/** Emits a warning, unless this process has had one with that code. */
+export function warnOnce(code: string, message: string): void {
+  if (warned.has(code)) return;
+  warned.add(code);
+  process.emitWarning(message, { code });
+}
+
 /** Accepts undefined, or an integer within the bounds. */
 export function checkInteger(name: string, value: number | undefined, min: number, max = Number.MAX_SAFE_INTEGER): void {
   if (value === undefined) return;

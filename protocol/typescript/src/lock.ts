@@ -6,7 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { checkInteger, checkOptions, ms } from "./check.js";
 import { left, type Moment, moment, now } from "./clock.js";
 import { type Context, scope } from "./context.js";
-import { LostError, TrineError } from "./errors.js";
+import { hasCode, LostError, TrineError } from "./errors.js";
 import type { Nodes, Request } from "./http.js";
 import { Lease } from "./lease.js";
 
@@ -23,12 +23,17 @@ const RELEASE_MS_MIN = 1_000;
 const SWEEP_MS = 250;
 /** A client remembers so many failed releases. The grants of older ones have to expire. */
 const UNRELEASED_MAX = 1_024;
+/** A node's limit on a lease and on a minimum hold time. */
+const HOLD_MS_MAX = 86_400_000;
+const OPTIONS = ["lease", "atLeast", "signal", "shared", "permits", "note"];
 
 export interface LockOptions {
   /** How long a dead holder keeps the lock; by default 10,000 ms. */
   lease?: number;
   /** How long to wait for the lock; by default for ever. The error is `LockHeld` for 0, and otherwise `LockTimeout`. */
   wait?: number;
+  /** The minimum hold time of an exclusive lock, up to a day: nobody gets it until so long after its grant, even if the holder ends or dies. */
+  atLeast?: number;
   /** Ends the wait. */
   signal?: AbortSignal;
   /** Holds the lock together with other shared holders. */
@@ -40,6 +45,9 @@ export interface LockOptions {
 }
 
 export type Holder<T> = (token: bigint, signal: AbortSignal) => T | Promise<T>;
+
+/** Whether the function of `tryWithLock` has run, and what it has returned. */
+export type Tried<T> = { ran: true; value: T } | { ran: false };
 
 interface Grant {
   renew: Request<"lock/renew">;
@@ -56,8 +64,11 @@ interface Wait {
 }
 
 export async function withLock<T>(context: Context, lock: string, holder: Holder<T>, options: LockOptions): Promise<T> {
-  checkOptions(options, "withLock", ["lease", "wait", "signal", "shared", "permits", "note"]);
-  checkInteger("lease", options.lease, 100, 86_400_000);
+  checkOptions(options, "withLock", [...OPTIONS, "wait"]);
+  checkInteger("lease", options.lease, 100, HOLD_MS_MAX);
+  checkInteger("atLeast", options.atLeast, 0, HOLD_MS_MAX);
+  if (options.atLeast && (options.shared || options.permits))
+    throw new TypeError("atLeast needs an exclusive lock; leave out shared and permits");
   if (typeof holder !== "function") throw new TypeError("withLock takes a name, a function, and then the options");
   const waitMs = options.wait ?? Infinity;
   const until = now() + waitMs;
@@ -75,8 +86,25 @@ export async function withLock<T>(context: Context, lock: string, holder: Holder
       waiting.abort();
       releaseThread();
     }
-    const ended = await hold(context, grant, holder, options.signal);
+    const ended = await hold(context, grant, holder, options);
     if (ended) return ended.value;
+  }
+}
+
+export async function tryWithLock<T>(context: Context, lock: string, holder: Holder<T>, options: LockOptions): Promise<Tried<T>> {
+  checkOptions(options, "tryWithLock", OPTIONS);
+  if (typeof holder !== "function") throw new TypeError("tryWithLock takes a name, a function, and then the options");
+  let hasBegun = false;
+  const begin: Holder<T> = (token, signal) => {
+    hasBegun = true;
+    return holder(token, signal);
+  };
+  try {
+    return { ran: true, value: await withLock(context, lock, begin, { ...options, wait: 0 }) };
+  } catch (error) {
+    // The function may throw `LockHeld` too, for another lock.
+    if (!hasBegun && hasCode(error, "LockHeld")) return { ran: false };
+    throw error;
   }
 }
 
@@ -200,8 +228,9 @@ async function releaseGrant({ nodes, unreleased }: Context, grant: Grant, until:
 }
 
 /** Runs the holder while the grant is renewed, and releases it. Returns nothing if the grant has ended before the holder could begin. */
-async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, waiting?: AbortSignal): Promise<{ value: T } | undefined> {
-  const { lock, token } = grant.renew;
+async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, options: LockOptions): Promise<{ value: T } | undefined> {
+  const { lock, client, token } = grant.renew;
+  const { atLeast, signal: waiting } = options;
   const thread = context.thread();
   const id = thread.newId();
   const releaseThread = thread.retain();
@@ -248,6 +277,10 @@ async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, waitin
     waiting?.throwIfAborted();
     if (outer?.abandoned.reason) throw outer.abandoned.reason;
     if (lease.isStopped()) return undefined;
+    if (atLeast) {
+      await context.nodes.call("lock/hold-at-least", { lock, client, token, at_least_ms: atLeast }, { signal: waiting });
+      lease.check();
+    }
     const value = await (outer ? scope.run({ ...outer, locks: [...outer.locks, leave] }, run) : run());
     lease.check();
     const wasHeld = await release();

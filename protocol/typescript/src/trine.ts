@@ -5,9 +5,10 @@ import { join } from "node:path";
 import { BackgroundThread } from "./background.js";
 import { Cache } from "./cache.js";
 import { checkInteger, checkOptions } from "./check.js";
+import { checkRawConditions } from "./conditions.js";
 import type { Context, Tracing } from "./context.js";
 import { type Abortable, type Answer, type Connection, Nodes, type Request } from "./http.js";
-import { type Holder, type LockOptions, withLock } from "./lock.js";
+import { type Holder, type LockOptions, type Tried, tryWithLock, withLock } from "./lock.js";
 import { type Handler, Task, type TaskOptions } from "./task.js";
 import type { Routes } from "./wire.js";
 import { Worker, type WorkerOptions } from "./worker.js";
@@ -106,10 +107,16 @@ export class Trine {
     return withLock(this.#context, name, holder, options);
   }
 
+  /** Like `withLock`, but skips the function if the lock is not free. With `atLeast`, only one of the hosts that start a cron job runs it. */
+  tryWithLock<T>(name: string, holder: Holder<T>, options: Omit<LockOptions, "wait"> = {}): Promise<Tried<T>> {
+    return tryWithLock(this.#context, name, holder, options);
+  }
+
   /** Calls any route below `/v1`. A request whose outcome is unknown is not repeated. */
   request<R extends keyof Routes>(route: R, request: Request<R>, options?: Abortable): Promise<Answer<R>>;
   request<R extends string>(route: Exclude<R, keyof Routes>, request: object, options?: Abortable): Promise<unknown>;
   request(route: string, request: object, options?: Abortable): Promise<unknown> {
+    checkRawConditions(request);
     return this.#context.nodes.call(route as keyof Routes, request as never, { once: true, signal: options?.signal });
   }
 }

@@ -2,6 +2,7 @@
 
 import { after } from "node:test";
 import "./installed.mjs";
+import "./cache.mjs";
 import "./client.mjs";
 import "./failover.mjs";
 import "./steps.mjs";

@@ -123,6 +123,26 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(holding, LostError);
   });
 
+  test("skips a function during the minimum hold time of its lock", async (t) => {
+    const { trine, queue } = fixture(t);
+    const atLeast = 3_600_000;
+    assert.deepEqual(await trine.tryWithLock(queue, () => 7, { atLeast }), { ran: true, value: 7 });
+    assert.deepEqual(await trine.tryWithLock(queue, assert.fail, { atLeast }), { ran: false });
+    // The function's own `LockHeld` is no skip.
+    const nested = () => trine.withLock(queue, assert.fail, { wait: 0 });
+    await assert.rejects(trine.tryWithLock(`${queue}outer`, nested), { code: "LockHeld" });
+    await assert.rejects(trine.tryWithLock(queue, assert.fail, { wait: 1 }), /no option 'wait'/);
+    await assert.rejects(trine.withLock(queue, assert.fail, { atLeast, shared: true }), /needs an exclusive lock/);
+    await assert.rejects(trine.withLock(queue, assert.fail, { atLeast: 25 * atLeast }), RangeError);
+  });
+
+  test("releases a lock whose minimum hold time is refused", async (t) => {
+    const urls = await standIn((path) => path === "/v1/lock/hold-at-least" && { code: "Forbidden", outcome: "refused", detail: "no" });
+    const { trine, queue } = fixture(t, { urls });
+    await assert.rejects(trine.withLock(queue, assert.fail, { atLeast: 600_000, lease: 600_000 }), { code: "Forbidden" });
+    assert.equal((await trine.request("lock/explain", { lock: queue })).holders_total, 0);
+  });
+
   test("keeps its name after the end of a request or a cut, and asks again after a silence", async (t) => {
     const [HOUR_MS, names] = [3_600_000, []];
     const failing = await standIn((path, asked) => {
