@@ -42,12 +42,14 @@ class Node:
         self.pongs: list[int] = []
         self.is_silent = False
         self.statuses = 0
+        self.address = ""
         self.status = wire.NodeStatus("fake", 77, 1, "0", 1, (), ())
         self._writers: list[asyncio.StreamWriter] = []
         self._tasks: list[asyncio.Task[None] | None] = []
 
-    async def start(self) -> Node:
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+    async def start(self, *, again: bool = False) -> Node:
+        """again: Listens at the address that it had before `stop`."""
+        self._server = await asyncio.start_server(self._serve, "127.0.0.1", int(self.address.rpartition(":")[2]) if again else 0)
         host, port = self._server.sockets[0].getsockname()
         self.address = f"{host}:{port}"
         return self

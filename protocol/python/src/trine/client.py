@@ -6,7 +6,7 @@ import asyncio
 import time
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
@@ -19,6 +19,7 @@ from .guards import before_write, unguarded
 from .handover import Handover
 from .near.link import Link, Linker
 from .order import Line
+from .outage import Outage
 from .permits import Permits
 from .placement import Ring
 from .routes import Backoff, Endpoint, Routes
@@ -28,6 +29,7 @@ from .tls import Tls
 from .write_back import Substitutes
 
 if TYPE_CHECKING:
+    from .ephemeral import EphemeralKey
     from .locks import Grant
 
 A = TypeVar("A")
@@ -63,6 +65,8 @@ class Caller(ABC):
         """The memory of `trine.jobs.offers`."""
         self.unreleased: dict[tuple[str, str], list[Grant]] = {}
         """The grants that the cluster may still have, by holder and lock. See `trine.locks`."""
+        self.ephemeral_keys: dict[str, EphemeralKey] = {}
+        """Those that this client holds now. See `trine.ephemeral`."""
         self._background: set[asyncio.Task[Any]] = set()
 
     def call(
@@ -89,6 +93,10 @@ class Caller(ABC):
         until, loop = time.monotonic() + WAIT_S_MAX + 1, asyncio.get_running_loop()
         while (own := [task for task in list(self._background) if task.get_loop() is loop]) and time.monotonic() < until:
             await asyncio.wait(own, timeout=until - time.monotonic())
+
+    async def unless_down(self, work: Callable[[], Awaitable[A]]) -> A:
+        """Makes the calls of `work`, or raises `Unreachable` at once if earlier ones have found no node. See `trine.outage`."""
+        return await work()
 
     @abstractmethod
     def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]: ...
@@ -119,6 +127,7 @@ class Client(Caller):
         self.roams = settings.cache_any or self.has_several_endpoints
         """Whether cache requests fail over."""
         self.substitutes = Substitutes()
+        self._outage = Outage(self.routes)
         self._linker = Linker(self.routes, settings.deadline_s, settings.near_bytes)
         self._following: asyncio.TimerHandle | None = None
         self._starting = asyncio.Lock()
@@ -320,6 +329,9 @@ class Client(Caller):
             return self._write_back(request, self.deadline_s + wait_s)
         return Call(self, request, late).run(self.deadline_s + wait_s, anywhere)
 
+    async def unless_down(self, work: Callable[[], Awaitable[A]]) -> A:
+        return await self._outage.unless_down(work)
+
     async def _write_back(self, request: Request[Any], within_s: float) -> Any:
         async def ask(node: Endpoint) -> Any:
             return await Call(self, request, at=node).run(within_s, anywhere=False)
@@ -335,6 +347,7 @@ class Client(Caller):
     async def close(self) -> None:
         """Gives back what has arrived unasked, and ends all connections."""
         await self.settle()
+        self._outage.end()
         if self._following:
             self._following.cancel()
             self._following = None
@@ -373,6 +386,9 @@ class PerLoop(Caller):
 
     def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]:
         return self._current().call(request, wait_s, late, anywhere)
+
+    async def unless_down(self, work: Callable[[], Awaitable[A]]) -> A:
+        return await self._current().unless_down(work)
 
     async def link(self) -> Link | None:
         return await self._current().link()

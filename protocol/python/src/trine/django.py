@@ -5,6 +5,8 @@
 Reads come from the client-side cache. Every write waits for a majority and may go to any node, so that a site outlives the loss of one.
 A full cache may evict the values, except counters: after an addition or a `touch`, an integer is not evictable.
 
+Code that uses Django's cache knows nothing of jobs and locks, so their loss stops no write here. It also expects a dead cache to fail fast.
+
 Values are pickled, except for integers, which the cluster adds to. Its addition makes a missing key, without expiry, where Django requires
 an error. So an integer is stored with `BIAS` on top: a number without it is an orphan, made by an `incr` whose key had just gone, and counts
 as absent.
@@ -15,9 +17,11 @@ from __future__ import annotations
 import hashlib
 import pickle
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from types import TracebackType
+from typing import Any, TypeVar
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache  # type: ignore[import-untyped]
@@ -28,11 +32,15 @@ from .app import Trine, connect
 from .batches import KeyWrite, write_each
 from .cache import repeated
 from .cached import LOG, MISS
-from .errors import ConditionFailed, DeadlineExceeded, NotANumber, TrineError, Unreachable
+from .errors import ConditionFailed, DeadlineExceeded, NotANumber, NotDone, TrineError, Unknown, Unreachable
+from .guards import unguarded
 from .hold import ms
+from .jobs.offers import unless_too_old
 from .portal import PORTAL
 from .routes import Backoff
 from .writes import condition
+
+A = TypeVar("A")
 
 BIAS = 2**62
 # Larger integers are pickled, so that a sum neither overflows nor looks like an orphan.
@@ -78,20 +86,41 @@ def _fits(stored: bytes) -> bool:
     return len(stored) <= wire.VALUE_BYTES_MAX
 
 
+class _Tolerance:
+    """Surrounds an operation. With `IGNORE_EXCEPTIONS`, it logs and swallows the errors that pass by themselves, but no refusal."""
+
+    def __init__(self, operation: str, ignores: bool) -> None:
+        self._operation, self._ignores = operation, ignores
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool:
+        if not (self._ignores and isinstance(error, (NotDone, Unknown))):
+            return False
+        LOG.warning("an error of %s is ignored: %s", self._operation, error)
+        return True
+
+
 class TrineCache(BaseCache):  # type: ignore[misc]
-    """`LOCATION` has the endpoints. `OPTIONS` has the other arguments of `trine.connect`, and `prefix`, which begins all keys."""
+    """`LOCATION` has the endpoints. `OPTIONS` has the other arguments of `trine.connect`, and two of its own.
+
+    prefix: Begins all keys.
+    IGNORE_EXCEPTIONS: While the cluster is unavailable, a read is a miss and a write is dropped, with a warning in the log.
+    """
 
     def __init__(self, location: str | Sequence[str], params: Mapping[str, Any]) -> None:
         super().__init__(params)
         options = {"cache_any": True, **params.get("OPTIONS", {})}
         self._prefix: str = options.pop("prefix", "django:")
+        self._ignores_outages = bool(options.pop("IGNORE_EXCEPTIONS", False))
         if not isinstance(self._prefix, str) or not 1 <= len(self._prefix.encode()) <= PREFIX_BYTES_MAX:
             raise ImproperlyConfigured(f"the prefix of a TrineCache is a text of 1 to {PREFIX_BYTES_MAX} bytes, not {self._prefix!r}")
         settings = repr((location, options))
         try:
             self._t = _CLIENTS.get(settings) or _CLIENTS.setdefault(settings, connect(location, **options))
         except (TypeError, ValueError) as error:
-            raise ImproperlyConfigured(f"the OPTIONS of a TrineCache are `prefix` and the arguments of `trine.connect`: {error}") from error
+            raise ImproperlyConfigured(f"the OPTIONS of a TrineCache are `prefix`, `IGNORE_EXCEPTIONS` and the arguments of `trine.connect`: {error}") from error
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         value = _load(self._near(self._name(key, version)))
@@ -101,67 +130,85 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return self._near(self._name(key, version)) is not None
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
-        names = {self._name(key, version): key for key in keys}
-        found = PORTAL.wait(self._t.cache.get_many(names))
+        names, found = {self._name(key, version): key for key in keys}, {}
+        with self._tolerating("get_many"):
+            found = self._wait(lambda: self._t.cache.get_many(names))
         return {names[name]: value for name, stored in found.items() if (value := _load(_live(stored))) is not MISS}
 
     def set(self, key: str, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        PORTAL.wait(self._replace({self._name(key, version): _try_dump(value)}, timeout))
+        entries = {self._name(key, version): _try_dump(value)}
+        with self._tolerating("set"):
+            self._wait(lambda: self._replace(entries, timeout))
 
     def set_many(self, data: Mapping[str, Any], timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> list[str]:
         keys = {self._name(key, version): key for key in data}
         entries = {name: _try_dump(data[key]) for name, key in keys.items()}
-        return [keys[name] for name in PORTAL.wait(self._replace(entries, timeout))]
+        with self._tolerating("set_many"):
+            return [keys[name] for name in self._wait(lambda: self._replace(entries, timeout))]
+        return list(data)
 
     def add(self, key: str, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, stored = self._name(key, version), _dump(value)
         if not _fits(stored):
             return False
-        for got in self._attempts(name):
-            if _load(_live(got.value)) is not MISS:
-                break
-            if self._write_if("Absent" if got.value is None else got.version, name, stored, timeout):
-                return True
+        with self._tolerating("add"):
+            for got in self._attempts(name):
+                if _load(_live(got.value)) is not MISS:
+                    break
+                if self._write_if("Absent" if got.value is None else got.version, name, stored, timeout):
+                    return True
         return False
 
     def touch(self, key: str, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name = self._name(key, version)
-        for got in self._attempts(name):
-            if not (stored := _live(got.value)):
-                break
-            if self._write_if(got.version, name, stored, timeout, evictable=not stored.isdigit()):
-                return True
+        with self._tolerating("touch"):
+            for got in self._attempts(name):
+                if not (stored := _live(got.value)):
+                    break
+                write = self._request(name, stored, timeout)
+                if isinstance(write, wire.Delete):
+                    return self._write_if("Present", name, None)
+                if stored.isdigit():
+                    # An addition removes the mark as evictable, which a new time to live would keep.
+                    self._add(name, 0)
+                if (existed := self._wait(partial(self._set_ttl, name, write.ttl_ms))) is not None:
+                    return existed
+                if self._write_if(got.version, name, stored, timeout, evictable=not stored.isdigit()):
+                    return True
         return False
 
     def incr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
         name = self._name(key, version)
-        for got in self._attempts(name):
-            stored = _live(got.value)
-            if stored is None or (value := _load(stored)) is MISS:
-                break
-            total = value + delta
-            if stored.isdigit() and _is_counter(delta) and _is_counter(total):
-                with suppress(NotANumber):  # Somebody has just written something else.
-                    added: wire.Added = PORTAL.wait(self._t.call(wire.Add(name, delta, through=True)))
-                    if added.sum > BIAS // 2:
-                        return added.sum - BIAS
-                    self._write_if(added.version, name, None)
-            elif self._write_if(got.version, name, _dump(total), DEFAULT_TIMEOUT, evictable=False):
-                return total
-        raise ValueError(f"Key '{key}' not found")
+        with self._tolerating("incr"):
+            for got in self._attempts(name):
+                stored = _live(got.value)
+                if stored is None or (value := _load(stored)) is MISS:
+                    raise ValueError(f"Key '{key}' not found")
+                total = value + delta
+                if stored.isdigit() and _is_counter(delta) and _is_counter(total):
+                    if (total := self._add(name, delta)) is not None:
+                        return total
+                elif self._write_if(got.version, name, _dump(total), DEFAULT_TIMEOUT, evictable=False):
+                    return total
+        return None
 
     def delete(self, key: str, version: int | None = None) -> bool:
-        return self._write_if("Present", self._name(key, version), None)
+        with self._tolerating("delete"):
+            return self._write_if("Present", self._name(key, version), None)
+        return False
 
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
-        PORTAL.wait(self._send([self._request(name, None) for name in {self._name(key, version) for key in keys}]))
+        deletes = [self._request(name, None) for name in {self._name(key, version) for key in keys}]
+        with self._tolerating("delete_many"):
+            self._wait(lambda: self._send(deletes))
 
     def clear(self) -> None:
         caller, delete = self._t.caller, wire.DeletePrefix(self._prefix)
-        try:
-            PORTAL.wait(repeated(lambda: caller.call(delete), caller.deadline_s))
-        except DeadlineExceeded:  # There are many keys.
-            PORTAL.wait(repeated(lambda: caller.call(delete, wire.DEADLINE_MS_MAX / 1000), caller.deadline_s))
+        with self._tolerating("clear"):
+            try:
+                self._wait(lambda: repeated(lambda: caller.call(delete), caller.deadline_s))
+            except DeadlineExceeded:  # There are many keys.
+                self._wait(lambda: repeated(lambda: caller.call(delete, wire.DEADLINE_MS_MAX / 1000), caller.deadline_s))
 
     # Django builds these four from single reads and writes, which is slow, and for `aincr` not atomic.
 
@@ -182,6 +229,19 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         raw = name.encode()
         return name if len(raw) <= wire.KEY_BYTES_MAX else f"{self._prefix}#{hashlib.sha256(raw).hexdigest()}"
 
+    def _tolerating(self, operation: str) -> _Tolerance:
+        return _Tolerance(operation, self._ignores_outages)
+
+    def _wait(self, work: Callable[[], Awaitable[A]]) -> A:
+        """Every request of the backend is made through this."""
+
+        async def run() -> A:
+            with unguarded():
+                return await self._t.caller.unless_down(work)
+
+        result: A = PORTAL.wait(run())
+        return result
+
     async def _replace(self, entries: Mapping[str, bytes | Exception], timeout: float | None) -> list[str]:
         """Returns the names whose values are too large. After any failure the old value goes: Django's sessions log an error, and would go
         on reading it.
@@ -201,15 +261,37 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return [name for name in entries if name not in fitting]
 
     def _near(self, name: str) -> bytes | None:
-        return _live(self._t.near.reader.read_in_thread(name).value)
+        reader = self._t.near.reader
+        if got := reader.hit(name):
+            return _live(got.value)
+        with self._tolerating("get"):
+            return _live(self._wait(lambda: reader.fetch(name)).value)
+        return None
 
     def _attempts(self, name: str) -> Iterator[wire.Got]:
-        """Reads the key for each attempt of a conditional write, until the deadline."""
-        until, backoff = time.monotonic() + self._t.caller.deadline_s, Backoff()
-        while time.monotonic() < until:
-            yield PORTAL.wait(self._t.cache.read(name))
+        """Reads the key for each attempt of a conditional write. There is no last one: an attempt fails only if another write succeeds."""
+        backoff = Backoff()
+        while True:
+            yield self._wait(lambda: self._t.cache.read(name))
             time.sleep(backoff.next())
-        raise ConditionFailed(f"others have written '{name}' before each attempt")
+
+    def _add(self, name: str, delta: int) -> int | None:
+        """The sum, or None if the counter has just gone or been replaced by something else."""
+        with suppress(NotANumber):
+            added = self._wait(lambda: self._t.call(wire.Add(name, delta, through=True)))
+            if added.sum > BIAS // 2:
+                return added.sum - BIAS
+            self._write_if(added.version, name, None)
+        return None
+
+    async def _set_ttl(self, name: str, ttl_ms: int) -> bool | None:
+        """Whether the key exists. None if the cluster is too old for this."""
+        caller, request = self._t.caller, wire.SetTtl(name, ttl_ms)
+        try:
+            written = await unless_too_old(caller, "times to live", lambda: repeated(lambda: caller.call(request), caller.deadline_s))
+        except ConditionFailed:
+            return False
+        return None if written is None else True
 
     def _request(self, name: str, stored: bytes | None, timeout: float | None = None, only_if: wire.Version | wire.OnlyIf = "Anything") -> KeyWrite:
         """Deletes the key if there is no value or no time."""
@@ -227,7 +309,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
     def _write_if(self, only_if: wire.Version | wire.OnlyIf, name: str, stored: bytes | None, timeout: float | None = None, evictable: bool = True) -> bool:
         """Returns whether the condition held."""
         try:
-            PORTAL.wait(self._send([self._request(name, stored, timeout, only_if)], evictable))
+            self._wait(lambda: self._send([self._request(name, stored, timeout, only_if)], evictable))
         except ConditionFailed:
             return False
         return True

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import pickle
+import subprocess
+import sys
 import threading
+import time
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date
@@ -17,8 +20,12 @@ from django.utils.functional import SimpleLazyObject  # type: ignore[import-unty
 
 from trine import errors, wire
 from trine.django import COUNTER_MAX, TrineCache
+from trine.guards import Guard
+from trine.portal import PORTAL
 
 from ..cluster import ADDRESSES, OnNodes, needs_nodes, until
+from ..node import Asked, Node
+from ..test_routes import WithNodes
 
 
 @needs_nodes
@@ -117,8 +124,76 @@ class Django(OnNodes):
             for key in ("page", "n"):
                 self.cache.touch(key)
             self.cache.incr("share")
-        batches = [made.args[0] for made in call.call_args_list if isinstance(made.args[0], wire.WriteKeys)]
-        self.assertEqual([(len(batch.writes), batch.evictable) for batch in batches], [(3, True), (1, True), (1, True), (1, False), (1, False)])
+        requests = [made.args[0] for made in call.call_args_list]
+        batches = [request for request in requests if isinstance(request, wire.WriteKeys)]
+        self.assertEqual([(len(batch.writes), batch.evictable) for batch in batches], [(3, True), (1, True), (1, False)])
+        # An addition removes the mark.
+        self.assertEqual([request[:2] for request in requests if isinstance(request, wire.Add)], [(f"{self.tag}:1:n", 0)])
+        self.assertEqual(self.other.get("n"), 1)
+
+    def test_a_lost_job_or_lock_stops_no_operation(self) -> None:
+        def lost() -> None:
+            raise errors.Lost("the job is another's")
+
+        self.addCleanup(Guard(lost).end)
+        self.cache.set("n", 1)
+        self.assertEqual(self.cache.set_many({"a": 0.5, "b": 2, "c": 3}), [])
+        self.assertEqual([self.cache.add("d", 4), self.cache.get_or_set("e", 5), self.cache.touch("n")], [True, 5, True])
+        self.assertEqual([self.cache.incr("n"), self.cache.decr("a"), self.cache.delete("b")], [2, -0.5, True])
+        self.cache.delete_many("cd")
+        self.assertEqual(self.other.get_many("abcden"), {"a": -0.5, "e": 5, "n": 2})
+        self.cache.clear()
+        self.assertEqual(self.other.get_many("aen"), {})
+
+    async def test_touch_succeeds_although_the_key_changes_after_each_read(self) -> None:
+        call, name = self.cache._t.caller.call, f"{self.tag}:1:a"
+
+        async def overtaken(request: Any, *args: Any, **kwargs: Any) -> Any:
+            answer = await call(request, *args, **kwargs)
+            if isinstance(request, wire.Get):
+                await call(wire.SetTtl(name, 60_000))
+            return answer
+
+        for value in ("text", 7):
+            self.cache.set("a", value)
+            with patch.object(self.cache._t.caller, "call", overtaken):
+                self.assertTrue(self.cache.touch("a", 3600))
+            self.assertAlmostEqual(await self.t.cache.ttl(name) or 0, 3600, delta=300)
+            self.assertEqual(self.other.get("a"), value)
+        self.assertEqual([self.cache.touch("a", 0), self.cache.touch("a"), self.other.get("a")], [True, False, None])
+
+    async def test_touch_works_on_a_cluster_that_cannot_set_a_time_to_live(self) -> None:
+        cache = self.backend(name="on-an-old-cluster")
+        call = cache._t.caller.call
+
+        async def old(request: Any, *args: Any, **kwargs: Any) -> Any:
+            if isinstance(request, wire.SetTtl):
+                raise errors.UnknownCommand("no such command")
+            return await call(request, *args, **kwargs)
+
+        cache.set("a", "text", 60)
+        with patch.object(cache._t.caller, "call", old):
+            self.assertEqual([cache.touch("a", 3600), cache.touch("absent")], [True, False])
+        self.assertAlmostEqual(await self.t.cache.ttl(f"{self.tag}:1:a") or 0, 3600, delta=300)
+
+    def test_conflicts_that_outlast_the_deadline_are_no_error(self) -> None:
+        call, conflicts = self.cache._t.caller.call, list[Exception]()
+
+        async def contended(request: Any, *args: Any, **kwargs: Any) -> Any:
+            if conflicts and isinstance(request, wire.WriteKeys):
+                raise conflicts.pop()
+            return await call(request, *args, **kwargs)
+
+        cache = self.cache
+        with patch.object(cache._t.caller, "call", contended), patch.object(cache._t.caller, "deadline_s", 0.01):
+            for write, result in (
+                (lambda: cache.add("a", 0.5), True),
+                (lambda: cache.incr("a"), 1.5),
+                (lambda: cache.decr("a"), 0.5),
+                (lambda: cache.get_or_set("b", 2), 2),
+            ):
+                conflicts += [errors.ConditionFailed("somebody was faster")] * 4
+                self.assertEqual(write(), result)
 
     async def test_a_value_that_cannot_be_loaded_is_a_miss(self) -> None:
         for stored in (pickle.dumps(date.min).replace(b"datetime", b"gone_for"), pickle.dumps("cut")[:-3], b"foreign"):
@@ -163,3 +238,95 @@ class Django(OnNodes):
         for option in ("prefix", "MAX_ENTRIES"):
             with self.assertRaisesRegex(ImproperlyConfigured, option):
                 self.backend(**{option: ""})
+
+
+class Outages(WithNodes):
+    """The backend waits in another thread, because the nodes run in the event loop of the test."""
+
+    def backend(self, *nodes: Node, **options: Any) -> TrineCache:
+        options = {"name": self.id()[-60:], "deadline": 0.5, "near_bytes": 0, **options}
+        cache = TrineCache([node.address for node in nodes], {"OPTIONS": options})
+        self.addAsyncCleanup(asyncio.to_thread, lambda: PORTAL.wait(cache._t.close()))
+        return cache
+
+    async def serving(self, name: str = "node1") -> Node:
+        return await self.node(name, 1, lambda _: wire.Got(pickle.dumps("v"), wire.Version(1, 0), "S", "LocalCache"))
+
+    async def test_calls_fail_at_once_until_a_node_is_back(self) -> None:
+        node = await self.serving()
+        cache = self.backend(node)
+        self.assertEqual(await cache.aget("a"), "v")
+        await node.stop()
+        with self.assertRaises(errors.TrineError):
+            await cache.aget("a")
+        with patch.object(cache._t.caller, "call", side_effect=AssertionError("a request was made")):
+            for operation in (cache.aget, cache.ahas_key, cache.aget_many, cache.atouch, cache.aincr, cache.adelete, cache.adelete_many):
+                with self.assertRaisesRegex(errors.Unreachable, "the cluster is down"):
+                    await operation("a")
+            for write in (lambda: cache.aset("a", 1), lambda: cache.aadd("a", 1), lambda: cache.aset_many({"a": 1}), cache.aclear):
+                with self.assertRaisesRegex(errors.Unreachable, "the cluster is down"):
+                    await write()
+        await node.start(again=True)
+        ignoring, end = self.backend(node, IGNORE_EXCEPTIONS=True), time.monotonic() + 30
+        with patch("trine.django.LOG"):
+            while await ignoring.aget("a") != "v":
+                self.assertLess(time.monotonic(), end)
+        self.assertEqual(await cache.aget("a"), "v")
+
+    async def test_an_election_after_the_death_of_one_node_is_no_outage(self) -> None:
+        has_leader = False
+
+        def answer(_: Asked) -> wire.Got:
+            if not has_leader:
+                raise errors.NoLeader("an election")
+            return wire.Got(pickle.dumps("v"), wire.Version(1, 0), "S", "LocalCache")
+
+        dead, *others = [await self.node(f"node{number}", number, answer) for number in (1, 2, 3)]
+        await dead.stop()
+        cache = self.backend(dead, *others)
+        with self.assertRaises(errors.NotDone):
+            await cache.aget("a")
+        # The last attempt of a call may be the one at the dead node.
+        with patch.object(cache._t.caller, "call", side_effect=errors.Unreachable("node1")), self.assertRaises(errors.Unreachable):
+            await cache.aget("a")
+        has_leader = True
+        self.assertEqual(await cache.aget("a"), "v")
+
+    async def test_a_child_does_not_wait_for_the_probe_of_its_parent(self) -> None:
+        program = """if True:
+            import contextlib, os, sys, trine.django
+            cache = trine.django.TrineCache(sys.argv[1], {"OPTIONS": {"deadline": 1, "near_bytes": 0}})
+            with contextlib.suppress(trine.NotDone):
+                cache.get("a")
+            if os.fork():
+                os._exit(0)
+            print("forked", flush=True)
+            input()
+            print(cache.get("a"))
+        """
+        node = await self.serving()
+        await node.stop()
+        command = [sys.executable, "-B", "-W", "ignore", "-c", program, node.address]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:  # noqa: ASYNC220
+            assert parent.stdout
+            self.assertEqual(await asyncio.to_thread(parent.stdout.readline), b"forked\n")
+            await node.start(again=True)
+            self.assertEqual((await asyncio.to_thread(parent.communicate, b"\n"))[0], b"v\n")
+
+    async def test_ignored_exceptions_make_a_read_a_miss_and_drop_a_write(self) -> None:
+        node = await self.serving()
+        await node.stop()
+        cache = self.backend(node, IGNORE_EXCEPTIONS=True)
+        with self.assertLogs("trine.cache", "WARNING") as logs:
+            self.assertEqual([await cache.aget("secret", 7), await cache.aget_many("a"), await cache.ahas_key("a")], [7, {}, False])
+            self.assertEqual([await cache.aadd("a", 1), await cache.atouch("a"), await cache.adelete("a")], [False] * 3)
+            self.assertEqual([await cache.aget_or_set("a", 8), await cache.aset_many({"a": 1}), await cache.aincr("a")], [8, ["a"], None])
+            await cache.aset("a", 1)
+            await cache.adelete_many("a")
+            await cache.aclear()
+        self.assertNotIn("secret", "".join(logs.output))
+
+    async def test_a_refusal_is_not_ignored(self) -> None:
+        node = await self.node("node1", 1, refuse=errors.Unauthenticated("a wrong token"))
+        with self.assertRaises(errors.Unauthenticated):
+            await self.backend(node, IGNORE_EXCEPTIONS=True).aget("a")
