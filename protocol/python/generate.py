@@ -389,7 +389,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from . import app, cache, cached, commit, jobs, locks, near, schedules, tasks, wire
-from .cache import Fill
+from .cache import Change, Fill
 from .commit import Pending
 from .connection import Request
 from .hold import Duration
@@ -411,7 +411,7 @@ TWINS = {
     "cache": ["Cache"],
     "near": ["Near"],
     "cached": ["Cached"],
-    "locks": ["Held", "Lock", "Election"],
+    "locks": ["Held", "Lock", "TryLock", "Election"],
     "jobs": ["Job", "Queue"],
     "tasks": ["Task", "Sender"],
     "commit": ["CommitSender"],
@@ -435,6 +435,8 @@ DIRECT = {
     "Trine.on_dead": "self._it.on_dead(hook)",
     "Trine.middleware": "self._it.middleware(around)",
 }
+# The types of functions that the event loop calls, and that may block in `trine.sync`.
+CALLBACKS = {"Fill", "Change"}
 SPECIAL = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__", "__call__": "__call__"}
 
 
@@ -505,7 +507,7 @@ def passed(method: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
     asked, parts = method.args, []
     for argument in [*asked.posonlyargs, *asked.args, *asked.kwonlyargs]:
         kind = ast.unparse(argument.annotation) if argument.annotation else ""
-        value = f"bare({argument.arg})" if "Held" in kind or "Job" in kind else f"in_thread({argument.arg})" if kind == "Fill" else argument.arg
+        value = f"bare({argument.arg})" if "Held" in kind or "Job" in kind else f"in_thread({argument.arg})" if kind in CALLBACKS else argument.arg
         if argument.arg != "self":
             parts.append(f"{argument.arg}={value}" if argument in asked.kwonlyargs else value)
     if asked.vararg:

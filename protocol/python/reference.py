@@ -24,7 +24,7 @@ NAMES = {
     "jobs/job": ["Job"],
     "schedules": ["Schedules"],
     "writes": ["Set", "Add", "Delete"],
-    "locks": ["Lock", "Held", "Election", "Leader"],
+    "locks": ["Lock", "TryLock", "Held", "Election", "Leader"],
     "cache": ["Cache"],
     "near/__init__": ["Near", "NearStats"],
     "cached": ["Cached"],

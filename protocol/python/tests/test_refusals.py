@@ -112,6 +112,7 @@ def samples(tag: str) -> list[Any]:
         wire.MultiGet([k]),
         wire.MultiPut([wire.Put(k, b"v", if_token=if_token)]),
         wire.WriteKeys([{"Put": put}, {"Delete": wire.Delete(f"{tag}other")}], False, True),
+        wire.WriteKey({"Put": wire.Put(k, b"v")}, True, True),
         wire.ListKeys(0, k, k),
         wire.DeletePrefix(k),
     ]

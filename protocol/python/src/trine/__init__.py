@@ -46,7 +46,7 @@ from .jobs import (
     Suspended,
     UnknownJob,
 )
-from .locks import Election, Held, Leader, Lock
+from .locks import Election, Held, Leader, Lock, TryLock
 from .near import Near, NearStats
 from .schedules import Schedules
 from .tasks import Task
@@ -97,6 +97,7 @@ __all__ = [
     "Task",
     "Trine",
     "TrineError",
+    "TryLock",
     "Unknown",
     "UnknownJob",
     "Unsent",

@@ -21,7 +21,7 @@ from .connection import Request
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, Options, Queue, checked
 from .jobs.limits import DEFAULTS
-from .locks import Election, Lock
+from .locks import Election, Lock, TryLock
 from .near import Near
 from .requests import wait_ms_of
 from .saved import secret
@@ -144,6 +144,7 @@ class Trine:
         delay: If the holder does not release the lock, it stays unavailable for this time.
         note: Data for observers.
         at_least: Nobody gets an exclusive lock until this long after its grant, even if the holder releases it or dies.
+            Those who wait get it then: to run something only once, use `try_lock`.
         """
         mode: wire.Mode = {"Permits": permits} if permits else "Shared" if shared else "Exclusive"
         wait_ms = wire.WAIT_MS_FOREVER if wait is None else ms(wait)
@@ -153,6 +154,27 @@ class Trine:
         if mode != "Exclusive":
             raise ValueError("only an exclusive lock takes `at_least`")
         return Lock(self.caller, acquire, lambda held: self.caller.call(wire.HoldAtLeast(name, held.holder, held.token, least_ms, acquire.also)))
+
+    def try_lock(
+        self,
+        name: str,
+        *,
+        at_least: Duration = 0,
+        lease: Duration = 10.0,
+        shared: bool = False,
+        permits: tuple[int, int] | None = None,
+        also: Sequence[str] = (),
+        holder: str = "",
+        delay: Duration = 0,
+        note: bytes | str = b"",
+    ) -> TryLock:
+        """A lock that does not wait: `async with t.try_lock(name) as held` gives None if it is not free. The arguments are those of `lock`.
+
+        at_least: Others find the lock taken for this long after its grant. So of several hosts that start a job at about the same time, one runs it.
+        """
+        return TryLock(
+            self.lock(name, wait=0, lease=lease, shared=shared, permits=permits, also=also, holder=holder, delay=delay, note=note, at_least=at_least)
+        )
 
     def election(self, name: str) -> Election:
         """An election, which is a lock whose holder publishes a note."""

@@ -4,19 +4,34 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from . import wire
-from .batches import write_all, write_each
+from .batches import KeyWrite, write_all, write_each
 from .bodies import to_bytes
 from .client import Caller
 from .connection import Request
-from .errors import ConditionFailed, DeadlineExceeded, OutcomeUnknown, Overloaded, Refused, StaleFill, TooLarge, TrineError
+from .ephemeral import CHECK_S, EphemeralKey, on_purpose, own_grant, under_own_grant
+from .errors import (
+    ConditionFailed,
+    DeadlineExceeded,
+    InvalidArgument,
+    NotDone,
+    OutcomeUnknown,
+    Overloaded,
+    Refused,
+    StaleFill,
+    TooLarge,
+    TrineError,
+    Unknown,
+)
 from .hold import Duration, ms
+from .jobs.offers import unless_too_old
 from .locks import Held, Lock, if_token_of
 from .placement import placement_key
 from .routes import Backoff
@@ -29,9 +44,13 @@ A = TypeVar("A")
 
 # How long the first request for a change waits, and each later one. The node keeps a request whose caller is cancelled.
 FIRST_WATCH_S, WATCH_S = 1.0, 10.0
+# The pause between two listings of `watch_keys`, and the most keys that it lists.
+LISTING_S, WATCHED_KEYS_MAX = 0.5, 1000
+LOG = logging.getLogger("trine.cache")
 
-# May return an awaitable, too.
+# These may return an awaitable, too.
 Fill: TypeAlias = Callable[[], object]
+Change: TypeAlias = Callable[[Any], object]
 
 
 class Cache:
@@ -74,40 +93,117 @@ class Cache:
         if_delivery: Job | None = None,
         evictable: bool = False,
         ends_with: Held | None = None,
+        keep_ttl: bool = False,
+        write_back: bool = False,
     ) -> wire.Version:
         """Writes a key. When this returns, nobody reads the old value any more.
 
-        ttl: Time to live; 0 for no expiry.
+        ttl: Time to live; 0 for no expiry. Without one, a key that this client holds with `ephemeral` stays ephemeral.
         only_if: "Absent", "Present", or the version that the key has to have. Otherwise the error is `ConditionFailed`.
-        through: Waits until a majority has the value, and not only the disk of one node.
+        through: Demands that a majority has the value. That is the default, except for the nodes' write-back prefixes and below feature level 5.
         if_token: A lock that has to be held when the value is written.
         if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
         evictable: Lets a full cache evict the value. Implies `through`. Not with `if_delivery`.
         ends_with: A lock with the key's `{tag}`. The cluster deletes the value when that lock is released or lost.
+        keep_ttl: The value ends when the old one would have, and is evictable if that was. Needs feature level 5.
+        write_back: Waits only for the disk of one node, which is faster for a key that keeps changing. The latest writes are lost with
+            that disk, and the key is unavailable while that node is down. No effect on a value that expires, is evictable or is fenced.
         """
-        if grant := if_token_of(ends_with):
-            if ttl or if_token or if_delivery or evictable:
-                raise ValueError("a write with `ends_with` takes no `ttl`, `if_token`, `if_delivery` or `evictable`")
-            return (await self._caller.call(wire.PutEphemeral(key, to_bytes(value), grant, condition(only_if), content_type))).version
+        if through and write_back:
+            raise ValueError("a write cannot have both `through` and `write_back`: leave one of them out")
+        if keep_ttl and (ms(ttl) or evictable or ends_with):
+            raise ValueError("a write with `keep_ttl` takes no `ttl`, `evictable` or `ends_with`")
+        if ends_with and (ttl or if_token or if_delivery or evictable):
+            raise ValueError("a write with `ends_with` takes no `ttl`, `if_token`, `if_delivery` or `evictable`")
+        if evictable and if_delivery:
+            raise ValueError("a write with `if_delivery` cannot be `evictable`: leave one of them out")
         put = wire.Put(key, to_bytes(value), condition(only_if), ms(ttl), through, content_type, 0, if_token_of(if_token))
-        if evictable:
-            if if_delivery:
-                raise ValueError("a write with `if_delivery` cannot be `evictable`: leave one of them out")
-            return (await write_each(self._caller, [put._replace(through=True)], evictable=True))[0]
-        version: wire.Version = (await self._write(put, if_delivery)).version
-        return version
+        if grant := if_token_of(ends_with) or own_grant(self._caller, put):
+            return await self._put_ephemeral(put, grant, if_delivery)
+        with on_purpose(self._caller, [put]):
+            if evictable:
+                return (await write_each(self._caller, [put._replace(through=True)], evictable=True))[0]
+            if keep_ttl:
+                return (await self._caller.call(_write_key(put, if_delivery, write_back=write_back, keep_ttl=True))).version
+            version: wire.Version = (await self._write(put, if_delivery, write_back)).version
+            return version
+
+    async def _put_ephemeral(self, put: wire.Put, grant: wire.IfToken, if_delivery: Job | None = None) -> wire.Version:
+        if put.if_token in (None, grant) and not if_delivery:
+            request = wire.PutEphemeral(put.key, put.value, grant, put.only_if, put.content_type)
+            with on_purpose(self._caller, [request]):
+                return (await self._caller.call(request)).version
+        # `PutEphemeral` takes no further fence. Below feature level 5 this detaches the key, which its holder then hears of.
+        put = put._replace(if_token=put.if_token or grant)
+        with on_purpose(self._caller, [put]):
+            version: wire.Version = (await self._try_keeping_ttl(put, if_delivery) or await self._write(put, if_delivery)).version
+            return version
+
+    async def _try_keeping_ttl(self, put: wire.Put, if_delivery: Job | None) -> wire.KeyWritten | None:
+        """None if the cluster is too old for that."""
+        return await unless_too_old(self._caller, "keep_ttl", lambda: self._caller.call(_write_key(put, if_delivery, keep_ttl=True)))
+
+    async def update(
+        self,
+        key: str,
+        function: Change,
+        *,
+        default: object = None,
+        ttl: Duration | None = None,
+        if_token: Held | None = None,
+        if_delivery: Job | None = None,
+    ) -> bytes:
+        """Replaces the value by what `function` makes of it, and returns the new one. If somebody writes the key meanwhile, it begins again,
+        so no update is lost. After an `Unknown` error, the update may have happened; it is not repeated.
+
+        function: Gets the bytes of the value, and returns a value as for `set`. It may run several times. If it raises, nothing is written.
+        default: What `function` gets if the key does not exist.
+        ttl: A new time to live; 0 for no expiry. None keeps the one that the key has.
+        """
+        backoff, ttl_ms = Backoff(), 0 if ttl is None else ms(ttl)
+        while True:
+            got = await self.read(key)
+            made = function(default if got.value is None else got.value)
+            value = to_bytes(await made if inspect.isawaitable(made) else made)
+            only_if = "Absent" if got.value is None else condition(got.version)
+            put = wire.Put(key, value, only_if, ttl_ms, content_type=got.content_type, if_token=if_token_of(if_token))
+            with suppress(ConditionFailed):
+                await self._replace(put, if_delivery, keep_ttl=ttl is None and got.value is not None)
+                return value
+            await asyncio.sleep(backoff.next())
+
+    async def _replace(self, put: wire.Put, if_delivery: Job | None, *, keep_ttl: bool) -> None:
+        """The conditional write of an update."""
+        if grant := own_grant(self._caller, put):
+            await self._put_ephemeral(put, grant, if_delivery)
+            return
+        with on_purpose(self._caller, [put]):
+            if keep_ttl:
+                if await self._try_keeping_ttl(put, if_delivery):
+                    return
+                # A new time to live makes a new version, so the put succeeds only if this is still the one of the key.
+                left = await self._caller.call(wire.GetTtl(put.key))
+                if left.ephemeral:
+                    raise InvalidArgument(f"'{put.key}' is ephemeral, and keeping it so needs feature level 5: upgrade the cluster, or give a `ttl`")
+                put = put._replace(ttl_ms=left.ttl_ms)
+            await self._write(put, if_delivery)
 
     def ephemeral(self, key: str, value: object, *, lease: Duration = 10.0, wait: Duration | None = None) -> Lock:
         """A key that exists while the body of `async with` runs, and a moment longer. The body holds the lock `{key}`, or `key` if that has a tag.
+
+        This client's writes of the key keep it ephemeral, until one gives it a `ttl` or persists it. If somebody else deletes or overwrites
+        it, the body goes on: the logger `trine.cache` warns, and `held.is_key_lost` and `held.wait_key_lost` report it.
 
         lease: The key ends this long after its process has died.
         wait: Time to wait while another process has the key; None for no limit, 0 to raise `LockHeld` at once.
         """
         lock, data = key if placement_key("key", key) != key else f"{{{key}}}", to_bytes(value)
 
-        def write(held: Held) -> Awaitable[object]:
-            put = wire.PutEphemeral(key, data, wire.IfToken(lock, held.token))
-            return repeated(lambda: self._caller.call(put, anywhere=True), self._caller.deadline_s)
+        async def write(held: Held) -> None:
+            put, hold = wire.PutEphemeral(key, data, wire.IfToken(lock, held.token)), held.grant.hold
+            await repeated(lambda: self._caller.call(put, anywhere=True), self._caller.deadline_s)
+            own = held.grant.key = EphemeralKey(self._caller, key, put.ends_with, hold)
+            hold.watch, hold.after_loss = lambda: own.watch(lambda seen: self.changed(key, seen, wait=CHECK_S)), own.end
 
         return Lock(self._caller, wire.Acquire(lock, "", ms(lease), wait_ms=wire.WAIT_MS_FOREVER if wait is None else ms(wait)), write)
 
@@ -133,7 +229,8 @@ class Cache:
 
     async def _set_ttl(self, request: wire.SetTtl) -> bool:
         try:
-            await self._caller.call(request)
+            with on_purpose(self._caller, [request]):
+                await self._caller.call(request)
         except ConditionFailed:
             if request.if_version is not None:
                 raise
@@ -167,6 +264,30 @@ class Cache:
         while got := await self.changed(key, seen):
             yield (seen := got)
 
+    async def watch_keys(self, prefix: str) -> AsyncIterator[list[str]]:
+        """The sorted keys that begin so, now and whenever that list changes. It lists them twice a second, so it may miss a key that exists
+        only briefly. An outage does not end it. With more than 1,000 keys the error is `TooLarge`.
+        """
+        seen: list[str] | None = None
+        while True:
+            try:
+                keys = await self._list_watched(prefix)
+            except (NotDone, Unknown):
+                pass
+            else:
+                if keys != seen:
+                    seen = keys
+                    yield list(keys)
+            await asyncio.sleep(LISTING_S)
+
+    async def _list_watched(self, prefix: str) -> list[str]:
+        keys: list[str] = []
+        async for key in self.keys(prefix):
+            keys.append(key)
+            if len(keys) > WATCHED_KEYS_MAX:
+                raise TooLarge(f"more than {WATCHED_KEYS_MAX:,} keys begin with '{prefix}': watch a longer prefix, or list them with `keys`")
+        return sorted(keys)
+
     async def set_many(self, values: Mapping[str, object], *, ttl: Duration = 0, atomic: bool = False, evictable: bool = False) -> None:
         """Writes several keys, each for itself. Raises the first error; the others may be written all the same.
 
@@ -174,30 +295,65 @@ class Cache:
         evictable: Lets a full cache evict the values.
         """
         puts = [wire.Put(key, to_bytes(value), ttl_ms=ms(ttl)) for key, value in values.items()]
-        await (write_all if atomic else write_each)(self._caller, puts, evictable=evictable)
+        if atomic:
+            await self._write_many([under_own_grant(self._caller, put) for put in puts], atomic, evictable)
+            return
+        # Unlike a batch, a write of its own keeps a key ephemeral at any feature level, and also if the key is gone.
+        grants = [(put, own_grant(self._caller, put)) for put in puts]
+        await self._write_many([put for put, grant in grants if not grant], atomic, evictable)
+        for put, grant in grants:
+            if grant:
+                await self._put_ephemeral(put, grant)
 
-    async def add(self, key: str, by: int = 1, *, ttl: Duration = 0, if_token: Held | None = None, if_delivery: Job | None = None) -> int:
+    async def _write_many(self, writes: Sequence[KeyWrite], atomic: bool, evictable: bool = False) -> None:
+        with on_purpose(self._caller, writes):
+            await (write_all if atomic else write_each)(self._caller, writes, evictable=evictable)
+
+    async def add(
+        self,
+        key: str,
+        by: int = 1,
+        *,
+        ttl: Duration = 0,
+        if_token: Held | None = None,
+        if_delivery: Job | None = None,
+        write_back: bool = False,
+    ) -> int:
         """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum.
 
         ttl: A time to live that starts if the key is new or has none, so the counter counts one fixed window. Not with `if_delivery`.
+        write_back: As for `set`.
         """
         if ms(ttl):
             if if_delivery:
                 raise ValueError("a counter that expires takes no `if_delivery`: set it with a `ttl` first, which `add` keeps")
             return (await self._caller.call(wire.AddExpiring(key, by, ms(ttl), if_token_of(if_token)))).sum
-        total: int = (await self._write(wire.Add(key, by, False, if_token_of(if_token)), if_delivery)).sum
+        total: int = (await self._write(wire.Add(key, by, False, if_token_of(if_token)), if_delivery, write_back)).sum
         return total
 
     async def delete(
-        self, key: str, *, only_if: wire.Version | wire.OnlyIf = "Anything", if_token: Held | None = None, if_delivery: Job | None = None
+        self,
+        key: str,
+        *,
+        only_if: wire.Version | wire.OnlyIf = "Anything",
+        if_token: Held | None = None,
+        if_delivery: Job | None = None,
+        write_back: bool = False,
     ) -> None:
-        """Deletes a key. When this returns, nobody reads the old value any more."""
-        await self._write(wire.Delete(key, condition(only_if), False, if_token_of(if_token)), if_delivery)
+        """Deletes a key. When this returns, nobody reads the old value any more. The options are those of `set`."""
+        delete = wire.Delete(key, condition(only_if), False, if_token_of(if_token))
+        with on_purpose(self._caller, [delete]):
+            await self._write(delete, if_delivery, write_back)
 
-    def _write(self, write: wire.Put | wire.Add | wire.Delete, if_delivery: Job | None) -> Awaitable[Any]:
-        """Only a transaction can name a delivery. Its answer has the fields of the write's own."""
+    async def _write(self, write: wire.Put | wire.Add | wire.Delete, if_delivery: Job | None, write_back: bool = False) -> Any:
+        """Sends the oldest command that has the options. Each answer has the fields of the write's own."""
+        # A node that lacks `WriteKey` writes back by default.
+        if write_back and not if_delivery:
+            asking = _write_key(write, None, write_back=True)
+            if written := await unless_too_old(self._caller, "write_back", lambda: self._caller.call(asking)):
+                return written
         request: Request[Any] = wire.Transact(if_delivery.claim.named, write={type(write).__name__: write}) if if_delivery else write
-        return self._caller.call(request)
+        return await self._caller.call(request)
 
     async def delete_many(self, keys: Iterable[str], *, atomic: bool = False) -> None:
         """Deletes several keys, each for itself. Raises the first error; the others may be deleted all the same.
@@ -206,10 +362,19 @@ class Cache:
         """
         if isinstance(keys, str):
             raise TypeError("`delete_many` takes several keys, and would delete each character of this one: use `delete`")
-        await (write_all if atomic else write_each)(self._caller, [wire.Delete(key, through=True) for key in dict.fromkeys(keys)])
+        await self._write_many([wire.Delete(key, through=True) for key in dict.fromkeys(keys)], atomic)
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some."""
+        """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some.
+
+        prefix: Not a pattern: `*` stands for itself.
+        """
+        deleted = await self._delete_prefix(prefix)
+        if not deleted and prefix.endswith("*"):
+            LOG.warning("no key begins with '%s': `delete_prefix` takes a prefix and not a pattern, so leave out the `*`", prefix)
+        return deleted
+
+    async def _delete_prefix(self, prefix: str) -> int:
         before, requests_left = 0, 200  # Writers may bring new keys as fast as they go.
         while True:
             requests_left -= 1
@@ -251,6 +416,10 @@ class Cache:
         with suppress(TooLarge):
             await finish_fill(self._caller, wire.Put(key, value, ttl_ms=ms(ttl), fill=token), evictable)
         return value
+
+
+def _write_key(write: wire.Put | wire.Add | wire.Delete, job: Job | None, *, write_back: bool = False, keep_ttl: bool = False) -> wire.WriteKey:
+    return wire.WriteKey({type(write).__name__: write}, write_back, keep_ttl, job.claim.named if job else None)
 
 
 async def claim_fill(caller: Caller, key: str, lease_ms: int, anywhere: bool = False) -> wire.Filling:

@@ -51,9 +51,11 @@ class Hold:
         self._renewal: asyncio.Task[None] | asyncio.TimerHandle | None = None
         self._body: asyncio.Task[Any] | None = None
         self._cancelling = 0
-        self._has_cancelled = self._is_ending = False
+        self._has_cancelled = self.is_ending = False
         self.on_lost: Callable[[], None] | None = None
         """Called at a loss, where there is no body to cancel."""
+        self.after_loss: Callable[[], None] | None = None
+        """Called at a loss, whether or not there is a body."""
         self.watch: Callable[[], Coroutine[Any, Any, None]] | None = None
         """Runs beside the renewals, and may call `lose` at its end."""
 
@@ -84,11 +86,11 @@ class Hold:
     @contextmanager
     def ending(self) -> Iterator[None]:
         """Surrounds a request that gives it up. The body is not cancelled meanwhile: the answer says whether it was still held."""
-        self._is_ending = True
+        self.is_ending = True
         try:
             yield
         finally:
-            self._is_ending = False
+            self.is_ending = False
             if isinstance(self._renewal, asyncio.Task) and self._renewal.done() and not self._has_cancelled:
                 self._begin()
 
@@ -124,10 +126,12 @@ class Hold:
             if watching:
                 watching.cancel()
         self._why = self.why_lost
-        if self.on_lost and not self._is_ending:
+        if self.after_loss and not self.is_ending:
+            self.after_loss()
+        if self.on_lost and not self.is_ending:
             self._has_cancelled = True
             self.on_lost()
-        elif self._body and not self._body.done() and not self._is_ending:
+        elif self._body and not self._body.done() and not self.is_ending:
             self._has_cancelled = True
             self._body.cancel()
 

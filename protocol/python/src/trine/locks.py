@@ -12,15 +12,19 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from . import wire
 from .bodies import to_bytes
 from .client import Caller
-from .errors import LockHeldByOther, LockNotHeld, Lost, NotDone, Refused, StaleToken, TrineError, Unknown
+from .ephemeral import EphemeralKey
+from .errors import LockHeld, LockHeldByOther, LockNotHeld, Lost, NotDone, Refused, StaleToken, TrineError, Unknown
 from .guards import Guard
 from .hold import Duration, Hold, ms, owner
 from .routes import FAILOVER_WAIT_S_MAX
+from .within import within
+
+A = TypeVar("A")
 
 # How long one request for the next leader waits.
 OBSERVE_S = 10.0
@@ -39,6 +43,7 @@ class Grant:
     def __init__(self, caller: Caller, acquire: wire.Acquire, granted: wire.Granted, hold: Hold) -> None:
         self.acquire, self.granted, self.hold = acquire, granted, hold
         self.guard: Guard | None = None
+        self.key: EphemeralKey | None = None
         self.is_over = self.is_releasing = self.is_released = False
         self._unreleased = unreleased = caller.unreleased
         for key in _keys(acquire):
@@ -60,10 +65,16 @@ class Grant:
     def release(self, left: bytes = b"") -> wire.Release:
         return wire.Release(self.acquire.lock, self.acquire.client, self.granted.token, left, self.acquire.also)
 
-    def stop(self) -> None:
-        """Nothing relies on the lock any more."""
+    def end_body(self) -> None:
+        """From now on, the lock has no effect on the writes of the program."""
         if self.guard:
             self.guard.end()
+        if self.key:
+            self.key.end()
+
+    def stop(self) -> None:
+        """Nothing relies on the lock any more."""
+        self.end_body()
         self.is_over = True
         self.hold.stop()
 
@@ -105,6 +116,34 @@ class Held:
         if self.grant.is_over:
             raise Lost(f"lock '{self.name}' was released")
         self.grant.hold.check()
+
+    @property
+    def is_key_lost(self) -> bool:
+        """For `cache.ephemeral`: whether the lock is lost, or somebody has deleted the key or detached it from the lock."""
+        return self._key().is_lost or self.is_lost
+
+    async def wait_key_lost(self, wait: Duration | None = None) -> bool:
+        """For `cache.ephemeral`: waits until somebody has deleted the key or detached it from the lock. `cache.set` puts it back.
+        False if that does not happen in time. Raises `Lost` if the lock itself is lost or released.
+
+        wait: The longest wait; None for no limit.
+        """
+        key = self._key()
+
+        async def loss() -> None:
+            while not self.is_key_lost:
+                await key.news.wait()
+
+        if not self.is_key_lost:
+            with suppress(asyncio.TimeoutError):
+                await within(loss(), None if wait is None else ms(wait) / 1000)
+        self.check()
+        return key.is_lost
+
+    def _key(self) -> EphemeralKey:
+        if self.grant.key is None:
+            raise TypeError(f"lock '{self.name}' is not that of `cache.ephemeral`, so it has no key: use `is_lost`")
+        return self.grant.key
 
     async def release(self, left: bytes | str = b"") -> bool:
         """Releases the lock, and leaves data for the next holder. Returns whether it was held until now. After an error or a cancellation, it
@@ -157,6 +196,12 @@ async def _repeat(caller: Caller, release: wire.Release, until: float) -> None:
 
 def if_token_of(held: Held | None) -> wire.IfToken | None:
     return wire.IfToken(held.name, held.token) if held else None
+
+
+def _pop_own(entered: list[tuple[str, A]]) -> A:
+    """Takes the newest entry of this task, or else the newest of all: an exit stack may be closed by another task."""
+    indexes = [index for index, (name, _) in enumerate(entered) if name == owner()]
+    return entered.pop(indexes[-1] if indexes else -1)[1]
 
 
 class Lock:
@@ -217,13 +262,10 @@ class Lock:
         return held
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        # The newest of this task. An exit stack may be closed by another one.
-        indexes = [index for index, (name, _) in enumerate(self._held) if name == owner()]
-        _, held = self._held.pop(indexes[-1] if indexes else -1)
+        held = _pop_own(self._held)
         grant = held.grant
         if not grant.is_over:
-            assert grant.guard
-            grant.guard.end()
+            grant.end_body()
             grant.hold.leave(kind, error)
         try:
             was_held = await held.release()
@@ -233,6 +275,34 @@ class Lock:
             return  # The body is done, and the lock is free when its lease is over at the latest.
         if kind is None and not was_held:
             raise Lost(f"lock '{held.name}', token {held.token}, was lost before it was released")
+
+
+class TryLock:
+    """A lock that is taken only if it is free. Several tasks may use one object."""
+
+    def __init__(self, lock: Lock) -> None:
+        self._lock = lock
+        self._entered: list[tuple[str, Held | None]] = []
+
+    async def acquire(self) -> Held | None:
+        """As `Lock.acquire`, but None if the lock is not free."""
+        try:
+            return await self._lock.acquire()
+        except LockHeld:
+            return None
+
+    async def __aenter__(self) -> Held | None:
+        """Holds the lock while the body runs. If the lock is not free, the body gets None, and has to skip its work."""
+        try:
+            held = await self._lock.__aenter__()
+        except LockHeld:
+            held = None
+        self._entered.append((owner(), held))
+        return held
+
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        if _pop_own(self._entered):
+            await self._lock.__aexit__(kind, error, trace)
 
 
 class Leader(NamedTuple):

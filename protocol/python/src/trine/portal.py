@@ -125,10 +125,10 @@ def bare(value: Any) -> Any:
     return getattr(value, "_it", value)
 
 
-def in_thread(function: Callable[[], object]) -> Callable[[], Awaitable[object]]:
+def in_thread(function: Callable[..., object]) -> Callable[..., Awaitable[object]]:
     """The function as one to await, so that the event loop goes on while it runs."""
 
-    async def run() -> object:
-        return await asyncio.to_thread(function)
+    async def run(*args: object) -> object:
+        return await asyncio.to_thread(function, *args)
 
     return run

@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from . import app, cache, cached, commit, jobs, locks, near, schedules, tasks, wire
-from .cache import Fill
+from .cache import Change, Fill
 from .commit import Pending
 from .connection import Request
 from .hold import Duration
@@ -55,23 +55,42 @@ class Cache(Twin):
         return answer
 
     def set(
-        self, key: str, value: object, *, ttl: Duration=0, only_if: wire.Version | wire.OnlyIf='Anything', through: bool=False, content_type: str='', if_token: Held | None=None, if_delivery: Job | None=None, evictable: bool=False, ends_with: Held | None=None
+        self, key: str, value: object, *, ttl: Duration=0, only_if: wire.Version | wire.OnlyIf='Anything', through: bool=False, content_type: str='', if_token: Held | None=None, if_delivery: Job | None=None, evictable: bool=False, ends_with: Held | None=None, keep_ttl: bool=False, write_back: bool=False
     ) -> wire.Version:
         """Writes a key. When this returns, nobody reads the old value any more.
 
-        ttl: Time to live; 0 for no expiry.
+        ttl: Time to live; 0 for no expiry. Without one, a key that this client holds with `ephemeral` stays ephemeral.
         only_if: "Absent", "Present", or the version that the key has to have. Otherwise the error is `ConditionFailed`.
-        through: Waits until a majority has the value, and not only the disk of one node.
+        through: Demands that a majority has the value. That is the default, except for the nodes' write-back prefixes and below feature level 5.
         if_token: A lock that has to be held when the value is written.
         if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
         evictable: Lets a full cache evict the value. Implies `through`. Not with `if_delivery`.
         ends_with: A lock with the key's `{tag}`. The cluster deletes the value when that lock is released or lost.
+        keep_ttl: The value ends when the old one would have, and is evictable if that was. Needs feature level 5.
+        write_back: Waits only for the disk of one node, which is faster for a key that keeps changing. The latest writes are lost with
+            that disk, and the key is unavailable while that node is down. No effect on a value that expires, is evictable or is fenced.
         """
-        answer: wire.Version = self._wait(self._it.set(key, value, ttl=ttl, only_if=only_if, through=through, content_type=content_type, if_token=bare(if_token), if_delivery=bare(if_delivery), evictable=evictable, ends_with=bare(ends_with)))
+        answer: wire.Version = self._wait(self._it.set(key, value, ttl=ttl, only_if=only_if, through=through, content_type=content_type, if_token=bare(if_token), if_delivery=bare(if_delivery), evictable=evictable, ends_with=bare(ends_with), keep_ttl=keep_ttl, write_back=write_back))
+        return answer
+
+    def update(
+        self, key: str, function: Change, *, default: object=None, ttl: Duration | None=None, if_token: Held | None=None, if_delivery: Job | None=None
+    ) -> bytes:
+        """Replaces the value by what `function` makes of it, and returns the new one. If somebody writes the key meanwhile, it begins again,
+        so no update is lost. After an `Unknown` error, the update may have happened; it is not repeated.
+
+        function: Gets the bytes of the value, and returns a value as for `set`. It may run several times. If it raises, nothing is written.
+        default: What `function` gets if the key does not exist.
+        ttl: A new time to live; 0 for no expiry. None keeps the one that the key has.
+        """
+        answer: bytes = self._wait(self._it.update(key, in_thread(function), default=default, ttl=ttl, if_token=bare(if_token), if_delivery=bare(if_delivery)))
         return answer
 
     def ephemeral(self, key: str, value: object, *, lease: Duration=10.0, wait: Duration | None=None) -> Lock:
         """A key that exists while the body of `async with` runs, and a moment longer. The body holds the lock `{key}`, or `key` if that has a tag.
+
+        This client's writes of the key keep it ephemeral, until one gives it a `ttl` or persists it. If somebody else deletes or overwrites
+        it, the body goes on: the logger `trine.cache` warns, and `held.is_key_lost` and `held.wait_key_lost` report it.
 
         lease: The key ends this long after its process has died.
         wait: Time to wait while another process has the key; None for no limit, 0 to raise `LockHeld` at once.
@@ -111,6 +130,13 @@ class Cache(Twin):
         answer: Iterator[wire.Got] = self._iterate(self._it.watch(key))
         return answer
 
+    def watch_keys(self, prefix: str) -> Iterator[list[str]]:
+        """The sorted keys that begin so, now and whenever that list changes. It lists them twice a second, so it may miss a key that exists
+        only briefly. An outage does not end it. With more than 1,000 keys the error is `TooLarge`.
+        """
+        answer: Iterator[list[str]] = self._iterate(self._it.watch_keys(prefix))
+        return answer
+
     def set_many(self, values: Mapping[str, object], *, ttl: Duration=0, atomic: bool=False, evictable: bool=False) -> None:
         """Writes several keys, each for itself. Raises the first error; the others may be written all the same.
 
@@ -119,19 +145,22 @@ class Cache(Twin):
         """
         self._wait(self._it.set_many(values, ttl=ttl, atomic=atomic, evictable=evictable))
 
-    def add(self, key: str, by: int=1, *, ttl: Duration=0, if_token: Held | None=None, if_delivery: Job | None=None) -> int:
+    def add(
+        self, key: str, by: int=1, *, ttl: Duration=0, if_token: Held | None=None, if_delivery: Job | None=None, write_back: bool=False
+    ) -> int:
         """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum.
 
         ttl: A time to live that starts if the key is new or has none, so the counter counts one fixed window. Not with `if_delivery`.
+        write_back: As for `set`.
         """
-        answer: int = self._wait(self._it.add(key, by, ttl=ttl, if_token=bare(if_token), if_delivery=bare(if_delivery)))
+        answer: int = self._wait(self._it.add(key, by, ttl=ttl, if_token=bare(if_token), if_delivery=bare(if_delivery), write_back=write_back))
         return answer
 
     def delete(
-        self, key: str, *, only_if: wire.Version | wire.OnlyIf='Anything', if_token: Held | None=None, if_delivery: Job | None=None
+        self, key: str, *, only_if: wire.Version | wire.OnlyIf='Anything', if_token: Held | None=None, if_delivery: Job | None=None, write_back: bool=False
     ) -> None:
-        """Deletes a key. When this returns, nobody reads the old value any more."""
-        self._wait(self._it.delete(key, only_if=only_if, if_token=bare(if_token), if_delivery=bare(if_delivery)))
+        """Deletes a key. When this returns, nobody reads the old value any more. The options are those of `set`."""
+        self._wait(self._it.delete(key, only_if=only_if, if_token=bare(if_token), if_delivery=bare(if_delivery), write_back=write_back))
 
     def delete_many(self, keys: Iterable[str], *, atomic: bool=False) -> None:
         """Deletes several keys, each for itself. Raises the first error; the others may be deleted all the same.
@@ -141,7 +170,10 @@ class Cache(Twin):
         self._wait(self._it.delete_many(keys, atomic=atomic))
 
     def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some."""
+        """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some.
+
+        prefix: Not a pattern: `*` stands for itself.
+        """
         answer: int = self._wait(self._it.delete_prefix(prefix))
         return answer
 
@@ -236,6 +268,21 @@ class Held(Twin):
         """Raises `Lost` if it is no longer certain that this program holds the lock."""
         self._wrap(self._it.check())
 
+    @property
+    def is_key_lost(self) -> bool:
+        """For `cache.ephemeral`: whether the lock is lost, or somebody has deleted the key or detached it from the lock."""
+        answer: bool = self._wrap(self._it.is_key_lost)
+        return answer
+
+    def wait_key_lost(self, wait: Duration | None=None) -> bool:
+        """For `cache.ephemeral`: waits until somebody has deleted the key or detached it from the lock. `cache.set` puts it back.
+        False if that does not happen in time. Raises `Lost` if the lock itself is lost or released.
+
+        wait: The longest wait; None for no limit.
+        """
+        answer: bool = self._wait(self._it.wait_key_lost(wait))
+        return answer
+
     def release(self, left: bytes | str=b'') -> bool:
         """Releases the lock, and leaves data for the next holder. Returns whether it was held until now. After an error or a cancellation, it
         may be called again.
@@ -255,6 +302,23 @@ class Lock(Twin):
     def __enter__(self) -> Held:
         """Holds the lock while the body runs. If it is lost, the body's next write and its end raise `Lost`."""
         answer: Held = self._scope(self._it.__aenter__())
+        return answer
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self._scope(self._it.__aexit__(kind, error, trace))
+
+
+class TryLock(Twin):
+    """A lock that is taken only if it is free. Several tasks may use one object."""
+
+    def acquire(self) -> Held | None:
+        """As `Lock.acquire`, but None if the lock is not free."""
+        answer: Held | None = self._wait(self._it.acquire())
+        return answer
+
+    def __enter__(self) -> Held | None:
+        """Holds the lock while the body runs. If the lock is not free, the body gets None, and has to skip its work."""
+        answer: Held | None = self._scope(self._it.__aenter__())
         return answer
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -980,8 +1044,19 @@ class Trine(Twin):
         delay: If the holder does not release the lock, it stays unavailable for this time.
         note: Data for observers.
         at_least: Nobody gets an exclusive lock until this long after its grant, even if the holder releases it or dies.
+            Those who wait get it then: to run something only once, use `try_lock`.
         """
         answer: Lock = self._wrap(self._it.lock(name, wait=wait, lease=lease, shared=shared, permits=permits, also=also, holder=holder, delay=delay, note=note, at_least=at_least))
+        return answer
+
+    def try_lock(
+        self, name: str, *, at_least: Duration=0, lease: Duration=10.0, shared: bool=False, permits: tuple[int, int] | None=None, also: Sequence[str]=(), holder: str='', delay: Duration=0, note: bytes | str=b''
+    ) -> TryLock:
+        """A lock that does not wait: `async with t.try_lock(name) as held` gives None if it is not free. The arguments are those of `lock`.
+
+        at_least: Others find the lock taken for this long after its grant. So of several hosts that start a job at about the same time, one runs it.
+        """
+        answer: TryLock = self._wrap(self._it.try_lock(name, at_least=at_least, lease=lease, shared=shared, permits=permits, also=also, holder=holder, delay=delay, note=note))
         return answer
 
     def election(self, name: str) -> Election:
@@ -1129,6 +1204,7 @@ TWINS.update({
     cached.Cached: Cached,
     locks.Held: Held,
     locks.Lock: Lock,
+    locks.TryLock: TryLock,
     locks.Election: Election,
     jobs.Job: Job,
     jobs.Queue: Queue,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from datetime import datetime, timezone
 from functools import cached_property, partial
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from .. import wire
 from ..bodies import to_bytes
 from ..client import Caller
+from ..ephemeral import on_purpose, own_grant, under_own_grant
 from ..errors import Lost, NotInFlight, OutcomeUnknown, Refused, StaleReceipt, TrineError
 from ..guards import Guard, unguarded
 from ..hold import Duration, ms
@@ -300,8 +301,12 @@ class Job:
         self, enqueue: wire.Enqueue | None, headers: Sequence[wire.Header], write: wire.CacheWrite | None, release: Held | None, other: Job | None
     ) -> wire.Enqueued | None:
         step = {"Release": release.grant.release()} if release else None
+        caller, writes = self.claim.caller, list(write.values()) if isinstance(write, Mapping) else []
+        # A value that is written with the release of its key's lock is meant to outlast it.
+        if writes and isinstance(put := writes[0], wire.Put) and not (release and own_grant(caller, put) == if_token_of(release)):
+            write = {"Put": under_own_grant(caller, put)}
         # A renewal may be refused because of this very step, before its answer is here. That is no loss.
-        with self.claim.hold.ending(), release.grant.hold.ending() if release else nullcontext():
+        with self.claim.hold.ending(), release.grant.hold.ending() if release else nullcontext(), on_purpose(caller, writes):
             if headers or write or other:
                 transact = wire.Transact(other.claim.named if other else None, self.claim.named, enqueue, headers, step, None, write)
                 enqueued = (await self._transact(transact)).enqueued

@@ -134,6 +134,8 @@ class Memory(Caller):
             return wire.NodeStatus("test", 1, 1, "test", self.clock.now(), (), ())
         if isinstance(request, wire.Transact):
             return transact(self.queues, self.locks, self.keys, request)
+        if isinstance(request, wire.WriteKey):
+            self.queues.check_delivery(request.if_delivery)
         for part in (self.queues, self.locks, self.keys, self.schedules):
             command = getattr(part, name, None)
             if command:

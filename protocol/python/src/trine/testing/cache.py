@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
@@ -112,6 +112,16 @@ class Keys:
         value = self._values[request.key]
         value.expires = value.expires or self._clock.now() + request.ttl_ms
         return added
+
+    def WriteKey(self, request: wire.WriteKey) -> wire.KeyWritten:
+        """There is only one copy of a value, so `write_back` changes nothing. The caller checks the delivery."""
+        assert isinstance(request.write, Mapping)
+        ((name, write),) = request.write.items()
+        old = self._value(write.key)
+        written = getattr(self, name)(write)
+        if request.keep_ttl and old and name == "Put":
+            self._values[write.key].expires = old.expires
+        return wire.KeyWritten(written.version, getattr(written, "sum", None))
 
     def GetOrFill(self, request: wire.GetOrFill) -> wire.Filling:
         if self._value(request.key):

@@ -73,6 +73,12 @@ def _check_together(part: Any) -> None:
         case wire.WriteKeys():
             _at_most("the batch", sum(len(getattr(write, "value", b"")) for write in writes_of(part)), wire.MULTI_BYTES_MAX)
             _unique("key", [write.key for write in writes_of(part) if part.atomic])
+        case wire.WriteKey(write={**cases}):
+            write: Any = next(iter(cases.values()))
+            is_put = isinstance(write, wire.Put)
+            _holds(not (is_put and write.fill), "a put under a fill lease cannot have write_back or keep_ttl: send a plain put")
+            _holds(not (part.write_back and write.through), "a write cannot have both through and write_back: leave one of them out")
+            _holds(not part.keep_ttl or (is_put and not write.ttl_ms), "keep_ttl applies only to a put without ttl_ms")
         case wire.HandOff():
             _holds(any(part), "a hand-off does nothing: an ack, an enqueue or a lock is to be named")
         case wire.Transact():

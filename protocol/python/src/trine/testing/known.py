@@ -15,7 +15,7 @@ KNOWN = {
     "Redrive": 4, "RedriveFilter": 4, "Release": 5, "Renew": 5, "RunJob": 2, "Schedule": 8, "ScheduleChange": 3, "ScheduleWindow": 3, "SetFlow": 2,
     "Setting": 22, "ShowJob": 4, "ShowQueue": 1, "ShowSchedule": 2, "Snooze": 4, "Status": 0, "Submit": 7, "TenantWeight": 2,
     "Timing": 3, "Transact": 7, "Undeclare": 1, "Unfence": 2, "UnfencePrefix": 2, "Unique": 3, "Version": 2, "WhichJob": 2,
-    "WriteKeys": 3,
+    "WriteKey": 4, "WriteKeys": 3,
 }
 # The exceptions among those.
 NEED_A_SERVER = {"if_queue", "in_time", "keeps_declaration", "DeadTo", "Attribute", "NoAttribute"}

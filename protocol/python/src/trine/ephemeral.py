@@ -1,0 +1,146 @@
+"""The ephemeral keys that a client holds. Its own writes keep such a key ephemeral, and it notices when others take the key away.
+
+The loss of the key cancels nothing and stops no write, because the lock is still held and the holder may put the key back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Literal, TypeAlias
+from weakref import WeakSet
+
+from . import wire
+from .errors import Lost, NotDone, Refused, TrineError
+from .hold import Hold
+from .routes import Backoff
+
+if TYPE_CHECKING:
+    from .client import Caller
+
+LOG = logging.getLogger("trine.cache")
+# A watch may skip a key that comes and goes, so the key is checked this often without a change.
+CHECK_S = 10.0
+# The pause after a check that has overlapped with a write of the holder.
+BUSY_S = 0.1
+
+Write: TypeAlias = wire.Put | wire.PutEphemeral | wire.Delete | wire.SetTtl
+# What the holder has last done to its key. A detached one has been given another lifetime.
+Intent: TypeAlias = Literal["kept", "deleted", "detached"]
+
+_ALL: WeakSet[EphemeralKey] = WeakSet()
+
+
+class EphemeralKey:
+    """A key of `Cache.ephemeral`, from its first write until its lock is released or lost."""
+
+    def __init__(self, caller: Caller, key: str, grant: wire.IfToken, hold: Hold) -> None:
+        self._caller, self._key, self._grant, self._hold = caller, key, grant, hold
+        self._intent: Intent = "kept"
+        self._writes_begun = self._writes_ended = 0
+        self.is_lost = False
+        self.news = asyncio.Event()
+        """Set while the key is lost, and after the end of the lock."""
+        caller.ephemeral_keys[key] = self
+        _ALL.add(self)
+
+    @property
+    def grant(self) -> wire.IfToken | None:
+        """The grant that a write without a time to live has to end with, if any."""
+        return None if self._intent == "detached" or self._hold.why_lost else self._grant
+
+    def forget(self) -> None:
+        """The client's writes of the key are ordinary ones again."""
+        if self._caller.ephemeral_keys.get(self._key) is self:
+            self._caller.ephemeral_keys.pop(self._key, None)
+
+    def end(self) -> None:
+        self.forget()
+        self.news.set()
+
+    @contextmanager
+    def writing(self, write: Write) -> Iterator[None]:
+        before, self._intent = self._intent, self._intent_of(write)
+        self._writes_begun += 1
+        try:
+            yield
+        except (Refused, NotDone, Lost):
+            self._intent = before
+            raise
+        else:
+            self._note(None)
+        finally:
+            self._writes_ended += 1
+
+    def _intent_of(self, write: Write) -> Intent:
+        if isinstance(write, wire.PutEphemeral):
+            return "kept" if write.ends_with == self._grant else "detached"
+        if isinstance(write, wire.SetTtl) or self._intent == "detached":
+            return "detached"
+        if isinstance(write, wire.Delete):
+            return "deleted"
+        return "detached" if write.ttl_ms else "kept"
+
+    async def watch(self, changed: Callable[[wire.Version | None], Awaitable[object]]) -> None:
+        """Checks the key after each change, until it is cancelled. `changed` waits for a version other than this one."""
+        backoff = Backoff()
+        while True:
+            try:
+                ended = self._writes_ended
+                got = await self._caller.call(wire.GetTtl(self._key), anywhere=True)
+                if self._writes_begun != ended or self._hold.is_ending:
+                    await asyncio.sleep(BUSY_S)
+                    continue
+                self._note(self._loss(got))
+                await changed(got.version)
+                backoff = Backoff()
+            except Refused as error:  # The holder need not have the permission to read.
+                LOG.debug("the ephemeral key '%s' is not watched: %s", self._key, error)
+                return
+            except TrineError:
+                await asyncio.sleep(backoff.next())
+
+    def _loss(self, got: wire.TtlGot) -> str | None:
+        if got.ephemeral or self._intent == "detached":
+            return None
+        if got.version is None:
+            return None if self._intent == "deleted" else "it was deleted"
+        return "it was overwritten or given another lifetime, and no longer ends with its lock"
+
+    def _note(self, loss: str | None) -> None:
+        if loss and not self.is_lost:
+            LOG.warning("the ephemeral key '%s' is lost: %s", self._key, loss)
+            self.news.set()
+        elif self.is_lost and not loss:
+            self.news.clear()
+        self.is_lost = loss is not None
+
+
+def forget_all() -> None:
+    """For a process whose clients are led to another cluster, which does not know their grants."""
+    for key in list(_ALL):
+        key.forget()
+
+
+def own_grant(caller: Caller, put: wire.Put) -> wire.IfToken | None:
+    """The grant that this value has to end with, if its key is an ephemeral one of this client."""
+    own = caller.ephemeral_keys.get(put.key)
+    return own.grant if own and not put.ttl_ms else None
+
+
+def under_own_grant(caller: Caller, put: wire.Put) -> wire.Put:
+    """The put for a batch or a transaction. From feature level 5, the grant as its condition keeps the key ephemeral."""
+    grant = own_grant(caller, put)
+    return put._replace(if_token=grant) if grant and not put.if_token else put
+
+
+@contextmanager
+def on_purpose(caller: Caller, writes: Iterable[Write | wire.Add]) -> Iterator[None]:
+    """Surrounds writes of the program, so that what they do to its own ephemeral keys does not count as a loss."""
+    with ExitStack() as stack:
+        for write in writes if caller.ephemeral_keys else ():
+            if not isinstance(write, wire.Add) and (own := caller.ephemeral_keys.get(write.key)):
+                stack.enter_context(own.writing(write))
+        yield
