@@ -414,6 +414,8 @@ commands! {
     Leader by Leader {
         0x0105 Transfer: cluster -> Transferring, Freely, level 1;
         0x040d Evacuate: cache -> Evacuated, Freely, level 1;
+        0x041a ListOwnersAway: cache -> OwnersAway, Freely, level 5;
+        0x041b ReleaseKeys: cache -> Evacuated, Freely, level 5;
     }
     Cache by Cache {
         0x0401 Get: cache -> Got, Freely, level 1;
@@ -436,6 +438,7 @@ commands! {
         0x0416 SetTtl: cache -> Written, Never, level 4;
         0x0417 PutEphemeral: cache -> Written, Never, level 4;
         0x0418 WatchKey: cache -> KeyWatched, Freely, level 4;
+        0x0419 WriteKey: cache -> KeyWritten, Never, level 1;
     }
     Node by Node {
         0x0101 Status: cluster -> NodeStatus, Freely, level 1;

@@ -131,6 +131,7 @@ pub(super) fn change_of(request: &Request) -> Option<Value> {
         Request::Reshape(reshape) => Some(json!(reshape.change)),
         Request::Transfer(transfer) => Some(json!(transfer)),
         Request::Evacuate(evacuate) => Some(json!(evacuate)),
+        Request::ReleaseKeys(release) => Some(json!(release)),
         _ => None,
     }
 }

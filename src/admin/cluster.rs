@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - A change continues in the cluster if the command is interrupted. Repeating the command waits for the rest of the
-//!   change.
+//!   change. Only the command itself releases the cache keys of a dead node.
 //! - The cluster rejects a change that leaves too few nodes. These commands reject one that leaves too few nodes that
 //!   *answer*.
 
@@ -18,6 +18,7 @@ use serde_json::json;
 use trine_protocol::client::Client;
 use trine_protocol::cluster::{NewNode, NodeStanding, NodeStatus, Reshape, Reshaping, Role};
 use trine_protocol::operations::ask;
+use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::clock;
@@ -25,7 +26,7 @@ use crate::clock;
 use crate::findings::{Answers, majority};
 
 use crate::admin::directory_lock::DirectoryLock;
-use crate::admin::{damage, nodes};
+use crate::admin::{damage, former_owner, nodes};
 use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure};
 
@@ -55,6 +56,13 @@ enum Reached {
     End,
     /// The change is pending, and waits for this. Only with `--wait 0`; otherwise a pending change is a failure.
     Start(String),
+}
+
+/// The progress of a removal or a replacement when the command exits.
+struct Departure {
+    reached: Reached,
+    /// The number of cache keys that the old node still owned. None if they were not released.
+    released_keys: Option<u64>,
 }
 
 impl Wait {
@@ -95,7 +103,7 @@ impl Wait {
         let version = self.reshape(&client, Reshaping::Remove { node: node.into(), force }).await?;
         let reached = self.until_gone(&client, node, version).await?;
         let detail = "it holds no data of the cluster any more";
-        self.report(node, &reached, ["removing", "removed"], detail)
+        self.report_departure(node, &reached, ["removing", "removed"], detail)
     }
 
     /// Sets the damaged data of a node aside, and waits until the node runs without it.
@@ -137,11 +145,11 @@ impl Wait {
         let new = by.node.clone();
         let version = self.reshape(&client, Reshaping::Replace { node: node.into(), by }).await?;
         let reached = match new == node {
-            true => self.until(&client, version, &|_| Ok(())).await?,
+            true => self.until_released(&client, node, version, &|_| Ok(()), true).await?,
             false => self.until_gone(&client, node, version).await?,
         };
         let detail = format!("{new} took its place");
-        self.report(node, &reached, ["replacing", "replaced"], &detail)
+        self.report_departure(node, &reached, ["replacing", "replaced"], &detail)
     }
 
     pub(crate) async fn upgrade(&self, level: Option<u32>) -> Result<Exit, Failure> {
@@ -226,17 +234,47 @@ impl Wait {
     }
 
     /// Waits until a node holds no replica and no longer runs, and then removes it from the list.
-    async fn until_gone(&self, client: &Client, node: &str, version: u64) -> Result<Reached, Failure> {
+    async fn until_gone(&self, client: &Client, node: &str, version: u64) -> Result<Departure, Failure> {
         let has_exited = |answers: &Answers| match answers.get(node) {
             Some(Ok(_)) => Err(format!("{node} to write back its data and exit")),
             _ => Ok(()),
         };
-        let reached = self.until(client, version, &has_exited).await?;
-        if matches!(reached, Reached::End) {
+        // The keys come first, because the command cannot be repeated once the node is forgotten.
+        let departure = self.until_released(client, node, version, &has_exited, false).await?;
+        if matches!(departure.reached, Reached::End) {
             let version = self.reshape(client, Reshaping::Forget(node.into())).await?;
             self.let_followers_learn(client, version).await;
         }
-        Ok(reached)
+        Ok(departure)
+    }
+
+    /// Like [`Wait::until`], and then releases the cache keys that the old node has not written back.
+    async fn until_released(
+        &self,
+        client: &Client,
+        node: &str,
+        version: u64,
+        done: &dyn Fn(&Answers) -> Result<(), String>,
+        is_readmitted: bool,
+    ) -> Result<Departure, Failure> {
+        let reached = self.until(client, version, done).await?;
+        if !matches!(reached, Reached::End) {
+            return Ok(Departure { reached, released_keys: None });
+        }
+        let mut released_keys = None;
+        // A node that has just died keeps its bus lease for a second, so this waits even with `--wait 0`.
+        let released = poll(Duration::from_secs(self.wait).max(FOLLOWERS_WITHIN), async || {
+            released_keys =
+                former_owner::release(client, node, version, is_readmitted).await.map_err(|error| error.message)?;
+            Ok(())
+        });
+        released.await.map_err(|why| {
+            Failure::new(
+                Exit::NotDone,
+                format!("the cache keys of {node} are not released yet, repeat the command: {why}"),
+            )
+        })?;
+        Ok(Departure { reached, released_keys })
     }
 
     /// Waits briefly until every node that answers has this version of the list, so that the next command sees the
@@ -274,6 +312,30 @@ impl Wait {
             Err(what) if self.wait == 0 => Ok(Reached::Start(what)),
             Err(what) => Err(Failure::new(Exit::NotDone, continues(&what))),
         }
+    }
+
+    /// Like [`Wait::report`], and says what has become of the old node's cache keys.
+    fn report_departure(
+        &self,
+        node: &str,
+        departure: &Departure,
+        verbs: [&str; 2],
+        detail: &str,
+    ) -> Result<Exit, Failure> {
+        if !matches!(departure.reached, Reached::End) {
+            return self.report(node, &departure.reached, verbs, detail);
+        }
+        let keys = match departure.released_keys {
+            Some(0) => String::new(),
+            Some(count) => format!(
+                "; released {}, whose last writes are lost unless they had reached a majority",
+                counted(count, "cache key", "cache keys")
+            ),
+            None => format!("; if cache keys fail with OwnerAway, run `trine cache evacuate {node} --accept-loss`"),
+        };
+        let [_, done] = verbs;
+        let object = json!({ "status": done, "node": node, "released_keys": departure.released_keys });
+        self.client.answer(format!("{done} {node}: {detail}{keys}"), &object)
     }
 
     /// Prints the state of a change of a node: `begun` while it is pending, and then `done` with the detail.

@@ -17,6 +17,7 @@ pub(crate) mod damage;
 pub(crate) mod directory_lock;
 pub(crate) mod doctor;
 pub(crate) mod ephemeral;
+pub(crate) mod former_owner;
 pub(crate) mod lock_run;
 pub(crate) mod log;
 pub(crate) mod nodes;

@@ -2,10 +2,7 @@
 
 use clap::Args;
 use serde_json::Value;
-use trine_protocol::Error;
-use trine_protocol::client::Client;
-use trine_protocol::operations::{self, Executed};
-use trine_protocol::queue::{Header, QueueReceipt, Transact};
+use trine_protocol::queue::{Header, QueueReceipt};
 
 use crate::api::receipt;
 
@@ -14,13 +11,6 @@ pub(super) struct IfDelivery {
     /// Do it only if this delivery, as `queue pull` printed it, could still be acknowledged.
     #[arg(long, value_name = "QUEUE:RECEIPT", value_parser = delivery)]
     pub(super) if_delivery: Option<QueueReceipt>,
-}
-
-impl IfDelivery {
-    /// Executes a transaction of one step under the condition.
-    pub(super) async fn run(&self, client: &Client, step: Transact) -> Result<Executed, Error> {
-        operations::execute(client, Transact { if_delivery: self.if_delivery.clone(), ..step }, operations::plain).await
-    }
 }
 
 fn delivery(text: &str) -> Result<QueueReceipt, String> {

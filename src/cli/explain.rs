@@ -103,20 +103,7 @@ pub(super) async fn evacuate(client: &ClientArgs, node: &str, accept_loss: bool)
         );
         return Err(Failure::usage(line));
     }
-    let connected = client.connect().await?;
-    let mut lost = 0;
-    for group in 0..connected.ring().groups() {
-        // Each answer counts the keys that are left: the largest is how many there were.
-        let mut most = 0;
-        loop {
-            let keys = connected.evacuate(group, node).await?.keys;
-            most = keys.max(most);
-            if keys == 0 {
-                break;
-            }
-        }
-        lost += most;
-    }
+    let lost = crate::admin::former_owner::evacuate(&client.connect().await?, node).await?;
     let text = format!("{node} no longer owns {lost} keys: the writes to them that it had not written back are lost");
     client.answer(text, &json!({ "node": node, "keys": lost }))
 }

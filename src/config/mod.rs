@@ -145,13 +145,17 @@ pub struct ServeArgs {
     /// those of this machine.
     #[arg(long, env = "TRINE_MAIN_MEMORY_CA", value_name = "FILE", requires = "redis")]
     pub main_memory_ca: Option<PathBuf>,
-    /// Write cache keys with this prefix to a majority of nodes before acknowledging them, not only to the disk of this
-    /// node; may be repeated.
+    /// Acknowledge repeated writes of cache keys with this prefix once they are on the disk of this node, which is
+    /// faster and can lose them; may be repeated. By default, a write waits for a majority of nodes.
+    #[arg(long, env = "TRINE_WRITE_BACK", value_name = "PREFIX", value_parser = prefix::not_empty)]
+    pub write_back: Vec<String>,
+    /// Always write cache keys with this prefix to a majority of nodes before acknowledging them, even if a request or
+    /// --write-back asks for write-back; may be repeated.
     #[arg(long, env = "TRINE_WRITE_THROUGH", value_name = "PREFIX")]
     pub write_through: Vec<String>,
     /// Cache keys with this prefix may be evicted when main memory is full, whatever their writers said; may be
     /// repeated. Give all nodes the same prefixes.
-    #[arg(long, env = "TRINE_EVICTABLE", value_name = "PREFIX", value_parser = prefix::evictable)]
+    #[arg(long, env = "TRINE_EVICTABLE", value_name = "PREFIX", value_parser = prefix::not_empty)]
     pub evictable: Vec<String>,
     /// MiB of cache keys and values in each group. Beyond it, evictable values are evicted, or writes are refused. The
     /// same on every node. Evictable values are also evicted before a node runs out of memory or disk.

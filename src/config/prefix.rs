@@ -15,10 +15,10 @@ pub(crate) fn pattern(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Checks a prefix of `--evictable`. A gap in a template must not select every key.
-pub(crate) fn evictable(text: &str) -> Result<String, String> {
+/// Checks a prefix of `--evictable` or `--write-back`. A gap in a template must not select every key.
+pub(crate) fn not_empty(text: &str) -> Result<String, String> {
     match text {
-        "" => Err("the prefix is empty: write '*' if every key may be evicted".to_owned()),
+        "" => Err("the prefix is empty: write '*' for every key".to_owned()),
         text => Ok(text.to_owned()),
     }
 }

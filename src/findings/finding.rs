@@ -46,6 +46,7 @@ pub(crate) enum Check {
     DeadMessages,
     OldMessages,
     Failures,
+    CacheOwners,
     Measurements,
     Queues,
 }

@@ -2,7 +2,7 @@
 //!
 //! A node knows only its own view of each group, so a finding takes the answers of all nodes. [`judge`] applies every
 //! rule to the [`Evidence`]: [`cluster`] has the rules on statuses, [`links`] and [`machines`] those on vitals, and
-//! [`queues`] those on messages. [`majority`] has the remedy for a group without a majority, [`limits`] the tables that
+//! [`queues`] those on messages, [`owners`] that on cache keys. [`majority`] has the remedy for a group without a majority, [`limits`] the tables that
 //! are nearly full, and [`security`] the state of TLS and of the access files.
 //!
 //! # Caveats
@@ -23,6 +23,7 @@ pub(crate) mod limits;
 mod links;
 pub(crate) mod machines;
 pub(crate) mod majority;
+pub(crate) mod owners;
 pub(crate) mod queues;
 pub(crate) mod security;
 

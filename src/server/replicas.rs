@@ -148,6 +148,7 @@ fn timing(config: &ServeConfig) -> Timing {
     let words =
         config.flags.write_through.iter().filter(|item| item.contains(' ')).flat_map(|item| item.split_whitespace());
     timing.cache.through.extend(words.map(|word| prefix::start(word).to_owned()));
+    timing.cache.write_back = prefixes("--write-back", &config.flags.write_back);
     timing.cache.evictable = prefixes("--evictable", &config.flags.evictable);
     timing.cache.memory_bytes_max = (config.flags.cache_mb as usize).saturating_mul(1024 * 1024);
     Budget::of(config).divide(&mut timing);

@@ -90,6 +90,15 @@ pub const HEALTH: u32 = Command::SearchMessages.level();
 pub const DELIVERY_LIMITS: u32 = 4;
 /// From here on, a client without a session gets the lock that it waits for only if its node confirms the wait.
 pub const CONFIRMED_WAITS: u32 = Command::AcquireInLine.level();
+/// From here on, the cache writes through by default, and the writes that wait for one key share an entry.
+pub const COMBINED_WRITES: u32 = 5;
+/// From here on, a put can keep a key's time to live, a batch under the grant of an ephemeral key keeps it ephemeral,
+/// and Redis knows which values are ephemeral.
+pub const KEPT_LIFETIMES: u32 = 5;
+/// From here on, the keys of a former member can be released without touching those of its successor.
+pub const FORMER_OWNERS: u32 = Command::ReleaseKeys.level();
+/// From here on, the least holding time of a lock also passes during an outage, and in a backup.
+pub const ELAPSED_LEAST_TIMES: u32 = 5;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

@@ -113,6 +113,7 @@ rare! {
     SlabCleaned "cache: the current cells of an old slab are written again";
     BatchMeetsLine "cache: a batch of writes waits for a key that has copies, an owner or requests";
     CommandsBatched "cache: several commands of a home share an entry";
+    WritesCombined "cache: several writes of one key share an entry";
     ValueEvicted "cache: a full main memory evicts a value";
     EvictionReported "cache: a home forgets a copy that its node has evicted";
     SharerCountedOut "cache: a write goes on because a silent sharer's lease has expired";

@@ -19,6 +19,8 @@ pub struct Config {
     pub dirty_bytes_max: u64,
     /// Prefixes of keys whose writes are in main memory before they are acknowledged.
     pub through: Vec<String>,
+    /// Prefixes of keys that are written back, unless a request or `through` says otherwise.
+    pub write_back: Vec<String>,
     /// Time after which an unanswered message is sent again.
     pub retry_us: u64,
     /// Time between two copies that the auditor compares with the home's value.
@@ -46,6 +48,7 @@ impl Default for Config {
             dirty_us_max: 1_000_000,
             dirty_bytes_max: 64 * 1024 * 1024,
             through: Vec::new(),
+            write_back: Vec::new(),
             retry_us: 100_000,
             audit_us: 1_000_000,
             lines_bytes_max: 64 * 1024 * 1024,
@@ -59,6 +62,11 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Whether an operator has chosen write-back for this key.
+    pub fn has_write_back_prefix(&self, key: &str) -> bool {
+        self.write_back.iter().any(|prefix| key.starts_with(prefix.as_str()))
+    }
+
     /// How long a node may serve a value with so much time left. The home's clocks count whole milliseconds.
     pub(super) fn line_life_us(&self, left_ms: u64) -> u64 {
         left_ms.saturating_sub(1).saturating_mul(1_000_u64.saturating_sub(self.drift_ppm.div_ceil(1_000)))

@@ -16,8 +16,11 @@
 //!
 //! # What is in the log, and what is not
 //!
-//! The right to write is replicated, sharing is not. A read makes no log entry. The entry that makes a node the owner
-//! of a key carries the value that it writes. Further writes are local and cost one record in the node's journal. The
+//! The right to write is replicated, sharing is not. A read makes no log entry. A write-through is an entry with the
+//! value, and leaves the key without an owner. The write-throughs that wait for one key at a node share an entry.
+//!
+//! A write-back makes its node the owner of the key. The entry for that
+//! carries the value that it writes. Further writes are local and cost one record in the node's journal. The
 //! entry that ends the ownership carries the last value, and is void unless owner and epoch still match.
 //!
 //! # The races, by name
@@ -128,14 +131,14 @@ mod steps;
 mod uses;
 mod watches;
 
-pub use agent::{Agent, AgentOut, AgentTurn, CacheOperation, Counts, Stats};
+pub use agent::{Agent, AgentOut, AgentTurn, CacheOperation, Counts, Features, Stats};
 pub use client_copies::{ClientCopies, ClientCopiesOut};
 pub use clocks::Clocks;
 pub use config::{Config, LINE_OVERHEAD_BYTES};
 pub use eviction::Visits;
 pub use home::{
-    Committed, Fetched, Home, HomeOut, HomeTurn, LeaderView, Proposal, RedisAnswer, RedisCall, RedisStatus, Room,
-    StoreRefusal,
+    Committed, Fetched, Home, HomeOut, HomeTurn, LeaderView, Lifetime, Proposal, RedisAnswer, RedisCall, RedisStatus,
+    Room, StoreRefusal,
 };
 pub use journal::JournalRecord;
 pub use line::{ByState, Found, Line, LineChange, Lines};
@@ -144,7 +147,7 @@ pub use memory::{
     Owner, REDIS_KEY, Summary, WriteBack, WriteDone,
 };
 pub use message::{BusMessage, LeaseTag, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId};
-pub use mutation::{Expires, Mutation, MutationKind};
+pub use mutation::{Combined, Expires, Mutation, MutationKind};
 pub use steps::{Steps, StepsDone};
 pub use uses::{Uses, UsesNews};
 pub use watches::{POLL_US_MAX, WatchStep, Watches};

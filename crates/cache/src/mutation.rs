@@ -5,6 +5,7 @@
 //! are one operation each, and the log carries their result.
 
 use std::fmt::Display;
+use std::mem::take;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
@@ -40,13 +41,31 @@ pub struct Mutation {
     /// Who pays for the value and the steps.
     #[serde(default)]
     pub payer: Payer,
+    /// The earlier writes that this one stands for. From feature level 5.
+    #[serde(default)]
+    pub combined: Combined,
+    /// The node has sent it together with others, and they were refused. It is not combined again.
+    #[serde(skip)]
+    pub goes_alone: bool,
+}
+
+/// Describes the writes that a node has combined into one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Combined {
+    /// The number of writes before the last one. Each takes a version.
+    pub earlier: u64,
+    /// The sums of the earlier additions differ from the last sum by at most this much.
+    pub margin: i64,
 }
 
 /// Leaves out the last fields while they have their defaults, for nodes that do not know them.
 impl Serialize for Mutation {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { kind, only_if, through, fill, if_token, steps, payer } = self;
+        let Self { kind, only_if, through, fill, if_token, steps, payer, combined, goes_alone: _ } = self;
         match steps {
+            _ if combined.earlier > 0 => {
+                (kind, only_if, through, fill, if_token, steps, payer, combined).serialize(serializer)
+            }
             _ if !payer.is_nobody() => (kind, only_if, through, fill, if_token, steps, payer).serialize(serializer),
             Some(steps) => (kind, only_if, through, fill, if_token, steps).serialize(serializer),
             None => (kind, only_if, through, fill, if_token).serialize(serializer),
@@ -86,6 +105,13 @@ pub enum MutationKind {
         /// Its content type.
         content_type: String,
     },
+    /// A value that ends when the key's current value would. From feature level 5.
+    PutKeepingTtl {
+        /// Its bytes.
+        value: Bytes,
+        /// Its content type.
+        content_type: String,
+    },
 }
 
 /// When a value expires.
@@ -99,7 +125,8 @@ pub enum Expires {
     /// At this instant of the [`Clocks`](super::Clocks).
     At(u64),
     /// The key keeps its value, which gets this time to live; 0 for none.
-    Anew(u64),
+    #[serde(rename = "Anew")]
+    SetTtl(u64),
 }
 
 impl Expires {
@@ -107,9 +134,14 @@ impl Expires {
         if ttl_ms == 0 { Self::Never } else { Self::In(ttl_ms) }
     }
 
+    /// The expiry that a value has now.
+    fn of(current: &Versioned) -> Self {
+        if current.expires_ms == 0 { Self::Never } else { Self::At(current.expires_ms) }
+    }
+
     /// Whether the first feature level has it: that has no new times to live, and no ephemeral values.
     pub fn is_of_first_level(self) -> bool {
-        !matches!(self, Self::Anew(_) | Self::At(EPHEMERAL_BASE..))
+        !matches!(self, Self::SetTtl(_) | Self::At(EPHEMERAL_BASE..))
     }
 }
 
@@ -153,12 +185,27 @@ impl Mutation {
             if_token: None,
             steps: None,
             payer: Payer::default(),
+            combined: Combined::default(),
+            goes_alone: false,
         }
     }
 
     /// Whether its result depends on the key's current value.
     pub fn depends_on_value(&self) -> bool {
-        self.only_if != OnlyIf::Anything || matches!(self.kind, MutationKind::Add(_) | MutationKind::AddExpiring { .. })
+        let is_addition = matches!(self.kind, MutationKind::Add(_) | MutationKind::AddExpiring { .. });
+        self.only_if != OnlyIf::Anything || is_addition || self.keeps_ttl()
+    }
+
+    /// Whether it is a put that asks to keep the key's time to live.
+    pub fn keeps_ttl(&self) -> bool {
+        matches!(self.kind, MutationKind::PutKeepingTtl { .. })
+    }
+
+    /// Turns a put into one that keeps the key's time to live.
+    pub fn keep_ttl(&mut self) {
+        if let MutationKind::Put { value, content_type, .. } = &mut self.kind {
+            self.kind = MutationKind::PutKeepingTtl { value: take(value), content_type: take(content_type) };
+        }
     }
 
     /// Whether the key must have no owner afterwards: such a write always goes to the home.
@@ -167,6 +214,7 @@ impl Mutation {
             || self.fill > 0
             || self.if_token.is_some()
             || self.steps.is_some()
+            || self.keeps_ttl()
             || matches!(self.kind, MutationKind::Put { ttl_ms: 1.., .. } | MutationKind::AddExpiring { .. })
     }
 
@@ -179,9 +227,9 @@ impl Mutation {
     /// Bytes that it carries.
     pub fn bytes(&self) -> usize {
         let own = match &self.kind {
-            MutationKind::Put { value, content_type, .. } | MutationKind::PutEphemeral { value, content_type } => {
-                value.len() + content_type.len()
-            }
+            MutationKind::Put { value, content_type, .. }
+            | MutationKind::PutEphemeral { value, content_type }
+            | MutationKind::PutKeepingTtl { value, content_type } => value.len() + content_type.len(),
             MutationKind::Delete
             | MutationKind::Add(_)
             | MutationKind::AddExpiring { .. }
@@ -198,10 +246,15 @@ impl Mutation {
         let version = current.value.as_ref().map(|_| current.version);
         check_condition(self.only_if, &format_args!("key '{key}'"), version)?;
         Ok(match &self.kind {
-            MutationKind::Put { value, content_type, ttl_ms } => NewValue {
+            MutationKind::Put { value, content_type, ttl_ms } => {
+                let stays_ephemeral = is_holders_update(self.if_token.as_ref(), *ttl_ms, current.expires_ms);
+                let expires = if stays_ephemeral { Expires::of(current) } else { Expires::after(*ttl_ms) };
+                NewValue { value: Some(value.clone()), content_type: content_type.clone(), expires, sum: None }
+            }
+            MutationKind::PutKeepingTtl { value, content_type } => NewValue {
                 value: Some(value.clone()),
                 content_type: content_type.clone(),
-                expires: Expires::after(*ttl_ms),
+                expires: Expires::of(current),
                 sum: None,
             },
             MutationKind::PutEphemeral { value, content_type } => NewValue {
@@ -221,15 +274,29 @@ impl Mutation {
             }
             MutationKind::Add(by) | MutationKind::AddExpiring { by, .. } => {
                 let sum = add(key, current, *by)?;
+                // An earlier one of the combined additions might overflow. The node then sends them one by one.
+                let margin = self.combined.margin;
+                if sum.checked_add(margin).is_none() || sum.checked_sub(margin).is_none() {
+                    return Err(Error::new(
+                        ErrorCode::NotANumber,
+                        format!("key '{key}' is close to exceeding 64 bits"),
+                    ));
+                }
                 let expires = match (current.expires_ms, &self.kind) {
                     (0, MutationKind::AddExpiring { ttl_ms, .. }) => Expires::In(*ttl_ms),
-                    (0, _) => Expires::Never,
-                    (expires_ms, _) => Expires::At(expires_ms),
+                    _ => Expires::of(current),
                 };
                 NewValue { value: Some(decimal(sum)), content_type: String::new(), expires, sum: Some(sum) }
             }
         })
     }
+}
+
+/// Whether a put keeps an ephemeral value tied to its grant: it is made under that grant, and sets no time to live.
+pub(super) fn is_holders_update(if_token: Option<&IfToken>, ttl_ms: u64, current_expiry: u64) -> bool {
+    let is_ephemeral = current_expiry >= EPHEMERAL_BASE;
+    let is_own_grant = |grant: &IfToken| expiry_of_grant(&grant.lock, grant.token) == current_expiry;
+    ttl_ms == 0 && is_ephemeral && if_token.is_some_and(is_own_grant)
 }
 
 /// Checks a condition against a key's version, which is None if the key does not exist.
@@ -251,7 +318,7 @@ impl NewValue {
     pub fn at(self, version: Version) -> Versioned {
         let expires_ms = match self.expires {
             Expires::At(expires_ms) => expires_ms,
-            Expires::Never | Expires::In(_) | Expires::Anew(_) => 0,
+            Expires::Never | Expires::In(_) | Expires::SetTtl(_) => 0,
         };
         Versioned { version, value: self.value, content_type: self.content_type, expires_ms }
     }
@@ -331,6 +398,39 @@ mod tests {
                 "{value} and {by}"
             );
         }
+    }
+
+    #[test]
+    fn combined_additions_are_refused_if_an_earlier_one_might_overflow() {
+        // Adding 5 and then -5 leaves any number as it is, but the first step does not always fit.
+        let combined = Combined { earlier: 1, margin: 10 };
+        let up_and_down = Mutation { combined, ..Mutation::of(MutationKind::Add(0)) };
+        assert_eq!(code(&up_and_down, Some("9223372036854775805")), Some(ErrorCode::NotANumber));
+        assert_eq!(code(&up_and_down, Some("-9223372036854775805")), Some(ErrorCode::NotANumber));
+        assert_eq!(code(&up_and_down, Some("9223372036854775797")), None);
+    }
+
+    #[test]
+    fn only_a_put_under_the_keys_own_grant_or_with_keep_ttl_keeps_it_ephemeral() {
+        let grant = |token| Some(IfToken { lock: "{k}".into(), token });
+        let expiry = expiry_of_grant("{k}", 7);
+        let ephemeral = Versioned { expires_ms: expiry, ..current(Some("starting")) };
+        let put = |if_token, ttl_ms| Mutation {
+            if_token,
+            ..Mutation::of(MutationKind::Put { value: "ready".into(), content_type: String::new(), ttl_ms })
+        };
+        let expires = |mutation: &Mutation, current: &Versioned| mutation.apply_to("k", current).unwrap().expires;
+        assert_eq!(expires(&put(grant(7), 0), &ephemeral), Expires::At(expiry));
+        assert_eq!(expires(&put(grant(7), 50), &ephemeral), Expires::In(50));
+        assert_eq!(expires(&put(grant(8), 0), &ephemeral), Expires::Never);
+        assert_eq!(expires(&put(None, 0), &ephemeral), Expires::Never);
+        assert_eq!(expires(&put(grant(7), 0), &current(Some("permanent"))), Expires::Never);
+
+        let mut keeping = put(None, 0);
+        keeping.keep_ttl();
+        assert_eq!(expires(&keeping, &ephemeral), Expires::At(expiry));
+        assert_eq!(expires(&keeping, &Versioned { expires_ms: 900, ..current(Some("v")) }), Expires::At(900));
+        assert_eq!(expires(&keeping, &current(None)), Expires::Never);
     }
 
     #[test]

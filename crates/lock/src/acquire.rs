@@ -39,6 +39,9 @@ impl State {
         for name in acquire.locks().filter(|_| self.has_fixed_sizes) {
             self.check_size(name, acquire.mode)?;
         }
+        for name in acquire.locks() {
+            self.end_passed_least_time(at, name);
+        }
         let refusal = acquire.locks().find_map(|name| self.refusal(at, name, acquire));
         let Some(refusal) = refusal else {
             self.check_room(acquire)?;

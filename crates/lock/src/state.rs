@@ -56,8 +56,10 @@ pub struct State {
     pub(super) fence_deadlines: BTreeSet<(u64, Arc<str>)>,
     /// Who pays for each delayed lock, if an identity does.
     pub(super) delayed_by: BTreeMap<Arc<str>, Identity>,
-    /// The locks whose delay is a minimum hold time, each with the end of the delay that a release by force leaves.
-    pub(super) least_times: BTreeMap<Arc<str>, u64>,
+    /// The locks whose delay is a minimum hold time.
+    pub(super) least_times: BTreeMap<Arc<str>, super::delay::LeastTime>,
+    /// See [`State::set_counts_outages`].
+    pub(super) counts_outages: bool,
     pub(super) has_fixed_sizes: bool,
     /// An identity pays for a lock once for each of its grants, waits and delays.
     pub ledger: Ledger,

@@ -20,6 +20,7 @@ use trine_base::ledger::{Identity, Table};
 use trine_base::record::{self, BadRecord, Change, prefix};
 use trine_base::refusal::check_name;
 
+use super::delay::LeastTime;
 use super::fence::KeptFence;
 use super::grant::{Grant, Lock, NEVER_MS, StoredGrant};
 use super::previous::PreviousGrant;
@@ -49,6 +50,9 @@ struct StoredLock {
     /// See [`State::least_times`]. From feature level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     least_time: Option<u64>,
+    /// See [`LeastTime::ends_elapsed_ms`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    least_time_ends: Option<u64>,
 }
 
 impl Record {
@@ -108,7 +112,8 @@ impl State {
                         grants,
                         delayed_until_ms: lock.delayed_until_ms,
                         delayed_by,
-                        least_time,
+                        least_time: least_time.map(|time| time.delay_until_ms),
+                        least_time_ends: least_time.and_then(|time| time.ends_elapsed_ms),
                     })
                 })
             }
@@ -193,7 +198,10 @@ impl State {
         if stored.delayed_until_ms != 0 {
             self.deadlines.insert((stored.delayed_until_ms, Due::Delay(Arc::clone(&name))));
             self.charge_delay(&name, &stored.delayed_by.unwrap_or_default());
-            self.least_times.extend(stored.least_time.map(|until_ms| (Arc::clone(&name), until_ms)));
+            if let Some(delay_until_ms) = stored.least_time {
+                let least_time = LeastTime { delay_until_ms, ends_elapsed_ms: stored.least_time_ends };
+                self.least_times.insert(Arc::clone(&name), least_time);
+            }
         }
         let mut lock = Lock { delayed_until_ms: stored.delayed_until_ms, ..Lock::default() };
         for stored in stored.grants {

@@ -11,13 +11,16 @@
 
 use std::collections::BTreeSet;
 
+use trine_protocol::Request;
+use trine_protocol::cache::{ListOwnersAway, ReleaseKeys};
 use trine_protocol::cluster::{NewNode, NodeStanding, Reshape, Reshaping};
 
 use super::checker::Check;
 use super::cluster::{Cluster, Event, Phase};
 use super::disk::NodeDisk;
 use super::network::NodeIndex;
-use super::node::{addresses, leader};
+use super::node::{Node, addresses, leader};
+use trine_core::cache::Owner;
 use trine_core::ids::{GroupId, NodeId, ReplicaId};
 use trine_core::node::Roster;
 use trine_core::node::effect::{Input, RequestId};
@@ -196,18 +199,38 @@ impl Cluster {
             (Task::Replace(_), _) if !same_life => {
                 Some(Reshaping::Replace { node: node.to_string(), by: self.new_node(node_index) })
             }
-            (Task::Remove(_), None) => return self.finish(),
+            (Task::Remove(_), None) => return self.finish(node_index, roster),
             (Task::Add(_), Some(NodeStanding::Voter)) | (Task::Replace(_), _) if self.is_settled(roster) => {
-                return self.finish();
+                return self.finish(node_index, roster);
             }
             _ => None,
         };
-        change.map_or(Ok(()), |change| self.reshape(Reshape { change, at_version: Some(roster.version) }))
+        change.map_or(Ok(()), |change| {
+            self.ask_any_node(GroupId(0), Reshape { change, at_version: Some(roster.version) }.into())
+        })
     }
 
-    fn finish(&mut self) -> Check {
+    fn finish(&mut self, node_index: NodeIndex, roster: &Roster) -> Check {
         self.note(|| "operator: done".to_owned());
         self.operator.task = None;
+        // The seeds of the bank were found without this.
+        if self.options.adjust.is_some() { Ok(()) } else { self.release_keys(node_index, roster) }
+    }
+
+    /// Releases the cache keys of a node's former lives, as `trine cluster replace` and `remove` do. The checkers allow
+    /// no lost write, so the operator leaves out a group in which a former life owns a key. They then show that the
+    /// command takes nothing from a member.
+    fn release_keys(&mut self, node_index: NodeIndex, roster: &Roster) -> Check {
+        let Node { id: node, incarnation, .. } = self.nodes[node_index];
+        let is_member = roster.nodes.contains_key(&node);
+        let is_former = |owner: &Owner| owner.node == node && !(is_member && owner.incarnation == incarnation);
+        for group in (0..self.swarm.groups).map(GroupId) {
+            let mut machines = self.nodes.iter().filter_map(|node| node.replicas.get(&group)?.machine());
+            if !machines.any(|machine| machine.memory().owners().any(|(_, owner)| is_former(owner))) {
+                self.ask_any_node(group, ReleaseKeys::new(group.0, node.as_str(), roster.version).into())?;
+            }
+            self.ask_any_node(group, ListOwnersAway::new(group.0, true).into())?;
+        }
         Ok(())
     }
 
@@ -217,17 +240,17 @@ impl Cluster {
         NewNode { node: node.id.to_string(), incarnation: node.incarnation.0, client, peer, http }
     }
 
-    /// Asks a random node for a change. Nobody waits for the answer.
-    fn reshape(&mut self, reshape: Reshape) -> Check {
+    /// Sends a request to a random node. Nobody waits for the answer.
+    fn ask_any_node(&mut self, group: GroupId, request: Request) -> Check {
         let up: Vec<NodeIndex> = (0..self.nodes.len()).filter(|node_index| self.nodes[*node_index].is_up()).collect();
         if up.is_empty() {
             return Ok(());
         }
         let node_index = *self.random.pick(&up);
-        self.note(|| format!("operator → n{node_index}: {:?}", reshape.change));
+        self.note(|| format!("operator → n{node_index}: {request:?}"));
         self.operator.requests += 1;
         let id = RequestId(FIRST_REQUEST + self.operator.requests);
-        self.ask(node_index, GroupId(0), id, reshape.into(), 1_000_000)
+        self.ask(node_index, group, id, request, 1_000_000)
     }
 
     /// Whether the members of every group match the roster, as the group's leader sees it.

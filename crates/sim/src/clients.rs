@@ -69,7 +69,7 @@ impl Cluster {
 
     /// Sends a replica's answer to its client.
     pub(crate) fn answer_client(&mut self, id: RequestId, result: Result<Response, Error>) {
-        let result = match result {
+        let result = match self.unwrap_write(id, result) {
             Ok(Response::AcquireInLine(granted)) => Ok(Response::Acquire(granted)),
             Ok(Response::SendJob(sent)) => Ok(Response::Submit(sent.job)),
             other => other,
@@ -105,7 +105,7 @@ impl Cluster {
 
     fn miss(&mut self, sending: Sending) -> Check {
         self.schedule_hang_up(&sending);
-        let Sending { id, number, node_index, group, session, request } = sending;
+        let Sending { id, number, node_index, group, session, request } = self.with_write_options(sending);
         let queue = match &request {
             Request::Enqueue(enqueue) if !work_queue::is_named(&request) => Some(&enqueue.queue),
             Request::EnqueueBatch(batch) if batch.queue.starts_with('q') => Some(&batch.queue),

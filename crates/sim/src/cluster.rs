@@ -34,6 +34,7 @@ use super::trace::Trace;
 use super::turns::Turns;
 use super::versions::Versions;
 use super::workload::Workload;
+use super::write_modes::{Wrapped, WriteMode};
 use trine_core::cache::Found;
 use trine_core::ids::{GroupId, Incarnation, NodeId};
 use trine_core::level;
@@ -177,6 +178,7 @@ pub(crate) struct Cluster {
     /// Decides when hazards strike.
     pub(crate) hazard_random: Random,
     pub(crate) hang_ups: HangUps,
+    pub(crate) wrapped_writes: Wrapped,
     pub(crate) outsider: Outsider,
     pub(crate) load: LoadChecker,
     pub(crate) availability: Availability,
@@ -235,6 +237,7 @@ impl Cluster {
             old_copies: OldCopies::default(),
             hazard_random: Random::new(seed ^ hazards::STRIKE_STREAM),
             hang_ups: HangUps::default(),
+            wrapped_writes: Wrapped::default(),
             outsider: Outsider::default(),
             availability: Availability::default(),
             seed,
@@ -419,6 +422,9 @@ impl Cluster {
         timing.slabs_slack_bytes = timing.retain_bytes;
         // Where chunks are small, a restore takes several ticks as well.
         timing.restore_bytes_max = 32 * timing.snapshot_chunk_bytes;
+        if self.write_mode() == WriteMode::Back {
+            timing.cache.write_back = vec![String::new()];
+        }
         if self.swarm.full_memory {
             timing.cache.memory_bytes_max = super::workload::keys::MEMORY_BYTES;
             timing.cache.evictable = vec![super::workload::keys::EVICTABLE.to_string()];

@@ -152,6 +152,7 @@ mod trace;
 mod turns;
 mod versions;
 mod workload;
+mod write_modes;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

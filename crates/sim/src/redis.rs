@@ -17,7 +17,7 @@ use super::hazards::{NOTICE_DROPPED, REDIS_ERROR, REDIS_FULL};
 use super::network::NodeIndex;
 use super::swarm::{Every, every};
 use trine_core::bugs::{self, Bug};
-use trine_core::cache::{Fetched, Lacking, RedisAnswer, RedisCall, StoreRefusal, Versioned};
+use trine_core::cache::{Fetched, Lacking, Lifetime, RedisAnswer, RedisCall, StoreRefusal, Versioned};
 use trine_core::ids::{GroupId, Term};
 use trine_core::node::effect::Input;
 use trine_core::node::redis::{MainMemory, MainMemoryEvent};
@@ -92,9 +92,15 @@ impl Redis {
             self.values.insert(entry.clone(), Versioned::new(version, Some(value)));
         }
         match self.values.get(&entry) {
-            // Redis does not know when a value expires.
-            Some(value) => Fetched { value: Versioned { expires_ms: 0, ..value.clone() }, has_version: true },
-            None => Fetched { value: Versioned::new(version, self.foreign.get(&entry).cloned()), has_version: false },
+            // This Redis has no clock, so it knows only whether a value is ephemeral.
+            Some(value) => {
+                let lifetime = if value.is_ephemeral() { Lifetime::Ephemeral } else { Lifetime::Unlimited };
+                Fetched { value: Versioned { expires_ms: 0, ..value.clone() }, has_version: true, lifetime }
+            }
+            None => {
+                let value = Versioned::new(version, self.foreign.get(&entry).cloned());
+                Fetched { value, has_version: false, lifetime: Lifetime::Unlimited }
+            }
         }
     }
 
@@ -247,7 +253,7 @@ impl Cluster {
                 let result = if fails { Err("BUSY".to_owned()) } else { Ok(self.redis.fetch(group, &key, version)) };
                 RedisAnswer::Fetched { ticket, key, result }
             }
-            RedisCall::Store { key, value } if self.redis.full && value.value.is_some() => {
+            RedisCall::Store { key, value, .. } if self.redis.full && value.value.is_some() => {
                 RedisAnswer::Stored { key, version: value.version, result: Err(StoreRefusal::Full) }
             }
             RedisCall::Expire { ticket, key, version } => {
@@ -258,7 +264,7 @@ impl Cluster {
                 }
                 RedisAnswer::Expired { ticket, key, result: Ok(()) }
             }
-            RedisCall::Store { key, value } => {
+            RedisCall::Store { key, value, .. } => {
                 let version = value.version;
                 self.redis.foreign.remove(&(group, key.clone()));
                 match value.value {

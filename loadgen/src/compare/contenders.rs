@@ -19,7 +19,7 @@ use super::peers::copies::TrineCopies;
 use super::peers::trine::Trine;
 use super::rows::{Kind, Load, Row};
 use super::systems::{Locks, Queues, Store};
-use super::work::{self, Batches, Commits, Cycles, Hits, OwnWrites, Pipeline, SharedWrites};
+use super::work::{self, Batches, Commits, Cycles, Hits, KeyWrites, OwnWrites, Pipeline, SharedWrites};
 
 /// One run of one row on one system.
 pub(super) type Trial = Pin<Box<dyn Future<Output = Result<Sample, Failure>> + Send>>;
@@ -63,7 +63,14 @@ impl Contender {
             Kind::OwnLock => Self::locks(title, trine, row),
             Kind::HotLock => Self::locks(title, trine.waiting_in_line(), row),
             Kind::Queue { .. } | Kind::Pipeline | Kind::Commit | Kind::Limit => Self::queues(title, trine, row),
-            Kind::Hit | Kind::OwnedWrite | Kind::SharedWrite => Self::store(title, trine, row),
+            Kind::Hit | Kind::SharedWrite => Self::store(title, trine, row),
+            Kind::OwnedWrite => Self::store(title, trine.writing_back(true), row),
+            Kind::KeyWrite { keys, writes_back } => {
+                let trine = trine.writing_back(writes_back);
+                Self::new(title, move |seconds, run| {
+                    work::run(trine.clone(), KeyWrites { prefix: format!("compare:{run:x}:"), keys }, seconds, row)
+                })
+            }
             Kind::CopyHit | Kind::OneCopyWrite | Kind::TwoCopiesWrite => {
                 Self::store(title, TrineCopies::new(trine), row)
             }

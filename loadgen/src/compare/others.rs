@@ -51,7 +51,7 @@ pub(super) fn of(row: &'static Row, arguments: &Arguments, clusters: &Clusters) 
             (Peer::Redis, Contender::store(REDIS, redis, row)),
             (Peer::RedisAof, Contender::store(REDIS_ALWAYS, always, row)),
         ],
-        Kind::CopyHit | Kind::OneCopyWrite | Kind::TwoCopiesWrite | Kind::Limit => Vec::new(),
+        Kind::KeyWrite { .. } | Kind::CopyHit | Kind::OneCopyWrite | Kind::TwoCopiesWrite | Kind::Limit => Vec::new(),
         Kind::Commit => vec![
             (Peer::Etcd, Contender::store(ETCD, etcd, row)),
             (Peer::RedisAof, Contender::store(REDIS_ALWAYS, always, row)),

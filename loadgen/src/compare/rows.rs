@@ -18,8 +18,10 @@ pub(crate) enum Kind {
     Pipeline,
     /// Read one of a few keys that every node has in its cache.
     Hit,
-    /// Write a key that only this client writes.
+    /// Write a key that only this client writes, in write-back mode on Trine.
     OwnedWrite,
+    /// Write these keys on Trine, with its defaults or in write-back mode.
+    KeyWrite { keys: Keys, writes_back: bool },
     /// Write a key that clients of two other nodes have just read.
     SharedWrite,
     /// Read one of a few keys of which the client has copies in its own memory.
@@ -43,6 +45,17 @@ impl Kind {
     pub(crate) fn is_cost(self) -> bool {
         matches!(self, Self::Load(_) | Self::Idle)
     }
+}
+
+/// The keys that the clients of a row write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Keys {
+    /// Each write has a new key.
+    New,
+    /// Each client writes its own key again and again.
+    Repeated,
+    /// All clients add to one counter.
+    Counter,
 }
 
 /// The keys that a row loads.
@@ -131,6 +144,25 @@ pub(crate) const ROWS: &[Row] = &[
         128,
         "writes of keys that only this client writes; Trine answers when the owner has them on disk, a majority has them within about a second",
     ),
+    row(
+        "write-new-32",
+        Kind::KeyWrite { keys: Keys::New, writes_back: false },
+        32,
+        "writes of new keys, on Trine alone",
+    ),
+    row(
+        "write-repeat-32",
+        Kind::KeyWrite { keys: Keys::Repeated, writes_back: false },
+        32,
+        "each client writes its own key again and again, on Trine alone",
+    ),
+    row("write-back-32", Kind::KeyWrite { keys: Keys::Repeated, writes_back: true }, 32, "the same in write-back mode"),
+    row(
+        "add-hot-32",
+        Kind::KeyWrite { keys: Keys::Counter, writes_back: false },
+        32,
+        "all clients add to one counter, on Trine alone",
+    ),
     latency_row(
         "write-two-sharers",
         Kind::SharedWrite,
@@ -150,7 +182,7 @@ pub(crate) const ROWS: &[Row] = &[
     latency_row(
         "write-one-copy",
         Kind::OneCopyWrite,
-        "one write through the node that owns the key, after a read through the same node; with copies, the reader must drop its copy first",
+        "one write, after a read through the same node; with copies, the reader must drop its copy first",
     ),
     latency_row(
         "write-two-copies",

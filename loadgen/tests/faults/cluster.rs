@@ -58,6 +58,11 @@ impl Cluster {
             }
         }
         arguments.extend(["--listen-peer".to_owned(), self.sandbox.address(PEER, node).to_string()]);
+        // The load's keys begin with `loadgen:`. Two nodes write them back and one writes them through, so each key meets
+        // both modes.
+        if node > 1 {
+            arguments.extend(["--write-back".to_owned(), "loadgen:".to_owned()]);
+        }
         arguments.extend(self.more.iter().cloned());
         self.sandbox.start(&format!("node{node}"), arguments)
     }

@@ -50,8 +50,7 @@ fn serve(sandbox: &Sandbox, node: usize, cluster_id: &str) -> Process {
 #[ignore = "slow: a long scenario on real nodes"]
 fn nothing_is_lost_when_two_disks_are_and_the_third_was_up_to_date() {
     let sandbox = Sandbox::busy(crate::trine());
-    // A write-back cache write is on one disk only, and may be lost with it.
-    let mut old: Vec<Process> = (1..=NODES).map(|node| sandbox.serve(node, &["--write-through", "loadgen:"])).collect();
+    let mut old: Vec<Process> = (1..=NODES).map(|node| sandbox.serve(node, &[])).collect();
     wait::until_blocking("the cluster to be ready", PATIENCE, || {
         (1..=NODES).all(|node| sandbox.is_ready(node)).then_some(())
     });

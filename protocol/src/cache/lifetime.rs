@@ -46,7 +46,8 @@ pub struct SetTtl {
 }
 
 /// Writes a key like a write-through [`super::Put`]. The cluster deletes the value when the grant of a lock ends: by a
-/// release, by force, or with its lease or its session. An addition keeps that tie, and any other write ends it.
+/// release, by force, or with its lease or its session. An addition keeps that tie, and so does a put without a time
+/// to live that has this grant as its `if_token`, or has [`super::WriteKey::keep_ttl`]. Any other write ends it.
 ///
 /// Errors: those of [`super::Put`].
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -8,6 +8,8 @@
 mod batch;
 mod copies;
 mod lifetime;
+mod owners;
+mod write;
 
 use std::fmt;
 
@@ -21,6 +23,8 @@ use crate::spec::specs;
 pub use batch::*;
 pub use copies::*;
 pub use lifetime::*;
+pub use owners::*;
+pub use write::*;
 
 /// State of a line in the cache of the asked node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -39,9 +43,9 @@ pub enum LineState {
 /// lower than that of the next write. It may differ between two reads, and no condition matches it: use `Absent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Version {
-    /// Index of the log entry that made the writer the owner of the line.
+    /// Index of the log entry that wrote the value, or that made its writer the owner of the line.
     pub epoch: u64,
-    /// Number of the owner's writes since; 0 for the value that the entry itself wrote.
+    /// Counts the writes of the key that share the entry, and then the owner's writes since. The first one has 0.
     pub count: u64,
 }
 
@@ -116,11 +120,13 @@ pub struct Put {
     #[serde(default)]
     pub only_if: OnlyIf,
     /// Time to live in milliseconds of log time, counted from the write, up to [`crate::limits::TTL_MS_MAX`]; 0 for no
-    /// expiry, also if the previous value had one. A write with a time to live is a write-through.
+    /// expiry, also if the previous value had one: see [`WriteKey::keep_ttl`]. A write with a time to live is a
+    /// write-through.
     #[serde(default)]
     pub ttl_ms: u64,
-    /// Whether the acknowledgement waits for a majority (write-through) or only for the disk of the asked node
-    /// (write-back).
+    /// Demands a write-through: the acknowledgement waits for a majority. False leaves the choice to the node. From
+    /// feature level 5, it writes through unless the key has one of its write-back prefixes. Below that level, it writes
+    /// back by default. To ask for write-back, use [`WriteKey`].
     #[serde(default)]
     pub through: bool,
     /// The content type, for readers; at most [`crate::limits::CONTENT_TYPE_BYTES_MAX`] bytes, or empty.
@@ -129,7 +135,8 @@ pub struct Put {
     /// The token of the fill lease under which the value was computed, see [`GetOrFill`]; 0 for none.
     #[serde(default)]
     pub fill: u64,
-    /// The lock grant that must be active, if any. A write with one is a write-through.
+    /// The lock grant that must be active, if any. A write with one is a write-through. If the key is ephemeral under
+    /// this very grant, and `ttl_ms` is 0, it stays ephemeral; that needs feature level 5.
     #[serde(default)]
     pub if_token: Option<IfToken>,
 }
@@ -424,9 +431,11 @@ pub struct HomeView {
 }
 
 /// Declares the unwritten lines of a dead node lost, so that reads stop waiting for them and return the value in main
-/// memory. This is an operator's decision. Any node forwards the request to the leader of the group.
+/// memory. This is an operator's decision. Any node forwards the request to the leader of the group. If the node runs
+/// again with a new data directory, this concerns only the keys that it owned with an earlier one.
 ///
-/// Errors: `InvalidArgument` while the node has a bus lease; `NotReady` while a new home waits for the nodes.
+/// Errors: `InvalidArgument` while the node has a bus lease, and owns no such keys; `NotReady` while a new home waits
+/// for the nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Evacuate {
     /// The group, 0 to groups - 1.
@@ -435,7 +444,7 @@ pub struct Evacuate {
     pub node: String,
 }
 
-/// Answer to [`Evacuate`].
+/// Answer to [`Evacuate`] and [`ReleaseKeys`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evacuated {
     /// Number of keys that the node still owned when asked. Repeat the request until it is 0.

@@ -1,9 +1,14 @@
 //! The operations on the cache that take several requests.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
-use crate::cache::{DeletePrefix, DeletedPrefix, Got, KeyWatched, PutEphemeral, Version, WatchKey};
+use crate::cache::{
+    DeletePrefix, DeletedPrefix, Got, KeyWatched, OnlyIf, Put, PutEphemeral, Version, WatchKey, WriteKey,
+};
 use crate::error::{Error, ErrorCode, Outcome};
+use crate::operations::{KeySet, await_keys};
 use crate::placement;
 
 use super::backoff::Backoff;
@@ -43,6 +48,9 @@ impl Client {
     /// Writes a key that ends with this client's session, or when the guard is dropped. The guard holds the lock `{key}`,
     /// or `key` if that has a tag, so a second writer waits for the first.
     ///
+    /// While the guard lives, this client's puts of the key keep it ephemeral, unless they set a time to live.
+    /// [`Guard::key_lost`] tells when the key is gone.
+    ///
     /// # Errors
     /// Those of [`LockRequest::acquire`](super::lock::LockRequest::acquire) and of [`PutEphemeral`].
     pub async fn put_ephemeral(&self, key: impl Into<String>, value: impl Into<Bytes>) -> Result<Guard, Error> {
@@ -50,7 +58,8 @@ impl Client {
         let lock = if placement::tag(&key).is_some() { key.clone() } else { format!("{{{key}}}") };
         // Two processes of one program have the same name, and the second would seem to wait for itself.
         let holder = format!("ephemeral:{:016x}", getrandom::u64().unwrap_or_default());
-        let guard = self.lock(lock).holder(holder).through_session().acquire().await?;
+        let mut guard = self.lock(lock).holder(holder).through_session().acquire().await?;
+        guard.key = Some(self.shared.ephemeral_keys.hold(key.clone(), guard.if_token()));
         let put = PutEphemeral { key, value, ends_with: guard.if_token(), ..PutEphemeral::default() }.into();
         // The lock makes a second write harmless. The call keeps its deadline.
         let (mut call, mut backoff) = (Call::new(&self.shared, &put, &self.cache).anywhere(), Backoff::default());
@@ -61,6 +70,59 @@ impl Client {
                 written => return written.map(|_| guard),
             }
             tokio::time::sleep(backoff.next()).await;
+        }
+    }
+
+    /// Changes a key without losing a concurrent write, and returns the new value. `change` gets the current value, or
+    /// None if the key does not exist. It is called again whenever another write came first, so it must have no other
+    /// effect. The key keeps its time to live. Needs feature level 5.
+    ///
+    /// ```no_run
+    /// # async fn example(client: trine_protocol::client::Client) -> Result<(), trine_protocol::Error> {
+    /// let append = |old: Option<&[u8]>| Ok::<_, trine_protocol::Error>([old.unwrap_or_default(), b"ada;"].concat());
+    /// client.update("guests", append).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// That of `change`, in which case nothing is written; those of [`WriteKey`] and [`Client::call`]. After an error with
+    /// an unknown outcome, the change may have been made.
+    pub async fn update<V: Into<Bytes>, E: From<Error>>(
+        &self,
+        key: impl Into<String>,
+        mut change: impl FnMut(Option<&[u8]>) -> Result<V, E>,
+    ) -> Result<Bytes, E> {
+        let key = key.into();
+        let mut backoff = Backoff::default();
+        loop {
+            let current = self.get(key.as_str()).await?;
+            let value: Bytes = change(current.value.as_deref())?.into();
+            let only_if = current.seen().map_or(OnlyIf::Absent, OnlyIf::Version);
+            let content_type = current.content_type;
+            let put = Put { key: key.clone(), value: value.clone(), only_if, content_type, ..Put::default() };
+            match self.write_key(WriteKey::put(put).keep_ttl()).await {
+                Ok(_) => return Ok(value),
+                Err(error) if error.code == ErrorCode::ConditionFailed => tokio::time::sleep(backoff.next()).await,
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Waits until the keys with a prefix differ from `seen`, and returns them. Without `seen` it returns them at once.
+    /// The wait has no limit, and goes on while the cluster is away. See [`await_keys`] for how it works.
+    ///
+    /// # Errors
+    /// If the cluster refuses the request; `TooLarge` if more than 1,000 keys have the prefix.
+    pub async fn keys_changed(&self, prefix: &str, seen: Option<&KeySet>) -> Result<KeySet, Error> {
+        let seen = seen.map(|seen| seen.state);
+        let mut backoff = Backoff::default();
+        loop {
+            match await_keys(self, self.ring().groups(), prefix, seen, Duration::MAX).await {
+                Ok(Some(keys)) => return Ok(keys),
+                Err(error) if error.code.outcome() == Outcome::Refused => return Err(error),
+                Ok(None) | Err(_) => tokio::time::sleep(backoff.next()).await,
+            }
         }
     }
 

@@ -43,6 +43,7 @@ mod call;
 mod clock;
 mod connection;
 mod endpoint;
+mod ephemeral;
 pub mod fresh;
 mod handover;
 mod health;
@@ -67,8 +68,8 @@ use bytes::Bytes;
 
 use crate::cache::{
     Add, AddExpiring, Added, Delete, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetOrFill, GetTtl, Got,
-    KeyWrite, Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, SetTtl, TtlGot,
-    WriteBack, WriteKeys, Written, WrittenBack,
+    KeyWrite, KeyWritten, Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put,
+    PutEphemeral, SetTtl, TtlGot, WriteBack, WriteKey, WriteKeys, Written, WrittenBack,
 };
 use crate::cluster::{NodeStatus, Status, Transfer, Transferring};
 use crate::command::{Request, Response, Rpc};
@@ -274,13 +275,17 @@ answers! {
     put(key: impl Into<String>, value: impl Into<Bytes>) -> Written {
         Put { key: key.into(), value: value.into(), ..Put::default() }
     }
-    /// Writes a key if it meets a condition.
+    /// Writes a key if it meets a condition. For a compare-and-swap, [`Client::update`] is simpler.
     put_if(key: impl Into<String>, value: impl Into<Bytes>, only_if: OnlyIf) -> Written {
         Put { key: key.into(), value: value.into(), only_if, ..Put::default() }
     }
     /// Writes a key that expires after `ttl_ms` milliseconds.
     put_for(key: impl Into<String>, value: impl Into<Bytes>, ttl_ms: u64) -> Written {
         Put { key: key.into(), value: value.into(), ttl_ms, ..Put::default() }
+    }
+    /// Writes a key with further options, such as write-back.
+    write_key(write: WriteKey) -> KeyWritten {
+        write
     }
     /// Deletes a key.
     delete(key: impl Into<String>) -> Written {
@@ -429,7 +434,13 @@ impl Client {
     async fn send(&self, mut request: Request) -> Result<Response, Error> {
         request.cut_notes();
         request.check()?;
+        let is_put = matches!(request, Request::Put(_));
+        self.shared.ephemeral_keys.add_grants(&mut request);
         match &request {
+            Request::PutEphemeral(_) if is_put => {
+                let written = Box::pin(Call::new(&self.shared, &request, &self.cache).run()).await?;
+                answer::<PutEphemeral>(written).map(Response::Put)
+            }
             Request::WriteBack(_) => Box::pin(write_back::key(self, &request)).await,
             Request::WriteBackAll(all) => Box::pin(write_back::group(self, &request, all.group)).await,
             _ => Call::new(&self.shared, &request, &self.cache).run().await,

@@ -19,6 +19,7 @@ use super::batching::Batching;
 use super::clock::{self, LeaseTime};
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
+use super::ephemeral::EphemeralKeys;
 use super::handover::Handovers;
 use super::lock::Unreleased;
 use super::mutex::Mutex;
@@ -59,6 +60,7 @@ pub(super) struct Shared {
     pub(super) order: Order,
     pub(super) handovers: Handovers,
     pub(super) unreleased: Unreleased,
+    pub(super) ephemeral_keys: EphemeralKeys,
     pub(super) batching: Batching,
     /// How many partitions have delivered too late, and are about to get their messages back.
     pub(super) returning: watch::Sender<u32>,
@@ -93,6 +95,7 @@ impl Shared {
             order: Order::default(),
             handovers: Handovers::default(),
             unreleased: Unreleased::default(),
+            ephemeral_keys: EphemeralKeys::default(),
             batching: Batching::default(),
             returning: watch::Sender::new(0),
             cluster: OnceLock::new(),

@@ -419,7 +419,7 @@ specs! {
         ],
         needs: [On(LockHold, lock), (LockHold, also)],
         routing: Names,
-        effect: Effect::NONE,
+        effect: Effect { has_spans: true, ..Effect::NONE },
     }
     KeepPlace { lock, client, keep_ms } {
         check: [name("lock", lock), name("client", client), in_range("keep_ms", *keep_ms, 0, crate::limits::PLACE_MS_MAX)],

@@ -19,6 +19,7 @@
 //! | `search` | [`search()`], [`change`], [`history`] |
 //! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
 //! | `workers` | [`step`], [`call`], [`signal`], [`fail`] |
+//! | `cache` | [`write_key`], [`await_keys`] |
 //! | `schedules` | [`put_schedule`], [`schedules()`], [`show_schedule`], [`run_schedule`], [`change_schedule`] |
 //!
 //! # Caveats
@@ -35,6 +36,7 @@ use crate::placement::partition_name;
 use crate::queue::{Delivery, Dequeue, QueueShown, ShowQueue};
 
 mod batches;
+mod cache;
 mod fences;
 mod figures;
 mod jobs;
@@ -47,6 +49,7 @@ mod workers;
 
 pub(crate) use batches::has_room;
 pub use batches::{Acks, Each, ack_all};
+pub use cache::{KeySet, await_keys, write_key};
 pub use fences::{force_release, list_fences, unfence_prefix};
 pub use figures::{DeadGroups, TRACEBACKS_MAX, consumers, dead_groups, peek_dead, sources, traceback, traceback_key};
 pub use jobs::{

@@ -129,7 +129,7 @@ impl CacheWrite {
         self.spec().effect().if_token
     }
 
-    fn spec(&self) -> &dyn Spec {
+    pub(crate) fn spec(&self) -> &dyn Spec {
         match self {
             Self::Put(put) => put,
             Self::Delete(delete) => delete,

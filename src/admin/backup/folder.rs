@@ -15,6 +15,7 @@ use std::{fmt, io};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use trine_protocol::words::counted;
 use trine_storage::backup::file::{Partial, give_to_owner};
 use trine_storage::lock_file;
 
@@ -110,7 +111,15 @@ pub(super) fn newest(folder: &Path) -> Result<PathBuf, Failure> {
         return Err(Failure::failed(line));
     };
     if let Some(last) = names.last().filter(|last| *last != newest) {
-        print_error(&format!("reading {newest}; to read the newer {last}, name that file"));
+        let newer = names.iter().filter(|name| *name > newest).count() as u64;
+        print_error(&format!(
+            "passing over {}: reading {newest}, which lacks everything written after {}. The newest is {last}, begun at \
+             {}. It may lack only a few recent writes: `trine restore --check` on that file says which, and naming the file \
+             restores it",
+            counted(newer, "newer incomplete backup", "newer incomplete backups"),
+            newest.begun,
+            last.begun,
+        ));
     } else if names.iter().any(|name| name.cluster_id != newest.cluster_id) {
         print_error(&format!("reading {newest}; the directory also has backups of another cluster"));
     }

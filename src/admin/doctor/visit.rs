@@ -9,7 +9,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use crate::admin::nodes::{Asked, ask_each};
 use crate::clock;
-use crate::findings::{self, Answers, Check, Evidence, Finding, Measured, Severity, machines, queues};
+use crate::findings::{self, Answers, Check, Evidence, Finding, Measured, Severity, machines, owners, queues};
 use crate::terminal::Failure;
 
 use super::DoctorArgs;
@@ -40,6 +40,8 @@ impl Visit {
         let queues::Survey { queues, findings: of_queues, .. } =
             queues::examine(&client, &answers, args.message_age.unwrap_or(queues::AGE_MS_DEFAULT)).await;
         more.extend(of_queues);
+        // A key can be a secret, such as the id of a session, and a bundle goes to other people.
+        more.extend(owners::examine(&client, &answers, args.bundle.is_none()).await);
 
         // A handshake shows the certificate of a node that gives no vitals.
         expiries.retain(|node, _| !vitals.contains_key(node));

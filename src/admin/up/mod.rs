@@ -134,12 +134,17 @@ pub(crate) struct UpArgs {
     /// File with that URL, which may have a password in it.
     #[arg(long, env = "TRINE_MAIN_MEMORY_FILE", value_name = "FILE", group = "redis")]
     pub(crate) main_memory_file: Option<PathBuf>,
-    /// Write cache keys with this prefix to a majority of nodes before acknowledging them; may be repeated.
+    /// Acknowledge repeated writes of cache keys with this prefix once they are on one disk, which is faster and can
+    /// lose them; may be repeated.
+    #[arg(long, value_name = "PREFIX", value_parser = crate::config::prefix::not_empty)]
+    pub(crate) write_back: Vec<String>,
+    /// Always write cache keys with this prefix to a majority of nodes before acknowledging them, even if a request or
+    /// --write-back asks for write-back; may be repeated.
     #[arg(long, value_name = "PREFIX")]
     pub(crate) write_through: Vec<String>,
     /// Cache keys with this prefix may be evicted when main memory is full, whatever their writers said; may be
     /// repeated.
-    #[arg(long, value_name = "PREFIX", value_parser = crate::config::prefix::evictable)]
+    #[arg(long, value_name = "PREFIX", value_parser = crate::config::prefix::not_empty)]
     pub(crate) evictable: Vec<String>,
     /// MiB of cache keys and values in each group. Beyond it, evictable values are evicted, or writes are refused.
     #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = crate::config::CACHE_MB_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]

@@ -237,6 +237,7 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
         flag("--memory-reserve", &reserve_mb.to_string());
     }
     for (name, values) in [
+        ("--write-back", &args.write_back),
         ("--write-through", &args.write_through),
         ("--evictable", &args.evictable),
         ("--http-origin", &args.http_origins),

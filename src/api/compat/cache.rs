@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
-use trine_protocol::cache::{Get, LineState, Put, Source, WriteBack};
+use trine_protocol::cache::{Get, LineState, Put, Source, WriteBack, WriteKey};
 use trine_protocol::limits::VALUE_BYTES_MAX;
 use trine_protocol::operations::ask;
 
@@ -50,7 +50,8 @@ pub(crate) async fn write<G: Gateway>(service: &RestService<G>, mut arguments: A
         return Err(Failure::TooLarge { bytes_max: VALUE_BYTES_MAX });
     }
     let value = Bytes::copy_from_slice(data.get().as_bytes());
-    let written = ask(service, Put { key: key.clone(), value, ..Put::default() }).await?;
+    // The contract shows the line in state M, which only a write-back leaves.
+    let written = ask(service, WriteKey::put(Put { key: key.clone(), value, ..Put::default() }).write_back()).await?;
     let version = written.version.to_string();
     Ok(Reply::ok(&json!({ "status": "written_local", "state": "M", "key": key, "version": version })))
 }

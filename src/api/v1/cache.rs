@@ -6,12 +6,13 @@ use bytes::Bytes;
 use trine_core::node::claim::Won;
 use trine_protocol::cache::{
     Add, AddExpiring, Added, Delete, DeletePrefix, DeletedPrefix, Get, GetOrFill, GetTtl, Got, KeyWatched, KeyWrite,
-    KeysWritten, MultiGet, MultiGot, OnlyIf, Put, PutEphemeral, SetTtl, TtlGot, Version, WatchKey, WriteKeys, Written,
+    KeysWritten, MultiGet, MultiGot, OnlyIf, Put, PutEphemeral, SetTtl, TtlGot, Version, WatchKey, WriteKey, WriteKeys,
+    Written,
 };
 use trine_protocol::limits::{self, CONTENT_TYPE_BYTES_MAX, FILL_MS_MAX, KEY_BYTES_MAX, MULTI_MAX};
 use trine_protocol::lock::IfToken;
-use trine_protocol::operations::answer;
-use trine_protocol::queue::{CacheWrite, QueueReceipt, Transact};
+use trine_protocol::operations::{KeySet, answer, await_keys, write_key};
+use trine_protocol::queue::{CacheWrite, QueueReceipt};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::api::http::WAIT_MS_MAX;
@@ -22,7 +23,6 @@ use super::error::{ERROR, FAILED, failed, refusal};
 use super::form::{DATA, FLAG, Form, NUMBER, SIGNED, Shown, choice, nonempty, plain, range, text};
 use super::node::Caller;
 use super::shape::{Kind, Pattern, Rule};
-use super::transact::guarded;
 
 /// A shorter wait would often expire before the key's home has answered.
 const FILL_WAIT_MS_MIN: u32 = 100;
@@ -37,7 +37,16 @@ const FILL: Form = plain(Kind::Pattern(&Pattern {
 const FILL_STATUS: Form = choice("FillStatus", &["found", "yours", "timed_out"]);
 const VERSION: Form = PAIR.about("The version of the value.");
 const CONTENT_TYPE: Form = text(CONTENT_TYPE_BYTES_MAX).about("The type, for readers.");
-const THROUGH: Form = FLAG.about("Waits for a majority, and not only for this node's disk.");
+const THROUGH: Form = FLAG.about("Waits for a majority, even if the key has one of the node's write-back prefixes.");
+const WRITE_BACK: Form = FLAG.about(
+    "Makes this node the key's owner. Its further write-backs wait only for its own disk, and are lost with that disk.",
+);
+const KEEP_TTL: Form = FLAG.about("Keeps the key's time to live, or its tie to a lock. Not with `ttl_ms` or `fill`.");
+const KEYS_STATE: Form = plain(Kind::Pattern(&Pattern {
+    regex: "^[0-9a-f]{16}$",
+    fits: |text| keys_state(text).is_some(),
+    expected: "the string `state` from an answer of /v1/cache/watch-keys",
+}));
 const EVICTABLE: Form = FLAG.about("Lets a full cache evict what this request writes. Waits for a majority.");
 const ATOMIC: Form = FLAG.about("All or nothing: one refusal fails the request. The keys need a common `{tag}`.");
 const ENTRY_IF_ANY: Shown<(Bytes, Version, String)> = ENTRY.about("Present if the key exists.");
@@ -117,19 +126,27 @@ routes! {
         },
     }
 
-    /// Writes a key. The answer comes when no node can serve the old value and the new one is on disk.
+    /// Writes a key. The answer comes when no node can serve the old value, and a majority has the new one on disk.
     changes "/v1/cache/put" {
         example: r#"{"key": "user:1", "value": {"json": {"name": "Ada"}}, "ttl_ms": 60000}"#,
-        request: PutRequest(put: Put, if_delivery: Option<QueueReceipt>, evictable: bool) {
+        request: PutRequest(
+            put: Put, if_delivery: Option<QueueReceipt>, evictable: bool, write_back: bool, keep_ttl: bool
+        ) {
             ..PUT_STEP;
             *if_delivery?: IF_DELIVERY;
             through?: THROUGH;
+            *write_back?: WRITE_BACK;
+            *keep_ttl?: KEEP_TTL;
             *evictable?: EVICTABLE;
         } where ONE_CONDITION,
         answer: WRITTEN,
         execute: |caller| match evictable {
-            true => put_evictable(caller, put, if_delivery).await?,
-            false => write_key(caller, CacheWrite::Put(put), if_delivery).await?,
+            true => put_evictable(caller, put, if_delivery, keep_ttl).await?,
+            false => {
+                let mut write = with_options(CacheWrite::Put(put), if_delivery, write_back);
+                write.keep_ttl = keep_ttl;
+                write_key(caller.node, write).await?.version
+            }
         },
     }
 
@@ -160,6 +177,23 @@ routes! {
             changed: FLAG, "False if the key was as seen at the end of the wait." => watched.changed.is_some();
             entry?: ENTRY, "Present if the key has changed, and exists." => watched.changed.as_ref().and_then(entry);
         },
+    }
+
+    /// Waits until a key with a prefix appears or disappears. Answers at once if the keys differ already.
+    reads "/v1/cache/watch-keys" {
+        example: r#"{"prefix": "user:", "wait_ms": 500}"#,
+        request: WatchKeysRequest(prefix: String, seen: Option<String>, wait_ms: u32) {
+            *prefix: KEY, "The start of the keys. At most 1,000 keys may have it.";
+            *seen?: KEYS_STATE, "The state of the last answer. Leave it out to get the keys at once.";
+            *wait_ms = 10_000: range(0, limits::WAIT_MS_MAX), "How long to wait; by default 10,000.";
+        },
+        answer: KeysWatched(current: Option<KeySet>, state: String) {
+            changed: FLAG, "False if the keys were as seen at the end of the wait." => current.is_some();
+            keys: KEY.list(), "All keys with the prefix, in order. Empty unless `changed`."
+                => current.as_ref().map(|current| current.keys.clone()).unwrap_or_default();
+            *state: KEYS_STATE, "Stands for these keys.";
+        },
+        execute: |caller| watch_keys(caller, &prefix, seen.as_deref(), wait_ms).await?,
     }
 
     /// Tells when a key ends.
@@ -206,18 +240,19 @@ routes! {
     /// Adds to the decimal number in a key. A missing key counts as 0.
     changes "/v1/cache/add" {
         example: r#"{"key": "visits", "by": 1}"#,
-        request: AddRequest(add: Add, if_delivery: Option<QueueReceipt>, ttl_ms: Option<u64>) {
+        request: AddRequest(add: Add, if_delivery: Option<QueueReceipt>, ttl_ms: Option<u64>, write_back: bool) {
             ..ADD_STEP;
             *if_delivery?: IF_DELIVERY;
             through?: THROUGH;
+            *write_back?: WRITE_BACK;
             *ttl_ms?: TTL_MS, "The time to live, if the key is missing or has none. Later additions leave it.";
         } where Rule::NotBoth("ttl_ms", "if_delivery"),
         answer: Added(added: Added) { version: VERSION; sum: SIGNED, "The new number." },
         execute: |caller| match ttl_ms {
             Some(ttl_ms) => caller.ask(AddExpiring { key: add.key, by: add.by, ttl_ms, if_token: add.if_token }).await?,
             None => {
-                let done = guarded(caller, Transact::write(CacheWrite::Add(add)), if_delivery).await?;
-                Added { version: done.version.unwrap_or_default(), sum: done.sum.unwrap_or_default() }
+                let done = write_key(caller.node, with_options(CacheWrite::Add(add), if_delivery, write_back)).await?;
+                Added { version: done.version, sum: done.sum.unwrap_or_default() }
             }
         },
     }
@@ -242,13 +277,16 @@ routes! {
     /// Deletes a key.
     changes "/v1/cache/delete" {
         example: r#"{"key": "user:1"}"#,
-        request: DeleteRequest(delete: Delete, if_delivery: Option<QueueReceipt>) {
+        request: DeleteRequest(delete: Delete, if_delivery: Option<QueueReceipt>, write_back: bool) {
             ..DELETE_STEP;
             *if_delivery?: IF_DELIVERY;
             through?: THROUGH;
+            *write_back?: WRITE_BACK;
         } where ONE_CONDITION,
         answer: WRITTEN,
-        execute: |caller| write_key(caller, CacheWrite::Delete(delete), if_delivery).await?,
+        execute: |caller| {
+            write_key(caller.node, with_options(CacheWrite::Delete(delete), if_delivery, write_back)).await?.version
+        },
     }
 
     /// Deletes keys. The answer comes when a majority has that on disk.
@@ -270,7 +308,7 @@ routes! {
     /// Deletes all keys with a prefix, each by itself. Repeat it if it fails half-way.
     changes "/v1/cache/delete-prefix" {
         example: r#"{"prefix": "user:"}"#,
-        request: DeletePrefixRequest(delete: DeletePrefix) { prefix: KEY, "The start of the keys." },
+        request: DeletePrefixRequest(delete: DeletePrefix) { prefix: KEY, "The start of the keys. A `*` is no wildcard." },
         answer: DeletedPrefix(done: DeletedPrefix) { deleted: NUMBER, "The number of keys." },
     }
 }
@@ -283,11 +321,40 @@ fn entry(got: &Got) -> Option<(Bytes, Version, String)> {
     Some((got.value.clone()?, got.version, got.content_type.clone()))
 }
 
-async fn write_key(caller: Caller<'_>, write: CacheWrite, if_delivery: Option<QueueReceipt>) -> Result<Version, Error> {
-    Ok(guarded(caller, Transact::write(write), if_delivery).await?.version.unwrap_or_default())
+fn keys_state(text: &str) -> Option<u64> {
+    u64::from_str_radix(text, 16).ok().filter(|state| format!("{state:016x}") == text)
 }
 
-async fn put_evictable(caller: Caller<'_>, put: Put, if_delivery: Option<QueueReceipt>) -> Result<Version, Error> {
+fn with_options(write: CacheWrite, if_delivery: Option<QueueReceipt>, write_back: bool) -> WriteKey {
+    let mut write = WriteKey::new(write);
+    write.if_delivery = if_delivery;
+    write.write_back = write_back;
+    write
+}
+
+/// The keys if they have changed, and their state in any case.
+async fn watch_keys(
+    caller: Caller<'_>,
+    prefix: &str,
+    seen: Option<&str>,
+    wait_ms: u32,
+) -> Result<(Option<KeySet>, String), Error> {
+    let seen = seen.and_then(keys_state);
+    let changed = await_keys(caller.node, caller.groups(), prefix, seen, Duration::from_millis(wait_ms.into())).await?;
+    let state = changed.as_ref().map(|keys| keys.state).or(seen).unwrap_or_default();
+    Ok((changed, format!("{state:016x}")))
+}
+
+async fn put_evictable(
+    caller: Caller<'_>,
+    put: Put,
+    if_delivery: Option<QueueReceipt>,
+    keep_ttl: bool,
+) -> Result<Version, Error> {
+    if keep_ttl {
+        let what = "with keep_ttl, a value is evictable if the old one was: leave evictable out";
+        return Err(Error::new(ErrorCode::InvalidArgument, what));
+    }
     if if_delivery.is_some() {
         let what = "a write with if_delivery cannot be evictable: leave one of them out";
         return Err(Error::new(ErrorCode::InvalidArgument, what));

@@ -234,6 +234,7 @@ async fn show(caller: Caller<'_>, question: Question, with_queues: bool) -> Resu
     let mut survey = Survey::default();
     if with_queues {
         survey = queues::examine(caller.node, &answers, queues::AGE_MS_DEFAULT).await;
+        survey.findings.extend(findings::owners::examine(caller.node, &answers, true).await);
     }
     let vitals_of = |report: &Report| Some((report.status.node.clone(), report.activity.as_ref()?.vitals.clone()));
     let vitals = reports.iter().filter_map(vitals_of).collect();

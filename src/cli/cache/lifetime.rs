@@ -1,4 +1,4 @@
-//! `trine cache ttl`, `expire`, `persist` and `watch`.
+//! `trine cache ttl`, `expire`, `persist`, `watch` and `watch-keys`.
 
 use std::time::Duration;
 
@@ -38,6 +38,13 @@ pub(in crate::cli) enum LifetimeCommand {
     },
     /// Prints the version and the value of a key, or `absent`, and again after each change.
     Watch(WatchArgs),
+    /// Prints the keys that begin with a prefix on one line, and again whenever a key appears or disappears.
+    WatchKeys {
+        #[arg(value_parser = crate::config::prefix::argument)]
+        prefix: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -68,6 +75,7 @@ impl LifetimeCommand {
             Self::Expire { key, ttl, client } => set_ttl(&client, &key, ttl).await,
             Self::Persist { key, client } => set_ttl(&client, &key, 0).await,
             Self::Watch(watch) => watch.run().await,
+            Self::WatchKeys { prefix, client } => watch_keys(&client, &prefix).await,
         }
     }
 }
@@ -84,6 +92,21 @@ async fn set_ttl(client: &ClientArgs, key: &str, ttl_ms: u64) -> Result<Exit, Fa
     match client.connect().await?.set_ttl(key, ttl_ms).await {
         Err(error) if error.code == ErrorCode::ConditionFailed => Err(no_key(key)),
         written => done(client, "changed", key, written?.version),
+    }
+}
+
+async fn watch_keys(client: &ClientArgs, prefix: &str) -> Result<Exit, Failure> {
+    let connected = client.connect().await?;
+    let mut seen = None;
+    loop {
+        let current = tokio::select! {
+            current = connected.keys_changed(prefix, seen.as_ref()) => current?,
+            () = no_reader() => return Ok(Exit::Done),
+        };
+        let names: Vec<_> = current.keys.iter().map(|key| shown(key)).collect();
+        let line = if names.is_empty() { "no keys".to_owned() } else { names.join("\t") };
+        client.answer_data(line, &json!({ "keys": current.keys }))?;
+        seen = Some(current);
     }
 }
 

@@ -10,11 +10,12 @@ mod lifetime;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use trine_protocol::cache::{Add, Delete, KeyWrite, ListKeys, OnlyIf, Put, PutEphemeral, Source, Version, WriteKeys};
+use trine_protocol::cache::{
+    Add, Delete, KeyWrite, KeyWritten, ListKeys, OnlyIf, Put, PutEphemeral, Source, Version, WriteKey, WriteKeys,
+};
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::lock::IfToken;
-use trine_protocol::operations::ask;
-use trine_protocol::queue::{CacheWrite, Transact, Transacted};
+use trine_protocol::operations::{ask, write_key};
 
 use super::delivery::IfDelivery;
 use super::explain;
@@ -36,7 +37,7 @@ pub(super) enum CacheCommand {
     Delete {
         key: String,
         #[command(flatten)]
-        if_delivery: IfDelivery,
+        options: WriteOptions,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -50,7 +51,7 @@ pub(super) enum CacheCommand {
         #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(1..=TTL_MS_MAX), conflicts_with = "if_delivery")]
         ttl: Option<u64>,
         #[command(flatten)]
-        if_delivery: IfDelivery,
+        options: WriteOptions,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -106,8 +107,11 @@ pub(super) struct PutArgs {
     /// The same with a unit, such as 30s or 1h30m.
     #[arg(long, value_name = "TIME", value_parser = duration::milliseconds, conflicts_with = "ttl_ms")]
     ttl: Option<u64>,
-    /// Wait until a majority of nodes has the value, not only the disk of this one.
-    #[arg(long)]
+    /// Keep the key's time to live, or its tie to a lock.
+    #[arg(long, conflicts_with_all = ["ttl", "ttl_ms", "evictable", "ends_with"])]
+    keep_ttl: bool,
+    /// Wait until a majority of nodes has the value, even if the key has a write-back prefix.
+    #[arg(long, conflicts_with = "write_back")]
     through: bool,
     /// Let a full cache evict the value; implies --through.
     #[arg(long, conflicts_with = "if_delivery")]
@@ -123,9 +127,27 @@ pub(super) struct PutArgs {
     #[arg(conflicts_with_all = ["ttl", "ttl_ms", "evictable", "if_token", "if_delivery"])]
     ends_with: Option<IfToken>,
     #[command(flatten)]
-    if_delivery: IfDelivery,
+    options: WriteOptions,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+// The options that `put`, `delete` and `add` share. A doc comment here would replace their help texts.
+#[derive(Debug, Args)]
+pub(super) struct WriteOptions {
+    /// Make the node the key's owner: its further write-backs wait only for its own disk, and are lost with that disk.
+    #[arg(long)]
+    write_back: bool,
+    #[command(flatten)]
+    if_delivery: IfDelivery,
+}
+
+impl WriteOptions {
+    async fn send(self, client: &ClientArgs, mut write: WriteKey) -> Result<KeyWritten, Failure> {
+        write.write_back = self.write_back;
+        write.if_delivery = self.if_delivery.if_delivery;
+        Ok(write_key(&client.connect().await?, write).await?)
+    }
 }
 
 impl PutArgs {
@@ -146,14 +168,12 @@ impl PutArgs {
             let request = WriteKeys { writes: vec![KeyWrite::Put(put)], atomic: false, evictable: true };
             ask(&client.connect().await?, request).await?.results.pop().transpose()?.map(|written| written.version)
         } else {
-            write(&client, &self.if_delivery, CacheWrite::Put(put)).await?.version
+            let mut write = WriteKey::put(put);
+            write.keep_ttl = self.keep_ttl;
+            Some(self.options.send(&client, write).await?.version)
         };
         done(&client, "written", &key, version.unwrap_or_default())
     }
-}
-
-async fn write(client: &ClientArgs, if_delivery: &IfDelivery, write: CacheWrite) -> Result<Transacted, Failure> {
-    Ok(if_delivery.run(&client.connect().await?, Transact::write(write)).await?.steps)
 }
 
 impl CacheCommand {
@@ -162,19 +182,19 @@ impl CacheCommand {
             Self::Get { key, client } => get(key, client).await,
             Self::Put(put) => put.run().await,
             Self::Lifetime(command) => command.run().await,
-            Self::Delete { key, if_delivery, client } => {
+            Self::Delete { key, options, client } => {
                 let delete = Delete { key: key.clone(), ..Delete::default() };
-                let written = write(&client, &if_delivery, CacheWrite::Delete(delete)).await?;
-                done(&client, "deleted", &key, written.version.unwrap_or_default())
+                let written = options.send(&client, WriteKey::delete(delete)).await?;
+                done(&client, "deleted", &key, written.version)
             }
-            Self::Add { key, by, ttl, if_delivery, client } => {
+            Self::Add { key, by, ttl, options, client } => {
                 let (sum, version) = if let Some(ttl_ms) = ttl {
                     let added = client.connect().await?.add_for(key.as_str(), by, ttl_ms).await?;
                     (added.sum, added.version)
                 } else {
                     let add = Add { key: key.clone(), by, ..Add::default() };
-                    let added = write(&client, &if_delivery, CacheWrite::Add(add)).await?;
-                    (added.sum.unwrap_or_default(), added.version.unwrap_or_default())
+                    let added = options.send(&client, WriteKey::add(add)).await?;
+                    (added.sum.unwrap_or_default(), added.version)
                 };
                 client.answer(sum.to_string(), &json!({ "key": key, "sum": sum, "version": version.to_string() }))
             }

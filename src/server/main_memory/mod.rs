@@ -30,7 +30,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::Sleep;
-use trine_core::cache::{Fetched, RedisAnswer, RedisCall, StoreRefusal, Versioned};
+use trine_core::cache::{Fetched, Lifetime, RedisAnswer, RedisCall, StoreRefusal, Versioned};
 use trine_core::ids::{GroupId, Term};
 use trine_core::node::effect::Input;
 use trine_core::node::redis::{MainMemory, MainMemoryEvent};
@@ -332,15 +332,17 @@ async fn perform(connection: Arc<Connection>, group: GroupId, fence: Fence, call
             let read = connection.read(group, fence, &key, version).await;
             let error = read.as_ref().err().cloned();
             let result = read.map_err(|error| error.to_string()).map(|stored| {
-                let Stored { value, version, has_version, content_type, expires_in_ms } = stored;
-                expires_us = expires_in_ms.map(|ms| clock::mono_us().saturating_add(ms.saturating_mul(1_000)));
-                Fetched { value: Versioned { content_type, ..Versioned::new(version, value) }, has_version }
+                let Stored { value, version, has_version, content_type, lifetime } = stored;
+                if let Lifetime::Left(left_ms) = lifetime {
+                    expires_us = Some(clock::mono_us().saturating_add(left_ms.saturating_mul(1_000)));
+                }
+                Fetched { value: Versioned { content_type, ..Versioned::new(version, value) }, has_version, lifetime }
             });
             (RedisAnswer::Fetched { ticket, key, result }, error)
         }
-        RedisCall::Store { key, value } => {
+        RedisCall::Store { key, value, lifetime } => {
             let bytes = value.value.as_ref().map(|bytes| (bytes, value.content_type.as_str()));
-            let written = connection.write(group, fence, &key, bytes, value.version).await;
+            let written = connection.write(group, fence, &key, bytes, value.version, lifetime).await;
             let error = written.as_ref().err().cloned();
             let result = written.map_err(|error| match error {
                 MemoryError::Full(_) => StoreRefusal::Full,

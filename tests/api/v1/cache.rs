@@ -156,3 +156,36 @@ fn the_hit_ratio_counts_what_a_read_finds_wherever_that_comes_from() {
     let shown = api.ok("cluster/show", json!({ "activity": true }));
     assert_eq!(shown["nodes"][0]["cache_reads"], json!({ "found": 3, "missing": 2 }));
 }
+
+#[test]
+fn a_put_can_ask_for_write_back_or_keep_the_time_to_live() {
+    let api = Api::start(1);
+    api.ok("cache/put", put("k", "1", json!({ "write_back": true })));
+    assert_eq!(api.ok("cache/add", json!({ "key": "k", "by": 1, "write_back": true }))["sum"], 2);
+    api.ok("cache/delete", json!({ "key": "k", "write_back": true }));
+    api.ok("cache/put", put("k", "1", json!({ "ttl_ms": 3_600_000 })));
+    api.ok("cache/put", put("k", "2", json!({ "keep_ttl": true })));
+    assert!(api.ok("cache/ttl", json!({ "key": "k" }))["ttl_ms"].as_u64() > Some(3_000_000));
+    for contradiction in [
+        json!({ "write_back": true, "through": true }),
+        json!({ "keep_ttl": true, "ttl_ms": 5 }),
+        json!({ "keep_ttl": true, "evictable": true }),
+    ] {
+        api.refused("cache/put", put("k", "3", contradiction), "InvalidArgument");
+    }
+}
+
+#[test]
+fn a_watch_of_a_prefix_answers_when_its_keys_differ() {
+    let api = Api::start(1);
+    api.ok("cache/put", put("hosts/a", "1", json!({})));
+    let first = api.ok("cache/watch-keys", json!({ "prefix": "hosts/" }));
+    assert_eq!((&first["changed"], &first["keys"]), (&json!(true), &json!(["hosts/a"])));
+    let again = json!({ "prefix": "hosts/", "seen": first["state"], "wait_ms": 0 });
+    assert_eq!(
+        api.ok("cache/watch-keys", again.clone()),
+        json!({ "changed": false, "keys": [], "state": first["state"] })
+    );
+    api.ok("cache/put", put("hosts/b", "1", json!({})));
+    assert_eq!(api.ok("cache/watch-keys", again)["keys"], json!(["hosts/a", "hosts/b"]));
+}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use trine_protocol::ErrorCode;
-use trine_protocol::cache::{Explain, Got, OnlyIf, PutEphemeral, Version, WatchKey};
+use trine_protocol::cache::{Explain, Got, OnlyIf, Put, PutEphemeral, Version, WatchKey, WriteKey};
 use trine_protocol::client::Client;
 use trine_protocol::operations::ask;
 use trine_testkit::cluster::{Cluster, others};
@@ -108,4 +108,85 @@ async fn watchers_on_every_node_follow_a_counter_to_its_last_value() {
         }
     };
     tokio::join!(count, futures_util::future::join_all(clients.iter().cycle().take(12).map(follow)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_holders_writes_keep_its_key_ephemeral_and_it_hears_of_the_keys_loss() {
+    const KEY: &str = "{hosts}a";
+    let cluster = Cluster::start(TRINE).await;
+    let [holder, other, _] = &cluster.sandbox.clients().await[..] else { panic!("three nodes") };
+    let is_ephemeral = async || other.ttl(KEY).await.unwrap().ephemeral;
+    let guard = holder.put_ephemeral(KEY, "starting").await.unwrap();
+    let plain = Put { key: KEY.into(), value: "ready".into(), ..Put::default() };
+    let under_grant = Put { if_token: Some(guard.if_token()), ..plain.clone() };
+
+    holder.put(KEY, "ready").await.unwrap();
+    assert!(is_ephemeral().await, "the holder's plain put");
+    holder.multi_put(vec![plain.clone()]).await.unwrap();
+    assert!(is_ephemeral().await, "the holder's batch");
+    ask(other, under_grant).await.unwrap();
+    assert!(is_ephemeral().await, "another client's put under the grant");
+    other.write_key(WriteKey::put(plain).keep_ttl()).await.unwrap();
+    assert!(is_ephemeral().await, "another client's put that keeps the time to live");
+
+    let (lost, _) = tokio::join!(guard.key_lost(), other.put(KEY, "taken over"));
+    assert!(lost.why.contains("no longer ephemeral"), "{lost}");
+    holder.put(KEY, "back").await.unwrap();
+    let (lost, _) = tokio::join!(guard.key_lost(), other.delete_prefix("{hosts}"));
+    assert!(lost.why.contains("was deleted"), "{lost}");
+    holder.put(KEY, "back again").await.unwrap();
+    assert!(is_ephemeral().await, "the holder's put of a deleted key");
+
+    guard.release().await.unwrap();
+    holder.put(KEY, "permanent").await.unwrap();
+    assert!(!is_ephemeral().await, "the client no longer holds the key");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_of_a_prefix_sees_members_come_and_go() {
+    let cluster = Cluster::start(TRINE).await;
+    let [member, watcher, _] = &cluster.sandbox.clients().await[..] else { panic!("three nodes") };
+    member.put("other", "v").await.unwrap();
+    let none = watcher.keys_changed("hosts/", None).await.unwrap();
+    assert!(none.keys.is_empty());
+
+    let (one, guard) = tokio::join!(watcher.keys_changed("hosts/", Some(&none)), member.put_ephemeral("hosts/a", "v"));
+    let one = one.unwrap();
+    assert_eq!(one.keys, ["hosts/a"]);
+    drop(guard);
+    assert_eq!(watcher.keys_changed("hosts/", Some(&one)).await.unwrap(), none);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs redis-server"]
+async fn values_in_redis_end_although_the_log_with_their_lifetimes_is_lost() {
+    let mut redis = Redis::stopped();
+    redis.start();
+    let arguments = ["--main-memory", &redis.url()];
+    let in_redis = |command: &str, key: &str| redis.cli(&[command, &format!("db:main_memory:{key}")]);
+    let mut old = Cluster::start_in(Sandbox::new(TRINE), &arguments).await;
+    let client = old.sandbox.client(1).await;
+    client.add_for("logins", 1, HOUR_MS).await.unwrap();
+    client.put("permanent", "v").await.unwrap();
+    let _guard = client.put_ephemeral("host", "v").await.unwrap();
+    let are_stored =
+        async || ["logins", "permanent", "host"].iter().all(|key| in_redis("EXISTS", key) == "1").then_some(());
+    wait::until("the values in Redis", wait::PATIENCE, are_stored).await;
+    (1..=3).for_each(|node| old.node(node).kill());
+    drop(old);
+
+    // An empty cluster knows as little of these keys as one from an older backup.
+    redis.cli(&["DEL", "trine:cluster", "trine:fence:0", "trine:fence:1", "trine:fence:2"]);
+    let new = Cluster::start_in(Sandbox::new(TRINE), &arguments).await;
+    let client = new.sandbox.client(1).await;
+    let about_an_hour = HOUR_MS / 2..HOUR_MS + 60_000;
+    assert!(about_an_hour.contains(&client.ttl("logins").await.unwrap().ttl_ms));
+    assert_eq!(client.add("logins", 1).await.unwrap().sum, 2);
+    assert!(about_an_hour.contains(&client.ttl("logins").await.unwrap().ttl_ms), "an addition keeps the expiry");
+    assert_eq!(client.get("permanent").await.unwrap().value.unwrap(), "v");
+    assert_eq!(client.get("host").await.unwrap().value, None);
+    let is_settled = async || (in_redis("EXISTS", "host") == "0" && in_redis("GET", "logins") == "2").then_some(());
+    wait::until("the changes in Redis", wait::PATIENCE, is_settled).await;
+    assert!(about_an_hour.contains(&in_redis("PTTL", "logins").parse().unwrap()));
+    assert_eq!(in_redis("PTTL", "permanent"), "-1");
 }

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `eviction` | a full cache evicts marked values, least used first, and nothing else |
 //! | `explain` | each node tells the state of a key and why; only a person gives up what a dead node owns |
+//! | `former_owners` | an operator's removal or replacement of a node releases its keys, and nothing else does |
 //! | `fresh` | callers read a value that is due for a refresh while one of them makes the next one |
 //! | `hits` | read hits send nothing, end with the bus lease, and are never stale |
 //! | `key_batches` | a batch of cache writes takes one entry a group, leaves no old copy, and outlives its leader |
@@ -14,9 +15,11 @@
 //! | `owner` | a dirty line of a dead node is refused, and comes back with the node |
 //! | `redis` | with Redis as main memory, writes by other programs are seen by every node, and writes during an outage arrive later |
 //! | `redis_faults` | a Redis that is silent, a replica, full or written by others leaves no old copy and no unnoticed write |
+//! | `write_through` | by default a write survives the loss of its node, and the writes of a hot key share entries |
 
 mod eviction;
 mod explain;
+mod former_owners;
 mod fresh;
 mod hits;
 mod key_batches;
@@ -28,3 +31,4 @@ mod owner;
 mod prefixes;
 mod redis;
 mod redis_faults;
+mod write_through;

@@ -198,6 +198,14 @@ impl World {
             }
             Request::ListKeys(_) | Request::DeletePrefix(_) => return refuse(ErrorCode::InvalidArgument),
             Request::Get(get) => self.get(&get.key),
+            Request::WriteKey(write) => {
+                let trine_protocol::queue::CacheWrite::Put(put) = *write.write else {
+                    return refuse(ErrorCode::InvalidArgument);
+                };
+                self.keys.insert(put.key, (put.value, LineState::M, true));
+                Response::WriteKey(trine_protocol::cache::KeyWritten::new(Version { epoch: index, count: 0 }, None))
+            }
+            Request::ListOwnersAway(_) => Response::ListOwnersAway(Default::default()),
             Request::Put(put) => {
                 self.keys.insert(put.key, (put.value, LineState::M, true));
                 Response::Put(Written { version: Version { epoch: index, count: 0 } })

@@ -9,12 +9,17 @@ use trine_protocol::queue::Transacted;
 use trine_protocol::{Error, ErrorCode, Response};
 
 use super::serve::{got, ttl_got, written};
-use super::slot::{CacheOperation, Clean, Leaving, State};
+use super::slot::{CacheOperation, Callers, Clean, Leaving, State};
 use super::{Agent, AgentTurn};
 use crate::journal::JournalRecord;
+use crate::memory::WriteDone;
 use crate::message::{LeaseTag, ToNode, Versioned, WriteId};
 use crate::mutation::{MutationKind, decimal};
 use crate::steps::StepsDone;
+
+/// With Redis, a client can ask for the write-back of so many of a node's latest writes. That is about as many as the
+/// node has lines.
+const WRITTEN_EPOCHS_MAX: usize = 65_536;
 
 /// The fields of a [`ToNode::Filled`].
 struct Fill {
@@ -124,7 +129,7 @@ impl Agent {
             }
             let (caller, operation) = slot.waiting.pop_front().expect("checked above");
             if operation == CacheOperation::WriteBack {
-                let answer = self.written_last(key, fill.writer, kept);
+                let answer = self.written_last(key, &fill.value, fill.writer, kept);
                 self.reply(turn, caller, answer);
             } else if operation == CacheOperation::GetTtl {
                 let answer = ttl_got(&fill.value, expires_us, turn.now_us);
@@ -167,11 +172,7 @@ impl Agent {
         }
         let version = Version { epoch: grant.epoch, count: 0 };
         let kind = writing.mutation.kind.clone();
-        let response = match grant.steps {
-            None => written(version, grant.sum),
-            Some(steps) => Response::Transact(Transacted { version: Some(version), sum: grant.sum, ..steps.into() }),
-        };
-        self.answer_write(turn, key, Ok(response));
+        self.answer_write(turn, key, Ok(WriteDone { epoch: grant.epoch, sum: grant.sum, steps: grant.steps }));
         // If the lease has changed, the write is done all the same; the home will end the ownership.
         if grant.owns && self.lease.tag() == Some(grant.tag) {
             let (value, content_type) = match kind {
@@ -179,7 +180,9 @@ impl Agent {
                 MutationKind::Delete => (None, String::new()),
                 MutationKind::Add(_) | MutationKind::AddExpiring { .. } => (grant.sum.map(decimal), String::new()),
                 // These write through.
-                MutationKind::SetTtl(_) | MutationKind::PutEphemeral { .. } => return self.serve_waiting(turn, key),
+                MutationKind::SetTtl(_) | MutationKind::PutEphemeral { .. } | MutationKind::PutKeepingTtl { .. } => {
+                    return self.serve_waiting(turn, key);
+                }
             };
             self.own(turn, key, Versioned { content_type, ..Versioned::new(version, value) });
         }
@@ -205,11 +208,29 @@ impl Agent {
     }
 
     /// Answers the write that the key waits for: SM and IM become I.
-    pub(super) fn answer_write(&mut self, turn: &mut AgentTurn<'_>, key: &str, result: Result<Response, Error>) {
+    pub(super) fn answer_write(&mut self, turn: &mut AgentTurn<'_>, key: &str, result: Result<WriteDone, Error>) {
         let State::Writing(writing) = self.set(key, State::Invalid) else { return };
         turn.sequences.done(writing.write.session, writing.write.sequence);
         self.schedule(key, None);
-        self.reply(turn, writing.caller, result);
+        if let Ok(done) = &result {
+            self.remember_write(done.epoch);
+        }
+        match (writing.callers, result) {
+            (Callers::One(caller), result) => self.reply(turn, caller, result.map(response_to_write)),
+            (Callers::Run(run), Ok(done)) => self.run_done(turn, run, done.epoch, done.sum),
+            (Callers::Run(run), Err(error)) => self.run_failed(turn, key, run, &error),
+        }
+    }
+
+    /// Notes that this entry has a write of this node, if the home is going to forget that.
+    fn remember_write(&mut self, epoch: Index) {
+        if !self.features.has_redis {
+            return;
+        }
+        if self.written_epochs.len() == WRITTEN_EPOCHS_MAX {
+            self.written_epochs.pop_front();
+        }
+        self.written_epochs.push_back(epoch);
     }
 
     /// Main memory has the line up to `version`, and the node still owns it.
@@ -277,6 +298,15 @@ impl Agent {
             };
             self.reply(turn, *caller, result);
         }
+    }
+}
+
+/// The answer to a single write that is in the log.
+fn response_to_write(WriteDone { epoch, sum, steps }: WriteDone) -> Response {
+    let version = Version { epoch, count: 0 };
+    match steps {
+        None => written(version, sum),
+        Some(steps) => Response::Transact(Transacted { version: Some(version), sum, ..steps.into() }),
     }
 }
 

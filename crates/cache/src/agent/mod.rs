@@ -11,7 +11,7 @@
 //!
 //! Every input is a method of [`Agent`] and appends its effects to an [`AgentOut`]. `serve` has the clients' operations
 //! and is where to start; `answer` handles the home's answers and `snoop` its questions. `lease` keeps the bus
-//! lease, `evict` makes room. `slot` has the states.
+//! lease, `combine` lets write-throughs share an entry, `evict` makes room. `slot` has the states.
 //!
 //! Invariants:
 //!
@@ -34,6 +34,7 @@
 
 mod answer;
 mod audit;
+mod combine;
 #[cfg(test)]
 mod digest;
 mod evict;
@@ -65,7 +66,7 @@ use slot::{Leaving, Owned, Slot, State};
 use stats::Dirty;
 pub use stats::{Counts, Stats};
 use trine_base::bugs::{self, Bug};
-use trine_base::ids::{GroupId, Incarnation, NodeId};
+use trine_base::ids::{GroupId, Incarnation, Index, NodeId};
 use trine_base::sequence::Sequences;
 use trine_protocol::{Error, Response};
 use write_back_all::FullWriteBack;
@@ -123,6 +124,17 @@ pub struct AgentTurn<'a> {
     pub out: &'a mut AgentOut,
 }
 
+/// What an agent does only in some clusters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Features {
+    /// Every home reads reports of evictions and hits. From feature level 3.
+    pub sends_reports: bool,
+    /// Every replica applies an entry that stands for several writes of a key. From feature level 5.
+    pub combines_writes: bool,
+    /// Redis is main memory, and does not know which node wrote a value.
+    pub has_redis: bool,
+}
+
 /// One group's lines on one node.
 #[derive(Clone, Debug)]
 pub struct Agent {
@@ -130,13 +142,16 @@ pub struct Agent {
     node: NodeId,
     incarnation: Incarnation,
     config: Config,
+    features: Features,
     lease: BusLease,
-    /// Boxed, because about half of the slots in a tree's nodes are empty.
+    /// The slots are boxed, because a B-tree reserves space for about twice as many values as it has.
     slots: BTreeMap<Arc<str>, Box<Slot>>,
     /// When each slot is to be checked again.
     due: BTreeSet<(u64, String)>,
     /// The key that each waiting client asked for.
     callers: BTreeMap<u64, String>,
+    /// With Redis: the log entries of this node's latest write-throughs, oldest first.
+    written_epochs: VecDeque<Index>,
     /// The lines in the order in which they are to be evicted, with their bytes.
     order: S3Fifo,
     /// The number of the newest request to the home.
@@ -181,10 +196,12 @@ impl Agent {
             node,
             incarnation,
             config,
+            features: Features::default(),
             lease: BusLease::default(),
             slots: BTreeMap::new(),
             due: BTreeSet::new(),
             callers: BTreeMap::new(),
+            written_epochs: VecDeque::new(),
             order,
             last_request: 1,
             journaled: 0,
@@ -207,6 +224,11 @@ impl Agent {
             agent.recover(record);
         }
         agent
+    }
+
+    /// Sets what the cluster supports.
+    pub fn set_features(&mut self, features: Features) {
+        self.features = features;
     }
 
     /// Takes a journal record over. A restarted owner does not resume its M lines but writes them back.

@@ -12,28 +12,23 @@ const SCAN_MAX: usize = 2_048;
 /// What the next report says.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Report {
-    /// Every home of the cluster reads reports.
-    is_read: bool,
     evicted: Vec<String>,
     /// The index in the table of eviction at which the search for hits goes on.
     hand: usize,
 }
 
 impl Agent {
-    /// Says whether every home reads reports: from feature level 3.
-    pub fn set_reports(&mut self, are_read: bool) {
-        self.report.is_read = are_read;
-    }
-
     /// Reports reads that no line has seen.
     pub fn report_reads(&mut self, turn: &mut AgentTurn<'_>, keys: &[&String]) {
-        let Some(tag) = self.valid_tag(turn.now_us).filter(|_| self.report.is_read && !keys.is_empty()) else { return };
+        let Some(tag) = self.valid_tag(turn.now_us).filter(|_| self.features.sends_reports && !keys.is_empty()) else {
+            return;
+        };
         let (request, used) = (self.next_request(), keys.iter().map(|key| fingerprint(key)).collect());
         turn.out.to_home.push(ToHome::Report { request, tag, evicted: Vec::new(), used });
     }
 
     pub(super) fn note_evicted(&mut self, turn: &mut AgentTurn<'_>, key: String) {
-        if self.report.is_read {
+        if self.features.sends_reports {
             self.report.evicted.push(key);
         }
         if self.report.evicted.len() >= EVICTED_MAX {
@@ -43,7 +38,7 @@ impl Agent {
 
     pub(super) fn send_report(&mut self, turn: &mut AgentTurn<'_>) {
         let mut evicted = std::mem::take(&mut self.report.evicted);
-        let Some(tag) = self.valid_tag(turn.now_us).filter(|_| self.report.is_read) else { return };
+        let Some(tag) = self.valid_tag(turn.now_us).filter(|_| self.features.sends_reports) else { return };
         // Without a slot the node takes no copy but by a later request than this report.
         evicted.retain(|key| !self.slots.contains_key(key.as_str()));
         let mut used = Vec::new();

@@ -1,5 +1,6 @@
 //! The operations of this node's clients, and the writes and write-backs that follow from them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use trine_base::bugs::{self, Bug};
@@ -8,7 +9,7 @@ use trine_protocol::cache::{Added, Got, LineState, Source, TtlGot, Version, Writ
 use trine_protocol::{Error, ErrorCode, Response};
 
 use super::large::{has_large_value, is_large};
-use super::slot::{CacheOperation, Clean, Leaving, Owned, Reading, State, UnflushedWrite, Writing};
+use super::slot::{CacheOperation, Callers, Clean, Leaving, Owned, Reading, State, UnflushedWrite, Writing};
 use super::{Agent, AgentTurn};
 use crate::eviction::Visits;
 use crate::journal::JournalRecord;
@@ -60,7 +61,7 @@ impl Agent {
             }
         }
         if let State::Writing(writing) = &slot.state
-            && writing.caller == caller
+            && !is_awaited(&writing.callers, &self.callers)
         {
             // The write may still be done. This node will ignore the answer, and take no ownership from it.
             turn.sequences.done(writing.write.session, writing.write.sequence);
@@ -176,7 +177,7 @@ impl Agent {
                 self.reply(turn, caller, Ok(answer));
             }
             CacheOperation::WriteBack => {
-                let answer = self.written_last(key, clean.writer, clean.state);
+                let answer = self.written_last(key, &clean.value, clean.writer, clean.state);
                 self.reply(turn, caller, answer);
             }
             CacheOperation::Write(mutation) => match mutation.apply_to(key, &clean.value) {
@@ -264,7 +265,11 @@ impl Agent {
             turn.out.retract(key);
         }
         let write = WriteId { session, sequence };
-        let writing = Writing { write, mutation, held, caller, sends: 0, first_request: 0, large_sent_us: None };
+        let (mutation, callers) = match self.take_run(key) {
+            Some(run) => (run.combined(), Callers::Run(run)),
+            None => (mutation, Callers::One(caller)),
+        };
+        let writing = Writing { write, mutation, held, callers, sends: 0, first_request: 0, large_sent_us: None };
         self.set(key, State::Writing(Box::new(writing)));
         self.send_write(turn, key);
         true
@@ -433,8 +438,17 @@ impl Agent {
     }
 
     /// The answer to the write-back of a line that is clean here.
-    pub(super) fn written_last(&self, key: &str, writer: Option<NodeId>, state: LineState) -> Result<Response, Error> {
-        if writer == Some(self.node) {
+    pub(super) fn written_last(
+        &self,
+        key: &str,
+        value: &Versioned,
+        writer: Option<NodeId>,
+        state: LineState,
+    ) -> Result<Response, Error> {
+        // The home forgets the writer of a value once Redis has it.
+        let only_redis_has_it = writer.is_none() && value.value.is_some();
+        let is_remembered = only_redis_has_it && self.written_epochs.contains(&value.version.epoch);
+        if writer == Some(self.node) || is_remembered {
             return Ok(Response::WriteBack(WrittenBack { state }));
         }
         let who = writer.map_or("nobody".to_owned(), |writer| writer.to_string());
@@ -459,6 +473,14 @@ impl Agent {
         self.schedule(key, None);
         self.publish(turn, key);
         self.evict(turn);
+    }
+}
+
+/// Whether any client of a write is among those that still wait.
+fn is_awaited(callers: &Callers, waiting: &BTreeMap<u64, String>) -> bool {
+    match callers {
+        Callers::One(caller) => waiting.contains_key(caller),
+        Callers::Run(run) => run.callers().any(|caller| waiting.contains_key(&caller)),
     }
 }
 

@@ -7,6 +7,7 @@ use trine_base::bugs::{self, Bug};
 use trine_base::ids::{Index, NodeId};
 use trine_protocol::cache::{LineState, Version};
 
+use super::combine::Run;
 use crate::Config;
 use crate::eviction::LineIndex;
 use crate::message::{Versioned, WriteId};
@@ -126,13 +127,21 @@ pub(super) struct Writing {
     pub(super) mutation: Mutation,
     /// The state of the line that the node dropped for this write.
     pub(super) held: LineState,
-    pub(super) caller: u64,
+    pub(super) callers: Callers,
     /// How often it was sent.
     pub(super) sends: u32,
     /// The number of the request that it was sent with first.
     pub(super) first_request: u64,
     /// If the value is large: when it was last sent.
     pub(super) large_sent_us: Option<u64>,
+}
+
+/// The clients that wait for a write.
+#[derive(Clone, Debug, Hash)]
+pub(super) enum Callers {
+    One(u64),
+    /// The write stands for several operations.
+    Run(Run),
 }
 
 #[derive(Clone, Debug, Hash)]

@@ -2,11 +2,11 @@
 
 use trine_base::bugs::{self, Bug};
 use trine_base::marks::{Rare, mark};
-use trine_protocol::cache::{LineState, Version};
+use trine_protocol::cache::LineState;
 
-use super::serve::written;
 use super::slot::State;
 use super::{Agent, AgentTurn};
+use crate::memory::WriteDone;
 use crate::message::{OwnerMark, Snooped, ToHome};
 
 impl Agent {
@@ -77,8 +77,7 @@ impl Agent {
             Some(State::Writing(writing)) if writing.write == owner.write => {
                 // The grant was lost or is late: the write is done, and another node wants the line already.
                 mark(Rare::GrantCrossesSnoop);
-                let version = Version { epoch: owner.epoch, count: 0 };
-                self.answer_write(turn, key, Ok(written(version, owner.sum)));
+                self.answer_write(turn, key, Ok(WriteDone { epoch: owner.epoch, sum: owner.sum, steps: None }));
                 self.acknowledge(turn, transaction, key, Snooped::Clean);
                 self.serve_waiting(turn, key);
             }

@@ -1,10 +1,7 @@
 //! The home's reports about its keys, for operators and for the nodes' auditors.
 
-use std::collections::BTreeSet;
-
 use trine_base::ids::NodeId;
 use trine_protocol::cache::{HomeView, Version};
-use trine_protocol::{Error, ErrorCode};
 
 use super::directory::{Phase, RequestKind, Transaction};
 use super::{Home, HomeTurn, LeaderView};
@@ -85,34 +82,6 @@ impl Home {
             }
         };
         turn.send(from, ToNode::Audited { request, tag, newest, checksum });
-    }
-
-    /// Gives up the writes that a dead node did not write back, at an operator's request. Returns how many keys that
-    /// node owns.
-    ///
-    /// # Errors
-    /// If the node is running, or may be.
-    pub fn evacuate(&mut self, turn: &mut HomeTurn<'_>, node: NodeId) -> Result<u64, Error> {
-        if !self.is_serving(turn) {
-            let what = "the home does not know yet which nodes are there";
-            return Err(Error::new(ErrorCode::NotReady, what).retry_after(500));
-        }
-        if self.has_lease(node, turn.now_us()) {
-            let what = format!(
-                "{node} is there: what it has not written back is not lost. Stop it, and it writes everything back"
-            );
-            return Err(Error::new(ErrorCode::InvalidArgument, what));
-        }
-        let mut keys = 0;
-        let mut incarnations = BTreeSet::new();
-        for (_, owner) in turn.memory.owners().filter(|(_, owner)| owner.node == node) {
-            keys += 1;
-            incarnations.insert(owner.incarnation);
-        }
-        if let Some(incarnation) = incarnations.pop_first() {
-            self.propose_release(turn, node, incarnation);
-        }
-        Ok(keys)
     }
 }
 

@@ -13,7 +13,7 @@ use trine_base::bugs::{self, Bug};
 use trine_base::ids::NodeId;
 use trine_base::ledger::Table;
 use trine_base::marks::{Rare, mark};
-use trine_protocol::cache::Version;
+use trine_protocol::cache::{OnlyIf, Version};
 use trine_protocol::{Error, ErrorCode};
 
 use super::directory::{BusRequest, EndingOwnership, Phase, RequestKind};
@@ -26,16 +26,19 @@ use crate::mutation::{Expires, Mutation, MutationKind, NewValue};
 /// The error for a write that the log has recorded as refused. The key's state at that time is no longer known, so the
 /// reason is derived from the kind of write.
 pub(super) fn was_refused(key: &str, mutation: &Mutation) -> Error {
+    const NO_SPACE: (ErrorCode, &str) = (ErrorCode::TooLarge, "main memory had no space for the value");
     if mutation.fill > 0 {
         return fill_leases::is_over(key);
     }
     let (code, what) = match mutation.kind {
-        _ if !mutation.depends_on_value() => (ErrorCode::TooLarge, "main memory had no space for the value"),
+        _ if !mutation.depends_on_value() => NO_SPACE,
         MutationKind::Add(_) | MutationKind::AddExpiring { .. } => {
             (ErrorCode::NotANumber, "the value was not a number")
         }
+        MutationKind::PutKeepingTtl { .. } if mutation.only_if == OnlyIf::Anything => NO_SPACE,
         MutationKind::Put { .. }
         | MutationKind::PutEphemeral { .. }
+        | MutationKind::PutKeepingTtl { .. }
         | MutationKind::Delete
         | MutationKind::SetTtl(_) => (ErrorCode::ConditionFailed, "the write's condition did not hold"),
     };
@@ -61,7 +64,7 @@ impl Home {
         if let MutationKind::SetTtl(ttl_ms) = mutation.kind
             && turn.memory.is_authoritative(key)
         {
-            let expires = Expires::Anew(ttl_ms);
+            let expires = Expires::SetTtl(ttl_ms);
             return Ok(NewValue { value: None, content_type: String::new(), expires, sum: None });
         }
         Ok(new)
@@ -175,6 +178,8 @@ impl Home {
             refused: false,
             if_token: mutation.if_token.clone(),
             steps: mutation.steps.clone(),
+            count: mutation.combined.earlier,
+            stays_evictable: mutation.keeps_ttl(),
             payer: mutation.payer.clone(),
         };
         let transaction = self.invalidate(turn, key, request, ending);

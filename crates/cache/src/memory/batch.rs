@@ -14,7 +14,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::{Cell, Clocks, Memory};
 use crate::message::Versioned;
-use crate::mutation::check_condition;
+use crate::mutation::{check_condition, is_holders_update};
 
 /// The writes of one group. No key is among them twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,6 +218,13 @@ impl Memory {
             stored.value = Some(put.value.clone());
             stored.content_type.clone_from(&put.content_type);
             stored.expires_ms = self.expiry(at, put.ttl_ms);
+            if self.keeps_grants
+                && put.if_token.is_some()
+                && let Some(old) = self.summary(&put.key)
+                && is_holders_update(put.if_token.as_ref(), put.ttl_ms, old.expires_ms)
+            {
+                stored.expires_ms = old.expires_ms;
+            }
         }
         // A value that does not grow keeps its payer.
         let identity = if growth.more == 0

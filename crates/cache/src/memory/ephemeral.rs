@@ -30,6 +30,16 @@ fn keys_with(index: &ByExpiry, expiry: u64) -> impl Iterator<Item = &String> {
 }
 
 impl Memory {
+    /// Says whether the current entry follows the rules of feature level 5. A batch then keeps a value ephemeral if it
+    /// writes under the value's grant, and Redis is told which values are ephemeral.
+    pub fn set_keeps_grants(&mut self, keeps: bool) {
+        self.keeps_grants = keeps;
+    }
+
+    pub(crate) fn keeps_grants(&self) -> bool {
+        self.keeps_grants
+    }
+
     /// Notes that nobody holds a lock under this token any more.
     pub fn grant_ended(&mut self, lock: &str, token: u64) {
         let expiry = expiry_of_grant(lock, token);

@@ -15,7 +15,13 @@ impl Memory {
 
     /// The expiry for a time to live that begins with this entry; 0 for none.
     pub(super) fn expiry(&self, at: At, ttl_ms: u64) -> u64 {
-        let now_ms = if self.counts_outages { ELAPSED_BASE_MS.saturating_add(at.elapsed_ms) } else { at.log_ms };
+        self.expiry_from(Clocks { log_ms: at.log_ms, elapsed_ms: at.elapsed_ms, uncounted_ms: 0 }, ttl_ms)
+    }
+
+    /// The expiry for a time to live that begins at this instant; 0 for none.
+    pub(crate) fn expiry_from(&self, now: Clocks, ttl_ms: u64) -> u64 {
+        let counts_outages = self.counts_outages && now.uncounted_ms == 0;
+        let now_ms = if counts_outages { ELAPSED_BASE_MS.saturating_add(now.elapsed_ms) } else { now.log_ms };
         if ttl_ms == 0 { 0 } else { now_ms.saturating_add(ttl_ms) }
     }
 
@@ -24,7 +30,7 @@ impl Memory {
         let Some(mut cell) = self.cell(&own.key).filter(|cell| cell.stored.value.is_some()) else {
             return Applied::Void;
         };
-        cell.stored.version = Version { epoch: at.index, count: 0 };
+        cell.stored.version = own.version_at(at.index);
         cell.stored.expires_ms = self.expiry(at, ttl_ms);
         self.put(&own.key, Cell { writer: own.node, flushed: false, ..cell });
         Applied::Wrote { index: at.index, sum: None }

@@ -41,7 +41,8 @@ use files::{Files, PACKED_KEY};
 use packed::Packed;
 use redis::RedisBacking;
 pub use redis::{Lacking, REDIS_KEY};
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeStruct as _;
+use serde::{Deserialize, Serialize, Serializer};
 use slabs::Slabs;
 use table::{Cells, Entry};
 use trine_base::ids::{At, Incarnation, Index, NodeId};
@@ -99,7 +100,7 @@ pub const MEMBER_PREFIX: &[u8] = &[prefix::META, b'm', b'e', b'm', b'b', b'e', b
 const RELEASED_MAX: usize = 1_000;
 
 /// See [`Command::Own`].
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
 pub struct Own {
     /// The key.
     pub key: String,
@@ -109,7 +110,7 @@ pub struct Own {
     pub incarnation: Incarnation,
     /// The write that the command carries.
     pub write: WriteId,
-    /// The value that it writes; None deletes the key, except with [`Expires::Anew`].
+    /// The value that it writes; None deletes the key, except with [`Expires::SetTtl`].
     pub value: Option<Bytes>,
     /// Epoch of the ownership that this one replaces: void if another one is in force.
     pub replaces: Option<Index>,
@@ -133,11 +134,47 @@ pub struct Own {
     #[serde(default)]
     pub if_token: Option<IfToken>,
     /// Steps applied in the same entry as the write. If it is refused, so is the write.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub steps: Option<Steps>,
+    /// The count of the value's version: the number of earlier writes that share this entry. From feature level 5.
+    #[serde(default)]
+    pub count: u64,
+    /// The value is evictable if the one that it replaces is. From feature level 5.
+    #[serde(default)]
+    pub stays_evictable: bool,
     /// Who pays for it. The entry has the payer beside the command.
     #[serde(skip)]
     pub payer: Payer,
+}
+
+/// Leaves out the last fields while they have their defaults, for replicas that do not know them.
+impl Serialize for Own {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let has_newest_fields = self.needs_level_5();
+        let has_steps = has_newest_fields || self.steps.is_some();
+        let count = 12 + usize::from(has_steps) + 2 * usize::from(has_newest_fields);
+        let mut fields = serializer.serialize_struct("Own", count)?;
+        fields.serialize_field("key", &self.key)?;
+        fields.serialize_field("node", &self.node)?;
+        fields.serialize_field("incarnation", &self.incarnation)?;
+        fields.serialize_field("write", &self.write)?;
+        fields.serialize_field("value", &self.value)?;
+        fields.serialize_field("replaces", &self.replaces)?;
+        fields.serialize_field("content_type", &self.content_type)?;
+        fields.serialize_field("expires", &self.expires)?;
+        fields.serialize_field("through", &self.through)?;
+        fields.serialize_field("sum", &self.sum)?;
+        fields.serialize_field("refused", &self.refused)?;
+        fields.serialize_field("if_token", &self.if_token)?;
+        if has_steps {
+            fields.serialize_field("steps", &self.steps)?;
+        }
+        if has_newest_fields {
+            fields.serialize_field("count", &self.count)?;
+            fields.serialize_field("stays_evictable", &self.stays_evictable)?;
+        }
+        fields.end()
+    }
 }
 
 /// See [`Command::WriteBack`].
@@ -167,11 +204,21 @@ pub struct Remove {
 }
 
 impl Own {
+    /// Whether it has a field that replicas below feature level 5 would ignore.
+    pub fn needs_level_5(&self) -> bool {
+        self.count > 0 || self.stays_evictable
+    }
+
     /// The name of the lock, if this write makes the value end with a grant of that lock.
     pub fn ends_with(&self) -> Option<&str> {
         let grant = self.if_token.as_ref()?;
         let end_of_grant = Expires::At(expiry_of_grant(&grant.lock, grant.token));
         if self.expires == end_of_grant { Some(&grant.lock) } else { None }
+    }
+
+    /// The version of the value, if the entry has this index.
+    fn version_at(&self, index: Index) -> Version {
+        Version { epoch: index, count: self.count }
     }
 
     /// Refuses a write, unless it was done before.
@@ -190,6 +237,8 @@ impl Own {
             refused: true,
             if_token: None,
             steps: None,
+            count: 0,
+            stays_evictable: false,
             payer: Payer::default(),
         }
     }
@@ -258,12 +307,17 @@ pub struct Memory {
     bytes: usize,
     footprint: usize,
     applied: Index,
+    /// The version of the last write. It is not stored, because it matters only until the next entry, and a new leader
+    /// begins with one.
+    last_written: Version,
     /// The values that expire, by time, without those that Redis has.
     expiring: BTreeSet<(u64, String)>,
     /// The expiries of the ephemeral values whose grant has ended.
     pub ended_grants: BTreeSet<u64>,
     /// Whether a time to live in the current entry counts in elapsed time.
     counts_outages: bool,
+    /// See [`Memory::set_keeps_grants`].
+    keeps_grants: bool,
     evictable: Evictable,
     slabs: Slabs,
     files: Files,
@@ -335,24 +389,27 @@ impl Memory {
             Expires::Never => 0,
             Expires::In(ttl_ms) => self.expiry(at, ttl_ms),
             Expires::At(expires_ms) => expires_ms,
-            Expires::Anew(ttl_ms) => return self.set_ttl(at, own, ttl_ms),
+            Expires::SetTtl(ttl_ms) => return self.set_ttl(at, own, ttl_ms),
         };
         let owns = !own.through && expires_ms == 0;
         let Own { node, incarnation, write, sum, .. } = *own;
         let owner = if owns { Some(Owner { node, incarnation, epoch: index, write, sum }) } else { None };
         let stored = Versioned {
-            version: Version { epoch: index, count: 0 },
+            version: own.version_at(index),
             value: own.value.clone(),
             content_type: own.content_type.clone(),
             expires_ms,
         };
         // A value that does not grow was not checked against the writer's quota, so its payer stays.
         let size = own.key.len() + stored.bytes();
-        let identity = match self.cells.get(&own.key).map(Packed::parts) {
+        let old = self.cells.get(&own.key).map(Packed::parts);
+        let identity = match &old {
             Some(old) if old.has_value() && size <= old.size() => old.identity(),
             _ => self.ledger.identity(),
         };
-        self.put(&own.key, Cell { owner, identity, ..Cell::new(stored, own.node) });
+        let evictable = own.stays_evictable && old.is_some_and(|old| old.summary().evictable);
+        self.last_written = stored.version;
+        self.put(&own.key, Cell { owner, identity, evictable, ..Cell::new(stored, own.node) });
         if owns && sum.is_none() { Applied::Owned(index) } else { Applied::Wrote { index, sum } }
     }
 
@@ -517,7 +574,8 @@ impl Memory {
     }
 
     fn version_of_absence(&self) -> Version {
-        Version { epoch: self.applied, count: 0 }
+        // The last entry may have combined several writes, and ended with a deletion.
+        Version { epoch: self.applied, count: 0 }.max(self.last_written)
     }
 
     /// The number of cells.

@@ -106,7 +106,9 @@ pub(super) fn to_home(message: &ToHome) -> String {
 /// A write.
 fn written(mutation: &Mutation) -> String {
     let what = match &mutation.kind {
-        MutationKind::Put { value: new, .. } | MutationKind::PutEphemeral { value: new, .. } => value(Some(new)),
+        MutationKind::Put { value: new, .. }
+        | MutationKind::PutEphemeral { value: new, .. }
+        | MutationKind::PutKeepingTtl { value: new, .. } => value(Some(new)),
         MutationKind::SetTtl(ttl_ms) => format!("for {ttl_ms} ms"),
         MutationKind::Delete => value(None),
         MutationKind::Add(by) | MutationKind::AddExpiring { by, .. } => format!("{by:+}"),

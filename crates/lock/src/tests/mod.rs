@@ -3,6 +3,7 @@
 
 mod counts;
 mod disk;
+mod least_time;
 #[cfg(target_os = "linux")]
 mod memory;
 mod model;

@@ -19,6 +19,7 @@ use super::durability::durability;
 use super::errors::lost_or_refused;
 use super::pushes::{Outlet, Push};
 use super::{Durability, Fence, LINE_PREFIX, MemoryError, Scan, Stored, VALUE_PREFIX, scripts};
+use trine_core::cache::Lifetime;
 use trine_core::ids::GroupId;
 
 /// The time limit for connecting.
@@ -53,6 +54,9 @@ struct Line {
     version: Version,
     checksum: u64,
     content_type: String,
+    /// From feature level 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_ephemeral: bool,
 }
 
 /// The value of a key, its encoded line, and the milliseconds until it expires, which are negative if it does not.
@@ -172,12 +176,13 @@ impl Connection {
     pub async fn read(&self, group: GroupId, fence: Fence, key: &str, version: Version) -> Result<Stored, MemoryError> {
         let (value, encoded, left_ms) = self.read_both(group, fence, key).await?;
         // Redis keeps a key through the millisecond of its expiry.
-        let expires_in_ms = u64::try_from(left_ms).ok().map(|left_ms| left_ms + 1);
+        let lifetime = u64::try_from(left_ms).map_or(Lifetime::Unlimited, |left_ms| Lifetime::Left(left_ms + 1));
         let Some(value) = value else {
-            return Ok(Stored { value: None, version, has_version: false, content_type: String::new(), expires_in_ms });
+            return Ok(Stored { value: None, version, has_version: false, content_type: String::new(), lifetime });
         };
-        if let Some(Line { version, content_type, .. }) = line_of(&value, encoded.as_deref()) {
-            return Ok(Stored { value: Some(value.into()), version, has_version: true, content_type, expires_in_ms });
+        if let Some(Line { version, content_type, is_ephemeral, .. }) = line_of(&value, encoded.as_deref()) {
+            let lifetime = if is_ephemeral { Lifetime::Ephemeral } else { lifetime };
+            return Ok(Stored { value: Some(value.into()), version, has_version: true, content_type, lifetime });
         }
         let mut call = scripts::LABEL.key(fence_key(group));
         call.key(line_key(key)).key(value_key(key)).arg(fence.to_string()).arg(encoded.unwrap_or_default());
@@ -188,7 +193,7 @@ impl Connection {
             Err(MemoryError::Full(_)) => false,
             Err(other) => return Err(other),
         };
-        Ok(Stored { value: Some(value.into()), version, has_version, content_type: String::new(), expires_in_ms })
+        Ok(Stored { value: Some(value.into()), version, has_version, content_type: String::new(), lifetime })
     }
 
     async fn read_both(&self, group: GroupId, fence: Fence, key: &str) -> Result<ValueAndLine, MemoryError> {
@@ -239,12 +244,17 @@ impl Connection {
         key: &str,
         value: Option<(&Bytes, &str)>,
         version: Version,
+        lifetime: Lifetime,
     ) -> Result<(), MemoryError> {
         let script = if value.is_some() { &scripts::WRITE } else { &scripts::DELETE };
         let mut call = script.key(fence_key(group));
         call.key(value_key(key)).key(line_key(key)).arg(fence.to_string());
         if let Some((value, content_type)) = value {
-            call.arg(&value[..]).arg(Line::new(version, value, content_type).encode());
+            let is_ephemeral = lifetime == Lifetime::Ephemeral;
+            call.arg(&value[..]).arg(Line { is_ephemeral, ..Line::new(version, value, content_type) }.encode());
+            if let Lifetime::Left(left_ms) = lifetime {
+                call.arg(left_ms);
+            }
         }
         call.invoke_async(&mut self.open()?).await.map_err(|error| lost_or_refused(&error, key))
     }
@@ -252,7 +262,7 @@ impl Connection {
 
 impl Line {
     fn new(version: Version, value: &[u8], content_type: &str) -> Self {
-        Self { version, checksum: xxh3_64(value), content_type: content_type.to_owned() }
+        Self { version, checksum: xxh3_64(value), content_type: content_type.to_owned(), is_ephemeral: false }
     }
 
     fn encode(&self) -> Vec<u8> {

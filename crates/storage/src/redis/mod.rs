@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   db:main_memory:KEY     the value, exactly as written
-//!   trine:line:KEY         version, content type and checksum of that value
+//!   trine:line:KEY         version, content type and checksum of that value, and whether it is ephemeral
 //!   trine:fence:GROUP      "TERM CONNECTION" of the group's home
 //!   trine:cluster          the cluster that this main memory belongs to
 //! ```
@@ -47,6 +47,7 @@ pub use pushes::Push;
 pub use scan::Scan;
 
 use bytes::Bytes;
+use trine_core::cache::Lifetime;
 use trine_protocol::cache::Version;
 
 /// The prefix of the Redis key that holds a value.
@@ -74,8 +75,8 @@ pub struct Stored {
     pub has_version: bool,
     /// The content type given by the writer; empty if there is none.
     pub content_type: String,
-    /// Milliseconds until the value has expired in Redis, which reports that late; None if it does not expire.
-    pub expires_in_ms: Option<u64>,
+    /// When the value ends. Redis reports an expiry late.
+    pub lifetime: Lifetime,
 }
 
 /// Why Redis did not execute a request. Nothing was written, except possibly with [`MemoryError::Lost`].

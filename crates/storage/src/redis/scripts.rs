@@ -77,11 +77,17 @@ const LABEL_LUA: &str = r"
     return 1
 ";
 
-/// Writes a value and its line. Keys: fence, value, line; arguments: the expected fence, value, line.
+/// Writes a value and its line. Keys: fence, value, line; arguments: the expected fence, value, line, and the
+/// milliseconds after which both expire, if they do.
 pub(super) static WRITE: LazyLock<Script> = LazyLock::new(|| fenced(WRITE_LUA));
 const WRITE_LUA: &str = r"
-    redis.call('SET', KEYS[2], ARGV[2])
-    redis.call('SET', KEYS[3], ARGV[3])
+    if ARGV[4] then
+        redis.call('SET', KEYS[2], ARGV[2], 'PX', ARGV[4])
+        redis.call('SET', KEYS[3], ARGV[3], 'PX', ARGV[4])
+    else
+        redis.call('SET', KEYS[2], ARGV[2])
+        redis.call('SET', KEYS[3], ARGV[3])
+    end
     return redis.status_reply('OK')
 ";
 

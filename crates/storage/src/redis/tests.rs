@@ -89,11 +89,19 @@ async fn written_value_is_read_with_its_version_and_is_plain_to_others() {
     let redis = Redis::start();
     let (connection, _pushes) = redis.connect().await;
     connection.raise(GROUP, fence(1, 1)).await.unwrap();
-    let nothing =
-        Stored { value: None, version: FRESH, has_version: false, content_type: String::new(), expires_in_ms: None };
+    let nothing = Stored {
+        value: None,
+        version: FRESH,
+        has_version: false,
+        content_type: String::new(),
+        lifetime: Lifetime::Unlimited,
+    };
     assert_eq!(connection.read(GROUP, fence(1, 1), "k", FRESH).await, Ok(nothing.clone()));
     let value = Bytes::from_static(b"\x00any\xff\r\n");
-    connection.write(GROUP, fence(1, 1), "k", Some((&value, "text/plain")), version(7, 2)).await.unwrap();
+    connection
+        .write(GROUP, fence(1, 1), "k", Some((&value, "text/plain")), version(7, 2), Lifetime::Unlimited)
+        .await
+        .unwrap();
     let stored = connection.read(GROUP, fence(1, 1), "k", FRESH).await.unwrap();
     let content_type = "text/plain".to_owned();
     let ours = Stored {
@@ -101,12 +109,12 @@ async fn written_value_is_read_with_its_version_and_is_plain_to_others() {
         version: version(7, 2),
         has_version: true,
         content_type,
-        expires_in_ms: None,
+        lifetime: Lifetime::Unlimited,
     };
     assert_eq!(stored, ours);
     let plain = redis.outside(&["GET", "db:main_memory:k"]).await;
     assert_eq!(plain, redis::Value::BulkString(value.to_vec()));
-    connection.write(GROUP, fence(1, 1), "k", None, version(7, 3)).await.unwrap();
+    connection.write(GROUP, fence(1, 1), "k", None, version(7, 3), Lifetime::Unlimited).await.unwrap();
     assert_eq!(connection.read(GROUP, fence(1, 1), "k", FRESH).await, Ok(nothing));
     assert_eq!(redis.outside(&["EXISTS", "trine:line:k"]).await, redis::Value::Int(0));
 }
@@ -118,11 +126,14 @@ async fn older_homes_and_connections_cannot_read_or_write() {
     let ((old, _a), (new, _b)) = (redis.connect().await, redis.connect().await);
     old.raise(GROUP, fence(9, 1)).await.unwrap();
     let value = Bytes::from_static(b"old");
-    old.write(GROUP, fence(9, 1), "k", Some((&value, "")), version(1, 0)).await.unwrap();
+    old.write(GROUP, fence(9, 1), "k", Some((&value, "")), version(1, 0), Lifetime::Unlimited).await.unwrap();
     for higher in [fence(9, 2), fence(10, 1)] {
         new.raise(GROUP, higher).await.unwrap();
         let says = MemoryError::Fenced(higher.to_string());
-        assert_eq!(old.write(GROUP, fence(9, 1), "k", None, version(1, 1)).await, Err(says.clone()));
+        assert_eq!(
+            old.write(GROUP, fence(9, 1), "k", None, version(1, 1), Lifetime::Unlimited).await,
+            Err(says.clone())
+        );
         assert_eq!(old.read(GROUP, fence(9, 1), "k", FRESH).await, Err(says.clone()));
         assert_eq!(old.raise(GROUP, fence(9, 1)).await, Err(says), "a fence is never lowered");
         assert_eq!(
@@ -134,7 +145,7 @@ async fn older_homes_and_connections_cannot_read_or_write() {
     old.raise(GroupId(4), fence(1, 1)).await.expect("the fence of another group is another one");
     redis.outside(&["FLUSHALL"]).await;
     let gone = MemoryError::Fenced("gone".into());
-    assert_eq!(new.write(GROUP, fence(10, 1), "k", None, version(2, 0)).await, Err(gone));
+    assert_eq!(new.write(GROUP, fence(10, 1), "k", None, version(2, 0), Lifetime::Unlimited).await, Err(gone));
 }
 
 /// The next push that does not concern our own writes of `k`.
@@ -154,7 +165,10 @@ async fn writes_by_others_are_reported_and_get_a_version_of_their_own() {
     let (connection, mut pushes) = redis.connect().await;
     connection.raise(GROUP, fence(1, 1)).await.unwrap();
     let value = Bytes::from_static(b"ours");
-    connection.write(GROUP, fence(1, 1), "k", Some((&value, "text/plain")), version(7, 2)).await.unwrap();
+    connection
+        .write(GROUP, fence(1, 1), "k", Some((&value, "text/plain")), version(7, 2), Lifetime::Unlimited)
+        .await
+        .unwrap();
     assert_eq!(connection.read(GROUP, fence(1, 1), "k", FRESH).await.unwrap().version, version(7, 2), "ours");
     redis.outside(&["SET", "unrelated", "x"]).await;
     redis.outside(&["SET", "db:main_memory:other", "theirs"]).await;
@@ -167,7 +181,7 @@ async fn writes_by_others_are_reported_and_get_a_version_of_their_own() {
         version: FRESH,
         has_version: true,
         content_type: String::new(),
-        expires_in_ms: None,
+        lifetime: Lifetime::Unlimited,
     };
     let later = version(100, 1);
     for new in [FRESH, later] {
@@ -189,7 +203,7 @@ async fn stopped_server_is_reported_and_its_successor_has_its_values() {
     let (connection, mut pushes) = redis.connect().await;
     connection.raise(GROUP, fence(1, 1)).await.unwrap();
     let value = Bytes::from_static(b"kept");
-    connection.write(GROUP, fence(1, 1), "k", Some((&value, "")), version(1, 0)).await.unwrap();
+    connection.write(GROUP, fence(1, 1), "k", Some((&value, "")), version(1, 0), Lifetime::Unlimited).await.unwrap();
     redis.process.kill().unwrap();
     redis.process.wait().unwrap();
     assert_eq!(told(&mut pushes).await, Push::Lost);
@@ -218,7 +232,7 @@ async fn each_redis_failure_has_its_own_error() {
     assert_eq!(connection.read(GROUP, fence(1, 1), "list", FRESH).await, Err(MemoryError::NoString("list".into())));
     redis.outside(&["CONFIG", "SET", "maxmemory", "1"]).await;
     let value = Bytes::from_static(b"x");
-    let full = connection.write(GROUP, fence(1, 1), "k", Some((&value, "")), version(1, 0)).await;
+    let full = connection.write(GROUP, fence(1, 1), "k", Some((&value, "")), version(1, 0), Lifetime::Unlimited).await;
     assert!(matches!(full, Err(MemoryError::Full(_))), "{full:?}");
     for (setting, other) in
         [("maxmemory", "0"), ("appendfsync", "everysec"), ("appendonly", "no"), ("maxmemory-policy", "allkeys-lru")]
@@ -239,7 +253,7 @@ async fn full_redis_accepts_a_new_home_which_reads_and_deletes() {
     let (old, _a) = redis.connect().await;
     old.raise(GROUP, fence(1, 1)).await.unwrap();
     let value = Bytes::from_static(b"x");
-    old.write(GROUP, fence(1, 1), "k", Some((&value, "")), version(1, 0)).await.unwrap();
+    old.write(GROUP, fence(1, 1), "k", Some((&value, "")), version(1, 0), Lifetime::Unlimited).await.unwrap();
     redis.outside(&["SET", "db:main_memory:theirs", "y"]).await;
     redis.outside(&["CONFIG", "SET", "maxmemory", "1"]).await;
     let (new, _b) = redis.connect().await;
@@ -248,9 +262,9 @@ async fn full_redis_accepts_a_new_home_which_reads_and_deletes() {
     new.pulse(GROUP, fence(2, 1)).await.expect("it is alive");
     let theirs = new.read(GROUP, fence(2, 1), "theirs", FRESH).await.expect("a value");
     assert_eq!((theirs.version, theirs.has_version), (FRESH, false), "there is no room for its version");
-    let full = new.write(GROUP, fence(2, 1), "k", Some((&value, "")), version(2, 0)).await;
+    let full = new.write(GROUP, fence(2, 1), "k", Some((&value, "")), version(2, 0), Lifetime::Unlimited).await;
     assert!(matches!(full, Err(MemoryError::Full(_))), "{full:?}");
-    new.write(GROUP, fence(2, 1), "k", None, version(2, 0)).await.expect("a deletion");
+    new.write(GROUP, fence(2, 1), "k", None, version(2, 0), Lifetime::Unlimited).await.expect("a deletion");
     assert_eq!(new.read(GROUP, fence(2, 1), "k", FRESH).await.unwrap().value, None);
 }
 
@@ -274,7 +288,10 @@ async fn the_lines_of_values_that_others_delete_are_removed() {
     connection.raise(GROUP, fence(1, 1)).await.unwrap();
     let value = Bytes::from_static(b"ours");
     for key in ["ours", "kept"] {
-        connection.write(GROUP, fence(1, 1), key, Some((&value, "")), version(1, 0)).await.unwrap();
+        connection
+            .write(GROUP, fence(1, 1), key, Some((&value, "")), version(1, 0), Lifetime::Unlimited)
+            .await
+            .unwrap();
     }
     redis.outside(&["SET", "db:main_memory:theirs", "theirs"]).await;
     assert!(connection.read(GROUP, fence(1, 1), "theirs", FRESH).await.unwrap().has_version);
@@ -295,12 +312,12 @@ async fn only_the_value_that_has_expired_is_deleted() {
     connection.raise(GROUP, fence(1, 1)).await.unwrap();
     let value = Bytes::from_static(b"ours");
     let (first, second) = (version(1, 0), version(2, 0));
-    connection.write(GROUP, fence(1, 1), "k", Some((&value, "")), second).await.unwrap();
+    connection.write(GROUP, fence(1, 1), "k", Some((&value, "")), second, Lifetime::Unlimited).await.unwrap();
     connection.expire(GROUP, fence(1, 1), "k", first).await.unwrap();
     assert_eq!(connection.read(GROUP, fence(1, 1), "k", FRESH).await.unwrap().value, Some(value.clone()));
     connection.expire(GROUP, fence(1, 1), "k", second).await.unwrap();
     assert_eq!(connection.read(GROUP, fence(1, 1), "k", FRESH).await.unwrap().value, None);
-    connection.write(GROUP, fence(1, 1), "k", Some((&value, "")), second).await.unwrap();
+    connection.write(GROUP, fence(1, 1), "k", Some((&value, "")), second, Lifetime::Unlimited).await.unwrap();
     redis.outside(&["SET", "db:main_memory:k", "theirs"]).await;
     connection.expire(GROUP, fence(1, 1), "k", second).await.unwrap();
     assert_eq!(connection.read(GROUP, fence(1, 1), "k", FRESH).await.unwrap().value, Some("theirs".into()));

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use trine_protocol::cache::{Got, MultiPut, Put, Source};
+use trine_protocol::cache::{Got, MultiPut, Put, Source, WriteKey};
 use trine_protocol::client::Client;
 use trine_protocol::client::lock::Guard;
 use trine_protocol::queue::{AckBatch, BatchMessage, Delivery, EnqueueBatch, RefusedMessages};
@@ -34,13 +34,27 @@ pub(crate) struct Trine {
     endpoints: Vec<String>,
     tls: Option<Tls>,
     waits: bool,
+    /// Whether cache writes ask for write-back. It is cleared if the nodes do not know that option. They are then so
+    /// old that write-back is their default.
+    asks_write_back: Arc<AtomicBool>,
     /// Set once the cluster has refused a batch as a command that it does not have.
     lacks_batches: Arc<AtomicBool>,
 }
 
 impl Trine {
     pub(crate) fn new(endpoints: &[String], tls: Option<Tls>) -> Self {
-        Self { endpoints: endpoints.to_vec(), tls, waits: false, lacks_batches: Arc::default() }
+        Self {
+            endpoints: endpoints.to_vec(),
+            tls,
+            waits: false,
+            asks_write_back: Arc::default(),
+            lacks_batches: Arc::default(),
+        }
+    }
+
+    /// The same cluster, whose clients ask for write-back or leave the default.
+    pub(crate) fn writing_back(self, asks: bool) -> Self {
+        Self { asks_write_back: Arc::new(asks.into()), ..self }
     }
 
     /// The same cluster, whose clients wait in line for a lock that is held.
@@ -171,6 +185,15 @@ impl Queues for Trine {
 
 impl Store for Trine {
     async fn write(&self, connection: &Client, key: &str, value: Bytes) -> Result<(), Failure> {
+        if self.asks_write_back.load(Ordering::Relaxed) {
+            let put = Put { key: key.to_owned(), value: value.clone(), ..Put::default() };
+            match connection.write_key(WriteKey::put(put).write_back()).await {
+                Err(error) if error.code == ErrorCode::UnknownCommand => {
+                    self.asks_write_back.store(false, Ordering::Relaxed)
+                }
+                written => return Ok(written.map(drop)?),
+            }
+        }
         connection.put(key, value).await?;
         Ok(())
     }

@@ -8,10 +8,12 @@
 //! - Every wait of one worker for another ends with the measured seconds or a time limit.
 //! - Pauses are the same on every system. There is none if the system itself can wait.
 
+mod key_writes;
 mod lock;
 mod queue;
 mod store;
 
+pub(super) use key_writes::KeyWrites;
 pub(super) use lock::Cycles;
 pub(super) use queue::{Batches, Commits, Pipeline};
 pub(super) use store::{Hits, OwnWrites, SharedWrites};

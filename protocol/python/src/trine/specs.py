@@ -138,4 +138,7 @@ SPECS: dict[type, Spec] = {
     wire.SetTtl: Spec("Cache", True, (), names=(("key", ("key",)), ("lock", ("if_token", "lock")))),
     wire.PutEphemeral: Spec("Cache", True, (), names=(("key", ("key",)), ("lock", ("ends_with", "lock")))),
     wire.WatchKey: Spec("Cache", False, ("wait_ms",), names=(("key", ("key",)),)),
+    wire.WriteKey: Spec("Cache", True, (), names=(("key", ("write", "Put", "key")), ("lock", ("write", "Put", "if_token", "lock")), ("key", ("write", "Delete", "key")), ("lock", ("write", "Delete", "if_token", "lock")), ("key", ("write", "Add", "key")), ("lock", ("write", "Add", "if_token", "lock")), ("queue", ("if_delivery", "queue")))),
+    wire.ListOwnersAway: Spec("Leader", False, (), "group"),
+    wire.ReleaseKeys: Spec("Leader", True, (), "group"),
 }

@@ -2082,12 +2082,14 @@ class Put(NamedTuple):
     value: At most VALUE_BYTES_MAX bytes.
     only_if: The condition of the write.
     ttl_ms: Time to live in milliseconds of log time, counted from the write, up to TTL_MS_MAX; 0 for no expiry, also if
-        the previous value had one. A write with a time to live is a write-through.
-    through: Whether the acknowledgement waits for a majority (write-through) or only for the disk of the asked node
-        (write-back).
+        the previous value had one: see WriteKey.keep_ttl. A write with a time to live is a write-through.
+    through: Demands a write-through: the acknowledgement waits for a majority. False leaves the choice to the node.
+        From feature level 5, it writes through unless the key has one of its write-back prefixes. Below that level, it
+        writes back by default. To ask for write-back, use WriteKey.
     content_type: The content type, for readers; at most CONTENT_TYPE_BYTES_MAX bytes, or empty.
     fill: The token of the fill lease under which the value was computed, see GetOrFill; 0 for none.
-    if_token: The lock grant that must be active, if any. A write with one is a write-through.
+    if_token: The lock grant that must be active, if any. A write with one is a write-through. If the key is ephemeral
+        under this very grant, and ttl_ms is 0, it stays ephemeral; that needs feature level 5.
     """
 
     key: str
@@ -2109,8 +2111,8 @@ class Version(NamedTuple):
     """Version of a value, ordered by epoch, then count. The version of a missing key is at least that of its deletion,
     and lower than that of the next write. It may differ between two reads, and no condition matches it: use Absent.
 
-    epoch: Index of the log entry that made the writer the owner of the line.
-    count: Number of the owner's writes since; 0 for the value that the entry itself wrote.
+    epoch: Index of the log entry that wrote the value, or that made its writer the owner of the line.
+    count: Counts the writes of the key that share the entry, and then the owner's writes since. The first one has 0.
     """
 
     epoch: int
@@ -4934,7 +4936,8 @@ class Explained(NamedTuple):
 
 class Evacuate(NamedTuple):
     """Declares the unwritten lines of a dead node lost, so that reads stop waiting for them and return the value in
-    main memory. This is an operator's decision. Any node forwards the request to the leader of the group.
+    main memory. This is an operator's decision. Any node forwards the request to the leader of the group. If the node
+    runs again with a new data directory, this concerns only the keys that it owned with an earlier one.
 
     group: The group, 0 to groups - 1.
     node: Name of the dead node, 1 to NAME_BYTES_MAX bytes.
@@ -4950,7 +4953,7 @@ class Evacuate(NamedTuple):
 
 
 class Evacuated(NamedTuple):
-    """Answer to Evacuate.
+    """Answer to Evacuate and ReleaseKeys.
 
     keys: Number of keys that the node still owned when asked. Repeat the request until it is 0.
     """
@@ -5194,7 +5197,8 @@ class SetTtl(NamedTuple):
 
 class PutEphemeral(NamedTuple):
     """Writes a key like a write-through Put. The cluster deletes the value when the grant of a lock ends: by a release,
-    by force, or with its lease or its session. An addition keeps that tie, and any other write ends it.
+    by force, or with its lease or its session. An addition keeps that tie, and so does a put without a time to live
+    that has this grant as its if_token, or has WriteKey.keep_ttl. Any other write ends it.
 
     key: 1 to KEY_BYTES_MAX bytes.
     value: At most VALUE_BYTES_MAX bytes.
@@ -5242,6 +5246,100 @@ class KeyWatched(NamedTuple):
     """
 
     changed: Got | None
+
+
+class WriteKey(NamedTuple):
+    """Writes one key, as Put, Delete or Add does, with further options. Nodes before version 0.4.0 do not know this
+    command.
+
+    write: The write. A put under a fill lease has no use for these options, and is refused.
+    write_back: Asks for write-back: the asked node becomes the owner of the key, and acknowledges its further write-
+        backs as soon as they are on its own disk. Those are lost with that disk, and the key is unavailable while its
+        owner is down. It has no effect on a write that is always a write-through, such as one with a time to live.
+    keep_ttl: The new value ends when the old one would have: it keeps the time to live or the lock grant, and stays
+        evictable if the old one was. Only for a Put without ttl_ms. Needs feature level 5.
+    if_delivery: The delivery that must still be acknowledgeable, as in Transact.
+    """
+
+    write: CacheWrite
+    write_back: bool = False
+    keep_ttl: bool = False
+    if_delivery: QueueReceipt | None = None
+
+    def answer(self, raw: object) -> KeyWritten:
+        """Reads the answer to this command."""
+        answer: KeyWritten = READERS[KeyWritten](raw)
+        return answer
+
+
+class KeyWritten(NamedTuple):
+    """Answer to WriteKey.
+
+    version: The version of this write.
+    sum: The new number, if the write is an addition.
+    """
+
+    version: Version
+    sum: int | None
+
+
+class ListOwnersAway(NamedTuple):
+    """Lists the owners of one group's keys that cannot be asked for their values. Reads of those keys get OwnerAway.
+    Any node forwards the request to the leader of the group. Needs feature level 5.
+
+    group: The group, 0 to groups - 1.
+    with_keys: Whether the answer names some of the keys. That needs the permission to look at all keys.
+    """
+
+    group: int
+    with_keys: bool = False
+
+    def answer(self, raw: object) -> OwnersAway:
+        """Reads the answer to this command."""
+        answer: OwnersAway = READERS[OwnersAway](raw)
+        return answer
+
+
+class OwnerAway(NamedTuple):
+    """A node that owns keys and is away, or has lost the disk with which it owned them.
+
+    node: The node's name.
+    keys: The number of its keys.
+    first_keys: The first three of them, if the request asked for that.
+    """
+
+    node: str
+    keys: int
+    first_keys: Sequence[str]
+
+
+class OwnersAway(NamedTuple):
+    """Answer to ListOwnersAway.
+
+    owners: One item for each node, ordered by name.
+    """
+
+    owners: Sequence[OwnerAway]
+
+
+class ReleaseKeys(NamedTuple):
+    """Ends the ownerships of a node that has been removed or replaced, like Evacuate. It never touches the keys of a
+    member, so a node that was readmitted under its name keeps what it has written since. Needs feature level 5.
+
+    group: The group, 0 to groups - 1.
+    node: Name of the node, 1 to NAME_BYTES_MAX bytes.
+    nodes_version: The version of the list of nodes in which it is no longer a member. A leader with an older list
+        answers NotReady.
+    """
+
+    group: int
+    node: str
+    nodes_version: int
+
+    def answer(self, raw: object) -> Evacuated:
+        """Reads the answer to this command."""
+        answer: Evacuated = READERS[Evacuated](raw)
+        return answer
 
 
 class Pushed(NamedTuple):
@@ -5589,6 +5687,12 @@ READERS[SetTtl] = struct(SetTtl, text, integer, optional(READERS[Version]), opti
 READERS[PutEphemeral] = struct(PutEphemeral, text, data, READERS[IfToken], case, text)
 READERS[WatchKey] = struct(WatchKey, text, optional(READERS[Version]), integer)
 READERS[KeyWatched] = struct(KeyWatched, optional(READERS[Got]))
+READERS[WriteKey] = struct(WriteKey, case, boolean, boolean, optional(READERS[QueueReceipt]))
+READERS[KeyWritten] = struct(KeyWritten, READERS[Version], optional(integer))
+READERS[ListOwnersAway] = struct(ListOwnersAway, integer, boolean)
+READERS[OwnerAway] = struct(OwnerAway, text, integer, listed(text))
+READERS[OwnersAway] = struct(OwnersAway, listed(READERS[OwnerAway]))
+READERS[ReleaseKeys] = struct(ReleaseKeys, integer, text, integer)
 READERS[Pushed] = struct(Pushed, integer, listed(READERS[Delivery]), optional(READERS[Error]))
 READERS[CopiesGone] = struct(CopiesGone, integer, integer, listed(text))
 
@@ -5720,4 +5824,7 @@ COMMANDS: dict[type, Command] = {
     SetTtl: Command(0x0416, "SetTtl", "cache", "Never"),
     PutEphemeral: Command(0x0417, "PutEphemeral", "cache", "Never"),
     WatchKey: Command(0x0418, "WatchKey", "cache", "Freely"),
+    WriteKey: Command(0x0419, "WriteKey", "cache", "Never"),
+    ListOwnersAway: Command(0x041a, "ListOwnersAway", "cache", "Freely"),
+    ReleaseKeys: Command(0x041b, "ReleaseKeys", "cache", "Freely"),
 }

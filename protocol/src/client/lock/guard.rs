@@ -14,6 +14,7 @@ use super::DRIFT_PER_MILLE;
 use super::unreleased::{self, Grant};
 use crate::client::call::Call;
 use crate::client::clock::LeaseTime;
+use crate::client::ephemeral::HeldKey;
 use crate::client::mutex::Mutex;
 use crate::client::session::Session;
 use crate::client::{Client, answer, clock};
@@ -42,6 +43,8 @@ pub struct Guard {
     held: Arc<Held>,
     renewal: Mutex<Option<AbortHandle>>,
     entries: Arc<Entries>,
+    /// The key that ends with this grant, if the guard is from [`Client::put_ephemeral`].
+    pub(in crate::client) key: Option<HeldKey>,
 }
 
 /// Releases what is left when the guard is dropped and its last reentry or release has been answered.
@@ -189,7 +192,7 @@ impl Guard {
             held.client.shared.unreleased.insert(&grant);
         }
         let entries = Arc::new(Entries { held: held.clone(), grant });
-        Self { held, renewal: Mutex::new(renewal), entries }
+        Self { held, renewal: Mutex::new(renewal), entries, key: None }
     }
 
     /// The fencing token. Send it along with every write that the lock protects.
@@ -223,6 +226,17 @@ impl Guard {
     /// Completes when the lock is no longer certainly held.
     pub async fn lost(&self) -> Lost {
         self.lost_within(Duration::ZERO).await
+    }
+
+    /// Like [`Guard::lost`], for a guard from [`Client::put_ephemeral`]. It also completes when somebody deletes the key,
+    /// or overwrites it so that it is no longer ephemeral. The lock is still held then, and a put brings the key back.
+    /// Watching the key needs the permission to read it.
+    pub async fn key_lost(&self) -> Lost {
+        let Some(held_key) = &self.key else { return self.lost().await };
+        tokio::select! {
+            lost = self.lost() => lost,
+            why = self.held.client.until_not_ephemeral(&held_key.key) => self.held.lost(why),
+        }
     }
 
     /// Like [`Guard::lost`], but completes earlier by `notice`, to leave time to stop. At most half of the lease makes sense: it is

@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(read(&mut store, "k", 401_000), None);
         assert_eq!(store.to_keep(), [(0, 1)]);
         store.kept(0, 1, 500_000, Some(CopyLease { group: 0, number: 1, lease_ms: 400 }));
-        assert_eq!(read(&mut store, "k", 899_999), Some("v".into()), "the same copy under the lease begun anew");
+        assert_eq!(read(&mut store, "k", 899_999), Some("v".into()), "the same copy under the lease started again");
     }
 
     #[test]

@@ -7,9 +7,10 @@ use trine_protocol::build::Build;
 use trine_protocol::cache::{
     Add, AddExpiring, Added, AllWrittenBack, CopiesDropped, CopiesGone, CopiesKept, CopiesReported, CopyGot, CopyLease,
     Delete, DeletePrefix, DeletedPrefix, DropCopies, EndFills, Evacuate, Evacuated, Explain, Explained, Filling, Get,
-    GetCopy, GetOrFill, GetTtl, Got, HomeView, KeepCopies, KeyWatched, KeyWrite, Keys, KeysWritten, LineState,
-    ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, PutEphemeral, ReportCopies, SetTtl, Source,
-    Transition, TtlGot, Version, WatchKey, WriteBack, WriteBackAll, WriteKeys, Written, WrittenBack,
+    GetCopy, GetOrFill, GetTtl, Got, HomeView, KeepCopies, KeyWatched, KeyWrite, KeyWritten, Keys, KeysWritten,
+    LineState, ListKeys, ListOwnersAway, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, OwnerAway, OwnersAway,
+    Put, PutEphemeral, ReleaseKeys, ReportCopies, SetTtl, Source, Transition, TtlGot, Version, WatchKey, WriteBack,
+    WriteBackAll, WriteKey, WriteKeys, Written, WrittenBack,
 };
 use trine_protocol::cluster::{
     Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, ClusterEvent, ClusterSample,
@@ -424,6 +425,9 @@ answers! {
         ("answer to get ttl", Response::GetTtl(TtlGot { version: Some(version), ttl_ms: 59_000, ephemeral: false })),
         ("answer to set ttl", Response::SetTtl(Written { version })),
         ("answer to put ephemeral", Response::PutEphemeral(Written { version })),
+        ("answer to list owners away", Response::ListOwnersAway(OwnersAway::new(vec![OwnerAway::new("node2", 7, vec!["a".into()])]))),
+        ("answer to release keys", Response::ReleaseKeys(Evacuated { keys: 7 })),
+        ("answer to write key", Response::WriteKey(KeyWritten::new(Version { epoch: 7, count: 2 }, Some(3)))),
         ("answer to watch key", Response::WatchKey(KeyWatched { changed: None })),
         ("answer to drop copies", Response::DropCopies(CopiesDropped {})),
         ("answer to end fills", Response::EndFills(Keys { keys: vec!["a".into()], more: false })),
@@ -538,6 +542,7 @@ fn of_level_4(cache: RequestHeader) -> Vec<(&'static str, RequestHeader, Request
     let text = |text: &str| text.to_string();
     let ends_with = trine_protocol::lock::IfToken { lock: "{hosts}a".into(), token: 99 };
     let put = PutEphemeral { key: "{hosts}a".into(), value: "10.0.0.1".into(), ends_with, ..PutEphemeral::default() };
+    let update = Put { key: text("user:123"), value: "Ada".into(), ..Put::default() };
     vec![
         (
             "report copies",
@@ -547,6 +552,14 @@ fn of_level_4(cache: RequestHeader) -> Vec<(&'static str, RequestHeader, Request
         ("get ttl", cache, GetTtl { key: text("user:123") }.into()),
         ("set ttl", cache, SetTtl { key: text("user:123"), ttl_ms: 60_000, ..SetTtl::default() }.into()),
         ("put ephemeral", cache, put.into()),
+        ("list owners away", cache, ListOwnersAway::new(2, true).into()),
+        ("release keys", cache, ReleaseKeys::new(2, "node2", 41).into()),
+        ("write key", cache, WriteKey::put(update).write_back().into()),
+        (
+            "write key that keeps the ttl",
+            cache,
+            WriteKey::put(Put { key: text("a"), ..Put::default() }).keep_ttl().into(),
+        ),
         ("watch key", cache, WatchKey { key: text("user:123"), seen: None, wait_ms: 10_000 }.into()),
     ]
 }

@@ -35,6 +35,7 @@ use trine_base::bugs::{self, Bug};
 use trine_base::ids::NodeId;
 use trine_base::marks::{Rare, mark};
 use trine_protocol::cache::Version;
+use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::{Error, ErrorCode};
 
 use super::directory::{BusRequest, Done, Phase, RequestKind, Transaction};
@@ -64,6 +65,8 @@ pub enum RedisCall {
         key: String,
         /// The value, or the absence.
         value: Versioned,
+        /// When the value ends.
+        lifetime: Lifetime,
     },
     /// Delete a key if it still has the value of that version.
     Expire {
@@ -76,6 +79,21 @@ pub enum RedisCall {
     },
 }
 
+/// When a value in Redis ends.
+///
+/// The log decides that, and the home deletes the value then. Redis knows it too, because it can outlive the log: a
+/// cluster that is restored from a backup lacks the expiries that were set since.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Lifetime {
+    /// Never.
+    #[default]
+    Unlimited,
+    /// After so many milliseconds.
+    Left(u64),
+    /// With the grant of a lock.
+    Ephemeral,
+}
+
 /// A key's state in Redis.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
@@ -83,6 +101,8 @@ pub struct Fetched {
     pub value: Versioned,
     /// Whether Redis keeps the value's version.
     pub has_version: bool,
+    /// When the value ends, as far as Redis knows.
+    pub lifetime: Lifetime,
 }
 
 /// Why Redis does not take a value.
@@ -305,7 +325,8 @@ impl Home {
             }
             Ok(fetched) => {
                 let cell = turn.memory.cell(key);
-                let newest = newest_of(fetched, entry.copied, cell.as_ref());
+                let fetched = without_orphan(turn, key, ticket, fetched, cell.as_ref());
+                let newest = newest_of(turn, fetched, entry.copied, cell.as_ref());
                 let copies_are_stale = !entry.sharers.is_empty() && entry.copied != Some(CopiedValue::of(&newest));
                 let reads = matches!(request.kind, RequestKind::Read | RequestKind::FillLease { .. });
                 entry.fetched = Some(newest);
@@ -373,9 +394,23 @@ fn away(what: String) -> Error {
     Error::new(ErrorCode::MainMemoryAway, what).retry_after(500)
 }
 
+/// Deletes an ephemeral value that the log does not know, and reports it as absent. Its grant was made after the backup
+/// that this cluster comes from, so nothing else would ever end it.
+fn without_orphan(turn: &mut HomeTurn<'_>, key: &str, ticket: u64, fetched: Fetched, cell: Option<&Cell>) -> Fetched {
+    let version = fetched.value.version;
+    let is_in_the_log = cell.is_some_and(|cell| cell.stored.version == version);
+    if fetched.lifetime != Lifetime::Ephemeral || is_in_the_log {
+        return fetched;
+    }
+    // No transaction has the number 0, so the answer is ignored. If the deletion fails, the next read tries again.
+    turn.out.redis.push(RedisCall::Expire { ticket: 0, key: key.to_owned(), version });
+    let absence = Versioned::new(Version { epoch: turn.memory.applied(), count: ticket }, None);
+    Fetched { value: absence, has_version: false, lifetime: Lifetime::Unlimited }
+}
+
 /// The value that Redis has, as main memory would return it.
-fn newest_of(fetched: Fetched, copied: Option<CopiedValue>, cell: Option<&Cell>) -> Versioned {
-    let Fetched { mut value, has_version } = fetched;
+fn newest_of(turn: &HomeTurn<'_>, fetched: Fetched, copied: Option<CopiedValue>, cell: Option<&Cell>) -> Versioned {
+    let Fetched { mut value, has_version, lifetime } = fetched;
     // If Redis could not store a version, an unchanged value keeps the one that its copies have.
     if let Some(copied) = copied
         && !has_version
@@ -388,6 +423,9 @@ fn newest_of(fetched: Fetched, copied: Option<CopiedValue>, cell: Option<&Cell>)
         && cell.stored.version == value.version
     {
         value.expires_ms = cell.stored.expires_ms;
+    } else if let Lifetime::Left(left_ms) = lifetime {
+        // Another program has set this expiry, or the cluster before a restore. An addition must keep it.
+        value.expires_ms = turn.memory.expiry_from(turn.leader.clocks, left_ms.min(TTL_MS_MAX));
     }
     value
 }

@@ -11,11 +11,15 @@ use trine_protocol::cache::Version;
 
 use super::super::directory::{BusRequest, Phase, RequestKind, Transaction};
 use super::super::{Home, HomeTurn};
-use super::{RedisCall, RedisStatus, StoreRefusal};
+use super::{Lifetime, RedisCall, RedisStatus, StoreRefusal};
 use crate::memory::{Command, Lacking, Memory, Remove};
+use crate::message::Versioned;
 
 /// Values on their way to Redis at once.
 const STORES_MAX: usize = 64;
+
+/// A value lives this much longer in Redis, so that the home normally removes it first, together with its copies.
+const EXPIRY_MARGIN_MS: u64 = 2_000;
 
 /// Traffic in flight to and from Redis.
 #[derive(Clone, Debug, Default, Hash)]
@@ -114,7 +118,8 @@ impl Home {
             self.redis.walk(lacking).after = Some((version, key.clone()));
             if !self.redis.is_under_way(key) {
                 self.redis.storing.insert(key.clone(), version);
-                turn.out.redis.push(RedisCall::Store { key: key.clone(), value: cell.stored });
+                let lifetime = lifetime_in_redis(turn, &cell.stored);
+                turn.out.redis.push(RedisCall::Store { key: key.clone(), value: cell.stored, lifetime });
             }
         }
     }
@@ -198,6 +203,17 @@ impl Home {
         if left_redis && let Some(cell) = turn.memory.cell(key) {
             self.is_in_redis(turn, key.to_owned(), cell.stored.version);
         }
+    }
+}
+
+fn lifetime_in_redis(turn: &HomeTurn<'_>, value: &Versioned) -> Lifetime {
+    // A home below feature level 5 cannot read the mark of an ephemeral value.
+    if value.is_ephemeral() && turn.memory.keeps_grants() {
+        return Lifetime::Ephemeral;
+    }
+    match turn.leader.clocks.left_ms(value.expires_ms) {
+        Some(left_ms) => Lifetime::Left(left_ms + EXPIRY_MARGIN_MS),
+        None => Lifetime::Unlimited,
     }
 }
 

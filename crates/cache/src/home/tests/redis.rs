@@ -36,7 +36,7 @@ fn ticks(scene: &mut Scene) -> Vec<RedisCall> {
 
 fn stores(scene: &mut Scene) -> Vec<(String, Version)> {
     let store = |call| match call {
-        RedisCall::Store { key, value } => (key, value.version),
+        RedisCall::Store { key, value, .. } => (key, value.version),
         other => panic!("{other:?}"),
     };
     ticks(scene).into_iter().map(store).collect()
@@ -70,7 +70,11 @@ fn reads_redis(scene: &mut Scene, request: u64, tag: LeaseTag) -> (u64, Version)
 }
 
 fn fetched(scene: &mut Scene, ticket: u64, value: &'static str, version: Version) -> Vec<ToNode> {
-    let fetched = Fetched { value: Versioned::new(version, Some(value.into())), has_version: true };
+    let fetched = Fetched {
+        value: Versioned::new(version, Some(value.into())),
+        has_version: true,
+        lifetime: Lifetime::Unlimited,
+    };
     let out = answers(scene, RedisAnswer::Fetched { ticket, key: "k".into(), result: Ok(fetched) });
     out.to_node.into_iter().map(|(_, message)| message).collect()
 }
@@ -174,7 +178,7 @@ fn refused_values_hold_up_neither_deletions_nor_each_other() {
         for (key, version) in sent {
             let out = answers(scene, RedisAnswer::Stored { key, version, result: Err(refusal) });
             more.extend(out.redis.into_iter().map(|call| match call {
-                RedisCall::Store { key, value } => (key, value.version),
+                RedisCall::Store { key, value, .. } => (key, value.version),
                 other => panic!("{other:?}"),
             }));
         }
@@ -237,7 +241,11 @@ fn copies_that_cannot_be_compared_at_once_go() {
         let read = ToHome::BusRd { request, key: format!("k{request}"), tag };
         let out = scene.act(scene.leader(), |home, turn| home.handle(turn, NodeId::numbered(1), read));
         let [RedisCall::Fetch { ticket, key, version }] = &out.redis[..] else { panic!("{:?}", out.redis) };
-        let fetched = Fetched { value: Versioned::new(*version, Some("v".into())), has_version: true };
+        let fetched = Fetched {
+            value: Versioned::new(*version, Some("v".into())),
+            has_version: true,
+            lifetime: Lifetime::Unlimited,
+        };
         let (ticket, key) = (*ticket, key.clone());
         answers(&mut scene, RedisAnswer::Fetched { ticket, key, result: Ok(fetched) });
     }

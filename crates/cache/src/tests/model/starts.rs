@@ -228,7 +228,8 @@ impl Start {
     }
 
     fn with_second_key(self, world: &mut World, limits: &Limits) {
-        Arc::make_mut(&mut world.nodes[1]).agent.set_reports(self == Self::Reported);
+        let features = crate::Features { sends_reports: self == Self::Reported, ..Default::default() };
+        Arc::make_mut(&mut world.nodes[1]).agent.set_features(features);
         world.serve(limits, 2, Want::Read);
         match self {
             Self::Full => {

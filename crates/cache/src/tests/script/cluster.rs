@@ -178,7 +178,8 @@ impl Cluster {
         let (config, member) = (self.config.clone(), self.members.get_mut(&number).expect("a node"));
         member.starts += 1;
         let agent = Agent::new(GroupId(0), NodeId::numbered(number), member.life, config, &member.journal);
-        member.agent.insert(agent).set_reports(self.reports);
+        let features = crate::Features { sends_reports: self.reports, ..Default::default() };
+        member.agent.insert(agent).set_features(features);
         member.sequences.opened(number as u64 * 10 + member.starts - 1);
         member.lines = Lines::default();
     }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::cache::{BlobRef, HomeOut, Memory, RedisAnswer, RedisCall, StoreRefusal, ToNode, Versioned};
+use crate::cache::{BlobRef, HomeOut, Lifetime, Memory, RedisAnswer, RedisCall, StoreRefusal, ToNode, Versioned};
 use crate::ids::{NodeId, Term};
 use crate::marks::{Rare, mark};
 use crate::node::apply::FetchFor;
@@ -40,7 +40,7 @@ pub(crate) struct Reading {
 #[derive(Debug)]
 enum Held {
     Fill(NodeId, ToNode),
-    Store(Term, String, Versioned),
+    Store(Term, String, Versioned, Lifetime),
 }
 
 impl Reading {
@@ -80,11 +80,13 @@ impl Replica {
         let term = self.member.raft.term();
         for call in out.redis {
             let blob = match &call {
-                RedisCall::Store { key, value } => blob_of(self.member.machine.memory(), key, value),
+                RedisCall::Store { key, value, .. } => blob_of(self.member.machine.memory(), key, value),
                 _ => None,
             };
             match (blob, call) {
-                (Some(blob), RedisCall::Store { key, value }) => self.hold(step, blob, Held::Store(term, key, value)),
+                (Some(blob), RedisCall::Store { key, value, lifetime }) => {
+                    self.hold(step, blob, Held::Store(term, key, value, lifetime))
+                }
                 // This effect is for Redis as main memory.
                 (_, call) => step.effects.main_memory.push(MainMemory::Call(term, call)),
             }
@@ -121,7 +123,7 @@ impl Replica {
         for held in waiting {
             // If the key's cell still points to the missing blob, no write has removed it.
             if value.is_none()
-                && let Held::Fill(_, ToNode::Filled { key, .. }) | Held::Store(_, key, _) = &held
+                && let Held::Fill(_, ToNode::Filled { key, .. }) | Held::Store(_, key, ..) = &held
                 && self.member.machine.memory().blob(key) == Some(blob)
             {
                 self.fatal.get_or_insert_with(|| format!("the state store has lost the value of key '{key}'"));
@@ -140,12 +142,12 @@ impl Replica {
                 }
             }
             Held::Store(term, ..) if term != self.member.raft.term() => {}
-            Held::Store(term, key, value) if read.is_some() => {
-                let store = RedisCall::Store { key, value: Versioned { value: read, ..value } };
+            Held::Store(term, key, value, lifetime) if read.is_some() => {
+                let store = RedisCall::Store { key, value: Versioned { value: read, ..value }, lifetime };
                 step.effects.main_memory.push(MainMemory::Call(term, store));
             }
             // The blob is gone. After this refusal, the home continues with the key's newer value.
-            Held::Store(_, key, value) => {
+            Held::Store(_, key, value, _) => {
                 let answer = RedisAnswer::Stored { key, version: value.version, result: Err(StoreRefusal::Key) };
                 self.with_home(step, |home, turn| home.redis_answered(turn, answer));
             }

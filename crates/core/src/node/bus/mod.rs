@@ -21,9 +21,11 @@ mod watches;
 
 use trine_base::refusal::invalid;
 use trine_protocol::cache::{
-    Add, AddExpiring, Delete, EndFills, Evacuated, Explained, ListKeys, Put, PutEphemeral, SetTtl,
+    Add, AddExpiring, Delete, EndFills, Evacuated, Explained, ListKeys, OwnersAway, Put, PutEphemeral, ReleaseKeys,
+    SetTtl,
 };
-use trine_protocol::queue::CacheWrite;
+use trine_protocol::cluster::NodeStanding;
+use trine_protocol::queue::{CacheWrite, Transact};
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
 use crate::cache::{
@@ -93,6 +95,15 @@ impl Replica {
         self.send_for_home(step, out);
     }
 
+    /// Whether a write may make this node the owner of its key. It still writes through if it demands that.
+    pub(crate) fn may_write_back(&self, request: &Request, key: &str) -> bool {
+        // Below this level, every write of a hot key would wait for an entry of its own.
+        let is_default = self.roster.level() < level::COMBINED_WRITES;
+        let is_asked_for = matches!(request, Request::WriteKey(write) if write.write_back);
+        let is_chosen = is_default || is_asked_for || self.setup.timing.cache.has_write_back_prefix(key);
+        is_chosen && !self.must_write_through()
+    }
+
     /// The state of a key at this node's agent and, if this node leads, at the home.
     pub(crate) fn explain(&mut self, step: &mut Step, key: &str) -> Explained {
         let mut explained = self.agent.explain(key, step.now.mono_us);
@@ -110,6 +121,30 @@ impl Replica {
         let mut result = Err(self.not_leader());
         self.with_home(step, |home, turn| result = home.evacuate(turn, node));
         result.map(|keys| Response::Evacuate(Evacuated { keys }))
+    }
+
+    /// Does the same for a node that an operator has removed or replaced.
+    pub(crate) fn release_keys(&mut self, step: &mut Step, release: &ReleaseKeys) -> Result<Response, Error> {
+        let node: NodeId = release.node.parse().map_err(|what: String| invalid(what))?;
+        // By an older list, the node's new data directory could be taken for a former one.
+        if self.roster.version < release.nodes_version {
+            let what = "the group's leader does not have that version of the list of nodes yet";
+            return Err(Error::new(ErrorCode::NotReady, what).retry_after(200));
+        }
+        let member = self.roster.nodes.get(&node).filter(|listed| listed.standing != NodeStanding::Leaving);
+        if member.is_some_and(|listed| listed.is_founder()) {
+            return Err(invalid(format!("{node} is a member of the cluster: remove or replace it first")));
+        }
+        let incarnation = member.and_then(|listed| listed.incarnation);
+        let mut result = Err(self.not_leader());
+        self.with_home(step, |home, turn| result = home.release_keys(turn, node, incarnation));
+        result.map(|keys| Response::ReleaseKeys(Evacuated { keys }))
+    }
+
+    pub(crate) fn list_owners_away(&mut self, step: &mut Step, with_keys: bool) -> Result<Response, Error> {
+        let mut result = Err(self.not_leader());
+        self.with_home(step, |home, turn| result = home.owners_away(turn, with_keys));
+        result.map(|owners| Response::ListOwnersAway(OwnersAway::new(owners)))
     }
 
     pub(crate) fn list_keys(&self, step: &Step, list: &ListKeys) -> Result<Response, Error> {
@@ -206,7 +241,11 @@ impl Replica {
 
     pub(crate) fn tick_bus(&mut self, step: &mut Step) {
         self.drop_stale_hint(step);
-        self.agent.set_reports(self.roster.level() >= level::CACHE_BATCHES);
+        self.agent.set_features(cache::Features {
+            sends_reports: self.roster.level() >= level::CACHE_BATCHES,
+            combines_writes: self.roster.level() >= level::COMBINED_WRITES,
+            has_redis: self.setup.redis,
+        });
         self.with_agent(step, |agent, turn| agent.tick(turn));
         let heartbeat_us = self.heartbeat_after_us(step.now.mono_us);
         self.with_agent(step, |agent, turn| agent.renew_if_due(turn, heartbeat_us));
@@ -288,6 +327,17 @@ pub(crate) fn operation_of(request: &Request, payer: Payer) -> Option<(String, c
         Request::Put(put) => return Some(write(CacheWrite::Put(put.clone()), None, payer)),
         Request::Delete(delete) => return Some(write(CacheWrite::Delete(delete.clone()), None, payer)),
         Request::Add(add) => return Some(write(CacheWrite::Add(add.clone()), None, payer)),
+        Request::WriteKey(request) => {
+            let if_delivery = request.if_delivery.clone();
+            let steps = if_delivery.is_some().then(|| Steps(Box::new(Transact { if_delivery, ..Transact::default() })));
+            let (key, mut operation) = write((*request.write).clone(), steps, payer);
+            if request.keep_ttl
+                && let cache::CacheOperation::Write(mutation) = &mut operation
+            {
+                mutation.keep_ttl();
+            }
+            return Some((key, operation));
+        }
         Request::AddExpiring(AddExpiring { key, by, ttl_ms, if_token }) => {
             let add = Mutation::of(MutationKind::AddExpiring { by: *by, ttl_ms: *ttl_ms });
             (key, cache::CacheOperation::Write(Mutation { if_token: if_token.clone(), payer, ..add }))
@@ -327,7 +377,7 @@ fn write(write: CacheWrite, steps: Option<Steps>, payer: Payer) -> (String, cach
     let (key, mutation) = match write {
         CacheWrite::Put(Put { key, value, only_if, ttl_ms, through, content_type, fill, if_token }) => {
             let kind = MutationKind::Put { value, content_type, ttl_ms };
-            (key, Mutation { kind, only_if, through, fill, if_token, steps, payer })
+            (key, Mutation { only_if, through, fill, if_token, steps, payer, ..Mutation::of(kind) })
         }
         CacheWrite::Delete(Delete { key, only_if, through, if_token }) => {
             (key, Mutation { only_if, through, if_token, steps, payer, ..Mutation::delete() })

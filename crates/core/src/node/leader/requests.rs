@@ -276,6 +276,8 @@ impl Replica {
         let result = match request {
             Request::Transfer(transfer) => self.transfer(step, &transfer.node),
             Request::Evacuate(evacuate) => self.evacuate(step, &evacuate.node),
+            Request::ReleaseKeys(release) => self.release_keys(step, &release),
+            Request::ListOwnersAway(list) => self.list_owners_away(step, list.with_keys),
             Request::Dequeue(_) | Request::Receive(_) => {
                 return self.wait_for_messages(step, (from, id), &payer, request);
             }

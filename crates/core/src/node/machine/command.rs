@@ -265,6 +265,7 @@ impl Once {
             Operation::Queue(command) => command.row().level().max(command.spec().level()),
             Operation::Lock(command) => command.row().level().max(command.spec().level()),
             Operation::Write(_) => level::CACHE_BATCHES,
+            Operation::Own(own) if own.needs_level_5() => level::COMBINED_WRITES,
             Operation::Own(own) if !own.expires.is_of_first_level() => level::LIFETIMES,
             Operation::Transact(_) | Operation::Own(cache::Own { steps: Some(_), .. }) => level::TRANSACTS,
             Operation::Reshape(Reshape { change: Reshaping::Upgrade(level), .. }) => *level,
@@ -436,7 +437,7 @@ impl Operation {
             Self::Own(own) => {
                 let steps = self.transact().map_or(Effect::NONE, Spec::effect);
                 let has_spans =
-                    steps.has_spans || matches!(own.expires, cache::Expires::In(_) | cache::Expires::Anew(1..));
+                    steps.has_spans || matches!(own.expires, cache::Expires::In(_) | cache::Expires::SetTtl(1..));
                 Effect { if_token: own.if_token.as_ref(), has_spans, ..steps }
             }
             Self::Write(batch) => {

@@ -159,10 +159,12 @@ impl Machine {
         self.memory.begin_entry(index, packs_cells);
         self.note_level(command);
         let level = self.level();
+        self.memory.set_keeps_grants(level >= level::KEPT_LIFETIMES);
         self.expire(at, level);
         let Some(command) = command else { return Outcome::Nothing };
         let awaits_gap = matches!(command, Command::OnceBeforeGap(..));
         self.memory.set_counts_outages(level >= level::EXACT_EXPIRY && !awaits_gap);
+        self.lock.set_counts_outages(level >= level::ELAPSED_LEAST_TIMES && !awaits_gap);
         match command {
             Command::Tick => Outcome::Nothing,
             Command::OpenSession => Outcome::Session(self.sessions.open(at, at.index, 0, false)),

@@ -47,7 +47,9 @@ impl Claim {
             OpenSession(_) | KeepAlive(_) | Reshape(_) | Enqueue(_) | HandOff(_) | Transact(_) | Renew(_) | Get(_)
             | Put(_) | Delete(_) | WriteBack(_) | WriteBackAll(_) | Add(_) | AddExpiring(_) | MultiGet(_)
             | MultiPut(_) | WriteKeys(_) | DeletePrefix(_) | Explain(_) | GetCopy(_) | KeepCopies(_)
-            | DropCopies(_) | ReportCopies(_) | GetTtl(_) | SetTtl(_) | PutEphemeral(_) | WatchKey(_) => return None,
+            | DropCopies(_) | ReportCopies(_) | GetTtl(_) | SetTtl(_) | PutEphemeral(_) | WatchKey(_) | WriteKey(_) => {
+                return None;
+            }
             requests!(Queue, Lock, Read, Leader, Node, Connection) => return None,
         })
     }

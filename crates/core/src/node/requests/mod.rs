@@ -38,7 +38,7 @@ mod waits;
 use std::sync::Arc;
 
 use own_sessions::{OwnSessions, SessionSlot};
-use table::{CacheReply, Entry, Kind, LeaderRequest, Table};
+use table::{CacheReply, Entry, Kind, LeaderRequest, Table, key_written};
 use trine_base::refusal::invalid;
 use trine_protocol::cluster::{Backup, BackupReplica};
 use trine_protocol::command::AnsweredBy;
@@ -230,7 +230,7 @@ impl Replica {
                 let (key, mut operation) =
                     operation_of(&request, self.payer_to_send(&payer)).ok_or_else(not_for_a_group)?;
                 if let CacheOperation::Write(mutation) = &mut operation {
-                    mutation.through |= self.must_write_through();
+                    mutation.through |= !self.may_write_back(&request, &key);
                 }
                 let reply = CacheReply::to(request);
                 let caller = self.requests.table.insert(Some(client), payer, deadline_us, Kind::Cache(reply));
@@ -309,6 +309,7 @@ impl Replica {
         let result = match (result, &entry.kind) {
             (Ok(Response::Put(written)), Kind::Cache(CacheReply::Written(answer))) => Ok(answer(written)),
             (Ok(Response::Add(added)), Kind::Cache(CacheReply::AddExpiring)) => Ok(Response::AddExpiring(added)),
+            (Ok(response), Kind::Cache(CacheReply::KeyWritten)) => key_written(response),
             (Ok(Response::Get(got)), Kind::Cache(CacheReply::Copy { client, key })) => {
                 Ok(self.got_copy(step, *client, key, got))
             }

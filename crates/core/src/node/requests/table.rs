@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trine_protocol::cache::Written;
+use trine_protocol::cache::{KeyWritten, Written};
+use trine_protocol::operations::mismatch;
 use trine_protocol::{Error, Request, Response};
 
 use super::own_sessions::SessionSlot;
@@ -83,6 +84,8 @@ pub(super) enum CacheReply {
     AddExpiring,
     /// The cache answers every write like a put.
     Written(fn(Written) -> Response),
+    /// See [`key_written`].
+    KeyWritten,
     /// A read by the client with this number, which wants to keep a copy.
     Copy { client: u64, key: String },
     /// Unchanged, and it may carry a fill lease.
@@ -99,12 +102,24 @@ impl CacheReply {
             Request::Delete(_) => Self::Written(Response::Delete),
             Request::SetTtl(_) => Self::Written(Response::SetTtl),
             Request::PutEphemeral(_) => Self::Written(Response::PutEphemeral),
+            Request::WriteKey(_) => Self::KeyWritten,
             Request::GetCopy(get) => Self::Copy { client: get.copies, key: get.key },
             Request::AddExpiring(_) => Self::AddExpiring,
             Request::GetOrFill(_) => Self::Fill,
             _ => Self::Plain,
         }
     }
+}
+
+/// The answer to a `WriteKey`, from the cache's answer to the write that it wraps.
+pub(super) fn key_written(response: Response) -> Result<Response, Error> {
+    let written = match response {
+        Response::Put(written) => KeyWritten::new(written.version, None),
+        Response::Add(added) => KeyWritten::new(added.version, Some(added.sum)),
+        Response::Transact(done) => KeyWritten::new(done.version.unwrap_or_default(), done.sum),
+        other => return Err(mismatch(&other)),
+    };
+    Ok(Response::WriteKey(written))
 }
 
 /// A request that the leader answers.

@@ -79,6 +79,7 @@ SHAPES: dict[str, Any] = {
     "ListKeys": {"fields": {"group": "u32", "prefix": "text", "after": "text"}},
     "ListLocks": {"fields": {"group": "u32", "prefix": "text", "after": "text"}},
     "ListMembers": {"fields": {"queue": "text", "id": "u64", "from": "u32"}},
+    "ListOwnersAway": {"fields": {"group": "u32", "with_keys": "bool"}},
     "ListQueues": {"fields": {"group": "u32", "after": "text"}},
     "ListRefusals": {"fields": {}},
     "ListSchedules": {"fields": {"group": "u32", "schedule": "text", "queue_prefix": "text", "after_schedule": "text", "after_queue": "text"}},
@@ -124,6 +125,7 @@ SHAPES: dict[str, Any] = {
     "RedriveFilter": {"fields": {"reason": {"optional": "DeadReason"}, "key": "text", "tenant": "text", "ids": {"list": "u64"}}},
     "RedriveNoted": {"fields": {"redrive": "Redrive", "note": "text"}},
     "Release": {"fields": {"lock": "text", "client": "text", "token": "u64", "left": "bytes", "also": {"list": "text"}}},
+    "ReleaseKeys": {"fields": {"group": "u32", "node": "text", "nodes_version": "u64"}},
     "Renew": {"fields": {"lock": "text", "client": "text", "token": "u64", "lease_ms": "u32", "also": {"list": "text"}}},
     "Repartition": {"fields": {"queue": "text", "step": "RepartitionStep"}},
     "RepartitionStep": {"cases": {"Begin": {"fields": {"partitions": "u32"}}, "Close": {"fields": {"token": "u64"}}, "Allow": {"fields": {"token": "u64"}}, "End": {"fields": {"token": "u64"}}, "Settle": {"fields": {"token": "u64", "partitions": "u32"}}}},
@@ -175,6 +177,7 @@ SHAPES: dict[str, Any] = {
     "WhichJob": {"cases": {"Id": "u64", "Unique": "text"}},
     "WriteBack": {"fields": {"key": "text"}},
     "WriteBackAll": {"fields": {"group": "u32"}},
+    "WriteKey": {"fields": {"write": "CacheWrite", "write_back": "bool", "keep_ttl": "bool", "if_delivery": {"optional": "QueueReceipt"}}},
     "WriteKeys": {"fields": {"writes": {"list": "KeyWrite"}, "atomic": "bool", "evictable": "bool"}},
 }
 
@@ -365,6 +368,7 @@ BOUNDS: dict[str, tuple[int, int]] = {
     "Release.client": (1, 512),
     "Release.left": (0, 1_024),
     "Release.lock": (1, 512),
+    "ReleaseKeys.node": (1, 512),
     "Renew.also": (0, 63),
     "Renew.also.*": (1, 512),
     "Renew.client": (1, 512),
