@@ -80,6 +80,8 @@ pub const EXACT_EXPIRY: u32 = 4;
 pub const ENDS_FILLS: u32 = Command::EndFills.level();
 /// From here on, the leader evicts for the room of every replica, and its followers know which keys are read.
 pub const SHARED_EVICTION: u32 = 4;
+/// From here on, the followers also know the hit rates by which the leader evicts.
+pub const SHARED_HIT_RATES: u32 = 5;
 /// From here on, a value can get a new time to live, or end with the grant of a lock.
 pub const LIFETIMES: u32 = Command::SetTtl.level();
 /// From here on, each acquire of permits is judged by the size that it names.

@@ -10,7 +10,7 @@
 //! - [`Memory`] is the replicated part: values, owners, and the nodes on the bus;
 //! - [`Lines`] is the table that readers search, and [`JournalRecord`] what a local write puts on disk first;
 //! - [`ClientCopies`] keeps track of copies that clients hold in their own processes;
-//! - [`Uses`] counts the reads of keys, by which a full main memory evicts;
+//! - [`Uses`] tracks how often and how recently keys are used, by which a full main memory evicts;
 //! - `watches` has the clients that wait until a key changes;
 //! - `eviction` chooses the line that makes room for others: S3-FIFO, to which a hit is one count in [`Visits`].
 //!

@@ -144,6 +144,7 @@ impl Home {
             reserved.bytes += bytes;
             if batch.request.evictable || turn.memory.evictable().has_prefix_of(write.key()) {
                 reserved.evictable_bytes += bytes;
+                turn.note_batch_write(write);
             }
         }
         let identity = payer.identity().clone();

@@ -22,13 +22,16 @@ use std::hash::{Hash, Hasher};
 
 use trine_base::ledger::Payer;
 use trine_base::marks::{Rare, mark};
+use trine_protocol::cache::KeyWrite;
 
 use super::directory::{BusRequest, RequestKind};
-use super::hand::{Hand, Rank};
+use super::hand::{Candidate, Hand};
 use super::space::{Scope, Space};
 use super::{Home, HomeTurn};
 use crate::memory::{Memory, Summary};
 use crate::message::fingerprint;
+use crate::mutation::MutationKind;
+use crate::uses::Use;
 
 /// The most keys that the hands scan in one step.
 const SCAN_MAX: usize = 8_192;
@@ -86,6 +89,29 @@ struct Want {
 impl Eviction {
     pub(super) fn rests(&self) -> bool {
         self.under_way.is_empty() && self.wants.is_empty()
+    }
+}
+
+impl HomeTurn<'_> {
+    /// Notes a single write as a use of its key, if the key is evictable.
+    pub(super) fn note_write(&mut self, key: &str, kind: &MutationKind) {
+        let evictable = self.memory.evictable();
+        if evictable.count == 0 || matches!(kind, MutationKind::Delete) {
+            return;
+        }
+        let is_marked = || self.memory.summary(key).is_some_and(|cell| cell.evictable);
+        if evictable.has_prefix_of(key) || is_marked() {
+            let is_update =
+                matches!(kind, MutationKind::Add(_) | MutationKind::AddExpiring { .. } | MutationKind::SetTtl(_));
+            self.note_use(fingerprint(key), if is_update { Use::Update } else { Use::Put });
+        }
+    }
+
+    /// Notes a batch's write of an evictable key as a use.
+    pub(super) fn note_batch_write(&mut self, write: &KeyWrite) {
+        if let Some(put) = write.put() {
+            self.note_use(fingerprint(&put.key), Use::Put);
+        }
     }
 }
 
@@ -239,7 +265,7 @@ impl Home {
             };
             let mut hand = self.eviction.hands.remove(&scope).unwrap_or_default();
             if want.waiting > 0 {
-                hand.hurry();
+                hand.hurry(turn.uses);
             }
             let victims = self.sweep(turn, &scope, &mut hand, excess, budget);
             for (key, cell) in victims {
@@ -311,12 +337,13 @@ impl Home {
                 if owner_is_away {
                     continue;
                 }
-                let rank = Rank { reads: turn.uses.count(fingerprint(key)), written: cell.version.epoch };
-                if hand.takes(rank) && !self.busy.contains(key) && !self.directory.is_held(key) {
+                let (class, reads) = turn.uses.class_and_count(fingerprint(key));
+                let candidate = Candidate { class, reads, written: cell.version.epoch };
+                if hand.takes(candidate) && !self.busy.contains(key) && !self.directory.is_held(key) {
                     excess = excess.saturating_sub(cell.size as u64);
                     victims.push((key.to_owned(), cell));
                 } else {
-                    hand.spare(rank);
+                    hand.spare(candidate);
                 }
             }
             // The next round evicts one value in `part`. It takes more of them if few keys are evictable, so that the
@@ -325,7 +352,7 @@ impl Home {
             let part_for_scan = SCAN_PER_VICTIM * memory.evictable().count / memory.count().max(1) as u64;
             let part_for_excess = 2 * bytes / excess.max(1);
             let part = part_for_scan.min(part_for_excess);
-            hand.end_round(bytes, part);
+            hand.end_round(bytes, part, turn.uses);
             if !victims.is_empty() {
                 break;
             }

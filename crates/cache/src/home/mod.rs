@@ -79,7 +79,7 @@ use super::clocks::Clocks;
 use super::config::Config;
 use super::memory::{Applied, Batch, Command, Memory, Own};
 use super::message::{ToHome, ToNode, WriteId};
-use super::uses::Uses;
+use super::uses::{Size, Use, Uses};
 
 /// This node's position as the group's leader, at the instant of the step.
 #[derive(Clone, Copy, Debug)]
@@ -109,7 +109,7 @@ pub struct HomeTurn<'a> {
     pub leader: LeaderView,
     /// The group's main memory, as far as this node has applied the log.
     pub memory: &'a Memory,
-    /// How often its keys are read.
+    /// How often and how recently its keys are used.
     pub uses: &'a mut Uses,
     /// The effects of the step.
     pub out: &'a mut HomeOut,
@@ -120,10 +120,11 @@ impl HomeTurn<'_> {
         self.leader.now_us
     }
 
-    /// Counts a read. A main memory without evictable values needs no counts.
-    fn note_use(&mut self, fingerprint: u64, found: bool) {
-        if self.memory.evictable().count > 0 {
-            self.uses.note(fingerprint, found, self.memory.count());
+    /// Notes a use of a key. A main memory without evictable values needs no counts.
+    fn note_use(&mut self, fingerprint: u64, what: Use) {
+        let size = Size { keys: self.memory.count(), evictable: self.memory.evictable().count as usize };
+        if size.evictable > 0 {
+            self.uses.note(fingerprint, what, size);
         }
     }
 

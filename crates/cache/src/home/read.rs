@@ -8,6 +8,7 @@ use super::directory::{BusRequest, Sharer};
 use super::redis::CopiedValue;
 use super::{Home, HomeTurn};
 use crate::message::{ToNode, fingerprint};
+use crate::uses::Use;
 
 impl Home {
     /// Sends the value of a key that has no owner.
@@ -22,7 +23,7 @@ impl Home {
         if !self.holds_lease(request.node, request.tag, turn.now_us()) {
             return turn.send(request.node, ToNode::Lapsed { tag: request.tag });
         }
-        turn.note_use(fingerprint(key), value.value.is_some());
+        turn.note_use(fingerprint(key), if value.value.is_some() { Use::Hit } else { Use::Miss });
         let copy = Sharer { lease: request.tag.number, request: request.number };
         let state = self.share(turn, key, request.node, copy);
         if let Some(entry) = self.directory.get_mut(key) {

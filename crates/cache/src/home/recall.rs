@@ -12,6 +12,7 @@ use trine_base::marks::{Rare, mark};
 use super::directory::{BusRequest, RequestKind};
 use super::{Home, HomeTurn};
 use crate::message::LeaseTag;
+use crate::uses::Use;
 
 /// One entry in this many is kept free, so that a new entry rarely has to wait for room.
 const FREE_PART: usize = 64;
@@ -58,7 +59,7 @@ impl Home {
             return;
         }
         for fingerprint in used {
-            turn.note_use(*fingerprint, false);
+            turn.note_use(*fingerprint, Use::Reported);
         }
         for key in evicted {
             let entry = self.directory.entry(key);

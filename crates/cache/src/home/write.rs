@@ -163,6 +163,7 @@ impl Home {
             Err(error) => return self.refuse_write(turn, key, request, error),
         };
         let Some(incarnation) = self.leases.get(request.node).map(|lease| lease.incarnation) else { return };
+        turn.note_write(key, &mutation.kind);
         let acked_below = *acked_below;
         let own = Own {
             key: key.to_owned(),

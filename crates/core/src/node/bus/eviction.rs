@@ -64,7 +64,8 @@ impl Replica {
         }
         self.rooms.heartbeat_us = self.heartbeat_after_us(now_us);
         if self.leads() {
-            let Some(news) = self.uses.take_news() else { return };
+            let with_tallies = self.roster.level() >= level::SHARED_HIT_RATES;
+            let Some(news) = self.uses.take_news(with_tallies) else { return };
             for follower in self.member.raft.followers().iter().filter(|follower| follower.active) {
                 step.send(follower.replica.node, GroupMessage::Uses(news.clone()));
             }
