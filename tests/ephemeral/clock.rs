@@ -123,7 +123,7 @@ async fn a_value_expires_in_a_client_side_cache_too_and_a_dirty_one_stays() {
     let is_copied = async || near.get("brief").await.unwrap().value.filter(|_| near.stats().hits > 0);
     wait::until("a copy", wait::PATIENCE, is_copied).await;
     for value in ["old", "new"] {
-        client.put("lasting", value).await.unwrap();
+        node.ok("cache/put", json!({ "key": "lasting", "value": { "text": value }, "write_back": true }));
     }
     node.advance(DAY);
     assert_eq!(near.get("brief").await.unwrap().value, None);

@@ -103,7 +103,7 @@ async fn three_nodes_serve_one_after_another_stop_and_come_back_with_all_they_ha
     let again = clients[1].get("key").await.unwrap();
     assert_eq!(
         (again.value.as_deref(), again.source, again.state),
-        (read.value.as_deref(), Source::LocalCache, LineState::S)
+        (read.value.as_deref(), Source::LocalCache, LineState::E)
     );
     clients[2].put("key", "newer").await.unwrap();
     assert_eq!(clients[1].get("key").await.unwrap().value.as_deref(), Some(b"newer".as_slice()), "no stale copy");

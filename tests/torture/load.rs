@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use trine_protocol::Error;
+use trine_protocol::cache::{Delete, Put, WriteKey};
 use trine_protocol::client::Client;
 use trine_protocol::error::{ErrorCode, Outcome};
 
@@ -164,11 +165,13 @@ impl Worker {
         loop {
             self.rest().await;
             let (operation, request) = self.ledger.lock().keys[number].send();
-            let written = match request {
-                KeyOperation::Put(value) => self.client.put(&key, value).await,
-                KeyOperation::Delete => self.client.delete(&key).await,
+            let mut write = match request {
+                KeyOperation::Put(value) => WriteKey::put(Put { key: key.clone(), value, ..Put::default() }),
+                KeyOperation::Delete => WriteKey::delete(Delete { key: key.clone(), ..Delete::default() }),
             };
-            match written {
+            // Half of the keys go to the cache's journal, and the others to the log.
+            write.write_back = number.is_multiple_of(2);
+            match self.client.write_key(write).await {
                 Ok(_) => {
                     let mut ledger = self.ledger.lock();
                     ledger.keys[number].done(operation);

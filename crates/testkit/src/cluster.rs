@@ -26,6 +26,11 @@ impl Cluster {
         Self::start_in(Sandbox::new(trine), &[]).await
     }
 
+    /// Like [`Cluster::start`], with every cache key in write-back mode.
+    pub async fn start_writing_back(trine: impl Into<PathBuf>) -> Self {
+        Self::start_in(Sandbox::new(trine), &["--write-back=*"]).await
+    }
+
     /// Starts three nodes in this sandbox, with more arguments for each, and waits until all are ready.
     pub async fn start_in(sandbox: Sandbox, more: &[&str]) -> Self {
         let nodes = (1..=NODES).map(|node| sandbox.serve(node, more)).collect();

@@ -291,6 +291,7 @@ const ROUTES: &[(&str, &[&str])] = &[
     ("/v1/cache/explain", &["cache:look user:1"]),
     ("/v1/cache/ttl", &["cache:read user:1"]),
     ("/v1/cache/watch", &["cache:read user:1"]),
+    ("/v1/cache/watch-keys", &["cache:look user:*"]),
     ("/v1/cache/expire", &["cache:write user:1"]),
     ("/v1/cache/persist", &["cache:write user:1"]),
     ("/v1/cache/put-ephemeral", &["cache:write {hosts}a", "lock:hold {hosts}a"]),

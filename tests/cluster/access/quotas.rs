@@ -10,7 +10,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
 use trine::api::native::Connection;
-use trine_protocol::cache::{Get, Put};
+use trine_protocol::cache::{Get, Put, WriteKey};
 use trine_protocol::cluster::{OpenSession, Status};
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, Kind};
@@ -163,8 +163,9 @@ async fn an_identity_at_its_share_is_refused_and_named_and_the_others_go_on() {
         let write = Some(Box::new(CacheWrite::Put(put(format!("{tag}first"), 1))));
         assert_at_share(a.call(Transact { fence, write, ..Transact::default() }).await, "fences", ErrorCode::TooLarge);
         // The node owns the line after the first write, and must not let it grow unseen.
-        a.call(put(format!("{tag}small"), 1)).await.expect("room for a byte");
-        assert_at_share(a.call(put(format!("{tag}small"), 5_000)).await, "cache_bytes", ErrorCode::TooLarge);
+        let write_back = |bytes| WriteKey::put(put(format!("{tag}small"), bytes)).write_back();
+        a.call(write_back(1)).await.expect("room for a byte");
+        assert_at_share(a.call(write_back(5_000)).await, "cache_bytes", ErrorCode::TooLarge);
     }
     let line = "near a limit: 'a' has 1 of its quota of 1 fences in group 0";
     wait::until_blocking("the status", PATIENCE, || {

@@ -12,7 +12,7 @@ const GROUP: u32 = 0;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_state_of_a_key_is_told_with_its_reason() {
-    let cluster = Cluster::start(TRINE).await;
+    let cluster = Cluster::start_writing_back(TRINE).await;
     let home = cluster.sandbox.leader(GROUP).await;
     let [writer, reader] = others(home)[..] else { panic!("three nodes") };
     let clients = cluster.sandbox.clients().await;
@@ -60,7 +60,7 @@ async fn every_state_of_a_key_is_told_with_its_reason() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_dead_node_has_is_given_up_by_a_person_and_not_before() {
-    let mut cluster = Cluster::start(TRINE).await;
+    let mut cluster = Cluster::start_writing_back(TRINE).await;
     let home = cluster.sandbox.leader(GROUP).await;
     let [owner, reader] = others(home)[..] else { panic!("three nodes") };
     let client = cluster.sandbox.client(reader).await;

@@ -49,7 +49,7 @@ async fn values(client: &Client, keys: &[impl AsRef<str>]) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_of_keys_takes_one_entry_a_group_and_leaves_no_owner_and_no_old_copy() {
-    let cluster = Cluster::start(TRINE).await;
+    let cluster = Cluster::start_writing_back(TRINE).await;
     let clients = cluster.sandbox.clients().await;
     let keys: Vec<String> = (0..250).map(|number| format!("key:{number}")).collect();
     let near = clients[2].near_cache(1024 * 1024);
@@ -98,7 +98,7 @@ async fn a_batch_of_keys_takes_one_entry_a_group_and_leaves_no_owner_and_no_old_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_write_of_a_batch_is_judged_by_itself_unless_the_batch_is_atomic() {
     use ErrorCode::{ConditionFailed, InvalidArgument, LockNotHeld, NotColocated, StaleFill};
-    let cluster = Cluster::start(TRINE).await;
+    let cluster = Cluster::start_writing_back(TRINE).await;
     let clients = cluster.sandbox.clients().await;
     let (client, reader) = (&clients[0], &clients[1]);
     // The newest version is only on the node that owns the key.

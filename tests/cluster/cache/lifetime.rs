@@ -57,7 +57,7 @@ async fn change_lifetimes(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_stays_under_a_new_time_to_live_and_a_watcher_sees_its_end() {
-    change_lifetimes(&Cluster::start(TRINE).await).await;
+    change_lifetimes(&Cluster::start_writing_back(TRINE).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -20,7 +20,7 @@ const ROUNDS: i64 = 25;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn additions_from_every_node_count_once_each() {
-    let cluster = Cluster::start(TRINE).await;
+    let cluster = Cluster::start_writing_back(TRINE).await;
     let clients = cluster.sandbox.clients().await;
     let mut adders = JoinSet::new();
     for client in &clients {
@@ -239,7 +239,7 @@ async fn several_keys_at_once_and_all_keys_of_a_prefix() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_written_through_is_there_when_its_writer_dies() {
-    let mut cluster = Cluster::start_in(Sandbox::new(TRINE), &["--write-through", "safe:"]).await;
+    let mut cluster = Cluster::start_in(Sandbox::new(TRINE), &["--write-back=*", "--write-through", "safe:"]).await;
     let group = 1;
     let home = cluster.sandbox.leader(group).await;
     let [writer, reader] = others(home)[..] else { panic!("three nodes") };

@@ -17,7 +17,7 @@ const ROUNDS: usize = 5;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: a long scenario on real nodes"]
 async fn a_dirty_line_of_a_dead_node_is_refused_and_comes_back_with_it() {
-    let mut cluster = Cluster::start(TRINE).await;
+    let mut cluster = Cluster::start_writing_back(TRINE).await;
     let mut refused_rounds = 0;
     for round in 0..ROUNDS {
         if kill_with_a_dirty_line(&mut cluster, round).await {

@@ -10,7 +10,7 @@ use crate::TRINE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trailing_star_stands_for_any_suffix() {
-    let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--write-through", "my order:*"]).await;
+    let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--write-back=*", "--write-through", "my order:*"]).await;
     let client = cluster.sandbox.patient_client(&[1]).await;
     for value in ["first", "second"] {
         assert_eq!(client.put("my order:1", value).await.unwrap().version.count, 0, "it has an entry of its own");

@@ -77,7 +77,7 @@ async fn what_is_written_is_in_redis_and_what_somebody_sets_there_is_seen_by_eve
 async fn redis_may_be_away_and_what_is_written_meanwhile_is_there_when_it_is_back() {
     let mut redis = Redis::stopped();
     redis.start();
-    let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--main-memory", &redis.url()]).await;
+    let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--write-back=mine", "--main-memory", &redis.url()]).await;
     let clients = cluster.sandbox.clients().await;
     clients[0].put("cached", "value").await.unwrap();
     clients[0].put("alone", "in redis").await.unwrap();

@@ -40,7 +40,7 @@ fn restored_data(sandbox: &Sandbox, node: usize) -> PathBuf {
 
 /// Starts a node whose dirty lines stay dirty until somebody asks for them.
 fn serve(sandbox: &Sandbox, node: usize) -> Process {
-    sandbox.serve(node, &["--dirty-ms-max", "3600000"])
+    sandbox.serve(node, &["--write-back=*", "--dirty-ms-max", "3600000"])
 }
 
 /// `--member` for each node.

@@ -22,7 +22,7 @@ pub(crate) const SOON: Duration = Duration::from_secs(60);
 /// A body that a test finds in files.
 const PRECIOUS: &str = "a precious message";
 /// Dirty lines stay dirty until somebody asks for them.
-const STAYS_DIRTY: [&str; 2] = ["--dirty-ms-max", "3600000"];
+const STAYS_DIRTY: [&str; 2] = ["--write-back=*", "--dirty-ms-max=3600000"];
 
 fn run(sandbox: &Sandbox, line: &str) -> Ended {
     sandbox.run(line.split(' '))

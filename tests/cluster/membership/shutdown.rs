@@ -56,7 +56,7 @@ async fn sigterm_ends_the_cluster_cleanly_and_a_restart_goes_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_asked_to_end_hands_over_and_loses_no_dirty_line() {
-    let mut cluster = Cluster::start(TRINE).await;
+    let mut cluster = Cluster::start_writing_back(TRINE).await;
     let client = cluster.sandbox.patient_client(&[2]).await;
     for count in 0..20 {
         client.put("key", count.to_string()).await.expect("a write");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use trine_protocol::ErrorCode;
-use trine_protocol::cache::{Add, Delete, OnlyIf, Put};
+use trine_protocol::cache::{Add, Delete, OnlyIf, Put, WriteKey};
 use trine_protocol::client::{Client, SubscriptionConfig};
 use trine_protocol::limits::{HEADERS_BYTES_MAX, HEADERS_MAX, VALUE_BYTES_MAX};
 use trine_protocol::lock::{Fence, IfToken, Release};
@@ -137,8 +137,9 @@ async fn a_transaction_acknowledges_enqueues_releases_and_writes_or_does_nothing
         (Transact { write: write(Put { key: elsewhere, ..put("new") }), ..all() }, ErrorCode::NotColocated),
     ] {
         // The second value is on its owner's disk only.
-        owner.put(KEY, "older").await.unwrap();
-        owner.put(KEY, "old").await.unwrap();
+        for value in ["older", "old"] {
+            owner.write_key(WriteKey::put(put(value)).write_back()).await.unwrap();
+        }
         assert_eq!(client.transact(transact).await.unwrap_err().code, code);
         assert_everywhere(&cluster, "old").await;
     }

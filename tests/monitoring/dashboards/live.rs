@@ -178,7 +178,7 @@ fn selectors_are_found_with_their_braces() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs prometheus"]
 async fn every_panel_and_every_alert_is_answered_by_a_real_prometheus() {
-    let mut cluster = Cluster::start_in(Sandbox::new(TRINE), &["--log", "error"]).await;
+    let mut cluster = Cluster::start_in(Sandbox::new(TRINE), &["--log", "error", "--write-back=*"]).await;
     let mut prometheus = Prometheus::start(&cluster.sandbox);
     prometheus.sees_all().await;
     let loading = tokio::spawn(load::work(cluster.sandbox.clients().await, cluster.sandbox.address(CLIENT, 1)));

@@ -63,7 +63,7 @@ fn start(sandbox: &Sandbox, node: usize) -> Process {
     let members = [sandbox.member(1), sandbox.member(2)];
     let [first, second] = &members;
     let who = ["serve", "--cluster-id", CLUSTER_ID, "--log", "warn", "--node", &name, "--data-dir", &name];
-    sandbox.start(&name, who.into_iter().chain(["--member", first, "--member", second]))
+    sandbox.start(&name, who.into_iter().chain(["--write-back=*", "--member", first, "--member", second]))
 }
 
 /// The sum over all labels of every metric in a Prometheus text.

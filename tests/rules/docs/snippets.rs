@@ -7,7 +7,7 @@
 use std::error::Error;
 
 use bytes::Bytes;
-use trine_protocol::cache::{OnlyIf, Put};
+use trine_protocol::cache::Put;
 use trine_protocol::client::{Client, ClientConfig, SubscriptionConfig};
 use trine_protocol::queue::{CacheWrite, Delivery, Enqueue, HandOff, QueueReceipt, Transact};
 use trine_tidy::Page;
@@ -99,7 +99,8 @@ async fn election(client: Client) -> Done {
 async fn cache(client: Client) -> Done {
     client.put("greeting", "hello").await?;
     let got = client.get("greeting").await?;
-    client.put_if("greeting", "hi", OnlyIf::Version(got.version)).await?;
+    let shout = |old: Option<&[u8]>| Ok::<_, trine_protocol::Error>(old.unwrap_or_default().to_ascii_uppercase());
+    client.update("greeting", shout).await?;
 
     let near = client.near_cache(64 * 1024 * 1024);
     near.get("greeting").await?;

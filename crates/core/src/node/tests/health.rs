@@ -1,6 +1,6 @@
 //! An unhealthy replica says so and lets its clients go. The simulator checks the pauses of whole clusters.
 
-use trine_protocol::cache::Put;
+use trine_protocol::cache::{Put, WriteKey};
 use trine_protocol::queue::{BatchMessage, CacheWrite, EnqueueBatch, ExplainQueue, MOVED_DEDUP_PREFIX, Transact};
 
 use super::*;
@@ -166,7 +166,8 @@ fn a_subscription_goes_on_at_a_replica_that_is_behind_or_whose_disk_hangs() {
 #[test]
 fn writes_to_an_owned_key_do_not_pile_up_while_every_disk_hangs() {
     let mut alone = Alone::new();
-    let put = |id| request_input(id, None, u64::MAX / 2, Put { key: "k".into(), ..Put::default() }.into());
+    let write_back = WriteKey::put(Put { key: "k".into(), ..Put::default() }).write_back();
+    let put = |id| request_input(id, None, u64::MAX / 2, write_back.clone().into());
     alone.handle(put(0));
     assert_eq!(alone.replica.agent().state_name("k"), "M");
     alone.hanging = Some(Vec::new());
@@ -185,7 +186,7 @@ fn the_cache_writes_through_while_its_journal_is_slow() {
     let put = |alone: &mut Alone, key: &str, ticks: u32| {
         alone.hanging.get_or_insert_default();
         let put = Put { key: key.into(), value: "v".into(), ..Put::default() };
-        alone.handle(request_input(1, None, u64::MAX / 2, put.into()));
+        alone.handle(request_input(1, None, u64::MAX / 2, WriteKey::put(put).write_back().into()));
         while !alone.replies.contains_key(&RequestId(1)) {
             let syncing = alone.hanging.replace(Vec::new()).unwrap();
             (0..ticks).for_each(|_| alone.wait());

@@ -1,6 +1,6 @@
 //! Entries that many keys of the cache share, and a main memory with more keys than one step scans.
 
-use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
+use trine_protocol::cache::{KeyWrite, Put, WriteKey, WriteKeys};
 
 use super::*;
 use crate::cache::{Memory, Room};
@@ -83,7 +83,7 @@ fn five_hundred_write_backs_take_a_few_entries() {
     let mut alone = Alone::new();
     alone.request(1, put("first".into(), 1));
     for id in 2..1_002 {
-        alone.ask(id, Payer::NOBODY, put(format!("k{}", id / 2), 10));
+        alone.ask(id, Payer::NOBODY, WriteKey::put(put(format!("k{}", id / 2), 10)).write_back());
     }
     assert_eq!(alone.replica.agent.stats().dirty_lines, 500);
     let before = alone.entries();
