@@ -262,10 +262,11 @@ impl Wait {
             return Ok(Departure { reached, released_keys: None });
         }
         let mut released_keys = None;
+        let mut tally = former_owner::Tally::default();
         // A node that has just died keeps its bus lease for a second, so this waits even with `--wait 0`.
         let released = poll(Duration::from_secs(self.wait).max(FOLLOWERS_WITHIN), async || {
-            released_keys =
-                former_owner::release(client, node, version, is_readmitted).await.map_err(|error| error.message)?;
+            let released = former_owner::release(client, node, version, is_readmitted, &mut tally).await;
+            released_keys = released.map_err(|error| error.message)?;
             Ok(())
         });
         released.await.map_err(|why| {

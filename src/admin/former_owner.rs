@@ -4,6 +4,7 @@
 //! keys would stay unreadable for good. Only an operator's command gives those writes up. The cluster never does so by
 //! itself, not even when it replaces a node on Kubernetes.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use trine_core::level;
@@ -15,6 +16,23 @@ use trine_protocol::{Error, ErrorCode, Rpc};
 /// The pause while the log ends some of the ownerships.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
+/// The number of released keys in each group. The caller keeps it between attempts, because a group whose keys were
+/// released by a failed attempt reports none to the next one.
+#[derive(Debug, Default)]
+pub(crate) struct Tally(BTreeMap<u32, u64>);
+
+impl Tally {
+    /// Each answer counts the keys that are left, so the largest is how many there were.
+    fn note(&mut self, group: u32, keys_left: u64) {
+        let most = self.0.entry(group).or_default();
+        *most = keys_left.max(*most);
+    }
+
+    fn total(&self) -> u64 {
+        self.0.values().sum()
+    }
+}
+
 /// Releases the keys of a former member in all groups, and returns their number. `is_readmitted`: the node is a member
 /// again, with a new data directory. Returns None if the cluster's feature level is too low for that case.
 pub(crate) async fn release(
@@ -22,36 +40,41 @@ pub(crate) async fn release(
     node: &str,
     nodes_version: u64,
     is_readmitted: bool,
+    tally: &mut Tally,
 ) -> Result<Option<u64>, Error> {
-    if client.status().await?.level >= level::FORMER_OWNERS {
-        return in_all_groups(client, |group| ReleaseKeys::new(group, node, nodes_version)).await.map(Some);
-    }
-    // The older command cannot tell the node's old keys from those that it has written since its return.
-    if is_readmitted {
+    let refusal = if client.status().await?.level >= level::FORMER_OWNERS {
+        in_all_groups(client, tally, |group| ReleaseKeys::new(group, node, nodes_version)).await?
+    } else if is_readmitted {
+        // The older command cannot tell the node's old keys from those that it has written since its return.
         return Ok(None);
-    }
-    evacuate(client, node).await.map(Some)
+    } else {
+        in_all_groups(client, tally, |group| Evacuate { group, node: node.to_owned() }).await?
+    };
+    // A group refuses while the node still has its bus lease there, so the caller has to try again.
+    refusal.map_or(Ok(Some(tally.total())), Err)
 }
 
 /// Gives up the writes that only this dead node has, in all groups. Returns the number of keys.
 pub(crate) async fn evacuate(client: &Client, node: &str) -> Result<u64, Error> {
-    in_all_groups(client, |group| Evacuate { group, node: node.to_owned() }).await
+    let mut tally = Tally::default();
+    match in_all_groups(client, &mut tally, |group| Evacuate { group, node: node.to_owned() }).await? {
+        Some(refusal) if tally.total() == 0 => Err(refusal),
+        _ => Ok(tally.total()),
+    }
 }
 
-/// Repeats a request in each group until no key is left there.
+/// Repeats a request in each group until no key is left there. Returns the refusal of a group, if there was one.
 async fn in_all_groups<R: Rpc<Answer = Evacuated>>(
     client: &Client,
+    tally: &mut Tally,
     request_for: impl Fn(u32) -> R,
-) -> Result<u64, Error> {
-    let mut released = 0;
+) -> Result<Option<Error>, Error> {
     let mut refusal = None;
     for group in 0..client.ring().groups() {
-        // Each answer counts the keys that are left, so the largest is how many there were.
-        let mut most = 0;
         loop {
             match ask(client, request_for(group)).await {
                 Ok(left) if left.keys == 0 => break,
-                Ok(left) => most = most.max(left.keys),
+                Ok(left) => tally.note(group, left.keys),
                 // The node runs, and owns nothing in this group with an earlier data directory. It may in others.
                 Err(error) if error.code == ErrorCode::InvalidArgument => {
                     refusal = Some(error);
@@ -61,10 +84,6 @@ async fn in_all_groups<R: Rpc<Answer = Evacuated>>(
             }
             tokio::time::sleep(ASK_AGAIN_AFTER).await;
         }
-        released += most;
     }
-    match refusal {
-        Some(error) if released == 0 => Err(error),
-        _ => Ok(released),
-    }
+    Ok(refusal)
 }

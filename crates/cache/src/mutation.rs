@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use trine_base::ledger::{Payer, Table};
 use trine_protocol::cache::{OnlyIf, Version};
 use trine_protocol::lock::IfToken;
+use trine_protocol::queue::LockStep;
 use trine_protocol::{Error, ErrorCode};
 
 use super::clocks::EPHEMERAL_BASE;
@@ -238,6 +239,14 @@ impl Mutation {
         own + self.steps.as_ref().map_or(0, |steps| steps.0.payload_bytes())
     }
 
+    /// Whether its transaction releases the lock under which it writes. Such a put is the holder's last word, such as
+    /// "stopped". If it stayed ephemeral, it would be deleted as soon as it was written.
+    fn ends_its_grant(&self) -> bool {
+        let lock_step = self.steps.as_ref().and_then(|steps| steps.0.lock.as_deref());
+        let (Some(LockStep::Release(release)), Some(grant)) = (lock_step, &self.if_token) else { return false };
+        release.lock == grant.lock || release.also.contains(&grant.lock)
+    }
+
     /// Evaluates it against the key's current value.
     ///
     /// # Errors
@@ -247,7 +256,8 @@ impl Mutation {
         check_condition(self.only_if, &format_args!("key '{key}'"), version)?;
         Ok(match &self.kind {
             MutationKind::Put { value, content_type, ttl_ms } => {
-                let stays_ephemeral = is_holders_update(self.if_token.as_ref(), *ttl_ms, current.expires_ms);
+                let stays_ephemeral =
+                    is_holders_update(self.if_token.as_ref(), *ttl_ms, current.expires_ms) && !self.ends_its_grant();
                 let expires = if stays_ephemeral { Expires::of(current) } else { Expires::after(*ttl_ms) };
                 NewValue { value: Some(value.clone()), content_type: content_type.clone(), expires, sum: None }
             }
@@ -353,6 +363,9 @@ fn add(key: &str, current: &Versioned, by: i64) -> Result<i64, Error> {
 
 #[cfg(test)]
 mod tests {
+    use trine_protocol::lock::Release;
+    use trine_protocol::queue::Transact;
+
     use super::*;
 
     fn current(value: Option<&'static str>) -> Versioned {
@@ -425,6 +438,13 @@ mod tests {
         assert_eq!(expires(&put(grant(8), 0), &ephemeral), Expires::Never);
         assert_eq!(expires(&put(None, 0), &ephemeral), Expires::Never);
         assert_eq!(expires(&put(grant(7), 0), &current(Some("permanent"))), Expires::Never);
+
+        for (lock, expected) in [("{k}", Expires::Never), ("{k}other", Expires::At(expiry))] {
+            let release = LockStep::Release(Release { lock: lock.into(), ..Release::default() });
+            let steps = Steps(Box::new(Transact { lock: Some(Box::new(release)), ..Transact::default() }));
+            let last_put = Mutation { steps: Some(steps), ..put(grant(7), 0) };
+            assert_eq!(expires(&last_put, &ephemeral), expected, "with a release of {lock}");
+        }
 
         let mut keeping = put(None, 0);
         keeping.keep_ttl();

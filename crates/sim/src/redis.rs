@@ -248,7 +248,7 @@ impl Cluster {
             return;
         }
         let answer = match call {
-            RedisCall::Fetch { ticket, key, version } => {
+            RedisCall::Fetch { ticket, key, version, .. } => {
                 let fails = self.strikes(REDIS_ERROR, self.swarm.hazards.redis_error_per_mille);
                 let result = if fails { Err("BUSY".to_owned()) } else { Ok(self.redis.fetch(group, &key, version)) };
                 RedisAnswer::Fetched { ticket, key, result }

@@ -197,6 +197,26 @@ class EphemeralKeys(OnNodes):
             await self.cache.set(self.key, "for ever")
         self.assertEqual([await self.cache.get(self.key), await self.is_ephemeral()], [b"for ever", False])
 
+    async def test_no_other_task_makes_the_key_permanent_while_a_cancelled_body_cleans_up(self) -> None:
+        is_cancelled = asyncio.Event()
+
+        async def announce() -> None:
+            await is_cancelled.wait()
+            await self.cache.set(self.key, "ready")
+
+        announcing = asyncio.create_task(announce())
+        with self.assertRaises(errors.Lost):
+            async with self.cache.ephemeral(self.key, "up", lease=1) as held:
+                await self.new().call(held.grant.release())
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    is_cancelled.set()
+                    await asyncio.wait([announcing])
+        self.assertIsInstance(announcing.exception(), errors.Lost)
+        await self.cache.set(self.key, "plain")
+        self.assertFalse(await self.is_ephemeral())
+
     async def test_a_wait_for_the_loss_ends_with_the_lock(self) -> None:
         held = await self.cache.ephemeral(self.key, "up").acquire()
         waiting = asyncio.create_task(held.wait_key_lost())

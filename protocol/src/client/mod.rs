@@ -434,16 +434,17 @@ impl Client {
     async fn send(&self, mut request: Request) -> Result<Response, Error> {
         request.cut_notes();
         request.check()?;
-        let is_put = matches!(request, Request::Put(_));
-        self.shared.ephemeral_keys.add_grants(&mut request);
-        match &request {
-            Request::PutEphemeral(_) if is_put => {
-                let written = Box::pin(Call::new(&self.shared, &request, &self.cache).run()).await?;
-                answer::<PutEphemeral>(written).map(Response::Put)
-            }
-            Request::WriteBack(_) => Box::pin(write_back::key(self, &request)).await,
-            Request::WriteBackAll(all) => Box::pin(write_back::group(self, &request, all.group)).await,
-            _ => Call::new(&self.shared, &request, &self.cache).run().await,
+        if !self.shared.ephemeral_keys.is_empty() {
+            return Box::pin(self.send_as_holder(request)).await;
+        }
+        self.send_as_given(&request).await
+    }
+
+    async fn send_as_given(&self, request: &Request) -> Result<Response, Error> {
+        match request {
+            Request::WriteBack(_) => Box::pin(write_back::key(self, request)).await,
+            Request::WriteBackAll(all) => Box::pin(write_back::group(self, request, all.group)).await,
+            _ => Call::new(&self.shared, request, &self.cache).run().await,
         }
     }
 

@@ -34,6 +34,7 @@ use trine_core::cache::{Fetched, Lifetime, RedisAnswer, RedisCall, StoreRefusal,
 use trine_core::ids::{GroupId, Term};
 use trine_core::node::effect::Input;
 use trine_core::node::redis::{MainMemory, MainMemoryEvent};
+use trine_protocol::cache::Version;
 use trine_storage::redis::{Connection, Fence, MemoryError, Push, Server, Stored};
 
 use crate::clock;
@@ -324,16 +325,24 @@ async fn pulse_reply(
     }
 }
 
+/// Whether the log removes this value before Redis does. That holds for every value with a time to live that Trine has
+/// written, unless another program has shortened it. Such values would only fill the table of [`Expiries`].
+fn log_ends_it_first(ends_in_log: Option<(Version, u64)>, version: Version, left_in_redis_ms: u64) -> bool {
+    ends_in_log.is_some_and(|(in_log, left_in_log_ms)| in_log == version && left_in_log_ms <= left_in_redis_ms)
+}
+
 /// Performs one call.
 async fn perform(connection: Arc<Connection>, group: GroupId, fence: Fence, call: RedisCall) -> Performed {
     let mut expires_us = None;
     let (answer, error) = match call {
-        RedisCall::Fetch { ticket, key, version } => {
+        RedisCall::Fetch { ticket, key, version, ends_in_log } => {
             let read = connection.read(group, fence, &key, version).await;
             let error = read.as_ref().err().cloned();
             let result = read.map_err(|error| error.to_string()).map(|stored| {
                 let Stored { value, version, has_version, content_type, lifetime } = stored;
-                if let Lifetime::Left(left_ms) = lifetime {
+                if let Lifetime::Left(left_ms) = lifetime
+                    && !log_ends_it_first(ends_in_log, version, left_ms)
+                {
                     expires_us = Some(clock::mono_us().saturating_add(left_ms.saturating_mul(1_000)));
                 }
                 Fetched { value: Versioned { content_type, ..Versioned::new(version, value) }, has_version, lifetime }

@@ -126,7 +126,7 @@ async fn a_holders_writes_keep_its_key_ephemeral_and_it_hears_of_the_keys_loss()
     assert!(is_ephemeral().await, "the holder's batch");
     ask(other, under_grant).await.unwrap();
     assert!(is_ephemeral().await, "another client's put under the grant");
-    other.write_key(WriteKey::put(plain).keep_ttl()).await.unwrap();
+    other.write_key(WriteKey::put(plain.clone()).keep_ttl()).await.unwrap();
     assert!(is_ephemeral().await, "another client's put that keeps the time to live");
 
     let (lost, _) = tokio::join!(guard.key_lost(), other.put(KEY, "taken over"));
@@ -136,6 +136,12 @@ async fn a_holders_writes_keep_its_key_ephemeral_and_it_hears_of_the_keys_loss()
     assert!(lost.why.contains("was deleted"), "{lost}");
     holder.put(KEY, "back again").await.unwrap();
     assert!(is_ephemeral().await, "the holder's put of a deleted key");
+    other.delete(KEY).await.unwrap();
+    holder.write_key(WriteKey::put(plain.clone()).keep_ttl()).await.unwrap();
+    assert!(is_ephemeral().await, "the holder's put of a deleted key, as `update` sends it");
+    ask(holder, Put { ttl_ms: 60_000, only_if: OnlyIf::Absent, ..plain }).await.unwrap_err();
+    holder.put(KEY, "still held").await.unwrap();
+    assert!(is_ephemeral().await, "the holder's put after a refused time to live");
 
     guard.release().await.unwrap();
     holder.put(KEY, "permanent").await.unwrap();

@@ -172,16 +172,21 @@ impl Agent {
     }
 
     /// Handles a run that has failed. Its reads wait again. So do its writes if the run was refused, because the reason
-    /// may concern only one of them, such as a sum beyond 64 bits. Any other error concerns them all.
+    /// may concern only one of them, such as a sum beyond 64 bits. A deletion also waits again if the run was not done,
+    /// because it needs no room in a full memory. Any other error concerns them all.
     pub(super) fn run_failed(&mut self, turn: &mut AgentTurn<'_>, key: &str, run: Run, error: &Error) {
-        let was_refused = error.code.outcome() == Outcome::Refused;
+        let may_succeed_alone = |mutation: &Mutation| match error.code.outcome() {
+            Outcome::Refused => true,
+            Outcome::NotDone => mutation.kind == MutationKind::Delete,
+            Outcome::Unknown => false,
+        };
         let mut again = Vec::new();
         for (caller, mut operation) in run.0 {
             if !self.callers.contains_key(&caller) {
                 continue;
             }
             if let CacheOperation::Write(mutation) = &mut operation {
-                if !was_refused {
+                if !may_succeed_alone(mutation) {
                     self.reply(turn, caller, Err(error.clone()));
                     continue;
                 }
@@ -320,6 +325,14 @@ mod tests {
             out = done(&mut scene, &single, Some(by));
         }
         assert_eq!(answers(&failed(&mut scene, &sent(&out), ErrorCode::NotANumber)), ["3: NotANumber"]);
+    }
+
+    #[test]
+    fn a_deletion_does_not_fail_because_a_put_of_its_run_finds_no_room() {
+        let (mut scene, run) = arrive(vec![through(MutationKind::Delete), put("large")]);
+        let out = failed(&mut scene, &run, ErrorCode::Overloaded);
+        assert_eq!(answers(&out), ["2: Overloaded"]);
+        assert_eq!(sent(&out).mutation.kind, MutationKind::Delete);
     }
 
     #[test]

@@ -203,7 +203,7 @@ class Cache:
             put, hold = wire.PutEphemeral(key, data, wire.IfToken(lock, held.token)), held.grant.hold
             await repeated(lambda: self._caller.call(put, anywhere=True), self._caller.deadline_s)
             own = held.grant.key = EphemeralKey(self._caller, key, put.ends_with, hold)
-            hold.watch, hold.after_loss = lambda: own.watch(lambda seen: self.changed(key, seen, wait=CHECK_S)), own.end
+            hold.watch, hold.after_loss = lambda: own.watch(lambda seen: self.changed(key, seen, wait=CHECK_S)), own.lock_lost
 
         return Lock(self._caller, wire.Acquire(lock, "", ms(lease), wait_ms=wire.WAIT_MS_FOREVER if wait is None else ms(wait)), write)
 

@@ -49,12 +49,18 @@ class EphemeralKey:
     @property
     def grant(self) -> wire.IfToken | None:
         """The grant that a write without a time to live has to end with, if any."""
-        return None if self._intent == "detached" or self._hold.why_lost else self._grant
+        return None if self._intent == "detached" else self._grant
 
     def forget(self) -> None:
         """The client's writes of the key are ordinary ones again."""
         if self._caller.ephemeral_keys.get(self._key) is self:
             self._caller.ephemeral_keys.pop(self._key, None)
+
+    def lock_lost(self) -> None:
+        """Until a body has ended, writes still name the lost grant and are refused. Otherwise another task could make the key permanent."""
+        if not self._hold.has_body:
+            self.forget()
+        self.news.set()
 
     def end(self) -> None:
         self.forget()

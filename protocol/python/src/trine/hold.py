@@ -60,6 +60,11 @@ class Hold:
         """Runs beside the renewals, and may call `lose` at its end."""
 
     @property
+    def has_body(self) -> bool:
+        """Whether a `with` block relies on it."""
+        return self._body is not None
+
+    @property
     def remaining_s(self) -> float:
         """Seconds for which it is certainly held."""
         return 0.0 if self._why else max(0.0, self._until - lease_time())

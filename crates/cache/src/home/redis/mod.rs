@@ -58,6 +58,9 @@ pub enum RedisCall {
         key: String,
         /// The version of what is there, if it has none yet.
         version: Version,
+        /// The value that the log will remove by itself, and the milliseconds until then. The home needs no notice when
+        /// that value expires in Redis.
+        ends_in_log: Option<(Version, u64)>,
     },
     /// Write a key.
     Store {
@@ -309,7 +312,11 @@ impl Home {
         let ticket = self.begin(turn, key, request, Phase::Redis { poisoned: false });
         let count = if bugs::has(Bug::OutsideVersionRepeats) { 0 } else { ticket };
         let version = Version { epoch: turn.memory.applied(), count };
-        turn.out.redis.push(RedisCall::Fetch { ticket, key: key.to_owned(), version });
+        let ends_in_log = turn.memory.cell(key).and_then(|cell| {
+            let left_ms = turn.leader.clocks.left_ms(cell.stored.expires_ms)?;
+            Some((cell.stored.version, left_ms))
+        });
+        turn.out.redis.push(RedisCall::Fetch { ticket, key: key.to_owned(), version, ends_in_log });
     }
 
     fn fetched(&mut self, turn: &mut HomeTurn<'_>, key: &str, ticket: u64, result: Result<Fetched, String>) {

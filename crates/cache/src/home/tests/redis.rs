@@ -240,7 +240,7 @@ fn copies_that_cannot_be_compared_at_once_go() {
     for request in 2..keys as u64 + 2 {
         let read = ToHome::BusRd { request, key: format!("k{request}"), tag };
         let out = scene.act(scene.leader(), |home, turn| home.handle(turn, NodeId::numbered(1), read));
-        let [RedisCall::Fetch { ticket, key, version }] = &out.redis[..] else { panic!("{:?}", out.redis) };
+        let [RedisCall::Fetch { ticket, key, version, .. }] = &out.redis[..] else { panic!("{:?}", out.redis) };
         let fetched = Fetched {
             value: Versioned::new(*version, Some("v".into())),
             has_version: true,
