@@ -101,6 +101,7 @@ async fn cache(client: Client) -> Done {
     let got = client.get("greeting").await?;
     let shout = |old: Option<&[u8]>| Ok::<_, trine_protocol::Error>(old.unwrap_or_default().to_ascii_uppercase());
     client.update("greeting", shout).await?;
+    drop(got);
 
     let near = client.near_cache(64 * 1024 * 1024);
     near.get("greeting").await?;
