@@ -37,6 +37,7 @@ fn every_route_takes_its_example_and_nothing_beside_it() {
             "consumers",
             "ttl",
             "watch",
+            "watch-keys",
             "search",
             "causes",
             "count",
