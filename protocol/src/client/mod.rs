@@ -68,8 +68,8 @@ use bytes::Bytes;
 
 use crate::cache::{
     Add, AddExpiring, Added, Delete, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetOrFill, GetTtl, Got,
-    KeyWrite, KeyWritten, Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put,
-    PutEphemeral, SetTtl, TtlGot, WriteBack, WriteKey, WriteKeys, Written, WrittenBack,
+    KeyWrite, KeyWritten, Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, SetTtl,
+    TtlGot, WriteBack, WriteKey, WriteKeys, Written, WrittenBack,
 };
 use crate::cluster::{NodeStatus, Status, Transfer, Transferring};
 use crate::command::{Request, Response, Rpc};

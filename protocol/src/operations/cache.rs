@@ -52,17 +52,17 @@ pub async fn await_keys(
     seen: Option<u64>,
     wait: Duration,
 ) -> Result<Option<KeySet>, Error> {
-    let begun = tokio::time::Instant::now();
+    let mut end_of_wait = std::pin::pin!(tokio::time::sleep(wait));
+    let mut is_last_look = wait.is_zero();
     loop {
         let current = key_set(node, groups, prefix).await?;
         if Some(current.state) != seen {
             return Ok(Some(current));
         }
-        let left = wait.saturating_sub(begun.elapsed());
-        if left.is_zero() {
+        if is_last_look {
             return Ok(None);
         }
-        tokio::time::sleep(left.min(LIST_EVERY)).await;
+        is_last_look = tokio::time::timeout(LIST_EVERY, &mut end_of_wait).await.is_ok();
     }
 }
 

@@ -59,8 +59,8 @@ async fn ten_thousand_hits_send_no_frame() {
     let writer = sandbox.client(writer).await;
     let key = key_of_group(&writer);
     writer.put(&key, "value").await.expect("a write");
-    assert_eq!(read(&reader, &key).await, ("value".into(), LineState::S, Source::MainMemory));
-    assert_eq!(read(&reader, &key).await, ("value".into(), LineState::S, Source::LocalCache));
+    assert_eq!(read(&reader, &key).await, ("value".into(), LineState::E, Source::MainMemory));
+    assert_eq!(read(&reader, &key).await, ("value".into(), LineState::E, Source::LocalCache));
 
     let before_idle = frames_sent(sandbox);
     let idle_since = wait::now();

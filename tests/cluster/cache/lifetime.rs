@@ -171,7 +171,7 @@ async fn values_in_redis_end_although_the_log_with_their_lifetimes_is_lost() {
     let arguments = ["--main-memory", &redis.url()];
     let in_redis = |command: &str, key: &str| redis.cli(&[command, &format!("db:main_memory:{key}")]);
     let mut old = Cluster::start_in(Sandbox::new(TRINE), &arguments).await;
-    let client = old.sandbox.client(1).await;
+    let client = old.sandbox.patient_client(&[1]).await;
     client.add_for("logins", 1, HOUR_MS).await.unwrap();
     client.put("permanent", "v").await.unwrap();
     let _guard = client.put_ephemeral("host", "v").await.unwrap();
