@@ -213,7 +213,7 @@ class EphemeralKeys(OnNodes):
                 finally:
                     is_cancelled.set()
                     await asyncio.wait([announcing])
-        self.assertIsInstance(announcing.exception(), errors.Lost)
+        self.assertIsInstance(announcing.exception(), errors.LockNotHeld)
         await self.cache.set(self.key, "plain")
         self.assertFalse(await self.is_ephemeral())
 
