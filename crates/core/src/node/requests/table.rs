@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use trine_protocol::cache::{KeyWritten, Written};
-use trine_protocol::operations::mismatch;
-use trine_protocol::{Error, Request, Response};
+use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::own_sessions::SessionSlot;
 use crate::ledger::{self, Fill, Ledger, Payer, Usage};
@@ -117,7 +116,10 @@ pub(super) fn key_written(response: Response) -> Result<Response, Error> {
         Response::Put(written) => KeyWritten::new(written.version, None),
         Response::Add(added) => KeyWritten::new(added.version, Some(added.sum)),
         Response::Transact(done) => KeyWritten::new(done.version.unwrap_or_default(), done.sum),
-        other => return Err(mismatch(&other)),
+        other => {
+            let what = format!("the cache answered a write with {}", other.command().name());
+            return Err(Error::new(ErrorCode::Internal, what));
+        }
     };
     Ok(Response::WriteKey(written))
 }
