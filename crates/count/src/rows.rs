@@ -62,6 +62,8 @@ fn get(cluster: &mut Cluster, node: usize) -> Source {
 fn hit(cluster: &mut Cluster, round: u64) {
     if round == 0 {
         cluster.ask(0, put(KEY.into()));
+        // A write-through leaves no copy, so the first read fetches one.
+        get(cluster, 0);
     }
     assert_eq!(get(cluster, 0), Source::LocalCache);
 }
