@@ -385,6 +385,15 @@ impl Client {
         Self::connect_over(config, Some(tls)).await
     }
 
+    /// Connects a new client with this one's certificates. It shares no connection and no session with this one, so it can run on
+    /// another runtime.
+    ///
+    /// # Errors
+    /// Those of [`Client::connect`].
+    pub async fn connect_another(&self, config: ClientConfig) -> Result<Self, Error> {
+        Self::connect_over(config, self.shared.tls.clone()).await
+    }
+
     async fn connect_over(config: ClientConfig, tls: Option<Tls>) -> Result<Self, Error> {
         config.check()?;
         let shared = Shared::new(config, tls);
@@ -403,6 +412,11 @@ impl Client {
             Error::new(ErrorCode::InvalidArgument, format!("{endpoint} is one address more than a client keeps"))
         })?;
         Ok(Self { shared: self.shared.clone(), cache: Chosen::new(endpoint, self.shared.config.cache_any) })
+    }
+
+    /// The configuration that the client was connected with.
+    pub fn config(&self) -> &ClientConfig {
+        &self.shared.config
     }
 
     /// The address of the node whose cache is used while it is healthy.
