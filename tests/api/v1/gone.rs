@@ -9,13 +9,18 @@ fn a_wait_ends_with_its_connection() {
     let api = Api::start(3);
     api.ok("queue/declare", json!({ "queue": "parts", "policy": { "partitions": 3 } }));
     api.ok("queue/declare", json!({ "queue": "one" }));
-    for queue in ["one", "parts"] {
+    for (queue, parts) in [("one", &["one"][..]), ("parts", &["parts#0", "parts#1", "parts#2"])] {
         let waiting = api.begin("queue/receive", "", &json!({ "queue": queue, "wait_ms": 30_000 }));
-        api.until("queue/show", json!({ "queue": queue }), "waiting", json!(1));
+        for part in parts {
+            api.until("queue/show", json!({ "queue": part }), "waiting", json!(1));
+        }
         drop(waiting);
         api.until("queue/show", json!({ "queue": queue }), "waiting", json!(0));
         api.send(queue, "m", json!({}));
-        assert_eq!(each(&api.receive(queue), "/deliveries"), json!([1]));
+        // A wait that was just on its way to a new leader can still win the message. Its node then gives that back
+        // unused, long before the visibility timeout.
+        let received = api.ok("queue/receive", json!({ "queue": queue, "wait_ms": 15_000 }));
+        assert_eq!(each(&received["messages"], "/deliveries"), json!([1]), "{queue}");
     }
 
     let acquire = |client| json!({ "lock": "l", "client": client, "lease_ms": 60_000, "wait_ms": 55_000 });

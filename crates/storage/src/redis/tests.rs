@@ -41,17 +41,22 @@ impl Redis {
         format!("redis+unix://{}", self.directory.path().join("redis.sock").display())
     }
 
-    /// Connects as soon as the server listens.
+    /// Connects as soon as the server serves. It listens earlier, while it still loads its data.
     async fn connect(&self) -> (Connection, mpsc::Receiver<Push>) {
         let server = Server::new(&self.url(), CLUSTER, None).expect("a URL");
         loop {
             let (sender, pushes) = mpsc::channel(100);
             match server.connect(sender).await {
-                Ok(connection) => return (connection, pushes),
-                Err(MemoryError::Lost(_)) => tokio::time::sleep(Duration::from_millis(10)).await,
+                Ok(connection) if self.has_loaded().await => return (connection, pushes),
+                Ok(_) | Err(MemoryError::Lost(_)) => tokio::time::sleep(Duration::from_millis(10)).await,
                 Err(other) => panic!("{other}"),
             }
         }
+    }
+
+    async fn has_loaded(&self) -> bool {
+        let info: String = redis::from_redis_value(self.outside(&["INFO", "persistence"]).await).expect("a text");
+        info.lines().any(|line| line == "loading:0")
     }
 
     /// Runs a command as another client, such as `redis-cli`.
@@ -209,7 +214,9 @@ async fn stopped_server_is_reported_and_its_successor_has_its_values() {
     assert_eq!(told(&mut pushes).await, Push::Lost);
     assert!(matches!(connection.read(GROUP, fence(1, 1), "k", FRESH).await, Err(MemoryError::Lost(_))));
     let restarted = Command::new("redis-server")
-        .args(["--port", "0", "--appendonly", "yes", "--appendfsync", "always", "--save", "", "--unixsocket"])
+        .args(["--port", "0", "--appendonly", "yes", "--appendfsync", "always", "--save", ""])
+        // Slow loading, so that the server always listens before it has its data.
+        .args(["--key-load-delay", "20000", "--loading-process-events-interval-bytes", "1024", "--unixsocket"])
         .arg(redis.directory.path().join("redis.sock"))
         .arg("--dir")
         .arg(redis.directory.path())
