@@ -6,8 +6,10 @@ import asyncio
 import functools
 import json
 import os
+import signal
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import trine
@@ -39,9 +41,20 @@ async def echo(arg: Any) -> Any:
 
 
 async def play(job: trine.Job, arg: Fields) -> list[Any]:
-    tell = functools.partial(say, label=arg["label"], attempt=job.attempt, token=str(job.token))
-    tell(event="started", traceparent=job.headers.get("traceparent"))
+    tell = announce(job, arg["label"])
     return [await perform(job, act, tell) for act in arg["acts"]]
+
+
+async def labelled(job: trine.Job, label: str) -> str:
+    announce(job, label)
+    return label
+
+
+def announce(job: trine.Job, label: str) -> Callable[..., None]:
+    """Writes the event `started`, and returns the function that writes further events of the job."""
+    tell = functools.partial(say, label=label, attempt=job.attempt, token=str(job.token))
+    tell(event="started", traceparent=job.headers.get("traceparent"), last=job.is_last_attempt)
+    return tell
 
 
 @functools.cache
@@ -52,6 +65,11 @@ def tasks(queue: str) -> dict[str, trine.Task[Any, Any, Any]]:
     program.task(queue=queue, name="echo", keep=HOUR)(echo)
     program.task(queue=queue, name="play", keep=HOUR)(play)
     program.task(queue=queue, name="brief", max_deliveries=2, back_off=0.1)(play)
+    program.task(queue=queue, name="timed", keep=HOUR, timeout=1, max_attempts=2, back_off=0.1)(play)
+    program.task(queue=queue, name="strict", keep=HOUR, max_attempts=1)(labelled)
+    program.task(queue=queue, name="lenient", keep=HOUR, max_attempts=1, ignore_unknown_fields=True)(labelled)
+    if os.environ.get("DRIVER_RELEASE") == "2":
+        program.task(queue=queue, name="added", keep=HOUR, max_attempts=1)(echo)
     return program.tasks
 
 
@@ -74,6 +92,12 @@ async def perform(job: trine.Job, act: Fields, tell: Callable[..., None]) -> Any
         case "block":
             while not os.path.exists(act["gate"]):
                 pass
+        case "crash":
+            os.kill(os.getpid(), signal.SIGKILL)
+        case "hang":
+            while True:
+                with suppress(asyncio.CancelledError):
+                    await asyncio.Event().wait()
         case "fail" if job.attempt < act.get("until", sys.maxsize):
             raise RuntimeError(act["text"] + ("\ud83d" if act.get("cut") else ""))
         case "reject":
@@ -184,6 +208,13 @@ if __name__ != "__main__":
 elif sys.argv[1] == "client":
     asyncio.run(serve())
 else:
-    os.environ["DRIVER_QUEUE"], concurrency, grace_ms = sys.argv[2:]
-    flags = ["--concurrency", concurrency, "--grace", str(int(grace_ms) / 1000), "--log-level", "warning"]
+    queue_names, concurrency, grace_ms = sys.argv[2:]
+    queues = queue_names.split(",")
+    # A worker finds a task by its name, whichever of its queues the job is in.
+    os.environ["DRIVER_QUEUE"] = queues[0]
+    flags = ["--log-level=warning", *(f"--queue={queue}" for queue in queues)]
+    if int(concurrency):
+        flags.append(f"--concurrency={concurrency}")
+    if int(grace_ms):
+        flags.append(f"--grace={int(grace_ms) / 1000}")
     sys.exit(trine.worker.main(["driver:t", *flags]))

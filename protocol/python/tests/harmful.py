@@ -11,6 +11,7 @@ import os
 import re
 import resource
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -39,6 +40,7 @@ def is_open() -> bool:
 @t.on_worker_start
 def started() -> None:
     note("start", os.getpid())
+    note("supervisor", os.getppid())
 
 
 @t.on_worker_stop
@@ -157,6 +159,52 @@ def overrun(job: trine.sync.Job, kind: str) -> object:
 
 def task_for(kind: str) -> str:
     return "overrun" if HARM[kind][1].startswith("TimeoutError") else "harm"
+
+
+@t.task(queue=QUEUE, name="tidy", timeout=1)
+def tidy() -> None:
+    """Waits for a silent server, and needs a while for its clean-up."""
+    ours, silent = socket.socketpair()
+    with ours, silent:
+        try:
+            ours.recv(1)
+        finally:
+            time.sleep(0.5)
+            note("tidied", t.cache.add(f"{QUEUE}:tidied"))
+
+
+@t.task(queue=QUEUE, name="prefork")
+def prefork(job: trine.sync.Job) -> None:
+    """Does what needs the main thread, and then waits until the test opens the gate."""
+    signal.signal(signal.SIGALRM, signal.SIG_IGN)
+    asyncio.get_event_loop().run_until_complete(asyncio.sleep(0))
+    note("waits", "prefork", os.getpid())
+    while not is_open():
+        time.sleep(0.01)
+    job.check()
+    note("good", "prefork", job.attempt, os.getpid())
+
+
+@t.task(queue=QUEUE, name="async-prefork")
+async def async_prefork(job: trine.Job) -> None:
+    signal.signal(signal.SIGALRM, signal.SIG_IGN)
+    note("good", "async-prefork", job.attempt, os.getpid())
+
+
+@t.task(queue=QUEUE, name="crash-later")
+async def crash_later() -> None:
+    """Crashes its process once the file `crash` exists."""
+    note("armed")
+    while not Path(os.environ["TEST_NOTES"]).with_name("crash").exists():
+        await asyncio.sleep(0.01)
+    segfault()
+
+
+if os.environ.get("TEST_RELEASE") == "2":
+
+    @t.task(queue=QUEUE, name="added")
+    def added(job: trine.sync.Job, number: int) -> None:
+        good(job, number)
 
 
 @t.task(queue=QUEUE, name="blocker")

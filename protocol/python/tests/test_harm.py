@@ -86,7 +86,7 @@ class Harm(WithHarm):
         await self.call("overrun", "hang", attempts=2)
         await until(lambda: len(self.notes("harm")) == 2)
         self.assertFalse(is_alive(self.notes("harm")[0][2]) or is_alive(self.notes("child")[0][0]))
-        self.assertRegex((await self.dead())[0], r"longer than 1 s, and its process is replaced \[at ")
+        self.assertRegex((await self.dead())[0], r"longer than 1 s \[at ")
 
     async def test_a_blocked_event_loop_loses_no_job_to_another_worker(self) -> None:
         await self.t.queue(self.queue).declare(visibility_ms=3000)
@@ -124,6 +124,7 @@ class Harm(WithHarm):
             await self.call("good", number)
         await self.work("--max-jobs", "2")
         self.assertEqual(await self.dead(), [])
+        await until(lambda: self.notes("stop"))
         first, second = (pid for (pid,) in self.notes("start"))
         self.assertEqual(([words[2] for words in self.notes("good")], self.notes("stop")), ([first, first, second], [[first]]))
 
@@ -133,8 +134,8 @@ class Harm(WithHarm):
         process = await self.work("--max-memory", "1", "--grace", "0")
         self.assertIn("MiB", (await self.log(process, "retiring"))[-1]["why"])
         await self.log(process, "finishing")
-        self.open_gate()
         await self.log(process, "started")
+        self.open_gate()
         self.assertEqual((await self.dead(), len(self.notes("waits"))), ([], 1))
 
     async def test_a_worker_whose_supervisor_is_killed_gives_its_jobs_back_and_leaves_nothing(self) -> None:

@@ -138,7 +138,7 @@ class DeadJobs(WithWorker):
         self.start()
         await self.outcomes(8)
         await until(lambda: len(self.ran) >= 5)
-        expected = {"fails": "3 OSError('down')", "hangs": "1 TimeoutError", "rejects": "1 no such customer", "": "1 no task", "unknown": "1 LookupError"}
+        expected = {"fails": "3 OSError('down')", "hangs": "1 TimeoutError", "rejects": "1 no such customer", "": "1 no task", "unknown": "1 unknown task"}
         self.assertEqual({task: seen[task][: len(expected[task])] for task in seen}, expected)
         self.assertEqual(len(self.ran), 5)
 

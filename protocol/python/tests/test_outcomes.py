@@ -297,7 +297,7 @@ class Outcomes(WithWorker):
         await self.t.task(name="task", keep=60)(lambda: self.ran.append(1)).send()
         worker = Worker(self.t, grace=0)
         refusing = mock.patch("trine.testing.transact", side_effect=errors.Overloaded("short of room"))
-        with refusing as refused, mock.patch.multiple("trine.worker.runner", CANCEL_S=-1, REPORTS_S=0.01):
+        with refusing as refused, mock.patch.multiple("trine.worker.runner", CLEAN_UP_S=-1, REPORTS_S=0.01):
             running = asyncio.create_task(worker.run())
             await until(lambda: refused.call_count > 1)
             worker.stop()

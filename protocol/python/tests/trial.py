@@ -21,7 +21,7 @@ from pathlib import Path
 import trine
 from trine import wire
 
-from .cluster import ADDRESSES
+from .cluster import ADDRESSES, until
 from .harmful import HARM, task_for
 
 PACKAGE = Path(__file__).resolve().parents[1]
@@ -38,11 +38,14 @@ async def run(jobs: int, processes: int) -> list[str]:
     workers: list[asyncio.subprocess.Process] = []
     with tempfile.TemporaryDirectory() as folder:
         notes = Path(folder, "notes")
+        notes.touch()
         environment = os.environ | {"TEST_QUEUE": name, "TEST_NOTES": str(notes), "PYTHONPATH": str(PACKAGE / "src")}
 
         async def deploy() -> None:
             command = ["-m", "trine.worker", "tests.harmful:t", "--processes", str(processes), "--max-memory", "70", "--grace", "2"]
             workers.append(await asyncio.create_subprocess_exec(sys.executable, *command, cwd=PACKAGE, env=environment, stderr=asyncio.subprocess.DEVNULL))
+            # A supervisor that is still starting has no handler for SIGTERM.
+            await until(lambda: f"supervisor {workers[-1].pid}\n" in notes.read_text())
             if len(workers) > 1:
                 workers[-2].terminate()
 

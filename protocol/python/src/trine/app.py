@@ -25,7 +25,7 @@ from .locks import Election, Lock, TryLock
 from .near import Near
 from .requests import wait_ms_of
 from .saved import secret
-from .schedules import Defined, Schedules, define, window_of
+from .schedules import Defined, Schedules, define, window_of, zone_of
 from .tasks import Settings as TaskSettings
 from .tasks import Task, name_of
 from .tls import Tls
@@ -227,7 +227,14 @@ class Trine:
         return sorted(found)
 
     def task(
-        self, *, queue: str = "tasks", name: str = "", timeout: Duration | None = None, keep: Duration | None = None, **options: Unpack[JobOptions]
+        self,
+        *,
+        queue: str = "tasks",
+        name: str = "",
+        timeout: Duration | None = None,
+        keep: Duration | None = None,
+        ignore_unknown_fields: bool = False,
+        **options: Unpack[JobOptions],
     ) -> Decorator:
         """Makes a task of a function: `send` sends it to a queue, and a worker runs it.
 
@@ -235,6 +242,8 @@ class Trine:
         name: A name that stays when the function moves; by default its module and name.
         timeout: The function is stopped after this time, which counts as a failure. For a synchronous function, the worker process is replaced.
         keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
+        ignore_unknown_fields: Drops the keyword arguments that the function does not take, and the fields that a dataclass lacks.
+            Otherwise the worker leaves such a job to a newer worker.
         options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes. `unique` is a
             format with parameters, such as `"digest:{user}"`.
         """
@@ -242,7 +251,8 @@ class Trine:
             raise ValueError(f"keep is {keep}, up to {wire.TTL_MS_MAX // 1000} seconds are allowed")
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
-            settings = TaskSettings(queue, name or name_of(function), timeout, {**DEFAULTS, **checked(options, JobOptions)}, keep)
+            send_options: JobOptions = {**DEFAULTS, **checked(options, JobOptions)}
+            settings = TaskSettings(queue, name or name_of(function), timeout, send_options, keep, ignore_unknown_fields)
             if settings.name in self.tasks:
                 raise ValueError(f"there are two tasks with the name {settings.name}")
             task: Task[Any, Any, Any] = Task(self.caller, function, settings)
@@ -257,6 +267,7 @@ class Trine:
         *,
         every: Duration | None = None,
         tz: str = "",
+        timezone: str = "",
         start: datetime | None = None,
         end: datetime | None = None,
         jitter: Duration = 0,
@@ -273,6 +284,7 @@ class Trine:
         cron: Five fields from the minute to the weekday, six with the second before them, or a word such as `@daily`.
         every: An interval in place of `cron`. The fire times are its multiples since 1970.
         tz: The IANA name of the time zone of `cron`; by default UTC.
+        timezone: Another name for `tz`.
         start: No fire time is before this one, which has a time zone.
         end: No fire time is after this one, which has a time zone.
         jitter: Delays each job by up to this time. `job.scheduled_for` stays the fire time.
@@ -284,6 +296,7 @@ class Trine:
             raise TypeError('`cron` needs its fire times, as in @t.cron("0 7 * * MON") or @t.cron(every=300)')
         make: Callable[[Any], Task[Any, Any, Any]] = self.task(queue=queue, name=name, timeout=timeout, keep=keep, **checked(options))
         window = window_of(start, end, jitter)
+        zone = zone_of(tz, timezone)
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
             task, source = make(function), self.program.source(function)
@@ -291,7 +304,7 @@ class Trine:
                 message = task.prepare()
             except TypeError as error:
                 raise TypeError(f"a schedule calls {task.name} without arguments: {error}; `t.schedules.put` takes some") from error
-            self.program.crons[task.name] = define(task.name, message, cron, every, tz, catch_up, skip_if_unfinished, source, window)
+            self.program.crons[task.name] = define(task.name, message, cron, every, zone, catch_up, skip_if_unfinished, source, window)
             return task
 
         return decorate

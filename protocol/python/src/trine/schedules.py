@@ -70,6 +70,14 @@ def window_of(start: datetime | None, end: datetime | None, jitter: Duration) ->
     return wire.ScheduleWindow(date_ms(start), date_ms(end), ms(jitter))
 
 
+def zone_of(tz: str, timezone: str) -> str:
+    """The time zone, under either name."""
+    # A `ZoneInfo` prints as its name.
+    if tz and timezone and str(tz) != str(timezone):
+        raise ValueError(f"tz='{tz}' and timezone='{timezone}' are the same option: give one of them")
+    return str(tz or timezone)
+
+
 def define(
     name: str,
     message: Prepared,
@@ -88,8 +96,7 @@ def define(
     job, options = message.outgoing
     if job.unique:
         raise ValueError("the job of a schedule has no unique key: give it `unique=''`, and the schedule `skip_if_unfinished=True`")
-    # A `ZoneInfo` prints as its name.
-    timing = wire.Timing(cron, str(tz), ms(every or 0))
+    timing = wire.Timing(cron, tz, ms(every or 0))
     headers = headers_to_wire(options.get("headers", {}))
     rule: wire.CatchUp = "One" if catch_up else "Skip"
     definition = wire.Schedule(timing, job.enqueue.body, headers, job.enqueue.options, job.keep_ms, rule, skip_if_unfinished, source)
@@ -110,6 +117,7 @@ class Schedules:
         *,
         every: Duration | None = None,
         tz: str = "",
+        timezone: str = "",
         start: datetime | None = None,
         end: datetime | None = None,
         jitter: Duration = 0,
@@ -122,7 +130,7 @@ class Schedules:
         message: What `task.prepare(...)` or `queue.prepare(...)` returned. The other arguments are those of `t.cron`.
         source: Only a schedule of this identity with the same name and source moves, so two queues can each have a `nightly`.
         """
-        own = define(name, message, cron, every, tz, catch_up, skip_if_unfinished, source, window_of(start, end, jitter))
+        own = define(name, message, cron, every, zone_of(tz, timezone), catch_up, skip_if_unfinished, source, window_of(start, end, jitter))
         others = await elsewhere(self, self._caller, own)
         changed = (await own.put(self._caller)).changed
         return any([await move(self._caller, line, own.queue) for line in others]) or changed

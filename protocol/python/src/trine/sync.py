@@ -372,6 +372,12 @@ class Job(Twin):
         return answer
 
     @property
+    def is_last_attempt(self) -> bool:
+        """Whether the job is dead if this attempt fails."""
+        answer: bool = self._wrap(self._it.is_last_attempt)
+        return answer
+
+    @property
     def body(self) -> bytes:
         """The message."""
         answer: bytes = self._wrap(self._it.body)
@@ -926,14 +932,14 @@ class Schedules(Twin):
     """The schedules of the cluster. A schedule belongs to its queue; `queue` may be left out where only one schedule has the name."""
 
     def put(
-        self, name: str, message: Prepared, cron: str='', *, every: Duration | None=None, tz: str='', start: datetime | None=None, end: datetime | None=None, jitter: Duration=0, catch_up: bool=True, skip_if_unfinished: bool=False, source: str=''
+        self, name: str, message: Prepared, cron: str='', *, every: Duration | None=None, tz: str='', timezone: str='', start: datetime | None=None, end: datetime | None=None, jitter: Duration=0, catch_up: bool=True, skip_if_unfinished: bool=False, source: str=''
     ) -> bool:
         """Creates a schedule, replaces its definition, or moves it from another queue. A pause stays. Returns whether anything has changed.
 
         message: What `task.prepare(...)` or `queue.prepare(...)` returned. The other arguments are those of `t.cron`.
         source: Only a schedule of this identity with the same name and source moves, so two queues can each have a `nightly`.
         """
-        answer: bool = self._wait(self._it.put(name, message, cron, every=every, tz=tz, start=start, end=end, jitter=jitter, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, source=source))
+        answer: bool = self._wait(self._it.put(name, message, cron, every=every, tz=tz, timezone=timezone, start=start, end=end, jitter=jitter, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, source=source))
         return answer
 
     def list(self, name: str='', *, queue_prefix: str='') -> Sequence[wire.ScheduleLine]:
@@ -1094,7 +1100,7 @@ class Trine(Twin):
         return answer
 
     def task(
-        self, *, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, **options: Unpack[JobOptions]
+        self, *, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, ignore_unknown_fields: bool=False, **options: Unpack[JobOptions]
     ) -> Decorator:
         """Makes a task of a function: `send` sends it to a queue, and a worker runs it.
 
@@ -1102,20 +1108,23 @@ class Trine(Twin):
         name: A name that stays when the function moves; by default its module and name.
         timeout: The function is stopped after this time, which counts as a failure. For a synchronous function, the worker process is replaced.
         keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
+        ignore_unknown_fields: Drops the keyword arguments that the function does not take, and the fields that a dataclass lacks.
+            Otherwise the worker leaves such a job to a newer worker.
         options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes. `unique` is a
             format with parameters, such as `"digest:{user}"`.
         """
-        answer: Decorator = self._wrap(self._it.task(queue=queue, name=name, timeout=timeout, keep=keep, **options))
+        answer: Decorator = self._wrap(self._it.task(queue=queue, name=name, timeout=timeout, keep=keep, ignore_unknown_fields=ignore_unknown_fields, **options))
         return answer
 
     def cron(
-        self, cron: str='', *, every: Duration | None=None, tz: str='', start: datetime | None=None, end: datetime | None=None, jitter: Duration=0, catch_up: bool=True, skip_if_unfinished: bool=False, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, **options: Unpack[Options]
+        self, cron: str='', *, every: Duration | None=None, tz: str='', timezone: str='', start: datetime | None=None, end: datetime | None=None, jitter: Duration=0, catch_up: bool=True, skip_if_unfinished: bool=False, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, **options: Unpack[Options]
     ) -> Decorator:
         """Makes a task that the cluster sends once for each fire time of a schedule, however many workers run. The workers put the schedule.
 
         cron: Five fields from the minute to the weekday, six with the second before them, or a word such as `@daily`.
         every: An interval in place of `cron`. The fire times are its multiples since 1970.
         tz: The IANA name of the time zone of `cron`; by default UTC.
+        timezone: Another name for `tz`.
         start: No fire time is before this one, which has a time zone.
         end: No fire time is after this one, which has a time zone.
         jitter: Delays each job by up to this time. `job.scheduled_for` stays the fire time.
@@ -1123,7 +1132,7 @@ class Trine(Twin):
         skip_if_unfinished: Skips a fire time while the last job is unfinished.
         name: The name of the task and of its schedule. This and the remaining arguments are those of `task`.
         """
-        answer: Decorator = self._wrap(self._it.cron(cron, every=every, tz=tz, start=start, end=end, jitter=jitter, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, queue=queue, name=name, timeout=timeout, keep=keep, **options))
+        answer: Decorator = self._wrap(self._it.cron(cron, every=every, tz=tz, timezone=timezone, start=start, end=end, jitter=jitter, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, queue=queue, name=name, timeout=timeout, keep=keep, **options))
         return answer
 
     def on_worker_start(self, hook: Callable[[], R]) -> Callable[[], R]:

@@ -53,6 +53,7 @@ class Settings(NamedTuple):
     timeout: Duration | None
     options: JobOptions
     keep: Duration | None = None
+    ignore_unknown_fields: bool = False
 
 
 def name_of(function: Callable[..., object]) -> str:
@@ -105,8 +106,11 @@ class Definition:
         return encode({"task": self.settings.name, "args": plain_args, "kwargs": plain_kwargs, LIMIT: limit})
 
     def unpack(self, args: list[Any], kwargs: dict[str, Any]) -> inspect.BoundArguments:
-        """The arguments, with the types that the function asks for."""
-        args, kwargs = self.calls.read(args, kwargs)
+        """The arguments, with the types that the function asks for. Raises `UnknownField` for a field that a class lacks."""
+        if self.settings.ignore_unknown_fields:
+            args, kwargs = self.calls.read_known(args, kwargs)
+        else:
+            args, kwargs = self.calls.read(args, kwargs)
         return self._signature.bind(*args, **kwargs)
 
     def pack_result(self, result: object) -> object:

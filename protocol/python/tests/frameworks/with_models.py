@@ -12,7 +12,7 @@ import attrs
 import pydantic
 from pydantic import BaseModel, Field, SecretStr
 
-from trine.values import Kind, write_anyhow
+from trine.values import Calls, Kind, UnknownField, write_anyhow
 
 from ..cluster import OnMemory
 from ..test_values import DAY, PRICE, arrived, sent
@@ -85,3 +85,17 @@ class Models(OnMemory):
     async def test_a_model_is_a_cache_value(self) -> None:
         await self.t.cache.set("cat", [Cat(Name="Tom"), Event(DAY)])
         self.assertEqual(await self.t.cache.get("cat"), b'[{"Name":"Tom","born":null},{"dueDay":"2026-02-03"}]')
+
+    def test_a_field_that_a_class_refuses_is_unknown(self) -> None:
+        classes = [
+            pydantic.create_model("Strict", __config__={"extra": "forbid"}, cents=(int, ...)),
+            importlib.import_module("msgspec").defstruct("Strict", [("cents", int)], forbid_unknown_fields=True),
+            attrs.make_class("Strict", ["cents"]),
+        ]
+        for cls in classes:
+
+            def function(value: object) -> None: ...
+
+            function.__annotations__["value"] = cls
+            with self.subTest(cls), self.assertRaisesRegex(UnknownField, "^unknown field 'tax'$"):
+                Calls(function).read([{"cents": 1, "tax": 2}], {})

@@ -13,6 +13,8 @@ from ..client import Caller
 from ..errors import InvalidArgument, Refused, TrineError, UnknownCommand
 from ..hold import Hold
 from .limits import Limits
+from .offers import unless_too_old
+from .reasons import cut
 from .record import Record
 from .sending import together
 from .state import CANCELLED, await_cancel
@@ -38,7 +40,7 @@ class Claim:
         self.taken, self.visibility_ms = taken, visibility_ms
         # Empty until the cluster has what became of the job.
         self.outcome = ""
-        # What a `nack` or a `reject` has told the cluster.
+        # What a `nack`, a `reject` or a `decline` has told the cluster.
         self.reason = ""
         self.is_cancelled = False
         # Set once a step has ended the attempt: the longest time until the job goes on.
@@ -74,6 +76,18 @@ class Claim:
     def named(self) -> wire.QueueReceipt:
         return wire.QueueReceipt(self.queue, self.receipt)
 
+    @property
+    def is_last_attempt(self) -> bool:
+        terms = self.delivery.terms
+        if terms:
+            of_task = self.limits.deliveries_max if self.limits else 0
+            return 0 < (terms.max_deliveries or of_task) <= self.delivery.deliveries - terms.forgiven
+        # The message has no limit of its own, or the cluster is too old to tell.
+        if not self.limits:
+            return False
+        deliveries_max = self.limits.claimed or self.limits.deliveries_max
+        return Limits(deliveries_max, 0, 0).is_last(self.delivery.deliveries)
+
     def check_unless_settled(self) -> None:
         if not self.outcome:
             self.hold.check()
@@ -84,6 +98,16 @@ class Claim:
         except Refused as refused:
             self.note(refused)
             raise
+
+    async def decline(self, reason: str) -> bool:
+        """Returns a job for which no function has begun, without using an attempt. Returns False if the cluster is too old for that."""
+        request = wire.Decline(self.queue, self.receipt, cut(reason))
+        declined = await unless_too_old(self.caller, "decline", lambda: self.caller.call(request))
+        if declined is None:
+            return False
+        self.reason = reason
+        self.end("dead" if declined.state == "Dead" else "declined")
+        return True
 
     async def _watch(self) -> None:
         if await await_cancel(self.caller, self.queue, self.delivery.id):

@@ -80,6 +80,11 @@ class Job:
         return self.claim.delivery.deliveries
 
     @property
+    def is_last_attempt(self) -> bool:
+        """Whether the job is dead if this attempt fails."""
+        return self.claim.is_last_attempt
+
+    @property
     def body(self) -> bytes:
         """The message."""
         return self.claim.delivery.body

@@ -29,6 +29,7 @@ class Options(TypedDict, total=False):
     dedup_id: Another message with this id within the queue's window is not stored.
     tenant: The tenant that the message counts for, if the queue is fair.
     max_deliveries: The message is dead after this many deliveries; 0 for the maximum of the queue.
+    max_attempts: Another name for `max_deliveries`.
     back_off: How long it waits after a failed delivery: one time, or the first and the longest of times that double.
     headers: Texts by name, 4 KiB in all, which every delivery has as they were sent.
     """
@@ -41,6 +42,7 @@ class Options(TypedDict, total=False):
     dedup_id: str
     tenant: str
     max_deliveries: int
+    max_attempts: int
     back_off: Duration | tuple[Duration, Duration]
     headers: Mapping[str, str]
 
@@ -66,11 +68,19 @@ UNIQUE = JobOptions.__annotations__.keys() - Options.__annotations__.keys()
 
 
 def checked(options: O, kind: type = Options) -> O:
+    """The options, with `max_attempts` as `max_deliveries`."""
     if unknown := options.keys() - kind.__annotations__.keys():
         if unknown & {"rate", "rate_limit", "in_flight_max", "limit_by"}:
             raise TypeError("a limit belongs to a queue, and holds for all its tasks and workers: `await t.queue(NAME).amend(rate='10/s')`")
         raise TypeError(f"unknown options: {', '.join(sorted(unknown))}; there are {', '.join(kind.__annotations__)}")
-    return options
+    if "max_attempts" not in options:
+        return options
+    renamed: dict[str, object] = dict(options)
+    attempts = renamed.pop("max_attempts")
+    deliveries = renamed.setdefault("max_deliveries", attempts)
+    if deliveries != attempts:
+        raise ValueError(f"max_attempts={attempts} and max_deliveries={deliveries} are the same option: give one of them")
+    return cast("O", renamed)
 
 
 def split(options: JobOptions) -> tuple[Options, wire.Unique | None]:
@@ -88,7 +98,10 @@ def back_off_to_wire(asked: Duration | tuple[Duration, Duration]) -> wire.BackOf
 
 
 def options_to_wire(options: Options) -> wire.EnqueueOptions | None:
-    if not options or checked(options).keys() == {"headers"}:
+    if not options:
+        return None
+    options = checked(options)
+    if options.keys() == {"headers"}:
         return None
     return wire.EnqueueOptions(
         options.get("priority", 0),

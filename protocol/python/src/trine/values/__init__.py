@@ -4,6 +4,7 @@
     hints     an annotation as the classes that it admits
     classes   what is known about the classes of the standard library, attrs, pydantic and msgspec
     read      JSON as a value
+    unknown   the fields of JSON that a class lacks
     untagged  a value as JSON for any reader
     convert   a value as the class that its annotation asks for
     write     a value as JSON, and the check of the way back
@@ -16,6 +17,7 @@ runs without them.
 from .calls import Calls
 from .hints import Kind, module_of, signature_of
 from .read import read
+from .unknown import UnknownField
 from .write import encode, write, write_anyhow
 
-__all__ = ["Calls", "Kind", "encode", "module_of", "read", "signature_of", "write", "write_anyhow"]
+__all__ = ["Calls", "Kind", "UnknownField", "encode", "module_of", "read", "signature_of", "write", "write_anyhow"]

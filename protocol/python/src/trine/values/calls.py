@@ -10,6 +10,7 @@ from typing import Any
 
 from .hints import ANY, Kind, Scope, signature_of
 from .read import read
+from .unknown import UnknownField, ignoring_unknown, refused_field
 from .write import write
 
 
@@ -62,6 +63,22 @@ class Calls:
             )
         except (AttributeError, LookupError, ArithmeticError, RecursionError) as error:
             raise ValueError(f"an argument does not fit its annotation: {error!r}") from error
+        except Exception as error:
+            name = refused_field(error)
+            if name is None:
+                raise
+            raise UnknownField(name) from error
+
+    def read_known(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+        """`read`, without the keywords that the function does not take and the fields that a record lacks."""
+        unknown = set(self.unknown_keywords(kwargs))
+        with ignoring_unknown(True):
+            return self.read(args, {name: plain for name, plain in kwargs.items() if name not in unknown})
+
+    def unknown_keywords(self, kwargs: Mapping[str, Any]) -> list[str]:
+        if Parameter.VAR_KEYWORD in self._rest:
+            return []
+        return [name for name in kwargs if name not in self._named]
 
     def _at(self, index: int) -> tuple[Kind, str]:
         if index < len(self._positional):

@@ -10,6 +10,7 @@ from typing import Any
 
 from .classes import COLLECTIONS, FORMS, OF_JSON, base_of, library_of, record_of
 from .hints import ANY, ANYTHING, Kind, Option
+from .unknown import ignoring_unknown, without_unknown
 
 TAG = "$trine"
 _STRINGS = frozenset({str})
@@ -32,7 +33,8 @@ def read(plain: Any, kind: Kind, strict: bool = False) -> Any:
     if strict:
         raise TypeError(f"{plain!r:.100} is no {kind}")
     for option in kind.options:
-        with suppress(Exception):
+        # Only their fields tell the members of a union apart, so none is ignored.
+        with suppress(Exception), ignoring_unknown(False):
             if option.made not in OF_JSON and (value := read_as(plain, option, False)) is not plain:
                 return value
     return read_as(plain, ANYTHING, False)
@@ -129,6 +131,8 @@ def _made(plain: Any, cls: Any, option: Option, strict: bool) -> Any:
 def _record(plain: dict[str, Any], cls: Any, record: dict[str, str | None], option: Option, strict: bool) -> Any:
     if strict and (plain.keys() != record.keys() or _has_other_literal(plain, option)):
         return NotImplemented
+    if not plain.keys() <= record.keys():
+        plain = without_unknown(plain, cls, record)
     fields = {name: read(part, option.fields.get(name, ANY), strict) for name, part in plain.items()}
     value = cls(**{parameter: part for name, part in fields.items() if (parameter := record.get(name, name))})
     for name, part in fields.items():

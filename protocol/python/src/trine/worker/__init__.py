@@ -1,6 +1,7 @@
 """Runs tasks: `trine-worker app:t`.
 
     supervisor --> child, keeper      start and replace the processes, and report on the jobs of one that has ended
+        |      --> retired            the old processes that still finish their jobs
         | journal                     the jobs of a process, in shared memory
     process --> runner --> intake     takes as many jobs as can start
                        --> crons      keeps the program's schedules in the cluster

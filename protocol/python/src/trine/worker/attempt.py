@@ -22,21 +22,20 @@ from ..jobs.limits import DEFAULTS, Limits
 from ..jobs.reasons import cut, describe, with_frames
 from ..sync import Job as SyncJob
 from ..tasks import LIMIT, Task
+from ..values import UnknownField
 from .deaths import why_dead
 from .execution import Execution, PackResult
-from .history import REPLACED, TIMED_OUT, earlier_outcomes, must_run_alone
+from .history import TIMED_OUT, earlier_outcomes, must_run_alone
 from .journal import TASK_BYTES_MAX, Entry, State
 from .logs import JOB_FIELDS, log_event
 from .middleware import Layers
-from .reports import DONE, Verdict
+from .reports import DONE, Declined, Verdict
 
 if TYPE_CHECKING:
     from .pool import Pool
 
-# The time for the `finally` of a cancelled async function.
-CANCEL_S = 2.0
-# The same for a thread. One that needs longer is nearly always in a call that nothing interrupts.
-CANCEL_THREAD_S = 0.2
+# The time for the `finally` of an interrupted function.
+CLEAN_UP_S = 5.0
 DEFAULT_LIMITS = Limits.of(DEFAULTS)
 # Where the trace id is in the header `traceparent`.
 _TRACE_ID = slice(3, 35)
@@ -44,6 +43,14 @@ _TRACE_ID = slice(3, 35)
 
 def timeout_reason(timeout_s: float) -> str:
     return f"TimeoutError: the task took longer than {timeout_s:g} s"
+
+
+def _unknown_task_reason(name: str) -> str:
+    return f"unknown task {name!r:.120}: deploy a worker that has it, or cancel the job"
+
+
+def _unknown_field_reason(name: str) -> str:
+    return f"unknown field {name!r:.100}: deploy a worker whose task takes it, or give the task ignore_unknown_fields=True"
 
 
 class Renewal(enum.Enum):
@@ -59,6 +66,7 @@ class Report(enum.Enum):
 
     NOW = enum.auto()
     AFTER_THE_WORKER = enum.auto()
+    BY_THE_SUCCESSOR = enum.auto()
 
 
 class Attempt:
@@ -113,15 +121,11 @@ class Attempt:
         self.job.claim.limits = limits
 
         if self._task is None:
-            # The job fails and is not rejected, because a newer worker may know the task.
-            unknown = LookupError(f"no task {name!r:.200} in this worker")
-            self.verdict = Verdict(State.FAILED, describe(unknown))
-
-    @property
-    def _is_last(self) -> bool:
-        limits = self.job.claim.limits or DEFAULT_LIMITS
-        deliveries_max = limits.claimed or limits.deliveries_max
-        return Limits(deliveries_max, 0, 0).is_last(self.job.attempt)
+            self.verdict = Verdict(State.DECLINED, _unknown_task_reason(name))
+        elif kwargs and not self._task.settings.ignore_unknown_fields:
+            unknown = self._task.definition.calls.unknown_keywords(kwargs)
+            if unknown:
+                self.verdict = Verdict(State.DECLINED, _unknown_field_reason(unknown[0]))
 
     @property
     def is_running(self) -> bool:
@@ -157,6 +161,8 @@ class Attempt:
         if job.attempt > 1 and not self.verdict:
             can_run_here = await self._prepare_retry()
             if not can_run_here:
+                if self._pool.pass_on(self):
+                    return Report.BY_THE_SUCCESSOR
                 await give_back_all([job])
                 return Report.NOW
         # The job may have waited for the cluster or for its turn to run alone, and may be running elsewhere by now.
@@ -194,7 +200,10 @@ class Attempt:
             outcome, self.verdict = await reporter.report(self.job, self.verdict, batched=batched)
         self._is_reported = True
         seconds = time.monotonic() - self._begun
-        reporter.record(self._label, outcome, self.verdict, seconds, self._log_fields)
+        log_fields = self._log_fields
+        if self.job.claim.reason:  # The function may have called `reject` or `nack` itself.
+            log_fields = {**log_fields, "error": self.job.claim.reason}
+        reporter.record(self._label, outcome, self.verdict, seconds, log_fields)
 
         deaths = self._pool.deaths
         if not deaths.hooks:
@@ -205,7 +214,7 @@ class Attempt:
             deaths.announce(self.job, task_name, reason, self.verdict.error)
 
     async def _prepare_retry(self) -> bool:
-        """Checks how the earlier attempts have ended. Returns False if the job has to go to another worker."""
+        """Checks how the earlier attempts have ended. Returns False if the job has to go to another process."""
         job = self.job
         outcomes = await earlier_outcomes(job)
         previous_timed_out = outcomes[-1:] == [TIMED_OUT]
@@ -213,7 +222,7 @@ class Attempt:
         if job.claim.limits and previous_timed_out and await job.claim.has_used_up(job.attempt - 1):
             self.verdict = Verdict(State.REJECTED, "WorkerLost: the worker of the last attempt has never reported")
             return True
-        if must_run_alone(outcomes, self._is_last):
+        if must_run_alone(outcomes, job.is_last_attempt):
             return await self._pool.isolate(self)
         return True
 
@@ -225,7 +234,7 @@ class Attempt:
         pack_result = self._result_packer(task)
         middleware = pool.t.program.middleware
         layers = Layers(middleware, self._job_for(task), task.name) if middleware else None
-        execution = Execution(job.claim, self._call, pack_result, pool.journal, self.journal_slot, layers)
+        execution = Execution(job.claim, self._call, pack_result, pool.journal, self.journal_slot, layers, pool.threads)
         self._execution = execution
         # The execution has copied the context, so the guard applies to the function and not to the report.
         guard.leave_context()
@@ -233,7 +242,7 @@ class Attempt:
         timer = None
         if self._timeout_s is not None:
             timer = asyncio.get_running_loop().call_later(self._timeout_s, self._on_timeout)
-        execution.start(None if task.is_async else pool.threads)
+        execution.start(is_async=task.is_async)
         verdict = await execution.verdict
         self.verdict = verdict
         if timer:
@@ -246,8 +255,10 @@ class Attempt:
                 self.verdict = Verdict(State.UNFINISHED, str(verdict.error))
             return Report.NOW
 
-        if not execution.is_in_thread:
-            await execution.ends_within(CANCEL_S)
+        if execution.is_in_thread:
+            # Even a thread that ends may leave a lock of Python held, or a child process behind.
+            self._retire_process("a synchronous task was interrupted")
+        await execution.ends_within(CLEAN_UP_S)
         if job.is_cancelled and verdict.state is State.UNFINISHED and not pool.is_ending:
             # No attempt follows, so work in a thread may end by itself, and the process need not be replaced.
             await execution.ends_within(self._timeout_s or math.inf)
@@ -270,41 +281,38 @@ class Attempt:
         """Holds the report back while code of this attempt may be running, so that the next attempt does not overlap with it."""
         pool = self._pool
         if pool.is_ending:
-            await execution.ends_within(CANCEL_THREAD_S)
             return Report.AFTER_THE_WORKER
 
-        if not execution.is_in_thread and not execution.is_running:
-            # In the journal, OVERDUE would tell the supervisor that the function may still be running.
-            state = State.FAILED if verdict.state is State.OVERDUE else verdict.state
-            pool.journal.mark(self.journal_slot, state, verdict.reason)
-            return Report.NOW
-
+        if execution.is_running:
+            self._retire_process("a task cannot be stopped")
         if pool.is_replaceable:
-            # Even a thread that has ended may have left a lock of Python held, or a child process behind.
-            pool.retire("a task cannot be stopped", hurry=True)
-            if verdict.state is State.OVERDUE:
-                # The worker of the next attempt finds `REPLACED` in the reason, and runs the job alone.
-                head = timeout_reason(self._timeout_s or 0)
-                frames = verdict.reason[len(head) :]
-                reason = cut(head + REPLACED + frames)
-                self.verdict = verdict._replace(reason=reason)
-                pool.journal.mark(self.journal_slot, State.OVERDUE, reason)
-            await execution.ends_within(CANCEL_THREAD_S)
-            return Report.AFTER_THE_WORKER
-
-        # The process belongs to the application, so all that the worker can do is wait.
-        has_ended = await execution.ends_within(CANCEL_THREAD_S)
-        if not has_ended:
+            # The end of the process also ends the children of a thread. That is not worth a wait for other jobs.
+            ends_process_now = execution.is_in_thread and pool.is_only_job(self)
+            if execution.is_running or ends_process_now:
+                return Report.AFTER_THE_WORKER
+        elif execution.is_running:
+            # The process belongs to the application, so all that the worker can do is wait.
             log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
-            if self._is_last:  # No attempt follows. The function still keeps its slot.
+            if self.job.is_last_attempt:  # No attempt follows. The function still keeps its slot.
                 await self.report()
             await execution.ends_within(math.inf)
+
+        # In the journal, OVERDUE would tell the supervisor that the function may still be running.
+        state = State.FAILED if verdict.state is State.OVERDUE else verdict.state
+        pool.journal.mark(self.journal_slot, state, verdict.reason)
         return Report.NOW
+
+    def _retire_process(self, why: str) -> None:
+        if self._pool.is_replaceable:
+            self._pool.retire(why, logging.WARNING)
 
     def _call(self) -> object:
         task = self._task
         assert task
-        bound = task.definition.unpack(self._message["args"], self._message["kwargs"])
+        try:
+            bound = task.definition.unpack(self._message["args"], self._message["kwargs"])
+        except UnknownField as unknown:
+            raise Declined(_unknown_field_reason(unknown.name)) from unknown
         if not task.takes_job:
             return task.function(*bound.args, **bound.kwargs)
         return task.function(self._job_for(task), *bound.args, **bound.kwargs)

@@ -2,8 +2,9 @@
 
     supervisor -- a line for each request to stop --> worker      the end of the stream is one too, so no worker outlives its supervisor
                -- a line for each `Death` of the process before -->
-               <-- lines of JSON: `ready` with the settings for the cluster, `samples` of the metrics, `ends_within` after the last job,
-                   and finally `ended` or `unfit`
+               -- `busy N` when the number of slots changes that the jobs of retired processes occupy -->
+               <-- lines of JSON: `ready` with the settings for the cluster, `started` after the start hooks, `samples` of the metrics,
+                   `retiring` if it wants a successor, `ends_within` after the last job, and finally `ended` or `unfit`
 
 The exit code does not say whether the process has ended in order, because a task can choose any.
 """
@@ -28,10 +29,11 @@ from typing import IO, Any
 from ..client import Caller
 from ..clock import lease_time
 from ..within import within
+from .attempt import CLEAN_UP_S
 from .deaths import Death
 from .history import DIED
 from .journal import Entry, Journal, Record, State
-from .keeper import NOTICE_S, Keeper, is_overdue
+from .keeper import NOTICE_S, Keeper, is_overdue, occupies_slot
 from .logs import log_event
 from .metrics import Metrics
 
@@ -63,6 +65,8 @@ class Child:
         # When the process should have ended.
         self._deadline = math.inf
         self._is_killed = False
+        self._is_killed_for_timeout = False
+        self._busy_elsewhere = 0
         self._scanning: asyncio.Task[None] | None = None
 
     @property
@@ -74,15 +78,31 @@ class Child:
     def has_ended_in_order(self) -> bool:
         return "ended" in self.status
 
-    async def start(self, arguments: Sequence[str], ready: dict[str, Any] | None, *, cache_bytecode: bool) -> None:
+    @property
+    def is_retiring(self) -> bool:
+        return "retiring" in self.status
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the process has run its start hooks, and has no job."""
+        return "started" in self.status and not any(self._journal.records())
+
+    @property
+    def busy_slots(self) -> int:
+        now = lease_time()
+        busy = sum(occupies_slot(record, now) for record in self._journal.records())
+        return busy if self.is_retiring else max(busy, 1)  # It may start a suspect at any time.
+
+    async def start(self, arguments: Sequence[str], ready: dict[str, Any] | None, busy_elsewhere: int, *, cache_bytecode: bool) -> None:
         """ready: The line of an earlier process. With it, the suspects can be renewed while this one loads its program."""
+        self._busy_elsewhere = busy_elsewhere
         if ready:
             self._create_keeper(ready)
         ours, theirs = socket.socketpair()
         flags = _interpreter_flags(cache_bytecode=cache_bytecode)
         with theirs, self._file:
             descriptors = [theirs.fileno(), self._file.fileno()]
-            link = json.dumps([*descriptors, sys.path])
+            link = json.dumps([*descriptors, sys.path, busy_elsewhere])
             command = [sys.executable, *flags, "-m", "trine.worker", "--supervisor", link, *arguments]
             # In a session of its own, it does not get the terminal's Ctrl-C before it can handle it, and its children end with it.
             self._process = await asyncio.create_subprocess_exec(*command, pass_fds=descriptors, start_new_session=True)
@@ -92,6 +112,11 @@ class Child:
 
     def send_deaths(self, deaths: Sequence[Death]) -> None:
         self._writer.write(b"".join(death.line() for death in deaths))
+
+    def set_busy_elsewhere(self, slots: int) -> None:
+        if slots != self._busy_elsewhere:
+            self._busy_elsewhere = slots
+            self._writer.write(b"busy %d\n" % slots)
 
     def stop(self, stops: int, grace: float) -> None:
         """stops: How often a stop was requested. The first lets the jobs finish, and the second has them given back."""
@@ -136,8 +161,7 @@ class Child:
     def _death(self, code: int) -> str | None:
         """Why the process has ended, in the form that `Keeper.settle` takes."""
         if self._is_killed:
-            has_overdue_job = any(is_overdue(record, lease_time()) for record in self._journal.records())
-            return "" if has_overdue_job else None
+            return "" if self._is_killed_for_timeout else None
         if self.has_ended_in_order:
             return None
         return f"{DIED}: {_cause(code)} while it ran this job alone"
@@ -184,13 +208,16 @@ class Child:
         late_s = time.monotonic() - self._deadline
         is_blocked = silent_s > 3 * REPORT_S and self.was_ready and not self.has_ended_in_order
         has_running_job = any(record.state is State.RUNNING for record in records)
-        has_overdue_job = any(is_overdue(record, now) for record in records)
+        # A function that goes on after its timeout ends with its process. It costs the other jobs their run only if it blocks them.
+        is_blocked_after_timeout = is_blocked and silent_s > CLEAN_UP_S + NOTICE_S and any(record.state is State.OVERDUE for record in records)
+        has_overdue_job = is_blocked_after_timeout or any(is_overdue(record, now) for record in records)
         # A job that blocks the event loop keeps the process from acting on the end of its grace period.
         ignores_stop = is_blocked and has_running_job and late_s > NOTICE_S
 
         if late_s > END_S or ignores_stop or has_overdue_job:
             log_event("killing", logging.ERROR, process=self._process.pid)
             self._is_killed = True
+            self._is_killed_for_timeout = has_overdue_job
             self._kill_group()
         elif late_s > 0 and not self.was_ready:  # It reads no request to stop while it imports the program.
             with suppress(ProcessLookupError):

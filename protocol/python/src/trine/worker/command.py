@@ -8,8 +8,10 @@ import importlib
 import logging
 import os
 import sys
+import threading
+import traceback
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NoReturn
 
 from ..app import Trine, addresses, connect
 from ..client import PerLoop
@@ -18,7 +20,8 @@ from ..green import patched
 from ..jobs.reasons import describe
 from ..saved import secret
 from ..tls import Tls
-from .logs import Lines, log_event
+from .logs import Lines, log, log_event
+from .main_thread import MainThread
 from .metrics import serving
 from .process import Link, adopt, exit_now, limit_exit_time, on_signals, run
 from .relaying import Relaying
@@ -56,11 +59,13 @@ def configure(t: Trine, endpoints: str, credentials_file: str, tls_dir: str) -> 
     caller.settings = settings
 
 
-async def work(t: Trine, *, metrics: str = "", outbox: str = "", supervisor: Link | None = None, **settings: Any) -> bool:
+async def work(
+    t: Trine, *, metrics: str = "", outbox: str = "", supervisor: Link | None = None, main_thread: MainThread | None = None, **settings: Any
+) -> bool:
     """Runs a worker until a signal, in a process that ends with it. Returns whether a task is left that cannot be stopped."""
     _refuse_green_threads(t)
     worker = Worker(t, **settings)
-    adopt(worker, supervisor)
+    adopt(worker, supervisor, main_thread)
     async with t:
         if supervisor is None:
             on_signals(worker.stop)
@@ -191,20 +196,25 @@ def _parse(parser: argparse.ArgumentParser, arguments: Sequence[str]) -> argpars
 def _work_here(parser: argparse.ArgumentParser, options: argparse.Namespace, link: Link | None) -> int:
     """Loads the program, runs its worker in this process, and returns the exit code."""
     try:
-        t = load(options.program)
-        configure(t, options.endpoints, options.credentials_file, options.tls_dir)
-    except (ValueError, TypeError, ImportError, AttributeError) as error:
-        parser.error(str(error))
+        t = _load_program(options)
     except Exception as error:  # noqa: BLE001 - whatever a program raises
+        if _is_wrong_argument(error):
+            parser.error(str(error))
         log_event("cannot load the program", logging.ERROR, error, error=describe(error))
         return 1
 
+    def exit_despite_task() -> NoReturn:
+        # A supervisor reports the job of that task. Without one, the exit code has to show that something is wrong.
+        exit_now(0 if link else 1, link)
+
+    main_thread = MainThread() if _runs_tasks_in_main_thread(t, options.concurrency) else None
     try:
         working = work(
             t,
             metrics=options.metrics,
             outbox=options.outbox,
             supervisor=link,
+            main_thread=main_thread,
             queues=options.queue,
             weights=dict(options.weight),
             concurrency=options.concurrency,
@@ -213,7 +223,7 @@ def _work_here(parser: argparse.ArgumentParser, options: argparse.Namespace, lin
             max_memory=options.max_memory,
             prune_schedules=options.prune_schedules,
         )
-        has_stuck_task = run(working)
+        has_stuck_task = run(working, main_thread, exit_despite_task)
     except Exception as error:  # noqa: BLE001 - whatever a hook raises
         if isinstance(error, (ValueError, TrineError)):  # These explain themselves without a traceback.
             log_event("cannot work", logging.ERROR, error=str(error))
@@ -223,6 +233,27 @@ def _work_here(parser: argparse.ArgumentParser, options: argparse.Namespace, lin
             link.send(unfit=True)
         return 1
     if has_stuck_task:
-        # A supervisor reports the job of that task. Without one, the exit code has to show that something is wrong.
-        exit_now(0 if link else 1, link)
+        exit_despite_task()
     return 0
+
+
+def _load_program(options: argparse.Namespace) -> Trine:
+    try:
+        t = load(options.program)
+    finally:
+        # By default, `logging.config.dictConfig` disables the loggers that exist, and this one is older than the program.
+        log.disabled = False
+    configure(t, options.endpoints, options.credentials_file, options.tls_dir)
+    return t
+
+
+def _is_wrong_argument(error: Exception) -> bool:
+    """Whether an error concerns the command line, and does not come from the code of a module that is being imported."""
+    is_from_module = any(frame.f_code.co_name == "<module>" for frame, _ in traceback.walk_tb(error.__traceback__))
+    return isinstance(error, (ValueError, TypeError, ImportError, AttributeError)) and not is_from_module
+
+
+def _runs_tasks_in_main_thread(t: Trine, concurrency: int) -> bool:
+    has_synchronous_task = not all(task.is_async for task in t.tasks.values())
+    can_use_signals = os.name == "posix" and threading.current_thread() is threading.main_thread()
+    return concurrency == 1 and has_synchronous_task and can_use_signals

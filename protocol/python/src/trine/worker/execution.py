@@ -12,6 +12,7 @@ import concurrent.futures
 import contextvars
 import functools
 import inspect
+import itertools
 import os
 import sys
 import threading
@@ -31,8 +32,8 @@ from ..jobs.reasons import reason_of
 from .databases import close_broken_connections, close_old_connections
 from .journal import Journal, State
 from .middleware import Layers
-from .reports import DONE, Verdict, not_stored
-from .threads import Threads, interrupt
+from .reports import DONE, Declined, Verdict, not_stored
+from .threads import Threads
 
 CURRENT: contextvars.ContextVar[Execution | None] = contextvars.ContextVar("trine_execution", default=None)
 # How often the worker checks whether an interrupted function has ended.
@@ -51,6 +52,7 @@ class Execution:
         journal: Journal,
         journal_slot: int,
         layers: Layers | None,
+        threads: Threads,
     ) -> None:
         self._claim = claim
         self._call = call
@@ -58,6 +60,7 @@ class Execution:
         self._journal = journal
         self._journal_slot = journal_slot
         self._layers = layers
+        self._threads = threads
         self._pid = os.getpid()
         # The winners of two races between the event loop and the function's thread: "verdict" is the first verdict, and "thread" says
         # whether the thread has "ended" or was "interrupted" first. `setdefault` is atomic, and unlike a lock, it cannot be left locked
@@ -71,12 +74,12 @@ class Execution:
         self.verdict: asyncio.Future[Verdict] = asyncio.get_running_loop().create_future()
         self.is_interrupted = False
 
-    def start(self, threads: Threads | None) -> None:
-        """Calls the function in one of the threads, or without them in the event loop."""
-        if threads:
-            threads.start(self._run_in_thread)
-        else:
+    def start(self, *, is_async: bool) -> None:
+        """Calls the function in the event loop, or in a thread."""
+        if is_async:
             self._start_in_loop(None)
+        else:
+            self._threads.start(self._run_in_thread)
 
     def interrupt(self, verdict: Verdict) -> bool:
         """Stops the function. Returns False if it has a verdict already."""
@@ -90,7 +93,7 @@ class Execution:
             # A thread that has ended the function may be running another job by now.
             winner = self._first.setdefault("thread", "interrupted")
             if winner == "interrupted" and self._thread:
-                interrupt(self._thread)
+                self._threads.interrupt(self._thread)
         self._publish_verdict()
         return True
 
@@ -103,7 +106,7 @@ class Execution:
         """After `interrupt`: whether some code of the function goes on."""
         if self._task:
             return not self._task.done() or bool(self.helpers)
-        return self._first["thread"] == "interrupted" and self._thread is not None and self._thread.is_alive()
+        return self._first["thread"] == "interrupted" and self._thread is not None and self._threads.is_working(self._thread)
 
     async def ends_within(self, seconds: float) -> bool:
         # This polls, because the end of a thread has no event that a loop could wait for.
@@ -163,6 +166,8 @@ class Execution:
         CURRENT.set(self)
         self._claim.task = self._task
         try:
+            if self._threads.is_loop_away:
+                await self._threads.bring_loop_back()
             if is_called_here:
                 self._journal.begin(self._journal_slot, lease_time())
                 if self._layers:
@@ -209,6 +214,8 @@ class Execution:
         error = put_off(self._claim, error)
         if isinstance(error, Snooze):
             verdict = Verdict(State.UNFINISHED, snooze=error)
+        elif isinstance(error, Declined):
+            verdict = Verdict(State.DECLINED, str(error), error)
         elif isinstance(error, StepNotStored):
             verdict = Verdict(State.REJECTED, reason_of(error), error)
         elif error is not None:
@@ -271,7 +278,9 @@ def _frames_of_thread(thread: threading.Thread) -> list[FrameType]:
     innermost = sys._current_frames().get(thread.ident or 0)
     if innermost is None:
         return []
-    return [frame for frame, _ in traceback.walk_stack(innermost) if frame.f_code.co_filename != threading.__file__]
+    frames = (frame for frame, _ in traceback.walk_stack(innermost) if frame.f_code.co_filename != threading.__file__)
+    # The frames beyond this module have started the thread or the worker.
+    return list(itertools.takewhile(lambda frame: frame.f_code.co_filename != __file__, frames))
 
 
 class Helpers(concurrent.futures.ThreadPoolExecutor):

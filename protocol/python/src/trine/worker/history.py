@@ -46,6 +46,12 @@ async def earlier_outcomes(job: Job) -> list[str]:
     return outcomes
 
 
+def with_replaced(reason: str) -> str:
+    """The reason of a timeout for which the process was killed. The mark comes before the frames, which may be cut off."""
+    head, bracket, frames = reason.partition(" [at ")
+    return head + REPLACED + bracket + frames
+
+
 def must_run_alone(outcomes: list[str], is_last: bool) -> bool:
     """Whether a job may crash its process, and so must not run beside others.
 

@@ -3,9 +3,9 @@
 The journal outlasts the process, and needs neither its event loop nor a system call. So the supervisor knows which jobs ran when the
 process died, and which are overdue while it is blocked.
 
-    FREE --> TAKEN --> RUNNING --> DONE, FAILED, REJECTED or UNFINISHED --> FREE, once the cluster has the outcome
+    FREE --> TAKEN --> RUNNING --> DONE, FAILED, REJECTED, UNFINISHED or DECLINED --> FREE, once the cluster has the outcome
                ^          '------> OVERDUE: past its timeout, and perhaps still running
-    SUSPECT ---'     the supervisor has entered it: the job ran beside others when the previous process died
+    SUSPECT ---'     it has to run alone: it ran beside others when a process died, or a process that retires leaves it to its successor
 
 Each job has one fixed-size slot of the journal. The process writes all fields of a slot but the renewal, which belongs to the supervisor.
 There is no lock: the state is written last, so a reader that sees it also finds the fields that belong to it.
@@ -49,6 +49,8 @@ class State(enum.IntEnum):
     REJECTED = 7
     UNFINISHED = 8
     """The job goes back to its queue, and the attempt does not count."""
+    DECLINED = 9
+    """The same after a delay, because this worker does not know the task or a field of its arguments."""
 
 
 class Entry(NamedTuple):

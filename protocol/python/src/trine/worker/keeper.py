@@ -2,7 +2,7 @@
 
 | state in the journal | after the end of the process |
 | --- | --- |
-| done, failed, rejected, overdue | reported as that |
+| done, failed, rejected, declined, overdue | reported as that |
 | running, as the only job | the culprit: a failure, with the cause of death as its reason |
 | running beside others | a suspect: the next process runs these one at a time, in the same delivery |
 | any other | given back without using an attempt. So are the suspects, once the culprit is known or the supervisor stops |
@@ -23,13 +23,12 @@ from ..jobs import Job, give_back
 from ..jobs.limits import Limits
 from ..jobs.partitions import Partitions
 from ..jobs.queue import Taker
-from .attempt import CANCEL_S, timeout_reason
+from .attempt import CLEAN_UP_S, timeout_reason
 from .deaths import Death, why_dead
-from .history import REPLACED, in_flight
+from .history import in_flight, with_replaced
 from .intake import FRESH_FRACTION
 from .journal import Entry, Journal, Record, State
 from .metrics import Metrics
-from .pool import NEIGHBOURS_S
 from .reports import Reporter, Verdict
 
 # A process that has not noticed a timeout after this time is blocked.
@@ -37,24 +36,26 @@ NOTICE_S = 2.0
 # The process renews a job after a third of its visibility timeout. The supervisor does not learn of that, and renews a little later.
 RENEW_FRACTION = 0.4
 # The states in which the process may have sent its report just before it ended, each with the outcome of that report.
-_OUTCOMES = {State.DONE: "done", State.FAILED: "failed", State.REJECTED: "rejected"}
+_OUTCOMES = {State.DONE: "done", State.FAILED: "failed", State.REJECTED: "rejected", State.DECLINED: "declined"}
 
 DeliveryKey = tuple[str, int, int]
 """The queue, the id of the job and the token."""
 
 
+def _seconds_overdue(record: Record, now: float) -> float:
+    return now - record.begun - (record.entry.timeout_s or 0)
+
+
 def is_overdue(record: Record, now: float) -> bool:
-    """Whether the process should have dealt with the timeout of a job by now."""
-    if record.entry.timeout_s is None:
-        return False
-    if record.state is State.RUNNING:
-        slack_s = NOTICE_S
-    elif record.state is State.OVERDUE:
-        # The process has noticed. It needs time to interrupt this job, to let the others finish, and to interrupt those.
-        slack_s = 2 * (NOTICE_S + CANCEL_S) + NEIGHBOURS_S
-    else:
-        return False
-    return now > record.begun + record.entry.timeout_s + slack_s
+    """Whether the process should have noticed the timeout of a job by now."""
+    return record.state is State.RUNNING and record.entry.timeout_s is not None and _seconds_overdue(record, now) > NOTICE_S
+
+
+def occupies_slot(record: Record, now: float) -> bool:
+    """A function that cannot be stopped loses its slot after its time for the clean-up."""
+    if record.state is State.OVERDUE:
+        return _seconds_overdue(record, now) < CLEAN_UP_S
+    return record.state in (State.TAKEN, State.RUNNING)
 
 
 def _delivery_key(entry: Entry) -> DeliveryKey:
@@ -72,6 +73,8 @@ class Keeper:
         self._renewing: set[tuple[str, int]] = set()
         # What the journal held when the process ended.
         self._final_deliveries: set[DeliveryKey] = set()
+        # The deliveries that the process has taken, and its successor runs.
+        self._passed_on: set[DeliveryKey] = set()
         self.has_hooks = False
         # The jobs that `settle` has left dead, if the program has hooks for them.
         self.deaths: list[Death] = []
@@ -126,10 +129,23 @@ class Keeper:
             unseen = []
             for message in page.messages:
                 is_own = message.consumer == self._consumer
-                is_seen = (partition, message.id, message.token) in seen
+                key = (partition, message.id, message.token)
+                is_seen = key in seen or key in self._passed_on
                 if is_own and not is_seen and message.due_in_ms <= due_ms:
                     unseen.append(wire.Delivery(message.id, message.token, 0, b""))
             await give_back(self.caller, partition, unseen)
+
+    def pass_on_suspects(self) -> list[Entry]:
+        """Takes the suspects that a retiring process has not run out of its journal."""
+        suspects = [record for record in self._journal.records() if record.state is State.SUSPECT]
+        for record in suspects:
+            self._passed_on.add(_delivery_key(record.entry))
+            self._journal.mark(record.slot, State.FREE)
+        return self._entries_for_successor(suspects)
+
+    def _entries_for_successor(self, suspects: list[Record]) -> list[Entry]:
+        """The next journal does not have the renewals of this one, so the entries carry them."""
+        return [record.entry._replace(taken=self._journal.renewed(record.slot, record.entry)) for record in suspects]
 
     async def settle(self, death: str | None, *, has_successor: bool) -> list[Entry]:
         """Reports on the jobs of a process that has ended, and returns the suspects.
@@ -145,12 +161,15 @@ class Keeper:
         if death is not None:
             candidates = [record for record in records if record.state is State.RUNNING]
 
-        # A function that goes on after its timeout may also have killed the process.
-        is_culprit_known = any(record.state is State.OVERDUE for record in records)
-        if len(candidates) == 1 and not is_culprit_known:
+        # A function that goes on after its timeout may also have killed or blocked the process.
+        overdue = [record for record in records if record.state is State.OVERDUE]
+        if death is not None:
+            for record in overdue:
+                verdicts[record.slot] = Verdict(State.OVERDUE, with_replaced(record.reason))
+        is_culprit_known = len(candidates) == 1 and not overdue
+        if is_culprit_known:
             culprit = candidates[0]
-            is_culprit_known = True
-            reason = death or timeout_reason(culprit.entry.timeout_s or 0) + REPLACED
+            reason = death or with_replaced(timeout_reason(culprit.entry.timeout_s or 0))
             verdicts[culprit.slot] = Verdict(State.FAILED, reason)
 
         suspects = []
@@ -165,13 +184,7 @@ class Keeper:
                 verdict = verdicts.get(record.slot, Verdict(State.UNFINISHED))
                 reports.append(self._report(record, verdict))
         await asyncio.gather(*reports)
-
-        # The next journal does not have the renewals of this one, so the entries carry them.
-        entries = []
-        for record in suspects:
-            renewed = self._journal.renewed(record.slot, record.entry)
-            entries.append(record.entry._replace(taken=renewed))
-        return entries
+        return self._entries_for_successor(suspects)
 
     async def _report(self, record: Record, verdict: Verdict) -> None:
         entry = record.entry

@@ -16,7 +16,7 @@ from .logs import log_event
 
 PREFIX = "trine_worker_"
 FAMILIES = {
-    "jobs_total": ("counter", "Jobs that have ended, by task and outcome: done, failed, returned, snoozed, rejected, dead, cancelled, lost or given_back."),
+    "jobs_total": ("counter", "Jobs that have ended, by task and outcome: done, failed, returned, snoozed, declined, rejected, dead, cancelled, lost or given_back."),
     "job_seconds": ("histogram", "Time from the start of a job to its end, by task."),
     "jobs_running": ("gauge", "Jobs that run now."),
     "concurrency": ("gauge", "Jobs that may run at the same time, in all processes."),

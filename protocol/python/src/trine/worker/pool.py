@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import secrets
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -27,10 +28,10 @@ from .metrics import Metrics
 from .reports import Reporter
 from .threads import Threads
 
-# The time that the other jobs have to finish beside a task that cannot be stopped. Then they go back without using an attempt.
-NEIGHBOURS_S = 5.0
 # A job that has crashed a process waits this long for the other jobs to end. A longer wait would leave all other slots empty.
 ALONE_WAIT_S = 10.0
+# With a supervisor, the other slots stay empty only for about as long as a new process takes to start. Then the process retires.
+EMPTY_SLOTS_S = 2.0
 # Jobs that were taken together and end within this time are acknowledged and replaced together.
 LINGER_S = 0.002
 
@@ -38,21 +39,24 @@ LINGER_S = 0.002
 class Pool:
     portal: Portal
 
-    def __init__(self, t: Trine, concurrency: int, grace: float, max_jobs: int, max_memory: float) -> None:
+    def __init__(self, t: Trine, concurrency: int, max_jobs: int, max_memory: float) -> None:
         self.t = t
         self.concurrency = concurrency
-        self.grace = grace
         self._max_jobs = max_jobs
         self._max_memory = max_memory
         self.metrics = Metrics(concurrency)
         self.why_retired = ""
+        # The cluster keeps suspects apart by this name, and the supervisor finds deliveries by it, so no other worker may have it.
+        suffix = f"-{secrets.token_hex(4)}"
+        self.consumer = cut(t.caller.name, wire.CONSUMER_BYTES_MAX - len(suffix)) + suffix
 
         # `trine-worker` sets these: its process ends with the worker, and a supervisor may read the journal.
         self.journal = Journal(concurrency)
-        self.consumer = cut(t.caller.name, wire.CONSUMER_BYTES_MAX)
         self.is_replaceable = False
         self.is_supervised: Callable[[], bool] = lambda: False
-        self.on_finished: Callable[[], None] = lambda: None
+        self.tell_supervisor: Callable[..., None] = lambda **_: None
+        # The slots that the jobs of retired processes occupy.
+        self.busy_elsewhere = 0
 
         self.reporter = Reporter(t.caller, self.metrics)
         self.threads = Threads()
@@ -89,10 +93,10 @@ class Pool:
         """How many jobs may start now."""
         if self._alone or self.stopping.is_set():
             return 0
-        free = min(self.concurrency - len(self._running), len(self.free_journal_slots))
+        free = min(self.concurrency - self.busy_elsewhere - len(self._running), len(self.free_journal_slots))
         if self._max_jobs:
             free = min(free, self._max_jobs - self._started)
-        return free
+        return max(free, 0)
 
     def start(self, jobs: list[Job], queue: str) -> None:
         self._batch = set()
@@ -127,14 +131,42 @@ class Pool:
         for attempt in (*self.held, *self.interrupted):
             attempt.start_renewing()
 
+    # Jobs that may crash the process.
+
     async def isolate(self, attempt: Attempt) -> bool:
-        """Lets a job run alone. Returns False if another one does already."""
+        """Lets a job run alone. Returns False if it has to do so in another process."""
         if self._alone:
             return False
         self._alone = attempt
+        wait_s = EMPTY_SLOTS_S if self.is_supervised() else ALONE_WAIT_S
         with suppress(asyncio.TimeoutError):
-            await within(self.until(lambda: len(self._running) <= 1), ALONE_WAIT_S)
+            await within(self.until(lambda: self.is_only_job(attempt)), wait_s)
+        if self.is_supervised() and not self.is_only_job(attempt):
+            return False
+        self.retire_if_alone_for_long()
         return True
+
+    def is_only_job(self, attempt: Attempt) -> bool:
+        return all(other is attempt for other in self._running)
+
+    def pass_on(self, attempt: Attempt) -> bool:
+        """Leaves the job that waits to run alone to a new process, which runs it first. Returns False if none will take it."""
+        if self._alone is not attempt or self.stopping.is_set():
+            return False
+        self.journal.mark(attempt.journal_slot, State.SUSPECT)
+        self.retire("a job that may crash it has to run alone")
+        return True
+
+    def retire_if_alone_for_long(self) -> None:
+        """Has a new process use the other slots, unless the job that runs alone ends soon."""
+        alone = set(self._running)
+
+        def check() -> None:
+            if self.is_supervised() and not alone.isdisjoint(self._running):
+                self.retire("a job that may crash it runs alone")
+
+        if self.concurrency > 1:
+            asyncio.get_running_loop().call_later(EMPTY_SLOTS_S, check)
 
     # The end of a job.
 
@@ -143,8 +175,12 @@ class Pool:
             report = await attempt.run()
             if report is Report.NOW:
                 self.forget(attempt)
-            else:
+            elif report is Report.AFTER_THE_WORKER:
                 self.interrupted.append(attempt)
+                self.release(attempt)
+            else:
+                attempt.end()
+                self.release(attempt)
         except Exception as error:  # noqa: BLE001 - the other jobs go on
             log_event("a job failed in an unexpected way", logging.ERROR, error)
             self.forget(attempt)  # Otherwise its delivery would be renewed for ever, and nobody else would get it.
@@ -153,7 +189,7 @@ class Pool:
             self._job_ended.set()
 
     def release(self, attempt: Attempt) -> None:
-        """Frees the slot of an attempt whose function has ended."""
+        """Frees the slot of an attempt whose function has ended, or is left to the end of the process."""
         queue = self._running.pop(attempt)
         self.running_by_queue[queue] -= 1
         self._batch.discard(attempt)
@@ -198,16 +234,14 @@ class Pool:
 
     # The end of the worker.
 
-    def retire(self, why: str, *, hurry: bool = False) -> None:
-        """Stops taking jobs, so that a new process can replace this one. With `hurry`, the running jobs have only a short time left."""
-        if not self.stopping.is_set():
-            level = logging.WARNING if hurry else logging.INFO
-            log_event("retiring", level, why=why)
-            self.why_retired = why
-            self.stopping.set()
-        if hurry:
-            delay_s = min(self.grace, NEIGHBOURS_S)
-            asyncio.get_running_loop().call_later(delay_s, self.hurrying.set)
+    def retire(self, why: str, level: int = logging.INFO) -> None:
+        """Stops taking jobs, so that a new process can replace this one. The running jobs have as long as they need."""
+        if self.stopping.is_set():
+            return
+        log_event("retiring", level, why=why)
+        self.why_retired = why
+        self.stopping.set()
+        self.tell_supervisor(retiring=True)
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Waits for a condition, which is checked whenever a job ends."""

@@ -7,7 +7,6 @@ import asyncio
 import json
 import logging
 import os
-import secrets
 import signal
 import socket
 import sys
@@ -17,15 +16,15 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, NoReturn, TypeVar
 
-from .. import wire
 from ..client import PerLoop
-from ..jobs.reasons import cut, describe
+from ..jobs.reasons import describe
 from .child import END_S, REPORT_S
 from .deaths import Death
 from .execution import Helpers
 from .forks import SIGNALS, keep_from_children
 from .journal import Journal
 from .logs import log_event
+from .main_thread import MainThread
 from .runner import Worker
 
 A = TypeVar("A")
@@ -39,7 +38,7 @@ class Link:
 
     def __init__(self, argument: str, grace: float) -> None:
         """argument: The value of `--supervisor`."""
-        socket_descriptor, self.journal_descriptor, import_path = json.loads(argument)
+        socket_descriptor, self.journal_descriptor, import_path, self._busy_elsewhere = json.loads(argument)
         sys.path += [folder for folder in import_path if folder not in sys.path]
         self.socket = socket.socket(fileno=socket_descriptor)
         self._supervisor_pid = os.getppid()
@@ -72,7 +71,8 @@ class Link:
         if isinstance(caller, PerLoop):
             cluster = _cluster_settings(caller)
             pool.is_supervised = lambda: self.is_up
-        pool.on_finished = lambda: self.send(ends_within=pool.grace)
+        pool.tell_supervisor = self.send
+        pool.busy_elsewhere = self._busy_elsewhere
         self.send(ready={"cluster": cluster, "queues": worker.queues, "consumer": pool.consumer, "on_dead": bool(pool.deaths.hooks)})
 
         listening = asyncio.create_task(self._listen(worker))
@@ -101,14 +101,17 @@ class Link:
             while received := await loop.sock_recv(self.socket, 65536):
                 *lines, partial_line = (partial_line + received).split(b"\n")
                 for line in lines:
-                    if line != b"stop":
+                    if line == b"stop":
+                        # Only these lines are counted, because the process may also get the signal that has caused the first.
+                        stops += 1
+                        worker.drain()
+                        if stops > 1:
+                            worker.stop()
+                    elif line.startswith(b"busy "):
+                        worker.pool.busy_elsewhere = int(line.removeprefix(b"busy "))
+                        worker.pool.on_free_slot()
+                    else:
                         worker.pool.deaths.inherit(Death.of(line))
-                        continue
-                    # Only these lines are counted, because the process may also get the signal that has caused the first.
-                    stops += 1
-                    worker.drain()
-                    if stops > 1:
-                        worker.stop()
         # The supervisor is gone.
         worker.drain()
 
@@ -137,17 +140,16 @@ def _cluster_settings(caller: PerLoop) -> dict[str, Any]:
     }
 
 
-def adopt(worker: Worker, link: Link | None) -> None:
+def adopt(worker: Worker, link: Link | None, main_thread: MainThread | None) -> None:
     """Makes this process the worker's own."""
     pool = worker.pool
     pool.is_replaceable = True
+    if main_thread:
+        pool.threads = main_thread
     asyncio.get_running_loop().set_default_executor(Helpers(thread_name_prefix="asyncio"))
     private_descriptors = []
     if link:
         pool.journal = Journal(pool.concurrency, link.journal_descriptor)
-        # The supervisor finds the deliveries of this process by the name, so no other process may have it.
-        suffix = f"-{secrets.token_hex(4)}"
-        pool.consumer = cut(pool.consumer, wire.CONSUMER_BYTES_MAX - len(suffix)) + suffix
         private_descriptors = [link.socket.fileno(), link.journal_descriptor]
     if os.name == "posix":
         keep_from_children(private_descriptors)
@@ -162,25 +164,32 @@ def on_signals(stop: Callable[[], None]) -> None:
             signal.signal(number, lambda *_: loop.call_soon_threadsafe(stop))
 
 
-def run(work: Coroutine[Any, Any, A]) -> A:
-    """Runs a coroutine. Unlike `asyncio.run`, it outlasts a `SystemExit` in any task, and waits for none that a job has left behind."""
+def run(work: Coroutine[Any, Any, A], main_thread: MainThread | None, exit_if_stuck: Callable[[], NoReturn]) -> A:
+    """Runs a coroutine. Unlike `asyncio.run`, it outlasts a `SystemExit` in any task, and waits for none that a job has left behind.
+
+    exit_if_stuck: Ends the process from another thread, if a function that cannot be stopped has the main thread at the end.
+    """
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
     main = loop.create_task(work)
-    while True:
+
+    def run_elsewhere() -> None:
+        assert main_thread
+        while main_thread.is_loop_away and not main.done():
+            _run_until_stopped(main, main_thread)
+        if main_thread.is_busy:
+            exit_if_stuck()
+
+    while not main.done():
+        if not main_thread or not main_thread.is_loop_away:
+            _run_until_stopped(main, main_thread)
+            continue
         try:
-            result = loop.run_until_complete(main)
-            break
-        except (SystemExit, KeyboardInterrupt):
-            # If another task has raised it, that task keeps it for whoever awaits it, and the loop goes on.
-            if main.done() and not main.cancelled() and main.exception():
-                raise
-        except (RuntimeError, asyncio.CancelledError) as error:
-            if main.done() and not main.cancelled():
-                raise
-            # A task has stopped the loop, or cancelled the worker's own tasks. That counts as the death of the process.
-            log_event("a task has ended the event loop", logging.ERROR, error=describe(error))
+            main_thread.serve(loop, run_elsewhere)
+        except BaseException as error:  # noqa: BLE001 - whatever a signal handler raises that a task has left behind
+            log_event("a task has ended the main thread", logging.ERROR, error, error=describe(error))
             exit_now(1, None)
+    result = main.result()
     leftover_tasks = asyncio.all_tasks(loop)
     if leftover_tasks:
         for task in leftover_tasks:
@@ -188,6 +197,25 @@ def run(work: Coroutine[Any, Any, A]) -> A:
         loop.run_until_complete(asyncio.wait(leftover_tasks, timeout=REPORT_S))
     loop.close()
     return result
+
+
+def _run_until_stopped(main: asyncio.Task[Any], main_thread: MainThread | None) -> None:
+    """Runs the event loop in this thread until `main` ends, the loop has to move, or a task raises `SystemExit`."""
+    try:
+        main.get_loop().run_until_complete(main)
+    except (SystemExit, KeyboardInterrupt):
+        pass  # The task that has raised it keeps it for whoever awaits it, and the loop goes on.
+    except (Exception, asyncio.CancelledError) as error:
+        if main.done() and not main.cancelled():
+            return  # It is the exception of `main`.
+        if not isinstance(error, (RuntimeError, asyncio.CancelledError)):
+            raise
+        if main_thread and main_thread.is_moving and not main.done():
+            main_thread.is_moving = False
+            return
+        # A task has stopped the loop, or cancelled the worker's own tasks. That counts as the death of the process.
+        log_event("a task has ended the event loop", logging.ERROR, error=describe(error))
+        exit_now(1, None)
 
 
 def limit_exit_time(code: int, link: Link) -> None:

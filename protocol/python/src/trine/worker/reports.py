@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -32,6 +33,8 @@ from .metrics import Metrics
 LEVEL_S = 30.0
 # How long a dead job stays in the journal while its traceback is being stored.
 TRACEBACK_WAIT_S = 1.0
+# A deploy may have thousands of jobs declined. The log gets one line for each queue and task in this time.
+DECLINE_LOG_S = 10.0
 # By outcome. All others are errors.
 LOG_LEVELS = {
     "done": logging.INFO,
@@ -39,8 +42,13 @@ LOG_LEVELS = {
     "cancelled": logging.INFO,
     "returned": logging.WARNING,
     "given back": logging.WARNING,
+    "declined": logging.WARNING,
     "lost": logging.WARNING,
 }
+
+
+class Declined(TypeError):
+    """The function was not called, because its arguments have a field that this worker does not know."""
 
 
 class Verdict(NamedTuple):
@@ -57,7 +65,7 @@ class Verdict(NamedTuple):
 
     @property
     def is_failure(self) -> bool:
-        return self.state in (State.FAILED, State.OVERDUE)
+        return self.state in (State.FAILED, State.OVERDUE, State.DECLINED)
 
 
 DONE = Verdict(State.DONE)
@@ -83,6 +91,8 @@ class Reporter:
         self._sending: set[asyncio.Task[list[Job]]] = set()
         # The queues whose tracebacks this client has no permission to store.
         self._without_tracebacks: set[str] = set()
+        # By queue and known task: when a decline was last logged.
+        self._decline_logged: dict[tuple[str, str], float] = {}
 
     async def report(self, job: Job, verdict: Verdict, *, batched: bool = False) -> tuple[str, Verdict]:
         """Sends a verdict until the cluster has it, or the job belongs to another worker.
@@ -104,7 +114,7 @@ class Reporter:
                     batched = False
                     await self._acknowledge_in_batch(job)
                 else:
-                    await _send(job, verdict)
+                    await self._send(job, verdict)
             except (StaleReceipt, NotInFlight) as refused:
                 job.claim.note(refused)
                 if job.is_cancelled:
@@ -140,6 +150,30 @@ class Reporter:
             return "failed", verdict
         return job.claim.outcome, verdict
 
+    async def _send(self, job: Job, verdict: Verdict) -> None:
+        if verdict.result:
+            result, keep = verdict.result
+            await job.ack(result=result, keep=keep)
+        elif verdict.snooze:
+            await job.snooze(verdict.snooze.delay, hold=verdict.snooze.hold)
+        elif verdict.state is State.DONE:
+            await job.ack()
+        elif verdict.state is State.REJECTED:
+            await job.reject(verdict.reason)
+        elif verdict.state is State.UNFINISHED:
+            await give_back_all([job])
+            job.claim.end("lost" if job.is_lost else "given back")
+        elif verdict.state is State.DECLINED:
+            await self.decline(job, verdict.reason)
+        else:
+            await job.nack(verdict.reason)
+
+    async def decline(self, job: Job, reason: str) -> None:
+        """Leaves a job to a newer worker. On a cluster that cannot do that, the attempt fails."""
+        is_declined = await job.claim.decline(reason)
+        if not is_declined:
+            await job.nack(reason)
+
     async def _store_traceback(self, job: Job, error: BaseException) -> None:
         """Tries once: the job has its reason, and the log has the traceback anyway."""
         if job.queue in self._without_tracebacks:
@@ -162,12 +196,22 @@ class Reporter:
             level = logging.ERROR
         if not log.isEnabledFor(level):
             return
+        if outcome == "declined" and not self._is_decline_due(job_fields["queue"], task):
+            return
         fields = {**job_fields, "seconds": round(seconds, 3)}
         if outcome == "dead":
             fields["last_attempt"] = "returned" if verdict.state is State.DONE else "failed"
         if verdict.reason:
             fields["error"] = verdict.reason if verdict.error is None else describe(verdict.error)
         log_event(outcome, level, verdict.error, **fields)
+
+    def _is_decline_due(self, queue: str, task: str) -> bool:
+        """Whether a decline gets a line in the log."""
+        now = time.monotonic()
+        if now < self._decline_logged.get((queue, task), -math.inf) + DECLINE_LOG_S:
+            return False
+        self._decline_logged[queue, task] = now
+        return True
 
     # Acknowledgements in batches.
 
@@ -241,6 +285,8 @@ def _assume_reported(job: Job, verdict: Verdict) -> Verdict:
         outcome = "done"
     elif verdict.state is State.REJECTED:
         outcome = "rejected"
+    elif verdict.state is State.DECLINED:
+        outcome = "declined"
     elif verdict.snooze:
         outcome = "snoozed"
     else:
@@ -270,20 +316,3 @@ async def _send_batch(batch: Batch, send: SendReceipts) -> list[Job]:
         if not answer.done():
             answer.set_result(errors.get(index))
     return taken
-
-
-async def _send(job: Job, verdict: Verdict) -> None:
-    if verdict.result:
-        result, keep = verdict.result
-        await job.ack(result=result, keep=keep)
-    elif verdict.snooze:
-        await job.snooze(verdict.snooze.delay, hold=verdict.snooze.hold)
-    elif verdict.state is State.DONE:
-        await job.ack()
-    elif verdict.state is State.REJECTED:
-        await job.reject(verdict.reason)
-    elif verdict.state is State.UNFINISHED:
-        await give_back_all([job])
-        job.claim.end("lost" if job.is_lost else "given back")
-    else:
-        await job.nack(verdict.reason)

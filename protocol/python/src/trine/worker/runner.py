@@ -17,9 +17,10 @@ from ..errors import TrineError
 from ..jobs import Job
 from ..jobs.job import give_back_all
 from ..jobs.reasons import describe
+from ..jobs.state import show
 from ..portal import Portal
 from ..within import within
-from .attempt import CANCEL_S, Attempt
+from .attempt import CLEAN_UP_S, Attempt
 from .crons import Crons
 from .history import in_flight
 from .intake import Intake
@@ -61,7 +62,7 @@ class Worker:
         self._t = t
         self._grace = grace
         self._crons = Crons(t, self.queues, prune=prune_schedules)
-        self.pool = Pool(t, concurrency, grace, max_jobs, max_memory)
+        self.pool = Pool(t, concurrency, max_jobs, max_memory)
         self.metrics = self.pool.metrics
         self._is_asked_to_stop = False
 
@@ -98,6 +99,7 @@ class Worker:
             log_event("stopped before its start hooks had ended", logging.WARNING)
             return
         self.pool.deaths.may_begin.set()
+        self.pool.tell_supervisor(started=True)
         log_event("started", queues=self.queues, concurrency=self.pool.concurrency, tasks=sorted(self._t.tasks))
         taking = asyncio.create_task(self._take())
         stopping = asyncio.create_task(self.pool.stopping.wait())
@@ -112,7 +114,8 @@ class Worker:
             await asyncio.gather(stopping, taking, return_exceptions=True)
             await self._finish()
             self.pool.threads.close()
-            self.pool.on_finished()
+            await self.pool.threads.bring_loop_back()
+            self.pool.tell_supervisor(ends_within=self._grace)
             await self.pool.deaths.finish()
             await self._call_stop_hooks()
             log_event("stopped")
@@ -172,19 +175,24 @@ class Worker:
         message = await in_flight(caller, entry.queue, entry.id, entry.token)
         body = message.body if message else b""
         attributes = message.attributes if message else None
-        delivery = wire.Delivery(entry.id, entry.token, entry.attempt, body, attributes)
+        terms = None
+        with suppress(TrineError):
+            shown = await show(caller, entry.queue, {"Id": entry.id}, as_consumer=True)
+            terms = shown.run.terms if shown.run else None
+        delivery = wire.Delivery(entry.id, entry.token, entry.attempt, body, attributes, terms)
         job = Job(caller, entry.queue, delivery, lease_time(), entry.visibility_ms)
         can_run = message is not None
         try:
             await job.claim.extend()
         except TrineError:
             can_run = False
-        if self.pool.stopping.is_set():  # The job stays in the journal, and the supervisor gives it back.
+        if self.pool.stopping.is_set():  # The job stays in the journal, for the supervisor to give back or pass on.
             return
         if can_run:
             # The pool takes the slot that was added last, so the job keeps the one that it has.
             self.pool.free_journal_slots.append(record.slot)
             self.pool.start([job], job.queue)
+            self.pool.retire_if_alone_for_long()
             await asyncio.wait(self.pool.held.values())
         else:
             await give_back_all([job])
@@ -213,9 +221,9 @@ class Worker:
     async def _wait_for_jobs(self) -> None:
         """Returns when no job is left, the grace period is over, or the worker has to hurry."""
         pool = self.pool
-        # A process that is recycled interrupts no job.
-        is_recycled = self.why_retired and not self._is_asked_to_stop
-        grace = None if is_recycled else self._grace
+        # A process that retires interrupts no job.
+        is_retiring = self.why_retired and not self._is_asked_to_stop
+        grace = None if is_retiring else self._grace
         log_event("finishing", jobs=len(pool.held), grace_s=grace)
         hurrying = asyncio.create_task(pool.hurrying.wait())
         all_ended = asyncio.create_task(pool.until(lambda: not pool.held))
@@ -228,7 +236,7 @@ class Worker:
         remaining = dict(self.pool.held)
         for attempt in remaining:
             attempt.stop()
-        _, late = await asyncio.wait(remaining.values(), timeout=CANCEL_S + 1)
+        _, late = await asyncio.wait(remaining.values(), timeout=CLEAN_UP_S + 1)
         for attempt, task in remaining.items():
             if task not in late:
                 continue

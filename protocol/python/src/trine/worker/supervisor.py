@@ -3,6 +3,8 @@
 The supervisor does not import the program, so no task can harm it. A process that ends unasked is replaced. One that is *unfit*, because
 it cannot load its program or is refused by the cluster, ends them all: its successor would fail in the same way. With `reload`, its
 successor waits for the next change instead.
+
+A process that *retires* takes no more jobs, and finishes those that it has. Its successor starts meanwhile.
 """
 
 from __future__ import annotations
@@ -20,11 +22,12 @@ from typing import Any
 from ..client import PerLoop, Settings
 from ..tls import Tls
 from ..within import within
-from .child import Child
+from .child import JOURNAL_POLL_S, Child
 from .deaths import Death
 from .journal import Entry
 from .logs import log_event
 from .metrics import GAUGES, Metrics
+from .retired import Retired
 
 # The exit code if a worker cannot work, as for a wrong argument.
 UNFIT = 2
@@ -97,6 +100,8 @@ class Supervisor:
         for child in self._children:
             for name, value in child.samples.items():
                 total[name] += value
+        # A process shares its slots with its retired predecessors.
+        total["concurrency"] = min(total["concurrency"], self._processes * self._concurrency)
         return total
 
     async def run(self) -> int:
@@ -130,15 +135,28 @@ class Supervisor:
         ready: dict[str, Any] | None = None
         suspects: list[Entry] = []
         deaths: list[Death] = []
+        retired = Retired(self._concurrency)
         # Suspects get a process even after a stop, which has them given back. So do dead jobs, for their hooks.
         while not self._stops or suspects or deaths:
             version_over = self._version_over
             begun = time.monotonic()
             child = Child(self._concurrency, suspects, self._connect, self._metrics)
-            code = await self._run(child, ready, version_over, deaths)
-
-            had_jobs = child.had_jobs  # `settle` closes the journal.
+            ending = await self._start(child, ready, retired.busy_slots, version_over, deaths)
+            await self._until_replaceable(child, ending, retired, version_over)
             ready = child.status.get("ready", ready)
+
+            if not ending.done():
+                self._metrics.samples["restarts_total"] += 1
+                suspects = child.keeper.pass_on_suspects() if child.keeper else []
+                deaths = []
+                retired.children.add(child)
+                seeing_out = asyncio.create_task(self._see_out(child, ending, retired, version_over))
+                retired.tasks.add(seeing_out)
+                seeing_out.add_done_callback(retired.tasks.discard)
+                continue
+
+            code = ending.result()
+            had_jobs = child.had_jobs  # `settle` closes the journal.
             # A negative code is a signal, which says nothing about the program.
             failed_to_load = not child.was_ready and code >= 0
             is_unfit = "unfit" in child.status or failed_to_load
@@ -152,10 +170,7 @@ class Supervisor:
                 deaths = deaths + child.keeper.deaths
 
             if version_over.is_set():
-                # A service manager sends SIGTERM to each process, even to one that has no handler yet. That is no failure.
-                has_failed = not child.has_ended_in_order and code != -signal.SIGTERM
-                if self._stops and has_failed and not self._exit_code:
-                    self._exit_code = 1
+                self._note_exit(child, code)
             elif is_unfit and self._reload:
                 log_event("waiting for a change", logging.WARNING)
                 await version_over.wait()
@@ -178,15 +193,69 @@ class Supervisor:
                 if delay_s:
                     with suppress(asyncio.TimeoutError):
                         await within(version_over.wait(), delay_s)
+        await asyncio.gather(*retired.tasks)
 
-    async def _run(self, child: Child, ready: dict[str, Any] | None, version_over: asyncio.Event, deaths: list[Death]) -> int:
-        """Runs a process to its end, and returns its exit code."""
+    async def _until_replaceable(self, child: Child, ending: asyncio.Task[int], retired: Retired, version_over: asyncio.Event) -> None:
+        """Returns when the process has ended, or retires and leaves room for a successor."""
+        has_warned = False
+        while not ending.done():
+            child.set_busy_elsewhere(retired.busy_slots)
+            wants_successor = child.is_retiring and not version_over.is_set()
+            if wants_successor and retired.leaves_a_slot(child):
+                if not retired.is_full:
+                    return
+                if not has_warned:
+                    log_event("taking no jobs until a retired process has ended", logging.WARNING, processes=len(retired.children) + 1)
+                    has_warned = True
+            await asyncio.wait([ending], timeout=JOURNAL_POLL_S)
+
+    async def _see_out(self, child: Child, ending: asyncio.Task[int], retired: Retired, version_over: asyncio.Event) -> None:
+        """Reports on the jobs of a retired process after its end.
+
+        Its successor is at work by then, so the suspects and the dead jobs that it leaves get a process that takes no other jobs.
+        """
+        ready = child.status["ready"]
+        while True:
+            code = await ending
+            if not child.has_ended_in_order and not version_over.is_set():
+                log_event("a retired process has died", logging.ERROR, exit_code=code)
+            self._note_exit(child, code)
+            # A process that has failed without a job would do so again.
+            may_go_on = child.had_jobs or child.has_ended_in_order
+            suspects = await child.settle(code, has_successor=may_go_on and not version_over.is_set())
+            deaths = child.keeper.deaths if child.keeper else []
+            retired.children.remove(child)
+            if not suspects and not deaths:
+                return
+
+            child = Child(self._concurrency, suspects, self._connect, self._metrics)
+            retired.children.add(child)
+            ending = await self._start(child, ready, self._concurrency, version_over, deaths)
+            while not ending.done():
+                if child.is_idle:
+                    self._stop_child(child)
+                await asyncio.wait([ending], timeout=JOURNAL_POLL_S)
+
+    def _note_exit(self, child: Child, code: int) -> None:
+        """A process that fails during a stop gives the supervisor its exit code."""
+        # A service manager sends SIGTERM to each process, even to one that has no handler yet. That is no failure.
+        has_failed = not child.has_ended_in_order and code != -signal.SIGTERM
+        if self._stops and has_failed and not self._exit_code:
+            self._exit_code = 1
+
+    async def _start(
+        self, child: Child, ready: dict[str, Any] | None, busy_elsewhere: int, version_over: asyncio.Event, deaths: list[Death]
+    ) -> asyncio.Task[int]:
+        """Starts a process, and returns the task that ends with its exit code."""
         # Cached bytecode has the time of its source in whole seconds, so it could hide a quick edit.
-        await child.start(self._arguments, ready, cache_bytecode=not self._reload)
+        await child.start(self._arguments, ready, busy_elsewhere, cache_bytecode=not self._reload)
         self._children.add(child)
         child.send_deaths(deaths)
         if version_over.is_set():
             self._stop_child(child)
+        return asyncio.create_task(self._wait_for(child))
+
+    async def _wait_for(self, child: Child) -> int:
         code = await child.wait()
         self._children.remove(child)
         # The counters of a process outlast it, so that the sums never fall.

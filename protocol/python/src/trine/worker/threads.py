@@ -20,17 +20,11 @@ class Interrupted(SystemExit):
     """Ends a synchronous function whose time is over. `except Exception` lets it pass, and it ends a thread silently."""
 
 
-def interrupt(thread: threading.Thread) -> None:
-    """Raises `Interrupted` in a thread as soon as it runs Python code again. A call of the system or of C code goes on until then."""
-    with suppress(ImportError, AttributeError):  # Only CPython can do that.
-        import ctypes
-
-        thread_id = ctypes.c_ulong(thread.ident or 0)
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(thread_id, ctypes.py_object(Interrupted))
-
-
 class Threads:
     """Has a thread for each piece of work, so that none waits for another."""
+
+    # Whether the event loop has left the main thread. Only `MainThread` moves it.
+    is_loop_away = False
 
     def __init__(self) -> None:
         # None tells a thread to end.
@@ -50,6 +44,21 @@ class Threads:
             thread.start()
             self._count += 1
         self._work.put(work)
+
+    async def bring_loop_back(self) -> None:
+        """Has the event loop go on in the main thread, unless a function is still running there."""
+
+    def interrupt(self, thread: threading.Thread) -> None:
+        """Raises `Interrupted` in a thread as soon as it runs Python code again. A call of the system or of C code goes on until then."""
+        with suppress(ImportError, AttributeError):  # Only CPython can do that.
+            import ctypes
+
+            thread_id = ctypes.c_ulong(thread.ident or 0)
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(thread_id, ctypes.py_object(Interrupted))
+
+    def is_working(self, thread: threading.Thread) -> bool:
+        """Whether the work of an interrupted thread goes on."""
+        return thread.is_alive()
 
     def close(self) -> None:
         for _ in range(self._count):

@@ -1,0 +1,66 @@
+"""The fields of JSON that a class lacks, as when a newer program has sent the value."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from inspect import Parameter
+from typing import Any
+
+from .classes import by_class
+from .hints import signature_of
+
+_IS_IGNORING: ContextVar[bool] = ContextVar("trine_ignores_unknown_fields", default=False)
+
+
+class UnknownField(TypeError):
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.name = name
+
+    def __str__(self) -> str:
+        return f"unknown field {self.name!r:.100}"
+
+
+@contextmanager
+def ignoring_unknown(is_ignoring: bool) -> Iterator[None]:
+    before = _IS_IGNORING.set(is_ignoring)
+    try:
+        yield
+    finally:
+        _IS_IGNORING.reset(before)
+
+
+@by_class
+def _keywords_of(cls: type) -> frozenset[str] | None:
+    """What a constructor takes, which may be more than the fields. None if it takes any keyword."""
+    parameters = signature_of(cls).parameters
+    takes_any = any(parameter.kind is Parameter.VAR_KEYWORD for parameter in parameters.values())
+    return None if takes_any else frozenset(parameters)
+
+
+def without_unknown(plain: dict[str, Any], cls: type, fields: Collection[str]) -> dict[str, Any]:
+    """The JSON of a dataclass or an attrs class. Raises `UnknownField` unless such fields are being ignored."""
+    keywords = _keywords_of(cls)
+    if keywords is None:
+        return plain
+    known = {}
+    for name, part in plain.items():
+        if name in fields or name in keywords:
+            known[name] = part
+        elif not _IS_IGNORING.get():
+            raise UnknownField(name)
+    return known
+
+
+def refused_field(error: Any) -> str | None:
+    """The field for which a model of pydantic or msgspec has raised the error, if it forbids unknown ones."""
+    library = type(error).__module__.partition(".")[0]
+    if library == "pydantic_core" and hasattr(error, "errors"):
+        extra = [found["loc"] for found in error.errors() if found["type"] == "extra_forbidden"]
+        return str(extra[0][-1]) if extra else None
+    if library == "msgspec" and (found := re.match("Object contains unknown field `(.*?)`", str(error))):
+        return found[1]
+    return None

@@ -1,0 +1,160 @@
+"""A process is replaced without a pause, and at no cost to its healthy jobs: `trine-worker` on real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import Counter
+from unittest import mock
+
+from trine import wire
+from trine.worker.retired import PROCESSES_MAX
+
+from .cluster import needs_nodes, until
+from .test_harm import WithHarm, is_alive
+
+
+@needs_nodes
+class Replacement(WithHarm):
+    async def start_neighbour(self, number: int) -> None:
+        await self.call("neighbour", number)
+        await until(lambda: any(words[0] == str(number) for words in self.notes("waits")))
+
+    async def count_ready(self) -> int:
+        return (await self.t.call(wire.ShowQueue(self.queue))).line.ready
+
+    async def test_a_timeout_restarts_no_other_job_and_stops_no_new_one(self) -> None:
+        process = await self.work()
+        await self.start_neighbour(0)
+        await self.call("overrun", "hang")
+        await self.log(process, "retiring")
+        await self.call("good", 1)
+        await until(lambda: self.notes("good"))
+        self.open_gate()
+        (reason,) = await self.dead()
+        self.assertRegex(reason, "^TimeoutError")
+        self.assertEqual([words[0] for words in self.notes("good")], ["1", "0"])
+        self.assertEqual(len(self.notes("waits")), 1)
+        await until(lambda: self.notes("dead"))
+        # The process that has called the hook ends, and the successor stays.
+        await until(lambda: sum(is_alive(pid) for (pid,) in self.notes("start")) == 1)
+
+    async def test_old_and_new_processes_share_the_slots(self) -> None:
+        await self.work("--concurrency", "2", "--max-jobs", "1")
+        await self.start_neighbour(0)
+        await self.start_neighbour(1)
+        await self.call("good", 2)
+        self.assertEqual((await self.count_ready(), len(self.notes("start"))), (1, 2))
+        self.open_gate()
+        self.assertEqual(await self.dead(), [])
+        self.assertEqual((len(self.notes("waits")), len(self.notes("good"))), (2, 3))
+
+    async def test_a_successor_gets_the_slots_of_the_jobs_that_end(self) -> None:
+        process = await self.work("--concurrency", "2", "--max-jobs", "3")
+        await self.start_neighbour(0)
+        for number in (1, 2):
+            await self.call("good", number)
+        await self.log(process, "retiring")
+        await self.log(process, "started")
+        for _ in range(2):
+            await self.call("crash-later")
+        await until(lambda: self.notes("armed"))
+        self.assertEqual(await self.count_ready(), 1)
+        self.open_gate()
+        await until(lambda: len(self.notes("armed")) == 2)
+        self.file.with_name("crash").touch()
+        self.assertEqual(len(await self.dead()), 2)
+
+    async def test_with_too_many_old_processes_the_successor_waits(self) -> None:
+        process = await self.work("--concurrency", "100", "--max-jobs", "1")
+        for number in range(PROCESSES_MAX + 1):
+            await self.start_neighbour(number)
+        await self.log(process, "taking no jobs until a retired process has ended")
+        await self.call("good", 99)
+        self.assertEqual(len(self.notes("start")), PROCESSES_MAX + 1)
+        self.open_gate()
+        self.assertEqual(await self.dead(), [])
+        self.assertEqual(len(self.notes("waits")), PROCESSES_MAX + 1)
+
+    async def test_the_job_that_crashes_an_old_process_is_found(self) -> None:
+        process = await self.work("--max-jobs", "2")
+        await self.start_neighbour(0)
+        await self.call("crash-later")
+        await self.log(process, "retiring")
+        await self.log(process, "started")
+        self.file.with_name("crash").touch()
+        await until(lambda: self.notes("dead"))
+        self.open_gate()
+        (reason,) = await self.dead()
+        self.assertIn("SIGSEGV", reason)
+        self.assertEqual([words[:2] for words in self.notes("good")], [["0", "1"]])
+
+    async def test_the_retries_of_a_crash_restart_no_long_job(self) -> None:
+        await self.t.queue(self.queue).declare(back_off=3600)
+        await self.work()
+        sent = await self.call("harm", "segfault", attempts=2)
+        while not (await self.t.call(wire.ShowQueue(self.queue))).line.delayed:
+            await asyncio.sleep(0.01)
+        await self.start_neighbour(0)
+        await self.t.queue(self.queue).run_now(sent)
+        await until(lambda: self.notes("dead"))
+        self.open_gate()
+        self.assertEqual((len(await self.dead()), len(self.notes("waits"))), (1, 1))
+
+    async def test_a_long_suspect_holds_up_no_other_job(self) -> None:
+        await self.work()
+        await self.start_neighbour(0)
+        await self.start_neighbour(1)
+        os.kill(int(self.notes("waits")[0][1]), 9)
+        await self.call("good", 2)
+        await until(lambda: self.notes("good"))
+        self.open_gate()
+        self.assertEqual(await self.dead(), [])
+        self.assertEqual(Counter(number for number, _ in self.notes("waits")), {"0": 2, "1": 2})
+
+    async def test_only_a_crash_and_a_hang_die_among_a_thousand_jobs_in_a_rolling_deploy(self) -> None:
+        queue = self.t.queue(self.queue)
+        old = await self.work()
+        await self.call("added", 1000)
+        await self.log(old, "declined")
+        for first, (task, kind) in ((0, ("harm", "segfault")), (500, ("overrun", "hang"))):
+            await self.call(task, kind, attempts=2)
+            await queue.send_many(({"task": "good", "args": [number]} for number in range(first, first + 500)), max_deliveries=1)
+        with mock.patch.dict(os.environ, TEST_RELEASE="2"):
+            new = await self.work()
+        await self.log(new, "started")
+        old.terminate()
+        # A full pipe would block a worker.
+        reading = [asyncio.create_task(process.stderr.read()) for process in (old, new) if process.stderr]
+        reasons = await self.dead()
+        new.terminate()
+        await asyncio.gather(*reading)
+        self.assertEqual([reason.partition(":")[0] for reason in reasons], ["ProcessDied", "TimeoutError"])
+        runs = Counter(int(words[0]) for words in self.notes("good"))
+        self.assertEqual(sorted(runs), list(range(1001)))
+        self.assertLessEqual(max(runs.values()), 3)
+
+
+@needs_nodes
+class OneSlot(WithHarm):
+    async def test_functions_of_both_kinds_have_the_main_thread_and_are_renewed(self) -> None:
+        await self.t.queue(self.queue).declare(visibility_ms=3000)
+        for task in ("prefork", "async-prefork", "prefork"):
+            await self.call(task)
+        process = await self.work("--concurrency", "1")
+        await until(lambda: self.notes("waits"))
+        await self.t.call(wire.SetFlow(self.queue, "Paused"))
+        self.assertIsNone(await self.t.queue(self.queue).get(wait=3.5))
+        await self.t.call(wire.SetFlow(self.queue, "Open"))
+        self.open_gate()
+        self.assertEqual(await self.dead(), [])
+        self.assertEqual([words[:2] for words in self.notes("good")], [["prefork", "1"], ["async-prefork", "1"], ["prefork", "1"]])
+        process.terminate()
+        self.assertEqual((await process.wait(), len(self.notes("start")), len(self.notes("stop"))), (0, 1, 1))
+
+    async def test_a_timeout_ends_a_blocking_call_and_leaves_time_to_clean_up(self) -> None:
+        await self.call("tidy")
+        await self.work("--concurrency", "1")
+        (reason,) = await self.dead()
+        self.assertRegex(reason, r"^TimeoutError: .* \[at harmful\.py:\d+ in tidy\]$")
+        self.assertEqual(self.notes("tidied"), [["1"]])
