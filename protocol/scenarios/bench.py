@@ -1,18 +1,20 @@
 """Measures the empty tasks a second of each language's worker, on three nodes of the program that TRINE_BIN names.
 
 The languages take turns. In a turn, one worker process starts, and then empties a queue that was filled while it was paused.
+With `--against`, the workers of another checkout take turns too, on the same nodes, each right before or after its counterpart.
 """
 
 from __future__ import annotations
 
 import argparse
+import shutil
 import signal
 import statistics
 import time
 from functools import partial
 from pathlib import Path
 
-from drivers import BUILDS, Drivers, build, drivers, in_a_folder
+from drivers import BUILDS, ROOT, Drivers, build, builds_of, drivers, in_a_folder
 from nodes import Cluster, body_of, cluster, until
 
 BATCH = 250
@@ -26,14 +28,14 @@ async def empty_the_queue(nodes: Cluster, queue: str, jobs: int) -> float:
         assert (await nodes.do("queue/send-batch", queue=queue, messages=[EMPTY] * min(BATCH, jobs - sent)))["failed"] == 0
     await nodes.do("queue/set-flow", queue=queue, flow="open")
     began = time.monotonic()
-    await until(lambda: nodes.do("queue/show", queue=queue), {"ready": 0, "in_flight": 0, "delayed": 0, "dead": 0})
+    await until(lambda: nodes.do("queue/show", queue=queue), {"ready": 0, "in_flight": 0, "delayed": 0, "dead": 0}, pause_s_max=0.02)
     return time.monotonic() - began
 
 
-async def turn(nodes: Cluster, cast: Drivers, language: str, queue: str, asked: argparse.Namespace) -> float:
+async def turn(nodes: Cluster, cast: Drivers, program: str, queue: str, asked: argparse.Namespace) -> float:
     await nodes.do("queue/declare", queue=queue)
     nodes.first = await nodes.leader()
-    worker = await cast.start(language, queue, nodes.environment(), "worker", queue, asked.concurrency, 1000)
+    worker = await cast.start(program, queue, nodes.environment(), "worker", queue, asked.concurrency, 1000)
     await empty_the_queue(nodes, queue, asked.jobs // 10)  # The start and the warming up do not count.
     seconds = await empty_the_queue(nodes, queue, asked.jobs)
     worker.signal(signal.SIGTERM)
@@ -41,18 +43,52 @@ async def turn(nodes: Cluster, cast: Drivers, language: str, queue: str, asked: 
     return float(asked.jobs / seconds)
 
 
+def before(language: str) -> str:
+    """The name of a language's program from the other checkout."""
+    return f"{language}-before"
+
+
+async def build_from(checkout: Path, languages: list[str], folder: Path) -> dict[str, Path]:
+    """The programs of those languages that have a driver in the checkout."""
+    # The builds look for their compilers in `target`. A copy can share ours, and leaves the checkout as it is.
+    copy = folder / "checkout"
+    shutil.copytree(checkout / "protocol", copy / "protocol")
+    (copy / "target").symlink_to(ROOT / "target")
+    for entry in checkout.absolute().iterdir():
+        if entry.name not in ("protocol", "target"):
+            (copy / entry.name).symlink_to(entry)
+    builds = builds_of(copy)
+    assert builds, f"{checkout} has no drivers"
+    programs = await build([language for language in languages if language in builds], folder, "fast", builds=builds)
+    return {before(language): program for language, program in programs.items()}
+
+
+def report(languages: list[str], rates: dict[str, list[float]]) -> None:
+    for language in languages:
+        for program in (language, before(language)):
+            if each := rates.get(program):
+                print(f"{program:20}{statistics.median(each):8.0f}   {' '.join(f'{rate:.0f}' for rate in each)}")
+        if earlier := rates.get(before(language)):
+            # The two turns of a round are next to each other in time, so their ratio varies less than the rates do.
+            ratios = [now / then for now, then in zip(rates[language], earlier)]
+            print(f"{'  ratio':20}{statistics.median(ratios):8.2f}   {' '.join(f'{ratio:.2f}' for ratio in ratios)}")
+
+
 async def main(asked: argparse.Namespace, folder: Path) -> bool:
     languages = asked.language or list(BUILDS)
-    rates: dict[str, list[float]] = {language: [] for language in languages}
     programs = await build(languages, folder, "fast")
+    if asked.against:
+        programs |= await build_from(asked.against, languages, folder / "before")
+    rates: dict[str, list[float]] = {program: [] for program in programs}
     async with cluster(folder / "nodes") as nodes, drivers(programs, folder) as cast:
         for number in range(asked.rounds):
             first = number % len(languages)
             for language in languages[first:] + languages[:first]:
-                rates[language].append(await turn(nodes, cast, language, f"{language}-{number}", asked))
+                pair = [program for program in (language, before(language)) if program in programs]
+                for program in reversed(pair) if number % 2 else pair:
+                    rates[program].append(await turn(nodes, cast, program, f"{program}-{number}", asked))
     print(f"empty tasks a second, {asked.concurrency} at a time: the median, and each round of {asked.jobs} jobs")
-    for language, each in rates.items():
-        print(f"{language:12}{statistics.median(each):8.0f}   {' '.join(f'{rate:.0f}' for rate in each)}")
+    report(languages, rates)
     return True
 
 
@@ -62,4 +98,5 @@ if __name__ == "__main__":
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--concurrency", type=int, default=32)
     parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
+    parser.add_argument("--against", type=Path, metavar="CHECKOUT", help="also measure the workers of this checkout, such as a release")
     in_a_folder(partial(main, parser.parse_args()))

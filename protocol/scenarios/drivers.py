@@ -10,7 +10,7 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -18,17 +18,31 @@ from typing import Any
 from nodes import PATIENCE_S, plain_environment
 from script import matches
 
-BUILDS = {file.parts[-3]: file for file in sorted(Path(__file__).absolute().parents[1].glob("*/driver/build"))}
+ROOT = Path(__file__).absolute().parents[2]
+# As a concurrency or a grace period, this leaves the setting to the library.
+DEFAULT = 0
+# The pause before a driver is started again, which is that of systemd.
+RESTART_S = 0.1
+
+Launch = Callable[[], Awaitable[asyncio.subprocess.Process]]
 
 
-async def build(languages: Iterable[str], folder: Path, *flags: str) -> dict[str, Path]:
+def builds_of(checkout: Path) -> dict[str, Path]:
+    """The script that builds the driver of each language."""
+    return {file.parts[-3]: file for file in sorted(checkout.glob("protocol/*/driver/build"))}
+
+
+BUILDS = builds_of(ROOT)
+
+
+async def build(languages: Iterable[str], folder: Path, *flags: str, builds: Mapping[str, Path] = BUILDS) -> dict[str, Path]:
     """The program of each language."""
 
     async def one(language: str) -> tuple[str, Path]:
         (folder / language).mkdir()
         # The Python driver needs the modules of this interpreter.
-        building = await asyncio.create_subprocess_exec(BUILDS[language], folder / language, *flags, env={**os.environ, "PYTHON": sys.executable})
-        assert await building.wait() == 0, f"{BUILDS[language]} has failed"
+        building = await asyncio.create_subprocess_exec(builds[language], folder / language, *flags, env={**os.environ, "PYTHON": sys.executable})
+        assert await building.wait() == 0, f"{builds[language]} has failed"
         return language, folder / language / "driver"
 
     return dict(await asyncio.gather(*map(one, languages)))
@@ -47,14 +61,32 @@ def _family(pid: int) -> list[int]:
 
 
 class Driver:
-    def __init__(self, process: asyncio.subprocess.Process, log: Path) -> None:
-        self._process, self.log = process, log
+    """A driver's process. If it `restarts`, a new one follows whenever it ends, as under a service manager, until it is told to end."""
+
+    def __init__(self, process: asyncio.subprocess.Process, log: Path, launch: Launch, restarts: bool) -> None:
+        self._process = process
+        self.log = log
+        self._launch = launch
+        self._restarts = restarts
         self.events: list[dict[str, Any]] = []
         self._heard: set[int] = set()
         self._numbers = itertools.count(1)
         self._answers: dict[int, asyncio.Future[Any]] = {}
         self._news = asyncio.Event()
-        self._reading = asyncio.create_task(self._read())
+        self._reading = asyncio.create_task(self._read_each_process())
+
+    async def _read_each_process(self) -> None:
+        await self._read()
+        while self._restarts:
+            await self._process.wait()
+            await asyncio.sleep(RESTART_S)
+            if not self._restarts:
+                return
+            self._process = await self._launch()
+            if not self._restarts:
+                # The signal has come during the start, and has missed this process.
+                self.signal(signal.SIGKILL)
+            await self._read()
 
     async def _read(self) -> None:
         assert self._process.stdout
@@ -94,6 +126,8 @@ class Driver:
 
     def signal(self, number: signal.Signals) -> None:
         """SIGTERM goes to the driver, as from a service manager. Another signal stands for a fault of the machine, and hits all processes."""
+        if number in (signal.SIGTERM, signal.SIGKILL):
+            self._restarts = False
         if self._process.returncode is not None:
             return
         family = [self._process.pid] if number == signal.SIGTERM else _family(self._process.pid)
@@ -103,9 +137,8 @@ class Driver:
                     os.kill(pid, each)
 
     async def exit_code(self) -> int:
-        code = await asyncio.wait_for(self._process.wait(), PATIENCE_S)
-        await self._reading
-        return code
+        await asyncio.wait_for(asyncio.shield(self._reading), PATIENCE_S)
+        return await asyncio.wait_for(self._process.wait(), PATIENCE_S)
 
 
 class Drivers:
@@ -115,13 +148,16 @@ class Drivers:
         self._programs, self._folder = programs, folder
         self.started: list[Driver] = []
 
-    async def start(self, language: str, name: str, environment: Mapping[str, str], *arguments: object) -> Driver:
+    async def start(self, language: str, name: str, environment: Mapping[str, str], *arguments: object, restart: bool = False) -> Driver:
         file, pipe = self._folder / f"{name}.log", asyncio.subprocess.PIPE
         variables = {**plain_environment(), **environment, "DRIVER_NAME": name}
-        with file.open("ab") as log:
-            command = [str(word) for word in (self._programs[language], *arguments)]
-            process = await asyncio.create_subprocess_exec(*command, env=variables, stdin=pipe, stdout=pipe, stderr=log, limit=2**24)
-        self.started.append(Driver(process, file))
+        command = [str(word) for word in (self._programs[language], *arguments)]
+
+        async def launch() -> asyncio.subprocess.Process:
+            with file.open("ab") as log:
+                return await asyncio.create_subprocess_exec(*command, env=variables, stdin=pipe, stdout=pipe, stderr=log, limit=2**24)
+
+        self.started.append(Driver(await launch(), file, launch, restarts=restart))
         return self.started[-1]
 
 

@@ -36,12 +36,13 @@ GRANTS = {
 _HOSTS = (f"127.{1 + os.getpid() // 256 % 254}.{os.getpid() % 256}.{last}" for last in itertools.cycle(range(1, 255)))
 
 
-async def until(ask: Callable[[], Awaitable[Any]], pattern: Any) -> Any:
-    """Asks until the answer matches, and returns that answer."""
-    end = time.monotonic() + PATIENCE_S
+async def until(ask: Callable[[], Awaitable[Any]], pattern: Any, *, pause_s_max: float = 0.25, patience_s: float = PATIENCE_S) -> Any:
+    """Asks until the answer matches, and returns that answer. The pauses grow, so that a long wait leaves the CPU to others."""
+    began = time.monotonic()
     while not matches(pattern, answer := await ask()):
-        assert time.monotonic() < end, f"{pattern} is due, but after {PATIENCE_S} s there is {answer}"
-        await asyncio.sleep(0.05)
+        waited_s = time.monotonic() - began
+        assert waited_s < patience_s, f"{pattern} is due, but after {patience_s} s there is {answer}"
+        await asyncio.sleep(min(0.05 + waited_s / 10, pause_s_max))
     return answer
 
 

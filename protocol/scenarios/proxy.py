@@ -1,4 +1,4 @@
-"""A proxy before each node, for HTTP and the native protocol. It loses answers, and shifts the tokens of locks.
+"""A proxy before each node, for HTTP and the native protocol. It loses answers, keeps abandoned requests, and shifts tokens.
 
 All scenarios share it, so a fault applies only to requests that contain the name of a scenario's queue.
 """
@@ -38,6 +38,8 @@ class Proxy:
     def __init__(self) -> None:
         self.to_lose: list[tuple[str, str]] = []
         """The kind and the name of each request whose answer is still to be lost."""
+        self.kept: list[str] = []
+        """The names whose HTTP requests run on when their client has left, as behind HAProxy without `abortonclose`."""
         self.shifted: list[str] = []
         self.tokens: set[int] = set()
         """The shifted tokens that clients have got."""
@@ -63,7 +65,9 @@ class Proxy:
             if shifts:
                 body = TOKEN.sub(lambda found: b"%s%d" % (found[1], int(found[2]) - SHIFT), body)
             _write_http(node[1], head, body)
-            head, body = await _unless_closed(client[0], _read_http(node[0]))
+            is_kept = any(name.encode() in body for name in self.kept)
+            answer = _read_http(node[0])
+            head, body = await (answer if is_kept else _unless_closed(client[0], answer))
             if loses:
                 return
             if shifts:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import itertools
 import signal
 import sys
 import time
 from collections.abc import Awaitable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -16,10 +18,10 @@ from typing import Any
 sys.path.append(str(Path(__file__).absolute().parents[1] / "python/src"))
 
 from balancers import balancer
-from drivers import BUILDS, Driver, Drivers, build, drivers, in_a_folder
+from drivers import BUILDS, ROOT, Driver, Drivers, build, drivers, in_a_folder
 from nodes import Cluster, body_of, cluster, until
 from proxy import Proxy, proxy
-from script import Line, Scenario, matches, read
+from script import Line, Scenario, check_contract, matches, read
 
 SIGNALS = {"kill": signal.SIGKILL, "freeze": signal.SIGSTOP, "thaw": signal.SIGCONT, "terminate": signal.SIGTERM}
 QUEUE_VERBS = ("send", "result", "cancel", "signal")
@@ -71,36 +73,52 @@ class Play:
             return self._start(first, line.word(), **line.fields())
         if first == "count":
             return self._count(line.value(is_pattern=True))
-        return self._direct(first, line.value())
+        return self._direct(first, None if first == "now" else line.value())
 
     async def _route(self, route: str, request: dict[str, Any]) -> Any:
         if route.startswith("queue/"):
             request.setdefault("queue", self._queue)
-        if "task" in request:
+        if "kwargs" in request:
+            request["body"] = {"json": {"task": request.pop("task"), "args": [], "kwargs": request.pop("kwargs")}}
+        elif "task" in request:
             request["body"] = body_of(request.pop("task"), request.pop("arg"))
         if job := request.get("job"):
             request |= {"job": {"id": job["id"]}} | ({} if job.get("partition") is None else {"partition": job["partition"]})
         return await self._nodes.ask(route, **request)
 
     async def _start(
-        self, role: str, name: str, language: str = "", queue: str = "", concurrency: int = 4, grace_ms: int = 600_000, **identity: str
+        self,
+        role: str,
+        name: str,
+        language: str = "",
+        queue: str = "",
+        concurrency: int = 4,
+        grace_ms: int = 600_000,
+        release: int = 1,
+        restart: bool = False,
+        token: str = "",
+        certificate: str = "",
     ) -> None:
-        environment = self._nodes.environment() | self._balanced
-        if token := identity.pop("token", ""):
+        environment = self._nodes.environment() | self._balanced | {"DRIVER_RELEASE": str(release)}
+        if token:
             environment["TRINE_TOKEN"] = token
-        if certificate := identity.pop("certificate", ""):
+        if certificate:
             environment["TRINE_TLS_DIR"] = str(self._nodes.folder / f"{certificate}.pem")
-        assert not identity, f"a driver has no {identity}"
         arguments = [queue or self._queue, concurrency, grace_ms] if role == "worker" else []
-        self._drivers[name] = await self._cast.start(language or self._variables["language"], name, environment, role, *arguments)
+        language = language or self._variables["language"]
+        self._drivers[name] = await self._cast.start(language, name, environment, role, *arguments, restart=restart)
 
     async def _count(self, pattern: Any) -> int:
         return sum(matches(pattern, event) for driver in self._cast.started for event in driver.events)
 
     async def _direct(self, verb: str, what: Any) -> Any:
         match verb, what:
-            case "let" | "except" | "stage", _:
+            case "let" | "except" | "stage" | "partners", _:
                 return what
+            case "now", _:
+                return time.monotonic()
+            case "since", _:
+                return round((time.monotonic() - what) * 1000)
             case "await", _:
                 return await what
             case "open", _:
@@ -119,6 +137,8 @@ class Play:
                 getattr(self._nodes, verb)(self._nodes.first)
             case "lose", _:
                 self._proxy.to_lose.append((what, self._queue))
+            case "keep", "requests":
+                self._proxy.kept.append(self._queue)
             case "shift", "tokens":
                 self._proxy.shifted.append(self._queue)
             case "shifted", _:
@@ -152,15 +172,33 @@ async def passes(scenario: Scenario, variables: dict[str, str], programs: Mappin
     return True
 
 
-async def main(asked: argparse.Namespace, folder: Path) -> bool:
-    scenarios = [scenario for scenario in read(Path(__file__).with_name("scenarios.txt")) if asked.words in scenario.name]
+def choose_runs(scenarios: list[Scenario], asked: argparse.Namespace) -> list[tuple[Scenario, str, str]]:
+    """Each run has a scenario, the language under test, and its partner."""
     runs: list[tuple[Scenario, str, str]] = []
-    for scenario in scenarios:
-        for language in asked.language or BUILDS:
-            if scenario.is_long != asked.long or scenario.mentions(f"except {language}"):
-                continue
-            others = asked.other or [other for other in BUILDS if other != language]
-            runs += [(scenario, language, other) for other in (others if scenario.mentions("$other") else [language])]
+    for language in asked.language or BUILDS:
+        others = asked.other or [other for other in BUILDS if other != language]
+        # The number of pairs grows with the square of the languages, so the partners take turns from one scenario to the next.
+        turns = itertools.cycle(others)
+        for scenario in scenarios:
+            if not scenario.mentions("$other"):
+                partners = [language]
+            elif asked.other or scenario.mentions("partners all"):
+                partners = others
+            else:
+                partners = [next(turns)]
+            is_asked = asked.words in scenario.name and scenario.is_long == asked.long
+            if is_asked and not scenario.mentions(f"except {language}"):
+                runs += [(scenario, language, partner) for partner in partners]
+    # The file has the slow scenarios first, so that no run is left waiting alone at the end.
+    return sorted(runs, key=lambda run: scenarios.index(run[0]))
+
+
+async def main(asked: argparse.Namespace, folder: Path) -> bool:
+    written = read(Path(__file__).with_name("scenarios.txt"))
+    check_contract(ROOT / "docs/clients/workers.md", written)
+    runs = choose_runs([variant for scenario in written for variant in scenario.variants()], asked)
+    # Each request to a node takes a thread, and that of one scenario may wait for seconds.
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2 * asked.jobs))
     programs = await build({language for run in runs for language in run[1:]}, folder)
     slots = asyncio.Semaphore(asked.jobs)
 
@@ -179,7 +217,7 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("words", nargs="?", default="", help="only the scenarios with this text in their name")
     parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
-    parser.add_argument("--other", action="append", choices=BUILDS, help="its partner in scenarios of two languages; by default each other one")
+    parser.add_argument("--other", action="append", choices=BUILDS, help="its partner in scenarios of two languages; by default they take turns")
     parser.add_argument("--long", action="store_true", help="the long scenarios, in place of the others")
     parser.add_argument("--jobs", type=int, default=6, help="scenarios at a time")
     in_a_folder(partial(main, parser.parse_args()))

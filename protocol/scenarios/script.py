@@ -40,6 +40,7 @@ class Scenario:
 
 
 def read(file: Path) -> list[Scenario]:
+    """The scenarios as they are written, without their variants."""
     scenarios: list[Scenario] = []
     for number, line in enumerate(file.read_text(encoding="utf-8").splitlines(), 1):
         if not line.strip() or line.lstrip().startswith("#"):
@@ -51,7 +52,19 @@ def read(file: Path) -> list[Scenario]:
             scenarios[-1].lines.append((number, line.strip()))
         else:
             scenarios.append(Scenario(line))
-    return [variant for scenario in scenarios for variant in scenario.variants()]
+    return scenarios
+
+
+def check_contract(page: Path, scenarios: list[Scenario]) -> None:
+    """Each item of a list on the page is a rule, which has to name scenarios that exist, as in `(*one name*; *another*)`."""
+    known = {scenario.name for scenario in scenarios}
+    rules = [line for line in page.read_text(encoding="utf-8").splitlines() if line.startswith("- ")]
+    assert rules, f"{page} has no rules"
+    for rule in rules:
+        cited = re.search(r"\(\*(.+)\*\)$", rule)
+        assert cited, f"{page} names no scenario for this rule: {rule}"
+        unknown = set(cited[1].split("*; *")) - known
+        assert not unknown, f"{page} names scenarios that do not exist: {unknown}"
 
 
 @dataclass
@@ -120,9 +133,15 @@ class Line:
         return re.sub(VARIABLE, lambda name: str(self._look_up(name[0])), plain) if isinstance(plain, str) else plain
 
     def _test(self, sign: str) -> Test:
-        operand = self.value(is_pattern=sign == "!")
+        if sign == "~" and self.takes("~"):
+            sign = "~~"
+        is_about_items = sign == "~" and self.words[0] == "{"
+        operand = self.value(is_pattern=sign == "!" or is_about_items)
+        if is_about_items:
+            return Test(f"~{operand!r}", lambda value: isinstance(value, list) and any(matches(operand, item) for item in value))
         tests: dict[str, Callable[[Any], bool]] = {
             "~": lambda value: isinstance(value, str) and operand in value,
+            "~~": lambda value: isinstance(value, str) and operand.lower() in value.lower(),
             ">": lambda value: value is not None and int(value) > int(operand),
             "!": lambda value: not matches(operand, value),
         }

@@ -18,7 +18,7 @@ fn passes(program: &str, arguments: &[&str]) {
     let printed = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
     println!("{printed}");
     assert!(ended.status.success(), "{program} has failed");
-    for language in ["go", "python", "typescript"] {
+    for language in ["go", "python", "rust", "typescript"] {
         assert!(printed.split(|c: char| !c.is_alphabetic()).any(|word| word == language), "nothing of {language}");
     }
 }
@@ -30,7 +30,7 @@ fn every_client_passes_the_scenarios() {
 }
 
 #[test]
-#[ignore = "long: 50 clusters with a bad node, some behind HAProxy or nginx"]
+#[ignore = "long: 60 clusters with a bad node, some behind HAProxy or nginx"]
 fn every_client_outlasts_each_fault_of_one_node() {
     passes("run.py", &["--long", "--jobs", "4"]);
 }
@@ -42,9 +42,15 @@ fn jobs_cross_languages_while_nodes_and_workers_die() {
 }
 
 #[test]
-#[ignore = "long: 20,000 jobs under 42 faults"]
+#[ignore = "long: 20,000 jobs under 54 faults"]
 fn twenty_thousand_jobs_cross_languages_while_nodes_and_workers_die() {
     passes("trial.py", &[]);
+}
+
+#[test]
+#[ignore = "long: a job uses up ten attempts with the default timeouts, which takes up to ten minutes"]
+fn a_crash_a_hang_and_a_deploy_cost_no_other_job() {
+    passes("deploy.py", &[]);
 }
 
 #[test]
