@@ -130,7 +130,9 @@ fn packed(code: &str) -> String {
 
 #[test]
 fn every_rust_example_compiles() {
-    let compiled = packed(include_str!("snippets.rs"));
+    // The examples of the worker are compiled and run with that crate.
+    let of_worker = include_str!("../../../protocol/rust/tests/worker/page.rs");
+    let compiled = packed(include_str!("snippets.rs")) + &packed(of_worker);
     let pages = Page::all();
     let blocks = pages.iter().flat_map(Page::blocks).filter(|block| block.language == "rust");
     let mut count = 0;

@@ -73,6 +73,7 @@ fn every_module_has_a_layer() {
 /// Each package, with those of ours that it may build on. Its tests may use any.
 const PACKAGES: &[(&str, &[&str])] = &[
     ("protocol", &[]),
+    ("protocol/rust", &["trine-protocol"]),
     ("loadgen", &["trine-protocol"]),
     ("crates/base", &["trine-protocol"]),
     ("crates/raft", &["trine-base"]),
@@ -95,7 +96,7 @@ fn each_package_knows_only_what_is_below_it() {
     let root = trine_tidy::root();
     let crates = fs::read_dir(root.join("crates")).expect("a folder of packages");
     let crates = crates.map(|entry| format!("crates/{}", entry.expect("an entry").file_name().to_string_lossy()));
-    for package in crates.chain(["protocol".into(), "loadgen".into()]) {
+    for package in crates.chain(["protocol", "protocol/rust", "loadgen"].map(String::from)) {
         let row = PACKAGES.iter().find(|(name, _)| *name == package);
         let (_, allowed) = row.unwrap_or_else(|| panic!("`{package}` has no line in the table of packages"));
         let manifest = fs::read_to_string(root.join(&package).join("Cargo.toml")).expect("a manifest");

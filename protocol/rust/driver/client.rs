@@ -1,0 +1,199 @@
+//! `driver client`: runs the commands of the standard input.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use trine_protocol::cache::{OnlyIf, Put, Version};
+use trine_protocol::lock::IfToken;
+use trine_protocol::operations::ask;
+use trine_protocol::placement::{partition, partition_name};
+use trine_worker::{Client, JobRef, JobState, SendOptions};
+
+use crate::{Error, opened, say, tasks};
+
+const FILL_LEASE_MS: u32 = 30_000;
+
+#[derive(Deserialize)]
+struct Line {
+    n: u64,
+    #[serde(flatten)]
+    command: Command,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "do", rename_all = "lowercase")]
+enum Command {
+    Send(Send),
+    Result { queue: String, job: Place },
+    Cancel { queue: String, job: Place },
+    Signal { queue: String, job: Place, name: String, value: Value },
+    Lock { lock: String, lease_ms: u64 },
+    Unlock { lock: String },
+    Get { key: String },
+    Put(Write),
+    Fill { key: String, value: Value, gate: PathBuf },
+}
+
+#[derive(Deserialize)]
+struct Send {
+    queue: String,
+    task: String,
+    arg: Value,
+    unique: Option<String>,
+    key: Option<String>,
+    delay_ms: Option<u64>,
+    traceparent: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Write {
+    key: String,
+    value: Value,
+    if_version: Option<String>,
+    if_absent: Option<bool>,
+    lock: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Place {
+    id: u64,
+    partition: Option<u32>,
+}
+
+impl Place {
+    fn of(&self, queue: &str) -> JobRef {
+        JobRef::new(self.partition.map_or_else(|| queue.to_owned(), |number| partition_name(queue, number)), self.id)
+    }
+}
+
+/// A task that holds a lock until it is told to release it.
+struct Holder {
+    release: oneshot::Sender<()>,
+    released: JoinHandle<Result<(), trine_protocol::Error>>,
+}
+
+struct Driver {
+    client: Client,
+    holders: Mutex<BTreeMap<String, Holder>>,
+    /// The last grant of each lock.
+    grants: Mutex<BTreeMap<String, IfToken>>,
+}
+
+pub(crate) async fn serve(client: Client) -> Result<(), Error> {
+    let driver = Arc::new(Driver { client, holders: Mutex::default(), grants: Mutex::default() });
+    let reading = tokio::task::spawn_blocking(move || {
+        for line in std::io::stdin().lines() {
+            let Line { n, command } = serde_json::from_str(&line?)?;
+            let driver = driver.clone();
+            tokio::spawn(async move {
+                say(&match driver.execute(command).await {
+                    Ok(value) => json!({"n": n, "ok": value}),
+                    Err(error) => json!({"n": n, "error": code_of(&error), "detail": error.to_string()}),
+                });
+            });
+        }
+        Ok(())
+    });
+    reading.await?
+}
+
+fn code_of(error: &Error) -> &'static str {
+    match (error.downcast_ref::<trine_protocol::Error>(), error.downcast_ref()) {
+        (Some(error), _) | (_, Some(trine_worker::Error::Request(error))) => error.code.name(),
+        (_, Some(trine_worker::Error::NoResult { state: JobState::Dead, .. })) => "Dead",
+        (_, Some(trine_worker::Error::NoResult { state: JobState::Cancelled, .. })) => "Cancelled",
+        _ => "Other",
+    }
+}
+
+impl Driver {
+    async fn execute(&self, command: Command) -> Result<Value, Error> {
+        let client = &self.client;
+        Ok(match command {
+            Command::Send(send) => self.send(send).await?,
+            Command::Result { queue, job } => tasks::named("echo", &queue).result(client, job.of(&queue)).await?,
+            Command::Cancel { queue, job } => tasks::named("echo", &queue).cancel(client, job.of(&queue)).await?.into(),
+            Command::Signal { queue, job, name, value } => {
+                tasks::named("play", &queue).signal(client, job.of(&queue), &name, &value).await?.late.into()
+            }
+            Command::Lock { lock, lease_ms } => self.lock(lock, Duration::from_millis(lease_ms)).await?,
+            Command::Unlock { lock } => {
+                let holder = self.holders.lock().unwrap().remove(&lock).ok_or("the lock is not held")?;
+                drop(holder.release);
+                holder.released.await??.into()
+            }
+            Command::Get { key } => {
+                let got = client.get(key).await?;
+                let value = got.value.map(|json| serde_json::from_slice::<Value>(&json)).transpose()?;
+                value.map(|value| json!({"value": value, "version": got.version.to_string()})).into()
+            }
+            Command::Put(write) => self.put(write).await?,
+            Command::Fill { key, value, gate } => {
+                let filling = client.get_or_fill(&key, FILL_LEASE_MS).await?;
+                if let Some(json) = filling.found.and_then(|got| got.value) {
+                    return Ok(serde_json::from_slice(&json)?);
+                }
+                say(&json!({"event": "filling"}));
+                opened(&gate).await;
+                client.fill(key, value.to_string(), filling.token).await?;
+                value
+            }
+        })
+    }
+
+    async fn send(&self, send: Send) -> Result<Value, Error> {
+        let mut options = SendOptions::new();
+        if let Some(key) = send.unique {
+            options = options.unique(key);
+        }
+        if let Some(key) = send.key {
+            options = options.key(key);
+        }
+        if let Some(delay_ms) = send.delay_ms {
+            options = options.delay(Duration::from_millis(delay_ms));
+        }
+        if let Some(traceparent) = send.traceparent {
+            options = options.header("traceparent", traceparent);
+        }
+        let sent = tasks::named(&send.task, &send.queue).send_with(&self.client, &send.arg, &options).await?;
+        let partition = partition(&sent.job.queue).map(|(_, number)| number);
+        Ok(json!({"id": sent.job.id, "duplicate": sent.duplicate, "partition": partition}))
+    }
+
+    async fn lock(&self, lock: String, lease: Duration) -> Result<Value, Error> {
+        let guard = self.client.lock(&lock).lease(lease).acquire().await?;
+        let token = guard.token();
+        self.grants.lock().unwrap().insert(lock.clone(), guard.if_token());
+        let (release, told) = oneshot::channel();
+        let released = tokio::spawn(async move {
+            tokio::select! {
+                lost = guard.lost() => say(&json!({"event": "lost", "lock": lost.lock})),
+                _ = told => drop(guard.release().await?),
+            }
+            Ok(())
+        });
+        self.holders.lock().unwrap().insert(lock, Holder { release, released });
+        Ok(token.to_string().into())
+    }
+
+    async fn put(&self, write: Write) -> Result<Value, Error> {
+        let only_if = match &write.if_version {
+            Some(version) => {
+                let (epoch, count) = version.split_once('.').ok_or("no version")?;
+                OnlyIf::Version(Version { epoch: epoch.parse()?, count: count.parse()? })
+            }
+            None if write.if_absent == Some(true) => OnlyIf::Absent,
+            None => OnlyIf::Anything,
+        };
+        let grant_of = |lock| self.grants.lock().unwrap().get(&lock).cloned().ok_or("the lock was never held");
+        let if_token = write.lock.map(grant_of).transpose()?;
+        let put = Put { key: write.key, value: write.value.to_string().into(), only_if, if_token, ..Put::default() };
+        Ok(ask(&self.client, put).await?.version.to_string().into())
+    }
+}

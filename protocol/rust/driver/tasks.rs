@@ -1,0 +1,173 @@
+//! The tasks of the driver, and the acts that they perform.
+
+use std::env;
+use std::future::pending;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::time::Duration;
+
+use rustix::process::{Signal, getpid, kill_process};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use trine_protocol::cache::Add;
+use trine_protocol::queue::{CacheWrite, Transact};
+use trine_worker::{BackOff, Failure, Job, Task, Worker};
+
+use crate::{opened, say};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+const SOON: BackOff = BackOff::Fixed { ms: 100 };
+
+/// A task with one argument by position.
+type Plain = Task<Value, Value>;
+
+const EMPTY: Plain = Task::new("empty");
+const ECHO: Plain = Task::new("echo").keep(HOUR);
+const ADDED: Plain = Task::new("added").keep(HOUR).max_attempts(1);
+const PLAY: Plain = Task::new("play").keep(HOUR);
+const BRIEF: Plain = Task::new("brief").max_attempts(2).back_off(SOON);
+const TIMED: Plain = Task::new("timed").keep(HOUR).max_attempts(2).back_off(SOON).timeout(Duration::from_secs(1));
+const STRICT: Task<Named, String> = Task::new("strict").keep(HOUR).max_attempts(1);
+const LENIENT: Task<Named, String> = Task::new("lenient").keep(HOUR).max_attempts(1).ignore_unknown_fields();
+
+#[derive(Serialize, Deserialize)]
+struct Named {
+    label: String,
+}
+
+#[derive(Deserialize)]
+struct Play {
+    label: String,
+    acts: Vec<Act>,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "do", rename_all = "lowercase")]
+enum Act {
+    Pause { ms: u64 },
+    Gate { gate: PathBuf },
+    Block { gate: PathBuf },
+    Hang,
+    Crash,
+    Fail { text: String, until: Option<u32>, cut: Option<bool> },
+    Reject { text: String },
+    Add { key: String },
+    Send { queue: String, task: String, arg: Value },
+    Step { name: String, acts: Vec<Act> },
+    Sleep { name: String, ms: u64 },
+    Wait { name: String, timeout_ms: Option<u64> },
+    Call { name: String, queue: String, task: String, arg: Value },
+}
+
+/// The task of this name, for a sender.
+pub(crate) fn named(name: &str, queue: &str) -> Plain {
+    let task = match name {
+        "empty" => EMPTY,
+        "echo" => ECHO,
+        "added" => ADDED,
+        "play" => PLAY,
+        "brief" => BRIEF,
+        "timed" => TIMED,
+        other => Task::new(other.to_owned().leak()).keep(HOUR),
+    };
+    task.in_queue(queue)
+}
+
+pub(crate) fn serve(worker: Worker, queue: &str) -> Worker {
+    let worker = worker
+        .handle(&EMPTY.in_queue(queue), async |_, _| Ok(Value::Null))
+        .handle(&ECHO.in_queue(queue), echo)
+        .handle(&PLAY.in_queue(queue), play)
+        .handle(&BRIEF.in_queue(queue), play)
+        .handle(&TIMED.in_queue(queue), play)
+        .handle(&STRICT.in_queue(queue), label)
+        .handle(&LENIENT.in_queue(queue), label);
+    let is_newer = env::var("DRIVER_RELEASE").is_ok_and(|release| release == "2");
+    if is_newer { worker.handle(&ADDED.in_queue(queue), echo) } else { worker }
+}
+
+async fn echo(arg: Value, _: Job) -> Result<Value, Failure> {
+    Ok(arg)
+}
+
+async fn label(Named { label }: Named, job: Job) -> Result<String, Failure> {
+    tell_start(&job, &label);
+    Ok(label)
+}
+
+fn tell(job: &Job, label: &str, mut event: Value) {
+    event["label"] = label.into();
+    event["attempt"] = job.attempt().into();
+    event["token"] = job.token().to_string().into();
+    say(&event);
+}
+
+fn tell_start(job: &Job, label: &str) {
+    let event = json!({"event": "started", "last": job.is_last_attempt(), "traceparent": job.header("traceparent")});
+    tell(job, label, event);
+}
+
+async fn play(arg: Value, mut job: Job) -> Result<Value, Failure> {
+    let Play { label, acts } = serde_json::from_value(arg)?;
+    tell_start(&job, &label);
+    let mut values = Vec::new();
+    for act in acts {
+        values.push(match act {
+            Act::Sleep { name, ms } => job.sleep(&name, Duration::from_millis(ms)).await?.into(),
+            Act::Wait { name, timeout_ms } => {
+                job.wait(&name, timeout_ms.map(Duration::from_millis)).await?.unwrap_or_else(|| json!("timed out"))
+            }
+            Act::Call { name, queue, task, arg } => job.call(&name, &named(&task, &queue), &arg).await?,
+            other => perform(&job, &label, other).await?,
+        });
+    }
+    Ok(values.into())
+}
+
+type Performing<'a> = Pin<Box<dyn Future<Output = Result<Value, Failure>> + Send + 'a>>;
+
+/// Performs an act that may be inside a step.
+fn perform<'a>(job: &'a Job, label: &'a str, act: Act) -> Performing<'a> {
+    Box::pin(async move {
+        match act {
+            Act::Pause { ms } => tokio::time::sleep(Duration::from_millis(ms)).await,
+            Act::Gate { gate } => tokio::select! {
+                () = opened(&gate) => {}
+                stop = job.stopped() => {
+                    tell(job, label, json!({"event": "stopped"}));
+                    return Err(stop.into());
+                }
+            },
+            Act::Block { gate } => while !gate.exists() {},
+            Act::Hang => pending().await,
+            Act::Crash => kill_process(getpid(), Signal::KILL)?,
+            Act::Fail { until: Some(until), .. } if job.attempt() >= until => {}
+            Act::Fail { text, cut, .. } => {
+                let half_an_emoji = if cut == Some(true) { &"😀".as_bytes()[..2] } else { &[] };
+                return Err(Failure::from(text + &String::from_utf8_lossy(half_an_emoji)));
+            }
+            Act::Reject { text } => return Err(Failure::reject(text)),
+            Act::Add { key } => {
+                let add = Transact::write(CacheWrite::Add(Add { key, by: 1, ..Add::default() }));
+                let done = job.client().transact(Transact { if_delivery: Some(job.if_delivery()), ..add }).await?;
+                tell(job, label, json!({"event": "added", "sum": done.sum}));
+            }
+            Act::Send { queue, task, arg } => drop(named(&task, &queue).send(job.client(), &arg).await?),
+            Act::Step { name, acts } => {
+                let name = &name;
+                let step = job.step(name, move |key| async move {
+                    tell(job, label, json!({"event": "step", "name": name, "key": key}));
+                    for act in acts {
+                        perform(job, label, act).await?;
+                    }
+                    Ok(Value::from(env::var("DRIVER_NAME")?))
+                });
+                return step.await;
+            }
+            Act::Sleep { .. } | Act::Wait { .. } | Act::Call { .. } => {
+                return Err("a step that waits cannot be inside a step: the compiler refuses that".into());
+            }
+        }
+        Ok(Value::Null)
+    })
+}

@@ -1,0 +1,150 @@
+//! One attempt of a job, as its handler sees it. The steps are in `steps`.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio_util::sync::CancellationToken;
+use trine_protocol::ErrorCode;
+use trine_protocol::client::Client;
+use trine_protocol::operations::{PROGRESS_MS_DEFAULT, PROGRESS_TYPE};
+use trine_protocol::queue::{Header, QueueReceipt};
+
+use crate::error::{Error, from_json, to_json};
+use crate::steps::Steps;
+use crate::task::JobRef;
+
+const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];
+
+tokio::task_local! {
+    /// The attempt whose handler is being polled.
+    pub(crate) static CURRENT: Arc<Attempt>;
+}
+
+/// One attempt of a job. A handler gets it beside its arguments.
+pub struct Job {
+    pub(crate) attempt: Arc<Attempt>,
+}
+
+/// What a handler and its worker share.
+pub(crate) struct Attempt {
+    /// The user's client. The worker's own one must stay off the threads that handlers can block.
+    pub(crate) client: Client,
+    pub(crate) delivery: QueueReceipt,
+    pub(crate) headers: Vec<Header>,
+    pub(crate) number: u32,
+    pub(crate) is_last: bool,
+    pub(crate) stop: Stop,
+    pub(crate) steps: Steps,
+    /// Where the handler has panicked last.
+    pub(crate) panic_place: std::sync::Mutex<Option<String>>,
+}
+
+/// The worker's request that a handler stop.
+#[derive(Default)]
+pub(crate) struct Stop {
+    reason: OnceLock<String>,
+    requested: CancellationToken,
+}
+
+impl Stop {
+    pub(crate) fn request(&self, reason: String) {
+        let _ = self.reason.set(reason);
+        self.requested.cancel();
+    }
+}
+
+impl Job {
+    /// Names the job, for example for [`Task::signal`](crate::Task::signal).
+    pub fn reference(&self) -> JobRef {
+        JobRef::new(&self.attempt.delivery.queue, self.attempt.delivery.receipt.id)
+    }
+
+    /// The number of this attempt, from 1.
+    pub fn attempt(&self) -> u32 {
+        self.attempt.number
+    }
+
+    /// Whether the job is dead if this attempt fails.
+    pub fn is_last_attempt(&self) -> bool {
+        self.attempt.is_last
+    }
+
+    /// A fencing token, greater than that of all earlier attempts. Pass it to a resource that must refuse a late worker.
+    pub fn token(&self) -> u64 {
+        self.attempt.delivery.receipt.token
+    }
+
+    /// A guard for a send or a transaction: the cluster refuses the write once the job is no longer this attempt's. The
+    /// written name and the job's queue need a common `{tag}`.
+    pub fn if_delivery(&self) -> QueueReceipt {
+        self.attempt.delivery.clone()
+    }
+
+    /// The value of a header, such as `traceparent`.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        Header::find(&self.attempt.headers, name)
+    }
+
+    /// The client that the worker was made with.
+    pub fn client(&self) -> &Client {
+        &self.attempt.client
+    }
+
+    /// Completes when the handler is told to stop: at its timeout, at the end of the worker's grace period, or when the
+    /// job is cancelled or lost. The handler then has 5 s to clean up and return this error, before it is dropped.
+    pub async fn stopped(&self) -> Error {
+        self.attempt.stop.requested.cancelled().await;
+        Error::Stopped(self.attempt.stop.reason.get().cloned().unwrap_or_default())
+    }
+
+    /// The same question as [`Job::stopped`], for a loop that does not wait.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] if the handler has been told to stop.
+    pub fn check(&self) -> Result<(), Error> {
+        self.attempt.stop.reason.get().map_or(Ok(()), |reason| Err(Error::Stopped(reason.clone())))
+    }
+
+    /// Stores a value for [`Task::state`](crate::Task::state) and for later attempts.
+    ///
+    /// # Errors
+    /// `StaleReceipt` if the job is no longer this attempt's; [`Error::Json`].
+    pub async fn save_progress(&self, progress: &(impl Serialize + ?Sized)) -> Result<(), Error> {
+        let QueueReceipt { queue, receipt } = &self.attempt.delivery;
+        let json = to_json("the progress", progress)?;
+        Ok(self.client().save_progress(queue, *receipt, json, PROGRESS_MS_DEFAULT).await?)
+    }
+
+    /// The progress that any attempt has saved last.
+    ///
+    /// # Errors
+    /// [`Error::Request`]; [`Error::Json`] if the progress does not fit `T`.
+    pub async fn progress<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
+        let (client, JobRef { queue, id }) = (self.client(), self.reference());
+        let saved = match client.job(&queue, id).await {
+            // Only finding the progress from before a move needs the permission `queue:look`.
+            Err(error) if error.code == ErrorCode::Forbidden => {
+                let record = client.get(client.ring().record_key(&queue, id)).await?;
+                record.value.filter(|_| record.content_type == PROGRESS_TYPE)
+            }
+            found => found?.progress,
+        };
+        saved.map(|json| from_json("the progress", &json)).transpose()
+    }
+}
+
+impl fmt::Debug for Job {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Job").field("job", &self.reference()).field("attempt", &self.attempt()).finish()
+    }
+}
+
+/// Inside a handler, adds the trace of its job to the headers of a send that has none of its own.
+pub(crate) fn continue_trace(headers: &mut Vec<Header>) {
+    let is_of_trace = |header: &&Header| TRACE_HEADERS.contains(&header.name.as_str());
+    if !headers.iter().any(|header| is_of_trace(&header)) {
+        let _ = CURRENT.try_with(|attempt| headers.extend(attempt.headers.iter().filter(is_of_trace).cloned()));
+    }
+}

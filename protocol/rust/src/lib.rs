@@ -1,0 +1,46 @@
+//! Typed tasks and a worker for Trine. A task can be sent in one language and run in another.
+//!
+//! ```no_run
+//! use trine_worker::{Client, ClientConfig, Error, Failure, Job, Task, Worker};
+//!
+//! const GREET: Task<String> = Task::new("greet");
+//!
+//! async fn greet(name: String, _job: Job) -> Result<(), Failure> {
+//!     println!("hello, {name}");
+//!     Ok(())
+//! }
+//!
+//! # async fn example() -> Result<(), Error> {
+//! let client = Client::connect(ClientConfig::new(["127.0.0.1:4101"])).await?;
+//! GREET.send(&client, &"Ann".into()).await?;
+//! Worker::new(&client).handle(&GREET, greet).run().await
+//! # }
+//! ```
+//!
+//! | type | role |
+//! | --- | --- |
+//! | [`Task`] | describes a kind of job, sends it, and reads its result |
+//! | [`Worker`] | takes jobs from their queues, and runs their handlers |
+//! | [`Job`] | one attempt, as its handler sees it, with the durable steps |
+//! | [`Failure`] | what a handler returns to retry, reject or snooze its job |
+
+mod arguments;
+mod clock;
+mod error;
+mod failure;
+mod job;
+mod options;
+mod retry;
+mod steps;
+mod task;
+mod worker;
+
+pub use error::Error;
+pub use failure::Failure;
+pub use job::Job;
+pub use options::SendOptions;
+pub use task::{JobRef, Sent, Status, Task};
+pub use trine_protocol as protocol;
+pub use trine_protocol::client::{Client, ClientConfig};
+pub use trine_protocol::queue::{BackOff, JobState};
+pub use worker::Worker;

@@ -1,0 +1,279 @@
+//! One delivery in a worker: decides whether its handler starts, and watches that handler until it has an outcome.
+
+use std::future::pending;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::{JoinError, JoinHandle};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::Instrument;
+use trine_protocol::limits::VISIBILITY_MS_DEFAULT;
+use trine_protocol::operations::{self, Retries, result_wanted_ms};
+use trine_protocol::queue::{Delivery, DeliveryTerms, QueueReceipt, Suspicion};
+
+use super::handler::Handler;
+use super::intake::{Intake, Slots};
+use super::lease::Lease;
+use super::panics;
+use super::report::Report;
+use super::suspects::Held;
+use crate::arguments::Body;
+use crate::clock::{self, ms};
+use crate::failure::{Fault, Outcome};
+use crate::job::Attempt;
+
+/// How long a handler has after it is told to stop, before it is dropped.
+pub(super) const CLEAN_UP_TIME: Duration = Duration::from_secs(5);
+/// A handler that cannot be dropped within this time blocks its thread.
+const DROP_TIME: Duration = Duration::from_secs(1);
+/// A job that may crash the process waits this long, so that the declines of its neighbours reach the cluster first.
+const SUSPECT_PAUSE: Duration = Duration::from_millis(250);
+
+/// Why a handler is told to stop.
+enum Interruption {
+    Timeout(Duration),
+    GraceOver,
+    Lost(String),
+}
+
+/// Completes when the job is lost, with the reason.
+type Loss<'a> = Pin<&'a mut (dyn Future<Output = String> + Send + 'a)>;
+
+struct Work<'a> {
+    intake: &'a Intake,
+    receipt: &'a QueueReceipt,
+    delivery: Delivery,
+    terms: DeliveryTerms,
+    /// Known once the body is read, if the worker has the task.
+    handler: Option<&'a Arc<Handler>>,
+    held_as_suspect: Option<Held<'a>>,
+    /// A handler that still blocks its thread after the attempt has ended.
+    stuck: Option<JoinHandle<Outcome>>,
+}
+
+/// Runs one job and reports on it. `queue` may be a partition, and the lease counts from `asked`.
+pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery, slot: Slots, asked: Instant) {
+    let client = &intake.service.client;
+    let receipt = &QueueReceipt { queue, receipt: delivery.receipt() };
+    let terms = delivery.terms.as_deref().copied().unwrap_or_default();
+    let visibility_ms = if terms.visibility_ms == 0 { VISIBILITY_MS_DEFAULT } else { terms.visibility_ms };
+    let mut lease = Lease { client, delivery: receipt, visibility_ms, since: asked };
+    let mut work =
+        Work { intake: &intake, receipt, delivery, terms, handler: None, held_as_suspect: None, stuck: None };
+
+    let confirmed = lease.confirm().await;
+    // The renewals go on until the report has arrived, so that an outage does not make it too late.
+    let mut renewing = pin!(lease.keep());
+    let mut is_lost = confirmed.is_err();
+    let outcome = if is_lost {
+        Outcome::GIVEN_BACK
+    } else {
+        let loss = pin!(async {
+            let why = renewing.as_mut().await;
+            is_lost = true;
+            why
+        });
+        work.run(loss).await
+    };
+    intake.note_ended();
+
+    let mut slot = Some(slot);
+    if let Some(handler) = work.stuck.take()
+        && let Some(slot) = slot.take()
+    {
+        tokio::spawn(intake.clone().keep_slot_of_stuck(handler, slot));
+    }
+    let mut reporting = pin!(work.report(outcome, slot));
+    tokio::select! {
+        biased;
+        () = &mut reporting => {}
+        _ = renewing, if !is_lost => reporting.await,
+    }
+}
+
+impl Work<'_> {
+    fn attempt_number(&self) -> u32 {
+        self.delivery.deliveries.saturating_sub(self.terms.forgiven)
+    }
+
+    fn retries(&self) -> Retries {
+        self.handler.map_or_else(Retries::default, |handler| handler.task.retries())
+    }
+
+    fn attempts_max(&self) -> u32 {
+        if self.terms.max_deliveries == 0 { self.retries().max_deliveries } else { self.terms.max_deliveries }
+    }
+
+    /// How long the result is to stay; 0 if none is stored.
+    fn keep_ms(&self) -> u64 {
+        let of_task = self.handler.map_or(0, |handler| ms(handler.task.keep));
+        of_task.max(result_wanted_ms(&self.delivery).unwrap_or(0))
+    }
+
+    async fn run(&mut self, mut loss: Loss<'_>) -> Outcome {
+        let Some(body) = Body::read(&self.delivery.body) else {
+            return Outcome::Rejected(Fault::new("no task: the body is not a JSON object with task, args and kwargs"));
+        };
+        let Some(handler) = self.intake.handlers.get(body.task.as_str()) else {
+            let reason = format!("unknown task '{:.100}': deploy a worker that has a handler for it", body.task);
+            return Outcome::Declined(reason);
+        };
+        self.handler = Some(handler);
+        // Unless the job or its queue has a limit, the node learns that of the task only from the report of a failure.
+        // A job that kills its worker never gets such a report.
+        if self.terms.max_deliveries == 0 && self.attempt_number() > self.attempts_max() {
+            return Outcome::Rejected(Fault::new("WorkerLost: the worker of the last attempt has never reported"));
+        }
+        let may_start = tokio::select! {
+            biased;
+            may_start = self.keep_suspects_apart() => may_start,
+            _ = &mut loss => return Outcome::GIVEN_BACK,
+        };
+        if !may_start {
+            return Outcome::Declined("waiting for another job that may have crashed a worker".into());
+        }
+        if self.intake.service.stopping.is_cancelled() {
+            return Outcome::GIVEN_BACK;
+        }
+        self.run_handler(handler, body, loss).await
+    }
+
+    /// Returns whether the job may start beside those of the worker's other queues.
+    async fn keep_suspects_apart(&mut self) -> bool {
+        let Intake { service, queue, .. } = self.intake;
+        let Some(suspects) = service.suspects.as_ref().filter(|_| self.attempt_number() > 1) else { return true };
+        let suspicion = operations::suspicion(&service.client, self.receipt).await;
+        if suspicion == Suspicion::None {
+            return true;
+        }
+        self.held_as_suspect = suspects.admit(queue, suspicion);
+        if self.held_as_suspect.is_some() {
+            sleep(SUSPECT_PAUSE).await;
+        }
+        self.held_as_suspect.is_some()
+    }
+
+    async fn run_handler(&mut self, handler: &Arc<Handler>, body: Body, mut loss: Loss<'_>) -> Outcome {
+        let service = &self.intake.service;
+        let attempt = Arc::new(Attempt {
+            client: service.client_of_handlers.clone(),
+            delivery: self.receipt.clone(),
+            headers: self.delivery.headers().to_vec(),
+            number: self.attempt_number(),
+            is_last: self.attempt_number() >= self.attempts_max(),
+            stop: Default::default(),
+            steps: Default::default(),
+            panic_place: Default::default(),
+        });
+        let (task, queue, id) = (handler.task.name, &self.receipt.queue, self.delivery.id);
+        let span = tracing::info_span!("job", task, queue, id, attempt = attempt.number);
+        let running = handler.clone().run(body, attempt.clone(), self.keep_ms() > 0).instrument(span);
+        let mut running = service.runtime_of_handlers.spawn(running);
+
+        let interruption = tokio::select! {
+            biased;
+            ended = &mut running => return outcome_of(ended, &attempt),
+            why = &mut loss => Interruption::Lost(why),
+            limit = elapsed(handler.task.timeout) => Interruption::Timeout(limit),
+            () = service.grace_over.cancelled() => Interruption::GraceOver,
+        };
+        attempt.stop.request(interruption.reason());
+        let mut cleaning_up = pin!(self.await_or_drop(running));
+        // Polling for a loss is what renews the lease meanwhile.
+        let ended = tokio::select! {
+            biased;
+            ended = &mut cleaning_up => ended,
+            _ = loss, if !matches!(interruption, Interruption::Lost(_)) => cleaning_up.await,
+        };
+        interruption.outcome(ended.map(|ended| outcome_of(ended, &attempt)))
+    }
+
+    /// Waits for a handler that is told to stop. None if it has not returned in time.
+    async fn await_or_drop(&mut self, mut running: JoinHandle<Outcome>) -> Option<Result<Outcome, JoinError>> {
+        if let Ok(ended) = timeout(CLEAN_UP_TIME, &mut running).await {
+            return Some(ended);
+        }
+        running.abort();
+        match timeout(DROP_TIME, &mut running).await {
+            Ok(ended) => ended.ok().map(Ok),
+            Err(_) => {
+                let (queue, job) = (&self.receipt.queue, self.delivery.id);
+                tracing::error!(queue, job, "a handler blocks its thread, and cannot be stopped");
+                self.stuck = Some(running);
+                None
+            }
+        }
+    }
+
+    async fn report(&self, outcome: Outcome, slot: Option<Slots>) {
+        match (&outcome, slot) {
+            (Outcome::Done(None), Some(slot)) => {
+                if !self.intake.acknowledge(self.receipt.clone(), slot).await {
+                    self.report_alone(outcome).await;
+                }
+            }
+            (_, _held_until_reported) => self.report_alone(outcome).await,
+        }
+    }
+
+    /// Boxed, because every job would otherwise carry the kilobytes of these rarer requests.
+    async fn report_alone(&self, outcome: Outcome) {
+        if let Outcome::Declined(reason) = &outcome
+            && self.intake.service.declines.is_news(reason, clock::now())
+        {
+            tracing::warn!(queue = self.receipt.queue, job = self.delivery.id, reason, "the worker declines a job");
+        }
+        let report = Report {
+            client: &self.intake.service.client,
+            delivery: self.receipt,
+            task: self.handler.map_or("", |handler| handler.task.name),
+            attempt: self.attempt_number(),
+            retries: self.retries(),
+            keep_ms: self.keep_ms(),
+        };
+        Box::pin(report.send(outcome)).await;
+    }
+}
+
+async fn elapsed(limit: Option<Duration>) -> Duration {
+    let Some(limit) = limit else { return pending().await };
+    sleep(limit).await;
+    limit
+}
+
+fn outcome_of(ended: Result<Outcome, JoinError>, attempt: &Attempt) -> Outcome {
+    match ended.map_err(JoinError::try_into_panic) {
+        Ok(outcome) => outcome,
+        Err(Ok(payload)) => Outcome::Failed(panics::fault_of(&*payload, attempt)),
+        // The runtime of the handlers has shut down.
+        Err(Err(_)) => Outcome::GIVEN_BACK,
+    }
+}
+
+impl Interruption {
+    fn reason(&self) -> String {
+        match self {
+            Self::Timeout(limit) => format!("timeout: the attempt has taken more than {limit:?}"),
+            Self::GraceOver => "the worker stops".into(),
+            Self::Lost(why) => why.clone(),
+        }
+    }
+
+    /// How the attempt ends, given the outcome of the handler if that has returned.
+    fn outcome(&self, returned: Option<Outcome>) -> Outcome {
+        let reason = self.reason();
+        match (self, returned) {
+            // The handler has said what is to become of the job.
+            (_, Some(decided @ (Outcome::Rejected(_) | Outcome::Snoozed(_) | Outcome::Declined(_)))) => decided,
+            // A lost job can still be acknowledged, until another worker has it.
+            (Self::GraceOver | Self::Lost(_), Some(done @ Outcome::Done(_))) => done,
+            (Self::GraceOver, _) => Outcome::GIVEN_BACK,
+            (_, Some(Outcome::Failed(fault))) if fault.reason.contains(&reason) => Outcome::Failed(fault),
+            (_, Some(Outcome::Failed(fault))) => {
+                Outcome::Failed(Fault { reason: format!("{reason}: {}", fault.reason), ..fault })
+            }
+            (_, Some(Outcome::Done(_)) | None) => Outcome::Failed(Fault::new(reason)),
+        }
+    }
+}

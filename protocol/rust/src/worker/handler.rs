@@ -1,0 +1,78 @@
+//! A user's function behind one type. All of it runs on the caller's runtime, also the conversions from and to JSON.
+
+use std::future::ready;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::arguments::{Body, Misfit};
+use crate::error::to_json;
+use crate::failure::{Failure, Fault, Outcome};
+use crate::job::{Attempt, CURRENT, Job};
+use crate::task::{Settings, Task};
+
+type Running = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+
+pub(super) struct Handler {
+    pub(super) task: Settings,
+    /// The flag says whether the result is to be stored.
+    start: Box<dyn Fn(Body, Job, bool) -> Running + Send + Sync>,
+}
+
+impl Handler {
+    pub(super) fn new<A, O, F>(task: &Task<A, O>, function: impl Fn(A, Job) -> F + Send + Sync + 'static) -> Self
+    where
+        A: DeserializeOwned + 'static,
+        O: Serialize + 'static,
+        F: Future<Output = Result<O, Failure>> + Send + 'static,
+    {
+        let Settings { name, ignores_unknown_fields, .. } = task.settings;
+        let start = move |body: Body, job, keeps_result| -> Running {
+            let running = match body.unpack(ignores_unknown_fields) {
+                Ok(args) => function(args, job),
+                Err(misfit) => return Box::pin(ready(outcome_of_misfit(name, misfit))),
+            };
+            Box::pin(async move {
+                match running.await {
+                    Ok(output) if keeps_result => outcome_with_result(&output),
+                    Ok(_) => Outcome::Done(None),
+                    Err(failure) => failure.into(),
+                }
+            })
+        };
+        Self { task: task.settings.clone(), start: Box::new(start) }
+    }
+
+    /// Runs until the function returns, or until a step ends the attempt.
+    pub(super) async fn run(self: Arc<Self>, body: Body, attempt: Arc<Attempt>, keeps_result: bool) -> Outcome {
+        let running = async {
+            let job = Job { attempt: attempt.clone() };
+            tokio::select! {
+                biased;
+                outcome = (self.start)(body, job, keeps_result) => outcome,
+                outcome = attempt.steps.outcome() => outcome,
+            }
+        };
+        CURRENT.scope(attempt.clone(), running).await
+    }
+}
+
+fn outcome_of_misfit(task: &str, misfit: Misfit) -> Outcome {
+    match misfit {
+        Misfit::UnknownField(field) => Outcome::Declined(format!(
+            "unknown field '{field:.100}' in the arguments of task '{task}': deploy a worker that knows it, or let the \
+             task ignore unknown fields"
+        )),
+        Misfit::Invalid(why) => Outcome::Failed(Fault::new(format!("the arguments do not fit task '{task}': {why}"))),
+    }
+}
+
+fn outcome_with_result(output: &impl Serialize) -> Outcome {
+    match to_json("the result", output) {
+        Ok(json) => Outcome::Done(Some(json.into())),
+        // Another attempt would repeat the work, and fail in the same way.
+        Err(error) => Outcome::Rejected(Fault::new(error.to_string())),
+    }
+}

@@ -1,0 +1,218 @@
+//! Takes the jobs of one queue, and never more than can start at once.
+//!
+//! There is one slot for each job that may run at a time. A slot is free, or belongs to a request for jobs, or to a job.
+//! A job that succeeds hands its slot to a batch of acknowledgements, which takes the next jobs in the same request. So
+//! a busy queue needs one request for each batch. That request does not wait: it frees the slots that it cannot fill,
+//! and a poll waits with those.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout_at};
+use trine_protocol::ErrorCode;
+use trine_protocol::limits::BATCH_MAX;
+use trine_protocol::operations::{Acks, Queue, Received, ack_all};
+use trine_protocol::queue::{Dequeue, QueueReceipt};
+
+use super::delivery;
+use super::handler::Handler;
+use super::service::{CONSUMER, Service};
+use crate::clock;
+use crate::error::Error;
+use crate::failure::Outcome;
+use crate::retry::{is_refusal, pause_after};
+
+/// A poll is short, because a drain lets it end. Dropping it could lose an answer, whose jobs would then stay hidden
+/// and use up an attempt.
+const POLL_WAIT_MS: u32 = 1_000;
+/// How long a batch waits for the jobs that still run. That is less than one more request would take.
+const LINGER: Duration = Duration::from_millis(1);
+/// How long the worker relies on the number of partitions that it has learnt.
+const PARTITIONS_KNOWN_FOR: Duration = Duration::from_secs(10);
+
+/// By the name of their task.
+pub(super) type Handlers = BTreeMap<&'static str, Arc<Handler>>;
+/// One or more slots, which are free again when this is dropped.
+pub(super) type Slots = OwnedSemaphorePermit;
+
+pub(super) struct Intake {
+    pub(super) service: Arc<Service>,
+    pub(super) queue: String,
+    pub(super) handlers: Handlers,
+    concurrency: usize,
+    /// The queue with its number of partitions, and since when that is known.
+    partitions: Mutex<(Arc<Queue>, Instant)>,
+    /// The jobs that may yet join a batch.
+    running: AtomicUsize,
+    succeeded: mpsc::UnboundedSender<Succeeded>,
+    /// The slots of handlers that block a thread although they were stopped.
+    stuck: AtomicUsize,
+}
+
+/// A job that waits for a batch of acknowledgements.
+struct Succeeded {
+    delivery: QueueReceipt,
+    slot: Slots,
+    /// Dropped if the batch has not acknowledged the job.
+    acknowledged: oneshot::Sender<()>,
+}
+
+impl Intake {
+    pub(super) fn start(service: Arc<Service>, queue: String, handlers: Handlers, concurrency: usize) {
+        let (succeeded, to_acknowledge) = mpsc::unbounded_channel();
+        let intake = Arc::new(Self {
+            service,
+            partitions: Mutex::new((Arc::new(Queue::new(&queue)), clock::now())),
+            queue,
+            handlers,
+            concurrency,
+            running: AtomicUsize::new(0),
+            succeeded,
+            stuck: AtomicUsize::new(0),
+        });
+        intake.service.work.spawn(intake.clone().poll_until_stopped());
+        // A drain need not wait for this task, because each job waits for its acknowledgement.
+        tokio::spawn(intake.acknowledge_in_batches(to_acknowledge));
+    }
+
+    /// No refusal tells of added partitions, and asking needs the permission `queue:look`. So this starts over with a
+    /// new [`Queue`] now and then, which learns the number from its first request.
+    fn partitions(&self) -> Arc<Queue> {
+        let mut known = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = clock::now();
+        if now > known.1 + PARTITIONS_KNOWN_FOR {
+            *known = (Arc::new(Queue::new(&self.queue)), now);
+        }
+        known.0.clone()
+    }
+
+    fn request_for(&self, slots: &Slots, wait_ms: u32) -> Dequeue {
+        let count_max = slots.num_permits() as u32;
+        Dequeue { queue: self.queue.clone(), visibility_ms: 0, count_max, wait_ms, consumer: CONSUMER.clone() }
+    }
+
+    async fn poll_until_stopped(self: Arc<Self>) {
+        let service = &self.service;
+        let free = Arc::new(Semaphore::new(self.concurrency));
+        let mut is_in_outage = false;
+        while let Some(Ok(mut slots)) = service.stopping.run_until_cancelled(free.clone().acquire_owned()).await {
+            let more = free.available_permits().min(BATCH_MAX as usize - 1);
+            if let Ok(more) = free.clone().try_acquire_many_owned(more as u32) {
+                slots.merge(more);
+            }
+            let asked = clock::now();
+            match self.partitions().receive(&service.client, &self.request_for(&slots, POLL_WAIT_MS)).await {
+                Ok(received) => {
+                    is_in_outage = false;
+                    self.start_jobs(received, slots, asked);
+                }
+                // The number of partitions may be changing.
+                Err(error) if is_refusal(&error) && error.code != ErrorCode::QueuePartitioned => {
+                    return service.stop_with(error.into());
+                }
+                Err(error) => {
+                    if !is_in_outage {
+                        tracing::warn!(queue = self.queue, %error, "the worker cannot take jobs, and keeps trying");
+                    }
+                    is_in_outage = true;
+                    service.stopping.run_until_cancelled(sleep(pause_after(&error))).await;
+                }
+            }
+        }
+    }
+
+    /// Gives a slot to each job, and frees the rest. Their leases count from `asked`.
+    fn start_jobs(self: &Arc<Self>, received: Received, mut slots: Slots, asked: Instant) {
+        for delivery in received.deliveries {
+            let slot = slots.split(1).expect("a node delivers no more jobs than it is asked for");
+            self.running.fetch_add(1, Relaxed);
+            self.service.work.spawn(delivery::work(self.clone(), received.queue.clone(), delivery, slot, asked));
+        }
+    }
+
+    /// Notes that a job has its outcome. If it goes to [`Intake::acknowledge`], it must do so without a pause.
+    pub(super) fn note_ended(&self) {
+        self.running.fetch_sub(1, Relaxed);
+    }
+
+    /// Acknowledges a job with the next batch. Returns whether that has worked: a batch is not repeated.
+    pub(super) async fn acknowledge(&self, delivery: QueueReceipt, slot: Slots) -> bool {
+        let (acknowledged, answer) = oneshot::channel();
+        let _ = self.succeeded.send(Succeeded { delivery, slot, acknowledged });
+        answer.await.is_ok()
+    }
+
+    async fn acknowledge_in_batches(self: Arc<Self>, mut succeeded: mpsc::UnboundedReceiver<Succeeded>) {
+        // With more batches at a time than the slots need, small ones would never merge again.
+        let in_flight = Arc::new(Semaphore::new(self.concurrency.div_ceil(BATCH_MAX as usize)));
+        while let Some(first) = succeeded.recv().await {
+            let turn = in_flight.clone().acquire_owned().await;
+            let mut batch = vec![first];
+            // Short jobs that have started together can end in one batch.
+            let linger_end = clock::now() + LINGER;
+            while batch.len() < BATCH_MAX as usize && (!succeeded.is_empty() || self.running.load(Relaxed) > 0) {
+                let room = BATCH_MAX as usize - batch.len();
+                if timeout_at(linger_end, succeeded.recv_many(&mut batch, room)).await.is_err() {
+                    break;
+                }
+            }
+            let intake = self.clone();
+            tokio::spawn(async move {
+                intake.acknowledge_and_take(batch).await;
+                drop(turn);
+            });
+        }
+    }
+
+    /// Acknowledges jobs, and fills their slots with new ones unless the worker stops.
+    async fn acknowledge_and_take(self: &Arc<Self>, batch: Vec<Succeeded>) {
+        let mut acks = Acks::default();
+        let mut waiting = Vec::with_capacity(batch.len());
+        let mut slots = None::<Slots>;
+        for Succeeded { delivery, slot, acknowledged } in batch {
+            acks.deliveries.push(delivery);
+            waiting.push(acknowledged);
+            match &mut slots {
+                Some(slots) => slots.merge(slot),
+                None => slots = Some(slot),
+            }
+        }
+        let (client, asked) = (&self.service.client, clock::now());
+        let results = match slots.filter(|_| !self.service.stopping.is_cancelled()) {
+            None => ack_all(client, &acks).await,
+            Some(slots) => {
+                let answer = self.partitions().ack_and_receive(client, &acks, &self.request_for(&slots, 0)).await;
+                answer.map(|(results, received)| {
+                    self.start_jobs(received, slots, asked);
+                    results
+                })
+            }
+        };
+        for (result, acknowledged) in results.unwrap_or_default().into_iter().zip(waiting) {
+            if result.is_ok() {
+                let _ = acknowledged.send(());
+            }
+        }
+    }
+
+    /// Keeps the slot of a handler that cannot be dropped, until it yields its thread. The worker stops if such handlers
+    /// have all slots of a queue, or all threads of their runtime.
+    pub(super) async fn keep_slot_of_stuck(self: Arc<Self>, handler: JoinHandle<Outcome>, _slot: Slots) {
+        let service = &self.service;
+        let of_queue = self.stuck.fetch_add(1, Relaxed) + 1;
+        let of_worker = service.stuck.fetch_add(1, Relaxed) + 1;
+        let is_used_up =
+            of_queue >= self.concurrency || of_worker >= service.runtime_of_handlers.metrics().num_workers();
+        if is_used_up && !service.stopping.is_cancelled() {
+            service.stop_with(Error::Stuck { handlers: of_worker });
+        }
+        let _ = handler.await;
+        self.stuck.fetch_sub(1, Relaxed);
+        service.stuck.fetch_sub(1, Relaxed);
+    }
+}

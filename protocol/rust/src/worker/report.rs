@@ -1,0 +1,82 @@
+//! Tells the cluster how one delivery has ended. A report is repeated through any outage; the handler never is.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use trine_protocol::client::Client;
+use trine_protocol::operations::{self, Retries};
+use trine_protocol::queue::{AckWhich, Nack, QueueReceipt};
+use trine_protocol::{Error, ErrorCode};
+
+use crate::clock::ms;
+use crate::failure::{Fault, Outcome};
+use crate::retry::until_answered;
+
+pub(super) struct Report<'a> {
+    pub(super) client: &'a Client,
+    pub(super) delivery: &'a QueueReceipt,
+    /// Empty if the worker does not have the task.
+    pub(super) task: &'a str,
+    pub(super) attempt: u32,
+    pub(super) retries: Retries,
+    pub(super) keep_ms: u64,
+}
+
+impl Report<'_> {
+    pub(super) async fn send(self, outcome: Outcome) {
+        let Self { client, delivery, .. } = self;
+        let QueueReceipt { queue, receipt } = delivery;
+        let reported = match outcome {
+            Outcome::Done(None) => {
+                let which = AckWhich::Receipt { id: receipt.id, token: receipt.token };
+                until_answered(|| client.ack(queue, which.clone())).await.map(drop)
+            }
+            Outcome::Done(Some(result)) => self.store_result(result).await,
+            Outcome::Failed(fault) => self.fail(fault, false).await,
+            Outcome::Rejected(fault) => self.fail(fault, true).await,
+            Outcome::Snoozed(delay) => self.snooze(delay).await,
+            Outcome::Declined(reason) => {
+                until_answered(|| operations::decline(client, client.ring(), delivery, &reason)).await.map(drop)
+            }
+        };
+        match reported {
+            Ok(()) => {}
+            Err(error) if is_void(&error) => tracing::debug!(queue, job = receipt.id, %error, "a report is void"),
+            Err(error) => tracing::warn!(queue, job = receipt.id, %error, "the cluster refuses the report of a job"),
+        }
+    }
+
+    async fn store_result(&self, result: Bytes) -> Result<(), Error> {
+        let QueueReceipt { queue, receipt } = self.delivery;
+        match until_answered(|| self.client.ack_result(queue, *receipt, result.clone(), self.keep_ms)).await {
+            // Another attempt would repeat the work, and fail in the same way.
+            Err(error) if !is_void(&error) => {
+                self.fail(Fault::new(format!("the result cannot be stored: {error}")), true).await
+            }
+            stored => stored,
+        }
+    }
+
+    async fn snooze(&self, delay: Duration) -> Result<(), Error> {
+        let QueueReceipt { queue, receipt } = self.delivery;
+        match until_answered(|| self.client.snooze(queue, *receipt, ms(delay), false)).await {
+            Err(error) if !is_void(&error) => self.fail(Fault::new(format!("cannot snooze: {error}")), false).await,
+            snoozed => snoozed.map(drop),
+        }
+    }
+
+    async fn fail(&self, fault: Fault, reject: bool) -> Result<(), Error> {
+        let Self { client, delivery: QueueReceipt { queue, receipt }, task, attempt, retries, .. } = *self;
+        let traceback = fault.traceback();
+        let Fault { reason, place } = fault;
+        tracing::warn!(task, queue, job = receipt.id, attempt, reason, place, "a job has failed");
+        let nack = Nack { queue: queue.clone(), receipt: *receipt, reason, reject, ..Nack::default() };
+        let report = || operations::fail(client, client.ring(), nack.clone(), Some(retries), &traceback);
+        until_answered(report).await.map(drop)
+    }
+}
+
+/// Whether an earlier try of the report has worked, or the job is no longer this worker's.
+fn is_void(error: &Error) -> bool {
+    matches!(error.code, ErrorCode::NotInFlight | ErrorCode::StaleReceipt)
+}

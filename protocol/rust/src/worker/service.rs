@@ -1,0 +1,106 @@
+//! The life of a worker on its own thread: it connects, serves its queues, and drains.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use trine_protocol::client::{Client, ClientConfig};
+
+use super::Worker;
+use super::declines::DeclineLog;
+use super::delivery::CLEAN_UP_TIME;
+use super::intake::{Handlers, Intake};
+use super::suspects::Suspects;
+use crate::error::Error;
+use crate::retry::until_answered;
+
+/// How long a drain waits for the last reports. In a longer outage, the jobs return by their visibility timeout.
+const LAST_REPORTS_TIME: Duration = Duration::from_secs(10);
+
+/// The cluster keeps suspects apart by the consumer's name, so no two processes may share one. Containers do share
+/// their process ids.
+pub(super) static CONSUMER: LazyLock<String> = LazyLock::new(|| {
+    let host = std::fs::read_to_string("/etc/hostname").or_else(|_| std::env::var("HOSTNAME")).unwrap_or_default();
+    let host: String = host.chars().filter(char::is_ascii_graphic).take(40).collect();
+    format!("{host}:{}:{:08x}", std::process::id(), getrandom::u32().unwrap_or_default())
+});
+
+/// What the queues of a running worker share.
+pub(super) struct Service {
+    /// The worker's own client, whose connections run on this thread.
+    pub(super) client: Client,
+    pub(super) client_of_handlers: Client,
+    pub(super) runtime_of_handlers: Handle,
+    /// Cancelled when the worker takes no more jobs.
+    pub(super) stopping: CancellationToken,
+    pub(super) grace_over: CancellationToken,
+    /// What a drain waits for: the polls, and each delivery until it is reported.
+    pub(super) work: TaskTracker,
+    /// None for a worker with one queue.
+    pub(super) suspects: Option<Suspects>,
+    /// The handlers that block a thread although they were stopped.
+    pub(super) stuck: AtomicUsize,
+    pub(super) declines: DeclineLog,
+    error: Mutex<Option<Error>>,
+}
+
+impl Service {
+    /// Drains the worker, which then returns the first such error.
+    pub(super) fn stop_with(&self, error: Error) {
+        tracing::error!(%error, "the worker stops");
+        self.error.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
+        self.stopping.cancel();
+    }
+
+    async fn drain(&self, grace: Duration) {
+        self.work.close();
+        if timeout(grace, self.work.wait()).await.is_err() {
+            self.grace_over.cancel();
+            if timeout(CLEAN_UP_TIME + LAST_REPORTS_TIME, self.work.wait()).await.is_err() {
+                tracing::warn!("the worker ends although the cluster has not answered its last requests");
+            }
+        }
+        self.client.settle().await;
+    }
+}
+
+pub(super) async fn serve(
+    worker: Worker,
+    runtime_of_handlers: Handle,
+    stopping: CancellationToken,
+) -> Result<(), Error> {
+    // The worker relies on the default deadline, retries and sessions, whatever the user's own calls need.
+    let ClientConfig { endpoints, name, credentials, .. } = worker.client.config().clone();
+    let config = ClientConfig { name, credentials, ..ClientConfig::new(endpoints) };
+    let connecting = until_answered(|| worker.client.connect_another(config.clone()));
+    let Some(client) = stopping.run_until_cancelled(connecting).await.transpose()? else { return Ok(()) };
+
+    let mut queues = BTreeMap::<String, Handlers>::new();
+    for handler in worker.handlers {
+        queues.entry(handler.task.queue.to_string()).or_default().insert(handler.task.name, handler);
+    }
+    let service = Arc::new(Service {
+        client,
+        client_of_handlers: worker.client,
+        runtime_of_handlers,
+        stopping,
+        grace_over: CancellationToken::new(),
+        work: TaskTracker::new(),
+        suspects: (queues.len() > 1).then(Suspects::default),
+        stuck: AtomicUsize::new(0),
+        declines: DeclineLog::default(),
+        error: Mutex::new(None),
+    });
+    for (queue, handlers) in queues {
+        let concurrency = worker.queue_concurrency.get(&queue).copied().unwrap_or(worker.concurrency);
+        Intake::start(service.clone(), queue, handlers, concurrency);
+    }
+    service.stopping.cancelled().await;
+    service.drain(worker.grace).await;
+    service.error.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), Err)
+}

@@ -1,0 +1,135 @@
+//! The examples of `docs/clients/rust-worker.md`. A test of the manual checks that the page has this very code.
+
+use std::io;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+use trine_worker::{Client, Error, Failure, Job, SendOptions, Task, Worker};
+
+use crate::{HOUR, Node, soon};
+
+#[expect(dead_code, reason = "it connects to a cluster at the default address")]
+mod first {
+    use serde::{Deserialize, Serialize};
+    use trine_worker::{Client, ClientConfig, Error, Failure, Job, Task, Worker};
+
+    #[derive(Serialize, Deserialize)]
+    struct Signup {
+        address: String,
+    }
+
+    const WELCOME: Task<Signup> = Task::new("welcome");
+
+    async fn welcome(signup: Signup, _job: Job) -> Result<(), Failure> {
+        println!("welcome, {}", signup.address);
+        Ok(())
+    }
+
+    #[tokio::main]
+    async fn main() -> Result<(), Error> {
+        let client = Client::connect(ClientConfig::new(["127.0.0.1:4101"])).await?;
+        WELCOME.send(&client, &Signup { address: "ann@example.com".into() }).await?;
+        Worker::new(&client).handle(&WELCOME, welcome).run().await
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Report {
+    month: u8,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Order {
+    month: u8,
+}
+
+const RENDER: Task<Report, String> = Task::new("render")
+    .queue("reports")
+    .max_attempts(3)
+    .timeout(Duration::from_secs(60))
+    .keep(Duration::from_secs(3_600));
+const ORDER: Task<Order, String> = Task::new("order").keep(HOUR);
+const AUDIT: Task<String> = Task::new("audit");
+
+type Database = mpsc::UnboundedSender<String>;
+
+async fn upload(report: &Report) -> io::Result<String> {
+    Ok(format!("report-{}", report.month))
+}
+
+async fn remove_upload(_: &Report) -> io::Result<()> {
+    Ok(())
+}
+
+async fn charge(_: &Order, idempotency_key: String) -> Result<String, Failure> {
+    assert!(idempotency_key.ends_with(":charge"));
+    Ok("paid".into())
+}
+
+async fn audit(database: Database, line: String) -> Result<(), Failure> {
+    Ok(database.send(line)?)
+}
+
+async fn send(client: &Client) -> Result<String, Error> {
+    let options = SendOptions::new().unique("march").priority(5);
+    let sent = RENDER.send_with(client, &Report { month: 3 }, &options).await?;
+    let url = RENDER.result(client, &sent).await?; // waits until the job has ended
+    Ok(url)
+}
+
+async fn render(report: Report, job: Job) -> Result<String, Failure> {
+    if report.month > 12 {
+        return Err(Failure::reject("no such month"));
+    }
+    tokio::select! {
+        url = upload(&report) => Ok(url?),
+        stop = job.stopped() => {
+            remove_upload(&report).await?;
+            Err(stop.into())
+        }
+    }
+}
+
+async fn order(order: Order, mut job: Job) -> Result<String, Failure> {
+    let payment = job.step("charge", |idempotency_key| charge(&order, idempotency_key)).await?;
+    let approver: Option<String> = job.wait("approved", Duration::from_secs(86_400)).await?;
+    let Some(approver) = approver else { return Err(Failure::reject("nobody has approved")) };
+    let url = job.call("invoice", &RENDER, &Report { month: order.month }).await?;
+    Ok(format!("{payment}, approved by {approver}: {url}"))
+}
+
+async fn work(client: &Client, database: Database, shutdown: impl Future) -> Result<(), Error> {
+    let worker = Worker::new(client)
+        .handle(&RENDER, render)
+        .handle(&ORDER, order)
+        .handle(&AUDIT, move |line, _job| audit(database.clone(), line))
+        .concurrency(20)
+        .queue_concurrency("reports", 2)
+        .grace(Duration::from_secs(10));
+    worker.run_until(shutdown).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_examples_do_what_the_page_says() {
+    let node = Node::start().await;
+    let client = &node.client;
+    let (database, mut lines) = mpsc::unbounded_channel();
+    let (stop, shutdown) = oneshot::channel::<()>();
+    let using = async {
+        assert_eq!(send(client).await?, "report-3");
+        let wrong = RENDER.send(client, &Report { month: 13 }).await?;
+        assert_eq!(node.death(&RENDER, &wrong).await, "no such month");
+
+        let sent = ORDER.send(client, &Order { month: 4 }).await?;
+        ORDER.signal(client, &sent, "approved", "Bob").await?;
+        assert_eq!(ORDER.result(client, &sent).await?, "paid, approved by Bob: report-4");
+
+        AUDIT.send(client, &"seen".into()).await?;
+        assert_eq!(lines.recv().await.unwrap(), "seen");
+        drop(stop);
+        Ok(())
+    };
+    soon(async { tokio::try_join!(work(client, database, shutdown), using) }).await.unwrap();
+}
