@@ -8,6 +8,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -37,7 +38,7 @@ func pack[A any](task string, args A) (data, error) {
 	if task == "" {
 		return nil, invalid("the task has no Name")
 	}
-	text, err := marshal(&args)
+	text, err := encode(&args)
 	if err != nil {
 		return nil, err
 	}
@@ -61,13 +62,38 @@ func pack[A any](task string, args A) (data, error) {
 	return marshal(body)
 }
 
+// An unknownField is the name of an argument that the task does not have.
+type unknownField string
+
+func (name unknownField) Error() string {
+	return fmt.Sprintf("unknown field '%s'", truncate(string(name), nameShownBytesMax))
+}
+
+// asUnknownField recognizes the error of encoding/json for an unknown field, which has no type of its own.
+func asUnknownField(err error) (unknownField, bool) {
+	quoted, isUnknown := strings.CutPrefix(err.Error(), "json: unknown field ")
+	name, unquoteErr := strconv.Unquote(quoted)
+	return unknownField(name), isUnknown && unquoteErr == nil
+}
+
 // unpack is the reverse of pack. Another language may give by position what Go gives by name, and the other way round.
-func unpack[A any](body envelope) (args A, err error) {
+func unpack[A any](body envelope, rule fieldRule) (args A, err error) {
 	// plain is the value whose JSON has the form of A.
 	var plain any
 	positional := len(body.Args)
 	named := len(body.Kwargs)
 	t, kind := shapeOf(reflect.TypeFor[A]())
+	// Any type but a struct can be complete with its arguments by position. Those by name are then unknown.
+	isComplete := kind != reflect.Struct && positional == 1
+	if kind == reflect.Array {
+		isComplete = positional == t.Len()
+	}
+	if isComplete && named > 0 {
+		if rule == refuseUnknownFields {
+			return args, unknownField(slices.Min(slices.Collect(maps.Keys(body.Kwargs))))
+		}
+		named = 0
+	}
 	switch {
 	case kind == reflect.Struct:
 		plain, err = byName(body, t)
@@ -93,9 +119,10 @@ func unpack[A any](body envelope) (args A, err error) {
 	if err != nil {
 		return args, err
 	}
-	decoder := newDecoder(text)
-	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&args); err != nil {
+	if err := decodeInto(text, &args, rule); err != nil {
+		if name, isUnknown := asUnknownField(err); isUnknown && rule == refuseUnknownFields {
+			return args, name
+		}
 		return args, fmt.Errorf("trine: an argument does not fit %T: %w", args, err)
 	}
 	return args, nil
@@ -138,6 +165,26 @@ func isWhole(argument json.RawMessage, members []member) bool {
 type member struct {
 	name        string
 	takesObject bool
+	// index leads to the field, as for [reflect.Value.FieldByIndex].
+	index []int
+}
+
+// findMember chooses as encoding/json does: the least deeply embedded member of a name, or else one in another case.
+func findMember(members []member, name string) (found member, isKnown bool) {
+	for _, m := range members {
+		if m.name == name && (!isKnown || len(m.index) < len(found.index)) {
+			found, isKnown = m, true
+		}
+	}
+	if isKnown {
+		return found, true
+	}
+	for _, m := range members {
+		if strings.EqualFold(m.name, name) {
+			return m, true
+		}
+	}
+	return member{}, false
 }
 
 // isIn ignores case, as encoding/json does.
@@ -159,7 +206,10 @@ func fieldsOf(t reflect.Type) (members []member) {
 		// A struct that embeds a pointer to itself must not be followed.
 		isEmbedded := field.Anonymous && name == "" && kind == reflect.Struct && inner != t
 		if isEmbedded {
-			members = append(members, fieldsOf(inner)...)
+			for _, promoted := range fieldsOf(inner) {
+				promoted.index = slices.Concat(field.Index, promoted.index)
+				members = append(members, promoted)
+			}
 			continue
 		}
 		if !field.IsExported() || name == "-" {
@@ -167,7 +217,7 @@ func fieldsOf(t reflect.Type) (members []member) {
 		}
 		takesAnything := kind == reflect.Interface || inner == reflect.TypeFor[json.RawMessage]()
 		takesObject := takesAnything || kind == reflect.Struct || kind == reflect.Map
-		members = append(members, member{name: cmp.Or(name, field.Name), takesObject: takesObject})
+		members = append(members, member{name: cmp.Or(name, field.Name), takesObject: takesObject, index: field.Index})
 	}
 	return members
 }

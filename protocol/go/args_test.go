@@ -29,7 +29,7 @@ func travels[A any](b *bench, args A, form string) {
 }
 
 func read[A any](form string) (A, error) {
-	return unpack[A](must(decode[envelope]([]byte("{"+form+"}"), "")))
+	return unpack[A](must(decode[envelope]([]byte("{"+form+"}"), "")), refuseUnknownFields)
 }
 
 func TestArgumentsHaveTheFormOfTheirType(t *testing.T) {
@@ -78,8 +78,10 @@ func TestNoArgumentGoesMissing(t *testing.T) {
 		errorOf(read[[]greeting](`"args":[[{"p":1}]]`)),
 		errorOf(read[struct{}](`"kwargs":{"p":1}`)),
 		errorOf(read[open](`"args":[{"path":"a","p":1}]`)),
+		errorOf(read[int](`"args":[7],"kwargs":{"p":1}`)),
+		errorOf(read[[2]int](`"args":[7,8],"kwargs":{"p":1}`)),
 	} {
-		b.has(fmt.Sprint(i, err), `unknown field "p"`)
+		b.has(fmt.Sprint(i, err), `unknown field 'p'`)
 	}
 	b.has(fmt.Sprint(errorOf(read[open](`"args":[{},"a"],"kwargs":{"path":"b"}`))), "by position and by name")
 	b.equal(must(read[open](`"args":[{"p":"a"}]`)), open{Meta: map[string]any{"p": "a"}})

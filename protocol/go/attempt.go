@@ -12,12 +12,8 @@ import (
 	"time"
 )
 
-const (
-	// attemptsDefault is what the node makes of empty defaults.
-	attemptsDefault = 10
-	// textBytesMax keeps the report of a failure below the size of a request. The node cuts the texts further.
-	textBytesMax = 64 << 10
-)
+// attemptsDefault is what the node makes of empty defaults.
+const attemptsDefault = 10
 
 // An attempt is one delivery in a worker: it runs the handler, and reports the outcome.
 type attempt struct {
@@ -31,6 +27,8 @@ type attempt struct {
 	interrupt context.CancelCauseFunc
 	// abandoned is set if the attempt has ended without its handler. It gets the outcome if the handler ever returns.
 	abandoned <-chan outcome
+	// isSuspected is set if the job is among the suspects of the process.
+	isSuspected bool
 }
 
 // An outcome is what a handler has returned.
@@ -93,6 +91,9 @@ func partitionOf(receipt string) *int {
 // end follows the report. Until then the job is extended, so a report that a silent node holds up is not too late.
 func (a *attempt) end() {
 	a.lease.end(nil)
+	if a.isSuspected {
+		a.in.suspects.release(a)
+	}
 	a.in.busy.Done()
 }
 
@@ -104,6 +105,7 @@ func (a *attempt) run() outcome {
 	}
 	a.job.Task = body.Task
 	a.handler = a.in.handlers[body.Task]
+	a.job.MaxAttempts = cmp.Or(a.MaxAttempts, a.handler.maxAttempts, attemptsDefault)
 	if err := a.checkStart(); err != nil {
 		return outcome{err: err}
 	}
@@ -116,7 +118,7 @@ func (a *attempt) run() outcome {
 	defer stopWatchingGrace()
 	if limit := a.handler.timeout; limit > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w: over %v", ErrTimeout, limit))
+		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w: its timeout is %v", ErrTimeout, limit))
 		defer cancel()
 	}
 
@@ -127,24 +129,24 @@ func (a *attempt) run() outcome {
 
 // checkStart returns the error to report if the handler must not run.
 func (a *attempt) checkStart() error {
+	if a.handler.bind == nil {
+		name := truncate(a.job.Task, nameShownBytesMax)
+		return declined(fmt.Sprintf("unknown task '%s': start a worker that handles it, or send it to another queue", name))
+	}
 	// Unless the job or its queue has a limit, the node learns the task's limit only from the report of a failure.
 	// A job that kills its worker never gets such a report, so the limit is applied here.
 	nodeHasLimit := a.MaxAttempts != 0
-	if !nodeHasLimit && a.Attempt > cmp.Or(a.handler.maxAttempts, attemptsDefault) {
+	if !nodeHasLimit && a.Attempt > a.job.MaxAttempts {
 		return Reject(errors.New("WorkerLost: the worker of the last attempt has never reported"))
+	}
+	if err := a.isolate(); err != nil {
+		return err
 	}
 	if a.in.taking.Err() != nil {
 		// The worker stops. A snooze gives the job back without using an attempt.
 		return Snooze(0)
 	}
-	if err := a.lease.check(); err != nil {
-		return err
-	}
-	if a.handler.run == nil {
-		// This is no rejection, because a newer worker may know the task.
-		return fmt.Errorf("no task %.200q in this worker", a.job.Task)
-	}
-	return nil
+	return a.lease.check()
 }
 
 // awaitHandler runs the handler in a goroutine of its own, which nothing can end. A handler that ignores its context is
@@ -174,15 +176,30 @@ func (a *attempt) awaitHandler(ctx context.Context, body envelope) outcome {
 
 // callHandler runs the handler as the root branch, inside the middleware.
 func (a *attempt) callHandler(ctx context.Context, body envelope) outcome {
+	run, bindErr := a.bind(body)
+	if name, isUnknown := bindErr.(unknownField); isUnknown {
+		advice := "start a worker whose task has it, or set IgnoreUnknownFields"
+		return outcome{err: declined(fmt.Sprintf("%v in a job of '%s': %s", name, a.job.Task, advice))}
+	}
 	// The middleware passes on only an error, so the result goes around it.
 	var result any
 	handle := func(ctx context.Context) (err error) {
-		result, err = a.handler.run(ctx, a.job, body)
+		// Wrong arguments are a failure, which the middleware sees like any other.
+		if bindErr != nil {
+			return bindErr
+		}
+		result, err = run(ctx, a.job)
 		return err
 	}
 	root := &branch{attempt: a, isRoot: true}
 	err := a.withMiddleware(ctx, func(ctx context.Context) error { return root.run(ctx, handle) })
 	return outcome{result: result, err: err}
+}
+
+// bind decodes the arguments, whose own UnmarshalJSON may panic.
+func (a *attempt) bind(body envelope) (_ boundHandler, err error) {
+	defer catch(&err)
+	return a.handler.bind(body)
 }
 
 func (a *attempt) withMiddleware(ctx context.Context, next func(context.Context) error) (err error) {
@@ -220,107 +237,6 @@ func (a *attempt) finalError(ctx context.Context, returned error) error {
 
 func isRejection(err error) bool { return errors.As(err, new(rejection)) }
 
-// ackWithResult acknowledges the job and stores its result. It rejects a result that no retry could store.
-func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
-	// The result's own MarshalJSON may panic.
-	defer catch(&err)
-	text, err := marshal(result)
-	if err == nil {
-		stored := fields{"value": data(text), "keep_ms": ms(keep)}
-		err = a.report("queue/ack", fields{"result": stored})
-	}
-	if err != nil {
-		return Reject(fmt.Errorf("the result cannot be stored: %w", err))
-	}
-	return nil
-}
-
-// fail reports an error, as a snooze if it is one, and otherwise as a nack.
-func (a *attempt) fail(err error) {
-	var delay snooze
-	if errors.As(err, &delay) {
-		refusal := a.report("queue/snooze", fields{"delay_ms": ms(time.Duration(delay))})
-		if refusal == nil {
-			return
-		}
-		// For example, the delay is too long. The attempt fails with that reason.
-		err = refusal
-	}
-	a.log("trine: a job has failed", err)
-
-	// Unlike Error, fmt survives a nil pointer.
-	reason := fmt.Sprint(err)
-	defaults := fields{}.with(fields{
-		"max_deliveries": a.handler.maxAttempts,
-		"back_off":       a.handler.backOff.fields(),
-	})
-	nack := fields{
-		"reason":    truncate(reason, textBytesMax),
-		"traceback": truncate(a.traceback(err), textBytesMax),
-		"reject":    isRejection(err),
-		"defaults":  defaults,
-	}
-	if refusal := a.report("queue/nack", nack); refusal != nil {
-		// The node refuses a setting of the task. Without any, the job still comes to an end, with its reason.
-		nack["defaults"] = fields{}
-		_ = a.report("queue/nack", nack)
-	}
-}
-
-// traceback returns an error with the stack of its panic, or else with the source location of the handler.
-func (a *attempt) traceback(err error) string {
-	// Some libraries print the stack of an error with %+v.
-	text := fmt.Sprintf("%+v", err)
-	var p *panicked
-	if errors.As(err, &p) {
-		return text + "\n\n" + p.stack
-	}
-	if a.handler.location != "" {
-		return text + "\n\nin the handler " + a.handler.location
-	}
-	return text
-}
-
-// report repeats a request about the delivery through any outage. It returns an error only if the node refuses the
-// content.
-func (a *attempt) report(route string, request fields) error {
-	report := call{
-		route:        route,
-		request:      request.with(a.job.delivery()),
-		retryForever: true,
-		overlapAfter: a.lease.renewal.overlapAfter,
-	}
-	err := a.in.client.do(a.in.reporting, report, nil)
-	if err == nil {
-		return nil
-	}
-	// A void receipt means that an earlier try has worked, or that the job is somebody else's.
-	if errors.Is(err, ErrStaleReceipt) || errors.Is(err, ErrNotInFlight) {
-		return nil
-	}
-	a.log("trine: cannot report on a job", err)
-	isContentRefused := errors.Is(err, ErrInvalidArgument) || errors.Is(err, ErrTooLarge) || errors.Is(err, ErrForbidden)
-	if isContentRefused {
-		return err
-	}
-	return nil
-}
-
-func (a *attempt) log(message string, err error) {
-	values := []any{
-		"queue", a.job.Queue,
-		"job", a.ID,
-		"task", truncate(a.job.Task, 200),
-		"attempt", a.Attempt,
-		"error", err,
-	}
-	var p *panicked
-	if errors.As(err, &p) {
-		values = append(values, "stack", p.stack)
-	}
-	a.in.client.config.Logger.Warn(message, values...)
-}
-
 var errGoexit = errors.New("the handler has called runtime.Goexit")
 
 type panicked struct {
@@ -335,10 +251,4 @@ func catch(err *error) {
 	if value := recover(); value != nil {
 		*err = &panicked{value: value, stack: string(debug.Stack())}
 	}
-}
-
-// truncate returns the start of a text as valid UTF-8.
-func truncate(text string, bytesMax int) string {
-	start := text[:min(len(text), bytesMax)]
-	return strings.ToValidUTF8(start, "\uFFFD")
 }

@@ -52,11 +52,12 @@ func goroutineID() string {
 // currentBranch returns the caller's branch, if that may go on. what names the caller in errors.
 func currentBranch(ctx context.Context, what string) (*branch, error) {
 	b, _ := ctx.Value(branchKey{}).(*branch)
-	if b == nil || b.goroutine != goroutineID() {
-		err := invalid("%s needs the context and the goroutine of a handler; run steps side by side with trine.All", what)
-		if b != nil {
-			b.attempt.refuseForeignStep(what, err)
-		}
+	if b == nil {
+		return nil, invalid("%s needs the context that a worker gives to a handler; in a test, use trinetest.Run", what)
+	}
+	if b.goroutine != goroutineID() {
+		err := invalid("%s needs the goroutine of its handler; run steps side by side with trine.All", what)
+		b.attempt.refuseForeignStep(what, err)
 		return nil, err
 	}
 	if b.isInStep {

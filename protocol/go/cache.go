@@ -230,28 +230,39 @@ func (c Cache) GetOrFill(ctx context.Context, key string, opts *FillOpts, comput
 
 // fill computes and stores the value of a key whose fill lease the caller has.
 func (c Cache) fill(ctx context.Context, key, fillLease string, o FillOpts, compute func(context.Context) ([]byte, error)) ([]byte, error) {
+	granted := now()
+	isFilled := false
+	// This also runs if compute panics or ends its goroutine.
+	defer func() {
+		if !isFilled {
+			c.passFillOn(ctx, key, o.Lease-granted.age())
+		}
+	}()
 	inTime, cancel := context.WithTimeout(ctx, o.Lease)
 	defer cancel()
-	granted := now()
 	value, err := compute(inTime)
-	if err == nil {
-		// A repetition is harmless, because the first write ends the fill lease.
-		request := fields{"key": key, "value": data(value), "fill": fillLease}.with(fields{
-			"ttl_ms":    ms(o.TTL),
-			"evictable": o.Evictable,
-		})
-		_, err = c.ask(ctx, call{route: "cache/put", request: request})
-		// After a write or a deletion of the key, the value is still right for this caller, who asked before.
-		if err == nil || errors.Is(err, Code("StaleFill")) {
-			return value, nil
-		}
+	if err != nil {
+		return nil, err
 	}
-	// A deletion passes the fill lease on, so that the others do not wait for its end. The condition spares any value.
-	leaseLeft := o.Lease - granted.age()
-	ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), min(leaseLeft, time.Second))
+	// A repetition is harmless, because the first write ends the fill lease.
+	request := fields{"key": key, "value": data(value), "fill": fillLease}.with(fields{
+		"ttl_ms":    ms(o.TTL),
+		"evictable": o.Evictable,
+	})
+	_, err = c.ask(ctx, call{route: "cache/put", request: request})
+	// After a write or a deletion of the key, the value is still right for this caller, who asked before.
+	isFilled = err == nil || errors.Is(err, Code("StaleFill"))
+	if !isFilled {
+		return nil, err
+	}
+	return value, nil
+}
+
+// passFillOn ends a fill lease by a deletion, so that the others do not wait for its end. The condition spares any value.
+func (c Cache) passFillOn(ctx context.Context, key string, leaseLeft time.Duration) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(leaseLeft, time.Second))
 	defer cancel()
 	_ = c.Delete(ctx, key, &WriteOpts{IfAbsent: true})
-	return nil, err
 }
 
 // Changed waits until a key differs from the version that the caller has seen. The wait outlasts any outage.

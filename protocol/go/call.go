@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"sync/atomic"
 	"time"
 )
 
@@ -88,8 +89,7 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 		return err
 	}
 	if len(body) > requestBytesMax {
-		detail := fmt.Sprintf("the request has %d bytes, and the limit is %d", len(body), requestBytesMax)
-		return &Error{Code: ErrTooLarge, Detail: detail, Outcome: Refused}
+		return tooLarge("the request has %d bytes, and the limit is %d", len(body), requestBytesMax)
 	}
 	f := &flight{
 		call:    call,
@@ -101,7 +101,10 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 	}
 	switch call.route {
 	case "queue/send", "queue/send-batch", "queue/step", "queue/join":
-		c.addTrace(ctx, f.header)
+		// The node adds these headers of the request to a message, because it knows whether that has room for them.
+		for name, value := range c.traceOf(ctx) {
+			f.header.Set(name, value)
+		}
 	}
 	return f.run(ctx, answer)
 }
@@ -272,14 +275,22 @@ func (f *flight) warn() {
 		return
 	}
 	// All calls of a client share one warning for each failoverTime.
-	lastWarning := f.client.warned.Load()
-	if lastWarning != nil && lastWarning.age() < failoverTime {
-		return
-	}
-	warning := now()
-	if f.client.warned.CompareAndSwap(lastWarning, &warning) {
+	if f.client.outageWarning.isDue(failoverTime) {
 		f.client.config.Logger.Warn("trine: no node serves a request, which is repeated", "route", f.route, "error", f.lastErr)
 	}
+}
+
+// A throttle lets something happen once in a while.
+type throttle struct{ last atomic.Pointer[instant] }
+
+// isDue is true for one caller in each interval.
+func (t *throttle) isDue(interval time.Duration) bool {
+	last := t.last.Load()
+	if last != nil && last.age() < interval {
+		return false
+	}
+	current := now()
+	return t.last.CompareAndSwap(last, &current)
 }
 
 // expire ends a call whose context has ended. Its tries end at once, and tell whether they were sent.
@@ -301,10 +312,7 @@ func (f *flight) expire(caller, ctx context.Context, answer any) error {
 	}
 	// A wait that its caller ends is no failure of the cluster.
 	if f.wait > 0 && wasWaiting && caller.Err() != nil {
-		if cause := context.Cause(caller); cause != caller.Err() {
-			return fmt.Errorf("%w: %w", caller.Err(), cause)
-		}
-		return caller.Err()
+		return contextError(caller)
 	}
 
 	failure := f.lastErr

@@ -2,7 +2,7 @@
 //
 // A [Client] speaks to the REST API of the nodes, and asks the next node if one fails. A [Task] is sent with a client
 // and run by a [Worker]; [Step] makes a part of a job durable. [Client.WithLock] and [Client.Lead] run a function
-// under a lock, and [Cache] reads, writes and watches keys.
+// under a lock, and [Cache] reads, writes and watches keys. The package trinetest runs tasks in tests.
 //
 // The context of a job or a lock ends before the cluster can give either to somebody else. A process can still pause
 // between a check and a write, so only a token protects a write: see [Guard].
@@ -15,6 +15,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"net"
 	"net/http"
@@ -54,10 +55,12 @@ type Client struct {
 	nodes   []*node
 	current atomic.Pointer[node]
 	// isUnsure is set from a failure until the current node has served a request.
-	isUnsure   atomic.Bool
-	wasServed  atomic.Bool
-	warned     atomic.Pointer[instant]
-	unreleased unreleased
+	isUnsure      atomic.Bool
+	wasServed     atomic.Bool
+	outageWarning throttle
+	unreleased    unreleased
+	dedup         dedupStreams
+	results       *resultWaits
 }
 
 // NewClient checks the settings. The first call connects.
@@ -85,6 +88,7 @@ func NewClient(config Config) (*Client, error) {
 
 	c := &Client{config: config, http: newHTTP(config.TLS)}
 	c.Cache = Cache{c}
+	c.results = newResultWaits(c)
 	for _, address := range config.URLs {
 		address = strings.TrimRight(strings.TrimSpace(address), "/")
 		if !isNodeURL(address) {
@@ -179,8 +183,11 @@ func WithTrace(ctx context.Context, headers map[string]string) context.Context {
 	return context.WithValue(ctx, traceKey{}, headers)
 }
 
-// addTrace uses the headers of the request, because the node knows whether the message has room for a trace.
-func (c *Client) addTrace(ctx context.Context, to http.Header) {
+// traceHeaders are those of W3C Trace Context. The second has no meaning without the first.
+var traceHeaders = []string{"traceparent", "tracestate"}
+
+// traceOf yields the headers of the trace that a job inherits from a context.
+func (c *Client) traceOf(ctx context.Context) iter.Seq2[string, string] {
 	var trace map[string]string
 	if c.config.InjectTrace != nil {
 		trace = map[string]string{}
@@ -189,9 +196,12 @@ func (c *Client) addTrace(ctx context.Context, to http.Header) {
 	if trace["traceparent"] == "" {
 		trace, _ = ctx.Value(traceKey{}).(map[string]string)
 	}
-	for _, name := range []string{"traceparent", "tracestate"} {
-		if value := trace[name]; value != "" && isPrintable(value) {
-			to.Set(name, value)
+	return func(yield func(name, value string) bool) {
+		for _, name := range traceHeaders {
+			value := trace[name]
+			if value == "" || !isPrintable(value) || !yield(name, value) {
+				return
+			}
 		}
 	}
 }

@@ -2,6 +2,7 @@ package trine
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -51,6 +52,8 @@ type Error struct {
 	causes []error
 	// isTLSFault means that the scheme or the certificates do not fit the node that was asked.
 	isTLSFault bool
+	// isNoSuchRoute means that the node does not have the route, perhaps because it is older.
+	isNoSuchRoute bool
 }
 
 func (e *Error) isFinal() bool { return e.Outcome == Refused || e.Code == ErrQueueFull }
@@ -80,8 +83,26 @@ func isRefusal(err error, code Code) bool {
 	return errors.As(err, &failure) && failure.Code == code && failure.Outcome == Refused
 }
 
+// isNoSuchRoute tells whether a node or its cluster is too old for a request.
+func isNoSuchRoute(err error) bool {
+	var failure *Error
+	return errors.As(err, &failure) && (failure.isNoSuchRoute || failure.Code == "UnknownCommand")
+}
+
+// contextError returns the error of a wait that its context has ended, with the cause if there is one.
+func contextError(ctx context.Context) error {
+	if cause := context.Cause(ctx); cause != ctx.Err() {
+		return fmt.Errorf("%w: %w", ctx.Err(), cause)
+	}
+	return ctx.Err()
+}
+
 func invalid(format string, values ...any) error {
 	return &Error{Code: ErrInvalidArgument, Detail: fmt.Sprintf(format, values...), Outcome: Refused}
+}
+
+func tooLarge(format string, values ...any) error {
+	return &Error{Code: ErrTooLarge, Detail: fmt.Sprintf(format, values...), Outcome: Refused}
 }
 
 // The first four are causes for which a context ends: see [context.Cause].
@@ -115,6 +136,11 @@ type rejection struct{ cause error }
 
 func (r rejection) Error() string { return fmt.Sprint(r.cause) }
 func (r rejection) Unwrap() error { return r.cause }
+
+// declined is the reason for which a worker gives a job back unbegun, because another worker or a later time may suit it.
+type declined string
+
+func (d declined) Error() string { return string(d) }
 
 // Snooze returns an error by which a handler puts its job off, without using an attempt.
 func Snooze(delay time.Duration) error { return snooze(max(delay, 0)) }

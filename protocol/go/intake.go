@@ -35,8 +35,7 @@ type delivery struct {
 // it cannot fill, and pollLoop waits for them.
 type intake struct {
 	*workerRun
-	queue    string
-	consumer string
+	queue string
 	// freeSlots has one element for each free slot. Its capacity is the concurrency.
 	freeSlots chan struct{}
 	// succeeded has the jobs that wait for a batch of acknowledgements.
@@ -45,6 +44,8 @@ type intake struct {
 	running atomic.Int64
 	// stuck counts the slots of abandoned handlers.
 	stuck atomic.Int64
+	// declineWarning keeps a flood of declines out of the log.
+	declineWarning throttle
 }
 
 // startIntake starts the two loops that serve a queue.
@@ -52,7 +53,6 @@ func (r *workerRun) startIntake(queue string, slots int) {
 	in := &intake{
 		workerRun: r,
 		queue:     queue,
-		consumer:  processName(),
 		freeSlots: make(chan struct{}, slots),
 		succeeded: make(chan *attempt, slots),
 	}
@@ -102,7 +102,7 @@ func (in *intake) awaitAbandoned(returned <-chan outcome) {
 
 // receiveFields returns the part of a request that asks for jobs.
 func (in *intake) receiveFields(slots int) fields {
-	request := fields{"queue": in.queue, "count_max": slots, "consumer": in.consumer}
+	request := fields{"queue": in.queue, "count_max": slots, "consumer": consumerName()}
 	return request.with(fields{"visibility_ms": ms(in.config.Visibility)})
 }
 

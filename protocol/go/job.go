@@ -43,6 +43,8 @@ const (
 	StateGone      State = "gone" // The job never existed, or its end is not remembered.
 )
 
+func (s State) hasEnded() bool { return s != StateWaiting && s != StateDelayed && s != StateRunning }
+
 // A Status is what the cluster knows of a job.
 type Status struct {
 	JobRef
@@ -94,7 +96,7 @@ func (c *Client) Cancel(ctx context.Context, job Ref) error {
 // Signal gives a value to the [Wait] of this name, which may come later. The first signal of a name counts.
 // Late means that the wait had timed out.
 func (c *Client) Signal(ctx context.Context, job Ref, name string, value any) (late bool, err error) {
-	text, err := marshal(value)
+	text, err := encode(value)
 	if err != nil {
 		return false, err
 	}
@@ -118,6 +120,8 @@ type JobInfo struct {
 	Task string
 	// Attempt counts from 1.
 	Attempt int
+	// MaxAttempts is the limit that applies to this job, whether from the job, its queue, its task or the default.
+	MaxAttempts int
 	// Token is greater than that of all earlier attempts. Pass it to a resource that must refuse a late worker.
 	Token   uint64
 	Headers map[string]string
@@ -126,13 +130,29 @@ type JobInfo struct {
 	receipt string
 }
 
+// IsLastAttempt tells whether the job is dead if this attempt fails.
+func (j *JobInfo) IsLastAttempt() bool {
+	return j != nil && j.MaxAttempts > 0 && j.Attempt >= j.MaxAttempts
+}
+
+// checkWorker refuses a job that a test has built, for which the cluster has no place to store anything.
+func (j *JobInfo) checkWorker(method string) error {
+	if j == nil || j.client == nil {
+		return invalid("%s needs a job that a worker has delivered; in a test, use trinetest.Run", method)
+	}
+	return nil
+}
+
 func (j *JobInfo) delivery() fields { return fields{"queue": j.Queue, "receipt": j.receipt} }
 
 func (j *JobInfo) condition() fields { return fields{"if_delivery": j.delivery()} }
 
 // SaveProgress stores a value for [Status.Progress] and for later attempts, unless the job is lost.
 func (j *JobInfo) SaveProgress(ctx context.Context, progress any) error {
-	text, err := marshal(progress)
+	if err := j.checkWorker("SaveProgress"); err != nil {
+		return err
+	}
+	text, err := encode(progress)
 	if err != nil {
 		return err
 	}
@@ -142,9 +162,12 @@ func (j *JobInfo) SaveProgress(ctx context.Context, progress any) error {
 
 // LoadProgress reads the value that any attempt has saved last into a pointer. Without one, nothing changes.
 func (j *JobInfo) LoadProgress(ctx context.Context, progress any) error {
+	if err := j.checkWorker("LoadProgress"); err != nil {
+		return err
+	}
 	status, err := j.client.Status(ctx, j)
 	if err != nil || status.Progress == nil {
 		return err
 	}
-	return newDecoder(status.Progress).Decode(progress)
+	return decodeInto(status.Progress, progress, ignoreUnknownFields)
 }

@@ -133,6 +133,35 @@ func (c leaseContext) Err() error {
 	return c.Context.Err()
 }
 
+// A heldContext is like a leaseContext, but descends from the context of a caller. A context has only one parent, and
+// only that one can pass on its deadline and end it with [context.DeadlineExceeded].
+type heldContext struct {
+	context.Context
+	caller context.Context
+	lease  *lease
+	cancel context.CancelCauseFunc
+}
+
+func (c heldContext) checkLeases() {
+	// The caller's context may be that of a job or another lock, which then reads its clock too.
+	if c.caller.Err() != nil {
+		return
+	}
+	if cause := c.lease.check(); cause != nil {
+		c.cancel(cause)
+	}
+}
+
+func (c heldContext) Done() <-chan struct{} {
+	c.checkLeases()
+	return c.Context.Done()
+}
+
+func (c heldContext) Err() error {
+	c.checkLeases()
+	return c.Context.Err()
+}
+
 // A Guard makes a send or a cache write depend on a [Lock] or a [Job]. The cluster refuses the write once that is
 // lost, however late the write arrives. The names of both need a common {tag}.
 type Guard interface{ condition() fields }

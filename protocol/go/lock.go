@@ -69,14 +69,15 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 		defer cancel()
 	}
 	holder := newHolderName()
+	hasTimedOut := false
 	for {
 		if err := c.releaseEarlier(ctx, name); err != nil {
 			return nil, err
 		}
 		lock := &Lock{Name: name, holder: holder}
 		asked := now()
-		err := c.acquire(ctx, lock, o)
-		hasTimedOut := errors.Is(err, Code("LockTimeout"))
+		err := c.acquire(ctx, lock, o, hasTimedOut)
+		hasTimedOut = errors.Is(err, Code("LockTimeout"))
 		if err == nil {
 			renewal := lock.grant().with(fields{"lease_ms": ms(o.Lease)})
 			lock.lease = c.keepLease(context.WithoutCancel(ctx), asked, o.Lease, "lock/renew", renewal)
@@ -123,8 +124,8 @@ func mayAskAgain(err error) bool {
 	return hasWaitEnded || errors.Is(err, ErrLost) || isHeld(err)
 }
 
-// acquire asks for the lock once, and sets its token.
-func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
+// acquire asks for the lock once, and sets its token. isInLine means that the holder has a reserved position.
+func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts, isInLine bool) error {
 	request := fields{"lock": lock.Name, "client": lock.holder, "lease_ms": ms(o.Lease)}.with(fields{"note": o.Note})
 	if o.Shared {
 		request["mode"] = "shared"
@@ -144,11 +145,14 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
 		request["wait_ms"] = ms(acquire.wait)
 		request["keep_ms"] = ms(keepPositionTime)
 	}
+	// A request that is never sent leaves nothing to clean up, unlike a position that an earlier one has reserved.
+	mayBeInLine := ctx.Err() == nil || isInLine
 	answer := struct{ Token *uint64 }{&lock.Token}
 	err := c.do(ctx, acquire, &answer)
 	if err != nil && ctx.Err() != nil {
-		// A grant may have crossed the end of the wait.
-		go c.releaseIfGranted(context.WithoutCancel(ctx), lock)
+		if mayBeInLine {
+			c.giveUp(ctx, lock, request)
+		}
 		return err
 	}
 
@@ -163,13 +167,7 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts) error {
 	if err := c.releaseEarlier(ctx, lock.Name); err != nil {
 		return err
 	}
-	return c.acquire(ctx, lock, o)
-}
-
-func (c *Client) releaseIfGranted(ctx context.Context, lock *Lock) {
-	if c.findGrant(ctx, lock) {
-		_ = c.Do(ctx, "lock/release", lock.grant(), nil)
-	}
+	return c.acquire(ctx, lock, o, false)
 }
 
 // findGrant sets the token of a grant whose answer was lost. Without the permission lock:look, that grant has
@@ -237,7 +235,8 @@ func (l *Lock) condition() fields {
 }
 
 // WithLock runs a function under a lock, and releases the lock when the function has returned. The function's context
-// ends with the given one, and with [Lock.Context]. The error includes [ErrLost] if the lock was lost meanwhile.
+// derives from the given one, with its deadline and values, and also ends with [Lock.Context]. The error includes
+// [ErrLost] if the lock was lost meanwhile.
 func (c *Client) WithLock(ctx context.Context, name string, opts *LockOpts, fn func(context.Context, *Lock) error) error {
 	lock, err := c.Lock(ctx, name, opts)
 	if err != nil {
@@ -268,11 +267,11 @@ func (l *Lock) run(ctx context.Context, fn func(context.Context, *Lock) error) (
 			err = errors.Join(err, lost)
 		}
 	}()
-	held, cancel := context.WithCancelCause(l.lease.ctx)
+	held, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stopWatchingCaller := context.AfterFunc(ctx, func() { cancel(context.Cause(ctx)) })
-	defer stopWatchingCaller()
-	return fn(leaseContext{held, l.lease}, l)
+	stopWatchingLease := context.AfterFunc(l.lease.ctx, func() { cancel(context.Cause(l.lease.ctx)) })
+	defer stopWatchingLease()
+	return fn(heldContext{Context: held, caller: ctx, lease: l.lease, cancel: cancel}, l)
 }
 
 // Lead takes part in an election, and runs a function for each term as the leader, as [Client.WithLock] does. After a
@@ -304,7 +303,7 @@ func (c *Client) Holders(ctx context.Context, name string) ([]Holder, error) {
 	return answer.Holders, err
 }
 
-// processName tells an operator who holds a lock or a job.
+// processName tells an operator who holds a lock.
 func processName() string {
 	host, _ := os.Hostname()
 	return fmt.Sprintf("%s-%d", truncate(host, 50), os.Getpid())

@@ -25,7 +25,10 @@ import (
 // patience is longer than anything that works takes, even on a loaded machine.
 const patience = 2 * time.Minute
 
-var program, nodeURL = cmp.Or(os.Getenv("TRINE_BIN"), "trine"), ""
+var program = cmp.Or(os.Getenv("TRINE_BIN"), "trine")
+
+// The addresses of the node, for HTTP and for the native protocol.
+var nodeURL, nodeEndpoint string
 
 func TestMain(m *testing.M) {
 	node := exec.Command(program, "up", "--ephemeral")
@@ -33,11 +36,13 @@ func TestMain(m *testing.M) {
 	if err := node.Start(); err != nil {
 		log.Fatalf("set TRINE_BIN to the program trine: %v", err)
 	}
-	var addresses struct{ HTTP string }
+	var addresses struct{ HTTP, Client string }
 	if err := json.NewDecoder(output).Decode(&addresses); err != nil {
 		log.Fatalf("the node has not started: %v", err)
 	}
-	nodeURL = addresses.HTTP
+	nodeURL, nodeEndpoint = addresses.HTTP, addresses.Client
+	// This is how trinetest finds the program.
+	_ = os.Setenv("TRINE_BINARY", program)
 	m.Run()
 	_ = node.Process.Signal(os.Interrupt)
 	_ = node.Wait()

@@ -3,6 +3,7 @@ package trine
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -14,6 +15,8 @@ const (
 	unreleasedMax = 1024
 	// sweepTick is the time between two polls for the grant of an abandoned request.
 	sweepTick = 250 * time.Millisecond
+	// giveUpTime is how long a waiter whose context has ended stays to say so, in case its program exits next.
+	giveUpTime = 200 * time.Millisecond
 )
 
 // unreleased has the grants whose release has reached no node. Leases stand still while the cluster is down, so such a
@@ -70,7 +73,39 @@ func isUnanswered(err error) bool {
 	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
 }
 
-// sweep watches a request that still waits in line although its node has failed, and releases the grant that it gets.
+// giveUp cleans up after an acquire whose context has ended. Closing the connection is not enough: a proxy may keep the
+// request alive, and a grant may have crossed the end of the wait.
+func (c *Client) giveUp(ctx context.Context, lock *Lock, acquire fields) {
+	abandoned := &Lock{Name: lock.Name, holder: lock.holder}
+	hasLeft := make(chan struct{})
+	go func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockWait+answerTime)
+		defer cancel()
+		if _, hasWaited := acquire["wait_ms"]; hasWaited {
+			c.leaveLine(ctx, abandoned, acquire)
+		}
+		close(hasLeft)
+		// An older cluster leaves the request in line, and so does any cluster if it asks for permits.
+		c.sweep(ctx, abandoned)
+	}()
+	select {
+	case <-hasLeft:
+	case <-time.After(giveUpTime):
+	}
+}
+
+// leaveLine repeats an acquire without a wait, which takes over its position in line and gives that up.
+func (c *Client) leaveLine(ctx context.Context, abandoned *Lock, acquire fields) {
+	request := maps.Clone(acquire)
+	delete(request, "wait_ms")
+	answer := struct{ Token *uint64 }{&abandoned.Token}
+	if err := c.do(ctx, call{route: "lock/acquire", request: request, once: true}, &answer); err == nil {
+		// Its turn had just come.
+		_ = c.do(ctx, call{route: "lock/release", request: abandoned.grant()}, nil)
+	}
+}
+
+// sweep watches a request that may still wait in line although nobody awaits it, and releases the grant that it gets.
 func (c *Client) sweep(ctx context.Context, abandoned *Lock) {
 	isOurs := func(h Holder) bool { return h.Client == abandoned.holder }
 	explain := call{route: "lock/explain", request: fields{"lock": abandoned.Name}, retryForever: true}

@@ -1,6 +1,7 @@
 package trine
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -9,7 +10,7 @@ import (
 	"testing"
 )
 
-// around makes a program of the examples after the first one, which are statements.
+// around makes a program of the examples that are statements.
 const around = `package main
 import ("context"; "errors"; "fmt"; "time"; "trine.example/trine")
 func run(example func(ctx context.Context, client *trine.Client, worker *trine.Worker) error) {
@@ -20,6 +21,11 @@ func run(example func(ctx context.Context, client *trine.Client, worker *trine.W
 func main() {
 `
 
+// beforeOutbox makes a package of the example on the page of the outbox. That needs a driver, so it is only compiled.
+const beforeOutbox = `package outbox
+import ("context"; "database/sql"; "trine.example/trine")
+`
+
 func matches(pattern, text string) (found []string) {
 	for _, match := range regexp.MustCompile(pattern).FindAllStringSubmatch(text, -1) {
 		found = append(found, match[1])
@@ -27,27 +33,50 @@ func matches(pattern, text string) (found []string) {
 	return found
 }
 
-func TestTheExamplesOfThePageRunInAnotherModule(t *testing.T) {
+func blocksOf(page, language string) []string {
+	return matches("(?s)```"+language+"\n(.*?)```", string(must(os.ReadFile("../../docs/clients/"+page))))
+}
+
+func TestTheExamplesOfThePagesRunInAnotherModule(t *testing.T) {
 	b := setUp(t)
-	page, folder := string(must(os.ReadFile("../../docs/clients/go.md"))), t.TempDir()
+	folder := t.TempDir()
 	shell := func(line string) string {
 		command := exec.CommandContext(t.Context(), "sh", "-c", line)
 		command.Dir = folder
 		command.Env = append(os.Environ(), "CHECKOUT="+must(filepath.Abs("../..")), "TRINE_URLS="+nodeURL, "GOPROXY=off")
-		printed, err := command.CombinedOutput()
-		if err != nil {
-			t.Fatalf("%s: %v\n%s", line, err, printed)
+		printed, err := command.Output()
+		var failed *exec.ExitError
+		if errors.As(err, &failed) {
+			t.Fatalf("%s: %v\n%s%s", line, err, printed, failed.Stderr)
 		}
+		b.ok(err)
 		return string(printed)
 	}
-	shell("go mod init shop && " + matches("(?s)```sh\n(.*?)```", page)[0])
-	examples, rest := matches("(?s)```go\n(.*?)```", page), around
-	for _, example := range examples[1:] {
-		rest += "run(func(ctx context.Context, client *trine.Client, worker *trine.Worker) error {\n" + example + "return nil })\n"
+	write := func(name, source string) {
+		path := filepath.Join(folder, name)
+		b.ok(os.MkdirAll(filepath.Dir(path), 0o700))
+		b.ok(os.WriteFile(path, []byte(source), 0o600))
 	}
-	for _, source := range []string{examples[0], rest + "}"} {
-		b.ok(os.WriteFile(filepath.Join(folder, "main.go"), []byte(source), 0o600))
-		// With the flag of the tests, Go has compiled the library already.
+	shell("go mod init shop && " + blocksOf("go.md", "sh")[0])
+
+	var programs []string
+	statements := around
+	for _, example := range append(blocksOf("go.md", "go"), blocksOf("go-worker.md", "go")...) {
+		switch {
+		case strings.HasPrefix(example, "package main"):
+			programs = append(programs, example)
+		case strings.HasPrefix(example, "package "):
+			write("tested/shop_test.go", example)
+		default:
+			statements += "run(func(ctx context.Context, client *trine.Client, worker *trine.Worker) error {\n" + example + "return nil })\n"
+		}
+	}
+	// With the flag of the tests, Go has compiled the library already.
+	for _, source := range append(programs, statements+"}") {
+		write("main.go", source)
 		b.equal(shell("go build -race && timeout 120 ./shop"), strings.Join(matches(`// prints (.*\n)`, source), ""))
 	}
+	b.has(shell("go test -race -v ./tested"), "--- PASS")
+	write("outbox/outbox.go", beforeOutbox+blocksOf("outbox.md", "go")[0])
+	shell("go build -race ./outbox")
 }

@@ -1,5 +1,8 @@
 package trine
 
+// newRoutes are those that nodes of version 0.3 lack, and without which the client can do.
+var newRoutes = []string{"queue/decline", "queue/suspicion", "queue/ended"}
+
 // routes has what the client knows about the routes that it calls.
 var routes = map[string]struct {
 	// member is in each answer of a node. It exposes another program that answers with status 200.
@@ -15,15 +18,22 @@ var routes = map[string]struct {
 	"queue/ack-batch":       {"results", true},
 	"queue/ack-and-receive": {"messages", false},
 	"queue/nack":            {"state", true},
+	"queue/decline":         {"state", true},
+	"queue/suspicion":       {"suspicion", true},
 	"queue/extend":          {"id", true},
 	"queue/snooze":          {"id", true},
 	"queue/progress":        {"id", false},
 	"queue/state":           {"state", true},
 	"queue/result":          {"state", true},
+	"queue/ended":           {"ids", true},
 	"queue/cancel":          {"id", true},
 	"queue/steps":           {"steps", true},
 	"queue/step":            {"state", true},
 	"queue/signal":          {"late", true},
+	"queue/show":            {"ready", true},
+	"queue/set-flow":        {"before", false},
+	"queue/search":          {"messages", true},
+	"queue/retry":           {"messages", false},
 	"schedule/put":          {"made", false},
 	"schedule/delete":       {"queue", false},
 	"lock/acquire":          {"token", false},

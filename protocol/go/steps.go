@@ -65,7 +65,7 @@ func Step[T any](ctx context.Context, name string, fn func(context.Context) (T, 
 			// The function has perhaps only given up.
 			return nil, cause
 		}
-		text, err := marshal(&result)
+		text, err := encode(&result)
 		if err != nil {
 			return nil, notStored{err}
 		}

@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptrace"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -24,7 +25,7 @@ const answerBytesMax = 32 << 20
 const statusClientClosed = 499
 
 // noSuchPath is a node's answer to an unknown path. It has no code, and other servers say the same, so it counts as a
-// refusal only where the caller may have got the path wrong.
+// refusal only where the caller may have got the path wrong, or the node may be too old for it.
 const noSuchPath = `{"detail":"Not Found"}`
 
 // A reply is the end of one try.
@@ -115,13 +116,13 @@ func (r reply) foreignError(route string) *Error {
 	detail := fmt.Sprintf("%s/v1/%s answers with %d and %.200q, which is not the answer of a node", r.node.url, route, r.status, r.text)
 	_, isOwnRoute := routes[route]
 	isNoSuchPath := string(bytes.TrimSpace(r.text)) == noSuchPath
-	mayBeWrongPath := !isOwnRoute || strings.HasSuffix(r.node.url, "/v1")
+	mayBeWrongPath := !isOwnRoute || slices.Contains(newRoutes, route) || strings.HasSuffix(r.node.url, "/v1")
 	// A proxy may answer with these after it has passed the request on. With any other 3xx or 4xx, it has not.
 	isInterrupted := r.status == http.StatusRequestTimeout || r.status == statusClientClosed
 	switch {
 	case isNoSuchPath && mayBeWrongPath:
 		detail = fmt.Sprintf("%s/v1/%s does not exist; check the route, and give the address without /v1", r.node.url, route)
-		return &Error{Code: ErrUnreachable, Outcome: Refused, Detail: detail}
+		return &Error{Code: ErrUnreachable, Outcome: Refused, Detail: detail, isNoSuchRoute: true}
 	case r.status == http.StatusRequestEntityTooLarge:
 		return &Error{Code: ErrTooLarge, Outcome: Refused, Detail: detail + "; raise the proxy's limit on request bodies"}
 	case r.status >= 300 && r.status < 500 && !isInterrupted:

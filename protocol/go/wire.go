@@ -67,10 +67,45 @@ func newDecoder(text []byte) *json.Decoder {
 // data is a body or a value.
 type data []byte
 
+// MarshalJSON writes text as text, unless its escapes would make it longer than Base64.
 func (d data) MarshalJSON() ([]byte, error) {
-	text := []byte(`{"base64":"`)
-	text = base64.StdEncoding.AppendEncode(text, d)
-	return append(text, `"}`...), nil
+	size, isText := d.measure()
+	form := make([]byte, 0, size)
+	if !isText {
+		form = append(form, `{"base64":"`...)
+		form = base64.StdEncoding.AppendEncode(form, d)
+		return append(form, `"}`...), nil
+	}
+	form = append(form, `{"text":"`...)
+	for _, c := range d {
+		switch {
+		case c == '"' || c == '\\':
+			form = append(form, '\\', c)
+		case c < ' ':
+			form = fmt.Appendf(form, `\u%04x`, c)
+		default:
+			form = append(form, c)
+		}
+	}
+	return append(form, `"}`...), nil
+}
+
+// measure returns the bytes of the data in a request, and which form it has there.
+func (d data) measure() (size int, isText bool) {
+	textSize := len(`{"text":""}`) + len(d)
+	for _, c := range d {
+		switch {
+		case c == '"' || c == '\\':
+			textSize++
+		case c < ' ':
+			textSize += len(`u0000`)
+		}
+	}
+	base64Size := len(`{"base64":""}`) + base64.StdEncoding.EncodedLen(len(d))
+	if textSize <= base64Size && utf8.Valid(d) {
+		return textSize, true
+	}
+	return base64Size, false
 }
 
 func (d *data) UnmarshalJSON(text []byte) error {
@@ -83,17 +118,6 @@ func (d *data) UnmarshalJSON(text []byte) error {
 	*d = append(data{}, forms.Text...)
 	*d = append(*d, forms.Base64...)
 	return err
-}
-
-// decode reads the JSON of a result, a step or a signal. No data is the zero value.
-func decode[T any](text []byte, what string) (value T, err error) {
-	if len(text) == 0 {
-		return value, nil
-	}
-	if err := newDecoder(text).Decode(&value); err != nil {
-		return value, fmt.Errorf("trine: %s does not fit its type: %w", what, err)
-	}
-	return value, nil
 }
 
 // ms rounds away from 0, which mostly means "none". The node refuses a negative time.

@@ -34,6 +34,7 @@ type Worker struct {
 	handlers map[string]handler
 	// handleErr is the error of the first wrong call of Handle, which Run reports.
 	handleErr error
+	suspects  *suspects
 }
 
 // A handler is a task without its types.
@@ -45,12 +46,16 @@ type handler struct {
 	keep        time.Duration
 	// location is the function's source location. It stands in for a stack trace, which most errors lack.
 	location string
-	run      func(context.Context, *JobInfo, envelope) (any, error)
+	// bind decodes the arguments of a job.
+	bind func(envelope) (boundHandler, error)
 }
+
+// A boundHandler calls a task's function with the arguments of one job.
+type boundHandler func(context.Context, *JobInfo) (any, error)
 
 // NewWorker returns a worker without tasks.
 func NewWorker(client *Client, config WorkerConfig) *Worker {
-	return &Worker{client: client, config: config, handlers: map[string]handler{}}
+	return &Worker{client: client, config: config, handlers: map[string]handler{}, suspects: processSuspects}
 }
 
 // Handle makes a worker run the task with this function. Call it before [Worker.Run].
@@ -62,17 +67,16 @@ func (t Task[A, R]) Handle(w *Worker, fn func(context.Context, *Job[A]) (R, erro
 	if w.handleErr == nil {
 		w.handleErr = t.checkFor(w)
 	}
-	run := func(ctx context.Context, job *JobInfo, body envelope) (any, error) {
-		args, err := unpack[A](body)
-		if err != nil {
-			return nil, err
-		}
-		result, err := fn(ctx, &Job[A]{JobInfo: job, Args: args})
-		if _, hasNoResult := any(result).(struct{}); hasNoResult {
-			return nil, err
-		}
-		// Through a pointer, encoding/json also finds a MarshalJSON that has a pointer receiver.
-		return &result, err
+	bind := func(body envelope) (boundHandler, error) {
+		args, err := unpack[A](body, fieldRule(t.IgnoreUnknownFields))
+		return func(ctx context.Context, job *JobInfo) (any, error) {
+			result, err := fn(ctx, &Job[A]{JobInfo: job, Args: args})
+			if _, hasNoResult := any(result).(struct{}); hasNoResult {
+				return nil, err
+			}
+			// Through a pointer, encoding/json also finds a MarshalJSON that has a pointer receiver.
+			return &result, err
+		}, err
 	}
 	w.handlers[t.Name] = handler{
 		queue:       t.queue(),
@@ -81,7 +85,7 @@ func (t Task[A, R]) Handle(w *Worker, fn func(context.Context, *Job[A]) (R, erro
 		timeout:     t.Timeout,
 		keep:        t.Keep,
 		location:    sourceLocation(fn),
-		run:         run,
+		bind:        bind,
 	}
 }
 
@@ -91,13 +95,7 @@ func (t Task[A, R]) checkFor(w *Worker) error {
 	if isTaken || t.Name == "" {
 		return invalid("task %q: each handler needs a Name of its own", t.Name)
 	}
-	backOff := t.BackOff
-	hasNegative := t.MaxAttempts < 0 || min(t.Timeout, t.Keep, backOff.First, backOff.Max) < 0
-	hasBadRange := backOff.Max != 0 && (backOff.First == 0 || backOff.First > backOff.Max)
-	if hasNegative || hasBadRange {
-		return invalid("task %q: no setting may be negative, and BackOff.Max needs a First below it", t.Name)
-	}
-	return nil
+	return t.checkSettings()
 }
 
 // sourceLocation returns the name, file and line of a function, in the form of a stack trace.
@@ -144,6 +142,11 @@ func (w *Worker) Run(ctx context.Context) error {
 	defer interruptHandlers(ErrStopping)
 	defer abandonReports(ErrStopping)
 
+	for queue := range queues {
+		// All queues count before the first job arrives.
+		leave := w.suspects.serve(queue)
+		defer leave()
+	}
 	for queue, slots := range queues {
 		run.startIntake(queue, slots)
 	}

@@ -42,7 +42,7 @@ func TestEachFailureLeavesItsReason(t *testing.T) {
 		return math.NaN(), nil
 	})
 	reasons := map[string]string{
-		"panic": "panic: no such customer", "exit": "Goexit", "timeout": "took too long", "long": "long",
+		"panic": "panic: no such customer", "exit": "Goexit", "timeout": "timeout", "long": "long",
 		"large": "cannot be stored", "nan": "cannot be stored",
 	}
 	for how, reason := range reasons {
@@ -71,16 +71,45 @@ func TestAResultBeyondAnyRequestRejectsItsJob(t *testing.T) {
 	b.has(b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead).Reason, "TooLarge")
 }
 
-func TestAnUnknownTaskAndWrongArgumentsFailForARetry(t *testing.T) {
+func TestWrongArgumentsFailForARetry(t *testing.T) {
 	b := setUp(t)
 	serve(b, Task[int, int]{}, WorkerConfig{}, func(context.Context, *Job[int]) (int, error) { return 0, nil })
-	for name, reason := range map[string]string{"newer": `no task "newer"`, "task": "does not fit"} {
-		task := Task[string, int]{Name: name, Queue: b.name, MaxAttempts: 2, BackOff: BackOff{First: time.Hour}}
-		sent := must(task.Send(b.ctx, b.Client, "text", nil))
-		b.reach(sent, StateDelayed)
-		b.ok(b.Do(b.ctx, "queue/run", sent.fields(), nil))
-		b.has(b.reach(sent, StateDead).Reason, reason)
+	task := Task[string, int]{Name: "task", Queue: b.name, MaxAttempts: 2, BackOff: BackOff{First: time.Hour}}
+	sent := must(task.Send(b.ctx, b.Client, "text", nil))
+	b.reach(sent, StateDelayed)
+	b.ok(b.Do(b.ctx, "queue/run", sent.fields(), nil))
+	b.has(b.reach(sent, StateDead).Reason, "does not fit")
+}
+
+func TestAHandlerKnowsItsLastAttemptWhereverTheLimitIsSet(t *testing.T) {
+	b := setUp(t)
+	areLast := make(chan bool, 20)
+	quick := BackOff{First: time.Millisecond}
+	serve(b, Task[int, int]{MaxAttempts: 2}, WorkerConfig{}, func(_ context.Context, job *Job[int]) (int, error) {
+		areLast <- job.IsLastAttempt()
+		return 0, errors.New("down")
+	})
+	attempts := func(opts SendOpts) (seen []bool) {
+		b.reach(must(Task[int, int]{Name: "task", Queue: b.name, BackOff: quick}.Send(b.ctx, b.Client, 0, &opts)), StateDead)
+		for len(areLast) > 0 {
+			seen = append(seen, <-areLast)
+		}
+		return seen
 	}
+	b.equal(attempts(SendOpts{}), []bool{false, true})
+	b.equal(attempts(SendOpts{MaxAttempts: 1}), []bool{true})
+	b.declare(fields{"max_deliveries": 3})
+	b.equal(attempts(SendOpts{}), []bool{false, false, true})
+}
+
+func TestTimezoneIsAnotherNameForZone(t *testing.T) {
+	b := setUp(t)
+	task := Task[int, int]{Name: "task", Queue: b.name}
+	b.is(task.Schedule(b.ctx, b.Client, b.name, 0, ScheduleOpts{Cron: "@daily", Zone: "UTC", Timezone: "Asia/Tokyo"}), ErrInvalidArgument)
+	b.ok(task.Schedule(b.ctx, b.Client, b.name, 0, ScheduleOpts{Cron: "@daily", Timezone: "Asia/Tokyo"}))
+	var shown any
+	b.ok(b.Do(b.ctx, "schedule/show", fields{"schedule": b.name}, &shown))
+	b.has(fmt.Sprint(shown), "Asia/Tokyo")
 }
 
 func TestAHandlerThatNeverReturnsIsFencedAndStopsAFullWorker(t *testing.T) {

@@ -93,6 +93,15 @@ func task[A any](queue, name string) trine.Task[A, any] {
 	switch name {
 	case "echo", "play":
 		t.Keep = time.Hour
+	case "timed":
+		t.Keep = time.Hour
+		t.Timeout = time.Second
+		t.MaxAttempts = 2
+		t.BackOff = trine.BackOff{First: millis(100)}
+	case "strict", "lenient", "added":
+		t.Keep = time.Hour
+		t.MaxAttempts = 1
+		t.IgnoreUnknownFields = name == "lenient"
 	case "brief":
 		t.MaxAttempts = 2
 		t.BackOff = trine.BackOff{First: millis(100)}

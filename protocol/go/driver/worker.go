@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/signal"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -17,35 +18,67 @@ import (
 // A script is the one argument of the tasks that play.
 type script = [1]order
 
-func work(queue, concurrency, graceMs string) error {
+// labelled has the arguments by name of the tasks strict and lenient.
+type labelled struct {
+	Label string `json:"label"`
+}
+
+func work(queues, concurrency, graceMs string) error {
 	slots, slotsErr := strconv.Atoi(concurrency)
 	grace, graceErr := strconv.Atoi(graceMs)
 	if err := errors.Join(slotsErr, graceErr); err != nil {
 		return err
 	}
-	worker := trine.NewWorker(client, trine.WorkerConfig{Concurrency: slots, Grace: millis(grace)})
-	task[any](queue, "empty").Handle(worker, func(context.Context, *trine.Job[any]) (any, error) { return nil, nil })
-	task[any](queue, "echo").Handle(worker, func(_ context.Context, job *trine.Job[any]) (any, error) { return job.Args, nil })
-	task[script](queue, "play").Handle(worker, play)
-	task[script](queue, "brief").Handle(worker, play)
+	config := trine.WorkerConfig{Queues: map[string]int{}, Grace: millis(grace)}
+	for queue := range strings.SplitSeq(queues, ",") {
+		config.Queues[queue] = slots
+	}
+	// The worker serves each task on all its queues, so the tasks need none.
+	worker := trine.NewWorker(client, config)
+	task[any]("", "empty").Handle(worker, func(context.Context, *trine.Job[any]) (any, error) { return nil, nil })
+	task[any]("", "echo").Handle(worker, echo)
+	if os.Getenv("DRIVER_RELEASE") == "2" {
+		task[any]("", "added").Handle(worker, echo)
+	}
+	for _, name := range []string{"play", "brief", "timed"} {
+		task[script]("", name).Handle(worker, play)
+	}
+	for _, name := range []string{"strict", "lenient"} {
+		task[labelled]("", name).Handle(worker, returnLabel)
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	return worker.Run(ctx)
 }
 
-type player struct{ *trine.Job[script] }
+func echo(_ context.Context, job *trine.Job[any]) (any, error) { return job.Args, nil }
+
+func returnLabel(_ context.Context, job *trine.Job[labelled]) (any, error) {
+	player{job.JobInfo, job.Args.Label}.sayStarted()
+	return job.Args.Label, nil
+}
 
 func play(ctx context.Context, job *trine.Job[script]) (any, error) {
-	started := object{}
-	if parent, ok := job.Headers["traceparent"]; ok {
+	p := player{job.JobInfo, job.Args[0].Label}
+	p.sayStarted()
+	return p.perform(ctx, job.Args[0].Acts)
+}
+
+type player struct {
+	*trine.JobInfo
+	label string
+}
+
+func (p player) sayStarted() {
+	started := object{"last": p.IsLastAttempt()}
+	if parent, ok := p.Headers["traceparent"]; ok {
 		started["traceparent"] = parent
 	}
-	player{job}.say("started", started)
-	return player{job}.perform(ctx, job.Args[0].Acts)
+	p.say("started", started)
 }
 
 func (p player) say(event string, more object) {
-	line := object{"event": event, "label": p.Args[0].Label, "attempt": p.Attempt, "token": strconv.FormatUint(p.Token, 10)}
+	line := object{"event": event, "label": p.label, "attempt": p.Attempt, "token": strconv.FormatUint(p.Token, 10)}
 	maps.Copy(line, more)
 	say(line)
 }
@@ -72,6 +105,11 @@ func (p player) act(ctx context.Context, o order) (_ any, err error) {
 	case "block":
 		for !isOpen(o.Gate) {
 		}
+	case "crash":
+		_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
+		select {}
+	case "hang":
+		select {}
 	case "fail":
 		if o.Cut {
 			// Half a character makes the text invalid UTF-8.
@@ -84,7 +122,7 @@ func (p player) act(ctx context.Context, o order) (_ any, err error) {
 		err = trine.Reject(errors.New(o.Text))
 	case "add":
 		var sum int64
-		sum, err = client.Cache.Add(ctx, o.Key, 1, &trine.WriteOpts{If: p.Job})
+		sum, err = client.Cache.Add(ctx, o.Key, 1, &trine.WriteOpts{If: p.JobInfo})
 		if err == nil {
 			p.say("added", object{"sum": sum})
 		}

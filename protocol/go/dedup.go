@@ -1,0 +1,90 @@
+package trine
+
+// A send without a DedupID gets one that the client makes up, so that a repeated request cannot double the job. A node
+// would keep a random id for the queue's whole window, and a fast sender would use up the ids of its group. So each id
+// also tells the node which earlier ones it may forget:
+//
+//	trine:seq:STREAM:NUMBER:FLOOR:NONCE
+//
+// NUMBER counts up in a stream. FLOOR is the lowest number whose send had not ended when the id was made. The node
+// forgets the ids below the highest floor, and refuses a late copy of them. An older node sees ordinary ids.
+
+import (
+	"container/list"
+	"crypto/rand"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"sync"
+	"time"
+)
+
+// streamIdleTime is how long a stream outlasts its last send. Clones of a snapshot of the process must not go on with
+// the same stream, because the floor of one would refuse the sends of the other.
+const streamIdleTime = time.Second
+
+// dedupStreams has the stream of each queue that a client has lately sent to.
+type dedupStreams struct {
+	mutex   sync.Mutex
+	byQueue map[string]*dedupStream
+	// swept is when the idle streams were last dropped.
+	swept instant
+}
+
+type dedupStream struct {
+	name string
+	next uint64
+	// open has the first number of each send that has not ended, in ascending order.
+	open list.List
+	// lastEnded is when a send has last ended.
+	lastEnded instant
+}
+
+func (s *dedupStream) isIdle() bool { return s.open.Len() == 0 && s.lastEnded.age() > streamIdleTime }
+
+// begin makes the ids for one send or batch. Call end when that is answered or given up, and do not send them after it.
+func (d *dedupStreams) begin(queue string, count int) (ids []string, end func()) {
+	d.mutex.Lock()
+	stream := d.streamOf(queue)
+	first := stream.next
+	stream.next += uint64(count)
+	entry := stream.open.PushBack(first)
+	floor := stream.open.Front().Value.(uint64)
+	d.mutex.Unlock()
+
+	nonce := randomHex(4)
+	ids = make([]string, count)
+	for i := range ids {
+		ids[i] = fmt.Sprintf("trine:seq:%s:%012x:%012x:%s", stream.name, first+uint64(i), floor, nonce)
+	}
+	return ids, func() {
+		d.mutex.Lock()
+		defer d.mutex.Unlock()
+		stream.open.Remove(entry)
+		stream.lastEnded = now()
+	}
+}
+
+// streamOf needs the mutex.
+func (d *dedupStreams) streamOf(queue string) *dedupStream {
+	if stream := d.byQueue[queue]; stream != nil && !stream.isIdle() {
+		return stream
+	}
+	if d.byQueue == nil {
+		d.byQueue = map[string]*dedupStream{}
+	}
+	if d.swept.age() > streamIdleTime {
+		maps.DeleteFunc(d.byQueue, func(_ string, stream *dedupStream) bool { return stream.isIdle() })
+		d.swept = now()
+	}
+	stream := &dedupStream{name: randomHex(8)}
+	d.byQueue[queue] = stream
+	return stream
+}
+
+func randomHex(bytes int) string {
+	random := make([]byte, bytes)
+	// Read never fails.
+	_, _ = rand.Read(random)
+	return hex.EncodeToString(random)
+}

@@ -1,0 +1,173 @@
+package trine
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"unicode/utf8"
+)
+
+// The limits of a node. The relay would park a row beyond them, long after its sender has committed.
+const (
+	bodyBytesMax    = 1 << 20
+	priorityMax     = 31
+	headersMax      = 64
+	headersBytesMax = 4096
+	queueBytesMax   = 512
+	keyBytesMax     = 128
+	tenantBytesMax  = 64
+	uniqueBytesMax  = 256
+	dedupIDBytesMax = 128
+)
+
+// A Tx is a transaction in Postgres, such as a [*sql.Tx]. For other drivers, such as pgx, see [TxOf].
+type Tx interface {
+	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+}
+
+// TxOf makes a [Tx] of the method that executes a statement, as in trine.TxOf(tx.Exec) for a pgx.Tx.
+func TxOf[Tag any](exec func(ctx context.Context, query string, args ...any) (Tag, error)) Tx {
+	return execFunc[Tag](exec)
+}
+
+type execFunc[Tag any] func(context.Context, string, ...any) (Tag, error)
+
+func (exec execFunc[Tag]) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	_, err := exec(ctx, query, args...)
+	return driver.ResultNoRows, err
+}
+
+// SendTx writes a job to the table trine_outbox, as a part of the caller's transaction. After the commit, a relay sends
+// it exactly once; after a rollback there is no job. The job has no ID yet, so give it a unique key to find it later.
+//
+// No node is asked. The client only supplies [Config.InjectTrace]. [SendOpts.If] is not supported.
+func (t Task[A, R]) SendTx(ctx context.Context, c *Client, tx Tx, args A, opts *SendOpts) error {
+	row, err := t.outboxRow(args, c.withTrace(ctx, orZero(opts)))
+	if err != nil {
+		return err
+	}
+	return insertRows(ctx, tx, []outboxRow{row})
+}
+
+// SendManyTx is like [Task.SendTx] for each of the arguments, in few statements. Nothing is written if one of the jobs
+// is invalid. [SendOpts.DedupID] gets each job's position as a suffix.
+func (t Task[A, R]) SendManyTx(ctx context.Context, c *Client, tx Tx, args []A, opts *SendOpts) (err error) {
+	o := c.withTrace(ctx, orZero(opts))
+	rows := make([]outboxRow, len(args))
+	for i := range args {
+		rows[i], err = t.outboxRow(args[i], o.at(i))
+		if err != nil {
+			return err
+		}
+	}
+	return insertRows(ctx, tx, rows)
+}
+
+// withTrace adds as much of a context's trace to the headers as fits, as a node does for a send.
+func (c *Client) withTrace(ctx context.Context, o SendOpts) SendOpts {
+	for name, value := range c.traceOf(ctx) {
+		headers := map[string]string{name: value}
+		maps.Copy(headers, o.Headers)
+		if _, hasOwn := o.Headers[name]; hasOwn || !headersFit(headers) {
+			break
+		}
+		o.Headers = headers
+	}
+	return o
+}
+
+func headersFit(headers map[string]string) bool {
+	bytes := 0
+	for name, value := range headers {
+		bytes += len(name) + len(value)
+	}
+	return len(headers) <= headersMax && bytes <= headersBytesMax
+}
+
+// An outboxRow has the columns that a sender writes. The options have the names of the route queue/send.
+type outboxRow struct{ queue, body, options string }
+
+func (t Task[A, R]) outboxRow(args A, o SendOpts) (outboxRow, error) {
+	if o.If != nil {
+		return outboxRow{}, invalid("a job of a transaction is sent later, by the relay; leave out If")
+	}
+	options, err := t.job(args, o)
+	if err != nil {
+		return outboxRow{}, err
+	}
+	body := options["body"].(data)
+	delete(options, "body")
+	unique, _ := options["unique"].(fields)
+	o.Unique, _ = unique["key"].(string)
+	if err := t.checkForOutbox(body, o); err != nil {
+		return outboxRow{}, err
+	}
+	text, err := marshal(options)
+	return outboxRow{queue: t.queue(), body: string(body), options: string(text)}, err
+}
+
+// checkForOutbox refuses what the relay could never send, and what Postgres would abort the transaction for.
+func (t Task[A, R]) checkForOutbox(body data, o SendOpts) error {
+	for _, text := range []struct {
+		name, value string
+		bytesMax    int
+	}{
+		{"the JSON of the job", string(body), bodyBytesMax},
+		{"Queue", t.queue(), queueBytesMax},
+		{"Key", o.Key, keyBytesMax},
+		{"Tenant", o.Tenant, tenantBytesMax},
+		{"Unique", o.Unique, uniqueBytesMax},
+		{"DedupID", o.DedupID, dedupIDBytesMax},
+	} {
+		if len(text.value) > text.bytesMax {
+			return tooLarge("%s has %d bytes, and the limit is %d", text.name, len(text.value), text.bytesMax)
+		}
+		if !isPostgresText(text.value) {
+			return invalid("%s has a zero byte or is not UTF-8, and Postgres cannot store it", text.name)
+		}
+	}
+	if !headersFit(o.Headers) {
+		return tooLarge("a job can have %d headers with %d bytes in all", headersMax, headersBytesMax)
+	}
+	for name, value := range o.Headers {
+		if !isPostgresText(name) || !isPostgresText(value) {
+			return invalid("the header %q has a zero byte or is not UTF-8, and Postgres cannot store it", name)
+		}
+	}
+	if o.Priority < 0 || o.Priority > priorityMax {
+		return invalid("Priority is %d; give 0 to %d", o.Priority, priorityMax)
+	}
+	if o.TTL < 0 {
+		return invalid("TTL is %v; give a positive time, or 0 for none", o.TTL)
+	}
+	t.MaxAttempts = cmp.Or(o.MaxAttempts, t.MaxAttempts)
+	t.BackOff = cmp.Or(o.BackOff, t.BackOff)
+	return t.checkSettings()
+}
+
+func isPostgresText(text string) bool {
+	return utf8.ValidString(text) && !strings.Contains(text, "\x00")
+}
+
+// insertRows writes rows in their order. All parameters are strings, which every driver can pass.
+func insertRows(ctx context.Context, tx Tx, rows []outboxRow) error {
+	for batch := range slices.Chunk(rows, batchMax) {
+		var tuples []string
+		var parameters []any
+		for _, row := range batch {
+			first := len(parameters) + 1
+			tuples = append(tuples, fmt.Sprintf("($%d, $%d, $%d::text::jsonb)", first, first+1, first+2))
+			parameters = append(parameters, row.queue, row.body, row.options)
+		}
+		statement := "INSERT INTO trine_outbox (queue, body, options) VALUES " + strings.Join(tuples, ", ")
+		if _, err := tx.ExecContext(ctx, statement, parameters...); err != nil {
+			return fmt.Errorf("trine: cannot write to the outbox: %w", err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,120 @@
+package trine
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+)
+
+var _ Tx = (*sql.Tx)(nil)
+
+// database starts Postgres and the real relay, and executes the statement in each line of its input. Go has no driver
+// for Postgres, and the module has no dependencies. A raw cursor passes the statement and its parameters on unchanged.
+const database = `
+import json, subprocess, sys, psycopg, trine.outbox
+from contextlib import closing
+from tests.outbox.postgres import Postgres
+
+with closing(Postgres("fsync=off")) as server:
+    url = server.url(server.new_database(trine.outbox.SCHEMA))
+    worker = [sys.executable, "-B", "-c", "import trine.worker; trine.worker.main()", "--outbox", url]
+    with subprocess.Popen(worker, stdin=subprocess.DEVNULL, stdout=sys.stderr) as relay:
+        try:
+            with psycopg.connect(url, autocommit=True, cursor_factory=psycopg.RawCursor) as connection:
+                for line in sys.stdin:
+                    statement, parameters = json.loads(line)
+                    print(connection.execute(statement, parameters).rowcount, flush=True)
+        finally:
+            relay.terminate()
+`
+
+// withRelay returns a function that executes a statement, and has the number of its rows.
+func (b *bench) withRelay() func(context.Context, string, ...any) (string, error) {
+	python := cmp.Or(os.Getenv("TRINE_TEST_PYTHON"), "../../target/python/bin/python3")
+	command := exec.Command(python, "-B", "-c", database)
+	command.Dir, command.Stderr = "../python", os.Stderr
+	// Postgres runs as another user, who cannot enter the folder of a test.
+	command.Env = append(os.Environ(), "PYTHONPATH=src", "TRINE_ENDPOINTS="+nodeEndpoint, "TMPDIR=/tmp")
+	input, output := must(command.StdinPipe()), bufio.NewScanner(must(command.StdoutPipe()))
+	b.ok(command.Start())
+	b.Cleanup(func() {
+		input.Close()
+		_ = command.Wait()
+	})
+	return func(_ context.Context, statement string, parameters ...any) (string, error) {
+		if json.NewEncoder(input).Encode([]any{statement, parameters}) != nil || !output.Scan() {
+			return "", errors.New("the statement has failed")
+		}
+		return output.Text(), nil
+	}
+}
+
+func TestTheRelayMakesAJobOfACommittedRowAndNoneOfARolledBackOne(t *testing.T) {
+	b := setUp(t)
+	execute := b.withRelay()
+	tx := TxOf(execute)
+	started := make(chan *Job[greeting], 1000)
+	retries := Task[greeting, int]{MaxAttempts: 3, BackOff: BackOff{First: time.Second, Max: time.Minute}}
+	task := serve(b, retries, WorkerConfig{}, func(_ context.Context, job *Job[greeting]) (int, error) {
+		started <- job
+		return 7, nil
+	})
+	const parent = "00-0af7651916cd43dd8448eb211c80319c-00f067aa0ba902b7-01"
+	traced := WithTrace(b.ctx, map[string]string{"traceparent": parent})
+	awkward := greeting{Name: "O'Neil \"$1\" \\ \x00 😀"}
+	inOrder := &SendOpts{Key: "customer"}
+	all := &SendOpts{
+		Key: "customer", Tenant: "shop", Priority: 3, Delay: time.Millisecond, TTL: time.Hour, Unique: "first", Again: true,
+		DedupID: "first", MaxAttempts: 5, Headers: map[string]string{"lang": "en"},
+	}
+	many := make([]greeting, batchMax+1)
+	for i := range many {
+		many[i].Times = i
+	}
+
+	b.ok(errorOf(execute(b.ctx, "BEGIN")))
+	b.ok(task.SendTx(b.ctx, b.Client, tx, greeting{Name: "rolled back"}, inOrder))
+	b.ok(errorOf(execute(b.ctx, "ROLLBACK")))
+	b.ok(errorOf(execute(b.ctx, "BEGIN")))
+	b.ok(task.SendTx(traced, b.Client, tx, awkward, all))
+	b.ok(task.SendManyTx(b.ctx, b.Client, tx, many, &SendOpts{Key: "customer", DedupID: "many"}))
+	b.equal(must(b.Queue(b.name).Counts(b.ctx)), Counts{})
+	b.ok(errorOf(execute(b.ctx, "COMMIT")))
+
+	first := next(b, started)
+	b.equal(first.Args, awkward)
+	b.equal([]any{first.MaxAttempts, first.Headers["lang"], first.Headers["traceparent"]}, []any{5, "en", parent})
+	b.equal(must(task.Result(b.ctx, b.Client, first)), 7)
+	b.equal(all.Headers, map[string]string{"lang": "en"})
+	for _, wanted := range many {
+		b.equal(next(b, started).Args, wanted)
+	}
+	b.until("the outbox is empty", func() bool { return must(execute(b.ctx, "SELECT id FROM trine_outbox")) == "0" })
+	b.until("the queue is empty", func() bool { return must(b.Queue(b.name).Counts(b.ctx)) == Counts{} })
+	b.equal(len(started), 0)
+}
+
+func TestARowThatCouldNeverBeSentIsRefusedBeforeAnyStatement(t *testing.T) {
+	b := setUp(t)
+	down := errors.New("the database is down")
+	tx := TxOf(func(context.Context, string, ...any) (int, error) { return 0, down })
+	task := Task[string, int]{Name: "task", Queue: b.name}
+	b.is(task.SendTx(b.ctx, b.Client, tx, "", nil), down)
+	b.is(task.SendManyTx(b.ctx, b.Client, tx, []string{"", strings.Repeat("x", 1<<20)}, nil), ErrTooLarge)
+	b.is(task.SendTx(b.ctx, b.Client, tx, "", &SendOpts{Unique: strings.Repeat("x", 300)}), ErrTooLarge)
+	b.is(task.SendTx(b.ctx, b.Client, tx, "", &SendOpts{Headers: map[string]string{"a": strings.Repeat("x", 5000)}}), ErrTooLarge)
+	for _, opts := range []SendOpts{
+		{If: &Lock{}}, {Replace: true}, {Priority: 32}, {TTL: -1}, {MaxAttempts: -1}, {BackOff: BackOff{Max: time.Hour}},
+		{Key: "\x00"}, {Headers: map[string]string{"a": "\x00"}},
+	} {
+		b.is(task.SendTx(b.ctx, b.Client, tx, "", &opts), ErrInvalidArgument)
+	}
+}

@@ -1,0 +1,198 @@
+package trine
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"iter"
+	"strings"
+	"time"
+)
+
+// failedPageSize is the most failed jobs in one answer.
+const failedPageSize = 100
+
+// A Queue counts, pauses and retries the jobs of one queue, in all its partitions.
+type Queue struct {
+	client *Client
+	name   string
+}
+
+// Queue returns the queue of this name. As for a [Task], the empty name stands for "tasks".
+func (c *Client) Queue(name string) Queue { return Queue{client: c, name: cmp.Or(name, queueDefault)} }
+
+// Counts has the number of a queue's jobs in each [State].
+type Counts struct {
+	Waiting, Delayed, Running, Dead int
+	// Retrying counts those of the delayed jobs that wait after a failed attempt.
+	Retrying int
+	// Paused tells whether the queue is paused.
+	Paused bool
+}
+
+// Counts counts the jobs.
+func (q Queue) Counts(ctx context.Context) (Counts, error) {
+	var shown struct {
+		Ready, Delayed, Retrying, Dead int
+		InFlight                       int `json:"in_flight"`
+		Flow                           string
+	}
+	err := q.client.do(ctx, call{route: "queue/show", request: fields{"queue": q.name}}, &shown)
+	return Counts{
+		Waiting:  shown.Ready,
+		Delayed:  shown.Delayed,
+		Running:  shown.InFlight,
+		Dead:     shown.Dead,
+		Retrying: shown.Retrying,
+		Paused:   shown.Flow == "paused",
+	}, err
+}
+
+// Pause keeps all workers from getting new jobs of the queue. Running jobs go on, and sends are accepted.
+func (q Queue) Pause(ctx context.Context) error { return q.setFlow(ctx, "paused") }
+
+// Resume opens a queue that is paused or draining.
+func (q Queue) Resume(ctx context.Context) error { return q.setFlow(ctx, "open") }
+
+func (q Queue) setFlow(ctx context.Context, flow string) error {
+	var answer struct{ Warning string }
+	err := q.client.do(ctx, call{route: "queue/set-flow", request: fields{"queue": q.name, "flow": flow}}, &answer)
+	if answer.Warning != "" {
+		// The name may be misspelled.
+		q.client.config.Logger.Warn("trine: "+answer.Warning, "queue", q.name)
+	}
+	return err
+}
+
+// FailedOpts selects among the dead jobs. A nil pointer selects all.
+type FailedOpts struct {
+	// Task is the name of their task.
+	Task string
+	// Text is a part of their arguments, headers, keys or reasons, in any case.
+	Text string
+}
+
+func (q Queue) selectDead(opts *FailedOpts) fields {
+	o := orZero(opts)
+	return fields{"queue": q.name, "state": "dead"}.with(fields{"task": o.Task, "text": o.Text})
+}
+
+// A FailedJob is a job that is dead. [Task.ArgsOf] has its arguments, and [Client.Status] its stack trace.
+type FailedJob struct {
+	JobRef
+	Task string
+	// Reason is that of its last failure.
+	Reason string
+	// DiedAt is zero if the cluster does not know it.
+	DiedAt  time.Time
+	Headers map[string]string
+
+	body data
+}
+
+// foundJob is a job as a search shows it.
+type foundJob struct {
+	ID           uint64
+	Partition    *int
+	Task, Unique string
+	Headers      map[string]string
+	Body         data
+	Failure      struct {
+		Reason string
+		AtMs   int64 `json:"at_ms"`
+	}
+}
+
+func (f foundJob) asFailed(queue string) FailedJob {
+	job := FailedJob{
+		JobRef:  JobRef{Queue: queue, ID: f.ID, Partition: f.Partition, Unique: f.Unique},
+		Task:    f.Task,
+		Reason:  f.Failure.Reason,
+		Headers: f.Headers,
+		body:    f.Body,
+	}
+	if f.Failure.AtMs != 0 {
+		job.DiedAt = time.UnixMilli(f.Failure.AtMs)
+	}
+	return job
+}
+
+// Failed yields the dead jobs, the latest of each partition first. It ends after an error.
+func (q Queue) Failed(ctx context.Context, opts *FailedOpts) iter.Seq2[FailedJob, error] {
+	return func(yield func(FailedJob, error) bool) {
+		after := ""
+		for {
+			var page struct {
+				Messages []foundJob
+				Next     string
+			}
+			request := q.selectDead(opts).with(fields{"count_max": failedPageSize, "after": after})
+			if err := q.client.do(ctx, call{route: "queue/search", request: request}, &page); err != nil {
+				yield(FailedJob{}, err)
+				return
+			}
+			for _, found := range page.Messages {
+				if !yield(found.asFailed(q.name), nil) {
+					return
+				}
+			}
+			if page.Next == "" {
+				return
+			}
+			after = page.Next
+		}
+	}
+}
+
+// ArgsOf returns the arguments of a failed job of this task. It ignores unknown fields.
+func (t Task[A, R]) ArgsOf(job FailedJob) (args A, err error) {
+	var body envelope
+	if json.Unmarshal(job.body, &body) != nil || body.Task != t.Name {
+		return args, invalid("job %d is not of the task %q; select its jobs with FailedOpts.Task", job.ID, t.Name)
+	}
+	return unpack[A](body, ignoreUnknownFields)
+}
+
+// RetryFailed gives fresh attempts to the dead jobs, and returns their number. A job that dies during the call stays dead.
+func (q Queue) RetryFailed(ctx context.Context, opts *FailedOpts) (int, error) {
+	return q.client.retry(ctx, q.selectDead(opts))
+}
+
+// Retry gives fresh attempts to one dead job, and returns [ErrNoSuchJob] if there is no such job to retry.
+func (c *Client) Retry(ctx context.Context, job Ref) error {
+	ref := job.ref()
+	if ref.ID == 0 {
+		return invalid("Retry needs the ID of a job, because a dead job has given up its unique key")
+	}
+	queue := ref.Queue
+	if ref.Partition != nil {
+		queue, _, _ = strings.Cut(queue, "#")
+		queue = fmt.Sprintf("%s#%d", queue, *ref.Partition)
+	} else if _, err := c.Status(ctx, ref); err != nil {
+		// This refuses an id without its partition, for which the retry would take a job of each partition.
+		return err
+	}
+	retried, err := c.retry(ctx, fields{"queue": queue, "state": "dead", "ids": []uint64{ref.ID}})
+	if err == nil && retried == 0 {
+		detail := fmt.Sprintf("job %d of queue %q is not dead, or cannot be retried", ref.ID, queue)
+		return &Error{Code: ErrNoSuchJob, Detail: detail, Outcome: Refused}
+	}
+	return err
+}
+
+func (c *Client) retry(ctx context.Context, request fields) (retried int, err error) {
+	for {
+		var answer struct {
+			Messages int
+			Next     string
+		}
+		// A repetition would retry the jobs again that have died since.
+		err := c.do(ctx, call{route: "queue/retry", request: request, once: true}, &answer)
+		retried += answer.Messages
+		if err != nil || answer.Next == "" {
+			return retried, err
+		}
+		request["as_of"] = answer.Next
+	}
+}

@@ -1,0 +1,154 @@
+package trine
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+)
+
+const (
+	// textBytesMax keeps the report of a failure below the size of a request. The node cuts the texts further.
+	textBytesMax = 64 << 10
+	// shortTextBytesMax is for a proxy that refuses even that.
+	shortTextBytesMax = 512
+	// nameShownBytesMax bounds a name from a job's body in a reason or in the log.
+	nameShownBytesMax = 200
+	// declineWarningTime is the least time between two warnings about the declines of a queue.
+	declineWarningTime = 10 * time.Second
+)
+
+// ackWithResult acknowledges the job and stores its result. It rejects a result that no retry could store.
+func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
+	// The result's own MarshalJSON may panic.
+	defer catch(&err)
+	text, err := encode(result)
+	if err == nil {
+		stored := fields{"value": data(text), "keep_ms": ms(keep)}
+		err = a.report("queue/ack", fields{"result": stored})
+	}
+	if err != nil {
+		return Reject(fmt.Errorf("the result cannot be stored: %w", err))
+	}
+	return nil
+}
+
+// fail reports an error, as a decline or a snooze if it is one, and otherwise as a nack.
+func (a *attempt) fail(err error) {
+	var reason declined
+	if errors.As(err, &reason) && a.decline(reason) {
+		return
+	}
+	var delay snooze
+	if errors.As(err, &delay) {
+		refusal := a.report("queue/snooze", fields{"delay_ms": ms(time.Duration(delay))})
+		if refusal == nil {
+			return
+		}
+		// For example, the delay is too long. The attempt fails with that reason.
+		err = refusal
+	}
+	a.log("trine: a job has failed", err)
+	a.nack(err)
+}
+
+// decline gives the job back without using an attempt. It returns false if the node refuses that, as an older one does.
+func (a *attempt) decline(reason declined) bool {
+	if refusal := a.report("queue/decline", fields{"reason": string(reason)}); refusal != nil {
+		return false
+	}
+	if a.in.declineWarning.isDue(declineWarningTime) {
+		a.log("trine: a job is declined, and waits; further declines are logged only now and then", reason)
+	}
+	return true
+}
+
+// nack fails the attempt.
+func (a *attempt) nack(err error) {
+	// Unlike Error, fmt survives a nil pointer.
+	reason := fmt.Sprint(err)
+	defaults := fields{}.with(fields{
+		"max_deliveries": a.handler.maxAttempts,
+		"back_off":       a.handler.backOff.fields(),
+	})
+	nack := fields{
+		"reason":    truncate(reason, textBytesMax),
+		"traceback": truncate(a.traceback(err), textBytesMax),
+		"reject":    isRejection(err),
+		"defaults":  defaults,
+	}
+	refusal := a.report("queue/nack", nack)
+	if errors.Is(refusal, ErrTooLarge) {
+		nack["reason"] = truncate(reason, shortTextBytesMax)
+		nack["traceback"] = truncate(a.traceback(err), shortTextBytesMax)
+		refusal = a.report("queue/nack", nack)
+	}
+	if refusal != nil {
+		// The node refuses a setting of the task. Without any, the job still comes to an end, with its reason.
+		nack["defaults"] = fields{}
+		_ = a.report("queue/nack", nack)
+	}
+}
+
+// traceback returns an error with the stack of its panic, or else with the source location of the handler.
+func (a *attempt) traceback(err error) string {
+	// Some libraries print the stack of an error with %+v.
+	text := fmt.Sprintf("%+v", err)
+	var p *panicked
+	if errors.As(err, &p) {
+		return text + "\n\n" + p.stack
+	}
+	if a.handler.location != "" {
+		return text + "\n\nin the handler " + a.handler.location
+	}
+	return text
+}
+
+// report repeats a request about the delivery through any outage. It returns an error only if the node refuses the
+// content, or lacks the route.
+func (a *attempt) report(route string, request fields) error {
+	report := call{
+		route:        route,
+		request:      request.with(a.job.delivery()),
+		retryForever: true,
+		overlapAfter: a.lease.renewal.overlapAfter,
+	}
+	err := a.in.client.do(a.in.reporting, report, nil)
+	if err == nil {
+		return nil
+	}
+	// A void receipt means that an earlier try has worked, or that the job is somebody else's.
+	if errors.Is(err, ErrStaleReceipt) || errors.Is(err, ErrNotInFlight) {
+		return nil
+	}
+	if isNoSuchRoute(err) {
+		return err
+	}
+	a.log("trine: cannot report on a job", err)
+	isContentRefused := errors.Is(err, ErrInvalidArgument) || errors.Is(err, ErrTooLarge) || errors.Is(err, ErrForbidden)
+	if isContentRefused {
+		return err
+	}
+	return nil
+}
+
+func (a *attempt) log(message string, err error) {
+	values := []any{
+		"queue", a.job.Queue,
+		"job", a.ID,
+		"task", truncate(a.job.Task, nameShownBytesMax),
+		"attempt", a.Attempt,
+		"error", err,
+	}
+	var p *panicked
+	if errors.As(err, &p) {
+		values = append(values, "stack", p.stack)
+	}
+	a.in.client.config.Logger.Warn(message, values...)
+}
+
+// truncate returns the start of a text as valid UTF-8.
+func truncate(text string, bytesMax int) string {
+	start := text[:min(len(text), bytesMax)]
+	return strings.ToValidUTF8(start, "\uFFFD")
+}

@@ -1,0 +1,59 @@
+package trine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+)
+
+// ScheduleOpts has the fire times of a schedule, and the options of its jobs.
+type ScheduleOpts struct {
+	// Cron is an expression such as "0 3 * * *", in the time zone Zone; by default UTC.
+	Cron, Zone string
+	// Timezone is another name for Zone.
+	Timezone string
+	// Every is in place of Cron: each multiple of this time since 1970.
+	Every time.Duration
+	// Start and End bound the fire times, and Jitter puts each off by up to this time.
+	Start, End time.Time
+	Jitter     time.Duration
+	// SkipIfUnfinished skips a fire time while the last job is unfinished.
+	SkipIfUnfinished bool
+	// Priority, Key and Tenant are those of [SendOpts].
+	Priority    int
+	Key, Tenant string
+}
+
+// Schedule makes the cluster send the task at recurring times. It replaces the schedule of that name, so a program may
+// call it at each start.
+func (t Task[A, R]) Schedule(ctx context.Context, c *Client, name string, args A, o ScheduleOpts) error {
+	if o.Zone != "" && o.Timezone != "" && o.Zone != o.Timezone {
+		return invalid("Zone is %q, and its other name Timezone is %q; set only one", o.Zone, o.Timezone)
+	}
+	message, err := t.message(args, SendOpts{Priority: o.Priority, Key: o.Key, Tenant: o.Tenant})
+	if err != nil {
+		return err
+	}
+	// A put moves the schedule of the same name and source out of any other queue.
+	request := fields{"schedule": name, "source": t.Name, "queue": t.queue(), "message": message}.with(fields{
+		"cron":               o.Cron,
+		"zone":               cmp.Or(o.Zone, o.Timezone),
+		"every_ms":           ms(o.Every),
+		"skip_if_unfinished": o.SkipIfUnfinished,
+		"keep_ms":            ms(t.Keep),
+		"start_ms":           unixMs(o.Start),
+		"end_ms":             unixMs(o.End),
+		"jitter_ms":          ms(o.Jitter),
+	})
+	return c.do(ctx, call{route: "schedule/put", request: request}, nil)
+}
+
+// Unschedule deletes a schedule of the task's queue, if there is one.
+func (t Task[A, R]) Unschedule(ctx context.Context, c *Client, name string) error {
+	err := c.do(ctx, call{route: "schedule/delete", request: fields{"schedule": name, "queue": t.queue()}}, nil)
+	if errors.Is(err, Code("NoSuchSchedule")) {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,156 @@
+package trine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+)
+
+const (
+	// batchMax is the most messages or receipts in one request.
+	batchMax = 256
+	// batchBytesMax bounds the request of a batch, well below the 1 MiB that nginx takes by default.
+	batchBytesMax = 512 << 10
+	// madeUpIDBytes is the room for the dedup_id that a message gets only when its batch is sent.
+	madeUpIDBytes = 96
+)
+
+// Send stores a job on a majority of the nodes. A lost answer does not double the job.
+func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts) (Sent, error) {
+	o := orZero(opts)
+	request, err := t.job(args, o)
+	if err != nil {
+		return Sent{}, err
+	}
+	request.under(o.If)["queue"] = t.queue()
+	if o.DedupID == "" {
+		ids, end := c.dedup.begin(t.queue(), 1)
+		defer end()
+		request["dedup_id"] = ids[0]
+	}
+	_, isUnique := request["unique"]
+	sent := Sent{JobRef: JobRef{Queue: t.queue()}}
+	err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
+
+	isPartitionRandom := o.Key == "" && o.DedupID == "" && !isUnique
+	if errors.Is(err, Code("NotColocated")) && isPartitionRandom {
+		partition := t.partitionWith(o.If)
+		request["queue"] = fmt.Sprintf("%s#%d", t.queue(), partition)
+		sent.Partition = &partition
+		// With keep_ms, a partition may refuse the id of another one. The worker stores the result anyway, as for a batch.
+		delete(request, "keep_ms")
+		err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
+	}
+	if o.DedupID == "" && !isUnique {
+		// The job can be a duplicate only of a try whose answer was lost.
+		sent.Duplicate = false
+	}
+	return sent, err
+}
+
+// partitionWith returns the partition that is sure to be in the group of a guard: that of a guarding job of the same
+// queue, or else the first. A queue without partitions is in the same group as its "#0", which is refused too.
+func (t Task[A, R]) partitionWith(guard Guard) int {
+	job, isJob := guard.(Ref)
+	if isJob && job.ref().Queue == t.queue() {
+		return orZero(job.ref().Partition)
+	}
+	return 0
+}
+
+// SendMany sends a job for each of the arguments, in batches unless the jobs are unique. Nothing is sent if an
+// argument has no form in JSON. After another error, the jobs whose ID is not 0 are stored, and others may be.
+// [SendOpts.DedupID] gets each job's position as a suffix, so that a repeated call stores only the missing jobs.
+func (t Task[A, R]) SendMany(ctx context.Context, c *Client, args []A, opts *SendOpts) ([]Sent, error) {
+	o := orZero(opts)
+	messages := make([]fields, len(args))
+	for i := range args {
+		message, err := t.message(args[i], o.at(i))
+		if err != nil {
+			return nil, err
+		}
+		messages[i] = message
+	}
+	sent := make([]Sent, len(args))
+
+	// A batch has no unique keys and no guard.
+	needsSingleSends := t.Unique != nil || o.Unique != "" || o.Replace || o.Again || o.If != nil
+	if needsSingleSends {
+		for i := range args {
+			own := o.at(i)
+			var err error
+			sent[i], err = t.Send(ctx, c, args[i], &own)
+			if err != nil {
+				return sent, err
+			}
+		}
+		return sent, nil
+	}
+
+	for start := 0; start < len(messages); {
+		end := start + batchSize(t.queue(), messages[start:])
+		if err := t.sendBatch(ctx, c, messages[start:end], o, sent[start:]); err != nil {
+			return sent, err
+		}
+		start = end
+	}
+	return sent, nil
+}
+
+// batchSize returns how many of the first messages fit into a batch. The first one always counts, however large.
+func batchSize(queue string, messages []fields) int {
+	// The messages differ only in their bodies and ids. Whatever has no form in JSON fails when it is sent.
+	options := maps.Clone(messages[0])
+	options["body"] = data{}
+	optionsText, _ := marshal(options)
+	emptyBatch, _ := marshal(fields{"queue": queue, "messages": []fields{}})
+
+	countMax := min(len(messages), batchMax)
+	bytes := len(emptyBatch)
+	for i, message := range messages[:countMax] {
+		bodyBytes, _ := message["body"].(data).measure()
+		bytes += bodyBytes + len(optionsText) + madeUpIDBytes
+		if bytes > batchBytesMax && i > 0 {
+			return i
+		}
+	}
+	return countMax
+}
+
+// sendBatch fills in sent for the messages that are stored, and returns the first error.
+func (t Task[A, R]) sendBatch(ctx context.Context, c *Client, messages []fields, o SendOpts, sent []Sent) error {
+	if o.DedupID == "" {
+		ids, end := c.dedup.begin(t.queue(), len(messages))
+		defer end()
+		for i, message := range messages {
+			message["dedup_id"] = ids[i]
+		}
+	}
+	var answer batchAnswer
+	batch := fields{"queue": t.queue(), "messages": messages}
+	err := c.do(ctx, call{route: "queue/send-batch", request: batch}, &answer)
+	for i, result := range answer.Results {
+		if result.Error != nil {
+			if err != nil {
+				// After an error, only the messages that the batch has stored are of interest.
+				continue
+			}
+			// A message fails alone if its partition has no leader. A send of its own goes on trying.
+			request := messages[i].with(fields{"queue": t.queue()})
+			err = c.do(ctx, call{route: "queue/send", request: request}, &result.Sent)
+		}
+		sent[i] = result.Sent
+		sent[i].Queue = t.queue()
+		sent[i].Duplicate = result.Sent.Duplicate && o.DedupID != ""
+	}
+	return err
+}
+
+type batchAnswer struct {
+	Results []struct {
+		Sent  Sent
+		Error *Error
+	}
+	Messages []delivery
+}
