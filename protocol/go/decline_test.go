@@ -2,6 +2,7 @@ package trine
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
@@ -153,6 +154,34 @@ func TestSuspectsOfTwoQueuesRunOneAfterTheOther(t *testing.T) {
 	close(gate)
 	for _, sent := range jobs {
 		b.equal(string(b.reach(sent, StateDone).Result), "2")
+	}
+}
+
+func TestSuspectsOfTwoPartitionsRunOneAfterTheOther(t *testing.T) {
+	b := setUp(t)
+	b.declare(fields{"partitions": 2})
+	var jobs []JobRef
+	for partition := range 2 {
+		sent := b.sendSuspect(fmt.Sprint(b.name, "#", partition))
+		jobs = append(jobs, JobRef{Queue: b.name, ID: sent.ID, Partition: &partition})
+	}
+	began, gate := make(chan int, 2), make(chan struct{})
+	worker := NewWorker(b.Client, WorkerConfig{})
+	worker.suspects = newSuspects()
+	Task[int, int]{Name: "task", Queue: b.name}.Handle(worker, func(_ context.Context, job *Job[int]) (int, error) {
+		began <- *job.Partition
+		<-gate
+		return job.Attempt, nil
+	})
+	b.start(worker)
+	other := jobs[1-next(b, began)]
+	b.until("the other job is declined", func() bool {
+		b.equal(len(began), 0)
+		return strings.Contains(must(b.Status(b.ctx, other)).Summary, "may have crashed a worker")
+	})
+	close(gate)
+	for _, job := range jobs {
+		b.equal(string(b.reach(job, StateDone).Result), "2")
 	}
 }
 

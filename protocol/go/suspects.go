@@ -3,7 +3,7 @@ package trine
 // A job that crashes its process takes the jobs beside it along. All of them time out, and nothing tells which one was
 // at fault. So a node hands such jobs out apart from each other, until only the culprit keeps timing out.
 //
-// A node sees one queue at a time. This file applies its rule across the queues of a process.
+// A node sees one queue or partition at a time. This file applies its rule across all those of a process.
 
 import (
 	"context"
@@ -68,12 +68,14 @@ func (s *suspects) hasSeveralQueues() bool {
 	return len(s.queues) > 1
 }
 
-// hold notes a job, unless it must not run beside a job of another queue.
+// hold notes a job, unless it must not run beside a job of another queue or partition.
 func (s *suspects) hold(a *attempt, level suspicion) bool {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	for other, otherLevel := range s.held {
-		if other.job.Queue != a.job.Queue && (level == suspect || otherLevel == suspect) {
+		// Within a partition the node has decided, and may know that the other job has ended.
+		isSamePartition := other.job.Queue == a.job.Queue && orZero(other.job.Partition) == orZero(a.job.Partition)
+		if !isSamePartition && (level == suspect || otherLevel == suspect) {
 			return false
 		}
 	}
@@ -89,7 +91,11 @@ func (s *suspects) release(a *attempt) {
 
 // isolate declines a job that may have crashed a worker, if it would run beside another such job.
 func (a *attempt) isolate() error {
-	if a.Attempt < 2 || !a.in.suspects.hasSeveralQueues() {
+	if a.Attempt < 2 {
+		return nil
+	}
+	if a.job.Partition == nil && !a.in.suspects.hasSeveralQueues() {
+		// The node sees all jobs of this process.
 		return nil
 	}
 	level := a.askSuspicion()
