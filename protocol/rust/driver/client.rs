@@ -167,7 +167,9 @@ impl Driver {
     }
 
     async fn lock(&self, lock: String, lease: Duration) -> Result<Value, Error> {
-        let guard = self.client.lock(&lock).lease(lease).acquire().await?;
+        // By default the holder has the client's name, which all drivers share.
+        let holder = format!("driver-{}", std::process::id());
+        let guard = self.client.lock(&lock).holder(holder).lease(lease).acquire().await?;
         let token = guard.token();
         self.grants.lock().unwrap().insert(lock.clone(), guard.if_token());
         let (release, told) = oneshot::channel();

@@ -98,6 +98,24 @@ fn an_unknown_field_is_found_at_any_depth_unless_it_is_to_be_ignored() {
 }
 
 #[test]
+fn a_type_that_serde_buffers_can_deny_unknown_fields() {
+    #[derive(Debug, PartialEq, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Flat {
+        #[serde(flatten)]
+        greeting: Greeting,
+    }
+    #[derive(Debug, PartialEq, Deserialize)]
+    #[serde(tag = "kind", deny_unknown_fields)]
+    enum Tagged {
+        Mail { name: String },
+    }
+    assert_eq!(unpack(json!([]), json!({"name": "Ann"})), Ok(Flat { greeting: ann(None) }));
+    assert_eq!(unpack::<Flat>(json!([]), json!({"name": "Ann", "loud": true})), unknown("loud"));
+    assert_eq!(unpack::<Tagged>(json!([{"kind": "Mail", "name": "Ann", "loud": true}]), json!({})), unknown("loud"));
+}
+
+#[test]
 fn arguments_that_are_wrong_in_another_way_are_invalid() {
     let wrong = [
         (json!([]), json!({})),
