@@ -168,7 +168,7 @@ func TestSuspectsOfTwoPartitionsRunOneAfterTheOther(t *testing.T) {
 	began, gate := make(chan int, 2), make(chan struct{})
 	worker := NewWorker(b.Client, WorkerConfig{})
 	worker.suspects = newSuspects()
-	Task[int, int]{Name: "task", Queue: b.name}.Handle(worker, func(_ context.Context, job *Job[int]) (int, error) {
+	Task[int, int]{Name: "task", Queue: b.name, Keep: time.Hour}.Handle(worker, func(_ context.Context, job *Job[int]) (int, error) {
 		began <- *job.Partition
 		<-gate
 		return job.Attempt, nil
