@@ -176,7 +176,7 @@ impl Driver {
         let released = tokio::spawn(async move {
             tokio::select! {
                 lost = guard.lost() => say(&json!({"event": "lost", "lock": lost.lock})),
-                _ = told => drop(guard.release().await?),
+                _ = told => guard.release().await.map(drop)?,
             }
             Ok(())
         });
