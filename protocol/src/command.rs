@@ -76,7 +76,7 @@ impl Request {
 
     /// Shortens a text that is only informative and over its limit, so that it does not fail the request.
     pub fn cut_notes(&mut self) {
-        if let Self::Nack(queue::Nack { reason, .. }) = self {
+        if let Self::Nack(queue::Nack { reason, .. }) | Self::Decline(queue::Decline { reason, .. }) = self {
             let fits = |end: &usize| reason.is_char_boundary(*end);
             let end = (0..=REASON_BYTES_MAX.min(reason.len())).rev().find(fits).unwrap_or(0);
             reason.truncate(end);
@@ -351,6 +351,7 @@ commands! {
         0x024c PutScheduleWithin: queue -> SchedulePutWithin, InSession, level 4;
         0x0236 ChangeMessages: queue -> MessagesChanged, InSession, level 4;
         0x024d SendJob: queue -> JobSent, InSession, level 5;
+        0x024e Decline: queue -> Declined, InSession, level 5;
     }
     // The same for locks.
     Lock by Log {
@@ -401,6 +402,7 @@ commands! {
         0x0237 ShowHistory: queue -> QueueHistory, Freely, level 4;
         0x0245 ListSources: queue -> Sources, Freely, level 3;
         0x0246 PeekMove: queue -> MovePage, Freely, level 4;
+        0x024f ShowJobs: queue -> JobsShown, Freely, level 5;
         0x0304 Inspect: lock -> Inspected, Freely, level 1;
         0x0308 ExplainLock: lock -> LockExplained, Freely, level 1;
         0x0309 ExplainClient: lock -> ClientExplained, Freely, level 1;

@@ -22,7 +22,7 @@ const EVENTS_MAX: usize = 512;
 const SERVICES: [&[&str]; 3] = [
     &[
         "Enqueue", "Submit", "SendJob", "Dequeue", "Receive", "Ack", "Nack", "Extend", "HandOff", "Transact", "Snooze",
-        "GiveBack", "TakeStep", "Signal",
+        "Decline", "GiveBack", "TakeStep", "Signal",
     ],
     &["Acquire", "Renew", "Release", "Fence"],
     &["Get", "Put", "SetTtl", "Delete", "Add", "Multi", "WriteKeys"],

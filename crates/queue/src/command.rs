@@ -173,6 +173,7 @@ impl Command {
             Self::AckAndDequeue(step) => (&step.ack.queue, step.ack.receipts.as_slice().into()),
             Self::Nack(nack) => (&nack.queue, slice::from_ref(&nack.receipt).into()),
             Self::Snooze(snooze) => (&snooze.queue, slice::from_ref(&snooze.receipt).into()),
+            Self::Decline(decline) => (&decline.queue, slice::from_ref(&decline.receipt).into()),
             Self::Retime(retime) => {
                 let released = retime.timeouts.iter().filter(|timeout| timeout.visibility_ms == 0);
                 (&retime.queue, released.map(|timeout| timeout.receipt).collect())

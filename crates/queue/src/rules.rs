@@ -37,8 +37,12 @@ pub struct Rules {
     pub(crate) acks_any_delivery: bool,
     /// A job that is cancelled while it runs counts in the limits until its worker has stopped.
     pub(crate) cancelled_jobs_hold_slots: bool,
+    /// A timeout puts a message under suspicion, and a consumer gets one suspect at a time: see `scheduling::suspects`.
+    pub(crate) isolates_suspects: bool,
 
     // Rates and quotas.
+    /// The ids that a client makes up for its retries are forgotten early: see `store::dedup_stream`.
+    pub(crate) forgets_ended_sends: bool,
     /// A delivery that is given back unseen does not use up the rate.
     pub(crate) refunds_rate: bool,
     /// A key or tenant waits while its sender has no quota for one more rate limiter.
@@ -79,6 +83,7 @@ impl Rules {
     /// The rules of a feature level.
     pub const fn at(feature_level: u32) -> Self {
         let from_level_4 = feature_level >= level::QUEUE_RULES_V4;
+        let from_level_5 = feature_level >= level::QUEUE_RULES_V5;
         Self {
             budgeted: feature_level >= level::GRADUAL,
             tenant_turns: from_level_4,
@@ -90,6 +95,8 @@ impl Rules {
             tracks_repeated_receives: from_level_4,
             acks_any_delivery: from_level_4,
             cancelled_jobs_hold_slots: from_level_4,
+            isolates_suspects: from_level_5,
+            forgets_ended_sends: from_level_5,
             refunds_rate: from_level_4,
             limiters_keep_to_quota: from_level_4,
             schedules_use_current_quotas: from_level_4,

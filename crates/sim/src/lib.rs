@@ -38,7 +38,7 @@
 //!   write.
 //! - In one seed of two, clients write keys in batches. In half of these, evictable values fill a small main memory.
 //! - In one seed of three, clients use jobs: unique keys, joins whose senders die half-way, cancels with
-//!   late writes, waits for a job, snoozes, give-backs, holds, rates and maximums, deletions, and schedules with
+//!   late writes, waits for a job, snoozes, declines, give-backs, holds, rates and maximums, deletions, and schedules with
 //!   pauses.
 //! - One seed in six has tenants that appear once, give-backs under rates, partitions whose number changes, and
 //!   dead-letter queues with moves back (`workload::progress`).

@@ -18,7 +18,7 @@
 //! | `figures` | [`dead_groups`], [`peek_dead`], [`consumers`], [`traceback`] |
 //! | `search` | [`search()`], [`change`], [`history`] |
 //! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
-//! | `workers` | [`step`], [`call`], [`signal`], [`fail`] |
+//! | `workers` | [`step`], [`call`], [`signal`], [`fail`], [`decline`], [`suspicion`] |
 //! | `cache` | [`write_key`], [`await_keys`] |
 //! | `schedules` | [`put_schedule`], [`schedules()`], [`show_schedule`], [`run_schedule`], [`change_schedule`] |
 //!
@@ -67,7 +67,7 @@ pub use schedules::{
     show_schedule,
 };
 pub use search::{Changed, Cursor, History, Searched, change, history, search};
-pub use workers::{Retries, call, fail, result_wanted_ms, signal, step};
+pub use workers::{Retries, call, decline, fail, result_wanted_ms, signal, step, suspicion};
 
 /// Deliveries, and the name of the queue or partition that they are from.
 pub type Taken = (String, Vec<Delivery>);

@@ -1,12 +1,13 @@
-//! What a worker does in several commands: a step that calls another job, and the report of a failure.
+//! What a worker does in several commands: a step that calls another job, and the reports on a delivery.
 
 use super::{Call, Found, Queue, ask, jobs, traceback_key};
 use crate::cache::{Delete, KeyWrite, Put, WriteKeys};
 use crate::error::{Error, ErrorCode};
 use crate::placement::{Ring, partition};
 use crate::queue::{
-    BackOff, Delivery, Header, JobPlace, JobState, MessageState, Nack, Nacked, QueueReceipt, ShowJob, Signal,
-    Signalled, StepAction, StepLine, StepState, Submit, TakeStep, Unique, WhichJob,
+    ATTEMPTS_DEFAULT, BackOff, Decline, Delivery, Header, JobPlace, JobState, MessageState, Nack, Nacked, QueueReceipt,
+    ShowJob, ShowJobs, Signal, Signalled, StepAction, StepLine, StepState, Submit, Suspicion, TakeStep, Unique,
+    WhichJob,
 };
 use crate::validate;
 
@@ -36,7 +37,7 @@ pub struct Retries {
 impl Default for Retries {
     fn default() -> Self {
         let back_off = BackOff::Exponential { first_ms: 1_000, max_ms: 600_000, jitter_percent: 20 };
-        Self { max_deliveries: 10, back_off }
+        Self { max_deliveries: ATTEMPTS_DEFAULT, back_off }
     }
 }
 
@@ -127,6 +128,30 @@ async fn poll_called_job(node: &dyn Call, ring: &Ring, called: &JobPlace) -> Res
 pub async fn signal(node: &dyn Call, signal: &Signal) -> Result<Found<Signalled>, Error> {
     let request = |queue, job| Signal { queue, job, ..signal.clone() };
     jobs::find(node, &signal.queue, &signal.job, request, |_| true).await
+}
+
+/// Returns a delivery for which no handler has begun, without using an attempt. Below feature level 5, the delivery
+/// fails under the default limits of a task instead.
+///
+/// # Errors
+/// Those of `Decline`.
+pub async fn decline(node: &dyn Call, ring: &Ring, of: &QueueReceipt, reason: &str) -> Result<MessageState, Error> {
+    match ask(node, Decline::new(&of.queue, of.receipt, reason)).await {
+        // An older node does not know the command, and a cluster at a lower level refuses it as invalid.
+        Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => {
+            let nack = Nack { queue: of.queue.clone(), receipt: of.receipt, reason: reason.into(), ..Nack::default() };
+            Ok(fail(node, ring, nack, Some(Retries::default()), "").await?.state)
+        }
+        declined => Ok(declined?.state),
+    }
+}
+
+/// Whether the earlier deliveries of a job have timed out. A worker of several queues or partitions asks this, because
+/// each of those keeps only its own suspects apart. It is [`Suspicion::None`] if the cluster does not tell.
+pub async fn suspicion(node: &dyn Call, of: &QueueReceipt) -> Suspicion {
+    let show = ShowJobs { as_consumer: true, ..ShowJobs::new(&of.queue, vec![of.receipt.id]) };
+    let shown = ask(node, show).await.unwrap_or_default();
+    shown.jobs.first().map_or(Suspicion::None, |job| job.suspicion)
 }
 
 /// Reports a failed delivery under the limits of its task, and stores the traceback if the job is dead then.

@@ -1,7 +1,7 @@
 //! Messages of the queue. Ids and tokens belong to the queue's group.
 //!
 //! This file has the three commands that every user needs. The others are grouped by subject: a queue's [`Policy`], one
-//! delivery ([`Extend`], [`Nack`]), many deliveries ([`AckMany`], [`GiveBack`]), a whole queue ([`SetFlow`], [`Purge`],
+//! delivery ([`Extend`], [`Nack`], [`Decline`]), many deliveries ([`AckMany`], [`GiveBack`]), a whole queue ([`SetFlow`], [`Purge`],
 //! [`Redrive`]), inspection ([`Peek`], [`ShowQueue`], [`ExplainQueue`]), subscriptions ([`Subscribe`]), jobs
 //! ([`SendJob`], [`Submit`], [`ShowJob`], [`CancelJob`]), limits ([`Amend`], [`Snooze`]), schedules ([`PutSchedule`]),
 //! batches ([`EnqueueBatch`], [`AckBatch`], [`AckAndDequeue`]), and several steps in one log entry ([`HandOff`],
@@ -26,6 +26,7 @@ mod search;
 mod send;
 mod settings;
 mod steps;
+mod suspects;
 mod throttle;
 mod transact;
 
@@ -54,6 +55,7 @@ pub use search::*;
 pub use send::*;
 pub use settings::*;
 pub use steps::*;
+pub use suspects::*;
 pub use throttle::*;
 pub use transact::*;
 

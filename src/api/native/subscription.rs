@@ -36,7 +36,7 @@ use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, CREDIT_MAX, SUBSCRIPTIONS_MAX};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::queue::{
-    Credited, Delivery, Dequeue, Header, Nack, Pushed, Receipt, Subscribe, Subscribed, Unsubscribed,
+    CONNECTION_ENDED, Credited, Delivery, Dequeue, Header, Nack, Pushed, Receipt, Subscribe, Subscribed, Unsubscribed,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
@@ -212,7 +212,7 @@ impl<G: Gateway> Subscriptions<G> {
         let until_us = crate::clock::mono_us() + RETURN_US;
         tokio::spawn(stream::iter(outstanding).for_each_concurrent(RETURNS_MAX, move |receipt| {
             let (gateway, queue) = (gateway.clone(), subscribe.queue.clone());
-            let reason = "the consumer's connection ended".to_owned();
+            let reason = CONNECTION_ENDED.to_owned();
             let nack = Nack { queue, receipt, delay_ms: Some(0), reason, ..Nack::default() };
             async move {
                 // A node without a leader refuses at once, and may soon have one again.

@@ -9,8 +9,8 @@ use trine_protocol::limits::{
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{self, Acks, Each, Queue, RESULT_MS_DEFAULT, Received, Retries};
 use trine_protocol::queue::{
-    Ack, AckWhich, Attributes, CacheWrite, Delivery, DeliveryTerms, Dequeue, Extend, Extended, Nack, Nacked,
-    QueueReceipt, Receipt,
+    Ack, AckWhich, Attributes, CacheWrite, Delivery, DeliveryTerms, Dequeue, Extend, Extended, MessageState, Nack,
+    Nacked, QueueReceipt, Receipt, Suspicion,
 };
 
 use crate::api::http::reply::Effect;
@@ -36,6 +36,10 @@ static NO_ATTRIBUTES: Attributes =
 
 /// Deliveries with their receipts, and with their terms unless the cluster is too old to tell them.
 type Messages = Vec<(Delivery, String, Option<DeliveryTerms>)>;
+
+words! {
+    SUSPICION = Suspicion(Suspicion) { None => "none", TimedOut => "timed_out", Suspect => "suspect" };
+}
 
 requests! {
     RECEIVE = Receive(dequeue: Dequeue) {
@@ -177,6 +181,27 @@ routes! {
         },
         answer: Nacked(nacked: Nacked) { state: STATES, "The state of the message now." },
         execute: |caller| operations::fail(caller.node, &caller.ring()?, nack, defaults, &traceback).await?,
+    }
+
+    /// Returns a delivery for which no handler has begun, such as a job with an unknown task. It uses no attempt.
+    changes "/v1/queue/decline" {
+        example: r#"{"queue": "jobs", "receipt": "a-c", "reason": "unknown task 'payout'"}"#,
+        request: DeclineRequest(delivery: QueueReceipt, reason: String) {
+            ..DELIVERY;
+            *reason: PROSE, "For `explain` and the message's history. The node cuts a long one.";
+        },
+        answer: Declined(state: MessageState) { *state: STATES, "The state of the message now." },
+        execute: |caller| operations::decline(caller.node, &caller.ring()?, &delivery, &reason).await?,
+    }
+
+    /// Tells whether a delivery may crash its worker. A worker of several queues or partitions asks before a retry.
+    reads "/v1/queue/suspicion" {
+        example: r#"{"queue": "jobs", "receipt": "a-c"}"#,
+        request: SuspicionRequest(delivery: QueueReceipt) { ..DELIVERY },
+        answer: SuspicionShown(suspicion: Suspicion) {
+            *suspicion: SUSPICION, "A `suspect` must not run beside another job that is not `none`.";
+        },
+        execute: |caller| operations::suspicion(caller.node, &delivery).await,
     }
 
     /// Restarts the visibility timeout of a delivery.

@@ -1,13 +1,15 @@
 //! One job by its id or unique key, its progress and result, joins and holds.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, JOIN_MEMBERS_MAX, PARTITIONS_MAX, TTL_MS_MAX, WAIT_MS_MAX};
 use trine_protocol::operations::{self, Job, Joined, MemberPage, PROGRESS_MS_DEFAULT};
 use trine_protocol::placement::partition_name;
 use trine_protocol::queue::{
-    Held, Hold, JobPlace, JobState, JoinLine, LimitBy, ListMembers, MemberLine, QueueReceipt, Snooze, Snoozed, Submit,
-    WhichJob,
+    Held, Hold, JobPlace, JobState, JoinLine, LimitBy, ListMembers, MemberLine, QueueReceipt, ShowJobs, Snooze,
+    Snoozed, Submit, WhichJob,
 };
 
 use crate::clock;
@@ -26,6 +28,10 @@ pub(super) const STATE: Form =
     choice("JobState", &["waiting", "delayed", "running", "dead", "done", "cancelled", "replaced", "removed", "gone"]);
 const IN_PARTITION: Form = range(0, PARTITIONS_MAX - 1).about("The partition that `send` has named; an id needs it.");
 const RESULT: Form = DATA.about("The result that its acknowledgement has stored.");
+
+/// How often a wait for several jobs reads their states. A wait at the leader would have to be set up again for all the
+/// other jobs each time that one ends.
+const ENDED_POLL_MS: u64 = 100;
 
 /// A job as a request names it.
 #[derive(Default)]
@@ -136,6 +142,21 @@ routes! {
         },
     }
 
+    /// Waits until at least one of several jobs is dead or has left its queue, so that many waits share a connection.
+    reads "/v1/queue/ended" {
+        example: r#"{"queue": "jobs", "ids": [1, 2, 3], "wait_ms": 500}"#,
+        request: JobsEndedRequest(queue: String, ids: Vec<u64>, wait_ms: u64) {
+            *queue: QUEUE;
+            partition?: IN_PARTITION => *queue = partition_name(queue, partition);
+            *ids: NUMBER.list_of(1, BATCH_MAX as usize), "The ids of the jobs.";
+            *wait_ms = 10_000: range(0, WAIT_MS_MAX), "How long to wait; by default 10,000.";
+        },
+        answer: JobsEnded(ids: Vec<u64>) {
+            *ids: NUMBER.list(), "The jobs that have ended, for `/v1/queue/result`; none if the wait is over.";
+        },
+        execute: |caller| await_ended(caller, ShowJobs::new(queue, ids), wait_ms).await?,
+    }
+
     /// Removes one job in any state. The receipt of a running job is void.
     changes "/v1/queue/cancel" {
         example: r#"{"queue": "jobs", "job": {"id": 1}}"#,
@@ -243,6 +264,20 @@ routes! {
 async fn with_traceback(caller: Caller<'_>, job: Job, named: &Named) -> Result<(Job, String), Error> {
     let traceback = operations::traceback(caller.node, &caller.ring()?, &job).await.unwrap_or_default();
     Ok((Job { partition: job.partition.or(named.partition), ..job }, traceback))
+}
+
+async fn await_ended(caller: Caller<'_>, show: ShowJobs, wait_ms: u64) -> Result<Vec<u64>, Error> {
+    let until_us = clock::mono_us() + wait_ms * 1_000;
+    loop {
+        let jobs = caller.ask(show.clone()).await?.jobs;
+        let ended = show.ids.iter().zip(jobs).filter(|(_, job)| job.state.has_ended());
+        let ended: Vec<u64> = ended.map(|(id, _)| *id).collect();
+        let left_ms = until_us.saturating_sub(clock::mono_us()) / 1_000;
+        if !ended.is_empty() || left_ms == 0 {
+            return Ok(ended);
+        }
+        tokio::time::sleep(Duration::from_millis(left_ms.min(ENDED_POLL_MS))).await;
+    }
 }
 
 async fn join(caller: Caller<'_>, mut job: Submit, mut members: Vec<Submit>) -> Result<Joined, Error> {

@@ -29,9 +29,9 @@ use super::enqueue::{check_message, queue_full, store_message};
 use super::{Handle, arrival, submit};
 use crate::lifecycle::Engine;
 use crate::request::{CopyKind, NewJob, NewMessage, Progress, dedup_id_of, job_of_batch};
-use crate::store::Store;
 use crate::store::payers::large_header_bytes;
 use crate::store::queues::Queue;
+use crate::store::{Store, dedup_stream};
 
 /// A leader refuses batches from this offset on. The rest up to the highest id is for the log's own 48 bits, and for the
 /// batches that are in the log and not applied yet. A group gets here after 140 years at a million messages a second.
@@ -137,6 +137,9 @@ fn send_job(
 /// Checks that every message of a batch would be stored, or is a duplicate.
 fn check_whole_batch(engine: &Engine, batch: &EnqueueBatch, single: &mut Single) -> Result<(), Error> {
     let store = &engine.store;
+    if store.rules.forgets_ended_sends && dedup_stream::contradict(batch.messages.iter().map(dedup_id_of)) {
+        return Err(invalid("an id of this atomic batch has a floor above the number of another: lower that floor"));
+    }
     // What the messages add up to that are not duplicates.
     let mut count = 0;
     let mut body_bytes = 0;

@@ -57,6 +57,9 @@ pub(super) fn take_ready(engine: &mut Engine, at: At, dequeue: &Dequeue, mode: M
     let is_unlimited = engine.jobs.allowance(queue) == u64::MAX;
 
     let mut delivered: Vec<DeliveredMessage> = Vec::with_capacity(count_max.min(queue.deliverable() as usize));
+    // The rule for suspects knows a consumer by its name. SQS gives all its clients the same one.
+    let consumer = if mode.is_receive { "" } else { dequeue.consumer.as_str() };
+    engine.order().bring_back(slot, consumer, count_max);
     let mut bytes = 0;
     let mut died = 0;
     let mut parked = 0;
@@ -70,7 +73,14 @@ pub(super) fn take_ready(engine: &mut Engine, at: At, dequeue: &Dequeue, mode: M
             _ => None,
         };
         let next = of_same_key.or_else(|| choice::next(&engine.store, &engine.jobs, queue, at.log_ms, mode.is_receive));
-        let Some(id) = next else { break };
+        let Some(id) = next else {
+            // A limit may have blocked the messages that came back first.
+            if engine.order().bring_back(slot, consumer, 1) == 0 {
+                break;
+            }
+            parked += 1;
+            continue;
+        };
 
         // With a dead-letter queue, a message dies here instead of at its last timeout: see `Engine::time_out`.
         if has_dead_letter_queue && engine.store.deliveries_exhausted(id) {
@@ -86,11 +96,15 @@ pub(super) fn take_ready(engine: &mut Engine, at: At, dequeue: &Dequeue, mode: M
             parked += 1;
             continue;
         }
+        if engine.order().set_aside_unless_allowed(slot, id, consumer) {
+            parked += 1;
+            continue;
+        }
         bytes += engine.store.answer_bytes(id);
         if bytes > engine.store.capacity.batch_bytes_max && !delivered.is_empty() {
             break;
         }
-        delivered.push(engine.deliver(at, slot, id, deadline_ms, &dequeue.consumer));
+        delivered.push(engine.deliver(at, slot, id, deadline_ms, &dequeue.consumer, !consumer.is_empty()));
     }
     Ok(Received { messages: delivered, dates: Vec::new(), died: died as u32 })
 }

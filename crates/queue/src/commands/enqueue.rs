@@ -91,6 +91,9 @@ fn store_options(store: &mut Store, at: At, slot: Slot, id: Index, options: &Mes
         let until = store.time.deadline_after(at.into(), window_ms.into());
         let remembered = Remembered::new(&queue.name, options.dedup_id, until, store.ledger.identity());
         store.dedup.remember(&mut store.ledger, id, remembered);
+        if store.rules.forgets_ended_sends {
+            store.dedup.forget_ended(&mut store.ledger, &queue.name, options.dedup_id);
+        }
     }
     let Some(mut attributes) = Attributes::from_options(options, &store.time, at.into()) else { return };
     if bugs::has(Bug::DeliveredEarly) {
@@ -117,6 +120,9 @@ pub(crate) fn check_message(
         // Before the limits, so that a retry gets its answer even if the queue is full by now.
         if let Some(first) = find_duplicate(store, message.queue, options.dedup_id) {
             return Ok(Some(first));
+        }
+        if store.rules.forgets_ended_sends {
+            store.dedup.check_not_ended(message.queue, options.dedup_id)?;
         }
         store.dedup.check_room(&store.ledger, usize::from(!options.dedup_id.is_empty()))?;
     }

@@ -18,6 +18,7 @@ mod admin;
 mod arrival;
 pub(crate) mod batch;
 mod by_id;
+mod decline;
 pub(crate) mod dequeue;
 pub(crate) mod enqueue;
 mod give_back;

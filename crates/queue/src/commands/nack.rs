@@ -11,7 +11,8 @@ use trine_base::ids::{At, Index};
 use trine_protocol::Error;
 use trine_protocol::limits::VISIBILITY_MS_MAX;
 use trine_protocol::queue::{
-    Attempt, AttemptEnd, DeadReason, Extend, Extended, LimitBy, MessageState, Nack, Nacked, Receipt, Snooze, Snoozed,
+    Attempt, AttemptEnd, CONNECTION_ENDED, DeadReason, Extend, Extended, LimitBy, MessageState, Nack, Nacked, Receipt,
+    Snooze, Snoozed, Suspicion,
 };
 
 use super::Handle;
@@ -20,6 +21,7 @@ use crate::jobs::keys::LimitKey;
 use crate::lifecycle::Engine;
 use crate::request::Progress;
 use crate::store::Store;
+use crate::store::delivery::Marks;
 use crate::store::peek::NO_REASON;
 use crate::store::table::Slot;
 
@@ -49,6 +51,14 @@ impl Handle for Nack {
         let back_off_ms = || engine.store.delivery_terms(&engine.store.queues[slot], id).back_off_ms;
         let delay_ms = self.delay_ms.or_else(back_off_ms).unwrap_or(0);
         record_failure(engine, at, slot, id, &self.reason);
+        let marks = engine.store.queues[slot].deliveries.get_mut(id).expect("it was delivered").marks_mut();
+        if self.reason == CONNECTION_ENDED {
+            marks.declined_since_ms = None;
+            engine.order().raise_suspicion(slot, id);
+        } else {
+            // A handler has run and has reported, so the message did not crash it.
+            *marks = Marks::default();
+        }
 
         let state = if self.reject || engine.store.deliveries_exhausted(id) {
             let reason = if self.reject { DeadReason::Rejected } else { DeadReason::MaxDeliveries };
@@ -70,7 +80,7 @@ impl Handle for Nack {
 }
 
 /// Ends a delivery as failed. The caller puts the message into its next state.
-fn record_failure(engine: &mut Engine, at: At, slot: Slot, id: Index, reason: &str) {
+pub(super) fn record_failure(engine: &mut Engine, at: At, slot: Slot, id: Index, reason: &str) {
     let delivery = engine.void_delivery(slot, id);
     let attempt = Attempt {
         token: delivery.token,
@@ -99,7 +109,11 @@ impl Handle for Snooze {
         if let Some(step_due_ms) = suspend_steps(engine, slot, self.receipt) {
             due_ms = due_ms.min(step_due_ms);
         }
-        engine.undo_delivery(slot, id).snoozed = true;
+        let details = engine.undo_delivery(slot, id);
+        details.snoozed = true;
+        // A worker that stops snoozes without a delay, which says nothing about the message.
+        let suspicion = if self.delay_ms == 0 { details.marks.suspicion } else { Suspicion::None };
+        details.marks = Marks { suspicion, ..Marks::default() };
         engine.store.counts.snoozed += 1;
         if due_ms <= at.log_ms || engine.store.is_expired(id, at.into()) {
             engine.requeue_retry(id, at.into());

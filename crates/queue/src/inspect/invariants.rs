@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
-use trine_protocol::queue::MessageState;
+use trine_protocol::queue::{MessageState, Suspicion};
 
 use crate::lifecycle::Engine;
 use crate::store::Store;
 use crate::store::attributes::Attributes;
 use crate::store::blocked::BlockedJobs;
 use crate::store::delivery::Delivery;
+use crate::store::isolation::Isolation;
 use crate::store::keys::KeyMessages;
 use crate::store::queues::{Features, Queue};
 use crate::store::table::Slot;
@@ -176,6 +177,8 @@ fn check_queue(store: &Store, slot: Slot, queue: &Queue, recount: QueueSums) {
 
 /// A plain queue skips no message: those that were never delivered come after all that were.
 fn check_plain_order(store: &Store, queue: &Queue) {
+    let has_suspects = queue.deliveries.values().any(|delivery| delivery.suspicion() != Suspicion::None);
+    assert!(!has_suspects, "plain queue {} has a message under suspicion", queue.name);
     let first_new = queue.ready.iter().find(|id| !queue.deliveries.contains(*id));
     let last_delivered = queue.deliveries.before(Index::MAX);
     let is_in_order = first_new.zip(last_delivered).is_none_or(|(new, delivered)| delivered < new);
@@ -213,6 +216,8 @@ fn check_order(engine: &Engine, queue: &Queue, features: &Features) {
         }
     }
     assert_eq!(features.keys, keys, "keys of queue {name}");
+    let (set_aside, deliverable): (Vec<_>, Vec<_>) = deliverable.into_iter().partition(|id| queue.is_set_aside(*id));
+    check_isolation(store, queue, features, &set_aside);
     assert_eq!(features.lanes.len(), deliverable.len() as u64, "lanes of queue {name}");
     for id in deliverable {
         assert!(is_in_lane(store, features, id), "message {id} of queue {name} is in no lane");
@@ -224,6 +229,23 @@ fn check_order(engine: &Engine, queue: &Queue, features: &Features) {
     let age_due = oldest.map(|id| (store.messages[id].enqueued_ms.saturating_add(age_ms_max), id));
     assert_eq!(features.age_due, age_due, "age timer of queue {name}");
     assert!(age_due.is_none_or(|due| store.timers.ages.contains(&due)), "age timers have queue {name}");
+}
+
+/// `set_aside` has the messages that are marked so, and would otherwise be in a lane.
+fn check_isolation(store: &Store, queue: &Queue, features: &Features, set_aside: &[Index]) {
+    let name = &queue.name;
+    let marked = queue.deliveries.values().filter(|delivery| delivery.marks().set_aside).count();
+    assert_eq!(marked, set_aside.len(), "messages of queue {name} that are marked as set aside");
+    let mut isolation = Isolation::default();
+    for id in set_aside {
+        isolation.set_aside(queue.suspicion_of(*id), store.position_of(*id));
+    }
+    for delivery in queue.deliveries.values().filter(|delivery| delivery.is_in_flight()) {
+        if delivery.suspicion() != Suspicion::None {
+            isolation.add_holder(delivery.consumer(), delivery.suspicion());
+        }
+    }
+    assert_eq!(features.isolation, isolation, "suspects of queue {name}");
 }
 
 fn check_tenants(engine: &Engine, queue: &Queue, features: &Features) {

@@ -1,12 +1,12 @@
-//! Shows one job, and the next messages of a move. Their times are elapsed times.
+//! Shows jobs, and the next messages of a move. Their times are elapsed times.
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
 use trine_protocol::Error;
 use trine_protocol::limits::STEPS_BYTES_MAX;
 use trine_protocol::queue::{
-    About, JobMoves, JobRun, JobShown, JobState, MessageState, MovePage, MovingMessage, PeekMove, PeekedMessage,
-    WhichJob,
+    About, JobBrief, JobMoves, JobRun, JobShown, JobState, JobsShown, MessageState, MovePage, MovingMessage, PeekMove,
+    PeekedMessage, ShowJobs, Suspicion, WhichJob,
 };
 
 use super::explain::{self, Waiters};
@@ -52,6 +52,19 @@ pub(crate) fn show(engine: &Engine, now: Instants, name: &str, job: &WhichJob) -
         moves,
         run: has_run.then(|| Box::new(run)),
     })
+}
+
+pub(crate) fn show_many(engine: &Engine, show: &ShowJobs) -> Result<JobsShown, Error> {
+    show.check()?;
+    let store = &engine.store;
+    store.find_unpartitioned(&show.queue)?;
+    let brief = |id: &Index| match engine.find_job(&show.queue, &WhichJob::Id(*id)) {
+        Ok((id, state)) if is_in_queue(state) => JobBrief::new(state, store.queue_of(id).suspicion_of(id)),
+        Ok((_, state)) => JobBrief::new(state, Suspicion::None),
+        // The only error that is left is that the job has moved.
+        Err(_) => JobBrief::new(JobState::Removed, Suspicion::None),
+    };
+    Ok(JobsShown::new(show.ids.iter().map(brief).collect()))
 }
 
 /// Shows a job that has left its queue in this way.

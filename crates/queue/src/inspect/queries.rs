@@ -99,7 +99,7 @@ pub(super) fn figures(store: &Store, now: Instants, queue: &Queue) -> QueueLine 
         declared: queue.is_declared(),
         flow: queue.flow(),
         ready: queue.ready.len(),
-        held_by_key: queue.ready.len() - queue.deliverable(),
+        held_by_key: queue.ready.len() - queue.deliverable() - queue.count_aside(),
         delayed: queue.delayed.len() as u64,
         in_flight: queue.in_flight,
         dead: queue.dead.len() as u64,

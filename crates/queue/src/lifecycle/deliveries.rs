@@ -12,18 +12,19 @@
 use std::num::NonZeroU32;
 
 use trine_base::ids::{At, Index};
-use trine_protocol::queue::{Attempt, AttemptEnd, DeadReason};
+use trine_protocol::queue::{Attempt, AttemptEnd, DeadReason, Suspicion};
 
 use super::Engine;
 use crate::answer::DeliveredMessage;
 use crate::jobs::event::{JobEvent, JobRef};
-use crate::store::delivery::{BodyKey, Delivery, DeliveryDetails};
+use crate::store::delivery::{BodyKey, Delivery, DeliveryDetails, Marks};
 use crate::store::peek::TIMED_OUT;
 use crate::store::table::Slot;
 use crate::time::Instants;
 
 impl Engine {
-    /// Delivers a ready message to a consumer, until this log time.
+    /// Delivers a ready message to a consumer, until this log time. Its suspicion stays only if the consumer
+    /// `is_isolated`.
     pub(crate) fn deliver(
         &mut self,
         at: At,
@@ -31,11 +32,17 @@ impl Engine {
         id: Index,
         deadline_ms: u64,
         consumer: &str,
+        is_isolated: bool,
     ) -> DeliveredMessage {
         self.order().charge_tenant(slot, id);
         let queue = &mut self.store.queues[slot];
+        let previous = queue.deliveries.get(id);
+        let mut marks = previous.map_or_else(Marks::default, Delivery::marks);
+        if !is_isolated {
+            marks.suspicion = Suspicion::None;
+        }
         // A delivery that was given back unseen counts as none.
-        let previous = queue.deliveries.get(id).filter(|previous| previous.count > 0);
+        let previous = previous.filter(|previous| previous.count > 0);
         let count = previous.map_or(1, |previous| previous.count.saturating_add(1));
         let reception = previous.and_then(Delivery::reception).cloned().map(Box::new);
         self.store.counts.redelivered += u64::from(previous.is_some());
@@ -43,10 +50,9 @@ impl Engine {
         queue.traffic.delivered += 1;
 
         let mut details = None;
-        if !consumer.is_empty() || reception.is_some() {
-            let consumer = consumer.to_owned();
-            details =
-                Some(Box::new(DeliveryDetails { consumer, since_ms: at.log_ms, reception, ..Default::default() }));
+        if !consumer.is_empty() || reception.is_some() || marks != Marks::default() {
+            let (consumer, since_ms) = (consumer.to_owned(), at.log_ms);
+            details = Some(Box::new(DeliveryDetails { consumer, since_ms, reception, marks, ..Default::default() }));
         }
         let began_ms = NonZeroU32::new(at.log_ms as u32);
         let delivery = Delivery { token: at.token(), deadline_ms: Some(deadline_ms), count, began_ms, details };
@@ -55,7 +61,10 @@ impl Engine {
     }
 
     /// Puts a ready message in flight with this delivery, which must have a deadline.
-    pub(crate) fn put_in_flight(&mut self, slot: Slot, id: Index, delivery: Delivery) {
+    pub(crate) fn put_in_flight(&mut self, slot: Slot, id: Index, mut delivery: Delivery) {
+        if let Some(details) = &mut delivery.details {
+            details.marks.set_aside = false;
+        }
         self.store.mark_dirty(id);
         self.leave_ready(slot, id);
         let store = &mut self.store;
@@ -140,6 +149,12 @@ impl Engine {
         self.store.counts.timed_out += 1;
         self.monitor.failed(&mut self.store, slot, id, TIMED_OUT);
         self.store.record_attempt(id, attempt);
+        if let Some(details) = self.store.queues[slot].deliveries.get_mut(id).and_then(|it| it.details.as_mut()) {
+            details.marks.declined_since_ms = None;
+        }
+        if has_run_out {
+            self.order().raise_suspicion(slot, id);
+        }
 
         // A late acknowledgement could not follow a message to a dead-letter queue. So where there is one, the message
         // dies as late as it can: when a consumer reaches it.

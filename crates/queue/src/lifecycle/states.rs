@@ -9,6 +9,7 @@ use crate::jobs::held_slots::HeldSlot;
 use crate::jobs::keys::HeldSlotKey;
 use crate::scheduling::Origin;
 use crate::store::attributes::Attributes;
+use crate::store::delivery::Marks;
 use crate::store::table::Slot;
 use crate::time::{Deadline, Instants};
 
@@ -199,6 +200,7 @@ impl Engine {
         let queue = &mut self.store.queues[slot];
         if let Some(delivery) = queue.deliveries.get_mut(id) {
             delivery.make_void();
+            *delivery.marks_mut() = Marks::default();
         }
         let time = &self.store.time;
         let due = if self.jobs.joins.is_waiting(id) {

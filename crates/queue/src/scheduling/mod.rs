@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `order` | puts ready messages into the lanes, or lets them wait behind their key |
 //! | `turns` | the turns of tenants in a fair queue |
+//! | `suspects` | keeps messages apart that may crash their consumer |
 //! | `rebuild` | builds the order of a queue from scratch, after a restart |
 //! | `transition` | changes the order of a deep queue, a part in each entry |
 //! | `choice` | reads the order: what is next, and how much can be delivered |
@@ -17,6 +18,7 @@
 pub(crate) mod choice;
 pub(crate) mod order;
 pub(crate) mod rebuild;
+pub(crate) mod suspects;
 mod transition;
 mod turns;
 

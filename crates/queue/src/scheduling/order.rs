@@ -17,14 +17,14 @@
 //! it did so without end, one job that always fails would be all that a worker ever gets. So it moves behind the
 //! messages that are ready if
 //! - it has had [`DELIVERIES_IN_PLACE_MAX`] deliveries, and neither the message nor its queue sets `max_deliveries`,
-//! - it was snoozed, which no maximum counts, or
+//! - it was snoozed or declined, which no maximum counts, or
 //! - it has no key and a `Receive` has released it, or let a second delivery time out. Clients of SQS release a job in
 //!   order to get at the next one.
 //!
 //! A key with an order still offers its messages by their ids, so its later ones wait for the one that has moved back.
 //!
 //! # Invariants
-//! - Every ready message without a key is in the lanes.
+//! - Every ready message without a key is in the lanes. Here and below, that includes one that `suspects` has set aside.
 //! - Of the ready messages with the same key, only the first may be in the lanes, and it is there if and only if the
 //!   key is free.
 
@@ -50,7 +50,8 @@ fn moves_to_back(store: &Store, id: Index) -> bool {
     let receive_timed_out = delivery.reception().is_some() && !delivery.is_void();
     // One without a delivery left dies when a consumer reaches it, which should be soon.
     let is_released = receive_timed_out && !store.deliveries_exhausted(id);
-    keeps_failing || delivery.is_snoozed() || (is_released && store.key_of(id).is_none())
+    let is_uncounted = delivery.is_snoozed() || delivery.marks().declined_since_ms.is_some();
+    keeps_failing || is_uncounted || (is_released && store.key_of(id).is_none())
 }
 
 /// The key behind which a ready message waits, if it has one.
@@ -134,6 +135,7 @@ impl Order<'_> {
             return;
         }
         self.hold_key(slot, id);
+        self.count_holder(slot, id);
         if let Some(tenant) = self.count_flight(slot, id) {
             self.update_tenant(slot, &tenant);
         }
@@ -149,6 +151,7 @@ impl Order<'_> {
             return;
         }
         self.release_key(slot, id);
+        self.uncount_holder(slot, id);
         let tenant = self.store.tenant_of(id).to_owned();
         let in_flight_by_tenant = &mut self.features(slot).in_flight_by_tenant;
         if let Some(count) = in_flight_by_tenant.get_mut(&tenant) {
@@ -223,6 +226,9 @@ impl Order<'_> {
     }
 
     pub(super) fn add_to_lane(&mut self, slot: Slot, id: Index, origin: Origin) {
+        if origin == Origin::Restore && self.restore_aside(slot, id) {
+            return;
+        }
         let priority = self.store.priority_of(id);
         let position = self.store.position_of(id);
         let Some(tenant) = self.fair_tenant(slot, id) else {
@@ -240,6 +246,9 @@ impl Order<'_> {
     }
 
     pub(super) fn remove_from_lane(&mut self, slot: Slot, id: Index) {
+        if self.end_aside(slot, id) {
+            return;
+        }
         let priority = self.store.priority_of(id);
         let position = self.store.position_of(id);
         let tenant = self.fair_tenant(slot, id);

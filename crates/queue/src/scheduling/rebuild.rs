@@ -6,6 +6,7 @@ use trine_base::ids::Index;
 use trine_protocol::queue::MessageState;
 
 use super::{Order, Origin};
+use crate::store::isolation::Isolation;
 use crate::store::lanes::Lanes;
 use crate::store::positions::Position;
 use crate::store::table::Slot;
@@ -56,6 +57,7 @@ impl Order<'_> {
         features.keys.clear();
         features.tenants.clear();
         features.in_flight_by_tenant.clear();
+        features.isolation = Isolation::default();
         let counts_tenants = features.policy.fair || features.transition.is_some();
 
         let queue = &self.store.queues[slot];
@@ -97,6 +99,7 @@ impl Order<'_> {
                     self.hold_key(slot, id);
                     if self.store.queues[slot].has(MessageState::InFlight, id) {
                         self.count_flight(slot, id);
+                        self.count_holder(slot, id);
                     }
                 }
                 Step::AddReady(id) => self.add_ready(slot, id, rebuild.origin),

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use trine_base::ids::Index;
 use trine_base::ledger::{Identity, Payer, Usage};
 use trine_protocol::queue::{
-    About, Consumers, DeadCounted, DeadFound, Enqueue, ExplainedQueue, FindDead, JobShown, JobState, ListMembers,
-    ListSchedules, Members, MovePage, Peek, PeekMove, PeekedMessage, PutSchedule, QueueHistory, QueueLine,
+    About, Consumers, DeadCounted, DeadFound, Enqueue, ExplainedQueue, FindDead, JobShown, JobState, JobsShown,
+    ListMembers, ListSchedules, Members, MovePage, Peek, PeekMove, PeekedMessage, PutSchedule, QueueHistory, QueueLine,
     QueueRanking, QueueReceipt, QueueShown, QueueTraffic, RankQueues, Receipt, Receive, ScheduleShown, Schedules,
-    SearchMessages, ShowHistory, WhichJob,
+    SearchMessages, ShowHistory, ShowJobs, WhichJob,
 };
 use trine_protocol::{Error, Request};
 
@@ -21,7 +21,7 @@ use crate::inspect::{census, invariants, jobs, rank};
 use crate::jobs::moves::DueMoves;
 use crate::jobs::schedules::{Firing, Permissions, ScheduleKey};
 use crate::request::NewMessage;
-use crate::scheduling::choice;
+use crate::scheduling::{choice, suspects};
 use crate::time::Instants;
 
 /// What the replica needs to know.
@@ -70,6 +70,14 @@ impl State {
     /// retired partition, so that a waiting dequeue runs and gets its error.
     pub fn deliverable(&self, queue: &str) -> u64 {
         choice::deliverable(&self.engine.store, &self.engine.jobs, queue)
+    }
+
+    /// How many ready messages of a queue are set aside as suspects, and which consumers may take one now.
+    /// [`State::deliverable`] does not count them.
+    pub fn set_aside(&self, queue: &str) -> (u64, impl Fn(&str) -> bool) {
+        let isolation = suspects::waiting_aside(&self.engine.store, &self.engine.jobs, queue);
+        let may_take = move |consumer: &str| isolation.is_some_and(|it| it.first_for(consumer).is_some());
+        (isolation.map_or(0, |it| it.count_aside()), may_take)
     }
 
     /// Tells which of the receives that wait at a queue can get their answer although no message is ready.
@@ -259,6 +267,14 @@ impl State {
     pub fn list_members(&self, ListMembers { queue, id, from }: &ListMembers) -> Result<Members, Error> {
         self.engine.check_is_join(queue, *id)?;
         Ok(self.engine.jobs.joins.list_members(&self.engine.store, *id, *from))
+    }
+
+    /// The states of several jobs.
+    ///
+    /// # Errors
+    /// Those of [`ShowJobs`].
+    pub fn show_jobs(&self, show: &ShowJobs) -> Result<JobsShown, Error> {
+        jobs::show_many(&self.engine, show)
     }
 }
 

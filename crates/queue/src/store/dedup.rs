@@ -2,6 +2,7 @@
 //!
 //! An id is remembered in elapsed time, for the window of its queue, counted from the first message. It outlives the
 //! message and the queue, because a client may retry after both are gone. The ids are part of the snapshot.
+//! Those that a client makes up for its own retries are forgotten earlier: see `dedup_stream`.
 //!
 //! # Caveats
 //! - An id that arrives in the first seconds after every replica was down counts in log time: the lag of elapsed time is
@@ -16,12 +17,17 @@ use trine_base::ledger::{Fill, Identity, Ledger, Table};
 use trine_base::record::{self, BadRecord, Change};
 use trine_protocol::{Error, ErrorCode};
 
+use super::dedup_stream::StreamId;
 use super::stored::{self, Kind};
 use super::tracked::Tracked;
 use crate::time::{Clock, Deadline, Time, TimerSet};
 
 /// Remembered ids of one group; a message with one more gets `Overloaded`. Each takes about 300 bytes.
 pub const DEDUP_IDS_MAX: usize = 1_000_000;
+
+/// A new id of a stream lets the group forget up to so many old ones. More than one, so that it catches up after a
+/// slow send has held the floor back. Replicas must agree on it: another number needs a new feature level.
+const FORGETS_PER_ID: usize = 8;
 
 /// One remembered id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +93,35 @@ impl Dedup {
             let message = format!("the group remembers {DEDUP_IDS_MAX} ids of messages, as many as it may");
             Error::new(ErrorCode::Overloaded, message).retry_after(1_000)
         })
+    }
+
+    /// Refuses a late copy of a send that its client has ended, because its id may be forgotten.
+    pub(crate) fn check_not_ended(&self, queue: &str, id: &str) -> Result<(), Error> {
+        let Some(StreamId { stream, number, .. }) = StreamId::parse(id) else { return Ok(()) };
+        // 'g' follows all hex digits.
+        let newest = self.of_stream(queue, stream, "g").next_back();
+        let floor = newest.and_then(|(id, _)| StreamId::parse(id)).map_or("", |newest| newest.floor);
+        if number < floor {
+            let why =
+                format!("the sends below {floor} of the stream of id '{id}' have ended: give a new send a new id");
+            return Err(Error::new(ErrorCode::InvalidArgument, why));
+        }
+        Ok(())
+    }
+
+    /// Forgets some of the ids that a new id of their stream declares as ended.
+    pub(crate) fn forget_ended(&mut self, ledger: &mut Ledger, queue: &str, id: &str) {
+        let Some(StreamId { stream, floor, .. }) = StreamId::parse(id) else { return };
+        let ended = self.of_stream(queue, stream, floor).take(FORGETS_PER_ID);
+        for message in Vec::from_iter(ended.map(|(_, message)| message)) {
+            self.remove(ledger, message);
+        }
+    }
+
+    /// The ids of a stream below a number, with their messages.
+    fn of_stream(&self, queue: &str, stream: &str, below: &str) -> impl DoubleEndedIterator<Item = (&str, Index)> {
+        let range = (queue.to_owned(), stream.to_owned())..(queue.to_owned(), format!("{stream}{below}"));
+        self.by_name.range(range).map(|((_, id), message)| (id.as_str(), *message))
     }
 
     pub(crate) fn remember(&mut self, ledger: &mut Ledger, message: Index, remembered: Remembered) {
@@ -197,5 +232,22 @@ mod tests {
         let time = Time { now: Instants { log_ms: 0, elapsed_ms: 5 }, ..Time::default() };
         dedup.expire(&mut ledger, &time, 1);
         assert_eq!(dedup.check_room(&ledger, 1), Ok(()));
+    }
+
+    #[test]
+    fn a_stream_needs_room_only_for_its_open_sends() {
+        let (mut dedup, mut ledger) = (Dedup::default(), Ledger::default());
+        let until = Deadline { clock: Clock::Elapsed, ms: 300_000 };
+        let mut send = |dedup: &mut Dedup, number: u64, floor: u64| {
+            let id = format!("trine:seq:00000000000000aa:{number:012x}:{floor:012x}:00000000");
+            dedup.remember(&mut ledger, number, Remembered::new("q", &id, until, Identity::default()));
+            dedup.forget_ended(&mut ledger, "q", &id);
+        };
+        // One slow send holds the floor back for a thousand others.
+        (0..1_000).for_each(|number| send(&mut dedup, number, 0));
+        assert_eq!(dedup.len(), 1_000);
+        (1_000..1_200).for_each(|number| send(&mut dedup, number, number - 9));
+        assert_eq!(dedup.len(), 10);
+        dedup.check_invariants();
     }
 }

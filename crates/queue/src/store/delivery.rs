@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize, Serializer};
 use trine_base::ids::Index;
+use trine_protocol::queue::Suspicion;
 
 use super::table::{Digest, Message, Slot};
 
@@ -45,13 +46,29 @@ pub(crate) struct DeliveryDetails {
     /// Its back-off holds its key only while the key allows one message in flight, from feature level 4.
     #[serde(default)]
     pub yields: bool,
+    /// From feature level 5.
+    #[serde(default)]
+    pub marks: Marks,
+}
+
+/// What passes from one delivery of a message to the next, until a handler reports on it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Marks {
+    /// See `scheduling::suspects`, also for `set_aside`.
+    pub suspicion: Suspicion,
+    pub set_aside: bool,
+    /// Log time of the first of the declines in a row.
+    pub declined_since_ms: Option<u64>,
 }
 
 /// Leaves out the last fields while they have their defaults.
 impl Serialize for DeliveryDetails {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { void, consumer, since_ms, snoozed, reception, yields } = self;
+        let Self { void, consumer, since_ms, snoozed, reception, yields, marks } = self;
         match reception {
+            _ if *marks != Marks::default() => {
+                (void, consumer, since_ms, snoozed, reception, yields, marks).serialize(serializer)
+            }
             _ if *yields => (void, consumer, since_ms, snoozed, reception, yields).serialize(serializer),
             Some(reception) => (void, consumer, since_ms, snoozed, reception).serialize(serializer),
             None if *snoozed => (void, consumer, since_ms, snoozed).serialize(serializer),
@@ -128,6 +145,18 @@ impl Delivery {
     /// Whether it has ended with a snooze.
     pub(crate) fn is_snoozed(&self) -> bool {
         self.details.as_ref().is_some_and(|details| details.snoozed)
+    }
+
+    pub(crate) fn marks(&self) -> Marks {
+        self.details.as_ref().map_or_else(Marks::default, |details| details.marks)
+    }
+
+    pub(crate) fn marks_mut(&mut self) -> &mut Marks {
+        &mut self.details.get_or_insert_default().marks
+    }
+
+    pub(crate) fn suspicion(&self) -> Suspicion {
+        self.marks().suspicion
     }
 
     pub(crate) fn make_void(&mut self) {

@@ -9,12 +9,15 @@ use std::sync::{Arc, LazyLock};
 
 use trine_base::ids;
 use trine_protocol::limits::VISIBILITY_MS_DEFAULT;
-use trine_protocol::queue::{Flow, LimitBy, MessageState, Overflow, Policy, QueueLimits, QueueTraffic, SearchState};
+use trine_protocol::queue::{
+    Flow, LimitBy, MessageState, Overflow, Policy, QueueLimits, QueueTraffic, SearchState, Suspicion,
+};
 
 use super::attempts::RecentAttempts;
 use super::bitmap::Bitmap;
 use super::delivery::Delivery;
 use super::idle::IdleQueues;
+use super::isolation::Isolation;
 use super::keys::KeyMessages;
 use super::lanes::{Lanes, STRIDE};
 use super::positions::Position;
@@ -72,6 +75,7 @@ pub(crate) struct Features {
     pub(crate) tenants: BTreeMap<String, u64>,
     /// Number of messages in flight of each tenant that has a name.
     pub(crate) in_flight_by_tenant: BTreeMap<String, u32>,
+    pub(crate) isolation: Isolation,
     /// None if lanes, keys and tenants follow the policy throughout.
     pub(crate) transition: Option<Transition>,
     /// This queue's entry in [`Timers::ages`](super::Timers::ages).
@@ -200,6 +204,20 @@ impl Queue {
     /// Number of ready messages that may be delivered now; the others wait for their key.
     pub(crate) fn deliverable(&self) -> u64 {
         self.features.as_ref().map_or(self.ready.len(), |features| features.lanes.len())
+    }
+
+    /// Number of ready messages that wait for a consumer without a suspect.
+    pub(crate) fn count_aside(&self) -> u64 {
+        self.features.as_ref().map_or(0, |features| features.isolation.count_aside())
+    }
+
+    pub(crate) fn suspicion_of(&self, id: ids::Index) -> Suspicion {
+        self.deliveries.get(id).map_or(Suspicion::None, Delivery::suspicion)
+    }
+
+    /// Whether a ready message waits for a consumer without a suspect.
+    pub(crate) fn is_set_aside(&self, id: ids::Index) -> bool {
+        self.deliveries.get(id).is_some_and(|delivery| delivery.marks().set_aside)
     }
 
     /// The first ready message of a key, unless it has to wait for the key's holders.

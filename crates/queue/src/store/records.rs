@@ -8,6 +8,7 @@ use std::sync::Arc;
 use trine_base::ids::Index;
 use trine_base::ledger::Table;
 use trine_base::record::{self, BadRecord, Change};
+use trine_protocol::queue::Suspicion;
 
 use super::Store;
 use super::bitmap::{bit_of, bucket_of, ids_of};
@@ -239,6 +240,10 @@ impl Store {
         if delivery.is_retrying() {
             queue.retrying.insert(id);
         }
+        if delivery.suspicion() != Suspicion::None {
+            // `apply_restored_settings` finds the queue by this.
+            queue.features.get_or_insert_default();
+        }
         if let Some(mark) = delivery.attempt() {
             self.by_attempt.insert((slot, mark.attempt, id));
         }
@@ -281,7 +286,8 @@ impl Store {
 
     /// Gives the restored queues their settings, and derives the sums. Returns the queues that need [`Features`].
     pub(crate) fn apply_restored_settings(&mut self) -> Result<Vec<Slot>, BadRecord> {
-        let mut with_features = Vec::new();
+        let with_suspects = self.queues.iter().filter(|(_, queue)| queue.features.is_some());
+        let mut with_features: Vec<Slot> = with_suspects.map(|(slot, _)| slot).collect();
         for (name, declaration) in self.declarations.iter() {
             let Declaration { policy, flow, overfull, .. } = declaration.clone();
             if overfull {

@@ -5,12 +5,12 @@ use trine_base::ids::At;
 use trine_base::record::encode;
 use trine_protocol::queue::{
     Ack, AckWhich, Acked, BatchMessage, Declare, Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, Expired, GiveBack,
-    Nack, Overflow, Policy, Receipt,
+    Nack, Overflow, Policy, Receipt, Suspicion,
 };
 
 use super::disk::Disk;
 use crate::lifecycle::timers::DUE_MAX;
-use crate::store::delivery::{Delivery, DeliveryDetails};
+use crate::store::delivery::{Delivery, DeliveryDetails, Marks};
 use crate::store::stored::{StoredBucket, StoredMessage, bucket_key};
 use crate::{Answer, Command, DeliveredMessage, State};
 
@@ -261,6 +261,7 @@ fn the_largest_record_stays_below_64_kib() {
         snoozed: true,
         reception: None,
         yields: true,
+        marks: Marks { suspicion: Suspicion::Suspect, set_aside: true, declined_since_ms: Some(u64::MAX) },
     };
     let known = || Some(Box::new(details.clone()));
     let delivery = Some(Delivery {

@@ -8,10 +8,10 @@ use trine_base::ids::At;
 use trine_base::ledger::Payer;
 use trine_protocol::queue::{
     About, Ack, AckAndDequeue, AckBatch, AckMany, AckWhich, Acked, AckedBatch, AckedMany, Amend, BatchMessage,
-    CancelJob, ChangeSchedule, Declare, Declared, DeleteQueue, Dequeue, Enqueue, EnqueueBatch, EnqueuedBatch, Extend,
-    Extended, Flow, FlowSet, GiveBack, GivenBack, Hold, ListMembers, ListSchedules, MessageState, Nack, Nacked, Peek,
-    PeekedMessage, Purge, Purged, Receipt, Redriven, RefusedMessages, Repartition, Repartitioned, RunJob, SetFlow,
-    Snooze, Undeclare, Undeclared,
+    CancelJob, ChangeSchedule, Declare, Declared, Decline, DeleteQueue, Dequeue, Enqueue, EnqueueBatch, EnqueuedBatch,
+    Extend, Extended, Flow, FlowSet, GiveBack, GivenBack, Hold, ListMembers, ListSchedules, MessageState, Nack, Nacked,
+    Peek, PeekedMessage, Purge, Purged, Receipt, Redriven, RefusedMessages, Repartition, Repartitioned, RunJob,
+    SetFlow, ShowJobs, Snooze, Undeclare, Undeclared,
 };
 
 use super::SwitchRules;
@@ -436,6 +436,9 @@ impl Runner {
                 delay_ms: ms,
                 hold,
             }),
+            Step::Decline(queue, id, token, reason) => {
+                Command::Decline(Decline::new(queue, Receipt { id, token: parse_token(&token)? }, reason))
+            }
             Step::Hold(queue, by, subject, for_ms) => {
                 Command::Hold(Hold { queue, by: job_steps::limit_by(&by)?, subject, for_ms })
             }
@@ -488,6 +491,16 @@ impl Runner {
             ),
             Step::State(queue, job) => {
                 output = job_steps::shown(&self.state.show_job(self.instants(), &queue, &job_steps::which(&job)?)?)
+            }
+            Step::States(queue, ids) => {
+                let ids: Vec<u64> = ids.split(' ').map(str::parse).collect::<Result<_, _>>()?;
+                let jobs = self.state.show_jobs(&ShowJobs::new(queue, ids.clone()))?.jobs;
+                let lines = ids.iter().zip(jobs);
+                output.extend(lines.map(|(id, job)| format!("{id} is {}, {:?}\n", job.state.name(), job.suspicion)));
+            }
+            Step::SetAside(queue, consumer) => {
+                let (count, may_take) = self.state.set_aside(&queue);
+                output = format!("{count} set aside, {consumer} may take one: {}\n", may_take(&consumer));
             }
             Step::Members(queue, id) => {
                 let members = self.state.list_members(&ListMembers { queue, id, from: 0 })?.members;

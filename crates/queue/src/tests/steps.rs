@@ -153,6 +153,12 @@ pub(super) enum Step {
         #[arg(key, optional)]
         hold: bool,
     },
+    /// `decline QUEUE ID TOKEN REASON`
+    Decline(String, u64, String, String),
+    /// `states QUEUE "ID ID..."`: the state and the suspicion of each
+    States(String, String),
+    /// `set_aside QUEUE CONSUMER`: how many messages are set aside, and whether that consumer may take one
+    SetAside(String, String),
     /// `hold QUEUE queue|key|tenant SUBJECT MS`
     Hold(String, String, String, u64),
     /// `delete QUEUE [when=CONDITION] [keep=true]`

@@ -9,11 +9,11 @@ use trine_core::ids::GroupId;
 use trine_core::random::Random;
 use trine_protocol::cache::Put;
 use trine_protocol::queue::{
-    About, Ack, AckWhich, Amend, CacheWrite, CancelJob, CatchUp, ChangeSchedule, DeleteQueue, Delivery, Dequeue,
-    Enqueue, EnqueueOptions, Expired, ExplainQueue, Flow, GiveBack, Header, Hold, Join, LimitBy, ListMembers, Member,
-    MessageState, Nack, OnCancelled, OnDead, Overflow, Purge, PutSchedule, QueueReceipt, Rate, Redrive, RunJob,
-    Schedule, ScheduleChange, SetFlow, Setting, ShowJob, ShowSchedule, Snooze, Submit, Timing, Transact, Undeclare,
-    Unique, WhichJob,
+    About, Ack, AckWhich, Amend, CacheWrite, CancelJob, CatchUp, ChangeSchedule, Decline, DeleteQueue, Delivery,
+    Dequeue, Enqueue, EnqueueOptions, Expired, ExplainQueue, Flow, GiveBack, Header, Hold, Join, LimitBy, ListMembers,
+    Member, MessageState, Nack, OnCancelled, OnDead, Overflow, Purge, PutSchedule, QueueReceipt, Rate, Redrive, RunJob,
+    Schedule, ScheduleChange, SetFlow, Setting, ShowJob, ShowJobs, ShowSchedule, Snooze, Submit, Timing, Transact,
+    Undeclare, Unique, WhichJob,
 };
 use trine_protocol::{Request, Response};
 
@@ -181,6 +181,7 @@ impl Workload {
             }
             _ => match job {
                 WhichJob::Id(id) if random.chance(500) => ListMembers { queue, id, from: 0 }.into(),
+                WhichJob::Id(id) if random.chance(500) => ShowJobs::new(queue, vec![id, id + 1]).into(),
                 WhichJob::Id(id) => ExplainQueue { queue, about: About::Message(id) }.into(),
                 WhichJob::Unique(_) => ExplainQueue { queue, about: About::Queue }.into(),
             },
@@ -244,7 +245,8 @@ impl Workload {
                 let (delay_ms, reject) = (Some(delay_ms as u32), random.chance(300));
                 Nack { queue, receipt, delay_ms, reject, ..Nack::default() }.into()
             }
-            58..68 => Snooze { queue, receipt, delay_ms, hold: random.chance(300) }.into(),
+            58..62 => Decline::new(queue, receipt, "unknown task").into(),
+            62..68 => Snooze { queue, receipt, delay_ms, hold: random.chance(300) }.into(),
             68..78 => CancelJob { queue, job: WhichJob::Id(id) }.into(),
             78..88 => Submit { if_delivery, ..self.job(random, queue) }.into(),
             _ => {

@@ -284,6 +284,7 @@ Source: TypeAlias = Literal["LocalCache", "MainMemory"]
 StepAction: TypeAlias = str | Mapping[str, Any]
 StepKind: TypeAlias = Literal["Run", "Sleep", "Wait", "Call"]
 StepState: TypeAlias = Literal["Waiting", "Done", "TimedOut", "Failed"]
+Suspicion: TypeAlias = Literal["None", "TimedOut", "Suspect"]
 Wanted: TypeAlias = Literal["Messages", "Causes", "Count", "Picks"]
 WhichJob: TypeAlias = str | Mapping[str, Any]
 
@@ -1819,7 +1820,7 @@ class FurtherCause(NamedTuple):
     """A cause in words. Later versions add kinds.
 
     kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving, Schedule, DeadMessages, Priority, Turn, GaveWay,
-        Failing, Looping or Retrying.
+        Failing, Looping, Retrying, Suspect or Declined.
     sentence: The sentence for people to read.
     ends_in_ms: Milliseconds until the cause ends; 0 if no time ends it.
     """
@@ -4009,6 +4010,79 @@ class JobSent(NamedTuple):
     job: Submitted
 
 
+class Decline(NamedTuple):
+    """Returns a delivery for which no handler has begun, for example because the worker does not know its task. The
+    message comes again after 1 second to 1 minute, behind the ready ones, and holds its key meanwhile. The delivery
+    does not count as an attempt, unless the message has been declined for 24 hours in a row. Then it is dead after its
+    maximum of deliveries, or after 10 if it has none. Needs feature level 5.
+
+    queue: Name of the queue.
+    receipt: The delivery.
+    reason: Why no handler has begun. The node cuts it to REASON_BYTES_MAX bytes.
+    """
+
+    queue: str
+    receipt: Receipt
+    reason: str
+
+    def answer(self, raw: object) -> Declined:
+        """Reads the answer to this command."""
+        answer: Declined = READERS[Declined](raw)
+        return answer
+
+
+class Declined(NamedTuple):
+    """Answer to Decline.
+
+    state: The state of the message now: delayed or dead. Also dead if its time to live is over and it was dropped.
+    delay_ms: Milliseconds until a delayed message is ready.
+    counted: Whether the delivery has counted as an attempt.
+    """
+
+    state: MessageState
+    delay_ms: int
+    counted: bool
+
+
+class ShowJobs(NamedTuple):
+    """Returns the states of several jobs of one queue, which is much cheaper than a ShowJob for each. Needs feature
+    level 5.
+
+    queue: Name of the queue.
+    ids: 1 to BATCH_MAX.
+    as_consumer: As in ShowJob.as_consumer.
+    """
+
+    queue: str
+    ids: Sequence[int]
+    as_consumer: bool = False
+
+    def answer(self, raw: object) -> JobsShown:
+        """Reads the answer to this command."""
+        answer: JobsShown = READERS[JobsShown](raw)
+        return answer
+
+
+class JobBrief(NamedTuple):
+    """One job in JobsShown.
+
+    state: Its state. A job that has moved to another queue is Removed.
+    suspicion: Whether its deliveries have timed out.
+    """
+
+    state: JobState
+    suspicion: Suspicion
+
+
+class JobsShown(NamedTuple):
+    """Answer to ShowJobs.
+
+    jobs: One for each id, in the order of the request.
+    """
+
+    jobs: Sequence[JobBrief]
+
+
 class Acquire(NamedTuple):
     """Acquires one lock or several at once, exclusively or shared, or permits of a semaphore. If the lock is not
     available, the request waits in line for wait_ms, and is answered as soon as the lock is granted.
@@ -5605,6 +5679,11 @@ READERS[PutScheduleWithin] = struct(PutScheduleWithin, READERS[PutSchedule], REA
 READERS[SchedulePutWithin] = struct(SchedulePutWithin, READERS[SchedulePut])
 READERS[SendJob] = struct(SendJob, READERS[Submit], optional(READERS[Fence]), boolean)
 READERS[JobSent] = struct(JobSent, READERS[Submitted])
+READERS[Decline] = struct(Decline, text, READERS[Receipt], text)
+READERS[Declined] = struct(Declined, case, integer, boolean)
+READERS[ShowJobs] = struct(ShowJobs, text, listed(integer), boolean)
+READERS[JobBrief] = struct(JobBrief, case, case)
+READERS[JobsShown] = struct(JobsShown, listed(READERS[JobBrief]))
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -5781,6 +5860,8 @@ COMMANDS: dict[type, Command] = {
     SubmitFenced: Command(0x024b, "SubmitFenced", "queue", "InSession"),
     PutScheduleWithin: Command(0x024c, "PutScheduleWithin", "queue", "InSession"),
     SendJob: Command(0x024d, "SendJob", "queue", "InSession"),
+    Decline: Command(0x024e, "Decline", "queue", "InSession"),
+    ShowJobs: Command(0x024f, "ShowJobs", "queue", "Freely"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

@@ -141,6 +141,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ),
         ("submit, again", digest.clone().again().into()),
         ("amend, a burst", Amend::new(mail(), vec![Setting::Burst(20)]).into()),
+        ("decline", Decline::new(mail(), RECEIPT, "unknown task 'payout'").into()),
+        ("show jobs", ShowJobs::new(mail(), vec![41, 44]).into()),
         ("send job", SendJob::new(job()).into()),
         ("send job, fenced and again", SendJob::new(digest).fence(fence).again().into()),
     ]
@@ -189,6 +191,8 @@ answers! {
         ("answer to put schedule within", Response::PutScheduleWithin(SchedulePutWithin { put: SchedulePut { made: true, changed: true } })),
         ("answer to list schedules, one that has ended", Response::ListSchedules(Schedules { schedules: vec![ended], more: false })),
         ("answer to amend, a burst", Response::Amend(Amended { made: false, policy: Box::default(), limits: QueueLimits { burst: 20, ..limits() } })),
+        ("answer to decline", Response::Decline(Declined::new(MessageState::Delayed, 1_000, false))),
+        ("answer to show jobs", Response::ShowJobs(JobsShown::new(vec![JobBrief::new(JobState::Running, Suspicion::Suspect)]))),
         ("answer to send job", Response::SendJob(JobSent::new(Submitted { id: 44, duplicate: true, running: true, replaced: 0 }))),
     ]
 }

@@ -19,7 +19,7 @@ use super::{Case, Content, Field, Shape, Type, definition};
 
 /// These take, keep or return a lock or a delivery, which a client that has lost another one must still be able to do.
 /// Any other command that changes something is a write.
-const HOLDING: [Command; 12] = [
+const HOLDING: [Command; 13] = [
     Command::Acquire,
     Command::AcquireInLine,
     Command::Renew,
@@ -32,6 +32,7 @@ const HOLDING: [Command; 12] = [
     Command::GiveBack,
     Command::Nack,
     Command::Snooze,
+    Command::Decline,
 ];
 
 /// Long enough for all texts of a sample to differ.

@@ -124,6 +124,7 @@ impl Replica {
             },
             Request::ShowHistory(show) => self.show_history(step, show),
             Request::ShowJob(show) => return self.show_job(step, reply_to, &payer, show),
+            Request::ShowJobs(show) => queues.show_jobs(show).map(Response::ShowJobs),
             Request::ListMembers(list) => queues.list_members(list).map(Response::ListMembers),
             Request::ShowSchedule(show) => {
                 let key = (show.schedule.clone(), show.queue.clone());

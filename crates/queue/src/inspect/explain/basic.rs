@@ -30,10 +30,11 @@ impl Explainer<'_> {
         causes.extend(self.limits_reached());
         let ready = queue.ready.len();
         let deliverable = queue.deliverable();
-        if deliverable < ready {
+        let held_by_keys = ready - deliverable - queue.count_aside();
+        if held_by_keys > 0 {
             let keys = queue.features.iter().flat_map(|features| features.keys.values());
             let held_keys = keys.filter(|key| key.candidate.is_none() && !key.ready.is_empty());
-            causes.push(Cause::HeldByKeys { messages: ready - deliverable, keys: held_keys.count() as u64 });
+            causes.push(Cause::HeldByKeys { messages: held_by_keys, keys: held_keys.count() as u64 });
         }
         if deliverable > 0 && waiters.waiting == 0 && queue.flow() != Flow::Paused {
             causes.push(Cause::NobodyAsks { ready: deliverable });
@@ -94,6 +95,10 @@ impl Explainer<'_> {
         let Some(features) = queue.features.as_deref() else { return behind(queue.ready.below(id)) };
         if let Some(ahead) = choice::ahead(self.store, queue, id, self.now.log_ms) {
             return behind(ahead.of_other_lanes + ahead.of_other_tenants + ahead.in_line);
+        }
+        if queue.is_set_aside(id) {
+            // `suspect_cause` takes the place of this one.
+            return Cause::Next;
         }
         // It is in no lane, so it waits for another message with its key.
         let key = self.store.key_of(id).unwrap_or_default();

@@ -1,10 +1,11 @@
-//! The causes that are in the jobs themselves: they wait for other jobs or for their steps, or they fail.
+//! The causes that are in the jobs themselves: they wait for other jobs or for their steps, they fail, or they are
+//! suspects.
 
 use std::collections::BTreeMap;
 
 use trine_base::ids::Index;
 use trine_protocol::cause::cause_of;
-use trine_protocol::queue::{FurtherCause, JoinLine};
+use trine_protocol::queue::{DECLINES_FREE_MS, FurtherCause, JoinLine, Suspicion};
 use trine_protocol::words::{counted, span};
 
 use super::{Explainer, cause};
@@ -14,7 +15,7 @@ use crate::monitor::health;
 const RETRYING_SCANS_MAX: usize = 256;
 
 impl Explainer<'_> {
-    /// Why a delayed message waits, if it waits for other jobs or was snoozed.
+    /// Why a delayed message waits, if it waits for other jobs or was snoozed or declined.
     pub(super) fn delay_cause(self, id: Index, due_in_ms: u64) -> Option<FurtherCause> {
         let Self { store, jobs, .. } = self;
         if jobs.joins.is_waiting(id) {
@@ -34,13 +35,49 @@ impl Explainer<'_> {
             return Some(cause("InFlightMax", sentence));
         }
         let delivery = self.queue.deliveries.get(id)?;
-        if delivery.deadline_ms.is_none() || !delivery.is_snoozed() {
+        delivery.deadline_ms?;
+        if let Some(since_ms) = delivery.marks().declined_since_ms {
+            return Some(self.declined_cause(id, since_ms, due_in_ms));
+        }
+        if !delivery.is_snoozed() {
             return None;
         }
         let sentence = jobs.steps.describe_wait(store, id, due_in_ms).unwrap_or_else(|| {
             format!("its consumer has put it off without an attempt, and it is ready in {}", span(due_in_ms))
         });
         Some(FurtherCause { ends_in_ms: due_in_ms, ..cause("Snoozed", sentence) })
+    }
+
+    fn declined_cause(self, id: Index, since_ms: u64, due_in_ms: u64) -> FurtherCause {
+        let reason = self.store.last_failure(self.queue, id).map_or("", |failure| failure.reason);
+        let cost = match (since_ms + DECLINES_FREE_MS).saturating_sub(self.now.log_ms) {
+            0 => format!("after {} of declines, each uses an attempt", span(DECLINES_FREE_MS)),
+            left_ms => format!("declines use no attempt for another {}", span(left_ms)),
+        };
+        let sentence = format!("a worker has declined it ({reason}); it is ready in {}, and {cost}", span(due_in_ms));
+        FurtherCause { ends_in_ms: due_in_ms, ..cause("Declined", sentence) }
+    }
+
+    /// Why a ready message waits, if it is set aside.
+    pub(super) fn suspect_cause(self, id: Index) -> Option<FurtherCause> {
+        let sentence = match self.queue.suspicion_of(id) {
+            Suspicion::Suspect => {
+                "it has timed out and may crash its worker, so it waits for one that runs no other timed-out message"
+            }
+            Suspicion::TimedOut | Suspicion::None => {
+                "it has timed out, so it waits until it need not run beside a message that may crash its worker"
+            }
+        };
+        self.queue.is_set_aside(id).then(|| cause("Suspect", sentence))
+    }
+
+    /// The same for the whole queue.
+    pub(super) fn suspects_cause(self) -> Option<FurtherCause> {
+        let count = self.queue.count_aside();
+        let waiting = counted(count, "message has timed out and waits", "messages have timed out and wait");
+        let sentence =
+            format!("{waiting}: a message that may crash its worker does not run beside another timed-out one");
+        (count > 0).then(|| cause("Suspect", sentence))
     }
 
     /// How the jobs of the queue fail, if they do.

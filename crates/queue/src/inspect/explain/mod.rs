@@ -110,10 +110,14 @@ impl Explainer<'_> {
             (About::Message(id), Some(Cause::Delayed { due_in_ms } | Cause::BackingOff { due_in_ms, .. })) => {
                 self.delay_cause(*id, *due_in_ms).into_iter().collect()
             }
-            (About::Message(id), _) if self.queue.ready.contains(*id) => self.limits_of_message(*id),
+            (About::Message(id), _) if self.queue.ready.contains(*id) => {
+                self.limits_of_message(*id).into_iter().chain(self.suspect_cause(*id)).collect()
+            }
             (About::Message(_), _) | (_, Some(Cause::NoConsumer)) => Vec::new(),
             (About::Queue | About::Consumer(_), _) if self.queue.ready.len() == 0 => Vec::new(),
-            (About::Queue | About::Consumer(_), _) => self.limits_of_queue(),
+            (About::Queue | About::Consumer(_), _) => {
+                self.limits_of_queue().into_iter().chain(self.suspects_cause()).collect()
+            }
         }
     }
 

@@ -58,6 +58,8 @@ pub(super) struct Applied {
     pub(super) timed_out: u64,
     /// Whether the group is below the feature level of progress.
     pub(super) old_rules: bool,
+    /// Whether timeouts put jobs under suspicion.
+    pub(super) isolates: bool,
 }
 
 impl Applied {
@@ -102,6 +104,7 @@ impl Witness {
         let id = entry.index + self.machine.queue().id_offset();
         let outcome = self.machine.apply(entry, command.as_ref());
         let old_rules = self.machine.level() < trine_core::level::QUEUE_RULES_V4;
+        let isolates = self.machine.level() >= trine_core::level::QUEUE_RULES_V5;
         let by_log = matches!(command, Some(Command::OnceBeforeGap(..)));
         let event = match (command, outcome) {
             (
@@ -123,7 +126,7 @@ impl Witness {
             (Some(Command::Date(ahead_ms)), _) => Event::WallClock(ahead_ms),
             _ => Event::Nothing,
         };
-        Ok(Applied { event, id, by_log, old_rules, timed_out: timed_out(&self.machine) - before })
+        Ok(Applied { event, id, by_log, old_rules, isolates, timed_out: timed_out(&self.machine) - before })
     }
 
     /// Checks what the last entry tells the dequeues that wait. Returns the queues at which it wakes them.

@@ -33,6 +33,7 @@ impl Ledger {
             }
             Command::Nack(it) => vec![it.receipt],
             Command::Snooze(it) => vec![it.receipt],
+            Command::Decline(it) => vec![it.receipt],
             Command::GiveBack(it) => it.receipts.clone(),
             _ => return,
         };

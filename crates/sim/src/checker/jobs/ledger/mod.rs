@@ -7,6 +7,7 @@
 //! - The model follows only the queues of the workload of jobs.
 
 mod held_slots;
+mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,8 @@ use trine_core::ids::{Index, Term};
 use trine_core::queue::{Answer, Command, DeliveredMessage};
 use trine_core::raft::Entry;
 use trine_protocol::queue::{
-    AckWhich, Dequeue, Header, JobState, Join, LimitBy, OnCancelled, OnDead, Receipt, Submit, Submitted, WhichJob,
+    AckWhich, Dequeue, Header, JobState, Join, LimitBy, OnCancelled, OnDead, Receipt, Submit, Submitted, Suspicion,
+    WhichJob,
 };
 
 use super::limits::Throttle;
@@ -35,6 +37,7 @@ pub(super) struct Now {
     /// Whether its delays count in log time.
     pub(super) by_log: bool,
     old_rules: bool,
+    isolates: bool,
     /// The true time of its commit.
     true_us: u64,
 }
@@ -70,6 +73,9 @@ pub(super) struct Job {
     /// A newer edit was sent while it was dead.
     is_outdated: bool,
     attempts: u32,
+    suspicion: Suspicion,
+    /// The consumer of its last delivery.
+    consumer: String,
     /// The token of the receipt that is valid.
     token: Option<u64>,
     /// The tokens of all its deliveries.
@@ -194,6 +200,7 @@ impl Ledger {
             elapsed_ms,
             by_log: applied.by_log,
             old_rules: applied.old_rules,
+            isolates: applied.isolates,
             true_us,
         };
         if std::mem::replace(&mut self.now, now).term != term {
@@ -239,6 +246,9 @@ impl Ledger {
     }
 
     fn owes(&self, queue: &str) -> Option<(u64, Index)> {
+        if self.may_keep_apart(queue) {
+            return None;
+        }
         self.throttles.get(queue)?.owes(&self.in_queue(queue).collect::<Vec<_>>(), &self.load(queue))
     }
 
@@ -280,6 +290,7 @@ impl Ledger {
             (until_ms <= now_ms).then_some((*id, next))
         });
         for (id, state) in due.collect::<Vec<_>>() {
+            self.suspect_if_running(id);
             self.set(id, state);
         }
         self.free_slots(|_, until_ms| until_ms <= log_ms);
@@ -351,7 +362,7 @@ impl Ledger {
         }
         let now_ms = self.now.log_ms;
         let job = self.job_mut(id);
-        (job.token, job.attempts) = (None, 0);
+        (job.token, job.attempts, job.suspicion) = (None, 0, Suspicion::None);
         let mut state = State::Ready;
         if let Some(join) = job.join.as_mut().filter(|join| join.has_failed) {
             (join.has_failed, join.is_broken, join.heard_ms, state) = (false, false, now_ms, State::Joining);
@@ -406,6 +417,10 @@ impl Ledger {
             }
             (Command::Nack(it), _) if is_judged(&it.queue) => {
                 self.put_back(it.receipt, true, it.delay_ms.unwrap_or(0).into(), it.reject)?;
+                self.job_mut(it.receipt.id).suspicion = Suspicion::None;
+            }
+            (Command::Decline(it), Answer::Declined(got)) if is_judged(&it.queue) => {
+                self.put_back(it.receipt, got.counted, got.delay_ms.into(), false)?;
             }
             (Command::GiveBack(it), Answer::GivenBack(got)) if is_judged(&it.queue) => {
                 let mut accepted =
@@ -414,6 +429,9 @@ impl Ledger {
             }
             (Command::Snooze(it), Answer::Snoozed(got)) if is_judged(&it.queue) => {
                 self.put_back(it.receipt, false, it.delay_ms, false)?;
+                if it.delay_ms > 0 {
+                    self.job_mut(it.receipt.id).suspicion = Suspicion::None;
+                }
                 expect(got.held.is_some(), it.hold && it.delay_ms > 0)?;
                 let held = self.jobs[&it.receipt.id].subjects().find(|(by, _)| Some(*by) == got.held);
                 if let Some(subject) = held.map(|(by, name)| (by, name.to_owned())) {
@@ -473,7 +491,9 @@ impl Ledger {
                 .deliver(job, *token, &self.load(queue), now_ms)
                 .map_err(|what| format!("job {id} is delivered {what}"))?;
             *self.throttle(queue) = throttle;
+            self.check_apart(*id, &dequeue.consumer)?;
             let job = self.job_mut(*id);
+            job.consumer.clone_from(&dequeue.consumer);
             job.attempts += 1;
             job.token = Some(*token);
             job.tokens.push(*token);
@@ -561,6 +581,8 @@ impl Ledger {
             state,
             is_outdated: false,
             attempts: 0,
+            suspicion: Suspicion::None,
+            consumer: String::new(),
             token: None,
             tokens: Vec::new(),
             history: Vec::new(),

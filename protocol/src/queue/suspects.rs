@@ -1,0 +1,150 @@
+//! What keeps one bad job or one deploy from costing other jobs their attempts. All need feature level 5.
+
+use serde::{Deserialize, Serialize};
+
+use super::{JobState, MessageState, Receipt};
+use crate::spec::specs;
+
+/// The attempts of a task if neither the task, nor its message, nor its queue has a limit.
+pub const ATTEMPTS_DEFAULT: u32 = 10;
+
+/// For how long a message can be declined in a row without using attempts: 24 hours. That outlasts a deploy that is
+/// rolled back in the evening and repeated the next morning.
+pub const DECLINES_FREE_MS: u64 = 86_400_000;
+
+/// The reason of the [`super::Nack`] by which a node returns the deliveries of a subscription that has ended. The
+/// subscriber may have crashed, so the queue takes it as a timeout.
+pub const CONNECTION_ENDED: &str = "the consumer's connection ended";
+
+/// How likely it is that a message crashes its consumer. A crash shows as a timeout of all the consumer's deliveries,
+/// or as the end of its subscription, which counts the same. Only deliveries to a consumer with a name count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Suspicion {
+    /// Its last delivery has not timed out.
+    #[default]
+    None,
+    /// Its last delivery has timed out. Usually a machine has failed, so such messages may run side by side.
+    TimedOut,
+    /// Its last two deliveries have timed out, or the last one has and only one attempt is left.
+    Suspect,
+}
+
+impl Suspicion {
+    /// Whether one consumer must not hold two such messages at the same time.
+    pub fn conflicts_with(self, other: Self) -> bool {
+        self.max(other) == Self::Suspect && self.min(other) != Self::None
+    }
+}
+
+/// Returns a delivery for which no handler has begun, for example because the worker does not know its task. The
+/// message comes again after 1 second to 1 minute, behind the ready ones, and holds its key meanwhile. The delivery
+/// does not count as an attempt, unless the message has been declined for 24 hours in a row. Then it is dead after its
+/// maximum of deliveries, or after 10 if it has none. Needs feature level 5.
+///
+/// Errors: those of [`super::Extend`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Decline {
+    /// Name of the queue.
+    pub queue: String,
+    /// The delivery.
+    pub receipt: Receipt,
+    /// Why no handler has begun. The node cuts it to [`crate::limits::REASON_BYTES_MAX`] bytes.
+    pub reason: String,
+}
+
+impl Decline {
+    /// Declines this delivery.
+    pub fn new(queue: impl Into<String>, receipt: Receipt, reason: impl Into<String>) -> Self {
+        Self { queue: queue.into(), receipt, reason: reason.into() }
+    }
+}
+
+/// Answer to [`Decline`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Declined {
+    /// The state of the message now: delayed or dead. Also dead if its time to live is over and it was dropped.
+    pub state: MessageState,
+    /// Milliseconds until a delayed message is ready.
+    pub delay_ms: u32,
+    /// Whether the delivery has counted as an attempt.
+    pub counted: bool,
+}
+
+/// Returns the states of several jobs of one queue, which is much cheaper than a [`super::ShowJob`] for each. Needs
+/// feature level 5.
+///
+/// Errors: `QueuePartitioned`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ShowJobs {
+    /// Name of the queue.
+    pub queue: String,
+    /// 1 to [`crate::limits::BATCH_MAX`].
+    pub ids: Vec<u64>,
+    /// As in [`super::ShowJob::as_consumer`].
+    #[serde(default)]
+    pub as_consumer: bool,
+}
+
+impl ShowJobs {
+    /// Asks for these jobs, with the permission `queue:look`.
+    pub fn new(queue: impl Into<String>, ids: Vec<u64>) -> Self {
+        Self { queue: queue.into(), ids, as_consumer: false }
+    }
+}
+
+/// Answer to [`ShowJobs`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobsShown {
+    /// One for each id, in the order of the request.
+    pub jobs: Vec<JobBrief>,
+}
+
+/// One job in [`JobsShown`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobBrief {
+    /// Its state. A job that has moved to another queue is `Removed`.
+    pub state: JobState,
+    /// Whether its deliveries have timed out.
+    pub suspicion: Suspicion,
+}
+
+impl Declined {
+    /// The answer with these fields.
+    pub fn new(state: MessageState, delay_ms: u32, counted: bool) -> Self {
+        Self { state, delay_ms, counted }
+    }
+}
+
+impl JobsShown {
+    /// The answer for these jobs.
+    pub fn new(jobs: Vec<JobBrief>) -> Self {
+        Self { jobs }
+    }
+}
+
+impl JobBrief {
+    /// A job in this state.
+    pub fn new(state: JobState, suspicion: Suspicion) -> Self {
+        Self { state, suspicion }
+    }
+}
+
+specs! {
+    Decline { queue, receipt, reason } {
+        check: [name("queue", queue), at_most("reason", reason.len(), REASON_BYTES_MAX)],
+        needs: [On(QueueTake, queue)],
+        routing: Names,
+        effect: Effect { settles: Settles::One(*receipt), ..Effect::NONE },
+    }
+    ShowJobs { queue, ids, as_consumer } {
+        check: [name("queue", queue), count("ids", ids, 1, BATCH_MAX as usize)],
+        needs: [On(if *as_consumer { QueueTake } else { QueueLook }, queue)],
+        routing: Names,
+        effect: Effect::NONE,
+    }
+}
