@@ -6,13 +6,13 @@ import { fileURLToPath } from "node:url";
 const ROUTES = {
   queue:
     "send send-batch receive ack ack-batch ack-and-receive nack extend snooze progress state result cancel run declare " +
-    "steps step late-step signal",
+    "steps step late-step signal show set-flow search retry decline suspicion ended",
   schedule: "put run pause resume delete",
   lock: "acquire renew hold-at-least release explain",
   cache: "get put add delete delete-prefix fill watch-keys",
 };
 /** The integers that may need all 64 bits. */
-const WIDE = ["id", "token", "replaced", "replaced_by", "by", "sum"];
+const WIDE = ["id", "ids", "token", "replaced", "replaced_by", "by", "sum"];
 
 export async function generate(url) {
   const response = await fetch(`${url}/openapi.json`);
@@ -35,7 +35,10 @@ export async function generate(url) {
       return `{ ${Object.entries(schema.properties).map(member).join("; ")} }`;
     }
     if (schema.type === "object") return `Record<string, ${type(schema.additionalProperties)}>`;
-    if (schema.type === "array") return `${type(schema.items)}[]`;
+    if (schema.type === "array") {
+      const item = type(schema.items, field);
+      return item.includes(" | ") ? `(${item})[]` : `${item}[]`;
+    }
     if (schema.type === "integer") return WIDE.includes(field) ? "number | bigint" : "number";
     return schema.type ?? "unknown";
   }

@@ -7,7 +7,17 @@ import { JobError, TimeoutError, Trine, UnrecoverableError } from "trine";
 
 const HOUR_MS = 3_600_000;
 const DEADLINE_MS = 60_000;
-const SETTINGS = { empty: {}, echo: { keep: HOUR_MS }, play: { keep: HOUR_MS }, brief: { attempts: 2, backoff: 100 } };
+const LABELLED = { keep: HOUR_MS, attempts: 1, params: ["label"], fields: ["label"] };
+const SETTINGS = {
+  empty: {},
+  echo: { keep: HOUR_MS },
+  play: { keep: HOUR_MS },
+  brief: { attempts: 2, backoff: 100 },
+  timed: { keep: HOUR_MS, timeout: 1_000, attempts: 2, backoff: 100 },
+  strict: LABELLED,
+  lenient: { ...LABELLED, ignoreUnknownFields: true },
+  added: { keep: HOUR_MS, attempts: 1 },
+};
 
 const trine = new Trine({ deadline: DEADLINE_MS });
 const say = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
@@ -90,6 +100,8 @@ const ACTS = {
   block(_, { gate }) {
     while (!existsSync(gate));
   },
+  crash: () => process.kill(process.pid, "SIGKILL"),
+  hang: () => new Promise(() => {}),
   fail(job, { text, until = Infinity, cut }) {
     if (job.attempt < until) throw new Error(cut ? `${text} 😀`.slice(0, -1) : text);
   },
@@ -124,16 +136,28 @@ async function perform(job, acts, tell) {
   return values;
 }
 
-function play(job) {
+/** Writes the event `started`, and returns the function that writes the job's other events. */
+function begin(job) {
   const tell = (event, fields) => say({ event, label: job.data.label, attempt: job.attempt, token: `${job.token}`, ...fields });
-  tell("started", { traceparent: job.headers.traceparent });
-  return perform(job, job.data.acts, tell);
+  tell("started", { traceparent: job.headers.traceparent, last: job.isLastAttempt });
+  return tell;
 }
 
-async function worker(queue, concurrency, grace) {
-  const handlers = { empty() {}, echo: (job) => job.data, play, brief: play };
-  for (const [name, handler] of Object.entries(handlers)) trine.task(name, { queue, ...SETTINGS[name] }, handler);
-  await trine.worker({ concurrency: Number(concurrency), grace: Number(grace) }).closed;
+const echo = (job) => job.data;
+const play = (job) => perform(job, job.data.acts, begin(job));
+
+function label(job) {
+  begin(job);
+  return job.data.label;
+}
+
+async function worker(names, concurrency, grace) {
+  const queues = names.split(",");
+  const handlers = { empty() {}, echo, play, brief: play, timed: play, strict: label, lenient: label };
+  if (process.env.DRIVER_RELEASE === "2") handlers.added = echo;
+  for (const [name, handler] of Object.entries(handlers)) trine.task(name, { queue: queues[0], ...SETTINGS[name] }, handler);
+  // A 0 leaves the setting to the package.
+  await trine.worker({ queues, concurrency: Number(concurrency) || undefined, grace: Number(grace) || undefined }).closed;
 }
 
 const [role, ...values] = process.argv.slice(2);

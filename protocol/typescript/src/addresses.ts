@@ -8,6 +8,7 @@ import * as https from "node:https";
 import { after, left, type Moment, moment, now } from "./clock.js";
 import { afterReading } from "./exchange.js";
 import type { Connection } from "./http.js";
+import { clearTimeout, setImmediate } from "./timers.js";
 
 const TICK_MS = 200;
 /** The silence between two probes. */

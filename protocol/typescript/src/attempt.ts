@@ -8,15 +8,21 @@ import { Job } from "./job.js";
 import { decode, encode } from "./json.js";
 import { Lease } from "./lease.js";
 import { type EventOf, GIVE_BACK, type Report, type ThreadEvent } from "./messages.js";
-import { retries } from "./options.js";
+import { attemptsOf, retries } from "./options.js";
 import { describe } from "./reasons.js";
 import { Steps } from "./steps.js";
+import { admit, CONFLICT_REASON, dismiss, needsAdmission } from "./suspects.js";
 import type { Task } from "./task.js";
+import { clearTimeout, setTimeout } from "./timers.js";
 import type { Delivery } from "./wire.js";
 
 const ATTEMPTS_DEFAULT = 10;
 /** The time for a handler to end after its signal. Nothing can stop it later, but the cluster refuses its guarded writes. */
-export const NOTICE_MS = 2_000;
+export const NOTICE_MS = 5_000;
+/** After that time too, the background thread takes the event loop for blocked. */
+const BLOCKED_MS = 2_000;
+/** Leaves room for the advice in a reason. */
+const NAME_CHARS_MAX = 100;
 
 /** How an attempt ends: the report for the cluster, and the result or the error for the worker's listeners. */
 export interface Verdict {
@@ -34,7 +40,7 @@ interface Envelope {
   kwargs: object;
 }
 
-function readEnvelope(body: Delivery["body"]): Envelope {
+export function readEnvelope(body: Delivery["body"]): Envelope {
   const envelope: Envelope = { args: [], kwargs: {}, ...decode<{ task: string }>(body) };
   const { task, args, kwargs } = envelope;
   const areKwargsValid = kwargs instanceof Object && !Array.isArray(kwargs);
@@ -56,6 +62,7 @@ export class Attempt {
   #steps?: Steps;
   /** Is set by an interruption, and replaces the handler's own verdict. */
   #interruptVerdict?: Verdict;
+  #drainReason?: Error;
   #onEnd?: (verdict: Verdict) => void;
 
   constructor(
@@ -74,6 +81,13 @@ export class Attempt {
   async run(): Promise<void> {
     const refusal = this.#prepare();
     if (refusal) return this.#end(refusal);
+    const { queue, receipt, attempt } = this.job;
+    if (needsAdmission(this.job, attempt)) {
+      const mayStart = await admit(this.context.nodes, this, { queue, receipt });
+      // The attempt may have ended during the request.
+      if (this.verdict) return dismiss(this);
+      if (!mayStart) return this.#end(this.#decline(CONFLICT_REASON, GIVEN_BACK));
+    }
     if (this.lease.isStopped()) return this.#end(GIVEN_BACK);
     if (this.context.tracing.around) return this.#runTraced();
     return this.#runInScope();
@@ -92,6 +106,12 @@ export class Attempt {
     this.lease.abort(reason);
   }
 
+  /** Tells the handler that its worker stops. */
+  interruptForDrain(): void {
+    this.#drainReason ??= new LostError("the worker stops");
+    this.interrupt(this.#drainReason);
+  }
+
   /** Finds the task, and sets the name and the data of the job. Returns a verdict if the job cannot run. */
   #prepare(): Verdict | undefined {
     let envelope: Envelope;
@@ -104,22 +124,39 @@ export class Attempt {
     this.#task = task;
     this.job.name = envelope.task;
 
+    this.job.maxAttempts = this.#delivery.max_attempts ?? attemptsOf(task?.options ?? {}) ?? ATTEMPTS_DEFAULT;
+
     // Unless the job or its queue has a limit, the node learns the task's limit only from the report of a failure. A job that kills its
     // worker never gets such a report, so the limit is applied here.
     const nodeHasLimit = this.#delivery.max_attempts !== undefined;
-    const attemptsMax = task?.options.attempts ?? ATTEMPTS_DEFAULT;
-    if (!nodeHasLimit && this.job.attempt > attemptsMax) {
-      return this.#rejection("WorkerLost: the worker of the last attempt has never reported");
-    }
+    const isOverLimit = !nodeHasLimit && this.job.attempt > this.job.maxAttempts;
+    const lost = isOverLimit ? this.#rejection("WorkerLost: the worker of the last attempt has never reported") : undefined;
 
-    // These are failures and not rejections, because a newer worker may know the task, or its new parameters.
-    if (!task?.handler) return this.#failure(new ReferenceError(`no task '${envelope.task.slice(0, 200)}' in this worker`));
+    // Only a worker that knows the task knows its limit.
+    if (!task?.handler) {
+      const reason = `unknown task '${envelope.task.slice(0, NAME_CHARS_MAX)}': start a worker that has a handler for it`;
+      return this.#decline(reason, lost ?? this.#failure(new ReferenceError(reason)));
+    }
+    if (lost) return lost;
     try {
       this.job.data = task.unpack(envelope.args, envelope.kwargs);
     } catch (error) {
+      // This is no rejection, because a newer worker may take the arguments.
       return this.#failure(error);
     }
-    return undefined;
+    return this.#checkFields(task);
+  }
+
+  /** Declines a job with a field that its task does not know, or drops such fields if the task asks for that. */
+  #checkFields(task: Task<unknown, unknown>): Verdict | undefined {
+    const unknown = task.unknownFields(this.job.data);
+    if (unknown[0] === undefined) return undefined;
+    if (task.options.ignoreUnknownFields) {
+      for (const name of unknown) Reflect.deleteProperty(this.job.data as object, name);
+      return undefined;
+    }
+    const reason = `unknown field '${unknown[0].slice(0, NAME_CHARS_MAX)}': add it to the task's option fields, or set ignoreUnknownFields`;
+    return this.#decline(reason, this.#failure(new TypeError(reason)));
   }
 
   /** Runs the handler inside the program's `tracing.around`, whose own errors count only if the handler has not started. */
@@ -170,8 +207,9 @@ export class Attempt {
     } catch (error) {
       verdict = this.#failure(error);
     }
-    // A handler that returns at its signal has not done its work.
-    if (this.lease.reason) verdict = this.#interruptVerdict ?? GIVEN_BACK;
+    // A handler that returns at its signal has not done its work. One that knows nothing of the signal has, and must not run again.
+    const hasFinishedInDrain = hasReturned && this.lease.reason === this.#drainReason && !this.lease.hasSignal && !this.#steps;
+    if (this.lease.reason && !hasFinishedInDrain) verdict = this.#interruptVerdict ?? GIVEN_BACK;
     if (this.#steps) await this.#steps.close(hasReturned);
     this.#end(verdict);
   }
@@ -187,7 +225,7 @@ export class Attempt {
     this.#timers.push(setTimeout(expire, timeoutMs));
     // For one that does neither. The background thread waits longer than this one would take to abandon the handler.
     this.thread.trackActiveJob();
-    this.thread.sendNow({ type: "watchTimeout", id: this.#scope.id, ms: timeoutMs + 2 * NOTICE_MS, report: verdict.report });
+    this.thread.sendNow({ type: "watchTimeout", id: this.#scope.id, ms: timeoutMs + NOTICE_MS + BLOCKED_MS, report: verdict.report });
   }
 
   /** Most jobs have no steps, so the first one makes this object. */
@@ -226,6 +264,11 @@ export class Attempt {
     return { error, report: { route: "nack", reason, traceback, defaults } };
   }
 
+  /** Gives back a job whose handler has not begun. `fallback` is for a cluster that is too old for that. */
+  #decline(reason: string, fallback: Verdict): Verdict {
+    return { error: fallback.error, report: { route: "decline", reason, fallback: fallback.report } };
+  }
+
   /** Makes the job dead at once. */
   #rejection(reason: string): Verdict {
     return { error: new UnrecoverableError(reason), report: { route: "nack", reason, reject: true } };
@@ -248,6 +291,7 @@ export class Attempt {
     this.verdict = verdict;
     for (const timer of this.#timers) clearTimeout(timer);
     this.lease.end();
+    dismiss(this);
     this.thread.outbox.add({ type: "report", id: this.#scope.id, report: verdict.report });
     this.#onEnd?.(verdict);
   }

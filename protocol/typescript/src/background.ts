@@ -6,6 +6,8 @@ import { scope } from "./context.js";
 import type { Connection } from "./http.js";
 import { type Command, Outbox, type ThreadEvent } from "./messages.js";
 import { source } from "./thread-source.js";
+import { clearTimeout, setTimeout } from "./timers.js";
+import { readTlsDefaults } from "./tls.js";
 
 /** An unused thread ends after this time. */
 const IDLE_MS = 30_000;
@@ -37,13 +39,16 @@ export class BackgroundThread {
     this.ready = new Promise((resolve) => {
       this.#onReady = resolve;
     });
+    const { NODE_OPTIONS: _, ...env } = process.env;
+    const usesTls = connection.urls.some((url) => url.startsWith("https:"));
+    const tlsDefaults = usesTls ? readTlsDefaults() : undefined;
     // The thread has no listener for errors, so one ends the process, as it must: nothing renews the leases any more.
     this.#thread = new Worker(source, {
       eval: true,
-      // The program's loaders and agents stay out of the thread.
+      // The program's loaders and agents stay out of the thread, whether it names them in its flags or in NODE_OPTIONS.
       execArgv: [],
-      env: {},
-      workerData: { connection, port: threadPort, activeJob: this.#activeJob },
+      env,
+      workerData: { connection, port: threadPort, activeJob: this.#activeJob, tlsDefaults },
       transferList: [threadPort],
     });
     // Only `retain` keeps the process alive.

@@ -5,6 +5,7 @@ import { checkOptions, ms, warnOnce } from "./check.js";
 import { after, left, type Moment, moment } from "./clock.js";
 import { type KeyConditions, keyConditions } from "./conditions.js";
 import { GUARDS, type Guards, guards } from "./context.js";
+import type { Stored } from "./dates.js";
 import { hasCode, TrineError } from "./errors.js";
 import type { Abortable, Nodes } from "./http.js";
 import { decode, encode } from "./json.js";
@@ -88,15 +89,15 @@ export class Cache {
   /** @internal */
   constructor(private readonly nodes: Nodes) {}
 
-  async get<T = unknown>(key: string, options?: Abortable): Promise<T | undefined> {
+  async get<T = unknown>(key: string, options?: Abortable): Promise<Stored<T> | undefined> {
     const entry = await this.entry<T>(key, options);
     return entry?.value;
   }
 
   /** The value with its version, for `ifVersion`. */
-  async entry<T = unknown>(key: string, options?: Abortable): Promise<{ value: T; version: string } | undefined> {
+  async entry<T = unknown>(key: string, options?: Abortable): Promise<{ value: Stored<T>; version: string } | undefined> {
     const { entry } = await this.nodes.call("cache/get", { key }, { signal: options?.signal });
-    return entry && { value: decode<T>(entry.value), version: entry.version };
+    return entry && { value: decode<Stored<T>>(entry.value), version: entry.version };
   }
 
   /** Returns the new version. To compute the new value from the old one, use `update`. */
@@ -115,7 +116,7 @@ export class Cache {
    * After an error with the outcome `unknown`, the update may have happened, and is not repeated. Below feature level 5, an update of an
    * existing key fails unless it has a `ttl`.
    */
-  async update<T>(key: string, change: (current: T | undefined) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
+  async update<T>(key: string, change: (current: T | undefined) => T | Promise<T>, options: UpdateOptions = {}): Promise<Stored<T>> {
     checkOptions(options, "cache.update", [...GUARDS, "ttl", "evictable", "signal"]);
     if (typeof change !== "function") throw new TypeError("cache.update takes a key, a function, and then the options");
     const { signal } = options;
@@ -165,7 +166,7 @@ export class Cache {
   }
 
   /** Returns the value of a key. If it is missing, one caller in the cluster computes it, and the others wait. */
-  async getOrFill<T>(key: string, compute: () => T | Promise<T>, options: FillOptions = {}): Promise<T> {
+  async getOrFill<T>(key: string, compute: () => T | Promise<T>, options: FillOptions = {}): Promise<Stored<T>> {
     checkOptions(options, "cache.getOrFill", ["ttl", "evictable", "lease", "signal"]);
     const { lease = 30_000, signal } = options;
     for (;;) {

@@ -5,9 +5,10 @@ import { TIMER_MS_MAX } from "./check.js";
 import { moment, now } from "./clock.js";
 import { TrineError } from "./errors.js";
 import { afterReading, type Exchange, errorOf, post, read } from "./exchange.js";
-import type { CallOptions, Nodes } from "./http.js";
-import { stringify } from "./json.js";
+import type { CallOptions, Nodes, Turn } from "./http.js";
+import { stringifyRequest } from "./json.js";
 import { ROUTES, type Traits } from "./routes.js";
+import { clearTimeout, setTimeout } from "./timers.js";
 import type { Routes } from "./wire.js";
 
 /** A node answers within 5 s and the request's wait. */
@@ -46,7 +47,7 @@ const OF_NODE = new Set([
 /** The calls of a signal share one listener, because Node.js warns of a leak at the eleventh. */
 const listeners = new WeakMap<AbortSignal, { aborts: Set<() => void>; handleEvent(): void }>();
 
-function listen(signal: AbortSignal, abort: () => void): () => void {
+export function listen(signal: AbortSignal, abort: () => void): () => void {
   const listener = listeners.get(signal) ?? {
     aborts: new Set<() => void>(),
     handleEvent() {
@@ -86,7 +87,8 @@ export function backOff(doublings: number, maxMs: number): number {
 export class Call<A> {
   readonly #began = now();
   readonly #traits: Traits;
-  readonly #body: string;
+  /** Is empty until the first try if the call has `onFirstTry`. */
+  #body = "";
   readonly #waitMs: number;
   readonly #limitMs: number;
   readonly #exchanges = new Set<Exchange>();
@@ -104,8 +106,8 @@ export class Call<A> {
   /** Is set once a try has ended with an unknown outcome. */
   #mayBeDone = false;
   #isOver = false;
-  /** Whether the call has a slot, or a position in the line for one. */
-  #hasEntered = false;
+  /** Is set while the call has a slot, or a position in the line for one. */
+  #turn?: Turn;
 
   constructor(
     private readonly nodes: Nodes,
@@ -116,18 +118,22 @@ export class Call<A> {
     private readonly reject: (error: unknown) => void,
   ) {
     this.#traits = ROUTES[route] ?? {};
-    this.#body = stringify(request);
     this.#waitMs = (request as { wait_ms?: number }).wait_ms ?? 0;
     const deadline = options.deadline ?? nodes.connection.deadline;
     this.#limitMs = Math.max(Math.ceil(deadline + this.#waitMs), 1);
   }
 
-  begin(): void {
+  #encode(): void {
+    this.#body = stringifyRequest(this.request);
     const bytes = Buffer.byteLength(this.#body);
     if (bytes > REQUEST_BYTES_MAX) {
       throw new TrineError("TooLarge", "refused", `the request has ${bytes} bytes, and the limit is ${REQUEST_BYTES_MAX}`);
     }
-    const { signal } = this.options;
+  }
+
+  begin(): void {
+    const { signal, onFirstTry } = this.options;
+    if (!onFirstTry) this.#encode();
     signal?.throwIfAborted();
     if (signal) this.#unlisten = listen(signal, () => this.#abort(signal.reason));
     if (this.#limitMs <= TIMER_MS_MAX) this.#deadlineTimer = afterReading(this.#limitMs, () => this.#expire());
@@ -137,12 +143,12 @@ export class Call<A> {
   /** Starts a try once the call has a slot. A wait needs none. */
   #enter(): void {
     if (this.#isOver) return;
-    if (this.#waitMs || this.#hasEntered) {
+    if (this.#waitMs || this.#turn) {
       this.#start();
       return;
     }
-    this.#hasEntered = true;
-    this.nodes.enter(this.#start);
+    this.#turn = { start: this.#start };
+    this.nodes.enter(this.#turn);
   }
 
   get #triesInFlight(): number {
@@ -150,8 +156,8 @@ export class Call<A> {
   }
 
   #leave(): void {
-    if (this.#hasEntered) this.nodes.leave(this.#start);
-    this.#hasEntered = false;
+    if (this.#turn) this.nodes.leave(this.#turn);
+    this.#turn = undefined;
   }
 
   async #try(): Promise<void> {
@@ -160,6 +166,10 @@ export class Call<A> {
     if (now() >= this.#began + this.#limitMs) return;
     const { nodes, options } = this;
     options.onTry?.(this.#lastError);
+    if (!this.#body) {
+      options.onFirstTry?.();
+      this.#encode();
+    }
     const isRepeated = this.#tries > 0;
     this.#tries++;
     const mayOverlap = this.#traits.mayOverlap && !options.once;
@@ -204,7 +214,7 @@ export class Call<A> {
 
   /** Sends the request with what is left of its wait. */
   #post(address: Address, waitMs: number): Exchange {
-    const body = waitMs === this.#waitMs ? this.#body : stringify({ ...this.request, wait_ms: waitMs });
+    const body = waitMs === this.#waitMs ? this.#body : stringifyRequest({ ...this.request, wait_ms: waitMs });
     const jitterMs = Math.round(Math.random() * ANSWER_JITTER_MS);
     const exchange = post(address, this.route, body, waitMs + ANSWER_MS + jitterMs);
     this.#exchanges.add(exchange);

@@ -1,8 +1,15 @@
 // The clocks that both threads share.
 
+import { runInNewContext } from "node:vm";
+
+// A test may fake the clocks of the main thread, whose times would then disagree with those of the background thread. A new context has
+// the real `Date`, even if the fake is older than this module.
+const { hrtime } = process;
+const wallNow: () => number = runInNewContext("Date.now");
+
 /** Milliseconds of a monotonic clock. */
 export function now(): number {
-  const [seconds, nanoseconds] = process.hrtime();
+  const [seconds, nanoseconds] = hrtime();
   return seconds * 1e3 + nanoseconds / 1e6;
 }
 
@@ -13,7 +20,7 @@ export function now(): number {
 export type Moment = readonly [monotonic: number, wall: number];
 
 export function moment(): Moment {
-  return [now(), Date.now()];
+  return [now(), wallNow()];
 }
 
 export function after([monotonic, wall]: Moment, ms: number): Moment {
@@ -22,5 +29,5 @@ export function after([monotonic, wall]: Moment, ms: number): Moment {
 
 /** The milliseconds until a moment, which are negative after it. */
 export function left([monotonic, wall]: Moment): number {
-  return Math.min(monotonic - now(), wall - Date.now());
+  return Math.min(monotonic - now(), wall - wallNow());
 }

@@ -2,8 +2,10 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { BackgroundThread } from "./background.js";
+import type { DedupIds } from "./dedup.js";
 import type { Nodes, Request } from "./http.js";
 import type { Job } from "./job.js";
+import type { ResultWaits } from "./results.js";
 import type { LockToken, QueueReceipt } from "./wire.js";
 
 /** Connects a tracer, such as OpenTelemetry. */
@@ -17,6 +19,8 @@ export interface Tracing {
 export interface Context {
   nodes: Nodes;
   tracing: Tracing;
+  dedupIds: DedupIds;
+  resultWaits: ResultWaits;
   /** Starts the background thread unless it runs. */
   thread(): BackgroundThread;
   /** The releases that have reached no node. Leases stand still while the cluster is down, so their grants outlast the outage. */

@@ -61,3 +61,7 @@ export class Snooze extends Error {
 export function hasCode(error: unknown, ...codes: string[]): error is TrineError {
   return error instanceof TrineError && codes.includes(error.code);
 }
+
+export function isRefusal(error: unknown): error is TrineError & { outcome: "refused" } {
+  return error instanceof TrineError && error.outcome === "refused";
+}

@@ -4,6 +4,7 @@ import type { Address } from "./addresses.js";
 import { TrineError } from "./errors.js";
 import { parse } from "./json.js";
 import { ROUTES } from "./routes.js";
+import { clearTimeout, setImmediate, setTimeout } from "./timers.js";
 import type { Failure } from "./wire.js";
 
 const CONNECT_MS = 3_000;
@@ -103,7 +104,8 @@ export function read(address: Address, route: string, status: number, text: stri
   if (isFailure) throw errorOf(answer as Failure);
 
   const detail = `${address.url}/v1/${route} answers ${status}: ${answer?.detail ?? text.slice(0, 200)}`;
-  const mayBeWrongPath = !(route in ROUTES) || address.url.endsWith("/v1");
+  const traits = ROUTES[route as keyof typeof ROUTES];
+  const mayBeWrongPath = !traits || traits.isNew || address.url.endsWith("/v1");
   if (mayBeWrongPath && text.trim() === NO_SUCH_PATH) {
     throw new TrineError("UnknownCommand", "refused", `${detail}; check the route, and give the address without /v1`);
   }

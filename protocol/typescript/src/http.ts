@@ -4,6 +4,8 @@ import { Address } from "./addresses.js";
 import { Call } from "./call.js";
 import type { Moment } from "./clock.js";
 import type { TrineError } from "./errors.js";
+import { Line } from "./line.js";
+import { queueMicrotask } from "./timers.js";
 import type { Failure, Routes } from "./wire.js";
 
 /** Calls at a time, apart from waits. More take turns, so that a burst does not run out of sockets. */
@@ -33,6 +35,8 @@ export interface CallOptions<A> extends Abortable {
   deadline?: number;
   /** Shortens the time after which a try without an answer is joined by another. */
   overlapMs?: number;
+  /** Completes the request when it is about to be sent, after any wait for a slot. */
+  onFirstTry?: () => void;
   /** Is called before each try, with the last error. */
   onTry?: (error?: TrineError) => void;
   /** Gets the errors that a failover no longer explains. */
@@ -43,14 +47,19 @@ export interface CallOptions<A> extends Abortable {
   failure?: (answer: A) => Failure | undefined;
 }
 
+/** A call's claim to a slot. */
+export interface Turn {
+  start(): void;
+}
+
 export class Nodes {
   readonly addresses: Address[] = [];
   /** Where a call begins. */
   current: Address;
   /** Is set from a failure until a node has answered. */
   isUnsure = false;
-  /** Starts each call that waits for a slot, oldest first. */
-  readonly #line = new Set<() => void>();
+  /** The calls that wait for a slot. */
+  readonly #line = new Line<Turn>();
   #running = 0;
 
   constructor(readonly connection: Connection) {
@@ -90,26 +99,26 @@ export class Nodes {
   }
 
   /** Calls `start` once a slot is free. */
-  enter(start: () => void): void {
+  enter(turn: Turn): void {
     if (this.#running === CALLS_MAX) {
-      this.#line.add(start);
+      this.#line.add(turn);
       return;
     }
     this.#running++;
-    start();
+    turn.start();
   }
 
   /** Gives up the slot, or the position in line. */
-  leave(start: () => void): void {
-    const wasInLine = this.#line.delete(start);
+  leave(turn: Turn): void {
+    const wasInLine = this.#line.delete(turn);
     if (wasInLine) return;
-    const [next] = this.#line;
+    const next = this.#line.first;
     if (!next) {
       this.#running--;
       return;
     }
     // The slot passes to the next call. That starts later: if one signal ends many calls, those in line must not be sent in between.
     this.#line.delete(next);
-    queueMicrotask(next);
+    queueMicrotask(next.start);
   }
 }

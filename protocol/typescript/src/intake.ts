@@ -13,7 +13,7 @@ import { Renewal } from "./renewal.js";
 import type { AckResult, Delivery } from "./wire.js";
 
 const BATCH_MAX = 256;
-/** Behind a balancer, only the end of a poll shows that it has gone to a frozen node. */
+/** A worker that stops waits for its poll. And behind a balancer, only the end of a poll shows that it has gone to a frozen node. */
 const WAIT_MS = 2_000;
 /** The time between two error events of an outage. */
 const OUTAGE_EVENT_MS = 4_000;
@@ -35,6 +35,8 @@ export interface HeldJob {
   isReported?: boolean;
   /** Why this thread has reported in place of the main one. */
   overruled?: string;
+  /** The cluster has refused a decline. */
+  hasFallenBack?: boolean;
 }
 
 /** Sends a request that asks for jobs, and returns them. */
@@ -47,7 +49,6 @@ export const mainThread = { isBlocked: false };
 let lastId = 0;
 
 export class Intake {
-  readonly #stopping = new AbortController();
   /** Slots that have no job, and that no request has reserved. */
   #freeSlots: number;
   /** The jobs that wait for a batch of acknowledgements. */
@@ -59,6 +60,7 @@ export class Intake {
   #lingerTimer?: NodeJS.Timeout;
   #lastOutageEventAt = -Infinity;
   #isPolling = false;
+  #isStopping = false;
   #isStopped = false;
 
   constructor(
@@ -69,9 +71,12 @@ export class Intake {
     this.#freeSlots = config.concurrency;
   }
 
-  /** Aborts the poll, and takes no more jobs. The event `stopped` follows when all jobs are reported. */
+  /**
+   * Takes no more jobs. The event `stopped` follows when all jobs are reported and the poll has ended. The poll is not aborted, because a
+   * proxy may keep it alive, and the jobs that it then got would each lose an attempt.
+   */
   stop(): void {
-    this.#stopping.abort();
+    this.#isStopping = true;
   }
 
   /** Frees the slot of a job whose attempt has ended, and reports it. */
@@ -114,10 +119,6 @@ export class Intake {
     }
   }
 
-  get #isStopping(): boolean {
-    return this.#stopping.signal.aborted;
-  }
-
   get #acceptsJobs(): boolean {
     return !this.#isStopping && !mainThread.isBlocked;
   }
@@ -151,7 +152,7 @@ export class Intake {
         },
       });
     } catch (error) {
-      // A call without a deadline ends only if the cluster refuses it, or if `stop` aborts it. Anything else is a bug.
+      // A call without a deadline ends only if the cluster refuses it, or in place of a try after `stop`. Anything else is a bug.
       if (error instanceof TrineError) {
         this.#emitError(error, { isFatal: true });
       } else if (!this.#isStopping) {
@@ -187,7 +188,10 @@ export class Intake {
     this.#isPolling = true;
     await this.#fillSlots(async (fields, options) => {
       const request = { ...fields, wait_ms: WAIT_MS };
-      const answer = await this.nodes.call("queue/receive", request, { ...options, signal: this.#stopping.signal });
+      const onTry = () => {
+        if (this.#isStopping) throw new Error("the worker stops");
+      };
+      const answer = await this.nodes.call("queue/receive", request, { ...options, onTry });
       return answer.messages;
     });
     this.#isPolling = false;
@@ -301,7 +305,7 @@ export class Intake {
   /** Sends a report in a request of its own, through any outage. `mayBeDone` means that a batch may have executed it. */
   async #sendReport(job: HeldJob, report: Report, { mayBeDone }: { mayBeDone: boolean }): Promise<void> {
     this.#reportsInFlight++;
-    const { route, ...fields } = report;
+    const { route, fallback: _, ...fields } = { fallback: undefined, ...report };
     const request = { queue: this.config.queue, receipt: job.receipt, ...fields };
     try {
       await this.nodes.call(`queue/${route}`, request, { deadline: Infinity });
@@ -321,6 +325,11 @@ export class Intake {
       this.#settle(job, mayHaveWorked ? undefined : detail);
       return;
     }
+    if (report.route === "decline") {
+      job.hasFallenBack = true;
+      void this.#sendReport(job, report.fallback, { mayBeDone: outcome === "unknown" });
+      return;
+    }
     const hasResult = report.route === "ack" && "result" in report;
     if (!hasResult && report.route !== "snooze") {
       this.#settle(job, message);
@@ -336,9 +345,9 @@ export class Intake {
   }
 
   /** The report of a job is over. Until now its lease was renewed, so that a report that a silent node holds up is not too late. */
-  #settle({ id, renewal, isHandedOver, overruled }: HeldJob, refusal?: string): void {
+  #settle({ id, renewal, isHandedOver, overruled, hasFallenBack }: HeldJob, refusal?: string): void {
     renewal.stop();
-    if (isHandedOver) this.emit({ type: "reported", id, refusal: overruled ?? refusal });
+    if (isHandedOver) this.emit({ type: "reported", id, refusal: overruled ?? refusal, hasFallenBack });
   }
 
   /** Copies the fields of the error, because a message between threads would lose them. */

@@ -2,6 +2,7 @@
 
 import { checkOptions, ms } from "./check.js";
 import { type Context, traced } from "./context.js";
+import type { Stored } from "./dates.js";
 import { JobError, TimeoutError } from "./errors.js";
 import type { Abortable } from "./http.js";
 import { decode, encode } from "./json.js";
@@ -26,6 +27,8 @@ export class Job<Data = unknown> {
   data = undefined as Data;
   /** From 1. Snoozes and sleeps do not count. */
   readonly attempt: number;
+  /** The job is dead after so many failures, by its own settings, or those of its queue or its task. */
+  maxAttempts = 0;
   /** The fencing token of this delivery, greater than those of the job's earlier ones. */
   readonly token: bigint;
   readonly receipt: string;
@@ -56,6 +59,11 @@ export class Job<Data = unknown> {
     this.tenant = delivery.tenant;
   }
 
+  /** Whether a failure of this attempt makes the job dead. */
+  get isLastAttempt(): boolean {
+    return this.attempt >= this.maxAttempts;
+  }
+
   /** Aborts if the job is cancelled or lost, at its timeout, and when the grace period of a stopping worker ends. */
   get signal(): AbortSignal {
     return this.#lease.signal;
@@ -68,7 +76,7 @@ export class Job<Data = unknown> {
   }
 
   /** Runs a function unless an earlier attempt has stored its result, and returns that result as JSON gives it back. */
-  async step<T>(name: string, run: (idempotencyKey: string) => T | Promise<T>): Promise<T> {
+  async step<T>(name: string, run: (idempotencyKey: string) => T | Promise<T>): Promise<Stored<T>> {
     const step = await this.#steps().take("run", name, async (key) => {
       const result = await run(key);
       return { result };
@@ -91,17 +99,17 @@ export class Job<Data = unknown> {
   }
 
   /** Sleeps until `task.signal`, and returns its value. Throws a `TimeoutError` after `timeout`. */
-  wait<T = unknown>(name: string, options: { timeout?: number } = {}): Promise<T> {
+  wait<T = unknown>(name: string, options: { timeout?: number } = {}): Promise<Stored<T>> {
     return this.#waitingStep(name, async (steps) => {
       checkOptions(options, "wait", ["timeout"]);
       const step = await steps.take("wait", name, () => ({ wait: { timeout_ms: ms(options.timeout) } }));
       if (step.state === "timed_out") throw new TimeoutError(`the signal '${name}' has not come in time`);
-      return decode<T>(step.value);
+      return decode<Stored<T>>(step.value);
     });
   }
 
   /** Sends another task once, and sleeps until it has a result. Throws a `JobError` if that job is dead or gone. */
-  call<D, R>(name: string, task: Task<D, R>, data: D, options: Omit<JobOptions, "unique"> = {}): Promise<R> {
+  call<D, R>(name: string, task: Task<D, R>, data: D, options: Omit<JobOptions, "unique"> = {}): Promise<Stored<R>> {
     return this.#waitingStep(name, async (steps) => {
       checkOptions(options, "call", [...MESSAGE_OPTIONS, "at"]);
       const message = task.pack(data, options);
@@ -109,7 +117,7 @@ export class Job<Data = unknown> {
       const call = { queue: task.queue, ...message, headers };
       const step = await steps.take("call", name, () => ({ call }));
       if (step.state === "failed") throw new JobError("failed", `the job of '${task.name}' has failed: ${step.reason}`);
-      return decode<R>(step.value);
+      return decode<Stored<R>>(step.value);
     });
   }
 

@@ -28,10 +28,16 @@ function reviveMarked(_name: string, value: unknown): unknown {
   return isMarked ? BigInt(value.slice(MARK.length)) : value;
 }
 
+/** A program may give `BigInt` a `toJSON`. That applies to its own data, but the ids and tokens of a request have to stay numbers. */
+export function stringifyRequest(request: object): string {
+  return stringify(request, { ignoresBigIntToJson: "toJSON" in BigInt.prototype });
+}
+
 /** Refuses the values that `JSON.stringify` would silently turn into others. */
-export function stringify(data: unknown): string {
+export function stringify(data: unknown, { ignoresBigIntToJson = false } = {}): string {
   let hasMarks = false;
-  const text = JSON.stringify(data ?? null, function (name, value) {
+  const text = JSON.stringify(data ?? null, function (name, converted) {
+    const value = ignoresBigIntToJson && typeof this[name] === "bigint" ? this[name] : converted;
     // A Buffer has turned itself into a list of numbers by now, so only its holder shows what it was.
     const isBytes = typeof value === "object" && (ArrayBuffer.isView(this[name]) || value instanceof ArrayBuffer);
     if (isBytes) throw new TypeError(`${subject(name)} is bytes, which JSON does not have: use toString("base64")`);

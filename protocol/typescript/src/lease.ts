@@ -33,6 +33,11 @@ export class Lease {
     });
   }
 
+  /** A holder that has never asked for its signal cannot have ended early because of it. */
+  get hasSignal(): boolean {
+    return this.#controller !== undefined;
+  }
+
   /** Whether the holder has to stop. The answer is up to date even if the event loop has been blocked. */
   isStopped(): boolean {
     if (!this.#isOver && !this.reason) this.#refresh();

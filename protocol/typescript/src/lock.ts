@@ -2,13 +2,13 @@
 
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
-import { setTimeout as sleep } from "node:timers/promises";
 import { checkInteger, checkOptions, ms } from "./check.js";
 import { left, type Moment, moment, now } from "./clock.js";
 import { type Context, scope } from "./context.js";
-import { hasCode, LostError, TrineError } from "./errors.js";
+import { hasCode, isRefusal, LostError, TrineError } from "./errors.js";
 import type { Nodes, Request } from "./http.js";
 import { Lease } from "./lease.js";
+import { sleep } from "./timers.js";
 
 /** The wait of one request. A proxy would cut a longer one. */
 const WAIT_MS_MAX = 25_000;
@@ -17,6 +17,8 @@ const BALANCED_WAIT_MS_MAX = 5_000;
 /** How long the node keeps a waiter's position in line for its next request. */
 const KEEP_MS = 3_000;
 const PAUSE_MS = 100;
+/** How long a waiter that gives up tries to tell the cluster. */
+const LEAVE_MS = 2_000;
 /** A release gets this time even if its lease is over. */
 const RELEASE_MS_MIN = 1_000;
 /** The time between two polls for the grant of an abandoned request. */
@@ -61,6 +63,8 @@ interface Wait {
   end: number;
   /** Aborts when the call no longer waits. */
   over: AbortSignal;
+  /** The last request, if the node keeps its position in line. */
+  inLine?: Request<"lock/acquire">;
 }
 
 export async function withLock<T>(context: Context, lock: string, holder: Holder<T>, options: LockOptions): Promise<T> {
@@ -77,11 +81,16 @@ export async function withLock<T>(context: Context, lock: string, holder: Holder
     const thread = context.thread();
     const releaseThread = thread.retain();
     const waiting = new AbortController();
+    const wait: Wait = { until, end, over: waiting.signal };
     let grant: Grant;
     try {
       // The start of the thread must not take a part of the lease.
       await thread.ready;
-      grant = await acquire(context, lock, { until, end, over: waiting.signal }, options);
+      grant = await acquire(context, lock, wait, options);
+    } catch (error) {
+      const hasGivenUp = options.signal?.aborted || hasCode(error, "LockTimeout");
+      if (hasGivenUp && wait.inLine) await leaveLine(context.nodes, wait.inLine);
+      throw error;
     } finally {
       waiting.abort();
       releaseThread();
@@ -114,7 +123,8 @@ function newHolderName(): string {
 }
 
 /** Asks for the lock until it is granted, or the wait is over. */
-async function acquire({ nodes, unreleased }: Context, lock: string, { until, end, over }: Wait, options: LockOptions): Promise<Grant> {
+async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait, options: LockOptions): Promise<Grant> {
+  const { until, end, over } = wait;
   const { lease: lease_ms = 10_000, signal, shared, permits, note } = options;
   const mode = shared ? ("shared" as const) : undefined;
   const waitMsMax = nodes.addresses.length === 1 ? BALANCED_WAIT_MS_MAX : WAIT_MS_MAX;
@@ -138,13 +148,18 @@ async function acquire({ nodes, unreleased }: Context, lock: string, { until, en
     const waitLeft = Math.max(until - now(), 0);
     const wait_ms = ms(Math.min(waitLeft, waitMsMax));
     // If the wait needs another request, the node has to keep the position in line for it.
-    const keep_ms = waitLeft > waitMsMax ? KEEP_MS : 0;
+    // Only such a request can be withdrawn by another, which a signal may make necessary.
+    const keepsPosition = waitLeft > waitMsMax || (signal !== undefined && wait_ms > 0);
+    const keep_ms = keepsPosition ? KEEP_MS : 0;
     const request = { lock, client, lease_ms, wait_ms, keep_ms, mode, permits, note };
     let asked = moment();
     const onAnswer = (time: Moment) => {
       asked = time;
     };
-    const { token } = await nodes.call("lock/acquire", request, { ...callOptions(wait_ms), once: true, onAnswer });
+    const onTry = () => {
+      wait.inLine = keepsPosition ? request : undefined;
+    };
+    const { token } = await nodes.call("lock/acquire", request, { ...callOptions(wait_ms), once: true, onTry, onAnswer });
     return { renew: { lock, client, token, lease_ms }, asked };
   }
 
@@ -188,14 +203,24 @@ async function acquire({ nodes, unreleased }: Context, lock: string, { until, en
   }
 }
 
-function isRefusal(error: unknown): boolean {
-  return error instanceof TrineError && error.outcome === "refused";
+/** Repeats a request without its wait, which gives up its position. Closing the connection is not enough, since a proxy may keep it. */
+async function leaveLine(nodes: Nodes, request: Request<"lock/acquire">): Promise<void> {
+  const { lock, client } = request;
+  try {
+    const { token } = await nodes.call("lock/acquire", { ...request, wait_ms: 0 }, { once: true, deadline: LEAVE_MS });
+    // Its turn had just come.
+    await nodes.call("lock/release", { lock, client, token }, { deadline: LEAVE_MS });
+  } catch {
+    // `LockHeld` is the usual answer. After any other failure, the position or the grant expires by itself.
+  }
+  // The first request may have been granted meanwhile. An older cluster leaves it in line, and so does any if it asks for permits.
+  sweep(nodes, lock, client, AbortSignal.timeout(WAIT_MS_MAX + KEEP_MS)).catch(() => {});
 }
 
-/** Watches a request that may still wait in line although its node has failed, and releases the grant that it gets. */
+/** Watches a request that may still wait in line although nobody awaits it, and releases the grant that it gets. */
 async function sweep(nodes: Nodes, lock: string, client: string, signal: AbortSignal): Promise<void> {
   for (;;) {
-    await sleep(SWEEP_MS, undefined, { ref: false });
+    await sleep(SWEEP_MS, { ref: false });
     const { holders, waiters } = await nodes.call("lock/explain", { lock }, { signal });
     const token = holders.find((held) => held.client === client)?.token;
     if (token) await nodes.call("lock/release", { lock, client, token }, { signal });

@@ -2,12 +2,16 @@
 
 import type { Moment } from "./clock.js";
 import type { Request } from "./http.js";
+import { setImmediate } from "./timers.js";
 import type { Delivery } from "./wire.js";
 
 type ReportTo<R extends "ack" | "nack" | "snooze"> = { route: R } & Omit<Request<`queue/${R}`>, "queue" | "receipt">;
 
 /** The request that ends an attempt, without its queue and receipt. */
-export type Report = ReportTo<"ack"> | ReportTo<"nack"> | ReportTo<"snooze">;
+export type Report = ReportTo<"ack"> | ReportTo<"nack"> | ReportTo<"snooze"> | Decline;
+
+/** No handler has begun, so the job loses no attempt. An older cluster cannot do that, and gets `fallback`. */
+type Decline = { route: "decline"; reason: string; fallback: Report };
 
 /** Returns a job to its queue without using an attempt. */
 export const GIVE_BACK: Report = { route: "snooze", delay_ms: 0 };
@@ -40,8 +44,8 @@ export type ThreadEvent =
   /** The lease is certain until then. */
   | { type: "held"; id: number; until: Moment }
   | { type: "lost"; id: number; why: string }
-  /** `refusal` is present if the report has certainly had no effect. */
-  | { type: "reported"; id: number; refusal?: string }
+  /** `refusal` is present if the report has certainly had no effect. `hasFallenBack`: the fallback of a decline was sent. */
+  | { type: "reported"; id: number; refusal?: string; hasFallenBack?: boolean }
   | { type: "error"; worker: number; error: { code: string; detail: string }; isFatal: boolean }
   /** One queue of the worker has no request and no job left. */
   | { type: "stopped"; worker: number };

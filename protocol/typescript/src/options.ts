@@ -16,6 +16,8 @@ export type Backoff =
 export interface Retries {
   /** The job is dead after so many failures. By default the queue's policy applies, else 10. */
   attempts?: number;
+  /** Another name for `attempts`. */
+  maxAttempts?: number;
   /** The wait after a failure. By default the queue's policy applies, else it doubles from 1 s to 10 minutes. */
   backoff?: Backoff;
 }
@@ -40,7 +42,7 @@ export interface JobOptions extends MessageOptions {
   unique?: string | { key: string; replace?: boolean; latest?: number; again?: boolean };
 }
 
-export const MESSAGE_OPTIONS = ["attempts", "backoff", "priority", "key", "tenant", "delay", "ttl", "headers"];
+export const MESSAGE_OPTIONS = ["attempts", "maxAttempts", "backoff", "priority", "key", "tenant", "delay", "ttl", "headers"];
 export const JOB_OPTIONS = [...MESSAGE_OPTIONS, "at", "unique"];
 
 function backOff(backoff: Backoff): wire.BackOff {
@@ -59,7 +61,15 @@ function backOff(backoff: Backoff): wire.BackOff {
   throw new TypeError(`backoff is ${inspect(backoff)}; its type is "fixed", "linear" or "exponential"`);
 }
 
-export function retries({ attempts, backoff }: Retries): { max_deliveries?: number; back_off?: wire.BackOff } {
+export function attemptsOf({ attempts, maxAttempts }: Retries): number | undefined {
+  const disagree = attempts !== undefined && maxAttempts !== undefined && attempts !== maxAttempts;
+  if (disagree) throw new TypeError(`attempts is ${attempts} and maxAttempts is ${maxAttempts}, but both mean the same: leave one out`);
+  return attempts ?? maxAttempts;
+}
+
+export function retries(options: Retries): { max_deliveries?: number; back_off?: wire.BackOff } {
+  const attempts = attemptsOf(options);
+  const { backoff } = options;
   checkInteger("attempts", attempts, 1, 2 ** 32 - 1);
   return { max_deliveries: attempts, back_off: backoff === undefined ? undefined : backOff(backoff) };
 }

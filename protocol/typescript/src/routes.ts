@@ -9,6 +9,8 @@ export interface Traits<Member = string> {
   mayOverlap?: boolean;
   /** The answer hands out a job, a lock or a fill lease, which is stuck if nobody reads it. */
   wins?: boolean;
+  /** A node of version 0.3 does not have the route, so its 404 is a refusal and no outage. */
+  isNew?: boolean;
 }
 
 export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> } = {
@@ -19,6 +21,13 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "queue/ack-batch": { member: "results", mayOverlap: true },
   "queue/ack-and-receive": { member: "messages", wins: true },
   "queue/nack": { member: "state", mayOverlap: true },
+  "queue/decline": { member: "state", mayOverlap: true, isNew: true },
+  "queue/suspicion": { member: "suspicion", mayOverlap: true, isNew: true },
+  "queue/ended": { member: "ids", mayOverlap: true, isNew: true },
+  "queue/show": { member: "flow", mayOverlap: true },
+  "queue/search": { member: "messages", mayOverlap: true },
+  "queue/set-flow": { member: "before" },
+  "queue/retry": { member: "messages" },
   "queue/extend": { member: "id", mayOverlap: true },
   "queue/snooze": { member: "id", mayOverlap: true },
   "queue/progress": { member: "id" },

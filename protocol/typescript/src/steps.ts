@@ -6,12 +6,12 @@
 // Only `all` makes further branches that may wait. Nothing tells when any other flow has taken its steps, so a wait beside one could put
 // the job off for ever without them. If such a flow shows only afterwards, the cluster makes the job dead.
 
-import { setTimeout as sleep } from "node:timers/promises";
 import { type Scope, scope } from "./context.js";
 import { hasCode, LostError, TrineError } from "./errors.js";
 import type { Answer, Nodes, Request } from "./http.js";
 import { encode } from "./json.js";
 import type { Lease } from "./lease.js";
+import { setImmediate, sleep } from "./timers.js";
 import type { QueueReceipt, Step } from "./wire.js";
 
 /** A job that lacks room for its steps comes again after this time. */

@@ -1,25 +1,39 @@
 // A task: its name, its queue and its format, how it is sent, and how its jobs are followed.
 
-import { randomUUID } from "node:crypto";
 import { inspect } from "node:util";
 import { checkInteger, checkOptions, ms, TIMER_MS_MAX, unixMs } from "./check.js";
 import { now } from "./clock.js";
-import { type Context, GUARDS, type Guards, guards, traced } from "./context.js";
+import { type Context, GUARDS, traced } from "./context.js";
+import type { Stored } from "./dates.js";
 import { hasCode, JobError, TimeoutError } from "./errors.js";
+import { checkFields, type FieldOf, unknownFields } from "./fields.js";
 import type { Abortable } from "./http.js";
 import type { Job } from "./job.js";
-import { decode, encode } from "./json.js";
-import { JOB_OPTIONS, type JobOptions, MESSAGE_OPTIONS, type MessageOptions, message, type Retries, retries } from "./options.js";
+import { decode, encode, stringify } from "./json.js";
+import {
+  attemptsOf,
+  JOB_OPTIONS,
+  type JobOptions,
+  MESSAGE_OPTIONS,
+  type MessageOptions,
+  message,
+  type Retries,
+  retries,
+} from "./options.js";
+import { insertJobs, type SqlConnection } from "./outbox.js";
+import { type JobRef, which } from "./refs.js";
+import { isUnfinished } from "./results.js";
+import { type Prepared, Sender, type SendOptions, type Sent, type Settings } from "./send.js";
 import type * as wire from "./wire.js";
 
-const BATCH_MAX = 256;
-/** With every character escaped, a batch still fits into a request. */
-const BATCH_BYTES_MAX = 1 << 20;
 /** Behind a balancer, only the end of a wait shows that it has gone to a frozen node. */
 const RESULT_WAIT_MS = 5_000;
+const TASK_OPTIONS = ["queue", "timeout", "keep", "params", "fields", "ignoreUnknownFields", "attempts", "maxAttempts", "backoff"];
+const OUTBOX_OPTIONS = [...JOB_OPTIONS, "dedupId"];
+const SEND_OPTIONS = [...OUTBOX_OPTIONS, ...GUARDS, "signal"];
 const SCHEDULE_OPTIONS = ["cron", "timezone", "every", "start", "end", "jitter", "skipIfUnfinished", "catchUp"];
 
-export type Handler<Data, Result> = (job: Job<Data>) => Result | Promise<Result>;
+export type Handler<Data, Result> = (job: Job<Stored<Data>>) => Result | Promise<Result>;
 
 export interface TaskOptions<Data> extends Retries {
   /** By default `tasks`. */
@@ -30,11 +44,18 @@ export interface TaskOptions<Data> extends Retries {
   keep?: number;
   /** The parameters of a function in another language, in their order. The data is then an object of these. */
   params?: readonly (keyof Data & string)[];
+  /** All fields of the data. A worker then declines a job with any other field, which a newer worker may know. */
+  fields?: readonly FieldOf<Data>[];
+  /** A worker drops the fields that `fields` does not list, and runs the job. */
+  ignoreUnknownFields?: boolean;
 }
 
-export interface SendOptions extends JobOptions, Guards, Abortable {
-  /** A second job with this id is not stored within the queue's window. By default a random one, which makes retries safe. */
-  dedupId?: string;
+export type OutboxOptions = JobOptions & Pick<SendOptions, "dedupId">;
+
+/** When a wait for a result ends, and when the whole call does, which gives a slow cluster time to answer. */
+interface WaitLimits extends Abortable {
+  waitEnd: number;
+  callEnd: number;
 }
 
 export interface ScheduleOptions extends MessageOptions, Abortable {
@@ -52,16 +73,6 @@ export interface ScheduleOptions extends MessageOptions, Abortable {
   catchUp?: wire.CatchUp;
 }
 
-export interface Sent {
-  /** Names the job in its queue, such as `21`, or `21#1` with partitions. */
-  id: string;
-  /** Nothing was stored: `id` is the earlier job with this unique key or `dedupId`. */
-  duplicate: boolean;
-}
-
-/** What `send` has returned, its id, or a unique key. */
-export type JobRef = string | { id: string } | { unique: string };
-
 export interface JobStatus<Result> {
   /** `waiting`, `delayed`, `running`, `dead`, `done`, `cancelled`, `replaced`, `removed` or `gone`. */
   state: string;
@@ -74,68 +85,12 @@ export interface JobStatus<Result> {
   traceback?: string;
 }
 
-/** A job that `sendMany` has encoded. */
-interface Prepared<Data> {
-  data: Data;
-  options: SendOptions;
-  message: wire.Message & { body: { text: string } };
-}
-
-/** The fields by which a request names a job. */
-function which(job: JobRef): { job: wire.WhichJob; partition?: number } {
-  if (typeof job === "object" && !("id" in job)) return { job: { unique: job.unique } };
-  const text = typeof job === "object" ? job.id : job;
-  const [, id, partition] = /^(\d+)(?:#(\d+))?$/.exec(text) ?? [];
-  if (!id) throw new TypeError(`${inspect(job)} names no job; give what send has returned, its id, or { unique: key }`);
-  return { job: { id: BigInt(id) }, partition: partition ? Number(partition) : undefined };
-}
-
-function sent({ id, partition, duplicate }: wire.Sent, { unique, dedupId }: SendOptions): Sent {
-  // Without one of these, the job can be a duplicate only of a try whose answer was lost.
-  const hasOwnKey = (unique ?? dedupId) !== undefined;
-  return { id: partition === undefined ? `${id}` : `${id}#${partition}`, duplicate: duplicate && hasOwnKey };
-}
-
-/** The partition that is sure to be in the group of a guard: that of a guarding job of the same queue, or else the first. */
-function partitionWithGuard(target: string, { ifDelivery }: Guards): number {
-  const { queue = "", receipt = "" } = ifDelivery ?? {};
-  const [guardQueue] = queue.split("#");
-  if (guardQueue !== target) return 0;
-  // The number is in the queue's name if the worker takes from one partition, and otherwise in the receipt.
-  const withSuffix = queue.includes("#") ? queue : receipt;
-  const number = /#(\d+)$/.exec(withSuffix)?.[1];
-  return Number(number ?? 0);
-}
-
-/** The options of the job at an index of `sendMany`. */
-function optionsAt(index: number, shared: SendOptions): SendOptions {
-  return { ...shared, dedupId: shared.dedupId && `${shared.dedupId}:${index}` };
-}
-
-/** The jobs from `start` on that can share a request. There are none if the first needs a send of its own. */
-function nextBatch<Data>(jobs: Prepared<Data>[], start: number): Prepared<Data>[] {
-  const batch: Prepared<Data>[] = [];
-  const signal = jobs[start]?.options.signal;
-  let bytes = 0;
-  for (const job of jobs.slice(start, start + BATCH_MAX)) {
-    const { message, options } = job;
-    bytes += Buffer.byteLength(message.body.text + JSON.stringify(message.headers ?? {}));
-    // A batch has no unique keys, and its guards could not follow its messages into other partitions.
-    const needsOwnSend = options.unique !== undefined || options.ifToken || options.ifDelivery;
-    if (bytes > BATCH_BYTES_MAX || needsOwnSend || options.signal !== signal) break;
-    batch.push(job);
-  }
-  return batch;
-}
-
-function firstFailure({ results }: wire.SentBatch): wire.Failure | undefined {
-  return results.find((result) => result.error)?.error;
-}
-
 export class Task<Data = void, Result = void> {
   readonly queue: string;
   /** @internal */
   handler?: Handler<Data, Result>;
+  readonly #sender: Sender;
+  readonly #knownFields?: readonly string[];
 
   /** @internal */
   constructor(
@@ -145,11 +100,14 @@ export class Task<Data = void, Result = void> {
     readonly options: TaskOptions<Data>,
   ) {
     if (typeof name !== "string" || !name) throw new TypeError(`the name of a task is a text, not ${inspect(name)}`);
-    checkOptions(options, `the task '${name}'`, ["queue", "timeout", "keep", "params", "attempts", "backoff"]);
+    checkOptions(options, `the task '${name}'`, TASK_OPTIONS);
     checkInteger("timeout", options.timeout, 1, TIMER_MS_MAX - 10_000);
     checkInteger("keep", options.keep, 1);
     retries(options);
+    checkFields(options.fields);
     this.queue = options.queue ?? "tasks";
+    this.#sender = new Sender(context, this.queue, options.keep);
+    this.#knownFields = options.fields && [...options.fields, ...(options.params ?? [])];
   }
 
   /** Gives the task its handler, in a module that senders need not import. */
@@ -161,77 +119,48 @@ export class Task<Data = void, Result = void> {
 
   /** When this resolves, a majority of the nodes has the job on disk. */
   async send(data: Data, options: SendOptions = {}): Promise<Sent> {
-    const request = { queue: this.queue, ...this.#job(data, options), keep_ms: this.options.keep, ...guards(options) };
-    const { nodes } = this.context;
-    const { signal } = options;
-    try {
-      const answer = await nodes.call("queue/send", request, { signal });
-      return sent(answer, options);
-    } catch (error) {
-      const isPartitionRandom = (options.key ?? options.unique ?? options.dedupId) === undefined;
-      if (!hasCode(error, "NotColocated") || !isPartitionRandom) throw error;
-      // The random id has chosen a partition outside the group of the guard, so name one.
-      const partition = partitionWithGuard(this.queue, options);
-      // With `keep_ms`, a partition may refuse the id of another one. The worker stores the result anyway, as for a batch.
-      const routed = { ...request, queue: `${this.queue}#${partition}`, keep_ms: undefined, if_declared: true };
-      const answer = await nodes.call("queue/send", routed, { signal }).catch((routedError) => {
-        // If no partition helps, the first error is the one that names the caller's queue.
-        throw hasCode(routedError, "NoSuchQueue", "NotColocated") ? error : routedError;
-      });
-      return sent({ ...answer, partition }, options);
-    }
+    return this.#sender.send(this.#prepare(data, options, SEND_OPTIONS));
   }
 
   /** Sends jobs in their order, in batches. Nothing is sent if one has no JSON; after an error of the cluster, some may be stored. */
   async sendMany(items: Iterable<Data>, options: SendOptions | ((data: Data) => SendOptions) = {}): Promise<Sent[]> {
-    const jobs = Array.from(items, (data, index): Prepared<Data> => {
-      const own = typeof options === "function" ? options(data) : optionsAt(index, options);
-      return { data, options: own, message: this.#job(data, own) };
-    });
-    const stored: Sent[] = [];
-    for (;;) {
-      const first = jobs[stored.length];
-      if (!first) return stored;
-      const batch = nextBatch(jobs, stored.length);
-      if (batch.length === 0) {
-        stored.push(await this.send(first.data, first.options));
-        continue;
-      }
-      const request = { queue: this.queue, messages: batch.map((job) => job.message) };
-      const callOptions = { failure: firstFailure, signal: first.options.signal };
-      const { results } = await this.context.nodes.call("queue/send-batch", request, callOptions);
-      for (const [index, job] of batch.entries()) {
-        stored.push(sent(results[index]?.sent as wire.Sent, job.options));
-      }
-    }
+    return this.#sender.sendMany(this.#prepareMany(items, options, SEND_OPTIONS));
+  }
+
+  /** Writes the job to the outbox, in the SQL transaction of the connection. After the commit, a relay sends it. */
+  async sendTx(connection: SqlConnection, data: Data, options: OutboxOptions = {}): Promise<void> {
+    await insertJobs(connection, this.queue, [this.#prepare(data, options, OUTBOX_OPTIONS)], this.options.keep);
+  }
+
+  /** Like `sendTx`, for many jobs in their order. */
+  async sendManyTx(
+    connection: SqlConnection,
+    items: Iterable<Data>,
+    options: OutboxOptions | ((data: Data) => OutboxOptions) = {},
+  ): Promise<void> {
+    await insertJobs(connection, this.queue, this.#prepareMany(items, options, OUTBOX_OPTIONS), this.options.keep);
   }
 
   /** Waits for what the handler returns, by default for 30 s. Throws a `JobError` if the job ends otherwise. The task needs `keep`. */
-  async result(job: JobRef, options: { timeout?: number; signal?: AbortSignal } = {}): Promise<Result> {
+  async result(job: JobRef, options: { timeout?: number; signal?: AbortSignal } = {}): Promise<Stored<Result>> {
     checkOptions(options, "result", ["timeout", "signal"]);
     if (!this.options.keep) throw new TypeError(`the task '${this.name}' keeps no results: give it a time, as in { keep: 3_600_000 }`);
-    const { nodes } = this.context;
-    const timeout = options.timeout ?? 30_000;
-    const waitEnd = now() + timeout;
-    const callEnd = now() + nodes.limitFor(timeout);
+    const { timeout = 30_000, signal } = options;
+    const limits = { waitEnd: now() + timeout, callEnd: now() + this.context.nodes.limitFor(timeout), signal };
     let named = which(job);
     for (;;) {
-      const waitLeft = Math.max(waitEnd - now(), 0);
-      const wait_ms = ms(Math.min(waitLeft, RESULT_WAIT_MS));
-      const deadline = Math.min(callEnd - now() - wait_ms, nodes.connection.deadline);
-      const shown = await nodes.call("queue/result", { queue: this.queue, ...named, wait_ms }, { deadline, signal: options.signal });
+      const shown = await this.#awaitEnd(named, limits);
       const { state, summary, result, reason, traceback } = this.#status(shown);
-      if (state === "done" && shown.result) return result as Result;
+      if (state === "done" && shown.result) return result as Stored<Result>;
       const text = `the job of '${this.name}' is ${state}: ${reason ?? summary}`;
-      const isUnfinished = ["waiting", "delayed", "running"].includes(state);
-      if (!isUnfinished) throw new JobError(state, text, traceback);
-      if (now() >= waitEnd) throw new TimeoutError(text);
+      if (!isUnfinished(state)) throw new JobError(state, text, traceback);
+      if (now() >= limits.waitEnd) throw new TimeoutError(text);
       // A job gives up its unique key when it ends.
       if (shown.id !== undefined) named = { job: { id: shown.id }, partition: shown.partition };
     }
   }
 
-  async state(job: JobRef, options?: Abortable): Promise<JobStatus<Result>> {
+  async state(job: JobRef, options?: Abortable): Promise<JobStatus<Stored<Result>>> {
     const request = { queue: this.queue, ...which(job) };
     const shown = await this.context.nodes.call("queue/state", request, { signal: options?.signal });
     return this.#status(shown);
@@ -279,13 +208,12 @@ export class Task<Data = void, Result = void> {
 
   /** @internal */
   pack(data: Data, options: JobOptions) {
-    const { params, attempts, backoff } = this.options;
-    if (params) checkOptions(data as object, `the data of '${this.name}'`, params);
-    // With `params`, the data is the arguments by name. Otherwise it is the only argument, if there is any.
-    const args = params || data === undefined ? [] : [data];
-    const kwargs = params ? data : {};
-    const body = encode({ task: this.name, args, kwargs });
-    return { body, ...message({ ...options, attempts: options.attempts ?? attempts, backoff: options.backoff ?? backoff }) };
+    return { body: { text: this.#encode(data) }, ...this.#message(options) };
+  }
+
+  /** @internal */
+  unknownFields(data: unknown): string[] {
+    return this.#knownFields ? unknownFields(data, this.#knownFields) : [];
   }
 
   /** @internal */
@@ -303,14 +231,67 @@ export class Task<Data = void, Result = void> {
     );
   }
 
-  #job(data: Data, options: SendOptions) {
-    checkOptions(options, "send", [...JOB_OPTIONS, ...GUARDS, "dedupId", "signal"]);
-    return { ...this.pack(data, options), headers: traced(this.context, options.headers), dedup_id: options.dedupId ?? randomUUID() };
+  #encode(data: Data): string {
+    const { params, ignoreUnknownFields } = this.options;
+    if (params) checkOptions(data as object, `the data of '${this.name}'`, params);
+    // A worker with this same definition would decline the job until it is dead.
+    const [unknown] = ignoreUnknownFields ? [] : this.unknownFields(data);
+    if (unknown !== undefined) throw new TypeError(`the task '${this.name}' has no field '${unknown}': add it to its option 'fields'`);
+    // With `params`, the data is the arguments by name. Otherwise it is the only argument, if there is any.
+    const args = params || data === undefined ? [] : [data];
+    const kwargs = params ? data : {};
+    return stringify({ task: this.name, args, kwargs });
   }
 
-  #status({ state, summary, progress, result, message, traceback }: wire.Job): JobStatus<Result> {
+  #message(options: JobOptions) {
+    const attempts = attemptsOf(options) ?? attemptsOf(this.options);
+    return message({ ...options, attempts, backoff: options.backoff ?? this.options.backoff });
+  }
+
+  #settings(options: SendOptions, allowed: readonly string[]): Settings {
+    checkOptions(options, "send", allowed);
+    // The copy keeps later changes of the caller out of a request that waits for a slot.
+    const own = options.headers && { ...options.headers };
+    return { options: { ...options }, fields: { ...this.#message(options), headers: traced(this.context, own) } };
+  }
+
+  #prepare(data: Data, options: SendOptions, allowed: readonly string[]): Prepared {
+    return { settings: this.#settings(options, allowed), text: this.#encode(data), dedupId: options.dedupId };
+  }
+
+  #prepareMany(items: Iterable<Data>, options: SendOptions | ((data: Data) => SendOptions), allowed: readonly string[]): Prepared[] {
+    if (typeof options === "function") return Array.from(items, (data) => this.#prepare(data, options(data), allowed));
+    const settings = this.#settings(options, allowed);
+    const { dedupId } = options;
+    return Array.from(items, (data, index) => ({ settings, text: this.#encode(data), dedupId: dedupId && `${dedupId}:${index}` }));
+  }
+
+  /** Shows a job once it has ended, or earlier. */
+  async #awaitEnd(named: ReturnType<typeof which>, { waitEnd, callEnd, signal }: WaitLimits): Promise<wire.Job> {
+    const { queue } = this;
+    const { nodes, resultWaits } = this.context;
+    const show = (wait_ms: number) => {
+      const deadline = Math.min(callEnd - now() - wait_ms, nodes.connection.deadline);
+      return nodes.call("queue/result", { queue, ...named, wait_ms }, { deadline, signal });
+    };
+    const waitLeft = waitEnd - now();
+    if (waitLeft <= 0) return show(0);
+    if (resultWaits.hasRoomForOwnRequest) return resultWaits.ownRequest(show(ms(Math.min(waitLeft, RESULT_WAIT_MS))));
+    const { id } = named.job;
+    // A shared wait needs the id, which this answer has.
+    if (id === undefined) return show(0);
+
+    const wasUnfinished = await resultWaits.share({ queue, partition: named.partition, id }, waitLeft, signal);
+    return show(0).catch((error) => {
+      // Thousands of waits may time out together, and not all of them get a last look in time.
+      const hasTimedOut = wasUnfinished && now() >= waitEnd && hasCode(error, "Unreachable", "NoAnswer");
+      throw hasTimedOut ? new TimeoutError(`the job of '${this.name}' has not ended in time`) : error;
+    });
+  }
+
+  #status({ state, summary, progress, result, message, traceback }: wire.Job): JobStatus<Stored<Result>> {
     const reason = message?.dead && (message.dead.note ?? message.dead.reason);
-    return { state, summary, progress: decode(progress), result: decode<Result>(result), reason, traceback };
+    return { state, summary, progress: decode(progress), result: decode<Stored<Result>>(result), reason, traceback };
   }
 
   async #change(route: "queue/cancel" | "queue/run", job: JobRef, signal?: AbortSignal): Promise<boolean> {

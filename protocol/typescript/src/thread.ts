@@ -1,12 +1,22 @@
 // The program of the background thread, which takes jobs and renews leases whatever the main thread does.
 
+import { write } from "node:fs";
 import { type MessagePort, workerData } from "node:worker_threads";
 import { type Connection, Nodes } from "./http.js";
 import { heldJobs, Intake, mainThread } from "./intake.js";
 import { type Command, type CommandOf, type IntakeConfig, Outbox, type ThreadEvent } from "./messages.js";
 import { Renewal } from "./renewal.js";
+import { applyTlsDefaults, type TlsDefaults } from "./tls.js";
 
-const { connection, port, activeJob } = workerData as { connection: Connection; port: MessagePort; activeJob: Int32Array };
+interface Setup {
+  connection: Connection;
+  port: MessagePort;
+  activeJob: Int32Array;
+  tlsDefaults?: TlsDefaults;
+}
+
+const { connection, port, activeJob, tlsDefaults } = workerData as Setup;
+if (tlsDefaults) applyTlsDefaults(tlsDefaults);
 const nodes = new Nodes(connection);
 const outbox = new Outbox<ThreadEvent>(port);
 const intakes = new Set<Intake>();
@@ -50,7 +60,15 @@ function watchTimeout({ id, ms, report }: CommandOf<"watchTimeout">): void {
     // The shared cell has only the low 32 bits of an id.
     const isBlocker = Atomics.load(activeJob, 0) === (job.id | 0);
     job.intake.failOverdue(job, report, isBlocker);
+    if (isBlocker) warnOfBlockedLoop(job.intake.config.queue);
   }, ms);
+}
+
+/** `console` writes through the main thread, which is blocked. */
+function warnOfBlockedLoop(queue: string): void {
+  const text = `trine: a job of '${queue}' has timed out and still blocks the event loop; this process takes no jobs until it returns\n`;
+  // The standard error may be closed or full, which must not end the renewals.
+  write(2, text, () => {});
 }
 
 function endJob({ id, report }: CommandOf<"report">): void {

@@ -7,8 +7,11 @@ import { Cache } from "./cache.js";
 import { checkInteger, checkOptions } from "./check.js";
 import { checkRawConditions } from "./conditions.js";
 import type { Context, Tracing } from "./context.js";
+import { DedupIds } from "./dedup.js";
 import { type Abortable, type Answer, type Connection, Nodes, type Request } from "./http.js";
 import { type Holder, type LockOptions, type Tried, tryWithLock, withLock } from "./lock.js";
+import { Queue } from "./queue.js";
+import { ResultWaits } from "./results.js";
 import { type Handler, Task, type TaskOptions } from "./task.js";
 import type { Routes } from "./wire.js";
 import { Worker, type WorkerOptions } from "./worker.js";
@@ -84,7 +87,14 @@ export class Trine {
       if (!running || running.hasEnded) running = new BackgroundThread(nodes.connection);
       return running;
     };
-    this.#context = { nodes, tracing: options.tracing ?? {}, thread, unreleased: new Set() };
+    this.#context = {
+      nodes,
+      tracing: options.tracing ?? {},
+      dedupIds: new DedupIds(),
+      resultWaits: new ResultWaits(nodes),
+      thread,
+      unreleased: new Set(),
+    };
     this.cache = new Cache(nodes);
   }
 
@@ -95,6 +105,11 @@ export class Trine {
     if (handler !== undefined) task.handle(handler);
     this.#tasks.set(name, task as Task<unknown, unknown>);
     return task;
+  }
+
+  /** Counts and pauses a queue, and lists and retries its dead jobs. */
+  queue(name = "tasks"): Queue {
+    return new Queue(this.#context.nodes, name);
   }
 
   /** Starts a worker for the tasks that have a handler. */

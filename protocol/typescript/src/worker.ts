@@ -1,7 +1,6 @@
 // Runs the handlers of the jobs that the background thread takes, and drains on a signal.
 
 import { EventEmitter } from "node:events";
-import { hostname } from "node:os";
 import { inspect } from "node:util";
 import { Attempt, NOTICE_MS } from "./attempt.js";
 import type { BackgroundThread } from "./background.js";
@@ -10,15 +9,19 @@ import type { Context } from "./context.js";
 import { LostError, TrineError } from "./errors.js";
 import type { Job } from "./job.js";
 import type { EventOf, ThreadEvent } from "./messages.js";
+import { closeOnSignals, stopClosingOnSignals } from "./signals.js";
+import { consumerName, servedQueues } from "./suspects.js";
 import type { Task } from "./task.js";
+import { clearTimeout, queueMicrotask, setTimeout } from "./timers.js";
 
 /** After the grace period, the time for a cluster that does not answer to take the last reports. */
 const REPORTS_MS = 10_000;
-/** After a drain on a signal, the time for the program to end by itself. */
-const EXIT_MS = 5_000;
 /** For so long, the standard error gets no second error with the same code. */
 const REPEAT_LOG_MS = 10_000;
-const SIGNALS = ["SIGTERM", "SIGINT"] as const;
+/** For so long, it gets no second warning with the same reason. */
+const REPEAT_WARNING_MS = 60_000;
+/** Nor more warnings than these, since a flood of jobs may each have a reason of its own. */
+const WARNINGS_MAX = 20;
 
 export interface WorkerOptions {
   /** Jobs at a time from each queue; by default 8. */
@@ -36,36 +39,10 @@ export interface WorkerOptions {
 export interface WorkerEvents {
   completed: [job: Job, result: unknown];
   failed: [job: Job, error: unknown];
+  /** The job has gone back without a run, and has lost no attempt. For example, this worker does not know its task. */
+  declined: [job: Job, reason: string];
   /** A request has failed, a job is lost, or a step has come too late. The worker goes on. */
   error: [error: Error];
-}
-
-/** The workers that a signal closes. They share one listener for each signal. */
-const signalled = new Set<Worker>();
-
-function closeOnSignals(worker: Worker): void {
-  signalled.add(worker);
-  if (signalled.size > 1) return;
-  for (const signal of SIGNALS) process.on(signal, onSignal);
-}
-
-function stopClosingOnSignals(worker: Worker): void {
-  const wasListening = signalled.delete(worker);
-  if (!wasListening || signalled.size > 0) return;
-  for (const signal of SIGNALS) process.off(signal, onSignal);
-}
-
-function onSignal(signal: NodeJS.Signals): void {
-  // A listener keeps Node.js from ending at the signal. If the program has one of its own, the end is left to it.
-  const isOnlyListener = process.listenerCount(signal) === 1;
-  const closing: Promise<void>[] = [];
-  for (const worker of signalled) {
-    // A second signal skips the rest of the grace period.
-    closing.push(worker.close({ force: worker.isClosing }));
-  }
-  void Promise.allSettled(closing).then(() => {
-    if (isOnlyListener) setTimeout(() => process.exit(), EXIT_MS).unref();
-  });
 }
 
 /** The queues that the options name, or else those of the tasks that have a handler. */
@@ -80,8 +57,7 @@ function chooseQueues(tasks: ReadonlyMap<string, Task<unknown, unknown>>, option
 export class Worker {
   /** Resolves after a drain. Rejects if the cluster refuses the worker, as for a missing permission. */
   readonly closed: Promise<void>;
-  /** @internal */
-  isClosing = false;
+  #isClosing = false;
   readonly #events = new EventEmitter();
   /** The attempts that are not reported yet, by the ids of their leases. */
   readonly #attempts = new Map<number, Attempt>();
@@ -94,6 +70,8 @@ export class Worker {
   /** Why the cluster has refused the worker. */
   #refusal?: Error;
   #lastLoggedCode = "";
+  /** The reasons of the recent warnings. */
+  readonly #warned = new Set<string>();
   /** Ends the drain. */
   #finish = () => {};
 
@@ -120,20 +98,22 @@ export class Worker {
     });
     this.closed = finished.then(() => {
       this.#cleanUp();
+      servedQueues.delete(queues);
       releaseThread();
       if (this.#refusal) throw this.#refusal;
     });
     if (signals) closeOnSignals(this);
 
     this.#thread.workers.set(this.#id, (event) => this.#onEvent(event));
-    const consumer = `${hostname().slice(0, 50)}-${process.pid}`;
+    servedQueues.add(queues);
+    const consumer = consumerName();
     for (const queue of queues) {
       const config = { worker: this.#id, queue, concurrency, consumer, visibility };
       this.#thread.outbox.add({ type: "startIntake", config });
     }
   }
 
-  /** Without a listener, `failed` and `error` go to the standard error. */
+  /** Without a listener, `failed`, `declined` and `error` go to the standard error. */
   on<E extends keyof WorkerEvents>(event: E, listener: (...values: WorkerEvents[E]) => void): this {
     this.#events.on(event, listener as (...values: unknown[]) => void);
     return this;
@@ -143,9 +123,9 @@ export class Worker {
   close({ force = false } = {}): Promise<void> {
     const isClosed = !this.#thread.workers.has(this.#id);
     if (isClosed) return this.closed;
-    if (!this.isClosing) {
+    if (!this.#isClosing) {
       this.#thread.sendNow({ type: "stopWorker", worker: this.#id });
-      this.isClosing = true;
+      this.#isClosing = true;
     }
     const graceMs = force ? 0 : this.#grace;
     this.#timers.push(setTimeout(() => this.#endGracePeriod(), graceMs));
@@ -153,7 +133,7 @@ export class Worker {
   }
 
   #endGracePeriod(): void {
-    for (const attempt of this.#attempts.values()) attempt.interrupt(new LostError("the worker stops"));
+    for (const attempt of this.#attempts.values()) attempt.interruptForDrain();
     // The drain ends when the last intake has stopped. This bounds it if the cluster takes no reports.
     this.#timers.push(setTimeout(this.#finish, NOTICE_MS + REPORTS_MS));
   }
@@ -203,20 +183,23 @@ export class Worker {
       }
       this.#thread.leases.delete(id);
       this.#attempts.delete(id);
-      this.#announce(attempt, event.refusal);
+      this.#announce(attempt, event);
     });
-    if (this.isClosing) attempt.interrupt(new LostError("the worker stops"));
+    if (this.#isClosing) attempt.interruptForDrain();
     // Events are also read inside a handler that checks its signal. Another handler must not begin there.
     queueMicrotask(() => attempt.run());
   }
 
   /** Tells the program how an attempt has ended, once its report is over. A snooze has no event. */
-  #announce({ job, verdict, lease }: Attempt, refusal?: string): void {
+  #announce({ job, verdict, lease }: Attempt, { refusal, hasFallenBack }: EventOf<"reported">): void {
     const isAccepted = refusal === undefined;
-    if (isAccepted && verdict?.report.route === "ack") {
-      this.#emit("completed", job, verdict.result);
-    } else if (isAccepted && verdict?.report.route === "nack") {
-      this.#emitFailure(job, verdict.error);
+    const report = hasFallenBack && verdict?.report.route === "decline" ? verdict.report.fallback : verdict?.report;
+    if (isAccepted && report?.route === "ack") {
+      this.#emit("completed", job, verdict?.result);
+    } else if (isAccepted && report?.route === "nack") {
+      this.#emitFailure(job, verdict?.error);
+    } else if (isAccepted && report?.route === "decline") {
+      this.#emitDecline(job, report.reason);
     } else if (lease.isLost) {
       this.#emitError(lease.reason as Error);
     } else if (refusal) {
@@ -236,6 +219,14 @@ export class Worker {
     const hasListener = this.#emit("failed", job, error);
     if (hasListener) return;
     console.error("trine: attempt %d of job %s (%s) has failed:", job.attempt, job.id, job.name, error);
+  }
+
+  #emitDecline(job: Job, reason: string): void {
+    const hasListener = this.#emit("declined", job, reason);
+    if (hasListener || this.#warned.has(reason) || this.#warned.size >= WARNINGS_MAX) return;
+    this.#warned.add(reason);
+    setTimeout(() => this.#warned.delete(reason), REPEAT_WARNING_MS).unref();
+    console.warn("trine: warning: job %s of '%s' is declined, and loses no attempt: %s", job.id, job.queue, reason);
   }
 
   #emitError(error: Error): void {

@@ -4,7 +4,10 @@ import { after } from "node:test";
 import "./installed.mjs";
 import "./cache.mjs";
 import "./client.mjs";
+import "./deploys.mjs";
 import "./failover.mjs";
+import "./guest.mjs";
+import "./jobs.mjs";
 import "./steps.mjs";
 import "./worker.mjs";
 

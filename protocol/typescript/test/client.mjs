@@ -11,10 +11,13 @@ import { api, ephemeral, fixture, PATIENCE_MS, program, project, run, standIn, s
 
 const { Trine, LostError } = api;
 
-// Sleep moves the wall clock and no monotonic clock. The program gives both threads such a wall clock.
+// Sleep moves the wall clock and no monotonic clock. The program gives both threads such a wall clock, where the package reads it.
 const SLEEPER = `const threads = require("node:worker_threads");
 const slept = new Int32Array(new SharedArrayBuffer(4));
-const move = \`{ const slept = require("node:worker_threads").getEnvironmentData("slept"), real = Date.now; Date.now = () => real() + slept[0]; }\`;
+const move = \`{
+  const slept = require("node:worker_threads").getEnvironmentData("slept");
+  require("node:vm").runInNewContext = () => () => Date.now() + slept[0];
+}\`;
 threads.setEnvironmentData("slept", slept);
 eval(move);
 threads.Worker = class extends threads.Worker { constructor(source, options) { super(move + source, options); } };

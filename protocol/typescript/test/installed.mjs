@@ -1,13 +1,13 @@
-// The package as a user has it: the examples of its page, its types, and a bundle.
+// The package as a user has it: the examples of its pages, its types, and a bundle.
 
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { generate } from "../generate.mjs";
-import { ephemeral, fixture, project, run, source, start, until, url } from "./setup.mjs";
+import { ephemeral, fixture, program, project, run, source, start, until, url } from "./setup.mjs";
 
-const MISTAKES = `import { Trine } from "trine";
+const MISTAKES = `import { type Job, type Task, toDate, Trine } from "trine";
 const trine = new Trine();
 const add = trine.task<{ a: number }, number>("add", {}, (job) => job.data.a);
 // @ts-expect-error
@@ -19,7 +19,42 @@ add.handle(() => "1");
 // @ts-expect-error
 trine.request("queue/declare", { name: "jobs" });
 trine.task("nothing").send();
-trine.request("queue/show", { queue: "jobs" });
+trine.request("queue/explain", { queue: "jobs" });
+// @ts-expect-error
+trine.task<{ a: number }>("listed", { fields: ["b"] });
+trine.task<{ a: number } | { b: number }>("either", { fields: ["a", "b"] });
+
+interface Meeting { at: Date; ends?: Date | null; more: Date[]; parts: Meeting[] }
+const meet = trine.task<Meeting, Date>("meet");
+meet.handle(async (job) => {
+  // @ts-expect-error
+  job.data.at.getTime();
+  // @ts-expect-error
+  job.data.parts[0].more[0].getTime();
+  // @ts-expect-error
+  (await job.step("now", () => new Date())).getTime();
+  // @ts-expect-error
+  (await meet.result("1")).getTime();
+  job.data.at.startsWith("2026");
+  await meet.send(job.data);
+  return job.data.ends ? toDate(job.data.ends) : new Date(job.data.at);
+});
+
+// Programs that were written before dates had a type of their own.
+meet.handle((job: Job<Meeting>) => job.data.at);
+trine.task("inferred", {}, (job: Job<Meeting>) => job.data.parts.length).send({ at: new Date(), more: [], parts: [] });
+const all: Task<any, any>[] = [meet, add];
+function wrap<D, R>(name: string, run: (data: D) => Promise<R>): (data: D) => Promise<R> {
+  const task = trine.task<D, R>(name, {}, async (job) => {
+    const value: R = await job.step("run", () => run(job.data));
+    return value;
+  });
+  return async (data) => task.result(await task.send(data));
+}
+async function cached<T>(key: string, compute: () => T): Promise<T> {
+  return (await trine.cache.get<T>(key)) ?? trine.cache.getOrFill(key, compute);
+}
+const found: Promise<Meeting | undefined> = trine.cache.get("meeting");
 `;
 
 const BUNDLED = `import { existsSync, writeSync } from "node:fs";
@@ -35,19 +70,29 @@ trine.task("quick", { queue }, () => {});
 trine.worker({ concurrency: 2, visibility: 4000 });
 `;
 
+const PAGES = ["typescript", "typescript-worker"];
+
+/** The examples of a page, as one program. */
+function examples(page) {
+  const text = readFileSync(join(source, `../../docs/clients/${page}.md`), "utf8");
+  const blocks = [...text.matchAll(/(?<!-->\n)^```ts\n(.*?)^```$/gms)].map(([, code]) => code);
+  assert(blocks.length >= 4);
+  const lines = blocks.join("").split("\n");
+  const part = (isImport) => lines.filter((line) => line.startsWith("import ") === isImport).join("\n");
+  return `${part(true)}\n(async () => {\n${part(false)}\nconsole.log("the end");\n})();`;
+}
+
 describe("the installed package", { concurrency: true }, () => {
-  test("runs the examples of its page as an ES module and as CommonJS, and its types refuse mistakes", async () => {
-    const page = readFileSync(join(source, "../../docs/clients/typescript.md"), "utf8");
-    const blocks = [...page.matchAll(/(?<!-->\n)^```ts\n(.*?)^```$/gms)].map(([, code]) => code);
-    assert(blocks.length >= 4);
-    const lines = blocks.join("").split("\n");
-    const part = (isImport) => lines.filter((line) => line.startsWith("import ") === isImport).join("\n");
-    const code = `${part(true)}\n(async () => {\n${part(false)}\nconsole.log("the end");\n})();`;
-    const files = { "page.mts": code, "page.cts": code, "mistakes.mts": MISTAKES };
+  test("runs the examples of its pages as ES modules and as CommonJS, and its types refuse mistakes", async () => {
+    const files = { "mistakes.mts": MISTAKES };
+    for (const page of PAGES) {
+      const code = examples(page);
+      Object.assign(files, { [`${page}.mts`]: code, [`${page}.cts`]: code });
+    }
     for (const [name, text] of Object.entries(files)) writeFileSync(join(project, name), text);
     await run("tsc", ["--strict", "--skipLibCheck", "--module", "node16", "--lib", "es2023", ...Object.keys(files)]);
-    for (const file of ["page.mjs", "page.cjs"]) {
-      const env = { ...process.env, TRINE_URLS: (await ephemeral()).url };
+    for (const file of PAGES.flatMap((page) => [`${page}.mjs`, `${page}.cjs`])) {
+      const env = { ...process.env, TRINE_URLS: (await ephemeral()).url, TRINE_BIN: program };
       assert.equal(await run(process.execPath, [file], { env }), "the end\n");
     }
   });

@@ -10,6 +10,7 @@ import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
+import { buffer } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
@@ -100,12 +101,43 @@ export async function standIn(fault) {
   return `http://127.0.0.1:${server.address().port}`;
 }
 
+/**
+ * A proxy that notes each request, and lets it run on when its client has left, as HAProxy does. `fault` may resolve to a status of the
+ * proxy's own, which comes with the body of a node's answer to an unknown path.
+ */
+export async function recorder(fault = () => undefined) {
+  const seen = [];
+  const proxy = { open: new Set(), mostOpen: 0, to: (route) => seen.filter((noted) => noted.route === route) };
+  const server = createServer(async (asked, answer) => {
+    if (asked.url === "/healthz") return answer.end();
+    const bytes = await buffer(asked).catch(() => undefined);
+    if (!bytes) return undefined;
+    const noted = { route: asked.url.slice("/v1/".length), bytes: bytes.length, body: JSON.parse(bytes) };
+    seen.push(noted);
+    const status = await fault(noted);
+    if (status) return answer.writeHead(status).end('{"detail":"Not Found"}');
+    proxy.open.add(noted);
+    proxy.mostOpen = Math.max(proxy.mostOpen, proxy.open.size);
+    const passed = request(url + asked.url, { method: "POST", agent: false }, (got) => {
+      noted.isAnswered = true;
+      proxy.open.delete(noted);
+      got.pipe(answer.writeHead(got.statusCode));
+    });
+    return passed.on("error", () => answer.destroy()).end(bytes);
+  });
+  await once(server.listen(0, "127.0.0.1").unref(), "listening");
+  return Object.assign(proxy, { url: `http://127.0.0.1:${server.address().port}` });
+}
+
+/** The fault by which a `recorder` lacks the routes that version 0.3 lacks. */
+export const OLD_NODE = ({ route }) => ["queue/decline", "queue/suspicion", "queue/ended"].includes(route) && 404;
+
 /** A client, a queue of its own, and workers that end with the test. */
 export function fixture(test, options = {}) {
   const [trine, queue] = [new api.Trine({ urls: url, ...options }), `q${randomUUID().slice(0, 8)}`];
   function work(settings = {}) {
     const worker = trine.worker({ signals: false, ...settings });
-    const events = { completed: [], failed: [], error: [] };
+    const events = { completed: [], failed: [], declined: [], error: [] };
     for (const [event, list] of Object.entries(events)) worker.on(event, (...values) => list.push(values));
     test.after(() => worker.close({ force: true }));
     return { ...events, worker };

@@ -52,6 +52,7 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(spin.result(await spin.send(undefined, { attempts: 1 }), WAIT), /TimeoutError/);
     const back = await until(async () => (await trine.request("queue/receive", { queue })).messages[0]);
     assert.deepEqual([`${back.id}`, back.attempt], [innocent.id, 1]);
+    await until(() => /has timed out and still blocks the event loop/.test(worker.log));
   });
 
   test("keeps a job that computes while another one times out", async (t) => {
@@ -115,12 +116,10 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.deepEqual([worker.exitCode, (await other.state(job)).state], [0, "waiting"]);
   });
 
-  test("fails an unknown task for a retry, and rejects a result that cannot be stored", async (t) => {
+  test("rejects a result that cannot be stored", async (t) => {
     const { task, work } = fixture(t);
-    const [unknown, large, odd] = [task("unknown"), task("large", () => "x".repeat(2 << 20)), task("odd", () => Number.NaN)];
+    const [large, odd] = [task("large", () => "x".repeat(2 << 20)), task("odd", () => Number.NaN)];
     const events = work();
-    await assert.rejects(unknown.result(await unknown.send(undefined, { attempts: 2, backoff: 1 }), WAIT), /no task 'unknown'/);
-    await until(() => events.failed.length === 2);
     await assert.rejects(large.result(await large.send(), WAIT), /dead: the result is refused/);
     await assert.rejects(odd.result(await odd.send(), WAIT), /dead: the result cannot be stored/);
     assert.deepEqual(events.completed, []);

@@ -1,0 +1,101 @@
+// Jobs that a worker cannot start, and jobs that may have crashed one.
+
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { ephemeral, fixture, OLD_NODE, PATIENCE_MS, recorder, start, until, url, WAIT } from "./setup.mjs";
+
+const FLOODED = `const trine = new (require("trine").Trine)();
+trine.task("known", { queue: process.argv[1] }, () => {});
+trine.worker();`;
+
+describe("a worker in a deploy", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
+  test("declines an unknown task or field without using an attempt, unless the task ignores unknown fields", async (t) => {
+    const [old, next] = [fixture(t), fixture(t)];
+    const { queue } = old;
+    old.task("strict", assert.fail, { fields: ["label"] });
+    old.task("lenient", (job) => job.data, { fields: ["label"], ignoreUnknownFields: true });
+    old.task("plain", (job) => job.data);
+    const { worker, declined, failed } = old.work();
+    const define = (name) => next.task(name, (job) => job.attempt, { queue, attempts: 1 });
+    const [added, strict, lenient, plain] = ["added", "strict", "lenient", "plain"].map(define);
+    const data = { label: "a", dryRun: true };
+    assert.deepEqual(await lenient.result(await lenient.send(data), WAIT), { label: "a" });
+    assert.deepEqual(await plain.result(await plain.send(data), WAIT), data);
+
+    const jobs = [await added.send(), await strict.send(data)];
+    for (const start of ["unknown task 'added'", "unknown field 'dryRun'"]) {
+      await until(() => declined.some(([, reason]) => reason.startsWith(start)));
+    }
+    await worker.close();
+    next.work();
+    assert.deepEqual([await added.result(jobs[0], WAIT), await strict.result(jobs[1], WAIT), failed], [1, 1, []]);
+  });
+
+  test("refuses to send a field that its own task does not list", async (t) => {
+    const { task } = fixture(t);
+    await assert.rejects(task("strict", undefined, { fields: ["label"] }).send({ lable: "a" }), /no field 'lable'/);
+    assert.throws(() => task("bad", undefined, { fields: "label" }), /give a list of names/);
+  });
+
+  test("warns once of a flood of unknown tasks", async (t) => {
+    const { trine, queue, task } = fixture(t);
+    await task("added").sendMany(Array(30).keys());
+    const child = start(process.execPath, ["-e", FLOODED, queue], { TRINE_URLS: url });
+    await until(async () => (await trine.request("queue/show", { queue })).delivered >= 30);
+    child.kill("SIGTERM");
+    await until(() => child.exitCode !== null && child.stderr.readableEnded);
+    assert.equal(child.log.match(/warning.*unknown task 'added'/g).length, 1);
+  });
+
+  test("fails an unknown task if the node cannot decline", async (t) => {
+    const { task, work } = fixture(t, { urls: (await recorder(OLD_NODE)).url });
+    task("known", () => {});
+    const { failed, declined } = work();
+    const added = task("added", undefined, { attempts: 2, backoff: 1 });
+    await assert.rejects(added.result(await added.send(), WAIT), /dead: ReferenceError: unknown task 'added'/);
+    await until(() => failed.length === 2);
+    assert.deepEqual(declined, []);
+  });
+
+  test("tells a handler whether its attempt is the last", async (t) => {
+    const { queue, task, work } = fixture(t);
+    const seen = { own: [], task: [] };
+    const failing = task("failing", (job) => assert.fail(`${seen[job.data].push(job.isLastAttempt)}`), { maxAttempts: 2, backoff: 1 });
+    const bare = fixture(t).task("failing", undefined, { queue });
+    work();
+    for (const job of [await failing.send("own", { maxAttempts: 3 }), await bare.send("task")]) {
+      await assert.rejects(failing.result(job, WAIT), { state: "dead" });
+    }
+    assert.deepEqual(seen, { own: [false, false, true], task: [false, true] });
+    await assert.rejects(failing.send("own", { attempts: 1, maxAttempts: 2 }), /both mean the same/);
+  });
+
+  test("keeps suspects of different queues and partitions apart", async (t) => {
+    const node = await ephemeral();
+    const { trine, task, work } = fixture(t, { urls: node.url });
+    await trine.request("queue/declare", { queue: "split", policy: { partitions: 2 } });
+    const places = ["whole", "split#0", "split#1"];
+    for (const queue of places) {
+      await trine.request("queue/send", { queue, body: { json: { task: "risky" } }, max_deliveries: 2 });
+      await trine.request("queue/receive", { queue, consumer: "crashed", visibility_ms: 1_000 });
+    }
+    await trine.request("clock/advance", { by_ms: 2_000 });
+
+    const running = new Set();
+    let release;
+    const released = new Promise((resolve) => (release = resolve));
+    const others = [];
+    task("risky", async (job) => {
+      others.push(running.size);
+      running.add(job);
+      await released;
+      running.delete(job);
+    });
+    const { declined, completed } = work({ queues: ["whole", "split"] });
+    await until(() => new Set(declined.map(([job]) => job.queue + job.id)).size === 2 || running.size > 1);
+    release();
+    await until(() => completed.length === places.length);
+    assert.deepEqual(others, [0, 0, 0]);
+    assert.match(declined[0][1], /^waiting for another job that may have crashed a worker/);
+  });
+});
