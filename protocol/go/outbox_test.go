@@ -41,8 +41,8 @@ func (b *bench) withRelay() func(context.Context, string, ...any) (string, error
 	python := cmp.Or(os.Getenv("TRINE_TEST_PYTHON"), "../../target/python/bin/python3")
 	command := exec.Command(python, "-B", "-c", database)
 	command.Dir, command.Stderr = "../python", os.Stderr
-	// Postgres runs as another user, who cannot enter the folder of a test.
-	command.Env = append(os.Environ(), "PYTHONPATH=src", "TRINE_ENDPOINTS="+nodeEndpoint, "TMPDIR=/tmp")
+	// Postgres may run as another user, who can enter only the default folder for temporary files.
+	command.Env = append(os.Environ(), "PYTHONPATH=src", "TRINE_ENDPOINTS="+nodeEndpoint, "TMPDIR=")
 	input, output := must(command.StdinPipe()), bufio.NewScanner(must(command.StdoutPipe()))
 	b.ok(command.Start())
 	b.Cleanup(func() {
