@@ -10,8 +10,9 @@ from typing import Any
 import trine
 from trine import wire
 from trine.worker import Worker
+from trine.worker.history import earlier_outcomes
 
-from .cluster import OnNodes, needs_nodes, until
+from .cluster import OnNodes, needs_nodes, taken, until
 from .test_outcomes import WithWorker
 
 
@@ -62,6 +63,12 @@ class Declines(OnNodes):
         self.start(new)
         await until(lambda: len(self.ran) == 4)
         self.assertEqual((self.ran, len(logged.output)), ([1] * 4, 2))
+
+    async def test_a_decline_does_not_hide_that_a_job_has_crashed_a_process(self) -> None:
+        await self.queue.send(message("added"), max_deliveries=2)
+        await (await taken(self.queue)).nack("ProcessDied: SIGSEGV", delay=0)
+        await (await taken(self.queue)).claim.decline("unknown task 'added'")
+        self.assertEqual(await earlier_outcomes(await taken(self.queue)), ["ProcessDied: SIGSEGV"])
 
     async def test_a_job_knows_its_last_attempt_also_after_a_redrive(self) -> None:
         @self.t.task(queue=self.tag, name="task", max_attempts=2, back_off=0)

@@ -15,6 +15,8 @@ DIED = "ProcessDied"
 REPLACED = ", and its process is replaced"
 # The outcome of an attempt whose visibility timeout has passed without a report.
 TIMED_OUT = "TimedOut"
+# How the reasons begin for which the workers of all languages decline a job. No function has run then.
+DECLINES = ("unknown task ", "unknown field ", "waiting for another job ")
 
 
 async def in_flight(caller: Caller, queue: str, job_id: int, token: int) -> wire.PeekedMessage | None:
@@ -43,7 +45,7 @@ async def earlier_outcomes(job: Job) -> list[str]:
             outcomes.append(str(*attempt.end.values()))
         else:
             outcomes.append(attempt.end)
-    return outcomes
+    return [outcome for outcome in outcomes if not outcome.startswith(DECLINES)]
 
 
 def with_replaced(reason: str) -> str:
