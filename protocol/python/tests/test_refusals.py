@@ -293,6 +293,10 @@ class SameRefusals(OnNodes):
     async def asyncSetUp(self) -> None:
         await super().asyncSetUp()
         asyncio.get_running_loop().set_debug(False)
+        # The largest batch writes one key 256 times in a row. On a busy machine that outlasts the default deadline,
+        # which would show here as a difference in the refusals.
+        self.t = trine.connect(ADDRESSES, deadline=120)
+        self.addAsyncCleanup(self.t.close)
         judge = trine.call.judge
 
         def impatient(*arguments: Any) -> str:

@@ -10,7 +10,7 @@ use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{self, Acks, Each, Queue, RESULT_MS_DEFAULT, Received, Retries};
 use trine_protocol::queue::{
     Ack, AckWhich, Attributes, CacheWrite, Delivery, DeliveryTerms, Dequeue, Extend, Extended, MessageState, Nack,
-    Nacked, QueueReceipt, Receipt, Suspicion,
+    Nacked, QueueReceipt, Receipt, ShowJobs, Suspicion,
 };
 
 use crate::api::http::reply::Effect;
@@ -201,7 +201,11 @@ routes! {
         answer: SuspicionShown(suspicion: Suspicion) {
             *suspicion: SUSPICION, "A `suspect` must not run beside another job that is not `none`.";
         },
-        execute: |caller| operations::suspicion(caller.node, &delivery).await,
+        execute: |caller| {
+            let mut show = ShowJobs::new(delivery.queue, vec![delivery.receipt.id]);
+            show.as_consumer = true;
+            caller.ask(show).await?.jobs.first().map_or(Suspicion::None, |job| job.suspicion)
+        },
     }
 
     /// Restarts the visibility timeout of a delivery.

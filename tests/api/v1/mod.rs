@@ -12,6 +12,7 @@ mod queues;
 mod search;
 mod steps;
 mod verbs;
+mod workers;
 
 use std::cell::Cell;
 use std::io::{Read, Write};

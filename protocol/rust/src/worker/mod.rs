@@ -13,8 +13,8 @@
 //!
 //! # Why not a subscription
 //! When the connection of a [`Subscription`](trine_protocol::client::Subscription) ends, the node returns its
-//! deliveries as failed. A broken connection would then double the running jobs, and a job that crashes its process
-//! would use up the attempts of its neighbours. Nor can the partitions of a queue share one credit.
+//! deliveries as failed. A broken connection would then double the running jobs, and cost each an attempt. Nor can
+//! the partitions of a queue share one credit.
 
 mod declines;
 mod delivery;

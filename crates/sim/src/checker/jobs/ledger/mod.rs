@@ -491,6 +491,9 @@ impl Ledger {
                 .deliver(job, *token, &self.load(queue), now_ms)
                 .map_err(|what| format!("job {id} is delivered {what}"))?;
             *self.throttle(queue) = throttle;
+            if dequeue.consumer.is_empty() {
+                self.job_mut(*id).suspicion = Suspicion::None;
+            }
             self.check_apart(*id, &dequeue.consumer)?;
             let job = self.job_mut(*id);
             job.consumer.clone_from(&dequeue.consumer);
