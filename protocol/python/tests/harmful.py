@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import ctypes
 import faulthandler
+import fcntl
 import multiprocessing
 import os
 import re
@@ -22,10 +23,12 @@ from pathlib import Path
 import trine
 import trine.sync
 from trine import connection, guards
+from trine.worker import attempt
 
 t = trine.sync.connect(os.environ.get("TRINE_ADDRESSES") or "127.0.0.1:1")
 QUEUE = os.environ.get("TEST_QUEUE", "test")
 leaked: list[bytes] = []
+attempt.RETRY_WAIT_S = float(os.environ.get("TEST_RETRY_WAIT_S", attempt.RETRY_WAIT_S))
 
 
 def note(*words: object) -> None:
@@ -39,6 +42,9 @@ def is_open() -> bool:
 
 @t.on_worker_start
 def started() -> None:
+    if os.environ.get("TEST_EXCLUSIVE"):  # Only one process can have this lock, like a port.
+        lock_file = os.open(os.environ["TEST_NOTES"], os.O_RDONLY)
+        fcntl.flock(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     note("start", os.getpid())
     note("supervisor", os.getppid())
 
@@ -52,6 +58,7 @@ async def stopped() -> None:
 def dead(job: trine.sync.Job, task: str, error: BaseException) -> None:
     if isinstance(error, trine.Dead):
         note("dead", task, *job.json()["args"], error.hint)
+        note("hook", os.getpid())
 
 
 @t.task(queue=QUEUE, name="good")
@@ -173,11 +180,21 @@ def tidy() -> None:
             note("tidied", t.cache.add(f"{QUEUE}:tidied"))
 
 
+@t.task(queue=QUEUE, name="stuck", timeout=1)
+def stuck(job: trine.sync.Job) -> None:
+    """Its first attempt is in a call of the system until the test releases its lock on the notes."""
+    note("stuck", job.attempt)
+    if job.attempt == 1:
+        with open(os.environ["TEST_NOTES"], "rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH)
+
+
 @t.task(queue=QUEUE, name="prefork")
 def prefork(job: trine.sync.Job) -> None:
     """Does what needs the main thread, and then waits until the test opens the gate."""
     signal.signal(signal.SIGALRM, signal.SIG_IGN)
     asyncio.get_event_loop().run_until_complete(asyncio.sleep(0))
+    asyncio.run(asyncio.sleep(0))  # It leaves the thread without a loop.
     note("waits", "prefork", os.getpid())
     while not is_open():
         time.sleep(0.01)

@@ -98,12 +98,21 @@ class WithoutDeclines(WithWorker):
         @self.t.task(name="bill")
         async def bill(line: Line) -> None: ...
 
-        messages = [message("added"), message("bill", dry_run=True), message("bill", {"cents": 1, "tax": 2}), message("bill", 1, 2)]
+        messages = [message("added"), message("bill", dry_run=True), message("bill", {"cents": 1, "tax": 2}), message("bill", 1, 2), message("bill")]
         await self.t.queue("tasks").send_many(messages, max_attempts=1)
         self.start()
-        await self.outcomes(4)
+        await self.outcomes(5)
         heads = [reason.partition(":")[0] for reason in await self.dead()]
-        self.assertEqual(heads, ["unknown task 'added'", "unknown field 'dry_run'", "unknown field 'tax'", "TypeError"])
+        self.assertEqual(heads, ["unknown task 'added'", "unknown field 'dry_run'", "unknown field 'tax'", "unknown field 'args[1]'", "TypeError"])
+
+    async def test_a_task_that_ignores_unknown_fields_keeps_its_positions_and_is_not_told_to_ignore_them(self) -> None:
+        @self.t.task(name="bill", ignore_unknown_fields=True)
+        async def bill(job: trine.Job, cents: int) -> None: ...
+
+        await self.t.queue("tasks").send(message("bill", 1, 2), max_attempts=1)
+        self.start()
+        await self.outcomes(1)
+        self.assertEqual(await self.dead(), ["unknown field 'args[1]': deploy a worker whose task takes it, or cancel the job"])
 
     async def test_a_task_can_ignore_unknown_fields(self) -> None:
         @self.t.task(name="bill", ignore_unknown_fields=True)

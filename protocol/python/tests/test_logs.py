@@ -50,7 +50,7 @@ class Imports(WithWorkers):
             Path(folder, "app.py").write_text(source, encoding="utf-8")
             process = await self.start(program=program, folder=Path(folder))
             _, log = await asyncio.wait_for(process.communicate(), 60)
-        self.assertNotEqual(process.returncode, 0)
+        self.assertEqual(process.returncode, 2)
         return log.decode()
 
     async def asyncSetUp(self) -> None:

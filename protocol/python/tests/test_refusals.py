@@ -19,7 +19,7 @@ from trine.jobs.batches import errors_of
 from trine.testing.checks import accepted
 from trine.testing.known import KNOWN
 
-from .cluster import OnMemory, OnNodes, needs_nodes
+from .cluster import ADDRESSES, OnMemory, OnNodes, needs_nodes
 
 SEEDS = int(os.environ.get("TRINE_SEEDS", "8"))
 STEPS = 150

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import os
 from collections import Counter
 from unittest import mock
@@ -35,9 +36,58 @@ class Replacement(WithHarm):
         self.assertRegex(reason, "^TimeoutError")
         self.assertEqual([words[0] for words in self.notes("good")], ["1", "0"])
         self.assertEqual(len(self.notes("waits")), 1)
-        await until(lambda: self.notes("dead"))
-        # The process that has called the hook ends, and the successor stays.
         await until(lambda: sum(is_alive(pid) for (pid,) in self.notes("start")) == 1)
+
+    async def test_the_successor_calls_the_hook_for_a_job_that_ends_with_its_process(self) -> None:
+        """A process of its own would give the hook only a few seconds."""
+        process = await self.work()
+        await self.call("overrun", "hang")
+        await self.log(process, "retiring")
+        await self.call("good", 0)
+        await until(lambda: self.notes("hook") and self.notes("good"))
+        self.assertEqual(self.notes("hook"), [self.notes("good")[0][2:]])
+
+    async def test_a_last_attempt_that_hangs_is_dead_before_its_neighbour_ends(self) -> None:
+        process = await self.work()
+        await self.start_neighbour(0)
+        await self.call("overrun", "hang")
+        await until(lambda: self.notes("dead"))
+        self.open_gate()
+        self.assertEqual(len(await self.dead()), 1)
+        process.terminate()
+        _, log = await process.communicate()
+        self.assertNotIn(b'"lost"', log)
+        self.assertEqual((len(self.notes("dead")), len(self.notes("waits"))), (1, 1))
+
+    async def test_a_function_that_stops_late_is_retried_before_its_neighbour_ends(self) -> None:
+        with self.file.open() as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            process = await self.work()
+            await self.start_neighbour(0)
+            await self.call("stuck", attempts=2)
+            await self.log(process, "cannot stop a task")
+            self.assertEqual(self.notes("stuck"), [["1"]])
+        await until(lambda: len(self.notes("stuck")) == 2)
+
+    async def test_a_function_that_never_stops_is_retried_beside_a_neighbour_that_may_be_waiting_for_it(self) -> None:
+        with self.file.open() as lock, mock.patch.dict(os.environ, TEST_RETRY_WAIT_S="0.1"):
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            await self.work()
+            await self.start_neighbour(0)
+            await self.call("stuck", attempts=2)
+            await until(lambda: len(self.notes("stuck")) == 2)
+            self.open_gate()
+            self.assertEqual((await self.dead(), len(self.notes("waits"))), ([], 1))
+
+    async def test_a_successor_that_cannot_start_beside_the_old_process_starts_after_it(self) -> None:
+        with mock.patch.dict(os.environ, TEST_EXCLUSIVE="1"):
+            process = await self.work("--max-jobs", "1")
+        await self.start_neighbour(0)
+        await self.log(process, "cannot work")
+        await self.call("good", 1)
+        self.open_gate()
+        await until(lambda: len(self.notes("good")) == 2 or process.returncode is not None)
+        self.assertEqual([words[0] for words in self.notes("good")], ["0", "1"])
 
     async def test_old_and_new_processes_share_the_slots(self) -> None:
         await self.work("--concurrency", "2", "--max-jobs", "1")
@@ -139,7 +189,8 @@ class Replacement(WithHarm):
 class OneSlot(WithHarm):
     async def test_functions_of_both_kinds_have_the_main_thread_and_are_renewed(self) -> None:
         await self.t.queue(self.queue).declare(visibility_ms=3000)
-        for task in ("prefork", "async-prefork", "prefork"):
+        tasks = ("prefork", "async-prefork", "prefork", "prefork")
+        for task in tasks:
             await self.call(task)
         process = await self.work("--concurrency", "1")
         await until(lambda: self.notes("waits"))
@@ -148,7 +199,7 @@ class OneSlot(WithHarm):
         await self.t.call(wire.SetFlow(self.queue, "Open"))
         self.open_gate()
         self.assertEqual(await self.dead(), [])
-        self.assertEqual([words[:2] for words in self.notes("good")], [["prefork", "1"], ["async-prefork", "1"], ["prefork", "1"]])
+        self.assertEqual([words[:2] for words in self.notes("good")], [[task, "1"] for task in tasks])
         process.terminate()
         self.assertEqual((await process.wait(), len(self.notes("start")), len(self.notes("stop"))), (0, 1, 1))
 

@@ -97,5 +97,6 @@ class Models(OnMemory):
             def function(value: object) -> None: ...
 
             function.__annotations__["value"] = cls
-            with self.subTest(cls), self.assertRaisesRegex(UnknownField, "^unknown field 'tax'$"):
+            with self.subTest(cls), self.assertRaisesRegex(UnknownField, "^unknown field 'tax'$") as raised:
                 Calls(function).read([{"cents": 1, "tax": 2}], {})
+            self.assertEqual(raised.exception.can_be_ignored, attrs.has(cls))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from inspect import Parameter
 from typing import Any
@@ -27,6 +28,7 @@ class Calls:
         by_name = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
         self._named = {parameter.name: self.kinds[parameter.name] for parameter in parameters if parameter.kind in by_name}
         self._rest = {parameter.kind: self.kinds[parameter.name] for parameter in parameters}
+        self.positional_max = sys.maxsize if Parameter.VAR_POSITIONAL in self._rest else len(positional)
         # Calls by their number of arguments and their keywords, which `bind` has accepted. It takes longer than all the rest.
         self._accepted: set[tuple[object, ...]] = set()
 
@@ -67,7 +69,7 @@ class Calls:
             name = refused_field(error)
             if name is None:
                 raise
-            raise UnknownField(name) from error
+            raise UnknownField(name, can_be_ignored=False) from error
 
     def read_known(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """`read`, without the keywords that the function does not take and the fields that a record lacks."""

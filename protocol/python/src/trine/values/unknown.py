@@ -16,9 +16,10 @@ _IS_IGNORING: ContextVar[bool] = ContextVar("trine_ignores_unknown_fields", defa
 
 
 class UnknownField(TypeError):
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, can_be_ignored: bool = True) -> None:
         super().__init__(name)
         self.name = name
+        self.can_be_ignored = can_be_ignored
 
     def __str__(self) -> str:
         return f"unknown field {self.name!r:.100}"

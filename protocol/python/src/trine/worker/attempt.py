@@ -24,7 +24,7 @@ from ..sync import Job as SyncJob
 from ..tasks import LIMIT, Task
 from ..values import UnknownField
 from .deaths import why_dead
-from .execution import Execution, PackResult
+from .execution import END_POLL_S, Execution, PackResult
 from .history import TIMED_OUT, earlier_outcomes, must_run_alone
 from .journal import TASK_BYTES_MAX, Entry, State
 from .logs import JOB_FIELDS, log_event
@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 # The time for the `finally` of an interrupted function.
 CLEAN_UP_S = 5.0
+# The longest that a retry waits for a function that cannot be stopped, while other jobs keep its process alive.
+RETRY_WAIT_S = 600.0
 DEFAULT_LIMITS = Limits.of(DEFAULTS)
 # Where the trace id is in the header `traceparent`.
 _TRACE_ID = slice(3, 35)
@@ -49,8 +51,9 @@ def _unknown_task_reason(name: str) -> str:
     return f"unknown task {name!r:.120}: deploy a worker that has it, or cancel the job"
 
 
-def _unknown_field_reason(name: str) -> str:
-    return f"unknown field {name!r:.100}: deploy a worker whose task takes it, or give the task ignore_unknown_fields=True"
+def _unknown_field_reason(name: str, *, can_be_ignored: bool) -> str:
+    alternative = "give the task ignore_unknown_fields=True" if can_be_ignored else "cancel the job"
+    return f"unknown field {name!r:.100}: deploy a worker whose task takes it, or {alternative}"
 
 
 class Renewal(enum.Enum):
@@ -122,10 +125,15 @@ class Attempt:
 
         if self._task is None:
             self.verdict = Verdict(State.DECLINED, _unknown_task_reason(name))
+            return
+        calls = self._task.definition.calls
+        if len(args) > calls.positional_max:
+            # It is never ignored, because nothing says which of the arguments the function lacks.
+            self.verdict = Verdict(State.DECLINED, _unknown_field_reason(f"args[{calls.positional_max}]", can_be_ignored=False))
         elif kwargs and not self._task.settings.ignore_unknown_fields:
-            unknown = self._task.definition.calls.unknown_keywords(kwargs)
+            unknown = calls.unknown_keywords(kwargs)
             if unknown:
-                self.verdict = Verdict(State.DECLINED, _unknown_field_reason(unknown[0]))
+                self.verdict = Verdict(State.DECLINED, _unknown_field_reason(unknown[0], can_be_ignored=True))
 
     @property
     def is_running(self) -> bool:
@@ -288,8 +296,12 @@ class Attempt:
         if pool.is_replaceable:
             # The end of the process also ends the children of a thread. That is not worth a wait for other jobs.
             ends_process_now = execution.is_in_thread and pool.is_only_job(self)
-            if execution.is_running or ends_process_now:
+            if ends_process_now:
                 return Report.AFTER_THE_WORKER
+            if execution.is_running:
+                has_ended = await self._wait_beside_other_jobs(execution, verdict)
+                if not has_ended:
+                    return Report.AFTER_THE_WORKER
         elif execution.is_running:
             # The process belongs to the application, so all that the worker can do is wait.
             log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
@@ -302,6 +314,25 @@ class Attempt:
         pool.journal.mark(self.journal_slot, state, verdict.reason)
         return Report.NOW
 
+    async def _wait_beside_other_jobs(self, execution: Execution, verdict: Verdict) -> bool:
+        """Waits for a function that cannot be stopped, while other jobs keep its process alive. Returns whether it has ended.
+
+        One of those jobs may be waiting for this one, so the report is not held back for ever.
+        """
+        pool = self._pool
+        log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
+        pool.release(self)
+        wait_s = 0 if self.job.is_last_attempt else RETRY_WAIT_S
+        report_at = time.monotonic() + wait_s
+        while pool.has_running_jobs and not pool.is_ending:
+            if time.monotonic() >= report_at:
+                await self.report()
+                pool.journal.mark(self.journal_slot, State.ABANDONED)
+                break
+            if await execution.ends_within(END_POLL_S):
+                return True
+        return False
+
     def _retire_process(self, why: str) -> None:
         if self._pool.is_replaceable:
             self._pool.retire(why, logging.WARNING)
@@ -312,7 +343,7 @@ class Attempt:
         try:
             bound = task.definition.unpack(self._message["args"], self._message["kwargs"])
         except UnknownField as unknown:
-            raise Declined(_unknown_field_reason(unknown.name)) from unknown
+            raise Declined(_unknown_field_reason(unknown.name, can_be_ignored=unknown.can_be_ignored)) from unknown
         if not task.takes_job:
             return task.function(*bound.args, **bound.kwargs)
         return task.function(self._job_for(task), *bound.args, **bound.kwargs)

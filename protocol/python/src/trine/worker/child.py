@@ -1,7 +1,7 @@
 """A worker process, as its supervisor sees it. They share the journal and a socket pair:
 
     supervisor -- a line for each request to stop --> worker      the end of the stream is one too, so no worker outlives its supervisor
-               -- a line for each `Death` of the process before -->
+               -- a line for each `Death` of an earlier process -->
                -- `busy N` when the number of slots changes that the jobs of retired processes occupy -->
                <-- lines of JSON: `ready` with the settings for the cluster, `started` after the start hooks, `samples` of the metrics,
                    `retiring` if it wants a successor, `ends_within` after the last job, and finally `ended` or `unfit`
@@ -68,6 +68,7 @@ class Child:
         self._is_killed_for_timeout = False
         self._busy_elsewhere = 0
         self._scanning: asyncio.Task[None] | None = None
+        self._deaths_sent: list[Death] = []
 
     @property
     def was_ready(self) -> bool:
@@ -83,9 +84,22 @@ class Child:
         return "retiring" in self.status
 
     @property
+    def has_started(self) -> bool:
+        """Whether the process has run its start hooks."""
+        return "started" in self.status
+
+    @property
+    def is_ending(self) -> bool:
+        return self.is_retiring or self._stops_sent > 0 or self._process.returncode is not None
+
+    @property
+    def unannounced_deaths(self) -> list[Death]:
+        """A process that has started may have called the hooks, and may have died of one, so its deaths are not passed on again."""
+        return [] if self.has_started else self._deaths_sent
+
+    @property
     def is_idle(self) -> bool:
-        """Whether the process has run its start hooks, and has no job."""
-        return "started" in self.status and not any(self._journal.records())
+        return self.has_started and not any(self._journal.records())
 
     @property
     def busy_slots(self) -> int:
@@ -111,6 +125,8 @@ class Child:
         self._watching = asyncio.create_task(self._watch())
 
     def send_deaths(self, deaths: Sequence[Death]) -> None:
+        if not self.has_started:
+            self._deaths_sent += deaths
         self._writer.write(b"".join(death.line() for death in deaths))
 
     def set_busy_elsewhere(self, slots: int) -> None:
@@ -138,7 +154,7 @@ class Child:
 
     @property
     def had_jobs(self) -> bool:
-        return any(record.state in (State.RUNNING, State.OVERDUE) for record in self._journal.records())
+        return any(record.state is State.RUNNING or record.may_be_stuck for record in self._journal.records())
 
     async def settle(self, code: int, *, has_successor: bool) -> list[Entry]:
         """After the end of the process: reports on its jobs, and returns the suspects."""
@@ -209,7 +225,7 @@ class Child:
         is_blocked = silent_s > 3 * REPORT_S and self.was_ready and not self.has_ended_in_order
         has_running_job = any(record.state is State.RUNNING for record in records)
         # A function that goes on after its timeout ends with its process. It costs the other jobs their run only if it blocks them.
-        is_blocked_after_timeout = is_blocked and silent_s > CLEAN_UP_S + NOTICE_S and any(record.state is State.OVERDUE for record in records)
+        is_blocked_after_timeout = is_blocked and silent_s > CLEAN_UP_S + NOTICE_S and any(record.may_be_stuck for record in records)
         has_overdue_job = is_blocked_after_timeout or any(is_overdue(record, now) for record in records)
         # A job that blocks the event loop keeps the process from acting on the end of its grace period.
         ignores_stop = is_blocked and has_running_job and late_s > NOTICE_S

@@ -26,7 +26,7 @@ from .metrics import serving
 from .process import Link, adopt, exit_now, limit_exit_time, on_signals, run
 from .relaying import Relaying
 from .runner import Worker
-from .supervisor import Supervisor
+from .supervisor import UNFIT, Supervisor
 
 
 def load(target: str) -> Trine:
@@ -198,10 +198,12 @@ def _work_here(parser: argparse.ArgumentParser, options: argparse.Namespace, lin
     try:
         t = _load_program(options)
     except Exception as error:  # noqa: BLE001 - whatever a program raises
-        if _is_wrong_argument(error):
+        # Starting again does not help with these, so they have the exit code of a wrong argument.
+        is_mistake = isinstance(error, (ValueError, TypeError, ImportError, AttributeError))
+        if is_mistake and not _is_from_module(error):
             parser.error(str(error))
         log_event("cannot load the program", logging.ERROR, error, error=describe(error))
-        return 1
+        return UNFIT if is_mistake else 1
 
     def exit_despite_task() -> NoReturn:
         # A supervisor reports the job of that task. Without one, the exit code has to show that something is wrong.
@@ -247,10 +249,9 @@ def _load_program(options: argparse.Namespace) -> Trine:
     return t
 
 
-def _is_wrong_argument(error: Exception) -> bool:
-    """Whether an error concerns the command line, and does not come from the code of a module that is being imported."""
-    is_from_module = any(frame.f_code.co_name == "<module>" for frame, _ in traceback.walk_tb(error.__traceback__))
-    return isinstance(error, (ValueError, TypeError, ImportError, AttributeError)) and not is_from_module
+def _is_from_module(error: Exception) -> bool:
+    """Whether an error comes from the code of a module that is being imported, and not from the command line."""
+    return any(frame.f_code.co_name == "<module>" for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
 def _runs_tasks_in_main_thread(t: Trine, concurrency: int) -> bool:

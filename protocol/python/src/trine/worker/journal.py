@@ -4,7 +4,7 @@ The journal outlasts the process, and needs neither its event loop nor a system 
 process died, and which are overdue while it is blocked.
 
     FREE --> TAKEN --> RUNNING --> DONE, FAILED, REJECTED, UNFINISHED or DECLINED --> FREE, once the cluster has the outcome
-               ^          '------> OVERDUE: past its timeout, and perhaps still running
+               ^          '------> OVERDUE: past its timeout, and perhaps still running --> ABANDONED
     SUSPECT ---'     it has to run alone: it ran beside others when a process died, or a process that retires leaves it to its successor
 
 Each job has one fixed-size slot of the journal. The process writes all fields of a slot but the renewal, which belongs to the supervisor.
@@ -51,6 +51,8 @@ class State(enum.IntEnum):
     """The job goes back to its queue, and the attempt does not count."""
     DECLINED = 9
     """The same after a delay, because this worker does not know the task or a field of its arguments."""
+    ABANDONED = 10
+    """The cluster has the outcome, but the function goes on until the process ends."""
 
 
 class Entry(NamedTuple):
@@ -76,6 +78,11 @@ class Record(NamedTuple):
     begun: float
     renewed: float
     reason: str
+
+    @property
+    def may_be_stuck(self) -> bool:
+        """Whether the function may be running although it was interrupted."""
+        return self.state in (State.OVERDUE, State.ABANDONED)
 
 
 class Journal:

@@ -3,6 +3,7 @@
 | state in the journal | after the end of the process |
 | --- | --- |
 | done, failed, rejected, declined, overdue | reported as that |
+| abandoned | nothing: the process has reported it |
 | running, as the only job | the culprit: a failure, with the cause of death as its reason |
 | running beside others | a suspect: the next process runs these one at a time, in the same delivery |
 | any other | given back without using an attempt. So are the suspects, once the culprit is known or the supervisor stops |
@@ -84,7 +85,7 @@ class Keeper:
         entry = record.entry
         key = (entry.queue, entry.id)
         due = record.renewed + RENEW_FRACTION * entry.visibility_ms / 1000
-        if now > due and key not in self._renewing:
+        if now > due and key not in self._renewing and record.state is not State.ABANDONED:
             self._renewing.add(key)
             self.caller.spawn(self._renew(record.slot, entry))
 
@@ -162,11 +163,11 @@ class Keeper:
             candidates = [record for record in records if record.state is State.RUNNING]
 
         # A function that goes on after its timeout may also have killed or blocked the process.
-        overdue = [record for record in records if record.state is State.OVERDUE]
+        stuck = [record for record in records if record.may_be_stuck]
         if death is not None:
-            for record in overdue:
+            for record in stuck:
                 verdicts[record.slot] = Verdict(State.OVERDUE, with_replaced(record.reason))
-        is_culprit_known = len(candidates) == 1 and not overdue
+        is_culprit_known = len(candidates) == 1 and not stuck
         if is_culprit_known:
             culprit = candidates[0]
             reason = death or with_replaced(timeout_reason(culprit.entry.timeout_s or 0))
@@ -180,7 +181,7 @@ class Keeper:
 
         reports = []
         for record in records:
-            if record not in suspects:
+            if record not in suspects and record.state is not State.ABANDONED:
                 verdict = verdicts.get(record.slot, Verdict(State.UNFINISHED))
                 reports.append(self._report(record, verdict))
         await asyncio.gather(*reports)

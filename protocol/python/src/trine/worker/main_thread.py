@@ -78,18 +78,24 @@ class MainThread(Threads):
             run_loop()
             self._work.put(None)
 
-        # A task that calls `asyncio.get_event_loop()` wants a loop that it can run.
-        if self._loop_of_tasks is None or self._loop_of_tasks.is_closed():
-            self._loop_of_tasks = asyncio.new_event_loop()
         asyncio.set_event_loop(self._loop_of_tasks)
         threading.Thread(target=run_elsewhere, name="trine-worker", daemon=True).start()
         while work := self._work.get():
+            self._provide_loop()
             callback = self._do(work)
             self.is_busy = False
             if callback:
                 loop.call_soon_threadsafe(callback)
             del work, callback  # An idle thread keeps no arguments alive.
         asyncio.set_event_loop(loop)
+
+    def _provide_loop(self) -> None:
+        """A task that calls `asyncio.get_event_loop()` wants a loop that it can run, even after another has called `asyncio.run`."""
+        with suppress(RuntimeError):  # The thread has none.
+            self._loop_of_tasks = asyncio.get_event_loop()
+        if self._loop_of_tasks is None or self._loop_of_tasks.is_closed():
+            self._loop_of_tasks = asyncio.new_event_loop()
+        asyncio.set_event_loop(self._loop_of_tasks)
 
     def _do(self, work: Work) -> Callable[[], None] | None:
         callback = None

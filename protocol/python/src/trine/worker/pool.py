@@ -146,6 +146,10 @@ class Pool:
         self.retire_if_alone_for_long()
         return True
 
+    @property
+    def has_running_jobs(self) -> bool:
+        return bool(self._running)
+
     def is_only_job(self, attempt: Attempt) -> bool:
         return all(other is attempt for other in self._running)
 
@@ -189,8 +193,10 @@ class Pool:
             self._job_ended.set()
 
     def release(self, attempt: Attempt) -> None:
-        """Frees the slot of an attempt whose function has ended, or is left to the end of the process."""
-        queue = self._running.pop(attempt)
+        """Frees the slot of an attempt whose function has ended, or is left to the end of the process. Further calls do nothing."""
+        queue = self._running.pop(attempt, None)
+        if queue is None:
+            return
         self.running_by_queue[queue] -= 1
         self._batch.discard(attempt)
         self.metrics.samples["jobs_running"] = len(self._running)
@@ -223,8 +229,7 @@ class Pool:
 
     def forget(self, attempt: Attempt) -> None:
         """Removes an attempt that needs no further report from the journal."""
-        if attempt in self._running:
-            self.release(attempt)
+        self.release(attempt)
         attempt.end()
         self.journal.mark(attempt.journal_slot, State.FREE)
         self.free_journal_slots.append(attempt.journal_slot)

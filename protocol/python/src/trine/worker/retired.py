@@ -20,6 +20,8 @@ class Retired:
         self.children: set[Child] = set()
         # For each of them, the task that waits for its end and reports on its jobs.
         self.tasks: set[asyncio.Task[None]] = set()
+        # The latest process that was started to take jobs.
+        self.successor: Child | None = None
 
     @property
     def busy_slots(self) -> int:

@@ -4,7 +4,8 @@ The supervisor does not import the program, so no task can harm it. A process th
 it cannot load its program or is refused by the cluster, ends them all: its successor would fail in the same way. With `reload`, its
 successor waits for the next change instead.
 
-A process that *retires* takes no more jobs, and finishes those that it has. Its successor starts meanwhile.
+A process that *retires* takes no more jobs, and finishes those that it has. Its successor starts meanwhile. If that one is unfit, it
+may need a port or a file that the old process still has, so it gets another try after that process has ended.
 """
 
 from __future__ import annotations
@@ -141,7 +142,9 @@ class Supervisor:
             version_over = self._version_over
             begun = time.monotonic()
             child = Child(self._concurrency, suspects, self._connect, self._metrics)
+            has_predecessors = bool(retired.children)
             ending = await self._start(child, ready, retired.busy_slots, version_over, deaths)
+            retired.successor = child
             await self._until_replaceable(child, ending, retired, version_over)
             ready = child.status.get("ready", ready)
 
@@ -163,14 +166,15 @@ class Supervisor:
             has_successor = not version_over.is_set() and not is_unfit
             suspects = await child.settle(code, has_successor=has_successor)
 
-            # A process that was ready may have called the hooks, and may have died of one, so its deaths are not passed on again.
-            if child.was_ready or self._stops:
-                deaths = []
+            deaths = [] if self._stops else child.unannounced_deaths
             if child.keeper:
                 deaths = deaths + child.keeper.deaths
 
             if version_over.is_set():
                 self._note_exit(child, code)
+            elif is_unfit and has_predecessors and not child.has_started:
+                log_event("starting again after the retired processes have ended", logging.WARNING)
+                await asyncio.gather(*retired.tasks)
             elif is_unfit and self._reload:
                 log_event("waiting for a change", logging.WARNING)
                 await version_over.wait()
@@ -212,7 +216,8 @@ class Supervisor:
     async def _see_out(self, child: Child, ending: asyncio.Task[int], retired: Retired, version_over: asyncio.Event) -> None:
         """Reports on the jobs of a retired process after its end.
 
-        Its successor is at work by then, so the suspects and the dead jobs that it leaves get a process that takes no other jobs.
+        Its successor is at work by then, so the suspects that it leaves get a process that takes no other jobs. So do the dead jobs, if
+        the successor cannot call their hooks.
         """
         ready = child.status["ready"]
         while True:
@@ -225,6 +230,9 @@ class Supervisor:
             suspects = await child.settle(code, has_successor=may_go_on and not version_over.is_set())
             deaths = child.keeper.deaths if child.keeper else []
             retired.children.remove(child)
+            if retired.successor and not retired.successor.is_ending:
+                retired.successor.send_deaths(deaths)
+                deaths = []
             if not suspects and not deaths:
                 return
 
