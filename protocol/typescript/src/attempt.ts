@@ -70,6 +70,7 @@ export class Attempt {
     private readonly thread: BackgroundThread,
     private readonly tasks: ReadonlyMap<string, Task<unknown, unknown>>,
     private readonly emitError: (error: Error) => void,
+    private readonly exitIfBlocked: () => number,
     { id, queue, delivery, until }: EventOf<"job">,
   ) {
     this.#delivery = delivery;
@@ -225,7 +226,8 @@ export class Attempt {
     this.#timers.push(setTimeout(expire, timeoutMs));
     // For one that does neither. The background thread waits longer than this one would take to abandon the handler.
     this.thread.trackActiveJob();
-    this.thread.sendNow({ type: "watchTimeout", id: this.#scope.id, ms: timeoutMs + NOTICE_MS + BLOCKED_MS, report: verdict.report });
+    const ms = timeoutMs + NOTICE_MS + BLOCKED_MS;
+    this.thread.sendNow({ type: "watchTimeout", id: this.#scope.id, ms, report: verdict.report, exitAfterMs: this.exitIfBlocked() });
   }
 
   /** Most jobs have no steps, so the first one makes this object. */

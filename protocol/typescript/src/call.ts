@@ -8,7 +8,7 @@ import { afterReading, type Exchange, errorOf, post, read } from "./exchange.js"
 import type { CallOptions, Nodes, Turn } from "./http.js";
 import { stringifyRequest } from "./json.js";
 import { ROUTES, type Traits } from "./routes.js";
-import { clearTimeout, setTimeout } from "./timers.js";
+import { clearTimeout, queueMicrotask, setTimeout } from "./timers.js";
 import type { Routes } from "./wire.js";
 
 /** A node answers within 5 s and the request's wait. */
@@ -85,7 +85,8 @@ export function backOff(doublings: number, maxMs: number): number {
 }
 
 export class Call<A> {
-  readonly #began = now();
+  /** The deadline counts from here. */
+  #began = 0;
   readonly #traits: Traits;
   /** Is empty until the first try if the call has `onFirstTry`. */
   #body = "";
@@ -136,8 +137,34 @@ export class Call<A> {
     if (!onFirstTry) this.#encode();
     signal?.throwIfAborted();
     if (signal) this.#unlisten = listen(signal, () => this.#abort(signal.reason));
-    if (this.#limitMs <= TIMER_MS_MAX) this.#deadlineTimer = afterReading(this.#limitMs, () => this.#expire());
-    this.#enter();
+    // Nothing can be sent while the caller's code runs on, such as a loop that makes a million calls, so that time does not count.
+    queueMicrotask(() => {
+      if (this.#isOver) return;
+      this.#countFrom(now());
+      this.#enter();
+    });
+  }
+
+  #countFrom(began: number): void {
+    this.#began = began;
+    clearTimeout(this.#deadlineTimer);
+    if (this.#limitMs > TIMER_MS_MAX) return;
+    const leftMs = Math.max(Math.ceil(began + this.#limitMs - now()), 1);
+    this.#deadlineTimer = afterReading(leftMs, () => {
+      // The deadline may have moved while the answers were read.
+      if (this.#began === began) this.#expire();
+    });
+  }
+
+  /**
+   * A burst may take longer than the deadline although the cluster is healthy. So until its first try, a call counts from the last answer
+   * to another one. A call with a limit of its own keeps that. Returns whether the deadline has moved.
+   */
+  #postponeDeadline(): boolean {
+    const { servedAt } = this.nodes;
+    const mayPostpone = this.#tries === 0 && this.options.deadline === undefined && servedAt > this.#began;
+    if (mayPostpone) this.#countFrom(servedAt);
+    return mayPostpone;
   }
 
   /** Starts a try once the call has a slot. A wait needs none. */
@@ -147,7 +174,7 @@ export class Call<A> {
       this.#start();
       return;
     }
-    this.#turn = { start: this.#start };
+    this.#turn = { start: this.#start, isRepeated: this.#tries > 0 };
     this.nodes.enter(this.#turn);
   }
 
@@ -162,6 +189,7 @@ export class Call<A> {
 
   async #try(): Promise<void> {
     if (this.#isOver || this.#triesInFlight >= OVERLAPS_MAX) return;
+    this.#postponeDeadline();
     // The deadline's timer is about to fire. Sending now would only make the outcome unknown.
     if (now() >= this.#began + this.#limitMs) return;
     const { nodes, options } = this;
@@ -199,6 +227,7 @@ export class Call<A> {
       const answer = read(address, this.route, status, text, this.#traits.member) as A;
       const failure = options.failure?.(answer);
       if (failure) throw errorOf(failure);
+      if (this.#turn) nodes.servedAt = now();
       const isFirstEnd = this.#end();
       if (!isFirstEnd) return;
       if (needsSearch) nodes.stayAt(address);
@@ -245,6 +274,8 @@ export class Call<A> {
 
     const isFinal = error.outcome === "refused" || error.code === "QueueFull" || this.#tlsFaults >= nodes.addresses.length;
     if (isFinal) {
+      // A refusal is an answer too.
+      if (this.#turn) nodes.servedAt = now();
       nodes.stayAt(address);
       throw this.#finalError(error);
     }
@@ -283,7 +314,7 @@ export class Call<A> {
   }
 
   #expire(): void {
-    if (this.#isOver) return;
+    if (this.#isOver || this.#postponeDeadline()) return;
     const sent = this.#findSent();
     const [oldest] = this.#exchanges;
     // A caller whose deadlines are short would otherwise never leave a silent node.

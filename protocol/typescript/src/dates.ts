@@ -2,11 +2,18 @@
 
 import { inspect, types } from "node:util";
 
+/** The methods of `Date`, each of which refuses to be called. Those that a string has too work on the text. */
+type UncallableMethods = {
+  [Name in keyof Date]: Name extends keyof string | "toLocaleString"
+    ? Date[Name]
+    : (this: "a date from JSON is a string: pass it to toDate", ...values: unknown[]) => never;
+};
+
 /**
  * A `Date` that has come back from JSON, and is now a string: pass it to `toDate`. Calling a method of `Date` on it does not compile,
  * because that would throw. The type still fits where the declared one does, so that a handler can pass its data on.
  */
-export type DateText = string & Date & { [Method in Exclude<keyof Date, keyof string | "toLocaleString">]: never };
+export type DateText = string & UncallableMethods;
 
 /** `true` if a type has a `Date`, and otherwise `never`. The depth is limited, because a type may contain itself. */
 type HasDate<T, Depth extends unknown[] = []> = 0 extends 1 & T
@@ -21,10 +28,30 @@ type HasDate<T, Depth extends unknown[] = []> = 0 extends 1 & T
           ? { [Name in keyof T]-?: HasDate<T[Name], [...Depth, 0]> }[keyof T]
           : never;
 
-type WithDateTexts<T> = T extends Date ? DateText : T extends object ? { [Name in keyof T]: Stored<T[Name]> } : T;
+/** The type with a `DateText` for each `Date`. Parts without dates stay as they are. */
+type WithDateTexts<T> = [HasDate<T>] extends [never]
+  ? T
+  : T extends Date
+    ? DateText
+    : T extends readonly unknown[]
+      ? ListWithDateTexts<T>
+      : T extends object
+        ? { [Name in keyof T]: WithDateTexts<T[Name]> }
+        : T;
 
-/** A value as JSON gives it back: each `Date` in it is a `DateText`. A type without dates stays as it is. */
-export type Stored<T> = ([HasDate<T>] extends [never] ? unknown : WithDateTexts<T>) & T;
+/**
+ * Its `push` takes a real date too. The mark keeps a list of real dates from fitting it, so that assigning one narrows `Stored`. In a
+ * union of lists, a generic method with overloads can be called only if both have the same one.
+ */
+type ListWithDateTexts<T extends readonly unknown[]> = Pick<T, "reduce" | "reduceRight" | "filter" | "find" | "every"> & {
+  [Index in keyof T]: T[Index] | WithDateTexts<T[Index]>;
+} & { readonly __fromJson: true };
+
+/**
+ * A value as JSON gives it back: each `Date` in it may be a `DateText`. A type without dates stays as it is. As a union with the declared
+ * type, it lets a program assign a real date and then use it.
+ */
+export type Stored<T> = T | (WithDateTexts<T> extends infer Texts extends T ? Texts : never);
 
 /** Python adds the name of a `ZoneInfo`, as in `12:00:00+01:00[Europe/Berlin]`. The offset before it already fixes the instant. */
 const ZONE_SUFFIX = /(?<=Z|[+-]\d\d:\d\d)\[[^\]]+\]$/;

@@ -49,6 +49,8 @@ export interface CallOptions<A> extends Abortable {
 
 /** A call's claim to a slot. */
 export interface Turn {
+  /** The call has had a slot before. */
+  isRepeated: boolean;
   start(): void;
 }
 
@@ -58,8 +60,14 @@ export class Nodes {
   current: Address;
   /** Is set from a failure until a node has answered. */
   isUnsure = false;
-  /** The calls that wait for a slot. */
-  readonly #line = new Line<Turn>();
+  /** When a call with a slot has last got its answer. */
+  servedAt = -Infinity;
+  /** The calls that wait for their first slot. */
+  readonly #newCalls = new Line<Turn>();
+  /** Behind a burst, these would miss their deadlines, and a send would keep the node from forgetting any later id. */
+  readonly #repeatedCalls = new Line<Turn>();
+  /** The two lines take turns, so that neither starves. */
+  #prefersRepeated = true;
   #running = 0;
 
   constructor(readonly connection: Connection) {
@@ -101,7 +109,7 @@ export class Nodes {
   /** Calls `start` once a slot is free. */
   enter(turn: Turn): void {
     if (this.#running === CALLS_MAX) {
-      this.#line.add(turn);
+      this.#lineOf(turn).add(turn);
       return;
     }
     this.#running++;
@@ -110,15 +118,21 @@ export class Nodes {
 
   /** Gives up the slot, or the position in line. */
   leave(turn: Turn): void {
-    const wasInLine = this.#line.delete(turn);
+    const wasInLine = this.#lineOf(turn).delete(turn);
     if (wasInLine) return;
-    const next = this.#line.first;
+    const [repeated, fresh] = [this.#repeatedCalls.first, this.#newCalls.first];
+    const next = this.#prefersRepeated ? (repeated ?? fresh) : (fresh ?? repeated);
     if (!next) {
       this.#running--;
       return;
     }
     // The slot passes to the next call. That starts later: if one signal ends many calls, those in line must not be sent in between.
-    this.#line.delete(next);
+    this.#lineOf(next).delete(next);
+    this.#prefersRepeated = !next.isRepeated;
     queueMicrotask(next.start);
+  }
+
+  #lineOf({ isRepeated }: Turn): Line<Turn> {
+    return isRepeated ? this.#repeatedCalls : this.#newCalls;
   }
 }

@@ -33,8 +33,8 @@ export type Command =
   | { type: "holdLock"; id: number; renew: Request<"lock/renew">; asked: Moment }
   /** Ends those renewals, but does not release the lock. */
   | { type: "dropLock"; id: number }
-  /** The background thread sends this report by itself if none has come within the time. */
-  | { type: "watchTimeout"; id: number; ms: number; report: Report }
+  /** The background thread sends the report if none has come within `ms`. If the job blocks for `exitAfterMs` more, the process ends. */
+  | { type: "watchTimeout"; id: number; ms: number; report: Report; exitAfterMs: number }
   | { type: "report"; id: number; report: Report };
 
 /** From the background thread to the main thread. */

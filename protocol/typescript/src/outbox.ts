@@ -1,5 +1,6 @@
 // Writes jobs into the table `trine_outbox`, as a part of the caller's SQL transaction. A relay sends the committed rows.
 
+import { inspect } from "node:util";
 import { checkInteger } from "./check.js";
 import { TrineError } from "./errors.js";
 import { stringifyRequest } from "./json.js";
@@ -7,18 +8,48 @@ import type { Prepared } from "./send.js";
 
 /** Postgres takes 65,535 parameters in a statement. */
 const ROWS_MAX = 1_000;
-/** The relay would park a row with a larger body, long after the commit. */
-const BODY_BYTES_MAX = 1 << 20;
+// The limits of a node. The relay would park a row beyond them, long after its sender has committed.
+const BYTES_MAX = { "the job": 1 << 20, queue: 512, key: 128, tenant: 64, unique: 256, dedupId: 128 };
+const HEADERS_MAX = 64;
+const HEADERS_BYTES_MAX = 4_096;
 
 /** A connection to Postgres, such as a `Client` or `PoolClient` of the package `pg`. The parameters of `text` are `$1`, `$2` and so on. */
 export interface SqlConnection {
   query(text: string, values: string[]): PromiseLike<unknown>;
 }
 
+/** Returns the size of a text that Postgres can store. For any other, it would abort the transaction. */
+function textBytes(name: string, text: unknown): number {
+  if (typeof text !== "string") throw new TypeError(`${name} is ${inspect(text)}; give a text`);
+  if (text.includes("\0")) throw new TypeError(`${name} has a zero byte, which Postgres cannot store`);
+  return Buffer.byteLength(text);
+}
+
+function checkLimit(name: string, amount: number, unit: string, max: number): void {
+  if (amount > max) throw new TrineError("TooLarge", "refused", `${name} has ${amount} ${unit}, and the limit is ${max}`);
+}
+
+function checkText(name: keyof typeof BYTES_MAX, text: unknown): void {
+  if (text !== undefined && text !== null) checkLimit(name, textBytes(name, text), "bytes", BYTES_MAX[name]);
+}
+
+function checkHeaders(headers: Record<string, string>): void {
+  // JSON drops those that are `undefined`.
+  const entries = Object.entries(headers).filter(([, value]) => value !== undefined);
+  let bytes = 0;
+  for (const [name, value] of entries) bytes += textBytes("the name of a header", name) + textBytes(`the header '${name}'`, value);
+  checkLimit("the job", entries.length, "headers", HEADERS_MAX);
+  checkLimit("the job", bytes, "bytes of headers", HEADERS_BYTES_MAX);
+}
+
 function row({ text, settings, dedupId }: Prepared, keepMs?: number): [body: string, options: string] {
-  const bytes = Buffer.byteLength(text);
-  if (bytes > BODY_BYTES_MAX) throw new TrineError("TooLarge", "refused", `the job has ${bytes} bytes, and the limit is ${BODY_BYTES_MAX}`);
   const { fields } = settings;
+  checkText("the job", text);
+  checkText("key", fields.key);
+  checkText("tenant", fields.tenant);
+  checkText("unique", fields.unique?.key);
+  checkText("dedupId", dedupId);
+  checkHeaders(fields.headers ?? {});
   checkInteger("priority", fields.priority, 0, 31);
   checkInteger("delay", fields.delay_ms, 0);
   checkInteger("ttl", fields.ttl_ms, 0);
@@ -27,6 +58,9 @@ function row({ text, settings, dedupId }: Prepared, keepMs?: number): [body: str
 
 export async function insertJobs(connection: SqlConnection, queue: string, jobs: Prepared[], keepMs?: number): Promise<void> {
   if (typeof connection?.query !== "function") throw new TypeError("give the connection of your transaction, with query(text, values)");
+  // This is how a `Pool` of the package `pg` differs from its clients.
+  if ("idleCount" in connection) throw new TypeError("a pool would write outside your transaction; give the client that has begun it");
+  checkText("queue", queue);
   const rows = jobs.map((job) => row(job, keepMs));
   for (let start = 0; start < rows.length; start += ROWS_MAX) {
     const part = rows.slice(start, start + ROWS_MAX);

@@ -32,6 +32,11 @@ function programListens(signal: NodeJS.Signals): boolean {
   return process.listeners(signal).some((listener) => listener !== onSignal);
 }
 
+/** Such a program decides by itself when its process ends. */
+export function programHandlesSignals(): boolean {
+  return programHasListened || SIGNALS.some(programListens);
+}
+
 function onSignal(signal: NodeJS.Signals): void {
   const closing: Promise<void>[] = [];
   for (const [worker, hadSignal] of workers) {

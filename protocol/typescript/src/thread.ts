@@ -1,9 +1,9 @@
 // The program of the background thread, which takes jobs and renews leases whatever the main thread does.
 
-import { write } from "node:fs";
 import { type MessagePort, workerData } from "node:worker_threads";
+import { endProcess, warn } from "./blocked.js";
 import { type Connection, Nodes } from "./http.js";
-import { heldJobs, Intake, mainThread } from "./intake.js";
+import { type HeldJob, heldJobs, Intake, mainThread } from "./intake.js";
 import { type Command, type CommandOf, type IntakeConfig, Outbox, type ThreadEvent } from "./messages.js";
 import { Renewal } from "./renewal.js";
 import { applyTlsDefaults, type TlsDefaults } from "./tls.js";
@@ -21,6 +21,8 @@ const nodes = new Nodes(connection);
 const outbox = new Outbox<ThreadEvent>(port);
 const intakes = new Set<Intake>();
 const locks = new Map<number, Renewal>();
+/** Is set while a job that has timed out blocks the event loop. */
+let exitTimer: NodeJS.Timeout | undefined;
 
 function startIntake(config: IntakeConfig): void {
   const intake = new Intake(nodes, config, (event) => {
@@ -52,23 +54,29 @@ function dropLock(id: number): void {
   locks.delete(id);
 }
 
-function watchTimeout({ id, ms, report }: CommandOf<"watchTimeout">): void {
+function hasEventLoop(job: HeldJob): boolean {
+  // The shared cell has only the low 32 bits of an id.
+  return Atomics.load(activeJob, 0) === (job.id | 0);
+}
+
+function watchTimeout({ id, ms, report, exitAfterMs }: CommandOf<"watchTimeout">): void {
   const job = heldJobs.get(id);
   if (!job) return;
   // The check repeats, because this job may get the event loop, and block it, only after another one lets go.
   job.overdueTimer = setInterval(() => {
-    // The shared cell has only the low 32 bits of an id.
-    const isBlocker = Atomics.load(activeJob, 0) === (job.id | 0);
+    const isBlocker = hasEventLoop(job);
     job.intake.failOverdue(job, report, isBlocker);
-    if (isBlocker) warnOfBlockedLoop(job.intake.config.queue);
+    if (!isBlocker) return;
+    const problem = `a job of '${job.intake.config.queue}' has timed out and still blocks the event loop`;
+    warn(`${problem}; this process takes no jobs until it returns`);
+    if (exitAfterMs === Infinity) return;
+    exitTimer ??= setTimeout(() => {
+      exitTimer = undefined;
+      if (!hasEventLoop(job)) return;
+      warn(`${problem}, so the process ends; see the worker's option exitIfBlocked`);
+      endProcess();
+    }, exitAfterMs);
   }, ms);
-}
-
-/** `console` writes through the main thread, which is blocked. */
-function warnOfBlockedLoop(queue: string): void {
-  const text = `trine: a job of '${queue}' has timed out and still blocks the event loop; this process takes no jobs until it returns\n`;
-  // The standard error may be closed or full, which must not end the renewals.
-  write(2, text, () => {});
 }
 
 function endJob({ id, report }: CommandOf<"report">): void {
@@ -101,6 +109,8 @@ function execute(command: Command): void {
 
 port.on("message", (commands: Command[]) => {
   mainThread.isBlocked = false;
+  clearTimeout(exitTimer);
+  exitTimer = undefined;
   for (const command of commands) execute(command);
   // Requests start only after all commands, so that the acknowledgements among them share a batch.
   for (const intake of intakes) intake.pump();

@@ -9,7 +9,7 @@ import type { Context } from "./context.js";
 import { LostError, TrineError } from "./errors.js";
 import type { Job } from "./job.js";
 import type { EventOf, ThreadEvent } from "./messages.js";
-import { closeOnSignals, stopClosingOnSignals } from "./signals.js";
+import { closeOnSignals, programHandlesSignals, stopClosingOnSignals } from "./signals.js";
 import { consumerName, servedQueues } from "./suspects.js";
 import type { Task } from "./task.js";
 import { clearTimeout, queueMicrotask, setTimeout } from "./timers.js";
@@ -22,6 +22,7 @@ const REPEAT_LOG_MS = 10_000;
 const REPEAT_WARNING_MS = 60_000;
 /** Nor more warnings than these, since a flood of jobs may each have a reason of its own. */
 const WARNINGS_MAX = 20;
+const EXIT_IF_BLOCKED_MS = 60_000;
 
 export interface WorkerOptions {
   /** Jobs at a time from each queue; by default 8. */
@@ -34,6 +35,11 @@ export interface WorkerOptions {
   visibility?: number;
   /** Whether SIGTERM and SIGINT close the worker; by default true. */
   signals?: boolean;
+  /**
+   * The process exits if a job that was failed for its timeout blocks the event loop for so much longer. By default 60,000 ms, but
+   * `Infinity` if `signals` is false or the program listens for SIGTERM or SIGINT.
+   */
+  exitIfBlocked?: number;
 }
 
 export interface WorkerEvents {
@@ -65,6 +71,8 @@ export class Worker {
   readonly #thread: BackgroundThread;
   readonly #id: number;
   readonly #grace: number;
+  /** The program may add its listeners for signals after the worker has started. */
+  readonly #exitIfBlocked: () => number;
   /** Counts the queues whose intake has not stopped. */
   #queuesLeft: number;
   /** Why the cluster has refused the worker. */
@@ -81,12 +89,14 @@ export class Worker {
     private readonly tasks: ReadonlyMap<string, Task<unknown, unknown>>,
     options: WorkerOptions,
   ) {
-    checkOptions(options, "worker", ["concurrency", "queues", "grace", "visibility", "signals"]);
-    const { concurrency = 8, grace = 30_000, visibility, signals = true } = options;
+    checkOptions(options, "worker", ["concurrency", "queues", "grace", "visibility", "signals", "exitIfBlocked"]);
+    const { concurrency = 8, grace = 30_000, visibility, signals = true, exitIfBlocked } = options;
     checkInteger("concurrency", concurrency, 1, 100_000);
     checkInteger("grace", grace, 0, TIMER_MS_MAX);
     checkInteger("visibility", visibility, 100, 43_200_000);
+    if (exitIfBlocked !== Infinity) checkInteger("exitIfBlocked", exitIfBlocked, 1_000, TIMER_MS_MAX);
     const queues = chooseQueues(tasks, options);
+    this.#exitIfBlocked = () => exitIfBlocked ?? (signals && !programHandlesSignals() ? EXIT_IF_BLOCKED_MS : Infinity);
     this.#grace = grace;
     this.#queuesLeft = queues.size;
 
@@ -174,7 +184,7 @@ export class Worker {
 
   #startAttempt(delivered: EventOf<"job">): void {
     const { id } = delivered;
-    const attempt = new Attempt(this.context, this.#thread, this.tasks, (error) => this.#emitError(error), delivered);
+    const attempt = new Attempt(this.context, this.#thread, this.tasks, (error) => this.#emitError(error), this.#exitIfBlocked, delivered);
     this.#attempts.set(id, attempt);
     this.#thread.leases.set(id, (event) => {
       if (event.type !== "reported") {

@@ -92,14 +92,17 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   });
 
   test("sends under a guard to a queue with partitions", async (t) => {
-    const { trine, queue, task } = fixture(t);
+    const { trine, queue, task } = fixture(t, { deadline: PATIENCE_MS });
     // After a change of their number, partitions refuse more.
-    for (const partitions of [2, 8]) await trine.request("queue/declare", { queue, policy: { partitions } });
+    for (const partitions of [2, 8]) await settled(() => trine.request("queue/declare", { queue, policy: { partitions } }));
     const [lock, note] = [`{${queue}}lock`, task("note")];
-    const sent = await trine.withLock(lock, (token) => note.sendMany(Array(20).keys(), { ifToken: { lock, token } }));
+    const sendUnder = (token) => note.sendMany(Array(20).keys(), { ifToken: { lock, token } });
+    const sent = await trine.withLock(lock, sendUnder, { lease: 3_600_000 });
     for (const job of sent) assert.equal((await note.state(job)).state, "waiting");
-    const elsewhere = await Promise.allSettled([..."abcdefgh"].map((lock) => note.send(1, { ifToken: { lock: `${lock}/l`, token: 1n } })));
-    assert(elsewhere.every(({ reason }) => reason.outcome === "refused"));
+    for (const name of "abcdefgh") {
+      const elsewhere = settled(() => note.send(1, { ifToken: { lock: `${name}/l`, token: 1n } }));
+      await assert.rejects(elsewhere, { outcome: "refused" });
+    }
   });
 
   test("passes the fill lease on if the function throws", async (t) => {

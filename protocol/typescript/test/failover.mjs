@@ -13,6 +13,27 @@ const turnAway = (code) => ({ code, outcome: "not_done", detail: "ask another", 
 /** A proxy that has these faults for the first requests of a route. */
 const failing = (route, ...faults) => standIn((path) => path === `/v1/${route}` && faults.shift());
 
+// This program has a clock of its own, so that its deadline does not depend on the machine. The loop that makes the calls takes twice the
+// deadline, and each answer a thousandth of it. A timer fires even if it was cleared, like one that is cleared too late.
+const BURST = `const timers = require("node:timers");
+const deadline = 240_000;
+const due = new Set();
+let time = 0;
+process.hrtime = () => [time / 1_000, 0];
+const { setTimeout } = timers;
+timers.setTimeout = (call, ms) => {
+  if (ms > 60_000) due.add({ at: time + ms, call });
+  return setTimeout(call, ms);
+};
+const note = new (require("trine").Trine)({ deadline }).task("note", { queue: process.argv[1] });
+const pass = (ms) => {
+  time += ms;
+  for (const each of due) if (each.at <= time && due.delete(each)) each.call();
+};
+const sends = Array.from({ length: 1_500 }, (_, n) => note.send(n).then(() => pass(deadline / 1_000)));
+pass(2 * deadline);
+Promise.allSettled(sends).then((ends) => console.log(ends.filter(({ reason }) => reason).length, "failed")).then(() => process.exit());`;
+
 // While the event loop is blocked, a child process has the proxy close the connection.
 const PAUSER = `const { cache } = new (require("trine").Trine)();
 const close = "fetch(process.env.TRINE_URLS + '/close').then(() => setTimeout(process.exit, 600))";
@@ -110,15 +131,44 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
     assert.equal(await trine.cache.add(queue), 1);
   });
 
-  test("counts the wait for a slot towards the deadline", async (t) => {
+  test("counts the wait for a slot towards the deadline while no node answers", async (t) => {
     const note = fixture(t, { urls: await frozen(), deadline: 200 }).task("note");
     let failed = 0;
     for (let n = 0; n < 300; n++) note.send(n).catch(() => failed++);
     // Timers fire in their order, however slow the machine is.
+    await new Promise(setImmediate);
     await sleep(300);
     await sleep(1);
     await new Promise(setImmediate);
     assert.equal(failed, 300);
+  });
+
+  test("lets a burst take longer than the deadline while the cluster answers", async (t) => {
+    const printed = await run(process.execPath, ["-e", BURST, fixture(t).queue], { env: { TRINE_URLS: url } });
+    assert.equal(printed, "0 failed\n");
+  });
+
+  test("repeats a call before the end of a burst", async (t) => {
+    let open;
+    const gate = new Promise((resolve) => (open = resolve));
+    const arrivals = [];
+    const urls = await standIn((path) => {
+      if (path === "/healthz") return 200;
+      const isFirst = path === "/v1/cache/delete" && !arrivals.includes(path);
+      arrivals.push(path);
+      return isFirst ? { code: "Overloaded", outcome: "not_done", detail: "later" } : gate.then(() => DEADLOCK);
+    });
+    const { cache } = fixture(t, { urls, deadline: PATIENCE_MS }).trine;
+    const repeated = cache.delete("a").catch(() => {});
+    const burst = Promise.allSettled(Array.from({ length: 600 }, () => cache.set("a", 1)));
+    await until(() => arrivals.length > 128);
+    // Timers fire in their order, so the pause before the repetition is over after this one.
+    await sleep(100);
+    await new Promise(setImmediate);
+    open();
+    await Promise.all([repeated, burst]);
+    const position = arrivals.lastIndexOf("/v1/cache/delete");
+    assert(position > 0 && position < 450, `the repetition was request ${position}`);
   });
 
   test("ends a wait for a lock or a result near its own limit", async (t) => {

@@ -35,13 +35,49 @@ meet.handle(async (job) => {
   (await job.step("now", () => new Date())).getTime();
   // @ts-expect-error
   (await meet.result("1")).getTime();
-  job.data.at.startsWith("2026");
+  // @ts-expect-error
+  job.data.ends?.toISOString();
   await meet.send(job.data);
   return job.data.ends ? toDate(job.data.ends) : new Date(job.data.at);
 });
 
 // Programs that were written before dates had a type of their own.
 meet.handle((job: Job<Meeting>) => job.data.at);
+meet.handle((job) => {
+  job.data.at = new Date(job.data.at);
+  job.data.at.getTime();
+  job.data.more.push(new Date());
+  job.data.more.filter((at) => at.toString()).reduce((sum, at) => sum + new Date(at).getTime(), 0);
+  job.data.parts.reduce((sum, part) => sum + part.more.length, 0);
+  job.data.more = job.data.more.map((at) => new Date(at));
+  job.data.more[0].getTime();
+  if (job.data.ends instanceof Date) job.data.ends.getTime();
+  return job.data.at;
+});
+trine.task<{ all: Meeting[]; fixed: readonly Date[]; pair: [Date, number]; named: Record<string, Date> }>("lists", {}, ({ data }) => {
+  const first: Meeting | undefined = data.all.find((one) => one.more.length) ?? data.all.filter((one) => one.ends)[0];
+  const all: Meeting[] = [...data.all.concat(data.all).sort(), ...data.all.flatMap((one) => one.parts), ...data.all.slice(1)];
+  if (first && data.all.every((one) => all.includes(one)) && data.all.includes(first)) data.all[0] = first;
+  for (const at of [...data.fixed, data.pair[0], ...Object.values(data.named)]) new Date(at).getTime() + data.pair[1];
+  data.named.now = new Date();
+  // @ts-expect-error
+  for (const one of data.all) one.at.getTime();
+  // @ts-expect-error
+  data.all.map((one) => one.at.getTime());
+});
+declare function revive(meeting: Meeting): Meeting;
+meet.handle(async (job) => {
+  job.data = revive(job.data);
+  let at = await meet.result("1");
+  at = new Date(at);
+  return new Date(job.data.at.getTime() + at.getTime());
+});
+function withId<D extends { id: string }>(task: Task<D, string>, change: (data: D) => D) {
+  task.handle((job) => {
+    job.data = change(job.data);
+    return job.data.id;
+  });
+}
 trine.task("inferred", {}, (job: Job<Meeting>) => job.data.parts.length).send({ at: new Date(), more: [], parts: [] });
 const all: Task<any, any>[] = [meet, add];
 function wrap<D, R>(name: string, run: (data: D) => Promise<R>): (data: D) => Promise<R> {

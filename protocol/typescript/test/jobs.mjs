@@ -95,6 +95,15 @@ describe("jobs", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(echo.sendManyTx(connection, [1, "x".repeat(1 << 20)]), { code: "TooLarge" });
     await assert.rejects(echo.sendTx(connection, 1, { ifToken: { lock: "a", token: 1n } }), /no option 'ifToken'/);
     await assert.rejects(echo.sendTx({}, 1), /query\(text, values\)/);
+    const tooLong = "é".repeat(129);
+    for (const name of ["key", "tenant", "unique", "dedupId"]) {
+      await assert.rejects(echo.sendTx(connection, 1, { [name]: tooLong }), { code: "TooLarge" });
+      await assert.rejects(echo.sendTx(connection, 1, { [name]: 7 }), TypeError);
+      await assert.rejects(echo.sendTx(connection, 1, { [name]: "a\0" }), /zero byte/);
+    }
+    await assert.rejects(echo.sendTx(connection, 1, { headers: { a: "x".repeat(5_000) } }), { code: "TooLarge" });
+    await assert.rejects(echo.sendTx(connection, 1, { headers: { a: 7 } }), TypeError);
+    await assert.rejects(echo.sendTx({ ...connection, idleCount: 0, totalCount: 0 }, 1), /pool/);
     assert.equal(statements.length, 3);
   });
 

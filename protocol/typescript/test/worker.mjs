@@ -13,6 +13,7 @@ const never = () => new Promise(() => {});
 const PROGRAM = `const trine = new (require("trine").Trine)();
 const queue = process.argv[2];
 trine.task("spin", { queue, timeout: 100 }, async () => { for (await null; ; ); });
+trine.task("native", { queue, timeout: 100 }, () => require("node:fs").readFileSync(0));
 trine.task("brief", { queue, timeout: 100 }, () => new Promise(() => {}));
 trine.task("compute", { queue, keep: 600_000 }, async (job) => {
   console.log("started");
@@ -20,7 +21,7 @@ trine.task("compute", { queue, keep: 600_000 }, async (job) => {
   while (!require("node:fs").existsSync(queue)) job.signal.throwIfAborted();
 });
 trine.task("other", { queue }, () => new Promise(() => console.log("started")));
-trine.worker({ concurrency: 3, grace: 3_600_000 });
+trine.worker({ concurrency: 3, grace: 3_600_000, ...JSON.parse(process.argv[3] ?? "{}") });
 setInterval(() => {}, 1_000);
 `;
 writeFileSync(join(project, "program.cjs"), PROGRAM);
@@ -54,6 +55,21 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.deepEqual([`${back.id}`, back.attempt], [innocent.id, 1]);
     await until(() => /has timed out and still blocks the event loop/.test(worker.log));
   });
+
+  for (const [name, end] of [
+    ["spin", { exitCode: 1, signalCode: null }],
+    ["native", { exitCode: null, signalCode: "SIGKILL" }],
+  ]) {
+    test(`ends the process if a job that has timed out goes on blocking the event loop: ${name}`, async (t) => {
+      const { queue, task } = fixture(t);
+      const worker = start(process.execPath, ["program.cjs", queue, '{"exitIfBlocked": 1000}'], { TRINE_URLS: url });
+      t.after(() => worker.kill("SIGKILL"));
+      await task(name).send(undefined, { attempts: 1 });
+      await until(() => worker.exitCode ?? worker.signalCode);
+      assert.deepEqual({ exitCode: worker.exitCode, signalCode: worker.signalCode }, end);
+      await until(() => /so the process ends/.test(worker.log));
+    });
+  }
 
   test("keeps a job that computes while another one times out", async (t) => {
     const { queue, task } = fixture(t);

@@ -1,0 +1,27 @@
+// Ends a process whose event loop stays blocked by a job that has timed out. Runs in the background thread.
+
+import { write } from "node:fs";
+
+/** The time for the main thread to exit before it is killed. */
+const EXIT_MS = 5_000;
+
+/** `console` writes through the main thread, which is blocked. */
+export function warn(text: string): void {
+  // The standard error may be closed or full, which must not end the renewals.
+  write(2, `trine: ${text}\n`, () => {});
+}
+
+/** `process.exit` would end only this thread. */
+export function endProcess(): void {
+  // Only this stops native code that blocks. The first process of a container ignores it, though.
+  setTimeout(() => process.kill(process.pid, "SIGKILL"), EXIT_MS);
+  try {
+    // The inspector interrupts JavaScript that is running. It is used within the process, and opens no port.
+    const { Session } = require("node:inspector") as typeof import("node:inspector");
+    const session = new Session() as InstanceType<typeof Session> & { connectToMainThread(): void };
+    session.connectToMainThread();
+    session.post("Runtime.evaluate", { expression: "process.exit(1)" });
+  } catch {
+    // Node.js can be built without the inspector.
+  }
+}
