@@ -156,6 +156,9 @@ func isPostgresText(text string) bool {
 
 // insertRows writes rows in their order. All parameters are strings, which every driver can pass.
 func insertRows(ctx context.Context, tx Tx, rows []outboxRow) error {
+	if _, isPool := tx.(*sql.DB); isPool {
+		return invalid("a *sql.DB would write outside your transaction; give the *sql.Tx")
+	}
 	for batch := range slices.Chunk(rows, batchMax) {
 		var tuples []string
 		var parameters []any

@@ -108,6 +108,7 @@ func TestARowThatCouldNeverBeSentIsRefusedBeforeAnyStatement(t *testing.T) {
 	tx := TxOf(func(context.Context, string, ...any) (int, error) { return 0, down })
 	task := Task[string, int]{Name: "task", Queue: b.name}
 	b.is(task.SendTx(b.ctx, b.Client, tx, "", nil), down)
+	b.is(task.SendTx(b.ctx, b.Client, new(sql.DB), "", nil), ErrInvalidArgument)
 	b.is(task.SendManyTx(b.ctx, b.Client, tx, []string{"", strings.Repeat("x", 1<<20)}, nil), ErrTooLarge)
 	b.is(task.SendTx(b.ctx, b.Client, tx, "", &SendOpts{Unique: strings.Repeat("x", 300)}), ErrTooLarge)
 	b.is(task.SendTx(b.ctx, b.Client, tx, "", &SendOpts{Headers: map[string]string{"a": strings.Repeat("x", 5000)}}), ErrTooLarge)

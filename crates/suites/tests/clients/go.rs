@@ -5,7 +5,7 @@ use trine_testkit::process;
 use trine_testkit::sandbox::Sandbox;
 
 #[test]
-#[ignore = "needs Go 1.24 and a C compiler, which .ci/run installs"]
+#[ignore = "needs Go 1.24, a C compiler and Postgres, which .ci/run installs"]
 fn the_go_module_passes_its_tests_under_the_race_detector() {
     let (root, sandbox) = (root(), Sandbox::busy(trine()));
     let path = format!("{}:{}", root.join("target/go/bin").display(), std::env::var("PATH").expect("a path"));
