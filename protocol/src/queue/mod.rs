@@ -166,7 +166,7 @@ pub struct Dequeue {
     /// visibility timeout.
     #[serde(default)]
     pub wait_ms: u32,
-    /// Name of the consumer, for `explain` and `peek`; at most [`crate::limits::CONSUMER_BYTES_MAX`] bytes, may be
+    /// Name of the consumer, for `explain`, `peek` and [`Suspicion`]; at most [`crate::limits::CONSUMER_BYTES_MAX`] bytes, may be
     /// empty.
     #[serde(default)]
     pub consumer: String,

@@ -8,16 +8,16 @@ use crate::spec::specs;
 /// The attempts of a task if neither the task, nor its message, nor its queue has a limit.
 pub const ATTEMPTS_DEFAULT: u32 = 10;
 
-/// For how long a message can be declined in a row without using attempts: 24 hours. That outlasts a deploy that is
+/// For how long declines in a row can delay a message without using attempts: 24 hours. That outlasts a deploy that is
 /// rolled back in the evening and repeated the next morning.
 pub const DECLINES_FREE_MS: u64 = 86_400_000;
 
-/// The reason of the [`super::Nack`] by which a node returns the deliveries of a subscription that has ended. The
+/// The reason of the [`super::Nack`] by which a node returns the deliveries of a subscriber that is gone. The
 /// subscriber may have crashed, so the queue takes it as a timeout.
 pub const CONNECTION_ENDED: &str = "the consumer's connection ended";
 
 /// How likely it is that a message crashes its consumer. A crash shows as a timeout of all the consumer's deliveries,
-/// or as the end of its subscription, which counts the same. Only deliveries to a consumer with a name count.
+/// or as the end of a subscriber's connection, which counts the same. Only deliveries to a consumer with a name count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Suspicion {
     /// Its last delivery has not timed out.
@@ -38,7 +38,7 @@ impl Suspicion {
 
 /// Returns a delivery for which no handler has begun, for example because the worker does not know its task. The
 /// message comes again after 1 second to 1 minute, behind the ready ones, and holds its key meanwhile. The delivery
-/// does not count as an attempt, unless the message has been declined for 24 hours in a row. Then it is dead after its
+/// does not count as an attempt, unless declines in a row have delayed it for 24 hours. Then it is dead after its
 /// maximum of deliveries, or after 10 if it has none. Needs feature level 5.
 ///
 /// Errors: those of [`super::Extend`].
@@ -109,7 +109,7 @@ pub struct JobsShown {
 pub struct JobBrief {
     /// Its state. A job that has moved to another queue is `Removed`.
     pub state: JobState,
-    /// Whether its deliveries have timed out.
+    /// Whether its deliveries have timed out. `None` once the running one has lasted long enough to clear it.
     pub suspicion: Suspicion,
 }
 

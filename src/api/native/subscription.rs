@@ -56,6 +56,9 @@ const DELIVERY_BYTES: usize = 256;
 const RETURNS_MAX: usize = 256;
 /// How long the deliveries of a subscription that has ended wait for a leader to take them back.
 const RETURN_US: u64 = 20_000_000;
+/// The reason for returning the deliveries of a consumer that is still there. Unlike [`CONNECTION_ENDED`], it puts
+/// them under no suspicion.
+const SUBSCRIPTION_ENDED: &str = "the consumer's subscription ended";
 /// Pause after a failed dequeue.
 const PAUSE_MS: u32 = 100;
 
@@ -182,7 +185,7 @@ impl<G: Gateway> Subscriptions<G> {
 
     fn unsubscribe(&mut self, id: u64) -> Result<Response, Error> {
         let subscription = self.close(id).ok_or_else(|| unknown(id))?;
-        self.return_deliveries(subscription);
+        self.return_deliveries(subscription, SUBSCRIPTION_ENDED);
         Ok(Response::Unsubscribe(Unsubscribed {}))
     }
 
@@ -200,19 +203,19 @@ impl<G: Gateway> Subscriptions<G> {
         // After any other refusal the client can still acknowledge its deliveries.
         let may_not_settle = matches!(error.code, ErrorCode::Forbidden | ErrorCode::Unauthenticated);
         if let Some(subscription) = self.close(id).filter(|_| may_not_settle) {
-            self.return_deliveries(subscription);
+            self.return_deliveries(subscription, SUBSCRIPTION_ENDED);
         }
         Pushed { subscription: id, deliveries: Vec::new(), error: Some(error) }
     }
 
     /// Returns deliveries to their queue at once, whatever the client's permissions are by now. A delivery for which
     /// this fails returns after its visibility timeout.
-    fn return_deliveries(&self, Subscription { subscribe, outstanding, .. }: Subscription) {
+    fn return_deliveries(&self, Subscription { subscribe, outstanding, .. }: Subscription, reason: &'static str) {
         let gateway = self.gateway.unchecked();
         let until_us = crate::clock::mono_us() + RETURN_US;
         tokio::spawn(stream::iter(outstanding).for_each_concurrent(RETURNS_MAX, move |receipt| {
             let (gateway, queue) = (gateway.clone(), subscribe.queue.clone());
-            let reason = CONNECTION_ENDED.to_owned();
+            let reason = reason.to_owned();
             let nack = Nack { queue, receipt, delay_ms: Some(0), reason, ..Nack::default() };
             async move {
                 // A node without a leader refuses at once, and may soon have one again.
@@ -356,7 +359,7 @@ impl<G: Gateway> Subscriptions<G> {
         let ids: Vec<u64> = self.open.keys().copied().collect();
         for id in ids {
             let Some(subscription) = self.close(id).filter(|_| !by_silence) else { continue };
-            self.return_deliveries(subscription);
+            self.return_deliveries(subscription, CONNECTION_ENDED);
         }
     }
 }

@@ -59,7 +59,7 @@ pub(super) enum QueueCommand {
         /// The same with a unit, such as 20s.
         #[arg(long, value_name = "TIME", value_parser = duration::within::<u32>(0..=WAIT_MS_MAX.into()), conflicts_with = "wait_ms")]
         wait: Option<u32>,
-        /// Name of this consumer, which `explain` and `peek` show.
+        /// Name of this consumer, which `explain` and `peek` show. Give each process its own.
         #[arg(long, default_value = "")]
         consumer: String,
         /// Acknowledge each message after printing it, and print no receipts. Unread messages, as in `| head -n 1`,

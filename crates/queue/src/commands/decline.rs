@@ -8,7 +8,7 @@ use trine_protocol::Error;
 use trine_protocol::queue::{ATTEMPTS_DEFAULT, DECLINES_FREE_MS, DeadReason, Decline, Declined, MessageState};
 
 use super::Handle;
-use super::nack::record_failure;
+use super::nack::{end_with_reason, record_failure};
 use crate::jobs::event::{JobEvent, JobRef};
 use crate::lifecycle::Engine;
 use crate::request::Progress;
@@ -17,6 +17,10 @@ use crate::store::Store;
 /// The bounds of the wait after a decline. Replicas must agree on them: other numbers need a new feature level.
 const DELAY_MS_MIN: u64 = 1_000;
 const DELAY_MS_MAX: u64 = 60_000;
+
+/// The reason with which a worker declines a job that must not run beside a suspect of another queue. That is a wait like
+/// the one in this queue: it is no failure, and never uses an attempt.
+const WAITS_FOR_SUSPECT: &str = "waiting for another job that may have crashed a worker";
 
 /// The wait grows with the time for which the message has been declined, so a deploy delays it by at most a quarter.
 fn delay_ms(declined_for_ms: u64) -> u64 {
@@ -37,22 +41,28 @@ impl Handle for Decline {
         self.check()?;
         let id = self.receipt.id;
         let slot = engine.find_in_flight(&self.queue, self.receipt)?;
-        let first_decline_ms = engine.store.queues[slot].deliveries[id].marks().declined_since_ms;
-        let since_ms = first_decline_ms.unwrap_or(at.log_ms);
-        let declined_for_ms = at.log_ms.saturating_sub(since_ms);
-        let counted = declined_for_ms >= DECLINES_FREE_MS;
+        // Only the delays count. A pause of the queue, or a weekend without workers, says nothing about the task.
+        let declined_for_ms = engine.store.queues[slot].deliveries[id].marks().declined_ms;
+        let delay_ms = delay_ms(declined_for_ms);
+        let is_failure = self.reason != WAITS_FOR_SUSPECT;
+        let counted = is_failure && declined_for_ms >= DECLINES_FREE_MS;
 
         engine.emit(JobRef { id, slot }, JobEvent::DeliveryUnused { token: self.receipt.token });
         // A run of declines has one entry in the history, or it would push out the real failures.
-        if first_decline_ms.is_some()
+        if declined_for_ms > 0
             && let Some(attributes) = engine.store.attributes.get_mut(&id)
         {
             attributes.history.pop();
         }
         let reason = if self.reason.is_empty() { "no handler has begun" } else { &self.reason };
-        record_failure(engine, at, slot, id, reason);
+        if is_failure {
+            record_failure(engine, at, slot, id, reason);
+        } else {
+            end_with_reason(engine, at, slot, id, reason);
+        }
         let delivery = engine.store.queues[slot].deliveries.get_mut(id).expect("it was delivered");
-        delivery.marks_mut().declined_since_ms = Some(since_ms);
+        delivery.marks_mut().declined_ms = declined_for_ms.saturating_add(delay_ms);
+        delivery.details.get_or_insert_default().snoozed = !is_failure;
         if !counted {
             delivery.count -= 1;
         }
@@ -66,7 +76,6 @@ impl Handle for Decline {
             engine.requeue(id, at.into());
             return Ok(Declined::new(MessageState::Dead, 0, counted));
         }
-        let delay_ms = delay_ms(declined_for_ms);
         engine.back_off(slot, id, at.log_ms.saturating_add(delay_ms));
         Ok(Declined::new(MessageState::Delayed, delay_ms as u32, counted))
     }

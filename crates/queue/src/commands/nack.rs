@@ -12,7 +12,7 @@ use trine_protocol::Error;
 use trine_protocol::limits::VISIBILITY_MS_MAX;
 use trine_protocol::queue::{
     Attempt, AttemptEnd, CONNECTION_ENDED, DeadReason, Extend, Extended, LimitBy, MessageState, Nack, Nacked, Receipt,
-    Snooze, Snoozed, Suspicion,
+    Snooze, Snoozed,
 };
 
 use super::Handle;
@@ -39,6 +39,7 @@ impl Handle for Extend {
         store.forget_receive_name(slot, id);
         store.move_timeout(slot, id, at.log_ms.saturating_add(visibility_ms.into()));
         store.counts.extended += 1;
+        engine.order().note_still_running(slot, id, at.log_ms);
         Ok(Extended { id })
     }
 }
@@ -53,8 +54,8 @@ impl Handle for Nack {
         record_failure(engine, at, slot, id, &self.reason);
         let marks = engine.store.queues[slot].deliveries.get_mut(id).expect("it was delivered").marks_mut();
         if self.reason == CONNECTION_ENDED {
-            marks.declined_since_ms = None;
-            engine.order().raise_suspicion(slot, id);
+            marks.declined_ms = 0;
+            engine.order().raise_suspicion(slot, id, at.log_ms);
         } else {
             // A handler has run and has reported, so the message did not crash it.
             *marks = Marks::default();
@@ -81,6 +82,13 @@ impl Handle for Nack {
 
 /// Ends a delivery as failed. The caller puts the message into its next state.
 pub(super) fn record_failure(engine: &mut Engine, at: At, slot: Slot, id: Index, reason: &str) {
+    end_with_reason(engine, at, slot, id, reason);
+    engine.store.counts.given_back += 1;
+    engine.monitor.failed(&mut engine.store, slot, id, if reason.is_empty() { NO_REASON } else { reason });
+}
+
+/// Ends a delivery, and adds the reason to the history of its message.
+pub(super) fn end_with_reason(engine: &mut Engine, at: At, slot: Slot, id: Index, reason: &str) {
     let delivery = engine.void_delivery(slot, id);
     let attempt = Attempt {
         token: delivery.token,
@@ -88,8 +96,6 @@ pub(super) fn record_failure(engine: &mut Engine, at: At, slot: Slot, id: Index,
         end: AttemptEnd::GivenBack(reason.to_owned()),
         ended_ms: at.elapsed_ms,
     };
-    engine.store.counts.given_back += 1;
-    engine.monitor.failed(&mut engine.store, slot, id, if reason.is_empty() { NO_REASON } else { reason });
     engine.store.record_attempt(id, attempt);
 }
 
@@ -112,8 +118,7 @@ impl Handle for Snooze {
         let details = engine.undo_delivery(slot, id);
         details.snoozed = true;
         // A worker that stops snoozes without a delay, which says nothing about the message.
-        let suspicion = if self.delay_ms == 0 { details.marks.suspicion } else { Suspicion::None };
-        details.marks = Marks { suspicion, ..Marks::default() };
+        details.marks = if self.delay_ms == 0 { Marks { declined_ms: 0, ..details.marks } } else { Marks::default() };
         engine.store.counts.snoozed += 1;
         if due_ms <= at.log_ms || engine.store.is_expired(id, at.into()) {
             engine.requeue_retry(id, at.into());

@@ -145,6 +145,7 @@ fn retime(
     if delivery.is_in_flight() {
         engine.store.forget_receive_name(slot, id);
         engine.store.move_timeout(slot, id, deadline_ms);
+        engine.order().note_still_running(slot, id, at.log_ms);
     } else {
         // The delivery has timed out. It can go on only if no other one can have taken its key, or its room under a
         // limit, and if no move is copying the message.

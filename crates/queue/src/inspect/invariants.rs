@@ -11,7 +11,7 @@ use crate::store::Store;
 use crate::store::attributes::Attributes;
 use crate::store::blocked::BlockedJobs;
 use crate::store::delivery::Delivery;
-use crate::store::isolation::Isolation;
+use crate::store::isolation::{Isolation, Place};
 use crate::store::keys::KeyMessages;
 use crate::store::queues::{Features, Queue};
 use crate::store::table::Slot;
@@ -238,11 +238,11 @@ fn check_isolation(store: &Store, queue: &Queue, features: &Features, set_aside:
     assert_eq!(marked, set_aside.len(), "messages of queue {name} that are marked as set aside");
     let mut isolation = Isolation::default();
     for id in set_aside {
-        isolation.set_aside(queue.suspicion_of(*id), store.position_of(*id));
+        isolation.set_aside(queue.suspicion_of(*id), Place::of(store, *id));
     }
     for delivery in queue.deliveries.values().filter(|delivery| delivery.is_in_flight()) {
-        if delivery.suspicion() != Suspicion::None {
-            isolation.add_holder(delivery.consumer(), delivery.suspicion());
+        if delivery.held_suspicion() != Suspicion::None {
+            isolation.add_holder(delivery.consumer(), delivery.held_suspicion());
         }
     }
     assert_eq!(features.isolation, isolation, "suspects of queue {name}");

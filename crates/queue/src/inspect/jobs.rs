@@ -59,7 +59,14 @@ pub(crate) fn show_many(engine: &Engine, show: &ShowJobs) -> Result<JobsShown, E
     let store = &engine.store;
     store.find_unpartitioned(&show.queue)?;
     let brief = |id: &Index| match engine.find_job(&show.queue, &WhichJob::Id(*id)) {
-        Ok((id, state)) if is_in_queue(state) => JobBrief::new(state, store.queue_of(id).suspicion_of(id)),
+        Ok((id, state)) if is_in_queue(state) => {
+            let suspicion = match store.queue_of(id).deliveries.get(id) {
+                Some(delivery) if delivery.is_in_flight() => delivery.held_suspicion(),
+                Some(delivery) => delivery.suspicion(),
+                None => Suspicion::None,
+            };
+            JobBrief::new(state, suspicion)
+        }
         Ok((_, state)) => JobBrief::new(state, Suspicion::None),
         // The only error that is left is that the job has moved.
         Err(_) => JobBrief::new(JobState::Removed, Suspicion::None),

@@ -12,7 +12,7 @@
 use std::num::NonZeroU32;
 
 use trine_base::ids::{At, Index};
-use trine_protocol::queue::{Attempt, AttemptEnd, DeadReason, Suspicion};
+use trine_protocol::queue::{Attempt, AttemptEnd, DeadReason};
 
 use super::Engine;
 use crate::answer::DeliveredMessage;
@@ -39,7 +39,7 @@ impl Engine {
         let previous = queue.deliveries.get(id);
         let mut marks = previous.map_or_else(Marks::default, Delivery::marks);
         if !is_isolated {
-            marks.suspicion = Suspicion::None;
+            marks = Marks { declined_ms: marks.declined_ms, ..Marks::default() };
         }
         // A delivery that was given back unseen counts as none.
         let previous = previous.filter(|previous| previous.count > 0);
@@ -64,6 +64,7 @@ impl Engine {
     pub(crate) fn put_in_flight(&mut self, slot: Slot, id: Index, mut delivery: Delivery) {
         if let Some(details) = &mut delivery.details {
             details.marks.set_aside = false;
+            details.marks.has_outlasted = false;
         }
         self.store.mark_dirty(id);
         self.leave_ready(slot, id);
@@ -150,10 +151,10 @@ impl Engine {
         self.monitor.failed(&mut self.store, slot, id, TIMED_OUT);
         self.store.record_attempt(id, attempt);
         if let Some(details) = self.store.queues[slot].deliveries.get_mut(id).and_then(|it| it.details.as_mut()) {
-            details.marks.declined_since_ms = None;
+            details.marks.declined_ms = 0;
         }
         if has_run_out {
-            self.order().raise_suspicion(slot, id);
+            self.order().raise_suspicion(slot, id, now.log_ms);
         }
 
         // A late acknowledgement could not follow a message to a dead-letter queue. So where there is one, the message

@@ -50,7 +50,7 @@ fn moves_to_back(store: &Store, id: Index) -> bool {
     let receive_timed_out = delivery.reception().is_some() && !delivery.is_void();
     // One without a delivery left dies when a consumer reaches it, which should be soon.
     let is_released = receive_timed_out && !store.deliveries_exhausted(id);
-    let is_uncounted = delivery.is_snoozed() || delivery.marks().declined_since_ms.is_some();
+    let is_uncounted = delivery.is_snoozed() || delivery.marks().declined_ms > 0;
     keeps_failing || is_uncounted || (is_released && store.key_of(id).is_none())
 }
 

@@ -14,6 +14,9 @@
 //! A message that is set aside is still ready, and still the next one of its key. It is only out of the lanes, so that
 //! the messages behind it go on. It is always delivered from the lanes, so priorities, turns and limits apply as usual.
 //!
+//! A suspect that merely runs long, or hangs, must not hold the others up for ever. A crash tends to come at the same
+//! point of a job each time. So a delivery stops counting once it has run twice as long as the ones that timed out.
+//!
 //! # Invariants
 //! - A message is set aside only while it would otherwise be in a lane. Its delivery stores that.
 //! - The suspicion of a message changes only while it is neither ready nor in flight.
@@ -30,8 +33,12 @@ use trine_protocol::queue::{ATTEMPTS_DEFAULT, Flow, Suspicion};
 use super::{Order, Origin};
 use crate::jobs::Jobs;
 use crate::store::Store;
-use crate::store::isolation::Isolation;
+use crate::store::isolation::{Isolation, Place};
 use crate::store::table::Slot;
+
+/// A delivery under suspicion counts for at least so long. Replicas must agree on it: another number needs a new feature
+/// level.
+const APART_MS_MIN: u64 = 60_000;
 
 /// The messages of a queue that are set aside, if there are any and the queue may deliver now.
 pub(crate) fn waiting_aside<'a>(store: &'a Store, jobs: &Jobs, name: &str) -> Option<&'a Isolation> {
@@ -43,7 +50,7 @@ pub(crate) fn waiting_aside<'a>(store: &'a Store, jobs: &Jobs, name: &str) -> Op
 
 impl Order<'_> {
     /// Raises the suspicion of a message whose delivery has just ended without a word from its consumer.
-    pub(crate) fn raise_suspicion(&mut self, slot: Slot, id: Index) {
+    pub(crate) fn raise_suspicion(&mut self, slot: Slot, id: Index, log_ms: u64) {
         let queue = &self.store.queues[slot];
         let delivery = &queue.deliveries[id];
         if !self.store.rules.isolates_suspects || delivery.consumer().is_empty() || delivery.reception().is_some() {
@@ -57,10 +64,12 @@ impl Order<'_> {
         let is_next_the_last = self.store.counted_deliveries(queue, id).saturating_add(1) >= attempts_max;
         let is_suspect = is_next_the_last || delivery.suspicion() != Suspicion::None;
         let suspicion = if is_suspect { Suspicion::Suspect } else { Suspicion::TimedOut };
+        let crash_after_ms = delivery.held_for_ms(log_ms).max(delivery.marks().crash_after_ms);
 
         let queue = &mut self.store.queues[slot];
         queue.enable_features();
-        queue.deliveries.get_mut(id).expect("it was delivered").marks_mut().suspicion = suspicion;
+        let marks = queue.deliveries.get_mut(id).expect("it was delivered").marks_mut();
+        (marks.suspicion, marks.crash_after_ms) = (suspicion, crash_after_ms);
     }
 
     /// Sets a message in a lane aside unless this consumer may get it. Returns whether it did.
@@ -71,12 +80,12 @@ impl Order<'_> {
             return false;
         };
         let suspicion = queue.suspicion_of(id);
-        let position = self.store.position_of(id);
-        if features.isolation.allows(consumer, suspicion, position) {
+        let place = Place::of(self.store, id);
+        if features.isolation.allows(consumer, suspicion, place) {
             return false;
         }
         self.remove_from_lane(slot, id);
-        self.features(slot).isolation.set_aside(suspicion, position);
+        self.features(slot).isolation.set_aside(suspicion, place);
         self.store_whether_aside(slot, id, true);
         // Another consumer may be waiting that can take it.
         self.tables.wake(slot);
@@ -91,9 +100,9 @@ impl Order<'_> {
             let Some(first) = features.and_then(|features| features.isolation.first_for(consumer)) else {
                 return count;
             };
-            self.end_aside(slot, first.id);
-            self.add_to_lane(slot, first.id, Origin::Entry);
-            if self.store.queues[slot].suspicion_of(first.id) == Suspicion::Suspect {
+            self.end_aside(slot, first.id());
+            self.add_to_lane(slot, first.id(), Origin::Entry);
+            if self.store.queues[slot].suspicion_of(first.id()) == Suspicion::Suspect {
                 // Whatever followed a suspect would only be set aside again.
                 return count + 1;
             }
@@ -107,8 +116,8 @@ impl Order<'_> {
         if self.features(slot).isolation.count_aside() == 0 {
             return false;
         }
-        let position = self.store.position_of(id);
-        let was_aside = self.features(slot).isolation.remove(position);
+        let place = Place::of(self.store, id);
+        let was_aside = self.features(slot).isolation.remove(place);
         if was_aside {
             self.store_whether_aside(slot, id, false);
             // The timed-out messages behind a suspect have waited for it.
@@ -123,8 +132,8 @@ impl Order<'_> {
             return false;
         };
         if marks.set_aside {
-            let position = self.store.position_of(id);
-            self.features(slot).isolation.set_aside(marks.suspicion, position);
+            let place = Place::of(self.store, id);
+            self.features(slot).isolation.set_aside(marks.suspicion, place);
         }
         marks.set_aside
     }
@@ -134,15 +143,30 @@ impl Order<'_> {
         self.store.queues[slot].deliveries.get_mut(id).expect("it has timed out").marks_mut().set_aside = is_aside;
     }
 
+    /// A consumer has extended a delivery. If that has outlasted its earlier crashes, it keeps no message away any more.
+    #[inline]
+    pub(crate) fn note_still_running(&mut self, slot: Slot, id: Index, log_ms: u64) {
+        let delivery = &self.store.queues[slot].deliveries[id];
+        if delivery.held_suspicion() == Suspicion::None {
+            return;
+        }
+        let apart_ms = delivery.marks().crash_after_ms.saturating_mul(2).max(APART_MS_MIN);
+        if delivery.held_for_ms(log_ms) >= apart_ms {
+            self.uncount_holder(slot, id);
+            self.store.mark_dirty(id);
+            self.store.queues[slot].deliveries.get_mut(id).expect("it is in flight").marks_mut().has_outlasted = true;
+        }
+    }
+
     /// Counts a delivery in flight for its consumer, if the message is under suspicion.
     #[inline]
     pub(super) fn count_holder(&mut self, slot: Slot, id: Index) {
         let queue = &mut self.store.queues[slot];
         let delivery = &queue.deliveries[id];
-        if delivery.suspicion() != Suspicion::None
+        if delivery.held_suspicion() != Suspicion::None
             && let Some(features) = queue.features.as_deref_mut()
         {
-            features.isolation.add_holder(delivery.consumer(), delivery.suspicion());
+            features.isolation.add_holder(delivery.consumer(), delivery.held_suspicion());
         }
     }
 
@@ -154,8 +178,8 @@ impl Order<'_> {
             return;
         };
         let delivery = &queue.deliveries[id];
-        if delivery.suspicion() != Suspicion::None {
-            features.isolation.remove_holder(delivery.consumer(), delivery.suspicion());
+        if delivery.held_suspicion() != Suspicion::None {
+            features.isolation.remove_holder(delivery.consumer(), delivery.held_suspicion());
             self.tables.wake(slot);
         }
     }

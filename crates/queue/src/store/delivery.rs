@@ -54,11 +54,15 @@ pub(crate) struct DeliveryDetails {
 /// What passes from one delivery of a message to the next, until a handler reports on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Marks {
-    /// See `scheduling::suspects`, also for `set_aside`.
+    /// See `scheduling::suspects`, also for the next three.
     pub suspicion: Suspicion,
     pub set_aside: bool,
-    /// Log time of the first of the declines in a row.
-    pub declined_since_ms: Option<u64>,
+    /// The longest time from the start of a delivery to its timeout, among those under this suspicion.
+    pub crash_after_ms: u64,
+    /// The delivery in flight has run so much longer than that, that it keeps no other message away.
+    pub has_outlasted: bool,
+    /// The sum of the delays of the declines in a row; 0 if the last delivery was not declined.
+    pub declined_ms: u64,
 }
 
 /// Leaves out the last fields while they have their defaults.
@@ -157,6 +161,17 @@ impl Delivery {
 
     pub(crate) fn suspicion(&self) -> Suspicion {
         self.marks().suspicion
+    }
+
+    /// The suspicion with which a delivery in flight counts for its consumer.
+    pub(crate) fn held_suspicion(&self) -> Suspicion {
+        let marks = self.marks();
+        if marks.has_outlasted { Suspicion::None } else { marks.suspicion }
+    }
+
+    /// Milliseconds since it began. Only for a consumer with a name.
+    pub(crate) fn held_for_ms(&self, log_ms: u64) -> u64 {
+        log_ms.saturating_sub(self.details.as_ref().map_or(log_ms, |details| details.since_ms))
     }
 
     pub(crate) fn make_void(&mut self) {

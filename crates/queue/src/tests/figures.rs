@@ -4,8 +4,8 @@ use trine_base::ids::At;
 use trine_base::ledger::Payer;
 use trine_protocol::limits::{MESSAGES_EXAMINED_MAX, QUEUES_RANKED_MAX};
 use trine_protocol::queue::{
-    Ack, AckWhich, DeleteQueue, Dequeue, Enqueue, FindDead, Nack, QueueLine, QueueNames, QueueRanking, QueueTraffic,
-    RankBy, RankPlace, RankQueues, Receipt,
+    Ack, AckWhich, DECLINES_FREE_MS, Decline, DeleteQueue, Dequeue, Enqueue, FindDead, MessageState, Nack, QueueLine,
+    QueueNames, QueueRanking, QueueTraffic, RankBy, RankPlace, RankQueues, Receipt,
 };
 
 use crate::{Answer, Command, Instants, State};
@@ -172,4 +172,26 @@ fn reads_of_many_dead_messages_stop_at_their_bound_and_say_so() {
     let listed = bench.state.consumers("q", &["bob", "ada", "bob"]).unwrap();
     let lines = Vec::from_iter(listed.consumers.iter().map(|it| (it.consumer.as_str(), it.in_flight, it.waiting)));
     assert_eq!((lines, listed.more), (vec![("ada", 1, 1), ("bob", 0, 2)], false));
+}
+
+#[test]
+fn a_message_that_every_worker_declines_dies_after_a_day_and_ten_attempts() {
+    let mut bench = Bench::default();
+    bench.send("q");
+    let mut counted_at_ms = Vec::new();
+    loop {
+        let receipt = bench.take("q", "ada");
+        let answer = bench.apply(Command::Decline(Decline::new("q", receipt, "unknown task")));
+        let Answer::Declined(declined) = answer else { panic!("{answer:?}") };
+        if declined.counted {
+            counted_at_ms.push(bench.now.log_ms);
+        }
+        if declined.state == MessageState::Dead {
+            break;
+        }
+        assert!((1_000..=60_000).contains(&declined.delay_ms) && counted_at_ms.len() < 10, "{declined:?}");
+        bench.now.log_ms += u64::from(declined.delay_ms);
+    }
+    assert_eq!(counted_at_ms.len(), 10);
+    assert!((DECLINES_FREE_MS..DECLINES_FREE_MS + 60_000).contains(&counted_at_ms[0]), "{counted_at_ms:?}");
 }

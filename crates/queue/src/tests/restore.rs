@@ -261,7 +261,13 @@ fn the_largest_record_stays_below_64_kib() {
         snoozed: true,
         reception: None,
         yields: true,
-        marks: Marks { suspicion: Suspicion::Suspect, set_aside: true, declined_since_ms: Some(u64::MAX) },
+        marks: Marks {
+            suspicion: Suspicion::Suspect,
+            set_aside: true,
+            crash_after_ms: u64::MAX,
+            has_outlasted: true,
+            declined_ms: u64::MAX,
+        },
     };
     let known = || Some(Box::new(details.clone()));
     let delivery = Some(Delivery {

@@ -1052,7 +1052,7 @@ class Dequeue(NamedTuple):
     count_max: Maximum number of messages, 1 to BATCH_MAX; 0 means 1.
     wait_ms: If nothing is ready, waits this many milliseconds, 0 to WAIT_MS_MAX, but not beyond the request's deadline.
         A waiting request has no session: messages in a lost answer become visible again after their visibility timeout.
-    consumer: Name of the consumer, for explain and peek; at most CONSUMER_BYTES_MAX bytes, may be empty.
+    consumer: Name of the consumer, for explain, peek and Suspicion; at most CONSUMER_BYTES_MAX bytes, may be empty.
     """
 
     queue: str
@@ -4013,7 +4013,7 @@ class JobSent(NamedTuple):
 class Decline(NamedTuple):
     """Returns a delivery for which no handler has begun, for example because the worker does not know its task. The
     message comes again after 1 second to 1 minute, behind the ready ones, and holds its key meanwhile. The delivery
-    does not count as an attempt, unless the message has been declined for 24 hours in a row. Then it is dead after its
+    does not count as an attempt, unless declines in a row have delayed it for 24 hours. Then it is dead after its
     maximum of deliveries, or after 10 if it has none. Needs feature level 5.
 
     queue: Name of the queue.
@@ -4067,7 +4067,7 @@ class JobBrief(NamedTuple):
     """One job in JobsShown.
 
     state: Its state. A job that has moved to another queue is Removed.
-    suspicion: Whether its deliveries have timed out.
+    suspicion: Whether its deliveries have timed out. None once the running one has lasted long enough to clear it.
     """
 
     state: JobState

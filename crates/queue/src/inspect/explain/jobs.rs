@@ -36,8 +36,8 @@ impl Explainer<'_> {
         }
         let delivery = self.queue.deliveries.get(id)?;
         delivery.deadline_ms?;
-        if let Some(since_ms) = delivery.marks().declined_since_ms {
-            return Some(self.declined_cause(id, since_ms, due_in_ms));
+        if delivery.marks().declined_ms > 0 {
+            return Some(self.declined_cause(id, delivery.marks().declined_ms, due_in_ms));
         }
         if !delivery.is_snoozed() {
             return None;
@@ -48,9 +48,9 @@ impl Explainer<'_> {
         Some(FurtherCause { ends_in_ms: due_in_ms, ..cause("Snoozed", sentence) })
     }
 
-    fn declined_cause(self, id: Index, since_ms: u64, due_in_ms: u64) -> FurtherCause {
+    fn declined_cause(self, id: Index, declined_ms: u64, due_in_ms: u64) -> FurtherCause {
         let reason = self.store.last_failure(self.queue, id).map_or("", |failure| failure.reason);
-        let cost = match (since_ms + DECLINES_FREE_MS).saturating_sub(self.now.log_ms) {
+        let cost = match DECLINES_FREE_MS.saturating_sub(declined_ms) {
             0 => format!("after {} of declines, each uses an attempt", span(DECLINES_FREE_MS)),
             left_ms => format!("declines use no attempt for another {}", span(left_ms)),
         };
@@ -98,7 +98,10 @@ impl Explainer<'_> {
         let mut counts = BTreeMap::<String, u64>::new();
         for id in retrying.iter().rev().take(RETRYING_SCANS_MAX) {
             let reason = self.store.last_failure(self.queue, *id).map_or("", |failure| failure.reason);
-            *counts.entry(cause_of(reason)).or_default() += 1;
+            // The name in the reason of a decline is that of a task or a field, which is what the reader needs.
+            let is_declined = self.queue.deliveries[*id].marks().declined_ms > 0;
+            let cause = if is_declined { reason.to_owned() } else { cause_of(reason) };
+            *counts.entry(cause).or_default() += 1;
         }
         let mostly = if counts.len() > 1 { "mostly " } else { "" };
         let (most_frequent, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
