@@ -5,6 +5,8 @@ use serde::de::DeserializeOwned;
 use trine_protocol::ErrorCode;
 use trine_protocol::queue::JobState;
 
+use crate::finite;
+
 /// Why a call has failed, or a worker has ended.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -12,7 +14,7 @@ pub enum Error {
     /// A request has failed, or was refused before it was sent. Its code says whether it may have taken effect.
     #[error(transparent)]
     Request(#[from] trine_protocol::Error),
-    /// A value has no form in JSON, or JSON does not fit its type.
+    /// A value has no form in JSON, such as NaN, or JSON does not fit its type.
     #[error("cannot convert {what}: {cause}")]
     #[non_exhaustive]
     Json {
@@ -33,7 +35,7 @@ pub enum Error {
     /// The handler has been told to stop, for this reason.
     #[error("{0}")]
     Stopped(String),
-    /// Handlers that cannot be stopped have used up the worker. Only a new process helps.
+    /// Handlers that cannot be stopped have used up the worker, or have outlasted its drain. Only a new process helps.
     #[error("{handlers} handlers block their threads although they were stopped: restart the process")]
     #[non_exhaustive]
     Stuck {
@@ -60,7 +62,13 @@ impl Error {
 }
 
 pub(crate) fn to_json(what: &'static str, value: &(impl Serialize + ?Sized)) -> Result<String, Error> {
-    serde_json::to_string(value).map_err(|cause| Error::Json { what, cause })
+    let refused = |cause| Error::Json { what, cause };
+    let json = serde_json::to_string(value).map_err(refused)?;
+    // serde_json writes NaN and infinity as `null`, which would be read back as `None`.
+    if json.contains("null") {
+        finite::check(value).map_err(refused)?;
+    }
+    Ok(json)
 }
 
 /// A step or a signal without a value has an empty text, which counts as `null`.

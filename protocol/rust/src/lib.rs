@@ -13,7 +13,12 @@
 //! # async fn example() -> Result<(), Error> {
 //! let client = Client::connect(ClientConfig::new(["127.0.0.1:4101"])).await?;
 //! GREET.send(&client, &"Ann".into()).await?;
-//! Worker::new(&client).handle(&GREET, greet).run().await
+//! if let Err(error) = Worker::new(&client).handle(&GREET, greet).run().await {
+//!     eprintln!("{error}");
+//!     std::process::exit(1);
+//! }
+//! // Returning from `main` would wait for any thread that a handler still blocks.
+//! std::process::exit(0)
 //! # }
 //! ```
 //!
@@ -28,6 +33,7 @@ mod arguments;
 mod clock;
 mod error;
 mod failure;
+mod finite;
 mod job;
 mod options;
 mod retry;

@@ -127,7 +127,7 @@ impl Job {
         let run = async |key: String| {
             let function = async { function(key).await };
             let json = to_json(VALUE, &INSIDE_A_STEP.scope((), function).await?);
-            // A value that cannot be read back, such as NaN, would fail every later attempt.
+            // A value that cannot be read back would fail every later attempt.
             let json = json.and_then(|json| from_json::<T>(VALUE, json.as_bytes()).map(|_| json));
             match json {
                 Ok(json) => Ok::<_, Failure>(self.store(name, StepAction::Run(json)).await?),

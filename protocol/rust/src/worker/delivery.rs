@@ -1,6 +1,5 @@
 //! One delivery in a worker: decides whether its handler starts, and watches that handler until it has an outcome.
 
-use std::future::pending;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,8 @@ use super::intake::{Intake, Slots};
 use super::lease::Lease;
 use super::panics;
 use super::report::Report;
-use super::suspects::Held;
+use super::start::Start;
+use super::suspects::{self, Held, SuspectedJob};
 use crate::arguments::Body;
 use crate::clock::{self, ms};
 use crate::failure::{Fault, Outcome};
@@ -47,7 +47,7 @@ struct Work<'a> {
     terms: DeliveryTerms,
     /// Known once the body is read, if the worker has the task.
     handler: Option<&'a Arc<Handler>>,
-    held_as_suspect: Option<Held<'a>>,
+    held_as_suspect: Option<Held>,
     /// A handler that still blocks its thread after the attempt has ended.
     stuck: Option<JoinHandle<Outcome>>,
 }
@@ -76,6 +76,8 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         });
         work.run(loss).await
     };
+    // The report lets the node deliver the next suspect, which must not find this one still held.
+    work.held_as_suspect = None;
     intake.note_ended();
 
     let mut slot = Some(slot);
@@ -103,6 +105,10 @@ impl Work<'_> {
 
     fn attempts_max(&self) -> u32 {
         if self.terms.max_deliveries == 0 { self.retries().max_deliveries } else { self.terms.max_deliveries }
+    }
+
+    fn is_last_attempt(&self) -> bool {
+        self.attempt_number() >= self.attempts_max()
     }
 
     /// How long the result is to stay; 0 if none is stored.
@@ -139,15 +145,21 @@ impl Work<'_> {
         self.run_handler(handler, body, loss).await
     }
 
-    /// Returns whether the job may start beside those of the worker's other queues.
+    /// Returns whether the job may start beside the others of this process.
     async fn keep_suspects_apart(&mut self) -> bool {
-        let Intake { service, queue, .. } = self.intake;
-        let Some(suspects) = service.suspects.as_ref().filter(|_| self.attempt_number() > 1) else { return true };
-        let suspicion = operations::suspicion(&service.client, self.receipt).await;
-        if suspicion == Suspicion::None {
+        if self.attempt_number() < 2 {
             return true;
         }
-        self.held_as_suspect = suspects.admit(queue, suspicion);
+        let client = &self.intake.service.client;
+        let suspicion = match operations::suspicion(client, self.receipt).await {
+            Suspicion::None => return true,
+            // The node may not know the limit of the task.
+            Suspicion::TimedOut if self.is_last_attempt() => Suspicion::Suspect,
+            suspicion => suspicion,
+        };
+        let job = SuspectedJob { client: client.clone(), delivery: self.receipt.clone(), suspicion };
+        // Boxed, because every job would otherwise carry the room for its requests.
+        self.held_as_suspect = Box::pin(suspects::admit(job)).await;
         if self.held_as_suspect.is_some() {
             sleep(SUSPECT_PAUSE).await;
         }
@@ -161,7 +173,7 @@ impl Work<'_> {
             delivery: self.receipt.clone(),
             headers: self.delivery.headers().to_vec(),
             number: self.attempt_number(),
-            is_last: self.attempt_number() >= self.attempts_max(),
+            is_last: self.is_last_attempt(),
             stop: Default::default(),
             steps: Default::default(),
             panic_place: Default::default(),
@@ -169,15 +181,29 @@ impl Work<'_> {
         let (task, queue, id) = (handler.task.name, &self.receipt.queue, self.delivery.id);
         let span = tracing::info_span!("job", task, queue, id, attempt = attempt.number);
         let running = handler.clone().run(body, attempt.clone(), self.keep_ms() > 0).instrument(span);
-        let mut running = service.runtime_of_handlers.spawn(running);
+        let start = Arc::new(Start::default());
+        let mut running = service.runtime_of_handlers.spawn({
+            let start = start.clone();
+            async move { if start.begin() { running.await } else { Outcome::GIVEN_BACK } }
+        });
 
+        let grace_over = async {
+            service.stopping.cancelled().await;
+            // Only a handler that has begun has a grace period.
+            if !start.prevent() {
+                service.grace_over.cancelled().await;
+            }
+        };
         let interruption = tokio::select! {
             biased;
             ended = &mut running => return outcome_of(ended, &attempt),
             why = &mut loss => Interruption::Lost(why),
-            limit = elapsed(handler.task.timeout) => Interruption::Timeout(limit),
-            () = service.grace_over.cancelled() => Interruption::GraceOver,
+            limit = start.elapsed(handler.task.timeout) => Interruption::Timeout(limit),
+            () = grace_over => Interruption::GraceOver,
         };
+        if start.prevent() {
+            return Outcome::GIVEN_BACK;
+        }
         attempt.stop.request(interruption.reason());
         let mut cleaning_up = pin!(self.await_or_drop(running));
         // Polling for a loss is what renews the lease meanwhile.
@@ -234,12 +260,6 @@ impl Work<'_> {
         };
         Box::pin(report.send(outcome)).await;
     }
-}
-
-async fn elapsed(limit: Option<Duration>) -> Duration {
-    let Some(limit) = limit else { return pending().await };
-    sleep(limit).await;
-    limit
 }
 
 fn outcome_of(ended: Result<Outcome, JoinError>, attempt: &Attempt) -> Outcome {

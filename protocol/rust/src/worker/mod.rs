@@ -24,9 +24,12 @@ mod lease;
 mod panics;
 mod report;
 mod service;
+mod signals;
+mod start;
 mod suspects;
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io, thread};
@@ -43,6 +46,7 @@ use crate::failure::Failure;
 use crate::job::Job;
 use crate::task::Task;
 use handler::Handler;
+use signals::Registration;
 
 const CONCURRENCY_DEFAULT: usize = 100;
 /// A job is a task of Tokio, of which a process can have millions. A larger number is a mistake.
@@ -100,12 +104,16 @@ impl Worker {
         self
     }
 
-    /// Works until the process gets SIGTERM or SIGINT, and then drains. Tokio keeps catching both signals afterwards.
+    /// Works until the process gets SIGTERM or SIGINT, and then drains. Once all workers that were started in this way
+    /// have ended, either signal ends the process. A program that handles signals itself uses [`Worker::run_until`].
     ///
     /// # Errors
     /// Those of [`Worker::run_until`].
     pub async fn run(self) -> Result<(), Error> {
-        self.run_until(termination()?).await
+        self.check()?;
+        let stopping = CancellationToken::new();
+        let registration = signals::register(stopping.clone())?;
+        self.work(pending::<()>(), stopping, Some(registration)).await
     }
 
     /// Works until `stop` completes, and then drains: running jobs have the grace period to finish. After that they are
@@ -113,14 +121,22 @@ impl Worker {
     /// in the background.
     ///
     /// # Errors
-    /// `InvalidArgument` for a wrong setting. After a drain, the cluster's refusal of the worker, or [`Error::Stuck`].
-    /// An outage is no error.
+    /// `InvalidArgument` for a wrong setting. After a drain, [`Error::Stuck`] if a handler still blocks its thread, or
+    /// else the cluster's refusal of the worker. An outage is no error.
     pub async fn run_until(self, stop: impl Future) -> Result<(), Error> {
         self.check()?;
+        self.work(stop, CancellationToken::new(), None).await
+    }
+
+    async fn work(
+        self,
+        stop: impl Future,
+        stopping: CancellationToken,
+        signals: Option<Registration>,
+    ) -> Result<(), Error> {
         panics::note_places();
-        let stopping = CancellationToken::new();
         let _stop_if_dropped = stopping.clone().drop_guard();
-        let mut ended = self.start(stopping.clone())?;
+        let mut ended = self.start(stopping.clone(), signals)?;
         let ended = tokio::select! {
             ended = &mut ended => ended,
             _ = stop => {
@@ -131,7 +147,11 @@ impl Worker {
         ended.map_err(|_| io::Error::other("its thread has panicked"))?
     }
 
-    fn start(self, stopping: CancellationToken) -> io::Result<oneshot::Receiver<Result<(), Error>>> {
+    fn start(
+        self,
+        stopping: CancellationToken,
+        signals: Option<Registration>,
+    ) -> io::Result<oneshot::Receiver<Result<(), Error>>> {
         let runtime_of_handlers = Handle::current();
         let (tell_end, ended) = oneshot::channel();
         thread::Builder::new().name("trine-worker".into()).spawn(move || {
@@ -141,6 +161,7 @@ impl Worker {
                 runtime.shutdown_background();
                 result
             });
+            drop(signals);
             let _ = tell_end.send(result);
         })?;
         Ok(ended)
@@ -174,23 +195,4 @@ impl fmt::Debug for Worker {
         let tasks = Vec::from_iter(self.handlers.iter().map(|handler| handler.task.name));
         formatter.debug_struct("Worker").field("tasks", &tasks).finish_non_exhaustive()
     }
-}
-
-/// Listens at once, so that a signal during the worker's start drains it too.
-#[cfg(unix)]
-fn termination() -> io::Result<impl Future> {
-    use tokio::signal::unix::{SignalKind, signal};
-
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    })
-}
-
-#[cfg(not(unix))]
-fn termination() -> io::Result<impl Future> {
-    Ok(tokio::signal::ctrl_c())
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -15,7 +16,6 @@ use super::Worker;
 use super::declines::DeclineLog;
 use super::delivery::CLEAN_UP_TIME;
 use super::intake::{Handlers, Intake};
-use super::suspects::Suspects;
 use crate::error::Error;
 use crate::retry::until_answered;
 
@@ -41,8 +41,6 @@ pub(super) struct Service {
     pub(super) grace_over: CancellationToken,
     /// What a drain waits for: the polls, and each delivery until it is reported.
     pub(super) work: TaskTracker,
-    /// None for a worker with one queue.
-    pub(super) suspects: Option<Suspects>,
     /// The handlers that block a thread although they were stopped.
     pub(super) stuck: AtomicUsize,
     pub(super) declines: DeclineLog,
@@ -66,6 +64,19 @@ impl Service {
             }
         }
         self.client.settle().await;
+    }
+
+    /// How the drained worker ends. A stuck handler counts before any other error, because its job has gone back and
+    /// only the end of the process stops it.
+    fn result(&self) -> Result<(), Error> {
+        let handlers = self.stuck.load(Relaxed);
+        if handlers > 0 {
+            let error = Error::Stuck { handlers };
+            // The caller may never get to print it, because the drop of its runtime waits for those threads.
+            tracing::error!(%error, "the worker has ended");
+            return Err(error);
+        }
+        self.error.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), Err)
     }
 }
 
@@ -91,7 +102,6 @@ pub(super) async fn serve(
         stopping,
         grace_over: CancellationToken::new(),
         work: TaskTracker::new(),
-        suspects: (queues.len() > 1).then(Suspects::default),
         stuck: AtomicUsize::new(0),
         declines: DeclineLog::default(),
         error: Mutex::new(None),
@@ -102,5 +112,5 @@ pub(super) async fn serve(
     }
     service.stopping.cancelled().await;
     service.drain(worker.grace).await;
-    service.error.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), Err)
+    service.result()
 }

@@ -1,63 +1,56 @@
-//! Keeps jobs apart that may have crashed a worker. The cluster does that within a queue, and this across queues.
+//! Keeps jobs apart that may have crashed a worker.
+//!
+//! The cluster does that only within one queue or partition, and may not know a task's limit on attempts. A crash ends
+//! the whole process, so all its workers share one list of such jobs.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use trine_protocol::queue::Suspicion;
+use trine_protocol::client::Client;
+use trine_protocol::operations;
+use trine_protocol::queue::{QueueReceipt, Suspicion};
 
-/// The queue and the suspicion of each such job that the worker holds.
-#[derive(Default)]
-pub(super) struct Suspects(Mutex<Vec<(String, Suspicion)>>);
+static HELD: Mutex<Vec<Arc<SuspectedJob>>> = Mutex::new(Vec::new());
+
+pub(super) struct SuspectedJob {
+    /// That of the job's own worker, because another worker may serve another cluster.
+    pub(super) client: Client,
+    pub(super) delivery: QueueReceipt,
+    pub(super) suspicion: Suspicion,
+}
 
 /// Counts a job as held until it is dropped.
-pub(super) struct Held<'a> {
-    suspects: &'a Suspects,
-    job: (String, Suspicion),
-}
+pub(super) struct Held(Arc<SuspectedJob>);
 
-impl Suspects {
-    /// Notes a job whose suspicion is not `None`, unless it must not run beside a job of another queue.
-    pub(super) fn admit(&self, queue: &str, suspicion: Suspicion) -> Option<Held<'_>> {
-        let mut held = self.held();
-        let mut of_other_queues = held.iter().filter(|(other, _)| other != queue);
-        if of_other_queues.any(|(_, other)| [*other, suspicion].contains(&Suspicion::Suspect)) {
-            return None;
+/// Notes a job as held, unless it must not run beside one that the process holds already.
+pub(super) async fn admit(job: SuspectedJob) -> Option<Held> {
+    let conflicts = |other: &&Arc<SuspectedJob>| other.suspicion.conflicts_with(job.suspicion);
+    let conflicting = Vec::from_iter(held().iter().filter(conflicts).cloned());
+    for other in conflicting {
+        // The node clears a delivery that has run long enough, or is over.
+        if operations::suspicion(&other.client, &other.delivery).await == Suspicion::None {
+            forget(&other);
         }
-        let job = (queue.to_owned(), suspicion);
-        held.push(job.clone());
-        Some(Held { suspects: self, job })
     }
-
-    fn held(&self) -> MutexGuard<'_, Vec<(String, Suspicion)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    // One lock covers the check and the entry, so that exactly one passes of two that arrive together.
+    let mut held = held();
+    if held.iter().any(|other| conflicts(&other)) {
+        return None;
     }
+    let job = Arc::new(job);
+    held.push(job.clone());
+    Some(Held(job))
 }
 
-impl Drop for Held<'_> {
+fn held() -> MutexGuard<'static, Vec<Arc<SuspectedJob>>> {
+    HELD.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn forget(job: &Arc<SuspectedJob>) {
+    held().retain(|other| !Arc::ptr_eq(other, job));
+}
+
+impl Drop for Held {
     fn drop(&mut self) {
-        let mut held = self.suspects.held();
-        if let Some(place) = held.iter().position(|job| *job == self.job) {
-            held.swap_remove(place);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_suspect_runs_beside_no_timed_out_job_of_another_queue() {
-        let suspects = Suspects::default();
-        let timed_out = [suspects.admit("a", Suspicion::TimedOut), suspects.admit("b", Suspicion::TimedOut)];
-        assert!(timed_out.iter().all(Option::is_some));
-        assert!(suspects.admit("a", Suspicion::Suspect).is_none());
-        drop(timed_out);
-
-        let suspect = suspects.admit("a", Suspicion::Suspect);
-        assert!(suspect.is_some());
-        assert!(suspects.admit("b", Suspicion::TimedOut).is_none());
-        assert!(suspects.admit("b", Suspicion::Suspect).is_none());
-        drop(suspect);
-        assert!(suspects.admit("b", Suspicion::Suspect).is_some());
+        forget(&self.0);
     }
 }

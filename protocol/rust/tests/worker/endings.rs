@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use trine_protocol::operations;
 use trine_testkit::wait::{self, PATIENCE};
-use trine_worker::{BackOff, Failure, Job, JobState, Sent, Task};
+use trine_worker::{BackOff, Error, Failure, Job, JobState, Sent, Task};
 
 use crate::{HOUR, Node, Running};
 
@@ -117,4 +117,28 @@ async fn an_unknown_task_or_field_waits_for_a_newer_worker_without_using_an_atte
     let _running = Running::start(worker);
     assert_eq!(node.result(&PAINT, &with_field).await, "red");
     assert_eq!(node.result(&ONCE, &with_task).await, "new");
+}
+
+#[tokio::test]
+async fn nan_and_infinity_are_refused_wherever_a_value_is_written() {
+    const ECHO: Task<Option<f64>, Option<f64>> = Task::new("echo").keep(HOUR);
+    const STEP: Task<()> = Task::new("step").keep(HOUR);
+    const WORDS: &str = "has no form in JSON";
+    let node = Node::start().await;
+    let job = ECHO.send(&node.client, &None).await.unwrap();
+    for number in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
+        let sent = ECHO.send(&node.client, &Some(number)).await;
+        assert!(matches!(sent, Err(Error::Json { what: "the arguments", .. })), "{sent:?}");
+        let signalled = ECHO.signal(&node.client, &job, "go", &[number as f32]).await;
+        assert!(matches!(signalled, Err(Error::Json { what: "the signal", .. })), "{signalled:?}");
+    }
+
+    let worker = node.worker().handle(&ECHO, async |_, _| Ok(Some(f64::NAN))).handle(&STEP, async |(), job| {
+        assert!(matches!(job.save_progress(&f64::NAN).await, Err(Error::Json { what: "the progress", .. })));
+        job.step("divide", async |_| Ok(Some(f64::INFINITY))).await.map(drop)
+    });
+    let _running = Running::start(worker);
+    assert!(node.death(&ECHO, &job).await.contains(&format!("the result: NaN {WORDS}")));
+    let job = STEP.send(&node.client, &()).await.unwrap();
+    assert!(node.death(&STEP, &job).await.contains(&format!("the value of a step: inf {WORDS}")));
 }

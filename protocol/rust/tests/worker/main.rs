@@ -1,10 +1,12 @@
 //! Tasks and workers against a real node. What all languages share is in `protocol/scenarios`.
 
+mod blocking;
 mod endings;
 mod page;
 mod sending;
 mod steps;
 mod stopping;
+mod suspects;
 
 use std::time::Duration;
 

@@ -30,7 +30,12 @@ mod first {
     async fn main() -> Result<(), Error> {
         let client = Client::connect(ClientConfig::new(["127.0.0.1:4101"])).await?;
         WELCOME.send(&client, &Signup { address: "ann@example.com".into() }).await?;
-        Worker::new(&client).handle(&WELCOME, welcome).run().await
+        if let Err(error) = Worker::new(&client).handle(&WELCOME, welcome).run().await {
+            eprintln!("{error}");
+            std::process::exit(1);
+        }
+        // Returning from main would wait for any thread that a handler still blocks.
+        std::process::exit(0)
     }
 }
 

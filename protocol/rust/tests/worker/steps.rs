@@ -65,10 +65,15 @@ async fn a_wait_after_an_ignored_failure_is_refused() {
 
 #[tokio::test]
 async fn a_value_that_cannot_be_read_back_ends_the_job_after_one_run() {
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
+    struct Ratio {
+        #[serde(skip_serializing)]
+        _never_written: u8,
+    }
     static RUNS: AtomicU32 = AtomicU32::new(0);
     let result = run(|(), job| async move {
         RUNS.fetch_add(1, SeqCst);
-        let _ignored = job.step("ratio", async |_| Ok(f64::NAN)).await;
+        let _ignored = job.step("ratio", async |_| Ok(Ratio::default())).await;
         Ok(String::new())
     });
     let error = result.await.unwrap_err().to_string();

@@ -1,0 +1,37 @@
+//! Settles whether a spawned handler starts. It may wait long for a thread, if other handlers block them all.
+
+use std::future::pending;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+/// The first call of [`Start::begin`] or [`Start::prevent`] decides, so a job that was given back never runs here.
+#[derive(Default)]
+pub(super) struct Start {
+    is_allowed: OnceLock<bool>,
+    begun: Notify,
+}
+
+impl Start {
+    /// For the first poll of the handler. Returns whether it may run.
+    pub(super) fn begin(&self) -> bool {
+        let is_allowed = *self.is_allowed.get_or_init(|| true);
+        self.begun.notify_one();
+        is_allowed
+    }
+
+    /// Returns whether the handler will never run. Otherwise it has begun already.
+    pub(super) fn prevent(&self) -> bool {
+        !*self.is_allowed.get_or_init(|| false)
+    }
+
+    /// Completes when this time has passed since the handler's first poll.
+    pub(super) async fn elapsed(&self, limit: Option<Duration>) -> Duration {
+        let Some(limit) = limit else { return pending().await };
+        self.begun.notified().await;
+        sleep(limit).await;
+        limit
+    }
+}

@@ -1,0 +1,156 @@
+//! Jobs that may have crashed a worker, in the cases where the node alone does not keep them apart.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use tokio::sync::{Barrier, Mutex, Semaphore, mpsc};
+use trine_protocol::queue::{Dequeue, Policy, Receipt};
+use trine_testkit::wait::{self, PATIENCE};
+use trine_worker::{BackOff, Sent, Task, Worker};
+
+use crate::{HOUR, Node, Running, soon};
+
+/// The node does not learn a limit from this task.
+const UNLIMITED: Task<(), u32> = Task::new("risky").back_off(BackOff::None).keep(HOUR);
+/// A job of this task is a suspect after one timeout.
+const TWICE: Task<(), u32> = UNLIMITED.max_attempts(2);
+
+/// The workers of a process share their suspects, so these tests take turns.
+static TURN: Mutex<()> = Mutex::const_new(());
+
+/// Takes the job as a worker that will never report.
+async fn take(node: &Node, sent: &Sent) -> Receipt {
+    let (queue, consumer) = (sent.job.queue.clone(), "crashed".into());
+    let dequeue = Dequeue { queue, consumer, count_max: 1, visibility_ms: 600_000, ..Dequeue::default() };
+    node.client.dequeue_with(dequeue).await.unwrap().deliveries[0].receipt()
+}
+
+async fn time_out(node: &Node, sent: &Sent, receipt: Receipt) {
+    node.client.extend(&sent.job.queue, receipt, 1).await.unwrap();
+}
+
+/// Sends a job of each task, and lets its first delivery time out.
+async fn crash(node: &Node, tasks: [&Task<(), u32>; 2]) -> Vec<Sent> {
+    let mut taken = Vec::new();
+    for task in tasks {
+        let sent = task.send(&node.client, &()).await.unwrap();
+        taken.push((take(node, &sent).await, sent));
+    }
+    for (receipt, sent) in &taken {
+        time_out(node, sent, *receipt).await;
+    }
+    taken.into_iter().map(|(_, sent)| sent).collect()
+}
+
+/// A worker whose jobs run until the gate is closed.
+fn gated(node: &Node, task: &Task<(), u32>, gate: &Arc<Semaphore>) -> Worker {
+    let gate = gate.clone();
+    node.worker().handle(task, move |(), job| {
+        let gate = gate.clone();
+        async move {
+            let _ = gate.acquire().await;
+            Ok(job.attempt())
+        }
+    })
+}
+
+async fn assert_one_waits_for_the_other(node: &Node, jobs: &[Sent], gate: &Semaphore) {
+    wait::until("one declined job", PATIENCE, async || {
+        let mut declined = 0;
+        for job in jobs {
+            let reason = TWICE.state(&node.client, job).await.unwrap().reason;
+            declined += u8::from(reason.contains("waiting for another job that may have crashed a worker"));
+        }
+        (declined == 1).then_some(())
+    })
+    .await;
+    gate.close();
+    for job in jobs {
+        assert_eq!(node.result(&TWICE, job).await, 2);
+    }
+}
+
+#[tokio::test]
+async fn timed_out_jobs_run_apart_in_the_last_attempt_that_only_the_worker_knows_of() {
+    let _turn = TURN.lock().await;
+    let (node, gate) = (Node::start().await, Arc::new(Semaphore::new(0)));
+    let jobs = crash(&node, [&UNLIMITED, &UNLIMITED]).await;
+    let running = Running::start(gated(&node, &TWICE, &gate));
+    assert_one_waits_for_the_other(&node, &jobs, &gate).await;
+    running.drain().await;
+}
+
+#[tokio::test]
+async fn timed_out_jobs_with_more_attempts_run_side_by_side() {
+    let _turn = TURN.lock().await;
+    let node = Node::start().await;
+    let jobs = crash(&node, [&UNLIMITED, &UNLIMITED]).await;
+    let both_run = Arc::new(Barrier::new(2));
+    let running = Running::start(node.worker().handle(&UNLIMITED, move |(), job| {
+        let both_run = both_run.clone();
+        async move {
+            both_run.wait().await;
+            Ok(job.attempt())
+        }
+    }));
+    for job in &jobs {
+        assert_eq!(node.result(&UNLIMITED, job).await, 2);
+    }
+    running.drain().await;
+}
+
+#[tokio::test]
+async fn suspects_of_two_partitions_run_apart() {
+    let _turn = TURN.lock().await;
+    let (node, gate) = (Node::start().await, Arc::new(Semaphore::new(0)));
+    node.client.declare_partitioned("tasks", Policy { partitions: 2, ..Policy::default() }).await.unwrap();
+    let jobs = crash(&node, [&TWICE.queue("tasks#0"), &TWICE.queue("tasks#1")]).await;
+    let running = Running::start(gated(&node, &TWICE, &gate));
+    assert_one_waits_for_the_other(&node, &jobs, &gate).await;
+    running.drain().await;
+}
+
+#[tokio::test]
+async fn suspects_of_two_workers_in_one_process_run_apart() {
+    let _turn = TURN.lock().await;
+    let (node, gate) = (Node::start().await, Arc::new(Semaphore::new(0)));
+    let tasks = [&TWICE.queue("a"), &TWICE.queue("b")];
+    let jobs = crash(&node, tasks).await;
+    let workers = tasks.map(|task| Running::start(gated(&node, task, &gate)));
+    assert_one_waits_for_the_other(&node, &jobs, &gate).await;
+    for running in workers {
+        running.drain().await;
+    }
+}
+
+#[tokio::test]
+async fn a_held_job_that_the_node_no_longer_suspects_keeps_no_other_away() {
+    let _turn = TURN.lock().await;
+    let node = Node::start().await;
+    let (first, second) = (TWICE.queue("a"), TWICE.queue("b"));
+    let held = first.send(&node.client, &()).await.unwrap();
+    time_out(&node, &held, take(&node, &held).await).await;
+    let next = second.send(&node.client, &()).await.unwrap();
+    let receipt_of_next = take(&node, &next).await;
+
+    let (tell_start, mut starts) = mpsc::unbounded_channel();
+    let places = Arc::new(Semaphore::new(1));
+    let places_of_first = places.clone();
+    let worker = node.worker().handle(&first, move |(), _| {
+        let place = places_of_first.clone().try_acquire_owned().unwrap();
+        tell_start.send(()).unwrap();
+        async move {
+            let _until_dropped = place;
+            pending().await
+        }
+    });
+    let running = Running::start(worker.handle(&second, move |(), _| {
+        let first_is_running = places.available_permits() == 0;
+        async move { Ok(first_is_running.into()) }
+    }));
+    soon(starts.recv()).await;
+    first.cancel(&node.client, &held).await.unwrap();
+    time_out(&node, &next, receipt_of_next).await;
+    assert_eq!(node.result(&second, &next).await, 1, "it has waited until the first handler was dropped");
+    running.drain().await;
+}
