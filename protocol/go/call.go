@@ -145,7 +145,7 @@ func (f *flight) run(caller context.Context, answer any) error {
 			if f.onRetry != nil {
 				f.onRetry(failure.Outcome)
 			}
-			f.countFailure()
+			f.countFailure(r)
 			nextTry = time.After(f.pause())
 			f.warn()
 		}
@@ -235,9 +235,13 @@ func (f *flight) readReply(r reply, answer any) *Error {
 	return failure
 }
 
-func (f *flight) countFailure() {
+func (f *flight) countFailure(r reply) {
+	// A node that gives up its part has served a long poll until then, so the wait was no time of failure.
+	wasHandedOver := f.lastErr.Code == "ShuttingDown" || f.lastErr.Code == "NotLeader"
 	if f.failures == 0 {
 		f.failingSince = time.Now()
+	} else if wasHandedOver {
+		f.failingSince = f.failingSince.Add(min(r.asked.age(), f.wait, time.Since(f.failingSince)))
 	}
 	f.failures++
 }
