@@ -41,6 +41,10 @@ type outcome struct {
 func (in *intake) work(d delivery, asked instant) {
 	a := in.newAttempt(d, asked)
 	ended := a.run()
+	if a.isSuspected {
+		// The report lets the node deliver the next suspect, which must not find this one still held.
+		in.suspects.release(a)
+	}
 	keep := max(a.handler.keep, fromMs(d.KeepMs))
 	if ended.err == nil && keep == 0 {
 		// With no result to store, a batch acknowledges the job. It takes over the slot and the count of busy.
@@ -91,9 +95,6 @@ func partitionOf(receipt string) *int {
 // end follows the report. Until then the job is extended, so a report that a silent node holds up is not too late.
 func (a *attempt) end() {
 	a.lease.end(nil)
-	if a.isSuspected {
-		a.in.suspects.release(a)
-	}
 	a.in.busy.Done()
 }
 

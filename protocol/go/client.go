@@ -61,6 +61,8 @@ type Client struct {
 	unreleased    unreleased
 	dedup         dedupStreams
 	results       *resultWaits
+	// suspicionRefused is when a node has last lacked the route queue/suspicion.
+	suspicionRefused atomic.Pointer[instant]
 }
 
 // NewClient checks the settings. The first call connects.

@@ -16,10 +16,15 @@ import (
 // suspectPause lets the declines of a job's neighbours reach the cluster before that job can crash the process.
 const suspectPause = 250 * time.Millisecond
 
+// suspicionRefusedTime is how long a client asks no more after an older node has refused the question.
+const suspicionRefusedTime = time.Minute
+
 // A suspicion is what a node holds against a job.
 type suspicion string
 
 const (
+	// cleared means that no delivery has just timed out, or that this one has run long enough, or is over.
+	cleared suspicion = "none"
 	// timedOut means that the last delivery has timed out.
 	timedOut suspicion = "timed_out"
 	// suspect means that this has happened twice in a row, or that only one attempt is left.
@@ -38,49 +43,27 @@ var processSuspects = newSuspects()
 // suspects has the jobs of a process that may have crashed an earlier one.
 type suspects struct {
 	mutex sync.Mutex
-	// queues counts the running workers of each queue.
-	queues map[string]int
-	held   map[*attempt]suspicion
+	held  map[*attempt]suspicion
 }
 
 func newSuspects() *suspects {
-	return &suspects{queues: map[string]int{}, held: map[*attempt]suspicion{}}
+	return &suspects{held: map[*attempt]suspicion{}}
 }
 
-// serve notes that a worker takes jobs from a queue, until it calls the returned function.
-func (s *suspects) serve(queue string) (leave func()) {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	s.queues[queue]++
-	return func() {
-		s.mutex.Lock()
-		defer s.mutex.Unlock()
-		s.queues[queue]--
-		if s.queues[queue] == 0 {
-			delete(s.queues, queue)
-		}
-	}
-}
-
-func (s *suspects) hasSeveralQueues() bool {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	return len(s.queues) > 1
-}
-
-// hold notes a job, unless it must not run beside a job of another queue or partition.
-func (s *suspects) hold(a *attempt, level suspicion) bool {
+// hold notes a job, or else returns those that it must not run beside. That is one step, so of two conflicting jobs
+// that arrive together, exactly one is held.
+func (s *suspects) hold(a *attempt, level suspicion) (conflicts []*attempt) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	for other, otherLevel := range s.held {
-		// Within a partition the node has decided, and may know that the other job has ended.
-		isSamePartition := other.job.Queue == a.job.Queue && orZero(other.job.Partition) == orZero(a.job.Partition)
-		if !isSamePartition && (level == suspect || otherLevel == suspect) {
-			return false
+		if level == suspect || otherLevel == suspect {
+			conflicts = append(conflicts, other)
 		}
 	}
-	s.held[a] = level
-	return true
+	if len(conflicts) == 0 {
+		s.held[a] = level
+	}
+	return conflicts
 }
 
 func (s *suspects) release(a *attempt) {
@@ -89,32 +72,63 @@ func (s *suspects) release(a *attempt) {
 	delete(s.held, a)
 }
 
+// releaseCleared forgets the jobs that their nodes no longer suspect. Otherwise one that hangs would keep the others
+// waiting for ever. A job stays held if its node does not answer.
+func (s *suspects) releaseCleared(ctx context.Context, jobs []*attempt) {
+	var questions sync.WaitGroup
+	for _, job := range jobs {
+		questions.Add(1)
+		go func() {
+			defer questions.Done()
+			if job.askSuspicion(ctx) == cleared {
+				s.release(job)
+			}
+		}()
+	}
+	questions.Wait()
+}
+
 // isolate declines a job that may have crashed a worker, if it would run beside another such job.
 func (a *attempt) isolate() error {
 	if a.Attempt < 2 {
 		return nil
 	}
-	if a.job.Partition == nil && !a.in.suspects.hasSeveralQueues() {
-		// The node sees all jobs of this process.
-		return nil
-	}
-	level := a.askSuspicion()
+	ctx, process := a.in.taking, a.in.suspects
+	level := a.askSuspicion(ctx)
 	if level != timedOut && level != suspect {
 		return nil
 	}
-	a.isSuspected = a.in.suspects.hold(a, level)
-	if !a.isSuspected {
+	if a.job.IsLastAttempt() {
+		// The node may not know the task's limit.
+		level = suspect
+	}
+	conflicts := process.hold(a, level)
+	if len(conflicts) > 0 {
+		process.releaseCleared(ctx, conflicts)
+		conflicts = process.hold(a, level)
+	}
+	if len(conflicts) > 0 {
+		// The node knows this text, and does not count it as a failure.
 		return declined("waiting for another job that may have crashed a worker")
 	}
-	sleep(a.in.taking, suspectPause)
+	a.isSuspected = true
+	sleep(ctx, suspectPause)
 	return nil
 }
 
-// askSuspicion returns no suspicion after any error, such as that of an older node.
-func (a *attempt) askSuspicion() suspicion {
-	ctx, cancel := context.WithTimeout(a.in.taking, answerTime)
+// askSuspicion returns an empty suspicion after any error, such as that of an older node.
+func (a *attempt) askSuspicion(ctx context.Context) suspicion {
+	client := a.in.client
+	if refused := client.suspicionRefused.Load(); refused != nil && refused.age() < suspicionRefusedTime {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
 	var answer struct{ Suspicion suspicion }
-	_ = a.in.client.do(ctx, call{route: "queue/suspicion", request: a.job.delivery()}, &answer)
+	err := client.do(ctx, call{route: "queue/suspicion", request: a.job.delivery()}, &answer)
+	if isNoSuchRoute(err) {
+		refused := now()
+		client.suspicionRefused.Store(&refused)
+	}
 	return answer.Suspicion
 }

@@ -142,11 +142,6 @@ func (w *Worker) Run(ctx context.Context) error {
 	defer interruptHandlers(ErrStopping)
 	defer abandonReports(ErrStopping)
 
-	for queue := range queues {
-		// All queues count before the first job arrives.
-		leave := w.suspects.serve(queue)
-		defer leave()
-	}
 	for queue, slots := range queues {
 		run.startIntake(queue, slots)
 	}

@@ -11,7 +11,7 @@ import { type EventOf, GIVE_BACK, type Report, type ThreadEvent } from "./messag
 import { attemptsOf, retries } from "./options.js";
 import { describe } from "./reasons.js";
 import { Steps } from "./steps.js";
-import { admit, CONFLICT_REASON, dismiss, needsAdmission } from "./suspects.js";
+import { admit, CONFLICT_REASON, dismiss } from "./suspects.js";
 import type { Task } from "./task.js";
 import { clearTimeout, setTimeout } from "./timers.js";
 import type { Delivery } from "./wire.js";
@@ -82,11 +82,10 @@ export class Attempt {
   async run(): Promise<void> {
     const refusal = this.#prepare();
     if (refusal) return this.#end(refusal);
-    const { queue, receipt, attempt } = this.job;
-    if (needsAdmission(this.job, attempt)) {
-      const mayStart = await admit(this.context.nodes, this, { queue, receipt });
+    if (this.job.attempt > 1) {
+      const mayStart = await admit(this.context.nodes, this.job);
       // The attempt may have ended during the request.
-      if (this.verdict) return dismiss(this);
+      if (this.verdict) return dismiss(this.job);
       if (!mayStart) return this.#end(this.#decline(CONFLICT_REASON, GIVEN_BACK));
     }
     if (this.lease.isStopped()) return this.#end(GIVEN_BACK);
@@ -293,7 +292,8 @@ export class Attempt {
     this.verdict = verdict;
     for (const timer of this.#timers) clearTimeout(timer);
     this.lease.end();
-    dismiss(this);
+    // The report lets the node deliver the next suspect, which must not find this one still held.
+    dismiss(this.job);
     this.thread.outbox.add({ type: "report", id: this.#scope.id, report: verdict.report });
     this.#onEnd?.(verdict);
   }

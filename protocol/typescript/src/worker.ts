@@ -10,7 +10,7 @@ import { LostError, TrineError } from "./errors.js";
 import type { Job } from "./job.js";
 import type { EventOf, ThreadEvent } from "./messages.js";
 import { closeOnSignals, programHandlesSignals, stopClosingOnSignals } from "./signals.js";
-import { consumerName, servedQueues } from "./suspects.js";
+import { consumerName } from "./suspects.js";
 import type { Task } from "./task.js";
 import { clearTimeout, queueMicrotask, setTimeout } from "./timers.js";
 
@@ -108,14 +108,12 @@ export class Worker {
     });
     this.closed = finished.then(() => {
       this.#cleanUp();
-      servedQueues.delete(queues);
       releaseThread();
       if (this.#refusal) throw this.#refusal;
     });
     if (signals) closeOnSignals(this);
 
     this.#thread.workers.set(this.#id, (event) => this.#onEvent(event));
-    servedQueues.add(queues);
     const consumer = consumerName();
     for (const queue of queues) {
       const config = { worker: this.#id, queue, concurrency, consumer, visibility };

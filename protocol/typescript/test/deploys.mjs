@@ -1,6 +1,7 @@
 // Jobs that a worker cannot start, and jobs that may have crashed one.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { describe, test } from "node:test";
 import { ephemeral, fixture, OLD_NODE, PATIENCE_MS, recorder, start, until, url, WAIT } from "./setup.mjs";
 
@@ -69,7 +70,10 @@ describe("a worker in a deploy", { concurrency: true, timeout: 3 * PATIENCE_MS }
     assert.deepEqual(seen, { own: [false, false, true], task: [false, true] });
     await assert.rejects(failing.send("own", { attempts: 1, maxAttempts: 2 }), /both mean the same/);
   });
+});
 
+// All workers of a process share their suspects, so these tests take turns.
+describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
   test("keeps suspects of different queues and partitions apart", async (t) => {
     const node = await ephemeral();
     const { trine, task, work } = fixture(t, { urls: node.url });
@@ -97,5 +101,69 @@ describe("a worker in a deploy", { concurrency: true, timeout: 3 * PATIENCE_MS }
     await until(() => completed.length === places.length);
     assert.deepEqual(others, [0, 0, 0]);
     assert.match(declined[0][1], /^waiting for another job that may have crashed a worker/);
+  });
+
+  /** Sends jobs, and lets their first attempts time out. Without `max_deliveries`, the node knows no limit. */
+  async function sendTimedOut(trine, queue, count, max_deliveries) {
+    for (let i = 0; i < count; i++) await trine.request("queue/send", { queue, body: { json: { task: "risky" } }, max_deliveries });
+    await trine.request("queue/receive", { queue, consumer: "crashed", visibility_ms: 100, count_max: count });
+    await until(async () => (await trine.queue(queue).counts()).waiting === count);
+  }
+
+  test("keeps timed-out jobs of one queue apart if only the worker knows that it is their last attempt", async (t) => {
+    for (const attempts of [2, 3]) {
+      const { trine, queue, task, work } = fixture(t, { urls: (await ephemeral()).url });
+      await sendTimedOut(trine, queue, 2);
+      let begun = 0;
+      let release;
+      const released = new Promise((resolve) => (release = resolve));
+      const handler = () => {
+        begun++;
+        return released;
+      };
+      task("risky", handler, { attempts });
+      const { declined, completed } = work();
+      await until(() => begun === 2 || (begun === 1 && declined.length > 0));
+      const together = begun;
+      release();
+      await until(() => completed.length === 2);
+      assert.equal(together, attempts === 2 ? 1 : 2);
+    }
+  });
+
+  test("lets a hanging suspect keep another queue's suspect waiting only until the node clears it", async (t) => {
+    const { trine, task, work } = fixture(t, { urls: (await ephemeral()).url });
+    await sendTimedOut(trine, "hanging", 1, 2);
+    await sendTimedOut(trine, "other", 1, 2);
+    let hanging;
+    task("risky", async (job) => {
+      if (job.queue !== "hanging") return;
+      hanging = job;
+      await once(job.signal, "abort");
+    });
+    work({ queues: ["hanging"], visibility: 600_000 });
+    await until(() => hanging);
+    const { declined, completed } = work({ queues: ["other"] });
+    await until(() => declined.length > 0 || completed.length > 0);
+    assert.deepEqual(completed, []);
+    await trine.queue("other").pause();
+    await until(async () => (await trine.queue("other").counts()).running === 0);
+    await trine.request("clock/advance", { by_ms: 61_000 });
+    await trine.request("queue/extend", { queue: "hanging", receipt: hanging.receipt, visibility_ms: 600_000 });
+    declined.length = 0;
+    await trine.queue("other").resume();
+    await until(() => completed.length > 0 || declined.length > 1);
+    assert.deepEqual([completed.length, hanging.signal.aborted], [1, false]);
+  });
+
+  test("does not ask an older node about the suspicion of every retry", async (t) => {
+    const proxy = await recorder(OLD_NODE);
+    const { task, work } = fixture(t, { urls: proxy.url });
+    const failing = task("failing", () => assert.fail("down"), { attempts: 5, backoff: 1 });
+    work();
+    await assert.rejects(failing.result(await failing.send(), WAIT), { state: "dead" });
+    // One question may overlap with its own repetition, and four retries would ask four.
+    const questions = proxy.to("queue/suspicion").length;
+    assert.ok(questions > 0 && questions < 4, `${questions} questions`);
   });
 });
