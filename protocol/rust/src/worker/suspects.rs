@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trine_protocol::client::Client;
 use trine_protocol::operations;
-use trine_protocol::queue::{QueueReceipt, Suspicion};
+use trine_protocol::queue::{QueueReceipt, ShowJobs, Suspicion};
 
 static HELD: Mutex<Vec<Arc<SuspectedJob>>> = Mutex::new(Vec::new());
 
@@ -21,13 +21,20 @@ pub(super) struct SuspectedJob {
 /// Counts a job as held until it is dropped.
 pub(super) struct Held(Arc<SuspectedJob>);
 
+/// Whether the node has cleared a held job, because it has run long enough or is over. Without an answer, it has not.
+async fn is_cleared(job: &SuspectedJob) -> bool {
+    let mut show = ShowJobs::new(&job.delivery.queue, vec![job.delivery.receipt.id]);
+    show.as_consumer = true;
+    let shown = operations::ask(&job.client, show).await;
+    shown.is_ok_and(|shown| shown.jobs.iter().all(|job| job.suspicion == Suspicion::None))
+}
+
 /// Notes a job as held, unless it must not run beside one that the process holds already.
 pub(super) async fn admit(job: SuspectedJob) -> Option<Held> {
     let conflicts = |other: &&Arc<SuspectedJob>| other.suspicion.conflicts_with(job.suspicion);
     let conflicting = Vec::from_iter(held().iter().filter(conflicts).cloned());
     for other in conflicting {
-        // The node clears a delivery that has run long enough, or is over.
-        if operations::suspicion(&other.client, &other.delivery).await == Suspicion::None {
+        if is_cleared(&other).await {
             forget(&other);
         }
     }
