@@ -295,7 +295,7 @@ class SameRefusals(OnNodes):
         asyncio.get_running_loop().set_debug(False)
         # The largest batch writes one key 256 times in a row. On a busy machine that outlasts the default deadline,
         # which would show here as a difference in the refusals.
-        self.t = trine.connect(ADDRESSES, deadline=120)
+        self.t = trine.connect(ADDRESSES, deadline=60)
         self.addAsyncCleanup(self.t.close)
         judge = trine.call.judge
 
