@@ -29,7 +29,7 @@ use crate::TRINE;
 
 /// Which part of the crowd this process is, and where the node listens: for clients, for nodes and for HTTP.
 const PART: &str = "STRANGERS_PART";
-const NAME: &str = "cluster::strangers::a_crowd_of_strangers_takes_the_memory_that_is_stated_and_keeps_nobody_out";
+const NAME: &str = "a_crowd_of_strangers_takes_the_memory_that_is_stated_and_keeps_nobody_out";
 /// Processes, and the connections that each keeps open.
 const PARTS: usize = 2;
 const CONNECTIONS: usize = 10_000;
@@ -226,8 +226,7 @@ async fn a_crowd_of_strangers_takes_the_memory_that_is_stated_and_keeps_nobody_o
     let parts: Vec<Process> = (0..PARTS)
         .map(|part| {
             let variable = format!("{PART}={part} {at}");
-            let arguments =
-                [variable.as_str(), program.to_str().expect("UTF-8"), "--ignored", "--exact", NAME, "--nocapture"];
+            let arguments = [variable.as_str(), program.to_str().expect("UTF-8"), "--ignored", NAME, "--nocapture"];
             Process::start("env", cluster.sandbox.folder(), &format!("crowd{part}"), arguments)
         })
         .collect();
