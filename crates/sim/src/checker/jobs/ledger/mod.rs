@@ -388,10 +388,15 @@ impl Ledger {
 
     fn give_back(&mut self, queue: &str, receipt: Receipt) -> Check {
         self.put_back(receipt, false, 0, false)?;
+        self.refund_rate(queue, receipt);
+        Ok(())
+    }
+
+    /// A delivery for which no handler has begun does not use up the rate.
+    fn refund_rate(&mut self, queue: &str, receipt: Receipt) {
         if let Some(throttle) = self.throttles.get_mut(queue).filter(|_| !self.now.old_rules) {
             throttle.give_back(&self.jobs[&receipt.id], receipt.token, self.now.log_ms);
         }
-        Ok(())
     }
 
     fn throttle(&mut self, queue: &str) -> &mut Throttle {
@@ -421,6 +426,7 @@ impl Ledger {
             }
             (Command::Decline(it), Answer::Declined(got)) if is_judged(&it.queue) => {
                 self.put_back(it.receipt, got.counted, got.delay_ms.into(), false)?;
+                self.refund_rate(&it.queue, it.receipt);
             }
             (Command::GiveBack(it), Answer::GivenBack(got)) if is_judged(&it.queue) => {
                 let mut accepted =
