@@ -61,7 +61,7 @@ impl fmt::Display for Failure {
 /// How a delivery has ended, as the cluster is to learn it.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// With the result, if one is to be stored.
+    /// The handler succeeded. Holds its result if the worker has to store one.
     Done(Option<Bytes>),
     Failed(Fault),
     Rejected(Fault),

@@ -16,7 +16,7 @@ const REASONS_MAX: usize = 32;
 pub(super) struct DeclineLog(Mutex<BTreeMap<String, Instant>>);
 
 impl DeclineLog {
-    /// Returns whether this decline is to be logged, and notes it then.
+    /// Returns whether the worker should log this reason now. If so, remembers it as logged.
     pub(super) fn is_news(&self, reason: &str, now: Instant) -> bool {
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         logged.retain(|_, at| now < *at + INTERVAL);

@@ -284,7 +284,7 @@ impl Interruption {
     fn outcome(&self, returned: Option<Outcome>) -> Outcome {
         let reason = self.reason();
         match (self, returned) {
-            // The handler has said what is to become of the job.
+            // A reject, snooze or decline by the handler overrides the interruption.
             (_, Some(decided @ (Outcome::Rejected(_) | Outcome::Snoozed(_) | Outcome::Declined(_)))) => decided,
             // A lost job can still be acknowledged, until another worker has it.
             (Self::GraceOver | Self::Lost(_), Some(done @ Outcome::Done(_))) => done,

@@ -17,7 +17,7 @@ type Running = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 pub(super) struct Handler {
     pub(super) task: Settings,
-    /// The flag says whether the result is to be stored.
+    /// Starts the handler. The `bool` is true if the worker has to store the result.
     start: Box<dyn Fn(Body, Job, bool) -> Running + Send + Sync>,
 }
 
