@@ -3,17 +3,35 @@
 import contextlib
 import os
 import threading
+import time
 import unittest
 
 from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]
-from nodes import Node, Refused, chromium
-from playwright.sync_api import Browser, Locator, expect, sync_playwright
+from nodes import TRIES_MAX, Node, chromium
+from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 URLS = os.environ["TRINE_URLS"].split(",")
 MARKUP = "<img src=x onerror=alert(1)>/?#%\"'&amp;"
 # A loaded machine is slow, and a test that passes waits no longer than it must.
 PATIENCE_MS = 60_000
 expect.set_options(timeout=PATIENCE_MS)
+# A selector engine. The console's lib/live.js sets `data-settled`. What is typed into a filter reaches the address after a pause.
+SETTLED = """{
+    queryAll() {
+        const isDrawn = document.body?.dataset.settled === location.hash;
+        const isTyping = [...document.querySelectorAll(".filter input")].some((input) => input.value !== input.defaultValue);
+        return isDrawn && !isTyping ? [document.body] : [];
+    },
+}"""
+
+
+def settled(page: Page) -> Locator:
+    """The console's page, but only while it shows the view of its address with all its answers.
+
+    A click returns before the next view is drawn. Playwright waits for a locator that matches nothing, but it would use a match
+    in the previous view, and fail at once at two. So a locator has to start here, as `Browsing.main` does.
+    """
+    return page.locator("settled=")
 
 
 class Browsing(unittest.TestCase):
@@ -24,14 +42,15 @@ class Browsing(unittest.TestCase):
     def setUpClass(cls) -> None:
         playwright = sync_playwright().start()
         cls.addClassCleanup(playwright.stop)
+        playwright.selectors.register("settled", f"({SETTLED})")
         cls.browser = chromium(playwright)
 
     def setUp(self) -> None:
         context = self.browser.new_context(viewport={"width": 1440, "height": 900}, reduced_motion="reduce")
         self.addCleanup(context.close)
+        context.set_default_timeout(PATIENCE_MS)
         self.page = context.new_page()
-        self.page.set_default_timeout(PATIENCE_MS)
-        self.main, self.dialog = self.page.get_by_role("main"), self.page.get_by_role("dialog")
+        self.main, self.dialog = settled(self.page).get_by_role("main"), self.page.get_by_role("dialog")
         self.faults: list[str] = []
         self.page.on("pageerror", lambda error: self.faults.append(str(error)))
         self.page.on("console", lambda line: self.faults.append(line.text) if "Content Security Policy" in line.text else None)
@@ -45,6 +64,14 @@ class Browsing(unittest.TestCase):
 
     def button(self, name: str) -> Locator:
         return self.main.get_by_role("button", name=name, exact=True)
+
+    def expect_absent(self, selector: str) -> None:
+        """Use this instead of `to_have_count(0)` or `to_be_hidden` below `main`, which any view passes until it has settled."""
+        expect(self.main.filter(has_not=self.page.locator(selector))).to_be_visible()
+
+    def expect_loaded(self) -> None:
+        expect(self.main).to_be_visible()
+        expect(self.page.get_by_label("Loading").or_(self.dialog.get_by_label("Counting"))).to_have_count(0)
 
     def confirm(self, question: str, verb: str) -> None:
         expect(self.dialog).to_contain_text(question)
@@ -69,9 +96,17 @@ class Browsing(unittest.TestCase):
         return ids
 
     def wait_for_lock(self, lock: str, client: str) -> threading.Thread:
+        request = {"lock": lock, "client": client, "lease_ms": 600_000, "wait_ms": 55_000, "keep_ms": 10_000}
+
         def wait() -> None:
-            with contextlib.suppress(Refused, OSError):
-                self.node("lock/acquire", lock=lock, client=client, lease_ms=600_000, wait_ms=55_000)
+            # On a slow machine, the test outlasts one request, or an election ends it.
+            with contextlib.suppress(OSError):
+                for _ in range(TRIES_MAX):
+                    status, answer = self.node.post("lock/acquire", request)
+                    # `Deadlock` means that an earlier request was granted.
+                    if status == 200 or answer["code"] == "Deadlock":
+                        return
+                    time.sleep(answer.get("retry_after_ms", 250) / 1_000)
 
         thread = threading.Thread(target=wait, daemon=True)
         thread.start()
@@ -82,6 +117,7 @@ class Browsing(unittest.TestCase):
 
     def assert_sound(self) -> None:
         """Users' markup has stayed text, and the view is accessible in both themes and fits a phone."""
+        self.expect_loaded()
         expect(self.page.locator("main img, main b, dialog img, dialog b")).to_have_count(0)
         self.assert_accessible()
         self.page.emulate_media(color_scheme="dark")
@@ -92,7 +128,7 @@ class Browsing(unittest.TestCase):
         self.page.emulate_media(color_scheme="light")
 
     def assert_accessible(self) -> None:
-        expect(self.page.get_by_label("Loading")).to_have_count(0)
+        self.expect_loaded()
         found = Axe().run(self.page, options={"resultTypes": ["violations"]}).response["violations"]
         serious = [(it["id"], node["html"], node["failureSummary"]) for it in found for node in it["nodes"] if it["impact"] in ("serious", "critical")]
         self.assertEqual(serious, [], self.page.url)

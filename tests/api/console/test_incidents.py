@@ -5,7 +5,7 @@ import re
 import signal
 import time
 
-from browsing import MARKUP, URLS, Browsing
+from browsing import MARKUP, URLS, Browsing, settled
 from playwright.sync_api import Locator, Route, expect
 
 SINCE = r"since \d\d:\d\d \("
@@ -93,13 +93,13 @@ class Incidents(Browsing):
         expect(self.main.locator(".mark").first).to_contain_text("node2 leads group 1")
         self.assert_sound()
         self.main.get_by_role("link", name="5 min").click()
-        expect(self.main.locator(".mark")).to_have_count(0)
+        self.expect_absent(".mark")
         self.open("")
         expect(self.main.locator(".legend div", has_text="Cache").locator("dd")).to_have_text("4")
 
     def test_zz_a_node_dies_while_the_page_is_open(self) -> None:
-        own = self.page.context.new_page()
-        own.goto(f"{URLS[2]}/console/#/locks")
+        own = settled(self.page.context.new_page())
+        own.page.goto(f"{URLS[2]}/console/#/locks")
         self.open("")
         expect(own.get_by_role("link", name="3 of 3 nodes")).to_be_visible()
         expect(self.main).to_contain_text("All 3 nodes are ready")
@@ -116,7 +116,7 @@ class Incidents(Browsing):
         expect(own.get_by_role("heading", name="Groups")).to_be_visible()
         expect(own.get_by_role("main")).not_to_contain_text("nodes are ready")
         own.get_by_role("link", name="Locks").click()
-        expect(own).to_have_title("Locks · Trine")
+        expect(own.page).to_have_title("Locks · Trine")
         own.get_by_role("alert").get_by_role("link", name="node2").click()
         expect(own.get_by_role("link", name="via node2")).to_be_visible()
         expect(own.get_by_role("heading", level=1)).to_have_text("Locks")

@@ -87,19 +87,25 @@ class Messages(Browsing):
             self.node("queue/send", queue="stack", body={"text": text})
         first: Json = self.node("queue/search", queue="stack", count_max=1) | {"messages": []}
         later: list[Route] = []
+        is_held = True
 
         def search(route: Route) -> None:
-            if "after" in (route.request.post_data_json or {}):
+            if "after" not in (route.request.post_data_json or {}):
+                route.fulfill(json=first)
+            elif is_held:
                 later.append(route)
             else:
-                route.fulfill(json=first)
+                route.continue_()
 
         self.page.route("**/v1/queue/search", search)
         with self.page.expect_request(lambda request: '"after"' in (request.post_data or "")):
             self.open("queues/stack?find=needle")
         expect(self.main).to_contain_text("Looking on, after the newest 1 of 2 messages")
         self.assert_accessible()
-        later[0].continue_()
+        # On a slow machine, the page gives up on a held request and sends another.
+        is_held = False
+        for route in later:
+            route.continue_()
         expect(self.rows("Found messages")).to_contain_text(["needle"])
         expect(self.main).to_contain_text("Looked at all 2 messages")
 
@@ -246,7 +252,8 @@ class Messages(Browsing):
         self.main.get_by_role("link", name="attempts and traceback").click()
         expect(self.main).to_contain_text("Traceback of no luck")
         expect(self.main).to_contain_text("It has moved to")
-        expect(self.button("Retry").or_(self.button("Delete"))).to_have_count(0)
+        self.expect_absent('role=button[name="Retry"]')
+        self.expect_absent('role=button[name="Delete"]')
 
     def test_during_an_upgrade_messages_are_listed_and_nothing_is_purged(self) -> None:
         job = self.bury("early", "no such address", "an old body")
@@ -256,7 +263,8 @@ class Messages(Browsing):
         expect(self.rows("Dead messages")).to_contain_text(["an old bodyno such address"])
         expect(self.main.get_by_text("trine cluster upgrade")).to_have_count(1)
         expect(self.main).not_to_contain_text("feature level")
-        expect(self.main.locator("input").or_(self.button("Purge"))).to_have_count(0)
+        self.expect_absent("input")
+        self.expect_absent('role=button[name="Purge"]')
         self.main.get_by_role("link", name=f"Message {job}").click()
         expect(self.main.locator("pre", has_text="an old body")).to_be_visible()
 

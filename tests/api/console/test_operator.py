@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from urllib.parse import quote
 
-from browsing import MARKUP, URLS, Browsing
+from browsing import MARKUP, URLS, Browsing, settled
 from nodes import Node
 from playwright.sync_api import Route, expect
 
@@ -20,7 +20,7 @@ class Operator(Browsing):
         expect(self.main).to_contain_text("All 3 nodes are ready")
         expect(self.main).to_contain_text("trine queue push")
         for section, text in [("Schedules", "No schedules yet"), ("Locks", "No lock is in use"), ("Cache", "The cache is empty")]:
-            self.page.get_by_role("link", name=section, exact=True).click()
+            settled(self.page).get_by_role("link", name=section, exact=True).click()
             expect(self.main).to_contain_text(text)
 
     def test_a_dead_job_is_found_read_retried_and_done(self) -> None:
@@ -155,7 +155,7 @@ class Operator(Browsing):
             self.page.emulate_media(color_scheme="dark" if number % 2 else "light")
             expect(self.main).to_contain_text(MARKUP[:28])
             self.assert_accessible()
-            expect(self.main.locator("img, b")).to_have_count(0)
+            self.expect_absent("img, b")
             self.page.set_viewport_size({"width": 390, "height": 844})
             self.assertLessEqual(self.page.evaluate("document.documentElement.scrollWidth"), 390, address)
             self.page.set_viewport_size({"width": 1440, "height": 900})
@@ -240,7 +240,7 @@ class Operator(Browsing):
             lambda route: route.fulfill(content_type="text/html", body="<form>"),
         ]
         for refuse in refusals:
-            expect(self.page.get_by_role("link", name="via node1")).to_be_visible()
+            expect(settled(self.page).get_by_role("link", name="via node1")).to_be_visible()
             self.page.route("**/v1/**", refuse)
             expect(self.main.get_by_role("alert")).to_contain_text("Reload the page to sign in")
             self.page.unroute("**/v1/**")
@@ -263,15 +263,15 @@ class Operator(Browsing):
         form.get_by_role("button", name="Execute").click()
         expect(form.locator(".live-responses-table")).to_contain_text('"restricted": false')
         self.page.get_by_role("link", name="The reference on one page").click()
-        expect(self.main).to_contain_text("/v1/lock/fence")
         expect(self.page).to_have_url(f"{URLS[0]}/trine/redoc")
+        expect(self.page.get_by_role("main")).to_contain_text("/v1/lock/fence")
 
     def test_the_console_works_behind_a_prefix_and_rests_in_a_hidden_tab(self) -> None:
         self.serve_behind_a_prefix()
         self.page.clock.install()
         self.page.goto(f"{URLS[0]}/trine/console/#/schedules")
         expect(self.page.get_by_role("link", name="3 of 3 nodes")).to_be_visible()
-        expect(self.page.get_by_label("Loading")).to_have_count(0)
+        self.expect_loaded()
         # The page counts its own requests, because those under way reach the proxy later.
         self.page.evaluate("""() => {
             Object.defineProperty(document, "hidden", { value: true, configurable: true });

@@ -1,6 +1,6 @@
 """The console on a cluster with the access file of mod.rs."""
 
-from browsing import URLS, Browsing
+from browsing import URLS, Browsing, settled
 from nodes import Node
 from playwright.sync_api import expect
 
@@ -9,7 +9,7 @@ class Tokens(Browsing):
     node = Node(URLS[0], "token-of-admin")
 
     def sign_in(self, token: str) -> None:
-        self.page.get_by_label("Access token").fill(token)
+        self.main.get_by_label("Access token").fill(token)
         self.page.keyboard.press("Enter")
 
     def test_a_token_that_may_only_look_gets_no_bodies_and_no_buttons(self) -> None:
@@ -35,11 +35,11 @@ class Tokens(Browsing):
         ]:
             self.open(address)
             expect(self.main).to_contain_text(text)
-            expect(self.page.get_by_label("Loading")).to_have_count(0)
-            expect(self.main.locator("button, input[type=checkbox]")).to_have_count(0)
+            self.expect_loaded()
+            self.expect_absent("button, input[type=checkbox]")
             expect(self.main).not_to_contain_text("a secret body")
-        self.page.get_by_role("button", name="Sign out viewer").click()
-        expect(self.page.get_by_label("Access token")).to_be_visible()
+        settled(self.page).get_by_role("button", name="Sign out viewer").click()
+        expect(self.main.get_by_label("Access token")).to_be_visible()
 
     def test_a_value_is_not_shown_to_the_next_user(self) -> None:
         self.node("cache/put", key="salary", value={"text": "a secret value"}, through=True)
@@ -47,7 +47,7 @@ class Tokens(Browsing):
         self.sign_in("token-of-admin")
         self.button("Read through node1").click()
         expect(self.main).to_contain_text("a secret value")
-        self.page.get_by_role("button", name="Sign out admin").click()
+        settled(self.page).get_by_role("button", name="Sign out admin").click()
         self.sign_in("token-of-viewer")
         expect(self.main).to_contain_text("Main memory")
         expect(self.main).not_to_contain_text("a secret value")

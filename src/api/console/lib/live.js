@@ -2,6 +2,9 @@
 //
 // A view calls `live` each time it is drawn. An answer that a drawing has not used is dropped, and nobody asks for it any
 // more. A hidden tab asks for nothing.
+//
+// Once a view is drawn with all its answers, the body's `data-settled` has the address of that view. The browser tests
+// wait for it, because nothing else tells a complete view from the previous one, or from one that still lacks a part.
 
 import { call, nodeNowMs, sizeOf } from "./api.js";
 
@@ -19,6 +22,7 @@ const SAMPLES_MAX = 30;
  * @property {(before: any, isAfterAction: boolean) => Promise<any>} load
  * @property {number} round Counts the requests, so that an answer to an earlier one is ignored.
  * @property {number} dueMs When to ask again; infinite while a request is under way.
+ * @property {boolean} [isAwaited] The request is new or follows an action, so the view is incomplete without its answer.
  */
 /**
  * @template T
@@ -56,6 +60,7 @@ export function live(route, request, options = {}) {
   if (source.request !== json) {
     source.request = json;
     source.state.isStale = source.state.data !== undefined;
+    source.isAwaited = true;
     ask(source);
   }
   return source.state;
@@ -70,6 +75,7 @@ async function ask(source, isAfterAction = false) {
     (error) => ({ data: undefined, error }),
   );
   if (round !== source.round) return;
+  source.isAwaited = false;
   if (source.options.isHeld && !isAfterAction) {
     source.dueMs = 0;
     return;
@@ -98,15 +104,26 @@ export function tracking(drawing) {
   used.clear();
   drawing();
   for (const id of sources.keys()) if (!used.has(id)) sources.delete(id);
+  if ([...sources.values()].some((source) => source.isAwaited)) unsettle();
+  else document.body.dataset.settled = location.hash;
+}
+
+function unsettle() {
+  delete document.body.dataset.settled;
 }
 
 /** Asks for everything now, after an action. */
 export function refresh() {
-  for (const source of sources.values()) ask(source, true);
+  unsettle();
+  for (const source of sources.values()) {
+    source.isAwaited = true;
+    ask(source, true);
+  }
 }
 
 /** Forgets all answers, after a change of identity. */
 export function forget() {
+  unsettle();
   sources.clear();
   redraw();
 }
