@@ -84,9 +84,12 @@ func (c *Client) giveUp(ctx context.Context, lock *Lock, acquire fields) {
 		if _, hasWaited := acquire["wait_ms"]; hasWaited {
 			c.leaveLine(ctx, abandoned, acquire)
 		}
+		isWaiting := c.sweepOnce(ctx, abandoned)
 		close(hasLeft)
-		// An older cluster leaves the request in line, and so does any cluster if it asks for permits.
-		c.sweep(ctx, abandoned)
+		// An older cluster leaves the request in line.
+		if isWaiting {
+			c.sweep(ctx, abandoned)
+		}
 	}()
 	select {
 	case <-hasLeft:
@@ -107,20 +110,22 @@ func (c *Client) leaveLine(ctx context.Context, abandoned *Lock, acquire fields)
 
 // sweep watches a request that may still wait in line although nobody awaits it, and releases the grant that it gets.
 func (c *Client) sweep(ctx context.Context, abandoned *Lock) {
-	isOurs := func(h Holder) bool { return h.Client == abandoned.holder }
-	explain := call{route: "lock/explain", request: fields{"lock": abandoned.Name}, retryForever: true}
-	for {
-		var shown struct{ Holders, Waiters []Holder }
-		if err := c.do(ctx, explain, &shown); err != nil {
-			return
-		}
-		if i := slices.IndexFunc(shown.Holders, isOurs); i >= 0 {
-			abandoned.Token = shown.Holders[i].Token
-			_ = c.do(ctx, call{route: "lock/release", request: abandoned.grant()}, nil)
-		}
-		if !slices.ContainsFunc(shown.Waiters, isOurs) {
-			return
-		}
+	for c.sweepOnce(ctx, abandoned) {
 		sleep(ctx, sweepTick)
 	}
+}
+
+// sweepOnce releases the grant of an abandoned request, if it has one, and tells whether the request is seen in line.
+func (c *Client) sweepOnce(ctx context.Context, abandoned *Lock) (isWaiting bool) {
+	isOurs := func(h Holder) bool { return h.Client == abandoned.holder }
+	explain := call{route: "lock/explain", request: fields{"lock": abandoned.Name}, retryForever: true}
+	var shown struct{ Holders, Waiters []Holder }
+	if err := c.do(ctx, explain, &shown); err != nil {
+		return false
+	}
+	if i := slices.IndexFunc(shown.Holders, isOurs); i >= 0 {
+		abandoned.Token = shown.Holders[i].Token
+		_ = c.do(ctx, call{route: "lock/release", request: abandoned.grant()}, nil)
+	}
+	return slices.ContainsFunc(shown.Waiters, isOurs)
 }

@@ -206,6 +206,7 @@ async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait,
 /** Repeats a request without its wait, which gives up its position. Closing the connection is not enough, since a proxy may keep it. */
 async function leaveLine(nodes: Nodes, request: Request<"lock/acquire">): Promise<void> {
   const { lock, client } = request;
+  const timeLimit = AbortSignal.timeout(LEAVE_MS);
   try {
     const { token } = await nodes.call("lock/acquire", { ...request, wait_ms: 0 }, { once: true, deadline: LEAVE_MS });
     // Its turn had just come.
@@ -213,7 +214,9 @@ async function leaveLine(nodes: Nodes, request: Request<"lock/acquire">): Promis
   } catch {
     // `LockHeld` is the usual answer. After any other failure, the position or the grant expires by itself.
   }
-  // The first request may have been granted meanwhile. An older cluster leaves it in line, and so does any if it asks for permits.
+  // The first request may have been granted meanwhile. The caller waits for that release, because its program may exit next.
+  await sweepOnce(nodes, lock, client, timeLimit).catch(() => {});
+  // An older cluster leaves the request in line.
   sweep(nodes, lock, client, AbortSignal.timeout(WAIT_MS_MAX + KEEP_MS)).catch(() => {});
 }
 
@@ -221,12 +224,17 @@ async function leaveLine(nodes: Nodes, request: Request<"lock/acquire">): Promis
 async function sweep(nodes: Nodes, lock: string, client: string, signal: AbortSignal): Promise<void> {
   for (;;) {
     await sleep(SWEEP_MS, { ref: false });
-    const { holders, waiters } = await nodes.call("lock/explain", { lock }, { signal });
-    const token = holders.find((held) => held.client === client)?.token;
-    if (token) await nodes.call("lock/release", { lock, client, token }, { signal });
-    const isWaiting = waiters.some((waiter) => waiter.client === client);
+    const isWaiting = await sweepOnce(nodes, lock, client, signal);
     if (!isWaiting) return;
   }
+}
+
+/** Releases the grant of an abandoned request, if it has one. Resolves to true if the request still waits in line. */
+async function sweepOnce(nodes: Nodes, lock: string, client: string, signal: AbortSignal): Promise<boolean> {
+  const { holders, waiters } = await nodes.call("lock/explain", { lock }, { signal });
+  const token = holders.find((held) => held.client === client)?.token;
+  if (token) await nodes.call("lock/release", { lock, client, token }, { signal });
+  return waiters.some((waiter) => waiter.client === client);
 }
 
 /** Resolves to false if the grant had certainly ended before. `until` is the end of its lease. */

@@ -125,6 +125,27 @@ describe("a guest", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     });
   });
 
+  for (const [kind, permits] of [["lock"], ["permit", { count: 1, of: 1 }]]) {
+    test(`releases a ${kind} that was granted as its waiter gave up, before the program can exit`, async (t) => {
+      const { trine: direct, queue: lock } = fixture(t);
+      const stop = new AbortController();
+      let abortedAt;
+      const proxy = await recorder(async ({ body }) => {
+        if (!body.wait_ms) return undefined;
+        await direct.request("lock/acquire", body);
+        abortedAt = performance.now();
+        stop.abort(new Error("enough"));
+        return 504;
+      });
+      const { trine } = fixture(t, { urls: proxy.url });
+      await assert.rejects(trine.withLock(lock, assert.fail, { permits, lease: 3_600_000, signal: stop.signal }), /enough/);
+      // On a slow machine, the waiter may use up the 2 seconds for which it stays.
+      const hasStayed = performance.now() - abortedAt > 1_000;
+      assert(hasStayed || proxy.to("lock/release").some(({ isAnswered }) => isAnswered), "the call has ended before the release");
+      await until(async () => (await direct.request("lock/explain", { lock })).holders_total === 0);
+    });
+  }
+
   test("keeps its batches small on the wire, and ends a job once whose result a proxy refuses", async (t) => {
     const proxy = await recorder(({ bytes }) => bytes > 1 << 20 && 413);
     const { task, work } = fixture(t, { urls: proxy.url });
