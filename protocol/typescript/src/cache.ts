@@ -5,7 +5,6 @@ import { checkOptions, ms, warnOnce } from "./check.js";
 import { after, left, type Moment, moment } from "./clock.js";
 import { type KeyConditions, keyConditions } from "./conditions.js";
 import { GUARDS, type Guards, guards } from "./context.js";
-import type { Stored } from "./dates.js";
 import { hasCode, TrineError } from "./errors.js";
 import type { Abortable, Nodes } from "./http.js";
 import { decode, encode } from "./json.js";
@@ -27,7 +26,12 @@ export interface WriteMode {
   writeBack?: boolean;
 }
 
-export interface Conditions extends KeyConditions, WriteMode, Guards, Abortable {}
+export interface DeleteOptions extends KeyConditions, WriteMode, Guards, Abortable {}
+
+/** Programs may read `ifVersion` from this type as a string, so only `SetOptions` and `DeleteOptions` allow `null`. */
+export interface Conditions extends DeleteOptions {
+  ifVersion?: string;
+}
 
 export interface Keeping {
   /** The time to live in milliseconds; by default for ever. */
@@ -36,7 +40,7 @@ export interface Keeping {
   evictable?: boolean;
 }
 
-export interface SetOptions extends Conditions, Keeping {
+export interface SetOptions extends DeleteOptions, Keeping {
   /**
    * The new value ends when the old one would have: it keeps the time to live, the lock grant of an ephemeral key, and the evictable mark.
    * Excludes `ttl` and `evictable`, and needs feature level 5.
@@ -75,7 +79,7 @@ function writeOptions(options: WriteMode & Guards) {
   return { ...guards(options), through: options.through, write_back: flag(options.writeBack) };
 }
 
-function conditions(options: Conditions) {
+function conditions(options: DeleteOptions) {
   return { ...writeOptions(options), ...keyConditions(options) };
 }
 
@@ -89,15 +93,20 @@ export class Cache {
   /** @internal */
   constructor(private readonly nodes: Nodes) {}
 
-  async get<T = unknown>(key: string, options?: Abortable): Promise<Stored<T> | undefined> {
+  // An overload without options lets a method be the callback of `map`, which passes an index in their place.
+  get<T = unknown>(key: string, options?: Abortable): Promise<T | undefined>;
+  get<T = unknown>(key: string): Promise<T | undefined>;
+  async get<T = unknown>(key: string, options?: Abortable): Promise<T | undefined> {
     const entry = await this.entry<T>(key, options);
     return entry?.value;
   }
 
   /** The value with its version, for `ifVersion`. */
-  async entry<T = unknown>(key: string, options?: Abortable): Promise<{ value: Stored<T>; version: string } | undefined> {
+  entry<T = unknown>(key: string, options?: Abortable): Promise<{ value: T; version: string } | undefined>;
+  entry<T = unknown>(key: string): Promise<{ value: T; version: string } | undefined>;
+  async entry<T = unknown>(key: string, options?: Abortable): Promise<{ value: T; version: string } | undefined> {
     const { entry } = await this.nodes.call("cache/get", { key }, { signal: options?.signal });
-    return entry && { value: decode<Stored<T>>(entry.value), version: entry.version };
+    return entry && { value: decode<T>(entry.value), version: entry.version };
   }
 
   /** Returns the new version. To compute the new value from the old one, use `update`. */
@@ -116,7 +125,7 @@ export class Cache {
    * After an error with the outcome `unknown`, the update may have happened, and is not repeated. Below feature level 5, an update of an
    * existing key fails unless it has a `ttl`.
    */
-  async update<T>(key: string, change: (current: T | undefined) => T | Promise<T>, options: UpdateOptions = {}): Promise<Stored<T>> {
+  async update<T>(key: string, change: (current: T | undefined) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
     checkOptions(options, "cache.update", [...GUARDS, "ttl", "evictable", "signal"]);
     if (typeof change !== "function") throw new TypeError("cache.update takes a key, a function, and then the options");
     const { signal } = options;
@@ -140,7 +149,7 @@ export class Cache {
     }
   }
 
-  async delete(key: string, options: Conditions = {}): Promise<void> {
+  async delete(key: string, options: DeleteOptions = {}): Promise<void> {
     checkOptions(options, "cache.delete", CONDITIONS);
     await this.nodes.call("cache/delete", { key, ...conditions(options) }, { once: true, signal: options.signal });
   }
@@ -166,7 +175,7 @@ export class Cache {
   }
 
   /** Returns the value of a key. If it is missing, one caller in the cluster computes it, and the others wait. */
-  async getOrFill<T>(key: string, compute: () => T | Promise<T>, options: FillOptions = {}): Promise<Stored<T>> {
+  async getOrFill<T>(key: string, compute: () => T | Promise<T>, options: FillOptions = {}): Promise<T> {
     checkOptions(options, "cache.getOrFill", ["ttl", "evictable", "lease", "signal"]);
     const { lease = 30_000, signal } = options;
     for (;;) {

@@ -50,6 +50,9 @@ type ListWithDateTexts<T extends readonly unknown[]> = Pick<T, "reduce" | "reduc
 /**
  * A value as JSON gives it back: each `Date` in it may be a `DateText`. A type without dates stays as it is. As a union with the declared
  * type, it lets a program assign a real date and then use it.
+ *
+ * Ask for it, as in `trine.task<Stored<Meeting>>`. The package does not apply it by itself, because the compiler would then refuse a
+ * correct program that converts its dates in another function.
  */
 export type Stored<T> = T | (WithDateTexts<T> extends infer Texts extends T ? Texts : never);
 

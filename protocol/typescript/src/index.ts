@@ -1,4 +1,4 @@
-export type { AddOptions, Cache, Conditions, FillOptions, Keeping, SetOptions, UpdateOptions, WriteMode } from "./cache.js";
+export type { AddOptions, Cache, Conditions, DeleteOptions, FillOptions, Keeping, SetOptions, UpdateOptions, WriteMode } from "./cache.js";
 export type { Guards, Tracing } from "./context.js";
 export { type DateText, type Stored, toDate } from "./dates.js";
 export { JobError, LostError, type Outcome, Snooze, TimeoutError, TrineError, UnrecoverableError } from "./errors.js";
@@ -10,6 +10,6 @@ export type { SqlConnection } from "./outbox.js";
 export type { FailedJob, FailedOptions, JobCounts, Queue } from "./queue.js";
 export type { JobRef } from "./refs.js";
 export type { SendOptions, Sent } from "./send.js";
-export type { Handler, JobStatus, OutboxOptions, ScheduleOptions, Task, TaskOptions } from "./task.js";
+export type { FieldOptions, Handler, JobStatus, OutboxOptions, ScheduleOptions, Task, TaskOptions } from "./task.js";
 export { Trine, type TrineOptions } from "./trine.js";
 export type { Worker, WorkerEvents, WorkerOptions } from "./worker.js";

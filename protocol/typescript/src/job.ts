@@ -2,7 +2,6 @@
 
 import { checkOptions, ms } from "./check.js";
 import { type Context, traced } from "./context.js";
-import type { Stored } from "./dates.js";
 import { JobError, TimeoutError } from "./errors.js";
 import type { Abortable } from "./http.js";
 import { decode, encode } from "./json.js";
@@ -70,13 +69,15 @@ export class Job<Data = unknown> {
   }
 
   /** Saves a value that `task.state` shows. */
+  updateProgress(progress: unknown, options?: Abortable): Promise<void>;
+  updateProgress(progress: unknown): Promise<void>;
   async updateProgress(progress: unknown, options?: Abortable): Promise<void> {
     const request = { queue: this.queue, receipt: this.receipt, progress: encode(progress) };
     await this.#context.nodes.call("queue/progress", request, { signal: options?.signal });
   }
 
   /** Runs a function unless an earlier attempt has stored its result, and returns that result as JSON gives it back. */
-  async step<T>(name: string, run: (idempotencyKey: string) => T | Promise<T>): Promise<Stored<T>> {
+  async step<T>(name: string, run: (idempotencyKey: string) => T | Promise<T>): Promise<T> {
     const step = await this.#steps().take("run", name, async (key) => {
       const result = await run(key);
       return { result };
@@ -99,17 +100,17 @@ export class Job<Data = unknown> {
   }
 
   /** Sleeps until `task.signal`, and returns its value. Throws a `TimeoutError` after `timeout`. */
-  wait<T = unknown>(name: string, options: { timeout?: number } = {}): Promise<Stored<T>> {
+  wait<T = unknown>(name: string, options: { timeout?: number } = {}): Promise<T> {
     return this.#waitingStep(name, async (steps) => {
       checkOptions(options, "wait", ["timeout"]);
       const step = await steps.take("wait", name, () => ({ wait: { timeout_ms: ms(options.timeout) } }));
       if (step.state === "timed_out") throw new TimeoutError(`the signal '${name}' has not come in time`);
-      return decode<Stored<T>>(step.value);
+      return decode<T>(step.value);
     });
   }
 
   /** Sends another task once, and sleeps until it has a result. Throws a `JobError` if that job is dead or gone. */
-  call<D, R>(name: string, task: Task<D, R>, data: D, options: Omit<JobOptions, "unique"> = {}): Promise<Stored<R>> {
+  call<D, R>(name: string, task: Task<D, R>, data: D, options: Omit<JobOptions, "unique"> = {}): Promise<R> {
     return this.#waitingStep(name, async (steps) => {
       checkOptions(options, "call", [...MESSAGE_OPTIONS, "at"]);
       const message = task.pack(data, options);
@@ -117,7 +118,7 @@ export class Job<Data = unknown> {
       const call = { queue: task.queue, ...message, headers };
       const step = await steps.take("call", name, () => ({ call }));
       if (step.state === "failed") throw new JobError("failed", `the job of '${task.name}' has failed: ${step.reason}`);
-      return decode<Stored<R>>(step.value);
+      return decode<R>(step.value);
     });
   }
 

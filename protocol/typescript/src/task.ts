@@ -4,7 +4,6 @@ import { inspect } from "node:util";
 import { checkInteger, checkOptions, ms, TIMER_MS_MAX, unixMs } from "./check.js";
 import { now } from "./clock.js";
 import { type Context, GUARDS, traced } from "./context.js";
-import type { Stored } from "./dates.js";
 import { hasCode, JobError, TimeoutError } from "./errors.js";
 import { checkFields, type FieldOf, unknownFields } from "./fields.js";
 import type { Abortable } from "./http.js";
@@ -33,7 +32,7 @@ const OUTBOX_OPTIONS = [...JOB_OPTIONS, "dedupId"];
 const SEND_OPTIONS = [...OUTBOX_OPTIONS, ...GUARDS, "signal"];
 const SCHEDULE_OPTIONS = ["cron", "timezone", "every", "start", "end", "jitter", "skipIfUnfinished", "catchUp"];
 
-export type Handler<Data, Result> = (job: Job<Stored<Data>>) => Result | Promise<Result>;
+export type Handler<Data, Result> = (job: Job<Data>) => Result | Promise<Result>;
 
 export interface TaskOptions<Data> extends Retries {
   /** By default `tasks`. */
@@ -44,6 +43,10 @@ export interface TaskOptions<Data> extends Retries {
   keep?: number;
   /** The parameters of a function in another language, in their order. The data is then an object of these. */
   params?: readonly (keyof Data & string)[];
+}
+
+// As a part of `TaskOptions`, the type of `fields` would keep tasks with different data from sharing their options.
+export interface FieldOptions<Data> {
   /** All fields of the data. A worker then declines a job with any other field, which a newer worker may know. */
   fields?: readonly FieldOf<Data>[];
   /** A worker drops the fields that `fields` does not list, and runs the job. */
@@ -97,7 +100,7 @@ export class Task<Data = void, Result = void> {
     private readonly context: Context,
     readonly name: string,
     /** @internal */
-    readonly options: TaskOptions<Data>,
+    readonly options: TaskOptions<Data> & FieldOptions<Data>,
   ) {
     if (typeof name !== "string" || !name) throw new TypeError(`the name of a task is a text, not ${inspect(name)}`);
     checkOptions(options, `the task '${name}'`, TASK_OPTIONS);
@@ -142,7 +145,7 @@ export class Task<Data = void, Result = void> {
   }
 
   /** Waits for what the handler returns, by default for 30 s. Throws a `JobError` if the job ends otherwise. The task needs `keep`. */
-  async result(job: JobRef, options: { timeout?: number; signal?: AbortSignal } = {}): Promise<Stored<Result>> {
+  async result(job: JobRef, options: { timeout?: number; signal?: AbortSignal } = {}): Promise<Result> {
     checkOptions(options, "result", ["timeout", "signal"]);
     if (!this.options.keep) throw new TypeError(`the task '${this.name}' keeps no results: give it a time, as in { keep: 3_600_000 }`);
     const { timeout = 30_000, signal } = options;
@@ -151,7 +154,7 @@ export class Task<Data = void, Result = void> {
     for (;;) {
       const shown = await this.#awaitEnd(named, limits);
       const { state, summary, result, reason, traceback } = this.#status(shown);
-      if (state === "done" && shown.result) return result as Stored<Result>;
+      if (state === "done" && shown.result) return result as Result;
       const text = `the job of '${this.name}' is ${state}: ${reason ?? summary}`;
       if (!isUnfinished(state)) throw new JobError(state, text, traceback);
       if (now() >= limits.waitEnd) throw new TimeoutError(text);
@@ -160,18 +163,25 @@ export class Task<Data = void, Result = void> {
     }
   }
 
-  async state(job: JobRef, options?: Abortable): Promise<JobStatus<Stored<Result>>> {
+  // An overload without options lets a method be the callback of `map`, which passes an index in their place.
+  state(job: JobRef, options?: Abortable): Promise<JobStatus<Result>>;
+  state(job: JobRef): Promise<JobStatus<Result>>;
+  async state(job: JobRef, options?: Abortable): Promise<JobStatus<Result>> {
     const request = { queue: this.queue, ...which(job) };
     const shown = await this.context.nodes.call("queue/state", request, { signal: options?.signal });
     return this.#status(shown);
   }
 
   /** Removes a job in any state, and aborts its handler's signal. Returns false if the job has ended before. */
+  cancel(job: JobRef, options?: Abortable): Promise<boolean>;
+  cancel(job: JobRef): Promise<boolean>;
   cancel(job: JobRef, options?: Abortable): Promise<boolean> {
     return this.#change("queue/cancel", job, options?.signal);
   }
 
   /** Makes a delayed or dead job ready. Returns false if the job has ended before. */
+  runNow(job: JobRef, options?: Abortable): Promise<boolean>;
+  runNow(job: JobRef): Promise<boolean>;
   runNow(job: JobRef, options?: Abortable): Promise<boolean> {
     return this.#change("queue/run", job, options?.signal);
   }
@@ -289,9 +299,9 @@ export class Task<Data = void, Result = void> {
     });
   }
 
-  #status({ state, summary, progress, result, message, traceback }: wire.Job): JobStatus<Stored<Result>> {
+  #status({ state, summary, progress, result, message, traceback }: wire.Job): JobStatus<Result> {
     const reason = message?.dead && (message.dead.note ?? message.dead.reason);
-    return { state, summary, progress: decode(progress), result: decode<Stored<Result>>(result), reason, traceback };
+    return { state, summary, progress: decode(progress), result: decode<Result>(result), reason, traceback };
   }
 
   async #change(route: "queue/cancel" | "queue/run", job: JobRef, signal?: AbortSignal): Promise<boolean> {

@@ -12,13 +12,24 @@ import { type Abortable, type Answer, type Connection, Nodes, type Request } fro
 import { type Holder, type LockOptions, type Tried, tryWithLock, withLock } from "./lock.js";
 import { Queue } from "./queue.js";
 import { ResultWaits } from "./results.js";
-import { type Handler, Task, type TaskOptions } from "./task.js";
+import { type FieldOptions, type Handler, Task, type TaskOptions } from "./task.js";
 import type { Routes } from "./wire.js";
 import { Worker, type WorkerOptions } from "./worker.js";
 
 const URLS = "http://127.0.0.1:8000,http://127.0.0.1:8001,http://127.0.0.1:8002";
 /** A repeated send has to arrive within the 5 minutes for which a queue remembers its id by default. */
 const DEADLINE_MS_MAX = 240_000;
+
+/**
+ * The routes for which `request` has types. This list cannot grow: for any other route, programs pass any object and cast the answer,
+ * which a type could refuse.
+ */
+type TypedRoute =
+  | `queue/${"send" | "send-batch" | "receive" | "ack" | "ack-batch" | "ack-and-receive" | "nack" | "extend" | "snooze" | "progress"}`
+  | `queue/${"state" | "result" | "cancel" | "run" | "declare" | "steps" | "step" | "late-step" | "signal"}`
+  | `schedule/${"put" | "run" | "pause" | "resume" | "delete"}`
+  | `lock/${"acquire" | "renew" | "release" | "explain"}`
+  | `cache/${"get" | "put" | "add" | "delete" | "fill"}`;
 
 export interface TrineOptions {
   /** The HTTP addresses of the nodes, as a list or with commas; by default `TRINE_URLS`, else those of `trine up`. */
@@ -99,7 +110,11 @@ export class Trine {
   }
 
   /** Defines a task. Without a handler, this program only sends it. */
-  task<Data = void, Result = void>(name: string, options: TaskOptions<Data> = {}, handler?: Handler<Data, Result>): Task<Data, Result> {
+  task<Data = void, Result = void>(
+    name: string,
+    options: TaskOptions<Data> & FieldOptions<Data> = {},
+    handler?: Handler<Data, Result>,
+  ): Task<Data, Result> {
     if (this.#tasks.has(name)) throw new TypeError(`the task '${name}' is defined twice`);
     const task = new Task<Data, Result>(this.#context, name, options);
     if (handler !== undefined) task.handle(handler);
@@ -128,8 +143,8 @@ export class Trine {
   }
 
   /** Calls any route below `/v1`. A request whose outcome is unknown is not repeated. */
-  request<R extends keyof Routes>(route: R, request: Request<R>, options?: Abortable): Promise<Answer<R>>;
-  request<R extends string>(route: Exclude<R, keyof Routes>, request: object, options?: Abortable): Promise<unknown>;
+  request<R extends TypedRoute>(route: R, request: Request<R>, options?: Abortable): Promise<Answer<R>>;
+  request<R extends string>(route: Exclude<R, TypedRoute>, request: object, options?: Abortable): Promise<unknown>;
   request(route: string, request: object, options?: Abortable): Promise<unknown> {
     checkRawConditions(request);
     return this.#context.nodes.call(route as keyof Routes, request as never, { once: true, signal: options?.signal });

@@ -7,7 +7,7 @@ import { describe, test } from "node:test";
 import { generate } from "../generate.mjs";
 import { ephemeral, fixture, program, project, run, source, start, until, url } from "./setup.mjs";
 
-const MISTAKES = `import { type Job, type Task, toDate, Trine } from "trine";
+const MISTAKES = `import { type Job, type Stored, type Task, toDate, Trine } from "trine";
 const trine = new Trine();
 const add = trine.task<{ a: number }, number>("add", {}, (job) => job.data.a);
 // @ts-expect-error
@@ -25,14 +25,14 @@ trine.task<{ a: number }>("listed", { fields: ["b"] });
 trine.task<{ a: number } | { b: number }>("either", { fields: ["a", "b"] });
 
 interface Meeting { at: Date; ends?: Date | null; more: Date[]; parts: Meeting[] }
-const meet = trine.task<Meeting, Date>("meet");
+const meet = trine.task<Stored<Meeting>, Stored<Date>>("meet");
 meet.handle(async (job) => {
   // @ts-expect-error
   job.data.at.getTime();
   // @ts-expect-error
   job.data.parts[0].more[0].getTime();
   // @ts-expect-error
-  (await job.step("now", () => new Date())).getTime();
+  (await job.step<Stored<Date>>("now", () => new Date())).getTime();
   // @ts-expect-error
   (await meet.result("1")).getTime();
   // @ts-expect-error
@@ -41,7 +41,8 @@ meet.handle(async (job) => {
   return job.data.ends ? toDate(job.data.ends) : new Date(job.data.at);
 });
 
-// Programs that were written before dates had a type of their own.
+// A stored type fits where the declared one does, and takes real dates.
+meet.send({ at: new Date(), more: [new Date()], parts: [] });
 meet.handle((job: Job<Meeting>) => job.data.at);
 meet.handle((job) => {
   job.data.at = new Date(job.data.at);
@@ -54,7 +55,7 @@ meet.handle((job) => {
   if (job.data.ends instanceof Date) job.data.ends.getTime();
   return job.data.at;
 });
-trine.task<{ all: Meeting[]; fixed: readonly Date[]; pair: [Date, number]; named: Record<string, Date> }>("lists", {}, ({ data }) => {
+trine.task<Stored<{ all: Meeting[]; fixed: readonly Date[]; pair: [Date, number]; named: Record<string, Date> }>>("lists", {}, ({ data }) => {
   const first: Meeting | undefined = data.all.find((one) => one.more.length) ?? data.all.filter((one) => one.ends)[0];
   const all: Meeting[] = [...data.all.concat(data.all).sort(), ...data.all.flatMap((one) => one.parts), ...data.all.slice(1)];
   if (first && data.all.every((one) => all.includes(one)) && data.all.includes(first)) data.all[0] = first;
@@ -78,6 +79,7 @@ function withId<D extends { id: string }>(task: Task<D, string>, change: (data: 
     return job.data.id;
   });
 }
+trine.task<Stored<Meeting>>("named", { fields: ["at"], params: ["at"] });
 trine.task("inferred", {}, (job: Job<Meeting>) => job.data.parts.length).send({ at: new Date(), more: [], parts: [] });
 const all: Task<any, any>[] = [meet, add];
 function wrap<D, R>(name: string, run: (data: D) => Promise<R>): (data: D) => Promise<R> {
@@ -91,6 +93,73 @@ async function cached<T>(key: string, compute: () => T): Promise<T> {
   return (await trine.cache.get<T>(key)) ?? trine.cache.getOrFill(key, compute);
 }
 const found: Promise<Meeting | undefined> = trine.cache.get("meeting");
+`;
+
+// This compiles against version 0.3.0, so it has to compile against each later one. Add to it, but do not adapt it.
+const RELEASED = `import { type Conditions, type Handler, type Job, type Keeping, type TaskOptions, Trine } from "trine";
+const trine = new Trine();
+const { cache } = trine;
+
+// Dates that another function converts in place.
+interface Meeting { at: Date }
+declare function revive(value: unknown): void;
+const meet = trine.task<Meeting, Meeting>("meet");
+meet.handle(async (job) => {
+  const values = {
+    data: job.data,
+    step: await job.step("step", () => ({ at: new Date() })),
+    wait: await job.wait<Meeting>("wait"),
+    call: await job.call("call", meet, job.data),
+    result: await meet.result("1"),
+    state: (await meet.state("1")).result,
+    get: await cache.get<Meeting>("key"),
+    entry: (await cache.entry<Meeting>("key"))?.value,
+    fill: await cache.getOrFill("key", () => ({ at: new Date() })),
+  };
+  revive(values);
+  values.data.at.getTime();
+  values.step.at.getTime();
+  values.wait.at.getTime();
+  values.call.at.getTime();
+  values.result.at.getTime();
+  values.state?.at.getTime();
+  values.get?.at.getTime();
+  values.entry?.at.getTime();
+  values.fill.at.getTime();
+  return job.data;
+});
+const logged = <D, R>(handler: Handler<D, R>) => (job: Job<D>) => handler(job);
+
+// Routes without types take any object, and the program says what they answer.
+declare const flow: string;
+trine.request("queue/set-flow", { queue: "jobs", flow });
+trine.request("queue/show", { queue: "jobs" }) as Promise<{ ready: number; mine: string }>;
+const search = (request: object) => trine.request("queue/search", request);
+
+// Options that the program reads, or shares between tasks.
+const versionOf = (conditions: Conditions): string | undefined => conditions.ifVersion;
+const replace = (options: Conditions & Keeping) => [cache.delete("key", options), cache.set("key", 1, options)];
+declare const forAll: TaskOptions<unknown>;
+declare const forMeetings: TaskOptions<Meeting>;
+declare const forEither: TaskOptions<Meeting | { at: Date; url: string }>;
+trine.task<Meeting>("shared", forAll);
+trine.task<Meeting & { room: string }>("wider", forMeetings);
+trine.task<Meeting>("one", forEither);
+const define = <D,>(name: string) => trine.task<D>(name, forAll);
+const defineMeeting = <D extends Meeting>(name: string) => trine.task<D>(name, forMeetings);
+
+// Methods as callbacks, which get an index as their second argument.
+["key"].map(cache.get, cache);
+["key"].map(cache.entry, cache);
+["1"].map(meet.state.bind(meet));
+["1"].map(meet.cancel.bind(meet));
+["1"].map(meet.runNow.bind(meet));
+const report = (job: Job) => [50].map(job.updateProgress, job);
+const meetings: Promise<Meeting | undefined>[] = ["key"].map(cache.get<Meeting>, cache);
+
+// Methods that a test replaces.
+meet.cancel = async (job) => job === "1";
+cache.get = async (key) => JSON.parse(key);
 `;
 
 const BUNDLED = `import { existsSync, writeSync } from "node:fs";
@@ -120,7 +189,7 @@ function examples(page) {
 
 describe("the installed package", { concurrency: true }, () => {
   test("runs the examples of its pages as ES modules and as CommonJS, and its types refuse mistakes", async () => {
-    const files = { "mistakes.mts": MISTAKES };
+    const files = { "mistakes.mts": MISTAKES, "released.mts": RELEASED };
     for (const page of PAGES) {
       const code = examples(page);
       Object.assign(files, { [`${page}.mts`]: code, [`${page}.cts`]: code });
