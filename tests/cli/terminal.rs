@@ -6,7 +6,9 @@ use std::process::Child;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use trine_platform::family;
 use trine_protocol::Request;
 use trine_testkit::{process, wait};
 
@@ -61,14 +63,15 @@ impl Terminal {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Waits until this appears on the screen, after everything that was waited for before.
+    /// Waits until this appears on the screen, after everything that was waited for before. Returns the text between.
     #[track_caller]
-    fn shows(&mut self, text: &str) {
+    fn shows(&mut self, text: &str) -> String {
         let started = wait::now();
         loop {
             if let Some(at) = self.shown.find(text) {
+                let between = self.shown[..at].to_owned();
                 self.shown.drain(..at + text.len());
-                return;
+                return between;
             }
             let left = LONG.saturating_sub(started.elapsed());
             let Ok(more) = self.screen.recv_timeout(left) else { panic!("no '{text}' in:\n{}", self.shown) };
@@ -131,6 +134,33 @@ async fn a_command_under_a_lock_has_the_terminal() {
     terminal.types("\x03");
     terminal.shows("ready> ");
     assert!(!is_held(&node, "d"));
+}
+
+/// On a busy machine, the keeper reports the stop while the front's SIGTSTP from the terminal is still pending. The kernel
+/// merges the two, so the front sees only the terminal's. Here a stopped keeper has the same effect.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_stops_although_the_report_of_its_keeper_is_lost() {
+    let node = Node::start().await;
+    let mut terminal = Terminal::start(&node);
+    terminal.types("trine lock run a -- sh -c 'echo pi''ds $PPID $$ .; read answer; echo con''tinued $answer'\n");
+    terminal.shows("pids ");
+    let [keeper, command] = [(); 2].map(|()| Pid::from_raw(terminal.shows(" ").parse().unwrap()).unwrap());
+    let has_own_group = || family::look_up(keeper).unwrap().group == Some(keeper);
+    wait::until_blocking("the keeper's own group", LONG, || has_own_group().then_some(()));
+    for pid in [keeper, command] {
+        kill_process(pid, Signal::STOP).unwrap();
+        let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+        wait::until_blocking("a stopped process", LONG, || stat().contains(") T ").then_some(()));
+    }
+    terminal.types("\x1a");
+    terminal.shows("Stopped");
+    terminal.shows("ready> ");
+
+    terminal.types("fg\nagain\n");
+    terminal.shows("continued again");
+    kill_process(keeper, Signal::CONT).unwrap();
+    assert!(!terminal.shows("ready> ").contains("Stopped"));
+    assert!(!is_held(&node, "a"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

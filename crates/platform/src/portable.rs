@@ -161,6 +161,11 @@ pub mod family {
     }
 
     /// Unknown.
+    pub fn is_oldest_child_stopped(_parent: Pid) -> Option<bool> {
+        None
+    }
+
+    /// Unknown.
     pub fn descendants_of(_root: Pid) -> Vec<Process> {
         Vec::new()
     }

@@ -50,7 +50,7 @@ pub(crate) fn run() -> Result<Exit, Failure> {
         .env(keeper::FRONT_VARIABLE, getpid().to_string())
         .spawn()
         .map_err(failed)?;
-    let mut front = Front { pid: Pid::from_child(&keeper), keeper, interrupted: false };
+    let mut front = Front { pid: Pid::from_child(&keeper), keeper, interrupted: false, has_seen_command: false };
     loop {
         if let Some(status) = front.keeper.try_wait().map_err(failed)? {
             front.end_like(status);
@@ -86,6 +86,8 @@ struct Front {
     pid: Pid,
     /// Whether the user pressed Ctrl-C.
     interrupted: bool,
+    /// `/proc` may hide a command that runs as another user.
+    has_seen_command: bool,
 }
 
 impl Front {
@@ -93,9 +95,11 @@ impl Front {
         // Until it has the lock, the keeper is in the front's process group.
         let waits = family::look_up(self.pid).is_some_and(|keeper| keeper.group == family::own_group());
         self.interrupted |= (signal, sender) == (Signal::INT, Sender::Kernel);
+        let is_from_keeper = sender == Sender::Process(self.pid);
         match (signal, sender) {
             (Signal::CHILD, _) => {}
-            (Signal::TSTP, Sender::Process(sender)) if sender == self.pid => self.stop(),
+            (Signal::TSTP, _) if self.is_command_stopped(is_from_keeper) => self.stop(),
+            (Signal::TSTP, _) if is_from_keeper => {}
             (Signal::TSTP, _) if waits => {
                 self.send(Signal::TSTP);
                 self.stop();
@@ -104,6 +108,15 @@ impl Front {
             (_, Sender::Kernel) if waits || self.is_heard() => {}
             (_, Sender::Kernel) => self.send(signal),
         }
+    }
+
+    /// The keeper reports a stop by SIGTSTP. The kernel drops that if the terminal's SIGTSTP is still pending, and a
+    /// report can also be out of date. So the state of the command decides, whoever has sent the signal.
+    fn is_command_stopped(&mut self, is_reported: bool) -> bool {
+        // The keeper's other children are orphans that descend from the command.
+        let is_stopped = family::is_oldest_child_stopped(self.pid);
+        self.has_seen_command |= is_stopped.is_some();
+        is_stopped.unwrap_or(is_reported && !self.has_seen_command)
     }
 
     /// Whether the command gets the terminal's signals to the front's process group. `timeout`, for example, makes a

@@ -35,6 +35,9 @@ struct Line {
     process: Option<Process>,
     pid: i32,
     parent: i32,
+    is_stopped: bool,
+    /// When the process started, in clock ticks since the boot.
+    started_ticks: u64,
 }
 
 /// A process; None if it has exited. `getpgid` and `getsid` would do, but not for a leader without an id.
@@ -48,17 +51,24 @@ pub fn own_group() -> Option<Pid> {
     look_up(getpid())?.group
 }
 
+/// The lines of all processes that this one can see.
+fn lines() -> impl Iterator<Item = Line> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let processes = entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
+    processes.filter_map(|entry| parse(&String::from_utf8_lossy(&fs::read(entry.path().join("stat")).ok()?)))
+}
+
+/// Whether a signal has stopped the oldest child of a process. None if no child can be seen.
+pub fn is_oldest_child_stopped(parent: Pid) -> Option<bool> {
+    let children = lines().filter(|line| line.parent == parent.as_raw_nonzero().get());
+    children.min_by_key(|child| (child.started_ticks, child.pid)).map(|oldest| oldest.is_stopped)
+}
+
 /// All living descendants of a process.
 pub fn descendants_of(root: Pid) -> Vec<Process> {
     let mut children = BTreeMap::<i32, Vec<Line>>::new();
-    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        if !entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit) {
-            continue;
-        }
-        let stat = fs::read(entry.path().join("stat")).unwrap_or_default();
-        if let Some(line) = parse(&String::from_utf8_lossy(&stat)) {
-            children.entry(line.parent).or_default().push(line);
-        }
+    for line in lines() {
+        children.entry(line.parent).or_default().push(line);
     }
     let mut found = Vec::new();
     let mut parents = vec![root.as_raw_nonzero().get()];
@@ -81,11 +91,14 @@ fn parse(stat: &str) -> Option<Line> {
     let (parent, group, session) = (number()?, number()?, number()?);
     // The state is that of the first thread, which others may outlive. Their number is field 20.
     let threads = words.nth(13).and_then(|threads| threads.parse::<u32>().ok()).unwrap_or(1);
+    // Field 22.
+    let started_ticks = words.nth(1).and_then(|ticks| ticks.parse().ok()).unwrap_or(0);
+    let is_stopped = ["T", "t"].contains(&state);
     // A process that is exiting has the session -1.
     let ended = (["Z", "X", "x"].contains(&state) && threads <= 1) || session < 0;
     let living =
         || Some(Process { pid: Pid::from_raw(pid)?, group: Pid::from_raw(group), session: Pid::from_raw(session) });
-    Some(Line { process: if ended { None } else { living() }, pid, parent })
+    Some(Line { process: if ended { None } else { living() }, pid, parent, is_stopped, started_ticks })
 }
 
 #[cfg(test)]
@@ -96,7 +109,7 @@ mod tests {
     fn a_process_is_read_whatever_its_name() {
         let line = parse("17 (a) S 1) S 5 16 15 34816 17 4194560 104\n").unwrap();
         let process = Process { pid: Pid::from_raw(17).unwrap(), group: Pid::from_raw(16), session: Pid::from_raw(15) };
-        assert_eq!(line, Line { process: Some(process), pid: 17, parent: 5 });
+        assert_eq!(line, Line { process: Some(process), pid: 17, parent: 5, is_stopped: false, started_ticks: 0 });
         assert_eq!(parse("18 (sh) Z 5 16 15 0\n").unwrap().process, None);
         assert_eq!(parse(""), None);
     }
@@ -111,6 +124,12 @@ mod tests {
     fn a_process_lives_as_long_as_any_of_its_threads() {
         let of = |threads| parse(&format!("18 (job) Z 5 16 15 0 -1 4227084 93 0 0 0 0 0 0 0 20 0 {threads} 0 7 0 0\n"));
         assert_eq!([1, 2].map(|threads| of(threads).unwrap().process.is_some()), [false, true]);
+    }
+
+    #[test]
+    fn a_stopped_process_is_read_with_its_start() {
+        let line = parse("18 (job) T 5 16 15 0 -1 4227084 93 0 0 0 0 0 0 0 20 0 1 0 7 0 0\n").unwrap();
+        assert_eq!((line.is_stopped, line.started_ticks), (true, 7));
     }
 
     #[test]
