@@ -29,6 +29,8 @@ type attempt struct {
 	abandoned <-chan outcome
 	// isSuspected is set if the job is among the suspects of the process.
 	isSuspected bool
+	// declinedFor is the suspect that has kept this last attempt from starting.
+	declinedFor *heldJob
 }
 
 // An outcome is what a handler has returned.
@@ -64,6 +66,10 @@ func (in *intake) work(d delivery, asked instant) {
 	if a.abandoned != nil {
 		in.awaitAbandoned(a.abandoned)
 	}
+	if a.declinedFor != nil {
+		// A free slot would fetch and decline one job after another, and a crash would kill those in flight.
+		in.suspects.awaitRelease(in.taking, a.declinedFor)
+	}
 	in.releaseSlots(1)
 }
 
@@ -95,6 +101,9 @@ func partitionOf(receipt string) *int {
 // end follows the report. Until then the job is extended, so a report that a silent node holds up is not too late.
 func (a *attempt) end() {
 	a.lease.end(nil)
+	if a.job.IsLastAttempt() {
+		a.in.suspects.removeLastAttempt(a)
+	}
 	a.in.busy.Done()
 }
 

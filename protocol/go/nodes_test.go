@@ -92,6 +92,10 @@ func (b *bench) standIn(serve func(w http.ResponseWriter, r *http.Request, node 
 
 // start runs a worker until the end of the test, and returns what Run returns.
 func (b *bench) start(w *Worker) <-chan error {
+	if w.suspects == processSuspects {
+		// The tests run side by side, and the suspects of one must not hold up the jobs of another.
+		w.suspects = newSuspects()
+	}
 	ended := make(chan error, 1)
 	go func() { ended <- w.Run(b.ctx) }()
 	return ended

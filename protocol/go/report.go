@@ -39,6 +39,10 @@ func (a *attempt) fail(err error) {
 	if errors.As(err, &reason) && a.decline(reason) {
 		return
 	}
+	if reason == errWaitsForSuspect {
+		// The node has refused the decline. A nack would use up the attempt that the wait is meant to save.
+		err = Snooze(0)
+	}
 	var delay snooze
 	if errors.As(err, &delay) {
 		refusal := a.report("queue/snooze", fields{"delay_ms": ms(time.Duration(delay))})
@@ -54,7 +58,8 @@ func (a *attempt) fail(err error) {
 
 // decline gives the job back without using an attempt. It returns false if the node refuses that, as an older one does.
 func (a *attempt) decline(reason declined) bool {
-	if refusal := a.report("queue/decline", fields{"reason": string(reason)}); refusal != nil {
+	request := fields{"reason": string(reason)}.with(fields{"waits_for_suspect": reason == errWaitsForSuspect})
+	if refusal := a.report("queue/decline", request); refusal != nil {
 		return false
 	}
 	if a.in.declineWarning.isDue(declineWarningTime) {

@@ -4,6 +4,9 @@ package trine
 // at fault. So a node hands such jobs out apart from each other, until only the culprit keeps timing out.
 //
 // A node sees one queue or partition at a time. This file applies its rule across all those of a process.
+//
+// It also keeps a suspect away from the jobs in their last attempt, which a crash would leave dead. A node cannot do
+// that, because it often does not know the limit of a task.
 
 import (
 	"context"
@@ -15,6 +18,15 @@ import (
 
 // suspectPause lets the declines of a job's neighbours reach the cluster before that job can crash the process.
 const suspectPause = 250 * time.Millisecond
+
+// lastAttemptsWait bounds a suspect's wait for the last attempts, one of which may run for hours.
+const lastAttemptsWait = 30 * time.Second
+
+// suspicionPollTime is the time between two questions about a suspect for which slots wait.
+const suspicionPollTime = time.Second
+
+// errWaitsForSuspect is the decline that a node does not count as a failure.
+const errWaitsForSuspect = declined("waiting for another job that may have crashed a worker")
 
 // suspicionRefusedTime is how long a client asks no more after an older node has refused the question.
 const suspicionRefusedTime = time.Minute
@@ -40,14 +52,34 @@ var consumerName = sync.OnceValue(func() string {
 // processSuspects is shared by all workers, because a crash ends them all.
 var processSuspects = newSuspects()
 
-// suspects has the jobs of a process that may have crashed an earlier one.
+// suspects has the jobs of a process that may have crashed an earlier one, and those that would not survive a crash.
 type suspects struct {
 	mutex sync.Mutex
-	held  map[*attempt]suspicion
+	held  map[*attempt]*heldJob
+	// lastAttempts has the jobs that are in their last attempt and under no suspicion. Each stays until the node has
+	// its report, even if that is a decline, because a crash before then would still kill it.
+	lastAttempts map[*attempt]struct{}
+	// lastAttemptsEnded is set once a suspect waits, and closes when no last attempt is left.
+	lastAttemptsEnded chan struct{}
+	lastAttemptsWait  time.Duration
+}
+
+// A heldJob is a job under suspicion that the process has admitted.
+type heldJob struct {
+	attempt *attempt
+	level   suspicion
+	// released closes when the job has ended or is cleared.
+	released chan struct{}
+	// question lets all slots that wait for this job share one question to its node.
+	question throttle
 }
 
 func newSuspects() *suspects {
-	return &suspects{held: map[*attempt]suspicion{}}
+	return &suspects{
+		held:             map[*attempt]*heldJob{},
+		lastAttempts:     map[*attempt]struct{}{},
+		lastAttemptsWait: lastAttemptsWait,
+	}
 }
 
 // hold notes a job, or else returns those that it must not run beside. That is one step, so of two conflicting jobs
@@ -55,13 +87,13 @@ func newSuspects() *suspects {
 func (s *suspects) hold(a *attempt, level suspicion) (conflicts []*attempt) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	for other, otherLevel := range s.held {
-		if level == suspect || otherLevel == suspect {
-			conflicts = append(conflicts, other)
+	for _, other := range s.held {
+		if level == suspect || other.level == suspect {
+			conflicts = append(conflicts, other.attempt)
 		}
 	}
 	if len(conflicts) == 0 {
-		s.held[a] = level
+		s.held[a] = &heldJob{attempt: a, level: level, released: make(chan struct{})}
 	}
 	return conflicts
 }
@@ -69,12 +101,74 @@ func (s *suspects) hold(a *attempt, level suspicion) (conflicts []*attempt) {
 func (s *suspects) release(a *attempt) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	delete(s.held, a)
+	if job, isHeld := s.held[a]; isHeld {
+		close(job.released)
+		delete(s.held, a)
+	}
+}
+
+// awaitRelease waits until a job has ended or is cleared, or until the context ends.
+func (s *suspects) awaitRelease(ctx context.Context, job *heldJob) {
+	for {
+		select {
+		case <-job.released:
+			return
+		case <-ctx.Done():
+			return
+		case <-time.After(suspicionPollTime):
+		}
+		if job.question.isDue(suspicionPollTime) {
+			s.releaseCleared(ctx, job.attempt)
+		}
+	}
+}
+
+// addLastAttempt notes a job, and returns the suspect of the process, of which there is at most one. That is one step,
+// so either the job sees the suspect, or the suspect waits for the job.
+func (s *suspects) addLastAttempt(a *attempt) *heldJob {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	s.lastAttempts[a] = struct{}{}
+	for _, other := range s.held {
+		if other.level == suspect {
+			return other
+		}
+	}
+	return nil
+}
+
+func (s *suspects) removeLastAttempt(a *attempt) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	delete(s.lastAttempts, a)
+	if len(s.lastAttempts) == 0 && s.lastAttemptsEnded != nil {
+		close(s.lastAttemptsEnded)
+		s.lastAttemptsEnded = nil
+	}
+}
+
+// watchLastAttempts returns a channel that closes when no last attempt is left, or nil if there is none now.
+func (s *suspects) watchLastAttempts() <-chan struct{} {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if len(s.lastAttempts) == 0 {
+		return nil
+	}
+	if s.lastAttemptsEnded == nil {
+		s.lastAttemptsEnded = make(chan struct{})
+	}
+	return s.lastAttemptsEnded
+}
+
+func (s *suspects) forgetLastAttempts() {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	clear(s.lastAttempts)
 }
 
 // releaseCleared forgets the jobs that their nodes no longer suspect. Otherwise one that hangs would keep the others
 // waiting for ever. A job stays held if its node does not answer.
-func (s *suspects) releaseCleared(ctx context.Context, jobs []*attempt) {
+func (s *suspects) releaseCleared(ctx context.Context, jobs ...*attempt) {
 	var questions sync.WaitGroup
 	for _, job := range jobs {
 		questions.Add(1)
@@ -88,32 +182,72 @@ func (s *suspects) releaseCleared(ctx context.Context, jobs []*attempt) {
 	questions.Wait()
 }
 
-// isolate declines a job that may have crashed a worker, if it would run beside another such job.
+// isolate declines a job that must not run beside those that the process holds.
 func (a *attempt) isolate() error {
-	if a.Attempt < 2 {
-		return nil
+	if a.Attempt > 1 {
+		if level := a.askSuspicion(a.in.taking); level == timedOut || level == suspect {
+			return a.admitSuspected(level)
+		}
 	}
+	if a.job.IsLastAttempt() {
+		return a.admitLastAttempt()
+	}
+	return nil
+}
+
+// admitLastAttempt declines a job that would run beside a suspect. Without a suspect, it costs no request.
+func (a *attempt) admitLastAttempt() error {
+	process := a.in.suspects
+	conflict := process.addLastAttempt(a)
+	if conflict != nil {
+		process.releaseCleared(a.in.taking, conflict.attempt)
+		conflict = process.addLastAttempt(a)
+	}
+	if conflict != nil {
+		a.declinedFor = conflict
+		return errWaitsForSuspect
+	}
+	return nil
+}
+
+// admitSuspected declines a job that may have crashed a worker, if it would run beside another such job.
+func (a *attempt) admitSuspected(level suspicion) error {
 	ctx, process := a.in.taking, a.in.suspects
-	level := a.askSuspicion(ctx)
-	if level != timedOut && level != suspect {
-		return nil
-	}
 	if a.job.IsLastAttempt() {
 		// The node may not know the task's limit.
 		level = suspect
 	}
 	conflicts := process.hold(a, level)
 	if len(conflicts) > 0 {
-		process.releaseCleared(ctx, conflicts)
+		process.releaseCleared(ctx, conflicts...)
 		conflicts = process.hold(a, level)
 	}
 	if len(conflicts) > 0 {
-		// The node knows this text, and does not count it as a failure.
-		return declined("waiting for another job that may have crashed a worker")
+		return errWaitsForSuspect
 	}
 	a.isSuspected = true
+	if level == suspect {
+		a.awaitLastAttempts()
+	}
 	sleep(ctx, suspectPause)
 	return nil
+}
+
+// awaitLastAttempts lets the jobs end that a crash would kill. No new one starts, because this suspect is held.
+func (a *attempt) awaitLastAttempts() {
+	process := a.in.suspects
+	ended := process.watchLastAttempts()
+	if ended == nil {
+		return
+	}
+	select {
+	case <-ended:
+	case <-a.in.taking.Done():
+	case <-a.lease.ctx.Done():
+	case <-time.After(process.lastAttemptsWait):
+		// Otherwise one long job would hold up every later suspect too.
+		process.forgetLastAttempts()
+	}
 }
 
 // askSuspicion returns an empty suspicion after any error, such as that of an older node.

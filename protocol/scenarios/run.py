@@ -38,6 +38,8 @@ class Play:
 
     async def perform(self, text: str) -> None:
         line = Line(text, self._variables)
+        if line.takes("unless") and line.word() == self._variables["language"]:
+            return
         is_repeated = line.takes("until")
         words = list(line.words)
         doing = self._begin(line)

@@ -6,12 +6,13 @@ import { type Context, type Scope, scope } from "./context.js";
 import { LostError, Snooze, TimeoutError, UnrecoverableError } from "./errors.js";
 import { Job } from "./job.js";
 import { decode, encode } from "./json.js";
+import { lastAttempts } from "./last-attempts.js";
 import { Lease } from "./lease.js";
 import { type EventOf, GIVE_BACK, type Report, type ThreadEvent } from "./messages.js";
 import { attemptsOf, retries } from "./options.js";
 import { describe } from "./reasons.js";
 import { Steps } from "./steps.js";
-import { admit, CONFLICT_REASON, dismiss } from "./suspects.js";
+import { admit, admitAtOnce, type Candidate, CONFLICT_REASON, dismiss, dismissal } from "./suspects.js";
 import type { Task } from "./task.js";
 import { clearTimeout, setTimeout } from "./timers.js";
 import type { Delivery } from "./wire.js";
@@ -29,9 +30,12 @@ export interface Verdict {
   report: Report;
   result?: unknown;
   error?: unknown;
+  /** The slot stays taken for this suspect. A free one would fetch and decline one job after another, and a crash would kill those in flight. */
+  keepsSlotFor?: Candidate;
 }
 
 const GIVEN_BACK: Verdict = { report: GIVE_BACK };
+const WAITS_FOR_SUSPECT: Report = { route: "decline", reason: CONFLICT_REASON, waits_for_suspect: true, fallback: GIVE_BACK };
 
 /** The body of a task in every language. */
 interface Envelope {
@@ -60,6 +64,8 @@ export class Attempt {
   readonly #timers: NodeJS.Timeout[] = [];
   #task?: Task<unknown, unknown>;
   #steps?: Steps;
+  /** Is set if the job cannot start at once, and ends its wait. */
+  #admission?: AbortController;
   /** Is set by an interruption, and replaces the handler's own verdict. */
   #interruptVerdict?: Verdict;
   #drainReason?: Error;
@@ -82,11 +88,15 @@ export class Attempt {
   async run(): Promise<void> {
     const refusal = this.#prepare();
     if (refusal) return this.#end(refusal);
-    if (this.job.attempt > 1) {
-      const mayStart = await admit(this.context.nodes, this.job);
-      // The attempt may have ended during the request.
+    if (this.lease.reason) return this.#end(GIVEN_BACK);
+    if (!admitAtOnce(this.job)) {
+      this.#admission = new AbortController();
+      const { signal } = this.#admission;
+      const conflict = await admit(this.context.nodes, this.job, signal);
+      // The attempt may have ended during the wait.
       if (this.verdict) return dismiss(this.job);
-      if (!mayStart) return this.#end(this.#decline(CONFLICT_REASON, GIVEN_BACK));
+      if (signal.aborted) return this.#end(GIVEN_BACK);
+      if (conflict) return this.#end({ report: WAITS_FOR_SUSPECT, keepsSlotFor: conflict.keepsSlotFor });
     }
     if (this.lease.isStopped()) return this.#end(GIVEN_BACK);
     if (this.context.tracing.around) return this.#runTraced();
@@ -98,10 +108,23 @@ export class Attempt {
     if (event.type === "lost") this.interrupt(this.lease.reason as Error);
   }
 
+  /** The report is over, or the worker has given up on it. */
+  onReported(): void {
+    lastAttempts.delete(this.job);
+    const suspect = this.verdict?.keepsSlotFor;
+    if (suspect) void dismissal(suspect).then(() => this.thread.outbox.add({ type: "freeSlot", id: this.#scope.id }));
+  }
+
+  /** Gives the job back if it still waits for its start. */
+  stopWaiting(): void {
+    this.#admission?.abort();
+  }
+
   /** Tells the handler to stop, and ends the attempt without it if it goes on. */
   interrupt(reason: Error, verdict = GIVEN_BACK): void {
     if (this.verdict || this.#interruptVerdict) return;
     this.#interruptVerdict = verdict;
+    this.stopWaiting();
     this.#timers.push(setTimeout(() => this.#abandon(verdict, reason), NOTICE_MS));
     this.lease.abort(reason);
   }
@@ -294,7 +317,8 @@ export class Attempt {
     this.lease.end();
     // The report lets the node deliver the next suspect, which must not find this one still held.
     dismiss(this.job);
-    this.thread.outbox.add({ type: "report", id: this.#scope.id, report: verdict.report });
+    const keepsSlot = verdict.keepsSlotFor !== undefined;
+    this.thread.outbox.add({ type: "report", id: this.#scope.id, report: verdict.report, keepsSlot });
     this.#onEnd?.(verdict);
   }
 }

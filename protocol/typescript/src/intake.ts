@@ -51,6 +51,8 @@ let lastId = 0;
 export class Intake {
   /** Slots that have no job, and that no request has reserved. */
   #freeSlots: number;
+  /** The ids of the declined jobs whose slots stay taken while the process holds a suspect. */
+  readonly #keptSlots = new Set<number>();
   /** The jobs that wait for a batch of acknowledgements. */
   #pendingAcks: HeldJob[] = [];
   #batchesInFlight = 0;
@@ -79,13 +81,19 @@ export class Intake {
     this.#isStopping = true;
   }
 
-  /** Frees the slot of a job whose attempt has ended, and reports it. */
-  end(job: HeldJob, report: Report): void {
+  /** Reports a job whose attempt has ended, and frees its slot unless it keeps that. */
+  end(job: HeldJob, report: Report, { keepsSlot = false } = {}): void {
     heldJobs.delete(job.id);
     clearTimeout(job.overdueTimer);
-    this.#freeSlots++;
+    if (keepsSlot) this.#keptSlots.add(job.id);
+    else this.#freeSlots++;
     this.#stopLingering();
     this.#report(job, report);
+  }
+
+  /** Frees the slot that a job has kept, if it is one of this intake. */
+  freeSlot(id: number): void {
+    if (this.#keptSlots.delete(id)) this.#freeSlots++;
   }
 
   /** The main thread has not ended an attempt long after its timeout, so its event loop is blocked, perhaps for ever. */
@@ -124,10 +132,10 @@ export class Intake {
   }
 
   #isIdle(): boolean {
-    // A poll has slots reserved, so this covers it too.
-    const areAllSlotsFree = this.#freeSlots === this.config.concurrency;
+    // A poll has slots reserved, so this covers it too. A kept slot has no job, and must not hold up a stop.
+    const areAllSlotsEmpty = this.#freeSlots + this.#keptSlots.size === this.config.concurrency;
     const hasReports = this.#pendingAcks.length > 0 || this.#batchesInFlight > 0 || this.#reportsInFlight > 0;
-    return areAllSlotsFree && !hasReports;
+    return areAllSlotsEmpty && !hasReports;
   }
 
   /** How many jobs the next request asks for. */

@@ -11,7 +11,7 @@ type ReportTo<R extends "ack" | "nack" | "snooze"> = { route: R } & Omit<Request
 export type Report = ReportTo<"ack"> | ReportTo<"nack"> | ReportTo<"snooze"> | Decline;
 
 /** No handler has begun, so the job loses no attempt. An older cluster cannot do that, and gets `fallback`. */
-type Decline = { route: "decline"; reason: string; fallback: Report };
+type Decline = { route: "decline"; reason: string; waits_for_suspect?: boolean; fallback: Report };
 
 /** Returns a job to its queue without using an attempt. */
 export const GIVE_BACK: Report = { route: "snooze", delay_ms: 0 };
@@ -35,7 +35,9 @@ export type Command =
   | { type: "dropLock"; id: number }
   /** The background thread sends the report if none has come within `ms`. If the job blocks for `exitAfterMs` more, the process ends. */
   | { type: "watchTimeout"; id: number; ms: number; report: Report; exitAfterMs: number }
-  | { type: "report"; id: number; report: Report };
+  /** With `keepsSlot`, the job's slot stays taken until `freeSlot`, or until its worker stops. */
+  | { type: "report"; id: number; report: Report; keepsSlot: boolean }
+  | { type: "freeSlot"; id: number };
 
 /** From the background thread to the main thread. */
 export type ThreadEvent =

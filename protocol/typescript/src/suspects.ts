@@ -2,12 +2,15 @@
 //
 // A node does that within each queue or partition, for each consumer name. A crash ends all workers of all clients, so this file applies
 // the same rule to all jobs of the process.
+//
+// It also keeps a suspect away from the jobs in their last attempt. A node cannot do that, because it often does not know a task's limit.
 
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 import { now } from "./clock.js";
 import { hasCode } from "./errors.js";
 import type { Nodes } from "./http.js";
+import { lastAttempts } from "./last-attempts.js";
 import { sleep } from "./timers.js";
 import type { QueueReceipt } from "./wire.js";
 
@@ -17,7 +20,8 @@ const PAUSE_MS = 250;
 const ASK_MS = 5_000;
 /** How long a client asks no more after an older node has refused the question. */
 const REFUSED_MS = 60_000;
-/** The node knows this text, and does not count it as a failure. */
+/** The time between two questions about a suspect for which slots wait. */
+const POLL_MS = 1_000;
 export const CONFLICT_REASON = "waiting for another job that may have crashed a worker";
 
 /** Containers can share both a host name and a process id, so the name has a random part. */
@@ -28,7 +32,8 @@ export function consumerName(): string {
 }
 
 /** A delivery that is about to start. */
-interface Candidate extends QueueReceipt {
+export interface Candidate extends QueueReceipt {
+  attempt: number;
   isLastAttempt: boolean;
 }
 
@@ -37,36 +42,97 @@ interface Held {
   nodes: Nodes;
   delivery: QueueReceipt;
   isSuspect: boolean;
+  /** Are called when the job has ended or is cleared. */
+  waiters: (() => void)[];
+}
+
+/** Why a job has to be declined. */
+interface Conflict {
+  /** The suspect for which the slot of a last attempt stays taken. */
+  keepsSlotFor?: Candidate;
 }
 
 const held = new Map<Candidate, Held>();
 /** When a node of each client has last lacked the route. */
 const refusedAt = new WeakMap<Nodes, number>();
 
-/** Resolves to whether a job that has been delivered before may start. If it is under suspicion, it counts as held until `dismiss`. */
-export async function admit(nodes: Nodes, job: Candidate): Promise<boolean> {
+/** Admits a job that needs no question to a node, as most do. After `false`, call `admit`. */
+export function admitAtOnce(job: Candidate): boolean {
+  if (job.attempt > 1) return false;
+  return !job.isLastAttempt || addLastAttempt(job) === undefined;
+}
+
+/**
+ * Resolves when a job may start, or else to its conflict. If it is under suspicion, it counts as held until `dismiss`. The signal ends the
+ * wait, and the job must then not start.
+ */
+export async function admit(nodes: Nodes, job: Candidate, signal: AbortSignal): Promise<Conflict | undefined> {
   const delivery = { queue: job.queue, receipt: job.receipt };
-  const suspicion = await askSuspicion(nodes, delivery);
-  if (suspicion !== "suspect" && suspicion !== "timed_out") return true;
+  const suspicion = job.attempt > 1 ? await askSuspicion(nodes, delivery) : "none";
+  if (signal.aborted) return undefined;
+  if (suspicion !== "suspect" && suspicion !== "timed_out") {
+    return job.isLastAttempt ? admitLastAttempt(job, signal) : undefined;
+  }
   // The node may not know the task's limit.
   const isSuspect = suspicion === "suspect" || job.isLastAttempt;
   const conflicts = () => [...held].filter(([, other]) => isSuspect || other.isSuspect);
 
-  await Promise.all(conflicts().map(([otherJob, other]) => dismissIfCleared(otherJob, other)));
+  await Promise.all(conflicts().map(([otherJob]) => dismissIfCleared(otherJob)));
   // Nothing is awaited between the check and the entry, so of two conflicting jobs that arrive together, exactly one is held.
-  if (conflicts().length > 0) return false;
-  held.set(job, { nodes, delivery, isSuspect });
+  if (conflicts().length > 0) return {};
+  held.set(job, { nodes, delivery, isSuspect, waiters: [] });
+  // No new last attempt starts meanwhile, because the suspect is held.
+  if (isSuspect) await lastAttempts.ended(signal);
   await sleep(PAUSE_MS);
-  return true;
+  return undefined;
+}
+
+async function admitLastAttempt(job: Candidate, signal: AbortSignal): Promise<Conflict | undefined> {
+  const suspect = addLastAttempt(job);
+  if (!suspect) return undefined;
+  await dismissIfCleared(suspect);
+  // The job may be reported by now, and nothing would delete it again.
+  if (signal.aborted) return undefined;
+  const keepsSlotFor = addLastAttempt(job);
+  return keepsSlotFor ? { keepsSlotFor } : undefined;
+}
+
+/** Notes a job, and returns the one suspect that the process may hold. So either the job sees a suspect, or that waits for the job. */
+function addLastAttempt(job: Candidate): Candidate | undefined {
+  lastAttempts.add(job);
+  for (const [other, { isSuspect }] of held) {
+    if (isSuspect) return other;
+  }
+  return undefined;
 }
 
 export function dismiss(job: Candidate): void {
+  const entry = held.get(job);
+  if (!entry) return;
   held.delete(job);
+  for (const wake of entry.waiters) wake();
+}
+
+/** Resolves when a job has ended or is cleared. All who wait for it share the questions to its node. */
+export async function dismissal(job: Candidate): Promise<void> {
+  const waiters = held.get(job)?.waiters;
+  if (!waiters) return;
+  if (waiters.length === 0) void askUntilDismissed(job);
+  await new Promise<void>((resolve) => waiters.push(resolve));
+}
+
+async function askUntilDismissed(job: Candidate): Promise<void> {
+  while (held.has(job)) {
+    await sleep(POLL_MS, { ref: false });
+    await dismissIfCleared(job);
+  }
 }
 
 /** Without this, a job that hangs would keep the others waiting for ever. A job stays held if its node does not answer. */
-async function dismissIfCleared(job: Candidate, { nodes, delivery }: Held): Promise<void> {
-  const suspicion = await askSuspicion(nodes, delivery);
+async function dismissIfCleared(job: Candidate): Promise<void> {
+  const entry = held.get(job);
+  if (!entry) return;
+  const suspicion = await askSuspicion(entry.nodes, entry.delivery);
   if (suspicion === "none") dismiss(job);
 }
 

@@ -79,9 +79,9 @@ function watchTimeout({ id, ms, report, exitAfterMs }: CommandOf<"watchTimeout">
   }, ms);
 }
 
-function endJob({ id, report }: CommandOf<"report">): void {
+function endJob({ id, report, keepsSlot }: CommandOf<"report">): void {
   const job = heldJobs.get(id);
-  job?.intake.end(job, report);
+  job?.intake.end(job, report, { keepsSlot });
 }
 
 function execute(command: Command): void {
@@ -103,6 +103,9 @@ function execute(command: Command): void {
       break;
     case "report":
       endJob(command);
+      break;
+    case "freeSlot":
+      for (const intake of intakes) intake.freeSlot(command.id);
       break;
   }
 }

@@ -134,6 +134,7 @@ export class Worker {
     if (!this.#isClosing) {
       this.#thread.sendNow({ type: "stopWorker", worker: this.#id });
       this.#isClosing = true;
+      for (const attempt of this.#attempts.values()) attempt.stopWaiting();
     }
     const graceMs = force ? 0 : this.#grace;
     this.#timers.push(setTimeout(() => this.#endGracePeriod(), graceMs));
@@ -149,7 +150,9 @@ export class Worker {
   #cleanUp(): void {
     for (const timer of this.#timers) clearTimeout(timer);
     this.#thread.workers.delete(this.#id);
-    for (const [id, { job }] of this.#attempts) {
+    for (const [id, attempt] of this.#attempts) {
+      const { job } = attempt;
+      attempt.onReported();
       this.#thread.leases.delete(id);
       this.#emitError(new LostError(`job ${job.id} of '${job.queue}' may run again: no node has taken its report in time`));
     }
@@ -191,6 +194,7 @@ export class Worker {
       }
       this.#thread.leases.delete(id);
       this.#attempts.delete(id);
+      attempt.onReported();
       this.#announce(attempt, event);
     });
     if (this.#isClosing) attempt.interruptForDrain();

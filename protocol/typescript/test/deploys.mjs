@@ -2,8 +2,14 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { createRequire } from "node:module";
+import { join } from "node:path";
 import { describe, test } from "node:test";
-import { ephemeral, fixture, OLD_NODE, PATIENCE_MS, recorder, start, until, url, WAIT } from "./setup.mjs";
+import { ephemeral, fixture, OLD_NODE, PATIENCE_MS, project, recorder, start, until, url, WAIT } from "./setup.mjs";
+
+const HOUR_MS = 3_600_000;
+// No option sets the wait of a suspect, so the tests reach into the package.
+const { lastAttempts } = createRequire(import.meta.url)(join(project, "node_modules/trine/dist/cjs/last-attempts.js"));
 
 const FLOODED = `const trine = new (require("trine").Trine)();
 trine.task("known", { queue: process.argv[1] }, () => {});
@@ -154,6 +160,89 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     await trine.queue("other").resume();
     await until(() => completed.length > 0 || declined.length > 1);
     assert.deepEqual([completed.length, hanging.signal.aborted], [1, false]);
+  });
+
+  /** Runs the next job of a fixture's queue, and resolves to that job and to a function that lets it end. */
+  async function runGated({ task, work }, name, attempts) {
+    let running;
+    const handler = (job) =>
+      new Promise((finish) => {
+        running = { job, finish };
+        job.signal.addEventListener("abort", () => finish());
+      });
+    task(name, handler, { attempts });
+    work({ visibility: HOUR_MS });
+    return until(() => running);
+  }
+
+  for (const event of ["the suspect ends", "the suspect is cleared", "the worker stops"]) {
+    test(`keeps the slot of a declined last attempt until ${event}`, async (t) => {
+      const bad = fixture(t, { urls: (await ephemeral()).url });
+      await sendTimedOut(bad.trine, bad.queue, 1, 2);
+      const suspect = await runGated(bad, "risky", 2);
+      const proxy = await recorder();
+      const { trine, queue, task, work } = fixture(t, { urls: proxy.url });
+      const single = task("single", (job) => job.attempt, { attempts: 1 });
+      const [job] = await single.sendMany([1, 2]);
+      const { worker, declined } = work({ concurrency: 1, grace: HOUR_MS });
+      // The declined job is ready again after a second. A free slot would have taken the other one by then.
+      await until(async () => declined.length > 0 && (await trine.queue(queue).counts()).waiting === 2);
+      assert.deepEqual([declined.length, proxy.to("queue/decline")[0].body.waits_for_suspect], [1, true]);
+
+      if (event === "the worker stops") {
+        await worker.close();
+        return;
+      }
+      if (event === "the suspect ends") {
+        suspect.finish();
+      } else {
+        await bad.trine.request("clock/advance", { by_ms: 600_000 });
+        await bad.trine.request("queue/extend", { queue: bad.queue, receipt: suspect.job.receipt, visibility_ms: HOUR_MS });
+      }
+      assert.equal(await single.result(job, WAIT), 1);
+    });
+  }
+
+  /** Starts a last attempt, and then a worker with one slot, which gets a suspect. Resolves when that has begun to wait. */
+  async function suspectBehindLastAttempt(t, waitMs) {
+    const usualMs = lastAttempts.waitMs;
+    t.after(() => (lastAttempts.waitMs = usualMs));
+    lastAttempts.waitMs = waitMs;
+    const waits = t.mock.method(lastAttempts, "ended").mock;
+    const [sound, bad] = [fixture(t), fixture(t)];
+    await sound.trine.request("queue/send", { queue: sound.queue, body: { json: { task: "single" } } });
+    const { finish } = await runGated(sound, "single", 1);
+    await sendTimedOut(bad.trine, bad.queue, 1, 2);
+    const risky = bad.task("risky", () => {});
+    const working = bad.work({ concurrency: 1, grace: HOUR_MS });
+    await until(() => waits.callCount() > 0);
+    return { ...bad, ...working, risky, finish };
+  }
+
+  test("starts a waiting suspect when the last attempts have ended", async (t) => {
+    const { finish, completed } = await suspectBehindLastAttempt(t, HOUR_MS);
+    finish();
+    await until(() => completed.length === 1);
+  });
+
+  test("lets a long last attempt hold up only one suspect, and not for ever", async (t) => {
+    const { completed } = await suspectBehindLastAttempt(t, 1);
+    await until(() => completed.length === 1);
+    lastAttempts.waitMs = HOUR_MS;
+    await lastAttempts.ended(t.signal);
+  });
+
+  test("gives a waiting suspect back when it stops", async (t) => {
+    const { trine, queue, worker, completed } = await suspectBehindLastAttempt(t, HOUR_MS);
+    await worker.close();
+    assert.deepEqual([completed, (await trine.queue(queue).counts()).waiting], [[], 1]);
+  });
+
+  test("frees the slot of a waiting suspect that is lost", async (t) => {
+    const { trine, queue, risky } = await suspectBehindLastAttempt(t, HOUR_MS);
+    const { messages } = await trine.request("queue/peek", { queue, state: "in_flight" });
+    await trine.request("queue/cancel", { queue, job: { id: messages[0].id } });
+    await risky.result(await risky.send(), WAIT);
   });
 
   test("does not ask an older node about the suspicion of every retry", async (t) => {
