@@ -70,9 +70,21 @@ def good(job: trine.sync.Job, number: int) -> None:
 async def neighbour(job: trine.Job, number: int) -> None:
     """Runs until the test opens the gate."""
     note("waits", number, os.getpid())
-    while not is_open():
-        await asyncio.sleep(0.01)
+    try:
+        while not is_open():
+            await asyncio.sleep(0.01)
+    finally:
+        note("cleaned", number)
     note("good", number, job.attempt, os.getpid())
+
+
+@t.task(queue=QUEUE, name="answer", keep=60)
+def answer() -> int:
+    """Returns its result once another job has blocked the event loop."""
+    note("answers")
+    while "blocks" not in Path(os.environ["TEST_NOTES"]).read_text(encoding="utf-8"):
+        time.sleep(0.01)
+    return 42
 
 
 def segfault() -> None:
@@ -114,6 +126,7 @@ def hang_in_a_child() -> None:
 
 
 async def block() -> None:
+    note("blocks")
     time.sleep(600)  # noqa: ASYNC251
 
 

@@ -1,4 +1,4 @@
-"""A process is replaced without a pause, and at no cost to its healthy jobs: `trine-worker` on real nodes."""
+"""A process is replaced without a pause, and at the least cost to its healthy jobs: `trine-worker` on real nodes."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from collections import Counter
 from unittest import mock
 
 from trine import wire
-from trine.worker.retired import PROCESSES_MAX
+from trine.errors import NotDone
+from trine.worker import Worker
+from trine.worker.journal import Entry
 
-from .cluster import needs_nodes, until
+from .cluster import needs_nodes, taken, until
 from .test_harm import WithHarm, is_alive
 
 
@@ -47,18 +49,6 @@ class Replacement(WithHarm):
         await until(lambda: self.notes("hook") and self.notes("good"))
         self.assertEqual(self.notes("hook"), [self.notes("good")[0][2:]])
 
-    async def test_a_last_attempt_that_hangs_is_dead_before_its_neighbour_ends(self) -> None:
-        process = await self.work()
-        await self.start_neighbour(0)
-        await self.call("overrun", "hang")
-        await until(lambda: self.notes("dead"))
-        self.open_gate()
-        self.assertEqual(len(await self.dead()), 1)
-        process.terminate()
-        _, log = await process.communicate()
-        self.assertNotIn(b'"lost"', log)
-        self.assertEqual((len(self.notes("dead")), len(self.notes("waits"))), (1, 1))
-
     async def test_a_function_that_stops_late_is_retried_before_its_neighbour_ends(self) -> None:
         with self.file.open() as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
@@ -69,15 +59,35 @@ class Replacement(WithHarm):
             self.assertEqual(self.notes("stuck"), [["1"]])
         await until(lambda: len(self.notes("stuck")) == 2)
 
-    async def test_a_function_that_never_stops_is_retried_beside_a_neighbour_that_may_be_waiting_for_it(self) -> None:
-        with self.file.open() as lock, mock.patch.dict(os.environ, TEST_RETRY_WAIT_S="0.1"):
-            fcntl.flock(lock, fcntl.LOCK_EX)
+    async def assert_restarts_a_neighbour_once(self, kind: str) -> None:
+        await self.start_neighbour(0)
+        await self.call("overrun", kind)
+        await until(lambda: self.notes("dead"))
+        self.assertFalse(is_alive(self.notes("harm")[0][2]), "a retry could overlap with the function")
+        await until(lambda: len(self.notes("waits")) == 2)
+        await self.call("overrun", kind)
+        await until(lambda: len(self.notes("dead")) == 2)
+        self.open_gate()
+        self.assertEqual((len(await self.dead()), len(self.notes("waits"))), (2, 2))
+
+    async def test_jobs_that_block_the_event_loop_restart_a_neighbour_once(self) -> None:
+        await self.work()
+        await self.assert_restarts_a_neighbour_once("block")
+
+    async def test_functions_that_never_stop_restart_a_neighbour_once(self) -> None:
+        with mock.patch.dict(os.environ, TEST_RETRY_WAIT_S="0"):
             await self.work()
-            await self.start_neighbour(0)
-            await self.call("stuck", attempts=2)
-            await until(lambda: len(self.notes("stuck")) == 2)
-            self.open_gate()
-            self.assertEqual((await self.dead(), len(self.notes("waits"))), ([], 1))
+        await self.assert_restarts_a_neighbour_once("hang")
+        self.assertEqual(len(self.notes("cleaned")), 2)
+
+    async def test_a_job_whose_result_is_lost_with_a_blocked_process_is_not_given_back(self) -> None:
+        """From its queue, it could get beside the next job that blocks."""
+        process = await self.work()
+        await self.call("answer")
+        await until(lambda: self.notes("answers"))
+        await self.call("overrun", "block")
+        lines = await self.log(process, "done")
+        self.assertNotIn("given back", [line["message"] for line in lines])
 
     async def test_a_successor_that_cannot_start_beside_the_old_process_starts_after_it(self) -> None:
         with mock.patch.dict(os.environ, TEST_EXCLUSIVE="1"):
@@ -115,16 +125,41 @@ class Replacement(WithHarm):
         self.file.with_name("crash").touch()
         self.assertEqual(len(await self.dead()), 2)
 
-    async def test_with_too_many_old_processes_the_successor_waits(self) -> None:
-        process = await self.work("--concurrency", "100", "--max-jobs", "1")
-        for number in range(PROCESSES_MAX + 1):
+    async def test_many_old_processes_hold_up_no_free_slot(self) -> None:
+        await self.work("--concurrency", "10", "--max-jobs", "1")
+        for number in range(10):
             await self.start_neighbour(number)
-        await self.log(process, "taking no jobs until a retired process has ended")
-        await self.call("good", 99)
-        self.assertEqual(len(self.notes("start")), PROCESSES_MAX + 1)
         self.open_gate()
-        self.assertEqual(await self.dead(), [])
-        self.assertEqual(len(self.notes("waits")), PROCESSES_MAX + 1)
+        self.assertEqual((await self.dead(), len(self.notes("waits"))), ([], 10))
+
+    async def test_many_suspects_share_a_few_processes(self) -> None:
+        await self.work("--concurrency", "15")
+        for number in range(15):
+            await self.start_neighbour(number)
+        os.kill(int(self.notes("waits")[0][1]), 9)
+        await until(lambda: len(self.notes("waits")) > 15)
+        await until(lambda: len(self.notes("waits")) >= 15 + 3)
+        processes = [pid for _, pid in self.notes("waits")[15:]]
+        self.assertLess(len(set(processes)), len(processes))
+        self.open_gate()
+        self.assertEqual((await self.dead(), len(self.notes("waits"))), ([], 30))
+
+    async def test_a_suspect_outlasts_an_outage_of_the_cluster(self) -> None:
+        await self.call("neighbour", 0)
+        job = await taken(self.t.queue(self.queue), visibility=600)
+        entry = Entry(job.queue, job.id, job.token, job.attempt, job.claim.taken, job.claim.visibility_ms, "neighbour", None, None)
+        with mock.patch.object(type(job.claim), "extend", side_effect=[NotDone("no leader"), None]):
+            self.assertIsNotNone(await Worker(self.t, queues=[self.queue])._resume(entry))
+
+    async def test_the_suspects_of_an_old_process_do_not_wait_for_each_other(self) -> None:
+        await self.work("--max-jobs", "2")
+        await self.start_neighbour(0)
+        await self.start_neighbour(1)
+        await until(lambda: len(self.notes("start")) == 2)
+        os.kill(int(self.notes("waits")[0][1]), 9)
+        await until(lambda: len(self.notes("waits")) == 4)
+        self.open_gate()
+        self.assertEqual((await self.dead(), len(self.notes("good"))), ([], 2))
 
     async def test_the_job_that_crashes_an_old_process_is_found(self) -> None:
         process = await self.work("--max-jobs", "2")

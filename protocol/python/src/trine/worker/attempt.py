@@ -36,7 +36,8 @@ if TYPE_CHECKING:
 
 # The time for the `finally` of an interrupted function.
 CLEAN_UP_S = 5.0
-# The longest that a retry waits for a function that cannot be stopped, while other jobs keep its process alive.
+# The longest that a retry waits for a function that cannot be stopped, while other jobs keep its process alive. It is long, because
+# those jobs then have to start again.
 RETRY_WAIT_S = 600.0
 DEFAULT_LIMITS = Limits.of(DEFAULTS)
 # Where the trace id is in the header `traceparent`.
@@ -156,10 +157,12 @@ class Attempt:
         self._execution = None
 
     def stop(self) -> None:
-        """Interrupts the job because the worker ends. It goes back to its queue."""
+        """Interrupts the job because the worker ends. It goes back to its queue, or to the process that replaces this one."""
         unfinished = Verdict(State.UNFINISHED)
         if self._execution is not None:
-            self._execution.interrupt(unfinished)
+            was_running = self._execution.interrupt(unfinished)
+            if was_running:
+                self._pool.journal.mark(self.journal_slot, State.BYSTANDER)
         elif self.verdict is None:
             self.verdict = unfinished
 
@@ -317,17 +320,17 @@ class Attempt:
     async def _wait_beside_other_jobs(self, execution: Execution, verdict: Verdict) -> bool:
         """Waits for a function that cannot be stopped, while other jobs keep its process alive. Returns whether it has ended.
 
-        One of those jobs may be waiting for this one, so the report is not held back for ever.
+        One of those jobs may be waiting for this one, so they are interrupted in the end. A last attempt is no exception, because
+        somebody may retry a job as soon as it is dead.
         """
         pool = self._pool
-        log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
+        log_event("cannot stop a task", logging.ERROR, error=verdict.reason, process_ends_within_s=RETRY_WAIT_S)
         pool.release(self)
-        wait_s = 0 if self.job.is_last_attempt else RETRY_WAIT_S
-        report_at = time.monotonic() + wait_s
+        deadline = time.monotonic() + RETRY_WAIT_S
         while pool.has_running_jobs and not pool.is_ending:
-            if time.monotonic() >= report_at:
-                await self.report()
-                pool.journal.mark(self.journal_slot, State.ABANDONED)
+            if time.monotonic() >= deadline:
+                log_event("interrupting the other jobs to end a task that cannot be stopped", logging.ERROR)
+                pool.hurrying.set()
                 break
             if await execution.ends_within(END_POLL_S):
                 return True

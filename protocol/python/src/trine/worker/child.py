@@ -104,8 +104,14 @@ class Child:
     @property
     def busy_slots(self) -> int:
         now = lease_time()
-        busy = sum(occupies_slot(record, now) for record in self._journal.records())
-        return busy if self.is_retiring else max(busy, 1)  # It may start a suspect at any time.
+        return sum(occupies_slot(record, now) for record in self._journal.records())
+
+    @property
+    def waiting_suspects(self) -> int:
+        return sum(record.state is State.SUSPECT for record in self._journal.records())
+
+    def pass_on_suspects(self) -> list[Entry]:
+        return self.keeper.pass_on_suspects() if self.keeper else []
 
     async def start(self, arguments: Sequence[str], ready: dict[str, Any] | None, busy_elsewhere: int, *, cache_bytecode: bool) -> None:
         """ready: The line of an earlier process. With it, the suspects can be renewed while this one loads its program."""
@@ -154,7 +160,7 @@ class Child:
 
     @property
     def had_jobs(self) -> bool:
-        return any(record.state is State.RUNNING or record.may_be_stuck for record in self._journal.records())
+        return any(record.state in (State.RUNNING, State.OVERDUE) for record in self._journal.records())
 
     async def settle(self, code: int, *, has_successor: bool) -> list[Entry]:
         """After the end of the process: reports on its jobs, and returns the suspects."""
@@ -224,8 +230,9 @@ class Child:
         late_s = time.monotonic() - self._deadline
         is_blocked = silent_s > 3 * REPORT_S and self.was_ready and not self.has_ended_in_order
         has_running_job = any(record.state is State.RUNNING for record in records)
-        # A function that goes on after its timeout ends with its process. It costs the other jobs their run only if it blocks them.
-        is_blocked_after_timeout = is_blocked and silent_s > CLEAN_UP_S + NOTICE_S and any(record.may_be_stuck for record in records)
+        has_stuck_job = any(record.state is State.OVERDUE for record in records)
+        # A process ends by itself if a function goes on after its timeout, unless that function blocks it.
+        is_blocked_after_timeout = is_blocked and has_stuck_job and silent_s > CLEAN_UP_S + NOTICE_S
         has_overdue_job = is_blocked_after_timeout or any(is_overdue(record, now) for record in records)
         # A job that blocks the event loop keeps the process from acting on the end of its grace period.
         ignores_stop = is_blocked and has_running_job and late_s > NOTICE_S

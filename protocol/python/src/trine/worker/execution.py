@@ -239,7 +239,7 @@ class Execution:
         if self.verdict.cancelled():  # Some task has cancelled all others. The journal keeps this job among the suspects.
             return True
         # A result exists only in this process. If the process dies, the job has to run again.
-        state = State.UNFINISHED if verdict.result else verdict.state
+        state = State.BYSTANDER if verdict.result else verdict.state
         self._journal.mark(self._journal_slot, state, verdict.reason)
         return True
 

@@ -22,11 +22,17 @@ DECLINES = ("unknown task ", "unknown field ", "waiting for another job ")
 async def in_flight(caller: Caller, queue: str, job_id: int, token: int) -> wire.PeekedMessage | None:
     """The message of a delivery, unless the delivery is over or the cluster does not tell."""
     with suppress(TrineError):
-        # The page begins after the given id.
-        page = await caller.call(wire.Peek(queue, "InFlight", job_id - 1, 1))
-        for message in page.messages:
-            if message.id == job_id and message.token == token:
-                return message
+        return await peek_delivery(caller, queue, job_id, token)
+    return None
+
+
+async def peek_delivery(caller: Caller, queue: str, job_id: int, token: int) -> wire.PeekedMessage | None:
+    """Like `in_flight`, but raises the cluster's errors."""
+    # The page begins after the given id.
+    page = await caller.call(wire.Peek(queue, "InFlight", job_id - 1, 1))
+    for message in page.messages:
+        if message.id == job_id and message.token == token:
+            return message
     return None
 
 

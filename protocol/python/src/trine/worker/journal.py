@@ -4,8 +4,9 @@ The journal outlasts the process, and needs neither its event loop nor a system 
 process died, and which are overdue while it is blocked.
 
     FREE --> TAKEN --> RUNNING --> DONE, FAILED, REJECTED, UNFINISHED or DECLINED --> FREE, once the cluster has the outcome
-               ^          '------> OVERDUE: past its timeout, and perhaps still running --> ABANDONED
-    SUSPECT ---'     it has to run alone: it ran beside others when a process died, or a process that retires leaves it to its successor
+               ^          |------> OVERDUE: past its timeout, and perhaps still running
+               |          '------> BYSTANDER: if the process ends now, it has to run again through no fault of its own
+    SUSPECT ---'     it has to run apart from new jobs: an earlier process has ended with it, or has left it to its successor
 
 Each job has one fixed-size slot of the journal. The process writes all fields of a slot but the renewal, which belongs to the supervisor.
 There is no lock: the state is written last, so a reader that sees it also finds the fields that belong to it.
@@ -51,8 +52,8 @@ class State(enum.IntEnum):
     """The job goes back to its queue, and the attempt does not count."""
     DECLINED = 9
     """The same after a delay, because this worker does not know the task or a field of its arguments."""
-    ABANDONED = 10
-    """The cluster has the outcome, but the function goes on until the process ends."""
+    BYSTANDER = 10
+    """The worker has interrupted the function in order to end, or has not stored its result yet."""
 
 
 class Entry(NamedTuple):
@@ -67,6 +68,8 @@ class Entry(NamedTuple):
     task: str
     timeout_s: float | None
     limits: tuple[int, int, int, int] | None
+    joins_previous: bool = False
+    """Whether this suspect runs together with the one before it in the journal."""
 
 
 class Record(NamedTuple):
@@ -78,11 +81,6 @@ class Record(NamedTuple):
     begun: float
     renewed: float
     reason: str
-
-    @property
-    def may_be_stuck(self) -> bool:
-        """Whether the function may be running although it was interrupted."""
-        return self.state in (State.OVERDUE, State.ABANDONED)
 
 
 class Journal:

@@ -3,15 +3,18 @@
 | state in the journal | after the end of the process |
 | --- | --- |
 | done, failed, rejected, declined, overdue | reported as that |
-| abandoned | nothing: the process has reported it |
 | running, as the only job | the culprit: a failure, with the cause of death as its reason |
-| running beside others | a suspect: the next process runs these one at a time, in the same delivery |
-| any other | given back without using an attempt. So are the suspects, once the culprit is known or the supervisor stops |
+| running beside others | a suspect: a new process runs it apart from new jobs, in the same delivery |
+| taken, bystander | the same, unless the process has died while no function ran |
+| any other | given back without using an attempt. So are the suspects, if the supervisor stops |
+
+A suspect stays one after the culprit is found. From its queue, it could get beside the next culprit, and so start again without end.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -36,8 +39,11 @@ from .reports import Reporter, Verdict
 NOTICE_S = 2.0
 # The process renews a job after a third of its visibility timeout. The supervisor does not learn of that, and renews a little later.
 RENEW_FRACTION = 0.4
+# The suspects of one death run in at most this many groups. Each may need a process, and a lack of memory may have caused the death.
+GROUPS_MAX = 8
 # The states in which the process may have sent its report just before it ended, each with the outcome of that report.
 _OUTCOMES = {State.DONE: "done", State.FAILED: "failed", State.REJECTED: "rejected", State.DECLINED: "declined"}
+_VERDICTS = {*_OUTCOMES, State.OVERDUE, State.UNFINISHED}
 
 DeliveryKey = tuple[str, int, int]
 """The queue, the id of the job and the token."""
@@ -56,7 +62,18 @@ def occupies_slot(record: Record, now: float) -> bool:
     """A function that cannot be stopped loses its slot after its time for the clean-up."""
     if record.state is State.OVERDUE:
         return _seconds_overdue(record, now) < CLEAN_UP_S
-    return record.state in (State.TAKEN, State.RUNNING)
+    return record.state in (State.TAKEN, State.RUNNING, State.BYSTANDER)
+
+
+def _in_groups(suspects: list[Entry]) -> list[Entry]:
+    """Leaves the first suspect alone, and divides the others evenly. A group that kills its process is divided again."""
+    grouped = suspects[:1]
+    others = suspects[1:]
+    group_size = math.ceil(len(others) / (GROUPS_MAX - 1))
+    for index, entry in enumerate(others):
+        begins_group = index % group_size == 0
+        grouped.append(entry._replace(joins_previous=not begins_group))
+    return grouped
 
 
 def _delivery_key(entry: Entry) -> DeliveryKey:
@@ -85,7 +102,7 @@ class Keeper:
         entry = record.entry
         key = (entry.queue, entry.id)
         due = record.renewed + RENEW_FRACTION * entry.visibility_ms / 1000
-        if now > due and key not in self._renewing and record.state is not State.ABANDONED:
+        if now > due and key not in self._renewing:
             self._renewing.add(key)
             self.caller.spawn(self._renew(record.slot, entry))
 
@@ -156,14 +173,13 @@ class Keeper:
         records = list(self._journal.records())
         now = lease_time()
         self._final_deliveries = {_delivery_key(record.entry) for record in records}
-        # The states after RUNNING are verdicts.
-        verdicts = {record.slot: Verdict(record.state, record.reason) for record in records if record.state > State.RUNNING}
+        verdicts = {record.slot: Verdict(record.state, record.reason) for record in records if record.state in _VERDICTS}
         candidates = []
         if death is not None:
             candidates = [record for record in records if record.state is State.RUNNING]
 
         # A function that goes on after its timeout may also have killed or blocked the process.
-        stuck = [record for record in records if record.may_be_stuck]
+        stuck = [record for record in records if record.state is State.OVERDUE]
         if death is not None:
             for record in stuck:
                 verdicts[record.slot] = Verdict(State.OVERDUE, with_replaced(record.reason))
@@ -174,18 +190,25 @@ class Keeper:
             verdicts[culprit.slot] = Verdict(State.FAILED, reason)
 
         suspects = []
-        if has_successor and not is_culprit_known:
-            # The likeliest come first: a job that is overdue, and the one that began last.
-            suspects = sorted(candidates, key=lambda record: (not is_overdue(record, now), -record.begun))
-            suspects += [record for record in records if record.state is State.SUSPECT]
+        earlier_suspects = []
+        if has_successor:
+            earlier_suspects = [record for record in records if record.state is State.SUSPECT]
+            if not is_culprit_known:
+                # The likeliest come first: a job that is overdue, and the one that began last.
+                suspects = sorted(candidates, key=lambda record: (not is_overdue(record, now), -record.begun))
+            # A death that no function has caused may repeat itself here, so another worker should get the jobs.
+            is_unexplained = death is not None and not candidates and not stuck
+            if not is_unexplained:
+                suspects += [record for record in records if record.state in (State.TAKEN, State.BYSTANDER)]
 
         reports = []
         for record in records:
-            if record not in suspects and record.state is not State.ABANDONED:
+            if record not in suspects and record not in earlier_suspects:
                 verdict = verdicts.get(record.slot, Verdict(State.UNFINISHED))
                 reports.append(self._report(record, verdict))
         await asyncio.gather(*reports)
-        return self._entries_for_successor(suspects)
+        grouped = _in_groups(self._entries_for_successor(suspects))
+        return grouped + self._entries_for_successor(earlier_suspects)
 
     async def _report(self, record: Record, verdict: Verdict) -> None:
         entry = record.entry

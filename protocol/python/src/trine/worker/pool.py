@@ -162,7 +162,7 @@ class Pool:
         return True
 
     def retire_if_alone_for_long(self) -> None:
-        """Has a new process use the other slots, unless the job that runs alone ends soon."""
+        """Has a new process use the other slots, unless the job or the group of suspects that runs alone ends soon."""
         alone = set(self._running)
 
         def check() -> None:

@@ -1,17 +1,16 @@
 """The predecessors of a process that still finish their jobs.
 
 Their jobs keep their slots, so a process and its predecessors together never run more than `concurrency` jobs. No job is interrupted to
-make room: while all slots are taken, or there are too many predecessors, the successor waits.
+make room: while all slots are taken, the successor waits. A predecessor without a job counts as one slot, so the slots also bound the
+number of processes.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Coroutine
 
 from .child import Child
-
-# Each has the whole program in its memory. With the default concurrency, the slots run out first.
-PROCESSES_MAX = 8
 
 
 class Retired:
@@ -19,17 +18,23 @@ class Retired:
         self._concurrency = concurrency
         self.children: set[Child] = set()
         # For each of them, the task that waits for its end and reports on its jobs.
-        self.tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
         # The latest process that was started to take jobs.
         self.successor: Child | None = None
 
     @property
     def busy_slots(self) -> int:
-        return sum(child.busy_slots for child in self.children)
+        return sum(max(child.busy_slots + child.waiting_suspects, 1) for child in self.children)
 
-    @property
-    def is_full(self) -> bool:
-        return len(self.children) >= PROCESSES_MAX
+    def spawn(self, seeing_out: Coroutine[None, None, None]) -> None:
+        task = asyncio.create_task(seeing_out)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def wait(self) -> None:
+        """Returns when all have ended, including those that start meanwhile."""
+        while pending := [task for task in self._tasks if not task.done()]:
+            await asyncio.gather(*pending)
 
     def leaves_a_slot(self, child: Child) -> bool:
         """Whether the successor of a process would have a slot."""

@@ -6,25 +6,26 @@ import asyncio
 import inspect
 import logging
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
 from .. import wire
 from ..app import Trine
 from ..clock import lease_time
-from ..errors import TrineError
-from ..jobs import Job
+from ..errors import NotDone, TrineError, Unknown
+from ..jobs import Job, give_back
 from ..jobs.job import give_back_all
 from ..jobs.reasons import describe
 from ..jobs.state import show
 from ..portal import Portal
+from ..routes import Backoff
 from ..within import within
 from .attempt import CLEAN_UP_S, Attempt
 from .crons import Crons
-from .history import in_flight
+from .history import peek_delivery
 from .intake import Intake
-from .journal import Record, State
+from .journal import Entry, Record, State
 from .logs import log_event
 from .pool import Pool
 
@@ -155,8 +156,8 @@ class Worker:
 
     async def _take(self) -> None:
         """Runs the suspects that the supervisor has entered in the journal, and then takes jobs until it is cancelled."""
-        for record in list(self.pool.journal.records()):
-            await self._try_suspect(record)
+        for group in _groups(self.pool.journal.records()):
+            await self._run_suspects(group)
         self.pool.free_journal_slots = list(range(self.pool.journal.slots))
         intake = Intake(self.pool, self._weights)
         tasks = intake.start()
@@ -168,35 +169,58 @@ class Worker:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _try_suspect(self, record: Record) -> None:
-        """Runs a job of the previous process by itself. The delivery goes on, so the attempt stays the same."""
-        entry = record.entry
+    async def _run_suspects(self, group: list[Record]) -> None:
+        """Runs jobs of an earlier process, and no others beside them."""
+        pool = self.pool
+        resumed = await asyncio.gather(*(self._resume(record.entry) for record in group))
+        if pool.stopping.is_set():  # The jobs stay in the journal, for the supervisor to give back or pass on.
+            return
+        # The first start may retire the process, and the supervisor then passes on whatever is still marked as a suspect.
+        for record in group:
+            pool.journal.mark(record.slot, State.TAKEN)
+        for record, job in zip(group, resumed, strict=True):
+            if job is None:
+                pool.journal.mark(record.slot, State.FREE)
+                continue
+            # The pool takes the slot that was added last, so the job keeps the one that it has.
+            pool.free_journal_slots.append(record.slot)
+            pool.start([job], job.queue)
+        if pool.held:
+            pool.retire_if_alone_for_long()
+            await asyncio.wait(pool.held.values())
+
+    async def _resume(self, entry: Entry) -> Job | None:
+        """Continues a delivery, so that the attempt stays the same. Returns None if it is over, or the cluster refuses that."""
+        backoff = Backoff()
+        while True:
+            try:
+                job = await self._read_job(entry)
+                if job is None:
+                    break
+                await job.claim.extend()
+                return job
+            except (NotDone, Unknown) as error:
+                # If the job went back to its queue, it would run beside new jobs again.
+                log_event("cannot resume a job yet", logging.WARNING, queue=entry.queue, job=entry.id, error=str(error))
+                await asyncio.sleep(backoff.next())
+            except TrineError:
+                break
+        # Even a cancelled job counts towards the limits of its queue until it is given back.
+        delivery = wire.Delivery(entry.id, entry.token, entry.attempt, b"")
+        await give_back(self._t.caller, entry.queue, [delivery])
+        return None
+
+    async def _read_job(self, entry: Entry) -> Job | None:
         caller = self._t.caller
-        message = await in_flight(caller, entry.queue, entry.id, entry.token)
-        body = message.body if message else b""
-        attributes = message.attributes if message else None
+        message = await peek_delivery(caller, entry.queue, entry.id, entry.token)
+        if message is None:
+            return None
         terms = None
         with suppress(TrineError):
             shown = await show(caller, entry.queue, {"Id": entry.id}, as_consumer=True)
             terms = shown.run.terms if shown.run else None
-        delivery = wire.Delivery(entry.id, entry.token, entry.attempt, body, attributes, terms)
-        job = Job(caller, entry.queue, delivery, lease_time(), entry.visibility_ms)
-        can_run = message is not None
-        try:
-            await job.claim.extend()
-        except TrineError:
-            can_run = False
-        if self.pool.stopping.is_set():  # The job stays in the journal, for the supervisor to give back or pass on.
-            return
-        if can_run:
-            # The pool takes the slot that was added last, so the job keeps the one that it has.
-            self.pool.free_journal_slots.append(record.slot)
-            self.pool.start([job], job.queue)
-            self.pool.retire_if_alone_for_long()
-            await asyncio.wait(self.pool.held.values())
-        else:
-            await give_back_all([job])
-            self.pool.journal.mark(record.slot, State.FREE)
+        delivery = wire.Delivery(entry.id, entry.token, entry.attempt, message.body, message.attributes, terms)
+        return Job(caller, entry.queue, delivery, lease_time(), entry.visibility_ms)
 
     async def _finish(self) -> None:
         """Gives the jobs their grace period, and interrupts those that are left."""
@@ -221,7 +245,7 @@ class Worker:
     async def _wait_for_jobs(self) -> None:
         """Returns when no job is left, the grace period is over, or the worker has to hurry."""
         pool = self.pool
-        # A process that retires interrupts no job.
+        # The jobs of a process that retires have no time limit.
         is_retiring = self.why_retired and not self._is_asked_to_stop
         grace = None if is_retiring else self._grace
         log_event("finishing", jobs=len(pool.held), grace_s=grace)
@@ -250,6 +274,16 @@ class Worker:
         except asyncio.TimeoutError:
             log_event("cannot report", logging.ERROR, queue=attempt.job.queue, job=attempt.job.id)
             self._t.caller.spawn(give_back_all([attempt.job]))
+
+
+def _groups(suspects: Iterable[Record]) -> list[list[Record]]:
+    groups: list[list[Record]] = []
+    for record in suspects:
+        if groups and record.entry.joins_previous:
+            groups[-1].append(record)
+        else:
+            groups.append([record])
+    return groups
 
 
 def _checked_weights(queues: list[str], given: Mapping[str, int]) -> dict[str, int]:

@@ -150,12 +150,10 @@ class Supervisor:
 
             if not ending.done():
                 self._metrics.samples["restarts_total"] += 1
-                suspects = child.keeper.pass_on_suspects() if child.keeper else []
+                suspects = child.pass_on_suspects()
                 deaths = []
                 retired.children.add(child)
-                seeing_out = asyncio.create_task(self._see_out(child, ending, retired, version_over))
-                retired.tasks.add(seeing_out)
-                seeing_out.add_done_callback(retired.tasks.discard)
+                retired.spawn(self._see_out(child, ending, child.status["ready"], retired, version_over))
                 continue
 
             code = ending.result()
@@ -174,7 +172,7 @@ class Supervisor:
                 self._note_exit(child, code)
             elif is_unfit and has_predecessors and not child.has_started:
                 log_event("starting again after the retired processes have ended", logging.WARNING)
-                await asyncio.gather(*retired.tasks)
+                await retired.wait()
             elif is_unfit and self._reload:
                 log_event("waiting for a change", logging.WARNING)
                 await version_over.wait()
@@ -197,52 +195,54 @@ class Supervisor:
                 if delay_s:
                     with suppress(asyncio.TimeoutError):
                         await within(version_over.wait(), delay_s)
-        await asyncio.gather(*retired.tasks)
+        await retired.wait()
 
     async def _until_replaceable(self, child: Child, ending: asyncio.Task[int], retired: Retired, version_over: asyncio.Event) -> None:
         """Returns when the process has ended, or retires and leaves room for a successor."""
-        has_warned = False
         while not ending.done():
             child.set_busy_elsewhere(retired.busy_slots)
             wants_successor = child.is_retiring and not version_over.is_set()
             if wants_successor and retired.leaves_a_slot(child):
-                if not retired.is_full:
-                    return
-                if not has_warned:
-                    log_event("taking no jobs until a retired process has ended", logging.WARNING, processes=len(retired.children) + 1)
-                    has_warned = True
+                return
             await asyncio.wait([ending], timeout=JOURNAL_POLL_S)
 
-    async def _see_out(self, child: Child, ending: asyncio.Task[int], retired: Retired, version_over: asyncio.Event) -> None:
+    async def _see_out(
+        self, child: Child, ending: asyncio.Task[int], ready: dict[str, Any], retired: Retired, version_over: asyncio.Event
+    ) -> None:
         """Reports on the jobs of a retired process after its end.
 
         Its successor is at work by then, so the suspects that it leaves get a process that takes no other jobs. So do the dead jobs, if
         the successor cannot call their hooks.
         """
-        ready = child.status["ready"]
-        while True:
-            code = await ending
-            if not child.has_ended_in_order and not version_over.is_set():
-                log_event("a retired process has died", logging.ERROR, exit_code=code)
-            self._note_exit(child, code)
-            # A process that has failed without a job would do so again.
-            may_go_on = child.had_jobs or child.has_ended_in_order
-            suspects = await child.settle(code, has_successor=may_go_on and not version_over.is_set())
-            deaths = child.keeper.deaths if child.keeper else []
-            retired.children.remove(child)
-            if retired.successor and not retired.successor.is_ending:
-                retired.successor.send_deaths(deaths)
-                deaths = []
-            if not suspects and not deaths:
-                return
+        code = await ending
+        if not child.has_ended_in_order and not version_over.is_set():
+            log_event("a retired process has died", logging.ERROR, exit_code=code)
+        self._note_exit(child, code)
+        # A process that has failed without a job would do so again.
+        may_go_on = child.had_jobs or child.has_ended_in_order
+        suspects = await child.settle(code, has_successor=may_go_on and not version_over.is_set())
+        deaths = child.keeper.deaths if child.keeper else []
+        retired.children.remove(child)
+        if retired.successor and not retired.successor.is_ending:
+            retired.successor.send_deaths(deaths)
+            deaths = []
+        await self._run_apart(suspects, deaths, ready, retired, version_over)
 
+    async def _run_apart(
+        self, suspects: list[Entry], deaths: list[Death], ready: dict[str, Any], retired: Retired, version_over: asyncio.Event
+    ) -> None:
+        """Starts a process that takes no new jobs. If it retires with a long suspect, the other suspects get the next such process."""
+        while suspects or deaths:
             child = Child(self._concurrency, suspects, self._connect, self._metrics)
             retired.children.add(child)
             ending = await self._start(child, ready, self._concurrency, version_over, deaths)
-            while not ending.done():
+            while not ending.done() and not child.is_retiring:
                 if child.is_idle:
                     self._stop_child(child)
                 await asyncio.wait([ending], timeout=JOURNAL_POLL_S)
+            suspects = child.pass_on_suspects() if child.is_retiring else []
+            deaths = []
+            retired.spawn(self._see_out(child, ending, ready, retired, version_over))
 
     def _note_exit(self, child: Child, code: int) -> None:
         """A process that fails during a stop gives the supervisor its exit code."""
