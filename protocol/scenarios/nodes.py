@@ -16,6 +16,7 @@ import signal
 import ssl
 import subprocess
 import time
+import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -156,6 +157,9 @@ class Cluster:
 
     async def ask(self, route: str, **request: Any) -> Any:
         """The answer of a route of `/v1`, or its refusal. Any other error leads to another try."""
+        if route == "queue/send":
+            # Another try must not send a second job.
+            request.setdefault("dedup_id", uuid.uuid4().hex)
         end, answer = time.monotonic() + PATIENCE_S, None
         for host in itertools.cycle([host for host in self.hosts if host not in self._down]):
             with suppress(OSError, http.client.HTTPException):

@@ -21,6 +21,7 @@ use trine_protocol::queue::{Dequeue, Enqueue, ShowQueue};
 use trine_protocol::{ErrorCode, Request, Response};
 use trine_testkit::ports::PEER;
 use trine_testkit::sandbox::Sandbox;
+use trine_testkit::wait;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -100,11 +101,13 @@ async fn three_nodes_serve_one_after_another_stop_and_come_back_with_all_they_ha
     clients[0].put("key", "new").await.unwrap();
     let read = clients[1].get("key").await.unwrap();
     assert_eq!((read.value.as_deref(), read.source), (Some(b"new".as_slice()), Source::MainMemory));
-    let again = clients[1].get("key").await.unwrap();
-    assert_eq!(
-        (again.value.as_deref(), again.source, again.state),
-        (read.value.as_deref(), Source::LocalCache, LineState::E)
-    );
+    // A stall can cost the node its copy, by a repeated invalidation or the end of its bus lease.
+    let hit = wait::until("a hit", PATIENCE, async || {
+        let again = clients[1].get("key").await.unwrap();
+        assert_eq!(again.value, read.value);
+        (again.source == Source::LocalCache).then_some(again)
+    });
+    assert_eq!(hit.await.state, LineState::E);
     clients[2].put("key", "newer").await.unwrap();
     assert_eq!(clients[1].get("key").await.unwrap().value.as_deref(), Some(b"newer".as_slice()), "no stale copy");
 

@@ -126,15 +126,16 @@ class Harm(WithHarm):
         self.assertEqual(await self.dead(), [])
         await until(lambda: self.notes("stop"))
         first, second = (pid for (pid,) in self.notes("start"))
-        self.assertEqual(([words[2] for words in self.notes("good")], self.notes("stop")), ([first, first, second], [[first]]))
+        self.assertEqual(([words[2] for words in sorted(self.notes("good"))], self.notes("stop")), ([first, first, second], [[first]]))
 
     async def test_a_process_with_too_much_memory_finishes_its_jobs_and_is_replaced(self) -> None:
         await self.call("neighbour", 0)
         await self.call("good", 1)
         process = await self.work("--max-memory", "1", "--grace", "0")
         self.assertIn("MiB", (await self.log(process, "retiring"))[-1]["why"])
-        await self.log(process, "finishing")
-        await self.log(process, "started")
+        # The two lines come from different processes, in either order.
+        if "started" not in [line["message"] for line in await self.log(process, "finishing")]:
+            await self.log(process, "started")
         self.open_gate()
         self.assertEqual((await self.dead(), len(self.notes("waits"))), ([], 1))
 

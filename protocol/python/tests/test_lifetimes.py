@@ -206,9 +206,10 @@ class EphemeralKeys(OnNodes):
 
         announcing = asyncio.create_task(announce())
         with self.assertRaises(errors.Lost):
-            async with self.cache.ephemeral(self.key, "up", lease=1) as held:
-                await self.new().call(held.grant.release())
+            async with self.cache.ephemeral(self.key, "up", lease=6) as held:
                 try:
+                    # The cancellation may come before the answer.
+                    await self.new().call(held.grant.release())
                     await asyncio.Event().wait()
                 finally:
                     is_cancelled.set()

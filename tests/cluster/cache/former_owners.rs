@@ -17,6 +17,13 @@ fn run(cluster: &Cluster, words: &[&str]) -> Ended {
     cluster.sandbox.run([words, &["--endpoints", &cluster.sandbox.endpoints(&[1, 2])]].concat())
 }
 
+/// The doctor leaves out a group that is electing a leader, so this repeats it until it has the finding.
+async fn doctor_finds(cluster: &Cluster, options: &[&str], finding: &str) -> Ended {
+    let words = [&["doctor"], options].concat();
+    let examine = async || Some(run(cluster, &words)).filter(|doctor| doctor.printed.contains(finding));
+    wait::until(finding, wait::PATIENCE, examine).await
+}
+
 fn json(cluster: &Cluster, words: &[&str]) -> Value {
     let ended = run(cluster, &[words, &["--json"]].concat());
     assert_eq!(ended.code, 0, "{ended:?}");
@@ -79,13 +86,9 @@ async fn the_doctor_names_the_keys_of_a_lost_disk_and_a_replacement_releases_the
     assert_eq!(refused.code, ErrorCode::InvalidArgument, "node3 is a member: {refused}");
     kill_owner(&mut cluster).await;
 
-    let doctor = run(&cluster, &["doctor"]);
-    assert!(
-        doctor.printed.contains("[cache-owners]: 1 cache key cannot be read, such as 'owned': node3"),
-        "{doctor:?}"
-    );
-    let bundle = run(&cluster, &["doctor", "--bundle", "-"]).printed;
-    assert!(bundle.contains("1 cache key cannot be read: node3") && !bundle.contains("'owned'"), "{bundle}");
+    doctor_finds(&cluster, &[], "[cache-owners]: 1 cache key cannot be read, such as 'owned': node3").await;
+    let bundle = doctor_finds(&cluster, &["--bundle", "-"], "1 cache key cannot be read: node3").await.printed;
+    assert!(!bundle.contains("'owned'"), "{bundle}");
 
     restart_empty(&mut cluster).await;
     assert_eq!(json(&cluster, &["cluster", "replace", "node3"])["released_keys"], 1);
@@ -120,8 +123,8 @@ async fn a_change_of_members_alone_drops_no_value_and_evacuate_frees_a_readmitte
     let client = cluster.sandbox.patient_client(&[1]).await;
     ask(&client, Reshape { change: Reshaping::Replace { node: "node3".into(), by }, at_version: None }).await.unwrap();
     cluster.sandbox.ready(&[1, 2, 3]).await;
-    let doctor = run(&cluster, &["doctor"]);
-    assert!(doctor.code == 5 && doctor.printed.contains("trine cache evacuate node3 --accept-loss"), "{doctor:?}");
+    let doctor = doctor_finds(&cluster, &[], "trine cache evacuate node3 --accept-loss").await;
+    assert_eq!(doctor.code, 5, "{doctor:?}");
 
     assert_eq!(json(&cluster, &["cache", "evacuate", "node3", "--accept-loss"])["keys"], 1);
     assert_released(&cluster).await;

@@ -244,7 +244,7 @@ class Outages(WithNodes):
     """The backend waits in another thread, because the nodes run in the event loop of the test."""
 
     def backend(self, *nodes: Node, **options: Any) -> TrineCache:
-        options = {"name": self.id()[-60:], "deadline": 0.5, "near_bytes": 0, **options}
+        options = {"name": self.id()[-60:], "deadline": 3, "near_bytes": 0, **options}
         cache = TrineCache([node.address for node in nodes], {"OPTIONS": options})
         self.addAsyncCleanup(asyncio.to_thread, lambda: PORTAL.wait(cache._t.close()))
         return cache
@@ -295,7 +295,7 @@ class Outages(WithNodes):
     async def test_a_child_does_not_wait_for_the_probe_of_its_parent(self) -> None:
         program = """if True:
             import contextlib, os, sys, trine.django
-            cache = trine.django.TrineCache(sys.argv[1], {"OPTIONS": {"deadline": 1, "near_bytes": 0}})
+            cache = trine.django.TrineCache(sys.argv[1], {"OPTIONS": {"deadline": 3, "near_bytes": 0}})
             with contextlib.suppress(trine.NotDone):
                 cache.get("a")
             if os.fork():

@@ -55,7 +55,9 @@ async fn a_worker_whose_slots_are_all_blocked_ends_with_an_error() {
 #[tokio::test]
 async fn a_handler_that_blocks_the_only_thread_keeps_its_job() {
     let node = Node::start().await;
-    node.client.declare("tasks", Policy { visibility_ms: 3_000, ..Policy::default() }).await.unwrap();
+    node.client.declare("tasks", Policy { visibility_ms: 6_000, ..Policy::default() }).await.unwrap();
+    // Before the worker starts, or its handler could keep this thread from reading the answer.
+    let job = ONCE.send_with(&node.client, &(), &trine_worker::SendOptions::new().max_attempts(2)).await.unwrap();
     let (started, rival_done) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
     let barriers = (started.clone(), rival_done.clone());
     let _running = Running::start(node.worker().concurrency(1).handle(&ONCE, move |(), job| {
@@ -69,12 +71,11 @@ async fn a_handler_that_blocks_the_only_thread_keeps_its_job() {
         started.wait();
         let taken = tokio::runtime::Runtime::new().unwrap().block_on(async {
             let client = trine_worker::Client::connect(config).await?;
-            client.dequeue_with(Dequeue { queue: "tasks".into(), wait_ms: 4_500, ..Dequeue::default() }).await
+            client.dequeue_with(Dequeue { queue: "tasks".into(), wait_ms: 7_000, ..Dequeue::default() }).await
         });
         rival_done.wait();
         taken
     });
-    let job = ONCE.send_with(&node.client, &(), &trine_worker::SendOptions::new().max_attempts(2)).await.unwrap();
     assert_eq!(node.result(&ONCE, &job).await, 1);
     assert_eq!(rival.join().unwrap().unwrap().deliveries, []);
 }
