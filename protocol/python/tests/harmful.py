@@ -70,11 +70,8 @@ def good(job: trine.sync.Job, number: int) -> None:
 async def neighbour(job: trine.Job, number: int) -> None:
     """Runs until the test opens the gate."""
     note("waits", number, os.getpid())
-    try:
-        while not is_open():
-            await asyncio.sleep(0.01)
-    finally:
-        note("cleaned", number)
+    while not is_open():
+        await asyncio.sleep(0.01)
     note("good", number, job.attempt, os.getpid())
 
 

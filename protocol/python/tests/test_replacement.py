@@ -49,6 +49,18 @@ class Replacement(WithHarm):
         await until(lambda: self.notes("hook") and self.notes("good"))
         self.assertEqual(self.notes("hook"), [self.notes("good")[0][2:]])
 
+    async def test_a_last_attempt_that_hangs_is_dead_before_its_neighbour_ends(self) -> None:
+        process = await self.work()
+        await self.start_neighbour(0)
+        await self.call("overrun", "hang")
+        await until(lambda: self.notes("dead"))
+        self.open_gate()
+        self.assertEqual(len(await self.dead()), 1)
+        process.terminate()
+        _, log = await process.communicate()
+        self.assertNotIn(b'"lost"', log)
+        self.assertEqual((len(self.notes("dead")), len(self.notes("waits"))), (1, 1))
+
     async def test_a_function_that_stops_late_is_retried_before_its_neighbour_ends(self) -> None:
         with self.file.open() as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
@@ -59,26 +71,29 @@ class Replacement(WithHarm):
             self.assertEqual(self.notes("stuck"), [["1"]])
         await until(lambda: len(self.notes("stuck")) == 2)
 
-    async def assert_restarts_a_neighbour_once(self, kind: str) -> None:
+    async def test_jobs_that_block_the_event_loop_restart_a_neighbour_once(self) -> None:
+        await self.work()
         await self.start_neighbour(0)
-        await self.call("overrun", kind)
+        await self.call("overrun", "block")
         await until(lambda: self.notes("dead"))
         self.assertFalse(is_alive(self.notes("harm")[0][2]), "a retry could overlap with the function")
         await until(lambda: len(self.notes("waits")) == 2)
-        await self.call("overrun", kind)
+        await self.call("overrun", "block")
         await until(lambda: len(self.notes("dead")) == 2)
         self.open_gate()
         self.assertEqual((len(await self.dead()), len(self.notes("waits"))), (2, 2))
 
-    async def test_jobs_that_block_the_event_loop_restart_a_neighbour_once(self) -> None:
-        await self.work()
-        await self.assert_restarts_a_neighbour_once("block")
-
-    async def test_functions_that_never_stop_restart_a_neighbour_once(self) -> None:
-        with mock.patch.dict(os.environ, TEST_RETRY_WAIT_S="0"):
+    async def test_a_function_that_never_stops_is_dead_in_the_end_and_restarts_no_neighbour(self) -> None:
+        with self.file.open() as lock, mock.patch.dict(os.environ, TEST_RETRY_WAIT_S="0.1"):
+            fcntl.flock(lock, fcntl.LOCK_EX)
             await self.work()
-        await self.assert_restarts_a_neighbour_once("hang")
-        self.assertEqual(len(self.notes("cleaned")), 2)
+            await self.start_neighbour(0)
+            await self.call("stuck", attempts=2)
+            await until(lambda: self.notes("dead"))
+            self.open_gate()
+            (dead,) = await self.dead()
+            self.assertIn("not retried, because it is still running", str(dead))
+            self.assertEqual((self.notes("stuck"), len(self.notes("waits"))), ([["1"]], 1))
 
     async def test_a_job_whose_result_is_lost_with_a_blocked_process_is_not_given_back(self) -> None:
         """From its queue, it could get beside the next job that blocks."""

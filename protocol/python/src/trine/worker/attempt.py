@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 # The time for the `finally` of an interrupted function.
 CLEAN_UP_S = 5.0
 # The longest that a retry waits for a function that cannot be stopped, while other jobs keep its process alive. It is long, because
-# those jobs then have to start again.
-RETRY_WAIT_S = 600.0
+# the job is then dead.
+RETRY_WAIT_S = 3_600.0
 DEFAULT_LIMITS = Limits.of(DEFAULTS)
 # Where the trace id is in the header `traceparent`.
 _TRACE_ID = slice(3, 35)
@@ -157,12 +157,10 @@ class Attempt:
         self._execution = None
 
     def stop(self) -> None:
-        """Interrupts the job because the worker ends. It goes back to its queue, or to the process that replaces this one."""
+        """Interrupts the job because the worker ends. It goes back to its queue."""
         unfinished = Verdict(State.UNFINISHED)
         if self._execution is not None:
-            was_running = self._execution.interrupt(unfinished)
-            if was_running:
-                self._pool.journal.mark(self.journal_slot, State.BYSTANDER)
+            self._execution.interrupt(unfinished)
         elif self.verdict is None:
             self.verdict = unfinished
 
@@ -320,17 +318,20 @@ class Attempt:
     async def _wait_beside_other_jobs(self, execution: Execution, verdict: Verdict) -> bool:
         """Waits for a function that cannot be stopped, while other jobs keep its process alive. Returns whether it has ended.
 
-        One of those jobs may be waiting for this one, so they are interrupted in the end. A last attempt is no exception, because
-        somebody may retry a job as soon as it is dead.
+        One of those jobs may be waiting for this one, so the wait has a limit. The job is then dead: a retry would overlap with the
+        function, and ending the process would repeat the work of healthy jobs.
         """
         pool = self._pool
-        log_event("cannot stop a task", logging.ERROR, error=verdict.reason, process_ends_within_s=RETRY_WAIT_S)
+        log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
         pool.release(self)
-        deadline = time.monotonic() + RETRY_WAIT_S
+        would_be_retried = not self.job.is_last_attempt
+        report_at = time.monotonic() + (RETRY_WAIT_S if would_be_retried else 0)
         while pool.has_running_jobs and not pool.is_ending:
-            if time.monotonic() >= deadline:
-                log_event("interrupting the other jobs to end a task that cannot be stopped", logging.ERROR)
-                pool.hurrying.set()
+            if time.monotonic() >= report_at:
+                if would_be_retried and verdict.state is State.OVERDUE:
+                    self.verdict = Verdict(State.REJECTED, f"not retried, because it is still running: {verdict.reason}")
+                await self.report()
+                pool.journal.mark(self.journal_slot, State.ABANDONED)
                 break
             if await execution.ends_within(END_POLL_S):
                 return True

@@ -160,7 +160,7 @@ class Child:
 
     @property
     def had_jobs(self) -> bool:
-        return any(record.state in (State.RUNNING, State.OVERDUE) for record in self._journal.records())
+        return any(record.state is State.RUNNING or record.may_be_stuck for record in self._journal.records())
 
     async def settle(self, code: int, *, has_successor: bool) -> list[Entry]:
         """After the end of the process: reports on its jobs, and returns the suspects."""
@@ -230,7 +230,7 @@ class Child:
         late_s = time.monotonic() - self._deadline
         is_blocked = silent_s > 3 * REPORT_S and self.was_ready and not self.has_ended_in_order
         has_running_job = any(record.state is State.RUNNING for record in records)
-        has_stuck_job = any(record.state is State.OVERDUE for record in records)
+        has_stuck_job = any(record.may_be_stuck for record in records)
         # A process ends by itself if a function goes on after its timeout, unless that function blocks it.
         is_blocked_after_timeout = is_blocked and has_stuck_job and silent_s > CLEAN_UP_S + NOTICE_S
         has_overdue_job = is_blocked_after_timeout or any(is_overdue(record, now) for record in records)

@@ -4,7 +4,7 @@ The journal outlasts the process, and needs neither its event loop nor a system 
 process died, and which are overdue while it is blocked.
 
     FREE --> TAKEN --> RUNNING --> DONE, FAILED, REJECTED, UNFINISHED or DECLINED --> FREE, once the cluster has the outcome
-               ^          |------> OVERDUE: past its timeout, and perhaps still running
+               ^          |------> OVERDUE: past its timeout, and perhaps still running --> ABANDONED
                |          '------> BYSTANDER: if the process ends now, it has to run again through no fault of its own
     SUSPECT ---'     it has to run apart from new jobs: an earlier process has ended with it, or has left it to its successor
 
@@ -53,7 +53,9 @@ class State(enum.IntEnum):
     DECLINED = 9
     """The same after a delay, because this worker does not know the task or a field of its arguments."""
     BYSTANDER = 10
-    """The worker has interrupted the function in order to end, or has not stored its result yet."""
+    """The function has returned, but its result is not stored yet."""
+    ABANDONED = 11
+    """The cluster has the outcome, but the function goes on until the process ends."""
 
 
 class Entry(NamedTuple):
@@ -81,6 +83,11 @@ class Record(NamedTuple):
     begun: float
     renewed: float
     reason: str
+
+    @property
+    def may_be_stuck(self) -> bool:
+        """Whether the function may be running although it was interrupted."""
+        return self.state in (State.OVERDUE, State.ABANDONED)
 
 
 class Journal:

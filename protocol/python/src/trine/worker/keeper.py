@@ -3,6 +3,7 @@
 | state in the journal | after the end of the process |
 | --- | --- |
 | done, failed, rejected, declined, overdue | reported as that |
+| abandoned | nothing: the process has reported it |
 | running, as the only job | the culprit: a failure, with the cause of death as its reason |
 | running beside others | a suspect: a new process runs it apart from new jobs, in the same delivery |
 | taken, bystander | the same, unless the process has died while no function ran |
@@ -102,7 +103,7 @@ class Keeper:
         entry = record.entry
         key = (entry.queue, entry.id)
         due = record.renewed + RENEW_FRACTION * entry.visibility_ms / 1000
-        if now > due and key not in self._renewing:
+        if now > due and key not in self._renewing and record.state is not State.ABANDONED:
             self._renewing.add(key)
             self.caller.spawn(self._renew(record.slot, entry))
 
@@ -179,7 +180,7 @@ class Keeper:
             candidates = [record for record in records if record.state is State.RUNNING]
 
         # A function that goes on after its timeout may also have killed or blocked the process.
-        stuck = [record for record in records if record.state is State.OVERDUE]
+        stuck = [record for record in records if record.may_be_stuck]
         if death is not None:
             for record in stuck:
                 verdicts[record.slot] = Verdict(State.OVERDUE, with_replaced(record.reason))
@@ -203,7 +204,7 @@ class Keeper:
 
         reports = []
         for record in records:
-            if record not in suspects and record not in earlier_suspects:
+            if record not in suspects and record not in earlier_suspects and record.state is not State.ABANDONED:
                 verdict = verdicts.get(record.slot, Verdict(State.UNFINISHED))
                 reports.append(self._report(record, verdict))
         await asyncio.gather(*reports)
