@@ -44,7 +44,9 @@ func (in *intake) work(d delivery, asked instant) {
 	a := in.newAttempt(d, asked)
 	ended := a.run()
 	if a.isSuspected {
-		// The report lets the node deliver the next suspect, which must not find this one still held.
+		// The report lets the node deliver the next suspect, which must not find this one still held. But it has
+		// to wait for the report, which a crash would lose.
+		in.suspects.addLastAttempt(a)
 		in.suspects.release(a)
 	}
 	keep := max(a.handler.keep, fromMs(d.KeepMs))
@@ -101,7 +103,7 @@ func partitionOf(receipt string) *int {
 // end follows the report. Until then the job is extended, so a report that a silent node holds up is not too late.
 func (a *attempt) end() {
 	a.lease.end(nil)
-	if a.job.IsLastAttempt() {
+	if a.isSuspected || a.job.IsLastAttempt() {
 		a.in.suspects.removeLastAttempt(a)
 	}
 	a.in.busy.Done()

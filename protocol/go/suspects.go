@@ -57,7 +57,8 @@ type suspects struct {
 	mutex sync.Mutex
 	held  map[*attempt]*heldJob
 	// lastAttempts has the jobs that are in their last attempt and under no suspicion. Each stays until the node has
-	// its report, even if that is a decline, because a crash before then would still kill it.
+	// its report, even if that is a decline, because a crash before then would still kill it. A held job joins them
+	// for the time of its report.
 	lastAttempts map[*attempt]struct{}
 	// lastAttemptsEnded is set once a suspect waits, and closes when no last attempt is left.
 	lastAttemptsEnded chan struct{}

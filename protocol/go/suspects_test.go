@@ -158,14 +158,15 @@ func TestASuspectThatTheNodeHasClearedKeepsNoJobWaiting(t *testing.T) {
 	next(b, began)
 }
 
-func TestASuspectIsNoLongerHeldWhenItsReportIsSent(t *testing.T) {
+func TestTheReportOfASuspectMakesTheNextOneWaitButNotDecline(t *testing.T) {
 	b := setUp(t)
 	process, gate := newSuspects(), make(chan struct{})
-	heldAtReport := make(chan int, overlapsMax)
+	type counts struct{ held, waitedFor int }
+	atReport := make(chan counts, overlapsMax)
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 		if r.URL.Path == "/v1/queue/ack" {
 			process.mutex.Lock()
-			heldAtReport <- len(process.held)
+			atReport <- counts{len(process.held), len(process.lastAttempts)}
 			process.mutex.Unlock()
 		}
 		node.ServeHTTP(w, r)
@@ -174,7 +175,7 @@ func TestASuspectIsNoLongerHeldWhenItsReportIsSent(t *testing.T) {
 	b.sendSuspect(b.name + "#0")
 	close(gate)
 	b.gatedWorker(client, process, b.name, 2, gate)
-	b.equal(next(b, heldAtReport), 0)
+	b.equal(next(b, atReport), counts{held: 0, waitedFor: 1})
 }
 
 func TestAnOlderNodeIsNotAskedAboutEveryRetry(t *testing.T) {

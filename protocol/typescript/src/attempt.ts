@@ -8,11 +8,11 @@ import { Job } from "./job.js";
 import { decode, encode } from "./json.js";
 import { lastAttempts } from "./last-attempts.js";
 import { Lease } from "./lease.js";
-import { type EventOf, GIVE_BACK, type Report, type ThreadEvent } from "./messages.js";
+import { type EventOf, GIVE_BACK, type Report, type ThreadEvent, WAITS_FOR_SUSPECT } from "./messages.js";
 import { attemptsOf, retries } from "./options.js";
 import { describe } from "./reasons.js";
 import { Steps } from "./steps.js";
-import { admit, admitAtOnce, type Candidate, CONFLICT_REASON, dismiss, dismissal } from "./suspects.js";
+import { addLastAttempt, admit, admitAtOnce, beginReport, type Candidate, dismiss, dismissal } from "./suspects.js";
 import type { Task } from "./task.js";
 import { clearTimeout, setTimeout } from "./timers.js";
 import type { Delivery } from "./wire.js";
@@ -35,7 +35,6 @@ export interface Verdict {
 }
 
 const GIVEN_BACK: Verdict = { report: GIVE_BACK };
-const WAITS_FOR_SUSPECT: Report = { route: "decline", reason: CONFLICT_REASON, waits_for_suspect: true, fallback: GIVE_BACK };
 
 /** The body of a task in every language. */
 interface Envelope {
@@ -52,6 +51,10 @@ export function readEnvelope(body: Delivery["body"]): Envelope {
     throw new TypeError("`task` is a text, `args` a list, and `kwargs` an object");
   }
   return envelope;
+}
+
+export function attemptsOfTask(task: Task<unknown, unknown> | undefined): number {
+  return attemptsOf(task?.options ?? {}) ?? ATTEMPTS_DEFAULT;
 }
 
 export class Attempt {
@@ -103,6 +106,12 @@ export class Attempt {
     return this.#runInScope();
   }
 
+  /** Takes the place of `run` for a job that the background thread has declined. */
+  endAsDeclined(): void {
+    this.#prepare();
+    this.#end({ report: WAITS_FOR_SUSPECT, keepsSlotFor: addLastAttempt(this.job) });
+  }
+
   onEvent(event: ThreadEvent): void {
     this.lease.onEvent(event);
     if (event.type === "lost") this.interrupt(this.lease.reason as Error);
@@ -147,7 +156,7 @@ export class Attempt {
     this.#task = task;
     this.job.name = envelope.task;
 
-    this.job.maxAttempts = this.#delivery.max_attempts ?? attemptsOf(task?.options ?? {}) ?? ATTEMPTS_DEFAULT;
+    this.job.maxAttempts = this.#delivery.max_attempts ?? attemptsOfTask(task);
 
     // Unless the job or its queue has a limit, the node learns the task's limit only from the report of a failure. A job that kills its
     // worker never gets such a report, so the limit is applied here.
@@ -315,8 +324,7 @@ export class Attempt {
     this.verdict = verdict;
     for (const timer of this.#timers) clearTimeout(timer);
     this.lease.end();
-    // The report lets the node deliver the next suspect, which must not find this one still held.
-    dismiss(this.job);
+    beginReport(this.job);
     const keepsSlot = verdict.keepsSlotFor !== undefined;
     this.thread.outbox.add({ type: "report", id: this.#scope.id, report: verdict.report, keepsSlot });
     this.#onEnd?.(verdict);

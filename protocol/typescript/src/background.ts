@@ -5,6 +5,7 @@ import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "
 import { scope } from "./context.js";
 import type { Connection } from "./http.js";
 import { type Command, Outbox, type ThreadEvent } from "./messages.js";
+import { suspectFlag } from "./suspects.js";
 import { source } from "./thread-source.js";
 import { clearTimeout, setTimeout } from "./timers.js";
 import { readTlsDefaults } from "./tls.js";
@@ -48,7 +49,7 @@ export class BackgroundThread {
       // The program's loaders and agents stay out of the thread, whether it names them in its flags or in NODE_OPTIONS.
       execArgv: [],
       env,
-      workerData: { connection, port: threadPort, activeJob: this.#activeJob, tlsDefaults },
+      workerData: { connection, port: threadPort, activeJob: this.#activeJob, suspectFlag, tlsDefaults },
       transferList: [threadPort],
     });
     // Only `retain` keeps the process alive.

@@ -8,7 +8,8 @@
 import { type Moment, moment, now } from "./clock.js";
 import { hasCode, TrineError } from "./errors.js";
 import type { CallOptions, Nodes, Request } from "./http.js";
-import { GIVE_BACK, type IntakeConfig, type Report, type ThreadEvent } from "./messages.js";
+import { decode } from "./json.js";
+import { GIVE_BACK, type IntakeConfig, type Report, type ThreadEvent, WAITS_FOR_SUSPECT } from "./messages.js";
 import { Renewal } from "./renewal.js";
 import type { AckResult, Delivery } from "./wire.js";
 
@@ -44,8 +45,11 @@ type Fetch = (fields: Request<"queue/receive">, options: CallOptions<unknown>) =
 
 /** The jobs that hold a slot of any intake, by their ids. */
 export const heldJobs = new Map<number, HeldJob>();
-/** Counts as blocked from an overdue timeout until its next message. No job is taken meanwhile. */
-export const mainThread = { isBlocked: false };
+export const mainThread = {
+  /** Is set from an overdue timeout until its next message. No job is taken meanwhile. */
+  isBlocked: false,
+  holdsSuspect: (): boolean => false,
+};
 let lastId = 0;
 
 export class Intake {
@@ -282,7 +286,19 @@ export class Intake {
     }
     job.isHandedOver = true;
     const { worker, queue } = this.config;
-    this.emit({ type: "job", id: job.id, worker, queue, delivery, until });
+    // A suspect may block the event loop until it crashes, and the main thread could then decline nothing.
+    const isDeclined = mainThread.holdsSuspect() && this.#isLastAttempt(delivery);
+    this.emit({ type: "job", id: job.id, worker, queue, delivery, until, isDeclined });
+    if (isDeclined) this.#report(job, WAITS_FOR_SUSPECT);
+  }
+
+  #isLastAttempt({ attempt, max_attempts, body }: Delivery): boolean {
+    try {
+      return attempt === (max_attempts ?? this.config.attempts.get(decode<{ task: string }>(body).task));
+    } catch {
+      // The main thread rejects a body that is no task.
+      return false;
+    }
   }
 
   #onLost(job: HeldJob, delivery: Delivery, why: string): void {

@@ -16,6 +16,14 @@ type Decline = { route: "decline"; reason: string; waits_for_suspect?: boolean; 
 /** Returns a job to its queue without using an attempt. */
 export const GIVE_BACK: Report = { route: "snooze", delay_ms: 0 };
 
+/** Declines a job that must not run beside another one of the process. */
+export const WAITS_FOR_SUSPECT: Report = {
+  route: "decline",
+  reason: "waiting for another job that may have crashed a worker",
+  waits_for_suspect: true,
+  fallback: GIVE_BACK,
+};
+
 /** How one worker takes the jobs of one queue. */
 export interface IntakeConfig {
   worker: number;
@@ -23,6 +31,8 @@ export interface IntakeConfig {
   concurrency: number;
   consumer: string;
   visibility?: number;
+  /** The limit on attempts of each task, by its name. */
+  attempts: Map<string, number>;
 }
 
 /** From the main thread to the background thread. */
@@ -42,7 +52,8 @@ export type Command =
 /** From the background thread to the main thread. */
 export type ThreadEvent =
   | { type: "ready" }
-  | { type: "job"; id: number; worker: number; queue: string; delivery: Delivery; until: Moment }
+  /** With `isDeclined`, the background thread has reported that the job waits for a suspect. */
+  | { type: "job"; id: number; worker: number; queue: string; delivery: Delivery; until: Moment; isDeclined: boolean }
   /** The lease is certain until then. */
   | { type: "held"; id: number; until: Moment }
   | { type: "lost"; id: number; why: string }

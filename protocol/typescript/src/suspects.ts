@@ -22,7 +22,6 @@ const ASK_MS = 5_000;
 const REFUSED_MS = 60_000;
 /** The time between two questions about a suspect for which slots wait. */
 const POLL_MS = 1_000;
-export const CONFLICT_REASON = "waiting for another job that may have crashed a worker";
 
 /** Containers can share both a host name and a process id, so the name has a random part. */
 const random = randomBytes(4).toString("hex");
@@ -53,6 +52,8 @@ interface Conflict {
 }
 
 const held = new Map<Candidate, Held>();
+/** Tells the background threads whether the process holds a suspect: 1 or 0. */
+export const suspectFlag: Int32Array = new Int32Array(new SharedArrayBuffer(4));
 /** When a node of each client has last lacked the route. */
 const refusedAt = new WeakMap<Nodes, number>();
 
@@ -82,7 +83,10 @@ export async function admit(nodes: Nodes, job: Candidate, signal: AbortSignal): 
   if (conflicts().length > 0) return {};
   held.set(job, { nodes, delivery, isSuspect, waiters: [] });
   // No new last attempt starts meanwhile, because the suspect is held.
-  if (isSuspect) await lastAttempts.ended(signal);
+  if (isSuspect) {
+    Atomics.store(suspectFlag, 0, 1);
+    await lastAttempts.ended(signal);
+  }
   await sleep(PAUSE_MS);
   return undefined;
 }
@@ -98,7 +102,7 @@ async function admitLastAttempt(job: Candidate, signal: AbortSignal): Promise<Co
 }
 
 /** Notes a job, and returns the one suspect that the process may hold. So either the job sees a suspect, or that waits for the job. */
-function addLastAttempt(job: Candidate): Candidate | undefined {
+export function addLastAttempt(job: Candidate): Candidate | undefined {
   lastAttempts.add(job);
   for (const [other, { isSuspect }] of held) {
     if (isSuspect) return other;
@@ -106,10 +110,21 @@ function addLastAttempt(job: Candidate): Candidate | undefined {
   return undefined;
 }
 
+/**
+ * A job's report lets the node deliver the next suspect, which must not find this one still held. But it has to wait for the report, which a
+ * crash would lose.
+ */
+export function beginReport(job: Candidate): void {
+  if (!held.has(job)) return;
+  lastAttempts.add(job);
+  dismiss(job);
+}
+
 export function dismiss(job: Candidate): void {
   const entry = held.get(job);
   if (!entry) return;
   held.delete(job);
+  if (entry.isSuspect) Atomics.store(suspectFlag, 0, 0);
   for (const wake of entry.waiters) wake();
 }
 

@@ -12,11 +12,13 @@ interface Setup {
   connection: Connection;
   port: MessagePort;
   activeJob: Int32Array;
+  suspectFlag: Int32Array;
   tlsDefaults?: TlsDefaults;
 }
 
-const { connection, port, activeJob, tlsDefaults } = workerData as Setup;
+const { connection, port, activeJob, suspectFlag, tlsDefaults } = workerData as Setup;
 if (tlsDefaults) applyTlsDefaults(tlsDefaults);
+mainThread.holdsSuspect = () => Atomics.load(suspectFlag, 0) === 1;
 const nodes = new Nodes(connection);
 const outbox = new Outbox<ThreadEvent>(port);
 const intakes = new Set<Intake>();

@@ -2,7 +2,7 @@
 
 import { EventEmitter } from "node:events";
 import { inspect } from "node:util";
-import { Attempt, NOTICE_MS } from "./attempt.js";
+import { Attempt, attemptsOfTask, NOTICE_MS } from "./attempt.js";
 import type { BackgroundThread } from "./background.js";
 import { checkInteger, checkOptions, TIMER_MS_MAX } from "./check.js";
 import type { Context } from "./context.js";
@@ -115,8 +115,9 @@ export class Worker {
 
     this.#thread.workers.set(this.#id, (event) => this.#onEvent(event));
     const consumer = consumerName();
+    const attempts = new Map([...tasks].map(([name, task]) => [name, attemptsOfTask(task)]));
     for (const queue of queues) {
-      const config = { worker: this.#id, queue, concurrency, consumer, visibility };
+      const config = { worker: this.#id, queue, concurrency, consumer, visibility, attempts };
       this.#thread.outbox.add({ type: "startIntake", config });
     }
   }
@@ -197,6 +198,10 @@ export class Worker {
       attempt.onReported();
       this.#announce(attempt, event);
     });
+    if (delivered.isDeclined) {
+      attempt.endAsDeclined();
+      return;
+    }
     if (this.#isClosing) attempt.interruptForDrain();
     // Events are also read inside a handler that checks its signal. Another handler must not begin there.
     queueMicrotask(() => attempt.run());

@@ -11,6 +11,15 @@ const HOUR_MS = 3_600_000;
 // No option sets the wait of a suspect, so the tests reach into the package.
 const { lastAttempts } = createRequire(import.meta.url)(join(project, "node_modules/trine/dist/cjs/last-attempts.js"));
 
+const BLOCKED_BY_SUSPECT = `const trine = new (require("trine").Trine)();
+const queue = process.argv[1];
+trine.task("single", { queue, attempts: 1 }, () => {});
+trine.task("risky", { queue }, () => {
+  require("node:fs").writeSync(1, "blocks\\n");
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0);
+});
+trine.worker({ concurrency: 2 });`;
+
 const FLOODED = `const trine = new (require("trine").Trine)();
 trine.task("known", { queue: process.argv[1] }, () => {});
 trine.worker();`;
@@ -156,9 +165,8 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     await until(async () => (await trine.queue("other").counts()).running === 0);
     await trine.request("clock/advance", { by_ms: 61_000 });
     await trine.request("queue/extend", { queue: "hanging", receipt: hanging.receipt, visibility_ms: 600_000 });
-    declined.length = 0;
     await trine.queue("other").resume();
-    await until(() => completed.length > 0 || declined.length > 1);
+    await until(() => completed.length > 0);
     assert.deepEqual([completed.length, hanging.signal.aborted], [1, false]);
   });
 
@@ -202,6 +210,34 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
       assert.equal(await single.result(job, WAIT), 1);
     });
   }
+
+  test("declines a last attempt while a suspect blocks the event loop", async (t) => {
+    const { trine, queue } = fixture(t);
+    await sendTimedOut(trine, queue, 1, 2);
+    const child = start("node", ["-e", BLOCKED_BY_SUSPECT, queue], { TRINE_URLS: url });
+    t.after(() => child.kill("SIGKILL"));
+    await until(() => child.lines.includes("blocks"));
+    await trine.request("queue/send", { queue, body: { json: { task: "single" } } });
+    await until(async () => {
+      const { delivered, ready, in_flight } = await trine.request("queue/show", { queue });
+      return delivered === 3 && ready === 1 && in_flight === 1;
+    });
+  });
+
+  test("lets the next suspect wait for the report of the last one", async (t) => {
+    let passReport;
+    const proxy = await recorder(({ route }) => route.startsWith("queue/ack") && new Promise((resolve) => (passReport = resolve)));
+    const bad = fixture(t, { urls: proxy.url });
+    await sendTimedOut(bad.trine, bad.queue, 1, 2);
+    const { finish } = await runGated(bad, "risky", 2);
+    finish();
+    await until(() => passReport);
+    const ended = lastAttempts.ended(t.signal);
+    const first = await Promise.race([ended, new Promise((resolve) => setImmediate(resolve, "waits"))]);
+    passReport();
+    await ended;
+    assert.equal(first, "waits");
+  });
 
   /** Starts a last attempt, and then a worker with one slot, which gets a suspect. Resolves when that has begun to wait. */
   async function suspectBehindLastAttempt(t, waitMs) {
