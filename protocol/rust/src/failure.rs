@@ -68,6 +68,8 @@ pub(crate) enum Outcome {
     Snoozed(Duration),
     /// No handler has begun, for this reason.
     Declined(String),
+    /// No handler has begun, because the job must not run beside another one of this process.
+    WaitsForSuspect,
 }
 
 #[derive(Debug)]

@@ -135,23 +135,27 @@ pub async fn signal(node: &dyn Call, signal: &Signal) -> Result<Found<Signalled>
 ///
 /// # Errors
 /// Those of `Decline`.
-pub async fn decline(node: &dyn Call, ring: &Ring, of: &QueueReceipt, reason: &str) -> Result<MessageState, Error> {
-    match ask(node, Decline::new(&of.queue, of.receipt, reason)).await {
+pub async fn decline(node: &dyn Call, ring: &Ring, decline: &Decline) -> Result<MessageState, Error> {
+    match ask(node, decline.clone()).await {
         // An older node does not know the command, and a cluster at a lower level refuses it as invalid.
         Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => {
-            let nack = Nack { queue: of.queue.clone(), receipt: of.receipt, reason: reason.into(), ..Nack::default() };
+            let Decline { queue, receipt, reason, .. } = decline.clone();
+            let nack = Nack { queue, receipt, reason, ..Nack::default() };
             Ok(fail(node, ring, nack, Some(Retries::default()), "").await?.state)
         }
         declined => Ok(declined?.state),
     }
 }
 
-/// Whether the earlier deliveries of a job have timed out. A worker of several queues or partitions asks this, because
-/// each of those keeps only its own suspects apart. It is [`Suspicion::None`] if the cluster does not tell.
-pub async fn suspicion(node: &dyn Call, of: &QueueReceipt) -> Suspicion {
+/// Whether the earlier deliveries of a job have timed out. A worker asks this before it starts a retry, because a queue
+/// knows neither the worker's other queues nor the limits of its tasks.
+///
+/// # Errors
+/// Those of `ShowJobs`.
+pub async fn suspicion(node: &dyn Call, of: &QueueReceipt) -> Result<Suspicion, Error> {
     let show = ShowJobs { as_consumer: true, ..ShowJobs::new(&of.queue, vec![of.receipt.id]) };
-    let shown = ask(node, show).await.unwrap_or_default();
-    shown.jobs.first().map_or(Suspicion::None, |job| job.suspicion)
+    let shown = ask(node, show).await?;
+    Ok(shown.jobs.first().map_or(Suspicion::None, |job| job.suspicion))
 }
 
 /// Reports a failed delivery under the limits of its task, and stores the traceback if the job is dead then.

@@ -51,12 +51,22 @@ pub struct Decline {
     pub receipt: Receipt,
     /// Why no handler has begun. The node cuts it to [`crate::limits::REASON_BYTES_MAX`] bytes.
     pub reason: String,
+    /// The worker could run the job, but must keep it apart from another one: see [`Suspicion`]. Such a decline is no
+    /// failure, and never counts as an attempt.
+    #[serde(default)]
+    pub waits_for_suspect: bool,
 }
 
 impl Decline {
     /// Declines this delivery.
     pub fn new(queue: impl Into<String>, receipt: Receipt, reason: impl Into<String>) -> Self {
-        Self { queue: queue.into(), receipt, reason: reason.into() }
+        Self { queue: queue.into(), receipt, reason: reason.into(), waits_for_suspect: false }
+    }
+
+    /// Sets the field of this name.
+    #[must_use]
+    pub fn waits_for_suspect(self, waits_for_suspect: bool) -> Self {
+        Self { waits_for_suspect, ..self }
     }
 }
 
@@ -135,7 +145,7 @@ impl JobBrief {
 }
 
 specs! {
-    Decline { queue, receipt, reason } {
+    Decline { queue, receipt, reason, waits_for_suspect } {
         check: [name("queue", queue), at_most("reason", reason.len(), REASON_BYTES_MAX)],
         needs: [On(QueueTake, queue)],
         routing: Names,

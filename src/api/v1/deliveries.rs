@@ -9,8 +9,8 @@ use trine_protocol::limits::{
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{self, Acks, Each, Queue, RESULT_MS_DEFAULT, Received, Retries};
 use trine_protocol::queue::{
-    Ack, AckWhich, Attributes, CacheWrite, Delivery, DeliveryTerms, Dequeue, Extend, Extended, MessageState, Nack,
-    Nacked, QueueReceipt, Receipt, ShowJobs, Suspicion,
+    Ack, AckWhich, Attributes, CacheWrite, Decline, Delivery, DeliveryTerms, Dequeue, Extend, Extended, MessageState,
+    Nack, Nacked, QueueReceipt, Receipt, Suspicion,
 };
 
 use crate::api::http::reply::Effect;
@@ -186,26 +186,26 @@ routes! {
     /// Returns a delivery for which no handler has begun, such as a job with an unknown task. It uses no attempt.
     changes "/v1/queue/decline" {
         example: r#"{"queue": "jobs", "receipt": "a-c", "reason": "unknown task 'payout'"}"#,
-        request: DeclineRequest(delivery: QueueReceipt, reason: String) {
+        request: DeclineRequest(delivery: QueueReceipt, reason: String, waits_for_suspect: bool) {
             ..DELIVERY;
             *reason: PROSE, "For `explain` and the message's history. The node cuts a long one.";
+            *waits_for_suspect?: FLAG, "The job only has to run apart from another one, which is no failure.";
         },
         answer: Declined(state: MessageState) { *state: STATES, "The state of the message now." },
-        execute: |caller| operations::decline(caller.node, &caller.ring()?, &delivery, &reason).await?,
+        execute: |caller| {
+            let decline = Decline::new(delivery.queue, delivery.receipt, reason).waits_for_suspect(waits_for_suspect);
+            operations::decline(caller.node, &caller.ring()?, &decline).await?
+        },
     }
 
-    /// Tells whether a delivery may crash its worker. A worker of several queues or partitions asks before a retry.
+    /// Tells whether a delivery may crash its worker. A worker asks before it starts a retry.
     reads "/v1/queue/suspicion" {
         example: r#"{"queue": "jobs", "receipt": "a-c"}"#,
         request: SuspicionRequest(delivery: QueueReceipt) { ..DELIVERY },
         answer: SuspicionShown(suspicion: Suspicion) {
             *suspicion: SUSPICION, "A `suspect` must not run beside another job that is not `none`.";
         },
-        execute: |caller| {
-            let mut show = ShowJobs::new(delivery.queue, vec![delivery.receipt.id]);
-            show.as_consumer = true;
-            caller.ask(show).await?.jobs.first().map_or(Suspicion::None, |job| job.suspicion)
-        },
+        execute: |caller| operations::suspicion(caller.node, &delivery).await?,
     }
 
     /// Restarts the visibility timeout of a delivery.

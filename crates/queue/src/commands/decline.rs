@@ -18,10 +18,6 @@ use crate::store::Store;
 const DELAY_MS_MIN: u64 = 1_000;
 const DELAY_MS_MAX: u64 = 60_000;
 
-/// The reason with which a worker declines a job that must not run beside a suspect of another queue. That is a wait like
-/// the one in this queue: it is no failure, and never uses an attempt.
-const WAITS_FOR_SUSPECT: &str = "waiting for another job that may have crashed a worker";
-
 /// The wait grows with the time for which the message has been declined, so a deploy delays it by at most a quarter.
 fn delay_ms(declined_for_ms: u64) -> u64 {
     (declined_for_ms / 4).clamp(DELAY_MS_MIN, DELAY_MS_MAX)
@@ -44,7 +40,7 @@ impl Handle for Decline {
         // Only the delays count. A pause of the queue, or a weekend without workers, says nothing about the task.
         let declined_for_ms = engine.store.queues[slot].deliveries[id].marks().declined_ms;
         let delay_ms = delay_ms(declined_for_ms);
-        let is_failure = self.reason != WAITS_FOR_SUSPECT;
+        let is_failure = !self.waits_for_suspect;
         let counted = is_failure && declined_for_ms >= DECLINES_FREE_MS;
 
         engine.emit(JobRef { id, slot }, JobEvent::DeliveryUnused { token: self.receipt.token });

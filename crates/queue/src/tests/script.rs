@@ -436,8 +436,9 @@ impl Runner {
                 delay_ms: ms,
                 hold,
             }),
-            Step::Decline(queue, id, token, reason) => {
-                Command::Decline(Decline::new(queue, Receipt { id, token: parse_token(&token)? }, reason))
+            Step::Decline { queue, id, token, reason, waits_for_suspect } => {
+                let receipt = Receipt { id, token: parse_token(&token)? };
+                Command::Decline(Decline::new(queue, receipt, reason).waits_for_suspect(waits_for_suspect))
             }
             Step::Hold(queue, by, subject, for_ms) => {
                 Command::Hold(Hold { queue, by: job_steps::limit_by(&by)?, subject, for_ms })

@@ -153,8 +153,15 @@ pub(super) enum Step {
         #[arg(key, optional)]
         hold: bool,
     },
-    /// `decline QUEUE ID TOKEN REASON`
-    Decline(String, u64, String, String),
+    /// `decline QUEUE ID TOKEN REASON [waits_for_suspect=true]`
+    Decline {
+        queue: String,
+        id: u64,
+        token: String,
+        reason: String,
+        #[arg(key, optional)]
+        waits_for_suspect: bool,
+    },
     /// `states QUEUE "ID ID..."`: the state and the suspicion of each
     States(String, String),
     /// `set_aside QUEUE CONSUMER`: how many messages are set aside, and whether that consumer may take one

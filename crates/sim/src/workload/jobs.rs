@@ -245,7 +245,7 @@ impl Workload {
                 let (delay_ms, reject) = (Some(delay_ms as u32), random.chance(300));
                 Nack { queue, receipt, delay_ms, reject, ..Nack::default() }.into()
             }
-            58..62 => Decline::new(queue, receipt, "unknown task").into(),
+            58..62 => Decline::new(queue, receipt, "unknown task").waits_for_suspect(drawn == 61).into(),
             62..68 => Snooze { queue, receipt, delay_ms, hold: random.chance(300) }.into(),
             68..78 => CancelJob { queue, job: WhichJob::Id(id) }.into(),
             78..88 => Submit { if_delivery, ..self.job(random, queue) }.into(),

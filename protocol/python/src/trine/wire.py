@@ -4019,11 +4019,14 @@ class Decline(NamedTuple):
     queue: Name of the queue.
     receipt: The delivery.
     reason: Why no handler has begun. The node cuts it to REASON_BYTES_MAX bytes.
+    waits_for_suspect: The worker could run the job, but must keep it apart from another one: see Suspicion. Such a
+        decline is no failure, and never counts as an attempt.
     """
 
     queue: str
     receipt: Receipt
     reason: str
+    waits_for_suspect: bool = False
 
     def answer(self, raw: object) -> Declined:
         """Reads the answer to this command."""
@@ -5679,7 +5682,7 @@ READERS[PutScheduleWithin] = struct(PutScheduleWithin, READERS[PutSchedule], REA
 READERS[SchedulePutWithin] = struct(SchedulePutWithin, READERS[SchedulePut])
 READERS[SendJob] = struct(SendJob, READERS[Submit], optional(READERS[Fence]), boolean)
 READERS[JobSent] = struct(JobSent, READERS[Submitted])
-READERS[Decline] = struct(Decline, text, READERS[Receipt], text)
+READERS[Decline] = struct(Decline, text, READERS[Receipt], text, boolean)
 READERS[Declined] = struct(Declined, case, integer, boolean)
 READERS[ShowJobs] = struct(ShowJobs, text, listed(integer), boolean)
 READERS[JobBrief] = struct(JobBrief, case, case)

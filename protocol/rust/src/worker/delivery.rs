@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::{JoinError, JoinHandle};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 use trine_protocol::limits::VISIBILITY_MS_DEFAULT;
 use trine_protocol::operations::{self, Retries, result_wanted_ms};
@@ -17,7 +17,7 @@ use super::lease::Lease;
 use super::panics;
 use super::report::Report;
 use super::start::Start;
-use super::suspects::{self, Held, SuspectedJob};
+use super::suspects::{self, Admitted, Conflicts, SuspectedJob};
 use crate::arguments::Body;
 use crate::clock::{self, ms};
 use crate::failure::{Fault, Outcome};
@@ -27,8 +27,6 @@ use crate::job::Attempt;
 pub(super) const CLEAN_UP_TIME: Duration = Duration::from_secs(5);
 /// A handler that cannot be dropped within this time blocks its thread.
 const DROP_TIME: Duration = Duration::from_secs(1);
-/// A job that may crash the process waits this long, so that the declines of its neighbours reach the cluster first.
-const SUSPECT_PAUSE: Duration = Duration::from_millis(250);
 
 /// Why a handler is told to stop.
 enum Interruption {
@@ -47,7 +45,10 @@ struct Work<'a> {
     terms: DeliveryTerms,
     /// Known once the body is read, if the worker has the task.
     handler: Option<&'a Arc<Handler>>,
-    held_as_suspect: Option<Held>,
+    /// Set while the job keeps others from starting in this process: see [`suspects`].
+    admitted: Option<Admitted>,
+    /// The suspects that have kept this job from starting its last attempt.
+    kept_away_by: Option<Conflicts>,
     /// A handler that still blocks its thread after the attempt has ended.
     stuck: Option<JoinHandle<Outcome>>,
 }
@@ -59,8 +60,16 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
     let terms = delivery.terms.as_deref().copied().unwrap_or_default();
     let visibility_ms = if terms.visibility_ms == 0 { VISIBILITY_MS_DEFAULT } else { terms.visibility_ms };
     let mut lease = Lease { client, delivery: receipt, visibility_ms, since: asked };
-    let mut work =
-        Work { intake: &intake, receipt, delivery, terms, handler: None, held_as_suspect: None, stuck: None };
+    let mut work = Work {
+        intake: &intake,
+        receipt,
+        delivery,
+        terms,
+        handler: None,
+        admitted: None,
+        kept_away_by: None,
+        stuck: None,
+    };
 
     let confirmed = lease.confirm().await;
     // The renewals go on until the report has arrived, so that an outage does not make it too late.
@@ -76,8 +85,9 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         });
         work.run(loss).await
     };
-    // The report lets the node deliver the next suspect, which must not find this one still held.
-    work.held_as_suspect = None;
+    if work.admitted.is_some() || matches!(outcome, Outcome::WaitsForSuspect) {
+        work.admitted = Some(Admitted::for_report());
+    }
     intake.note_ended();
 
     let mut slot = Some(slot);
@@ -85,6 +95,15 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         && let Some(slot) = slot.take()
     {
         tokio::spawn(intake.clone().keep_slot_of_stuck(handler, slot));
+    }
+    if let Some(suspects) = work.kept_away_by.take()
+        && let Some(slot) = slot.take()
+    {
+        // A free slot would fetch and decline one job of a backlog after another, and a crash would catch one of them.
+        tokio::spawn(intake.service.stopping.clone().run_until_cancelled_owned(async move {
+            suspects.until_over().await;
+            drop(slot);
+        }));
     }
     let mut reporting = pin!(work.report(outcome, slot));
     tokio::select! {
@@ -131,15 +150,17 @@ impl Work<'_> {
         if self.terms.max_deliveries == 0 && self.attempt_number() > self.attempts_max() {
             return Outcome::Rejected(Fault::new("WorkerLost: the worker of the last attempt has never reported"));
         }
+        let stopping = &self.intake.service.stopping;
         let may_start = tokio::select! {
             biased;
             may_start = self.keep_suspects_apart() => may_start,
             _ = &mut loss => return Outcome::GIVEN_BACK,
+            () = stopping.cancelled() => return Outcome::GIVEN_BACK,
         };
         if !may_start {
-            return Outcome::Declined("waiting for another job that may have crashed a worker".into());
+            return Outcome::WaitsForSuspect;
         }
-        if self.intake.service.stopping.is_cancelled() {
+        if stopping.is_cancelled() {
             return Outcome::GIVEN_BACK;
         }
         self.run_handler(handler, body, loss).await
@@ -147,23 +168,29 @@ impl Work<'_> {
 
     /// Returns whether the job may start beside the others of this process.
     async fn keep_suspects_apart(&mut self) -> bool {
-        if self.attempt_number() < 2 {
-            return true;
-        }
         let client = &self.intake.service.client;
-        let suspicion = match operations::suspicion(client, self.receipt).await {
-            Suspicion::None => return true,
-            // The node may not know the limit of the task.
-            Suspicion::TimedOut if self.is_last_attempt() => Suspicion::Suspect,
-            suspicion => suspicion,
+        let suspicion = match self.attempt_number() {
+            ..2 => Suspicion::None,
+            // An older node does not know the question.
+            2.. => operations::suspicion(client, self.receipt).await.unwrap_or(Suspicion::None),
         };
-        let job = SuspectedJob { client: client.clone(), delivery: self.receipt.clone(), suspicion };
+        let suspicion = match (suspicion, self.is_last_attempt()) {
+            (Suspicion::None, false) => return true,
+            (Suspicion::None, true) => {
+                match suspects::admit_last_attempt().await {
+                    Ok(admitted) => self.admitted = Some(admitted),
+                    Err(conflicts) => self.kept_away_by = Some(conflicts),
+                }
+                return self.admitted.is_some();
+            }
+            // The node may not know the limit of the task.
+            (_, true) => Suspicion::Suspect,
+            (suspicion, false) => suspicion,
+        };
+        let job = SuspectedJob::new(client.clone(), self.receipt.clone(), suspicion);
         // Boxed, because every job would otherwise carry the room for its requests.
-        self.held_as_suspect = Box::pin(suspects::admit(job)).await;
-        if self.held_as_suspect.is_some() {
-            sleep(SUSPECT_PAUSE).await;
-        }
-        self.held_as_suspect.is_some()
+        self.admitted = Box::pin(suspects::admit(job)).await;
+        self.admitted.is_some()
     }
 
     async fn run_handler(&mut self, handler: &Arc<Handler>, body: Body, mut loss: Loss<'_>) -> Outcome {
@@ -285,7 +312,15 @@ impl Interruption {
         let reason = self.reason();
         match (self, returned) {
             // A reject, snooze or decline by the handler overrides the interruption.
-            (_, Some(decided @ (Outcome::Rejected(_) | Outcome::Snoozed(_) | Outcome::Declined(_)))) => decided,
+            (
+                _,
+                Some(
+                    decided @ (Outcome::Rejected(_)
+                    | Outcome::Snoozed(_)
+                    | Outcome::Declined(_)
+                    | Outcome::WaitsForSuspect),
+                ),
+            ) => decided,
             // A lost job can still be acknowledged, until another worker has it.
             (Self::GraceOver | Self::Lost(_), Some(done @ Outcome::Done(_))) => done,
             (Self::GraceOver, _) => Outcome::GIVEN_BACK,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use trine_protocol::client::Client;
 use trine_protocol::operations::{self, Retries};
-use trine_protocol::queue::{AckWhich, Nack, QueueReceipt};
+use trine_protocol::queue::{AckWhich, Decline, Nack, QueueReceipt};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::clock::ms;
@@ -35,8 +35,10 @@ impl Report<'_> {
             Outcome::Failed(fault) => self.fail(fault, false).await,
             Outcome::Rejected(fault) => self.fail(fault, true).await,
             Outcome::Snoozed(delay) => self.snooze(delay).await,
-            Outcome::Declined(reason) => {
-                until_answered(|| operations::decline(client, client.ring(), delivery, &reason)).await.map(drop)
+            Outcome::Declined(reason) => self.decline(Decline::new(queue, *receipt, reason)).await,
+            Outcome::WaitsForSuspect => {
+                let reason = "waiting for another job that may have crashed a worker";
+                self.decline(Decline::new(queue, *receipt, reason).waits_for_suspect(true)).await
             }
         };
         match reported {
@@ -55,6 +57,10 @@ impl Report<'_> {
             }
             stored => stored,
         }
+    }
+
+    async fn decline(&self, decline: Decline) -> Result<(), Error> {
+        until_answered(|| operations::decline(self.client, self.client.ring(), &decline)).await.map(drop)
     }
 
     async fn snooze(&self, delay: Duration) -> Result<(), Error> {

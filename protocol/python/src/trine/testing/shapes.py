@@ -31,7 +31,7 @@ SHAPES: dict[str, Any] = {
     "Credit": {"fields": {"subscription": "u64", "more": "u32"}},
     "DeadReason": {"cases": {"MaxDeliveries": None, "Rejected": None, "Expired": None, "TooOld": None}},
     "Declare": {"fields": {"queue": "text", "policy": "Policy"}},
-    "Decline": {"fields": {"queue": "text", "receipt": "Receipt", "reason": "text"}},
+    "Decline": {"fields": {"queue": "text", "receipt": "Receipt", "reason": "text", "waits_for_suspect": "bool"}},
     "Delete": {"fields": {"key": "text", "only_if": "OnlyIf", "through": "bool", "if_token": {"optional": "IfToken"}}},
     "DeletePrefix": {"fields": {"prefix": "text"}},
     "DeleteQueue": {"fields": {"queue": "text", "if_queue": {"optional": "IfQueue"}, "keeps_declaration": "bool"}},

@@ -1,14 +1,19 @@
 //! Jobs that may have crashed a worker, in the cases where the node alone does not keep them apart.
+//!
+//! These tests have a process to themselves, because a suspect waits for the last attempts of all workers in its process.
+
+mod support;
 
 use std::future::pending;
 use std::sync::Arc;
 
-use tokio::sync::{Barrier, Mutex, Semaphore, mpsc};
-use trine_protocol::queue::{Dequeue, Policy, Receipt};
+use tokio::sync::{Barrier, Mutex, Semaphore, mpsc, oneshot};
+use trine_protocol::operations::ask;
+use trine_protocol::queue::{Dequeue, Policy, Receipt, ShowQueue};
 use trine_testkit::wait::{self, PATIENCE};
 use trine_worker::{BackOff, Sent, Task, Worker};
 
-use crate::{HOUR, Node, Running, soon};
+use support::{HOUR, Node, Running, soon};
 
 /// The node does not learn a limit from this task.
 const UNLIMITED: Task<(), u32> = Task::new("risky").back_off(BackOff::None).keep(HOUR);
@@ -152,5 +157,37 @@ async fn a_held_job_that_the_node_no_longer_suspects_keeps_no_other_away() {
     first.cancel(&node.client, &held).await.unwrap();
     time_out(&node, &next, receipt_of_next).await;
     assert_eq!(node.result(&second, &next).await, 1, "it has waited until the first handler was dropped");
+    running.drain().await;
+}
+
+#[tokio::test]
+async fn a_last_attempt_waits_for_a_suspect_and_its_slot_fetches_no_other() {
+    const ONCE: Task<(), u32> = Task::new("once").queue("others").max_attempts(1).keep(HOUR);
+    let _turn = TURN.lock().await;
+    let node = Node::start().await;
+    let suspect = TWICE.send(&node.client, &()).await.unwrap();
+    time_out(&node, &suspect, take(&node, &suspect).await).await;
+    let (tell_start, mut starts) = mpsc::unbounded_channel();
+    let worker = node.worker().concurrency(1).handle(&TWICE, move |(), _| {
+        let (end, ended) = oneshot::channel::<()>();
+        tell_start.send(end).unwrap();
+        async move { Ok(ended.await.map_or(0, |()| 1)) }
+    });
+    let running = Running::start(worker.handle(&ONCE, async |(), job| Ok(job.attempt())));
+    let end_suspect = soon(starts.recv()).await.unwrap();
+
+    let first = ONCE.send(&node.client, &()).await.unwrap();
+    let second = ONCE.send(&node.client, &()).await.unwrap();
+    // The first job is ready again a second after its decline. A free slot would have fetched both by then.
+    let delivered = wait::until("the end of the decline's delay", PATIENCE, async || {
+        let queue = ask(&node.client, ShowQueue { queue: "others".into() }).await.unwrap().line;
+        queue.traffic.map(|traffic| traffic.delivered).filter(|delivered| queue.ready == 2 && *delivered > 0)
+    });
+    assert_eq!(delivered.await, 1);
+
+    end_suspect.send(()).unwrap();
+    for job in [first, second] {
+        assert_eq!(node.result(&ONCE, &job).await, 1);
+    }
     running.drain().await;
 }
