@@ -51,23 +51,25 @@ pub fn own_group() -> Option<Pid> {
     look_up(getpid())?.group
 }
 
-/// The lines of all processes that this one can see.
-fn lines() -> impl Iterator<Item = Line> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+/// The lines of all processes in `/proc`, or of all threads in `/proc/PID/task`.
+fn lines_in(folder: &str) -> impl Iterator<Item = Line> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let processes = entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
     processes.filter_map(|entry| parse(&String::from_utf8_lossy(&fs::read(entry.path().join("stat")).ok()?)))
 }
 
 /// Whether a signal has stopped the oldest child of a process. None if no child can be seen.
 pub fn is_oldest_child_stopped(parent: Pid) -> Option<bool> {
-    let children = lines().filter(|line| line.parent == parent.as_raw_nonzero().get());
-    children.min_by_key(|child| (child.started_ticks, child.pid)).map(|oldest| oldest.is_stopped)
+    let children = lines_in("/proc").filter(|line| line.parent == parent.as_raw_nonzero().get());
+    let oldest = children.min_by_key(|child| (child.started_ticks, child.pid))?;
+    // The line of a process has the state of its first thread, which may have exited.
+    Some(lines_in(&format!("/proc/{}/task", oldest.pid)).any(|thread| thread.is_stopped))
 }
 
 /// All living descendants of a process.
 pub fn descendants_of(root: Pid) -> Vec<Process> {
     let mut children = BTreeMap::<i32, Vec<Line>>::new();
-    for line in lines() {
+    for line in lines_in("/proc") {
         children.entry(line.parent).or_default().push(line);
     }
     let mut found = Vec::new();
