@@ -45,6 +45,8 @@ def started() -> None:
     if os.environ.get("TEST_EXCLUSIVE"):  # Only one process can have this lock, like a port.
         lock_file = os.open(os.environ["TEST_NOTES"], os.O_RDONLY)
         fcntl.flock(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    if Path(os.environ["TEST_NOTES"]).with_name("die at start").exists():
+        os.kill(os.getpid(), 9)
     note("start", os.getpid())
     note("supervisor", os.getppid())
 

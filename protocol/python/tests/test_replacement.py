@@ -159,12 +159,22 @@ class Replacement(WithHarm):
         self.open_gate()
         self.assertEqual((await self.dead(), len(self.notes("waits"))), ([], 30))
 
-    async def test_a_suspect_outlasts_an_outage_of_the_cluster(self) -> None:
+    async def test_a_suspect_outlasts_a_failover_but_holds_up_no_queue_through_an_outage(self) -> None:
         await self.call("neighbour", 0)
         job = await taken(self.t.queue(self.queue), visibility=600)
         entry = Entry(job.queue, job.id, job.token, job.attempt, job.claim.taken, job.claim.visibility_ms, "neighbour", None, None)
         with mock.patch.object(type(job.claim), "extend", side_effect=[NotDone("no leader"), None]):
             self.assertIsNotNone(await Worker(self.t, queues=[self.queue])._resume(entry))
+        with mock.patch.object(type(job.claim), "extend", side_effect=NotDone("no leader")), mock.patch("trine.worker.runner.RESUME_S", 0.1):
+            self.assertIsNone(await Worker(self.t, queues=[self.queue])._resume(entry))
+
+    async def test_suspects_go_back_to_their_queue_if_the_next_process_dies_at_its_start(self) -> None:
+        process = await self.work()
+        await self.start_neighbour(0)
+        await self.start_neighbour(1)
+        self.file.with_name("die at start").touch()
+        os.kill(int(self.notes("waits")[0][1]), 9)
+        await self.log(process, "given back")
 
     async def test_the_suspects_of_an_old_process_do_not_wait_for_each_other(self) -> None:
         await self.work("--max-jobs", "2")

@@ -6,7 +6,7 @@
 | abandoned | nothing: the process has reported it |
 | running, as the only job | the culprit: a failure, with the cause of death as its reason |
 | running beside others | a suspect: a new process runs it apart from new jobs, in the same delivery |
-| taken, bystander | the same, unless the process has died while no function ran |
+| taken, bystander, suspect | the same, unless the process has died while no function ran |
 | any other | given back without using an attempt. So are the suspects, if the supervisor stops |
 
 A suspect stays one after the culprit is found. From its queue, it could get beside the next culprit, and so start again without end.
@@ -192,15 +192,14 @@ class Keeper:
 
         suspects = []
         earlier_suspects = []
-        if has_successor:
+        # A death that no function has caused may repeat itself here, so another worker should get the jobs.
+        is_unexplained = death is not None and not candidates and not stuck
+        if has_successor and not is_unexplained:
             earlier_suspects = [record for record in records if record.state is State.SUSPECT]
             if not is_culprit_known:
                 # The likeliest come first: a job that is overdue, and the one that began last.
                 suspects = sorted(candidates, key=lambda record: (not is_overdue(record, now), -record.begun))
-            # A death that no function has caused may repeat itself here, so another worker should get the jobs.
-            is_unexplained = death is not None and not candidates and not stuck
-            if not is_unexplained:
-                suspects += [record for record in records if record.state in (State.TAKEN, State.BYSTANDER)]
+            suspects += [record for record in records if record.state in (State.TAKEN, State.BYSTANDER)]
 
         reports = []
         for record in records:

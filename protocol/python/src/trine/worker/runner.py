@@ -29,6 +29,8 @@ from .journal import Entry, Record, State
 from .logs import log_event
 from .pool import Pool
 
+# How long the worker tries to continue the delivery of a suspect. That outlasts a failover.
+RESUME_S = 10.0
 # The time for the last reports of a worker that ends.
 REPORTS_S = 5.0
 WEIGHT_MAX = 1_000_000
@@ -190,9 +192,11 @@ class Worker:
             await asyncio.wait(pool.held.values())
 
     async def _resume(self, entry: Entry) -> Job | None:
-        """Continues a delivery, so that the attempt stays the same. Returns None if it is over, or the cluster refuses that."""
+        """Continues a delivery, so that the attempt stays the same. Returns None if it is over, or cannot be continued."""
         backoff = Backoff()
-        while True:
+        # The other queues of this process wait meanwhile, although their groups may be healthy.
+        give_up_at = lease_time() + RESUME_S
+        while lease_time() < give_up_at:
             try:
                 job = await self._read_job(entry)
                 if job is None:
