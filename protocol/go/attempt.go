@@ -70,7 +70,7 @@ func (in *intake) work(d delivery, asked instant) {
 	}
 	if a.declinedFor != nil {
 		// A free slot would fetch and decline one job after another, and a crash would kill those in flight.
-		in.suspects.awaitRelease(in.taking, a.declinedFor)
+		a.declinedFor.restSlot(in.taking)
 	}
 	in.releaseSlots(1)
 }

@@ -34,7 +34,6 @@ func TestADeclinedLastAttemptKeepsItsSlotUntil(t *testing.T) {
 		t.Run(event, func(t *testing.T) {
 			b := setUp(t)
 			process, gate := newSuspects(), make(chan struct{})
-			var questions atomic.Int64
 			var isCleared atomic.Bool
 			client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 				if r.URL.Path != "/v1/queue/suspicion" {
@@ -42,7 +41,6 @@ func TestADeclinedLastAttemptKeepsItsSlotUntil(t *testing.T) {
 					return
 				}
 				peek(r)
-				questions.Add(1)
 				level := suspect
 				if isCleared.Load() {
 					level = cleared
@@ -54,11 +52,12 @@ func TestADeclinedLastAttemptKeepsItsSlotUntil(t *testing.T) {
 			job := b.sendPlain(b.name)
 			stop := b.oneSlotWorker(process, 1)
 
-			// The first two questions admit the suspect and precede the decline. The others come from the slot.
-			b.until("the slot has asked twice", func() bool { return questions.Load() >= 4 })
-			b.reach(job, StateWaiting)
-			var shown struct{ Delivered int }
-			b.ok(b.Do(b.ctx, "queue/show", fields{"queue": b.name}, &shown))
+			// The declined job is ready again after a second, and a free slot would take it at once.
+			var shown struct{ Delivered, Ready int }
+			b.until("the declined job is ready", func() bool {
+				b.ok(b.Do(b.ctx, "queue/show", fields{"queue": b.name}, &shown))
+				return shown.Delivered > 0 && shown.Ready == 1
+			})
 			b.equal(shown.Delivered, 1)
 
 			switch event {

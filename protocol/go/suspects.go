@@ -22,8 +22,8 @@ const suspectPause = 250 * time.Millisecond
 // lastAttemptsWait bounds a suspect's wait for the last attempts, one of which may run for hours.
 const lastAttemptsWait = 30 * time.Second
 
-// suspicionPollTime is the time between two questions about a suspect for which slots wait.
-const suspicionPollTime = time.Second
+// slotRest is the longest that the slot of a declined last attempt stays empty. A long suspect must not stop a whole queue.
+const slotRest = 10 * time.Second
 
 // errWaitsForSuspect is the decline that a node does not count as a failure.
 const errWaitsForSuspect = declined("waiting for another job that may have crashed a worker")
@@ -56,7 +56,7 @@ var processSuspects = newSuspects()
 type suspects struct {
 	mutex sync.Mutex
 	held  map[*attempt]*heldJob
-	// lastAttempts has the jobs that are in their last attempt and under no suspicion. Each stays until the node has
+	// lastAttempts has the jobs that are in their last attempt and are not held. Each stays until the node has
 	// its report, even if that is a decline, because a crash before then would still kill it. A held job joins them
 	// for the time of its report.
 	lastAttempts map[*attempt]struct{}
@@ -71,8 +71,6 @@ type heldJob struct {
 	level   suspicion
 	// released closes when the job has ended or is cleared.
 	released chan struct{}
-	// question lets all slots that wait for this job share one question to its node.
-	question throttle
 }
 
 func newSuspects() *suspects {
@@ -108,19 +106,12 @@ func (s *suspects) release(a *attempt) {
 	}
 }
 
-// awaitRelease waits until a job has ended or is cleared, or until the context ends.
-func (s *suspects) awaitRelease(ctx context.Context, job *heldJob) {
-	for {
-		select {
-		case <-job.released:
-			return
-		case <-ctx.Done():
-			return
-		case <-time.After(suspicionPollTime):
-		}
-		if job.question.isDue(suspicionPollTime) {
-			s.releaseCleared(ctx, job.attempt)
-		}
+// restSlot waits until this job has ended or is cleared, or the context ends, but at most for slotRest.
+func (job *heldJob) restSlot(ctx context.Context) {
+	select {
+	case <-job.released:
+	case <-ctx.Done():
+	case <-time.After(slotRest):
 	}
 }
 
@@ -185,6 +176,10 @@ func (s *suspects) releaseCleared(ctx context.Context, jobs ...*attempt) {
 
 // isolate declines a job that must not run beside those that the process holds.
 func (a *attempt) isolate() error {
+	if a.job.IsLastAttempt() {
+		// Before any request, because a crash during one would kill the job too.
+		a.in.suspects.addLastAttempt(a)
+	}
 	if a.Attempt > 1 {
 		if level := a.askSuspicion(a.in.taking); level == timedOut || level == suspect {
 			return a.admitSuspected(level)
@@ -227,10 +222,12 @@ func (a *attempt) admitSuspected(level suspicion) error {
 		return errWaitsForSuspect
 	}
 	a.isSuspected = true
+	// Otherwise the job would wait for itself.
+	process.removeLastAttempt(a)
+	sleep(ctx, suspectPause)
 	if level == suspect {
 		a.awaitLastAttempts()
 	}
-	sleep(ctx, suspectPause)
 	return nil
 }
 

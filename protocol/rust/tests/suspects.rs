@@ -5,13 +5,15 @@
 mod support;
 
 use std::future::pending;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use tokio::sync::{Barrier, Mutex, Semaphore, mpsc, oneshot};
-use trine_protocol::operations::ask;
-use trine_protocol::queue::{Dequeue, Policy, Receipt, ShowQueue};
+use trine_protocol::operations::{Call, ask, decline};
+use trine_protocol::queue::{Decline, Dequeue, Policy, Receipt, ShowQueue};
+use trine_protocol::{Error, ErrorCode, Request, Response};
 use trine_testkit::wait::{self, PATIENCE};
-use trine_worker::{BackOff, Sent, Task, Worker};
+use trine_worker::{BackOff, SendOptions, Sent, Task, Worker};
 
 use support::{HOUR, Node, Running, soon};
 
@@ -161,7 +163,7 @@ async fn a_held_job_that_the_node_no_longer_suspects_keeps_no_other_away() {
 }
 
 #[tokio::test]
-async fn a_last_attempt_waits_for_a_suspect_and_its_slot_fetches_no_other() {
+async fn a_last_attempt_waits_for_a_suspect_and_its_slot_rests_for_a_while() {
     const ONCE: Task<(), u32> = Task::new("once").queue("others").max_attempts(1).keep(HOUR);
     let _turn = TURN.lock().await;
     let node = Node::start().await;
@@ -185,9 +187,35 @@ async fn a_last_attempt_waits_for_a_suspect_and_its_slot_fetches_no_other() {
     });
     assert_eq!(delivered.await, 1);
 
+    // The slot rests only for a while, so a job with more attempts gets its turn beside the suspect.
+    ONCE.cancel(&node.client, &second).await.unwrap();
+    let ordinary = ONCE.send_with(&node.client, &(), &SendOptions::new().max_attempts(3).priority(9)).await.unwrap();
+    assert_eq!(node.result(&ONCE, &ordinary).await, 1);
+
     end_suspect.send(()).unwrap();
-    for job in [first, second] {
-        assert_eq!(node.result(&ONCE, &job).await, 1);
-    }
+    assert_eq!(node.result(&ONCE, &first).await, 1);
     running.drain().await;
+}
+
+/// A node that does not know `Decline`.
+struct OldNode<'a>(&'a Node);
+
+impl Call for OldNode<'_> {
+    fn call(&self, request: Request) -> Pin<Box<dyn Future<Output = Result<Response, Error>> + Send + '_>> {
+        match request {
+            Request::Decline(_) => Box::pin(async { Err(Error::new(ErrorCode::UnknownCommand, "no such command")) }),
+            other => Box::pin(self.0.client.call(other)),
+        }
+    }
+}
+
+/// The suspect may be a job of another, newer cluster that the process serves too.
+#[tokio::test]
+async fn a_wait_for_a_suspect_uses_no_attempt_on_an_old_node() {
+    let node = Node::start().await;
+    let sent = UNLIMITED.max_attempts(1).send(&node.client, &()).await.unwrap();
+    let wait = Decline::new(&sent.job.queue, take(&node, &sent).await, "it waits").waits_for_suspect(true);
+    decline(&OldNode(&node), node.client.ring(), &wait).await.unwrap();
+    let dequeue = Dequeue { queue: wait.queue, wait_ms: 30_000, ..Dequeue::default() };
+    assert_eq!(node.client.dequeue_with(dequeue).await.unwrap().deliveries[0].deliveries, 1);
 }

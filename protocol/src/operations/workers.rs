@@ -6,11 +6,13 @@ use crate::error::{Error, ErrorCode};
 use crate::placement::{Ring, partition};
 use crate::queue::{
     ATTEMPTS_DEFAULT, BackOff, Decline, Delivery, Header, JobPlace, JobState, MessageState, Nack, Nacked, QueueReceipt,
-    ShowJob, ShowJobs, Signal, Signalled, StepAction, StepLine, StepState, Submit, Suspicion, TakeStep, Unique,
+    ShowJob, ShowJobs, Signal, Signalled, Snooze, StepAction, StepLine, StepState, Submit, Suspicion, TakeStep, Unique,
     WhichJob,
 };
 use crate::validate;
 
+/// The delay of a job that waits for a suspect in a cluster without `Decline`. It is that of a first decline.
+const SUSPECT_SNOOZE_MS: u64 = 1_000;
 /// The header of a job that a step has called. Its value is `ID@QUEUE` of the caller.
 const CALLER_HEADER: &str = "trine-caller";
 /// How long a worker keeps the result of such a job: 30 days. The caller deletes the result when it has stored it.
@@ -131,7 +133,7 @@ pub async fn signal(node: &dyn Call, signal: &Signal) -> Result<Found<Signalled>
 }
 
 /// Returns a delivery for which no handler has begun, without using an attempt. Below feature level 5, the delivery
-/// fails under the default limits of a task instead.
+/// fails under the default limits of a task instead, unless it only waits for a suspect.
 ///
 /// # Errors
 /// Those of `Decline`.
@@ -139,7 +141,11 @@ pub async fn decline(node: &dyn Call, ring: &Ring, decline: &Decline) -> Result<
     match ask(node, decline.clone()).await {
         // An older node does not know the command, and a cluster at a lower level refuses it as invalid.
         Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => {
-            let Decline { queue, receipt, reason, .. } = decline.clone();
+            let Decline { queue, receipt, reason, waits_for_suspect } = decline.clone();
+            if waits_for_suspect {
+                ask(node, Snooze { queue, receipt, delay_ms: SUSPECT_SNOOZE_MS, hold: false }).await?;
+                return Ok(MessageState::Delayed);
+            }
             let nack = Nack { queue, receipt, reason, ..Nack::default() };
             Ok(fail(node, ring, nack, Some(Retries::default()), "").await?.state)
         }

@@ -12,7 +12,7 @@ import { type EventOf, GIVE_BACK, type Report, type ThreadEvent, WAITS_FOR_SUSPE
 import { attemptsOf, retries } from "./options.js";
 import { describe } from "./reasons.js";
 import { Steps } from "./steps.js";
-import { addLastAttempt, admit, admitAtOnce, beginReport, type Candidate, dismiss, dismissal } from "./suspects.js";
+import { addLastAttempt, admit, admitAtOnce, beginReport, type Candidate, dismiss, restSlot } from "./suspects.js";
 import type { Task } from "./task.js";
 import { clearTimeout, setTimeout } from "./timers.js";
 import type { Delivery } from "./wire.js";
@@ -72,6 +72,8 @@ export class Attempt {
   /** Is set by an interruption, and replaces the handler's own verdict. */
   #interruptVerdict?: Verdict;
   #drainReason?: Error;
+  /** The background thread may report a job before its attempt ends. */
+  #isReported = false;
   #onEnd?: (verdict: Verdict) => void;
 
   constructor(
@@ -119,9 +121,10 @@ export class Attempt {
 
   /** The report is over, or the worker has given up on it. */
   onReported(): void {
+    this.#isReported = true;
     lastAttempts.delete(this.job);
     const suspect = this.verdict?.keepsSlotFor;
-    if (suspect) void dismissal(suspect).then(() => this.thread.outbox.add({ type: "freeSlot", id: this.#scope.id }));
+    if (suspect) restSlot(suspect, () => this.thread.outbox.add({ type: "freeSlot", id: this.#scope.id }));
   }
 
   /** Gives the job back if it still waits for its start. */
@@ -324,7 +327,8 @@ export class Attempt {
     this.verdict = verdict;
     for (const timer of this.#timers) clearTimeout(timer);
     this.lease.end();
-    beginReport(this.job);
+    if (this.#isReported) dismiss(this.job);
+    else beginReport(this.job);
     const keepsSlot = verdict.keepsSlotFor !== undefined;
     this.thread.outbox.add({ type: "report", id: this.#scope.id, report: verdict.report, keepsSlot });
     this.#onEnd?.(verdict);

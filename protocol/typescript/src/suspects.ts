@@ -20,8 +20,8 @@ const PAUSE_MS = 250;
 const ASK_MS = 5_000;
 /** How long a client asks no more after an older node has refused the question. */
 const REFUSED_MS = 60_000;
-/** The time between two questions about a suspect for which slots wait. */
-const POLL_MS = 1_000;
+/** The longest that the slot of a declined last attempt stays empty. A long suspect must not stop a whole queue. */
+const SLOT_REST_MS = 10_000;
 
 /** Containers can share both a host name and a process id, so the name has a random part. */
 const random = randomBytes(4).toString("hex");
@@ -42,7 +42,7 @@ interface Held {
   delivery: QueueReceipt;
   isSuspect: boolean;
   /** Are called when the job has ended or is cleared. */
-  waiters: (() => void)[];
+  waiters: Set<() => void>;
 }
 
 /** Why a job has to be declined. */
@@ -68,6 +68,8 @@ export function admitAtOnce(job: Candidate): boolean {
  * wait, and the job must then not start.
  */
 export async function admit(nodes: Nodes, job: Candidate, signal: AbortSignal): Promise<Conflict | undefined> {
+  // Before any request, because a crash during one would kill the job too.
+  if (job.isLastAttempt) lastAttempts.add(job);
   const delivery = { queue: job.queue, receipt: job.receipt };
   const suspicion = job.attempt > 1 ? await askSuspicion(nodes, delivery) : "none";
   if (signal.aborted) return undefined;
@@ -81,13 +83,13 @@ export async function admit(nodes: Nodes, job: Candidate, signal: AbortSignal): 
   await Promise.all(conflicts().map(([otherJob]) => dismissIfCleared(otherJob)));
   // Nothing is awaited between the check and the entry, so of two conflicting jobs that arrive together, exactly one is held.
   if (conflicts().length > 0) return {};
-  held.set(job, { nodes, delivery, isSuspect, waiters: [] });
-  // No new last attempt starts meanwhile, because the suspect is held.
-  if (isSuspect) {
-    Atomics.store(suspectFlag, 0, 1);
-    await lastAttempts.ended(signal);
-  }
+  held.set(job, { nodes, delivery, isSuspect, waiters: new Set() });
+  if (isSuspect) Atomics.store(suspectFlag, 0, 1);
+  // Otherwise the job would wait for itself.
+  lastAttempts.delete(job);
   await sleep(PAUSE_MS);
+  // No new last attempt starts meanwhile, because the suspect is held.
+  if (isSuspect) await lastAttempts.ended(signal);
   return undefined;
 }
 
@@ -128,19 +130,20 @@ export function dismiss(job: Candidate): void {
   for (const wake of entry.waiters) wake();
 }
 
-/** Resolves when a job has ended or is cleared. All who wait for it share the questions to its node. */
-export async function dismissal(job: Candidate): Promise<void> {
-  const waiters = held.get(job)?.waiters;
-  if (!waiters) return;
-  if (waiters.length === 0) void askUntilDismissed(job);
-  await new Promise<void>((resolve) => waiters.push(resolve));
-}
-
-async function askUntilDismissed(job: Candidate): Promise<void> {
-  while (held.has(job)) {
-    await sleep(POLL_MS, { ref: false });
-    await dismissIfCleared(job);
+/** Calls `freeSlot` when a suspect has ended or is cleared, or else after `SLOT_REST_MS`. */
+export function restSlot(suspect: Candidate, freeSlot: () => void): void {
+  const waiters = held.get(suspect)?.waiters;
+  if (!waiters) {
+    freeSlot();
+    return;
   }
+  const wake = () => {
+    if (waiters.delete(wake)) freeSlot();
+  };
+  waiters.add(wake);
+  void sleep(SLOT_REST_MS, { ref: false }).then(wake);
+  // The background thread declines without this question.
+  void dismissIfCleared(suspect);
 }
 
 /** Without this, a job that hangs would keep the others waiting for ever. A job stays held if its node does not answer. */

@@ -226,7 +226,12 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
 
   test("lets the next suspect wait for the report of the last one", async (t) => {
     let passReport;
-    const proxy = await recorder(({ route }) => route.startsWith("queue/ack") && new Promise((resolve) => (passReport = resolve)));
+    let gate;
+    const proxy = await recorder(({ route }) => {
+      if (!route.startsWith("queue/ack")) return undefined;
+      gate ??= new Promise((resolve) => (passReport = resolve));
+      return gate;
+    });
     const bad = fixture(t, { urls: proxy.url });
     await sendTimedOut(bad.trine, bad.queue, 1, 2);
     const { finish } = await runGated(bad, "risky", 2);

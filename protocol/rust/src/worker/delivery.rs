@@ -85,8 +85,10 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         });
         work.run(loss).await
     };
-    if work.admitted.is_some() || matches!(outcome, Outcome::WaitsForSuspect) {
-        work.admitted = Some(Admitted::for_report());
+    // The report lets the node deliver the next suspect, which must not be declined because of this job. But it has to
+    // wait for the report, which a crash would lose.
+    if work.admitted.is_some() {
+        work.admitted = Some(Admitted::waited_for());
     }
     intake.note_ended();
 
@@ -101,7 +103,7 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
     {
         // A free slot would fetch and decline one job of a backlog after another, and a crash would catch one of them.
         tokio::spawn(intake.service.stopping.clone().run_until_cancelled_owned(async move {
-            suspects.until_over().await;
+            suspects.rest_slot().await;
             drop(slot);
         }));
     }
@@ -168,6 +170,8 @@ impl Work<'_> {
 
     /// Returns whether the job may start beside the others of this process.
     async fn keep_suspects_apart(&mut self) -> bool {
+        // Before any request, because a crash during one would kill the job too.
+        self.admitted = self.is_last_attempt().then(Admitted::waited_for);
         let client = &self.intake.service.client;
         let suspicion = match self.attempt_number() {
             ..2 => Suspicion::None,
@@ -177,11 +181,8 @@ impl Work<'_> {
         let suspicion = match (suspicion, self.is_last_attempt()) {
             (Suspicion::None, false) => return true,
             (Suspicion::None, true) => {
-                match suspects::admit_last_attempt().await {
-                    Ok(admitted) => self.admitted = Some(admitted),
-                    Err(conflicts) => self.kept_away_by = Some(conflicts),
-                }
-                return self.admitted.is_some();
+                self.kept_away_by = suspects::check_last_attempt().await.err();
+                return self.kept_away_by.is_none();
             }
             // The node may not know the limit of the task.
             (_, true) => Suspicion::Suspect,
@@ -189,8 +190,7 @@ impl Work<'_> {
         };
         let job = SuspectedJob::new(client.clone(), self.receipt.clone(), suspicion);
         // Boxed, because every job would otherwise carry the room for its requests.
-        self.admitted = Box::pin(suspects::admit(job)).await;
-        self.admitted.is_some()
+        Box::pin(suspects::admit(job, &mut self.admitted)).await
     }
 
     async fn run_handler(&mut self, handler: &Arc<Handler>, body: Body, mut loss: Loss<'_>) -> Outcome {

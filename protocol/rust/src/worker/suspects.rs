@@ -19,8 +19,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// How long a suspect waits for the last attempts that are running. No other last attempt can start meanwhile, so one
 /// that never ends must not be waited for.
 const LAST_ATTEMPTS_WAIT: Duration = Duration::from_secs(30);
-/// How often the node is asked whether it has cleared a suspect that keeps slots idle.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+/// The longest that the slot of a declined last attempt stays empty. A long suspect must not stop a whole queue.
+const SLOT_REST: Duration = Duration::from_secs(10);
 
 static PROCESS: LazyLock<Mutex<Process>> = LazyLock::new(Mutex::default);
 
@@ -28,8 +28,7 @@ static PROCESS: LazyLock<Mutex<Process>> = LazyLock::new(Mutex::default);
 #[derive(Default)]
 struct Process {
     suspected: Vec<Arc<SuspectedJob>>,
-    /// Has a token for each running job that is in its last attempt and under no suspicion, and for the report of
-    /// each job that was admitted or declined here.
+    /// Has a token for each last attempt that is not in `suspected`, and for the report of each job that was.
     last_attempts: TaskTracker,
 }
 
@@ -52,13 +51,11 @@ pub(super) struct SuspectedJob {
     suspicion: Suspicion,
     /// Cancelled when the job has ended, or the node has cleared it.
     over: CancellationToken,
-    /// Of all who wait for that, only the holder of this lock asks the node.
-    asking: tokio::sync::Mutex<()>,
 }
 
 impl SuspectedJob {
     pub(super) fn new(client: Client, delivery: QueueReceipt, suspicion: Suspicion) -> Self {
-        Self { client, delivery, suspicion, over: CancellationToken::new(), asking: tokio::sync::Mutex::default() }
+        Self { client, delivery, suspicion, over: CancellationToken::new() }
     }
 
     /// The node clears a job that has run long enough or is over. Without an answer, the job stays suspected.
@@ -78,18 +75,14 @@ impl SuspectedJob {
 pub(super) struct Conflicts(Vec<Arc<SuspectedJob>>);
 
 impl Conflicts {
-    /// Completes when each has ended or is cleared.
-    pub(super) async fn until_over(self) {
-        for job in self.0 {
-            let keep_asking = async {
-                let _turn = job.asking.lock().await;
-                loop {
-                    sleep(ASK_EVERY).await;
-                    job.forget_if_cleared().await;
-                }
-            };
-            job.over.run_until_cancelled(keep_asking).await;
-        }
+    /// Completes when each has ended or is cleared, or else after [`SLOT_REST`].
+    pub(super) async fn rest_slot(self) {
+        let all_over = async {
+            for job in self.0 {
+                job.over.cancelled().await;
+            }
+        };
+        let _ = timeout(SLOT_REST, all_over).await;
     }
 }
 
@@ -100,9 +93,8 @@ pub(super) enum Admitted {
 }
 
 impl Admitted {
-    /// For a job of which only the report remains. That lets the node deliver the next suspect, which must not be
-    /// declined because of this job. But it has to wait for the report, which a crash would lose.
-    pub(super) fn for_report() -> Self {
+    /// Makes a suspect wait for this job, and keeps no job from being admitted.
+    pub(super) fn waited_for() -> Self {
         Self::WaitedFor { _token: process().last_attempts.token() }
     }
 }
@@ -116,10 +108,7 @@ impl Drop for Admitted {
 }
 
 /// Calls `enter`, unless a job with this suspicion conflicts with one that its node still suspects.
-async fn enter_if_apart(
-    suspicion: Suspicion,
-    enter: impl FnOnce(&mut Process) -> Admitted,
-) -> Result<Admitted, Conflicts> {
+async fn enter_if_apart<T>(suspicion: Suspicion, enter: impl FnOnce(&mut Process) -> T) -> Result<T, Conflicts> {
     let first_check = process().check_apart(suspicion);
     if let Err(Conflicts(jobs)) = first_check {
         for job in jobs {
@@ -132,27 +121,30 @@ async fn enter_if_apart(
     Ok(enter(&mut process))
 }
 
-/// Admits the last attempt of a job that is under no suspicion, unless the process holds a suspect.
-pub(super) async fn admit_last_attempt() -> Result<Admitted, Conflicts> {
-    let enter = |process: &mut Process| Admitted::WaitedFor { _token: process.last_attempts.token() };
+/// Checks that the process holds no suspect. The caller must be [`Admitted::waited_for`] already, so that either it sees
+/// a suspect, or that waits for it.
+pub(super) async fn check_last_attempt() -> Result<(), Conflicts> {
     // It has to avoid the same jobs as one that has timed out.
-    enter_if_apart(Suspicion::TimedOut, enter).await
+    enter_if_apart(Suspicion::TimedOut, |_| ()).await
 }
 
-/// Admits a job under suspicion, and returns when it may start. None if it conflicts with another one.
-pub(super) async fn admit(job: SuspectedJob) -> Option<Admitted> {
+/// Admits a job under suspicion, and returns true when it may start. Returns false if it conflicts with another one.
+///
+/// It replaces `admitted` before it waits, or a last attempt would wait for itself.
+pub(super) async fn admit(job: SuspectedJob, admitted: &mut Option<Admitted>) -> bool {
     let suspicion = job.suspicion;
     let enter = |process: &mut Process| {
         let job = Arc::new(job);
         process.suspected.push(job.clone());
         Admitted::Suspected(job)
     };
-    let admitted = enter_if_apart(suspicion, enter).await.ok()?;
+    let Ok(entered) = enter_if_apart(suspicion, enter).await else { return false };
+    *admitted = Some(entered);
+    sleep(PAUSE).await;
     if suspicion == Suspicion::Suspect {
         wait_for_last_attempts().await;
     }
-    sleep(PAUSE).await;
-    Some(admitted)
+    true
 }
 
 async fn wait_for_last_attempts() {
@@ -172,7 +164,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_last_attempt_that_never_ends_is_waited_for_only_once() {
-        let _endless = admit_last_attempt().await;
+        let _endless = Admitted::waited_for();
         let began = clock::now();
         for _suspect in 0..3 {
             wait_for_last_attempts().await;
