@@ -123,5 +123,6 @@ func TestALongLastAttemptHoldsUpOnlyOneSuspectAndNotForEver(t *testing.T) {
 	job := b.sendSuspect(b.name)
 	b.oneSlotWorker(process, 2)
 	b.reach(job, StateDone)
-	b.equal(process.watchLastAttempts() == nil, true)
+	// The suspect itself is waited for until the answer to its report has arrived.
+	b.until("no job is waited for", func() bool { return process.watchLastAttempts() == nil })
 }

@@ -75,7 +75,11 @@ class Trial:
             await self._nodes.do("queue/send", queue=QUEUE, body=body_of("brief", {"label": "probe", "acts": []}))
             return bool(worker.events)
 
-        await until(probe, True)
+        try:
+            await until(probe, True)
+        except AssertionError as error:
+            shown = await self._nodes.do("queue/show", queue=QUEUE)
+            raise AssertionError(f"the worker in {language} runs no job of {shown}: {worker.log.read_text()[-4000:]}") from error
 
     async def _busy(self, language: str) -> Driver:
         """The worker, right after its next write. Without one in a second, other workers have taken the jobs."""
