@@ -69,10 +69,14 @@ class Trial:
     async def _start_worker(self, language: str) -> None:
         worker = await self._cast.start(language, f"{language}-worker", self._nodes.environment(), "worker", QUEUE, CONCURRENCY, 1000)
         self._workers[language], self._language_of[worker] = worker, language
+        # Single jobs go to the polls that have waited longest. If they come slowly, a worker with short polls never gets one. So now and
+        # then there are enough for all workers.
+        batch_sizes = itertools.cycle([1] * 9 + [CONCURRENCY * len(self._languages)])
 
         async def probe() -> bool:
             """Tells whether the worker has begun, so that no fault hits it earlier."""
-            await self._nodes.do("queue/send", queue=QUEUE, body=body_of("brief", {"label": "probe", "acts": []}))
+            job = {"body": body_of("brief", {"label": "probe", "acts": []})}
+            await self._nodes.do("queue/send-batch", queue=QUEUE, messages=[job] * next(batch_sizes))
             return bool(worker.events)
 
         try:
