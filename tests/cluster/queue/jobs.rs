@@ -188,7 +188,12 @@ async fn a_deletion_is_finished_by_the_next_leader() {
     let message = |number: u32| {
         with(EnqueueOptions { dedup_id: number.to_string(), ..EnqueueOptions::default() }, job("{t}old", "m")).enqueue
     };
-    assert!(client.enqueue_many((0..10_000).map(message).collect()).await.iter().all(Result::is_ok));
+    // The messages of one call share a deadline, which all 10,000 can miss on a busy machine.
+    for first in (0..10_000).step_by(500) {
+        for sent in client.enqueue_many((first..first + 500).map(message).collect()).await {
+            sent.unwrap();
+        }
+    }
     let begun = operations::delete(&client, "{t}old", &|| false).await.unwrap();
     doomed.kill();
     assert_eq!((begun.existed, begun.progress.messages, begun.progress.more), (true, 10_000, true));
