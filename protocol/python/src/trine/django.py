@@ -188,7 +188,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
                 if stored.isdigit() and _is_counter(delta) and _is_counter(total):
                     if (total := self._add(name, delta)) is not None:
                         return total
-                elif self._write_if(got.version, name, _dump(total), DEFAULT_TIMEOUT, evictable=False):
+                elif self._write_if(got.version, name, _dump(total), self._wait(partial(self._time_left, name)), evictable=False):
                     return total
         return None
 
@@ -283,6 +283,19 @@ class TrineCache(BaseCache):  # type: ignore[misc]
                 return added.sum - BIAS
             self._write_if(added.version, name, None)
         return None
+
+    async def _time_left(self, name: str) -> float | None:
+        """The timeout with which a write keeps the expiry of a key. `keep_ttl` would also keep a counter evictable."""
+        caller, asked = self._t.caller, time.monotonic()
+        left = await unless_too_old(caller, "times to live", lambda: caller.call(wire.GetTtl(name)))
+        if left is None:
+            default: float | None = self.default_timeout
+            return default
+        if not left.ttl_ms:
+            return None
+        # About one round trip passes until the write. Without this, a busy counter would keep putting its expiry off.
+        round_trip_s = time.monotonic() - asked
+        return max(left.ttl_ms / 1000 - round_trip_s, 0.001)
 
     async def _set_ttl(self, name: str, ttl_ms: int) -> bool | None:
         """Whether the key exists. None if the cluster is too old for this."""

@@ -72,6 +72,13 @@ class Django(OnNodes):
         await until(lambda: "counter" not in self.other)
         self.assertEqual(self.other.get("touched"), 1)
 
+    async def test_any_other_number_keeps_its_expiry_too(self) -> None:
+        for number in (1.5, 2**60):
+            for timeout, ttls_ms in ((None, [0]), (86_400, range(86_000_000, 86_460_000))):
+                self.cache.set("n", number, timeout)
+                self.assertEqual(self.cache.incr("n"), number + 1)
+                self.assertIn((await self.t.call(wire.GetTtl(f"{self.tag}:1:n"))).ttl_ms, ttls_ms)
+
     async def test_an_increment_does_not_revive_a_key_that_has_just_gone(self) -> None:
         self.cache.set("n", 0)
         name, call = f"{self.tag}:1:n", self.cache._t.call
