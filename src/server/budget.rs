@@ -5,7 +5,7 @@
 //!
 //! | part of the limit | for | at most |
 //! | --- | --- | --- |
-//! | 1/16 | the cache of sled, which uses several times as much | 64 MiB |
+//! | 1/16 | the cache of sled, which uses several times as much | 16 MiB |
 //! | 1/4, split over the groups | the cache's lines on this node, with their bookkeeping | |
 //! | 1/4, split over the groups | dirty lines, which main memory does not have yet | 64 MiB a group |
 //! | 1/4, split over the groups | a leader's uncommitted proposals | 32 MiB a group |
@@ -55,7 +55,7 @@ impl Budget {
 
     /// The options that the storage is opened with.
     pub(super) fn storage(self) -> StorageOptions {
-        let cache_bytes = (self.bytes / 16).min(64 * MIB);
+        let cache_bytes = (self.bytes / 16).min(StateOptions::default().cache_bytes);
         StorageOptions { state: StateOptions { cache_bytes, ..StateOptions::default() }, ..StorageOptions::default() }
     }
 

@@ -14,7 +14,7 @@ use super::state_reader::StateReader;
 use super::{SledStore, StorageError};
 
 /// The default size of sled's cache in bytes. sled takes several times as much memory.
-const CACHE_BYTES: u64 = 64 * 1024 * 1024;
+const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 /// The directory of the body files.
 const BODIES: &str = "bodies";
 

@@ -109,19 +109,16 @@ impl StateReader {
     fn body_at(&self, group: GroupId, id: Index, location: BodyLocation) -> Result<Option<Bytes>, StorageError> {
         match self.bodies.read_at(group, id, location)? {
             Some(body) => Ok(Some(body)),
-            None => self.body(group, id),
+            None => self.bodies.read(group, id, |key| self.index_record(group, key)),
         }
     }
 
-    /// Reads the body of a message; None if it is gone.
-    fn body(&self, group: GroupId, id: Index) -> Result<Option<Bytes>, StorageError> {
-        self.bodies.read(group, id, |key| {
-            let tree = self.tree.get();
-            let generation = self.pointer(group, &tree)?.generation;
-            let stored = tree.get(keys::record(group, generation, key));
-            let stored = stored.map_err(sled_failed("read", &self.path))?;
-            stored.map(|stored| decode_value(&tree, &self.path, group, generation, key, &stored)).transpose()
-        })
+    /// Reads an index record of bodies from the database and the generation that are in use now.
+    fn index_record(&self, group: GroupId, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let tree = self.tree.get();
+        let generation = self.pointer(group, &tree)?.generation;
+        let stored = tree.get(keys::record(group, generation, key)).map_err(sled_failed("read", &self.path))?;
+        stored.map(|stored| decode_value(&tree, &self.path, group, generation, key, &stored)).transpose()
     }
 
     /// Looks these keys up. The outer value is None if the record was being replaced while it was read, the inner one
@@ -132,9 +129,12 @@ impl StateReader {
     pub fn read_each(&self, group: GroupId, keys: Vec<Vec<u8>>) -> Result<Vec<LookupResult>, StorageError> {
         let tree = self.tree.get();
         let generation = self.pointer(group, &tree)?.generation;
+        let ids = keys.iter().filter(|key| bodies::is_body(key)).map(|key| bodies::id_of_key(group, key));
+        let by_id =
+            self.bodies.read_many(group, ids.collect::<Result<_, _>>()?, |key| self.index_record(group, key))?;
         let read = |key: Vec<u8>| {
             if bodies::is_body(&key) {
-                let body = self.body(group, bodies::id_of_key(group, &key)?)?;
+                let body = by_id.get(&bodies::id_of_key(group, &key)?).cloned();
                 return Ok((key, Some(body)));
             }
             let stored = tree.get(keys::record(group, generation, &key)).map_err(sled_failed("read", &self.path))?;

@@ -96,9 +96,20 @@ pub(super) fn read_body<M: Medium>(
     location: BodyLocation,
 ) -> Result<Bytes, StorageError> {
     let data = medium.read_at(&name_of(location.file), location.offset, HEADER_BYTES + location.bytes as usize)?;
-    let length = data.len();
-    match Record::parse(location.file, location.offset, &data) {
-        Some(record) if (record.group, record.id) == (group, id) => Ok(Bytes::from(data).slice(HEADER_BYTES..length)),
+    checked_body(medium, group, id, location, &data)?;
+    Ok(Bytes::from(data).slice(HEADER_BYTES..))
+}
+
+/// The body in the record at the start of `data`, which was read from this location.
+pub(super) fn checked_body<'a, M: Medium>(
+    medium: &M,
+    group: GroupId,
+    id: Index,
+    location: BodyLocation,
+    data: &'a [u8],
+) -> Result<&'a [u8], StorageError> {
+    match Record::parse(location.file, location.offset, data) {
+        Some(record) if (record.group, record.id) == (group, id) => Ok(record.body),
         _ => {
             let why = match id {
                 BLOB_FIRST.. => format!("values of the cache of {group} are damaged"),

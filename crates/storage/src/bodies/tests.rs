@@ -1,5 +1,6 @@
 //! The body layer on the simulator's disks, which lose files' unsynced data and keep a prefix of the records.
 
+use std::cell::Cell;
 use std::path::Path;
 
 use super::*;
@@ -227,4 +228,34 @@ fn state_has_all_its_bodies_after_any_power_cut() {
         }
     }
     assert!(carried > seeds / 3, "{carried} files were carried and removed");
+}
+
+#[test]
+fn a_fetch_reads_each_index_record_once_and_follows_bodies_that_move() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut layer = Bodies::open(SimState::default(), Folder::at(directory.path()), 3, FILE_BYTES).unwrap();
+    let reader = BodyReader(layer.medium());
+    let stored = || (1..128).filter(|id| id % 50 != 0);
+    let expected = |version| stored().map(|id| (id, body(G, id, version).into())).collect::<BTreeMap<_, Bytes>>();
+    let ids: Vec<Index> = (0..192).rev().chain([7]).collect();
+    layer.checkpoint(&at(200, stored().map(|id| put(id, 0)).collect())).unwrap();
+    let lookups = Cell::new(0);
+    let counted = |key: &[u8]| {
+        lookups.set(lookups.get() + 1);
+        layer.records.read(G, key)
+    };
+    assert_eq!((reader.read_many(G, ids.clone(), counted).unwrap(), lookups.get()), (expected(0), 3));
+
+    let outdated = Cell::new(layer.records.read(G, &bucket_key(0)).unwrap());
+    layer.checkpoint(&at(201, stored().map(|id| put(id, 1)).collect())).unwrap();
+    layer.sync().unwrap();
+    while layer.reclaim().unwrap() {}
+    let index = |key: &[u8]| Ok(outdated.take().or(layer.records.read(G, key)?));
+    assert_eq!(reader.read_many(G, ids.clone(), index).unwrap(), expected(1));
+
+    let cut = layer.bucket(G, 0).unwrap().get(30).unwrap();
+    let file = std::fs::File::options().write(true).open(directory.path().join(files::name_of(cut.file)));
+    file.unwrap().set_len(cut.offset + 25).unwrap();
+    let error = reader.read_many(G, ids, index).unwrap_err().to_string();
+    assert!(error.contains("the body of message 30 "), "{error}");
 }

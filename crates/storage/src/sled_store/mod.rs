@@ -93,6 +93,8 @@ pub struct SledStore {
     examined: Option<start::Examined>,
     /// The database is not rewritten before its file is larger than this: the disk was full at the last attempt.
     rewrite_above: u64,
+    /// The weight of the values that were replaced or removed since the last rewrite; None before the first one.
+    dead_weight: Option<u64>,
     pointers: BTreeMap<GroupId, Pointer>,
     /// The generation of each group in which a snapshot is staged.
     staging: BTreeMap<GroupId, u32>,
@@ -169,7 +171,7 @@ impl SledStore {
     ) -> Result<Option<sled::IVec>, StorageError> {
         let before = self.get(&key)?;
         if let Some(before) = &before {
-            self.contents.subtract(&key, before);
+            self.count_as_dead(&key, before);
         }
         match value {
             Some(value) => {
@@ -179,6 +181,11 @@ impl SledStore {
             None => batch.remove(key),
         }
         Ok(before)
+    }
+
+    fn count_as_dead(&mut self, key: &[u8], value: &[u8]) {
+        self.contents.subtract(key, value);
+        self.dead_weight = self.dead_weight.map(|dead| dead + contents::weight(key, value));
     }
 
     /// Adds one change to a batch and returns its size in bytes.
@@ -274,7 +281,7 @@ impl SledStore {
         let mut count = 0;
         for pair in self.database.tree.range(range).take(BATCH_CHANGES_MAX) {
             let (key, value) = pair.map_err(sled_failed("read", &self.path))?;
-            self.contents.subtract(&key, &value);
+            self.count_as_dead(&key, &value);
             batch.remove(key);
             count += 1;
         }

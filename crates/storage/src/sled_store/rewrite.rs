@@ -6,6 +6,10 @@
 //! ```
 //! The new database has the same contents as the one before, because nothing is written to that one while it is copied.
 //!
+//! The size of the file alone does not show that it is mostly dead. sled writes a whole index page whenever a leaf of
+//! 16 keys splits, so even a new copy of small records takes five times their bytes. So each rewrite but the first after
+//! a start also waits until much more has died than it would copy, which keeps its cost per change constant.
+//!
 //! A rewrite can wait, so it never costs a node its life: if the disk lacks the free space, the old database stays in
 //! use.
 
@@ -23,15 +27,19 @@ use super::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX, SLED_SEGMENT_BYTES, SledStore, s
 const FILE_BYTES_MIN: u64 = 2 * SLED_SEGMENT_BYTES as u64;
 /// How many times the size of the live data the file may take, beyond [`FILE_BYTES_MIN`].
 const FILE_SHARE_MAX: u64 = 4;
-/// The store is not rewritten if it has more live data than this. Copying this much delays checkpoints by about a
-/// second.
-const LIVE_BYTES_MAX: u64 = 128 * 1024 * 1024;
+/// How many times the weight of the live data must have died since the last rewrite.
+const DEAD_SHARE_MIN: u64 = 3;
+/// The store is not rewritten if its live data weighs more than this. Copying this much delays checkpoints by a second
+/// or two.
+const LIVE_WEIGHT_MAX: u64 = 128 * 1024 * 1024;
 
 impl SledStore {
     /// Rewrites the database if its file is mostly dead. Everything must be durable.
     pub(super) fn rewrite_if_mostly_dead(&mut self) -> Result<(), StorageError> {
         let needed = FILE_SHARE_MAX * self.contents.bytes + FILE_BYTES_MIN;
-        if self.database.bytes() <= needed.max(self.rewrite_above) || self.contents.bytes > LIVE_BYTES_MAX {
+        let live = self.contents.weight;
+        let is_worth_it = live <= LIVE_WEIGHT_MAX && self.dead_weight.is_none_or(|dead| dead >= DEAD_SHARE_MIN * live);
+        if !is_worth_it || self.database.bytes() <= needed.max(self.rewrite_above) {
             return Ok(());
         }
         let number = self.database.number + 1;
@@ -50,6 +58,9 @@ impl SledStore {
         };
         self.shared.replace(&next.tree);
         let old = std::mem::replace(&mut self.database, next).number;
+        self.dead_weight = Some(0);
+        // This thread may now be idle for long, and the allocator would keep the old database's cache meanwhile.
+        trine_platform::release_free_memory();
         match remove(&self.path, old) {
             // On NFS, a file that is still open elsewhere in this process keeps a name until it is closed. The next
             // start removes the rest.

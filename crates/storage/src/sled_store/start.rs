@@ -61,6 +61,7 @@ impl SledStore {
             contents: Contents::default(),
             examined: None,
             rewrite_above: 0,
+            dead_weight: None,
             pointers: BTreeMap::new(),
             staging: BTreeMap::new(),
             dead: Vec::new(),

@@ -269,6 +269,28 @@ fn mostly_dead_store_is_rewritten_with_the_same_contents() {
     assert_eq!(store.applied_meta(G).index, index + 1);
 }
 
+#[test]
+fn a_store_is_rewritten_again_only_when_most_of_it_has_died() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut store = SledStore::open(directory.path(), false, CACHE).unwrap();
+    let mut index = 0;
+    let mut database_after = |numbers: std::ops::Range<u32>, value: Option<Vec<u8>>| {
+        index += 1;
+        let change = |number| Change { key: format!("q{number:05}").into_bytes(), value: value.clone() };
+        store.checkpoint(&Checkpoint { changes: numbers.map(change).collect(), ..put(&[], index) }).unwrap();
+        store.sync().unwrap();
+        // As with many small records, the file is always too large for its live bytes.
+        std::fs::File::options().write(true).open(store.file()).unwrap().set_len(64 << 20).unwrap();
+        store.reclaim().unwrap();
+        store.database.number
+    };
+    assert_eq!(database_after(0..100, Some(vec![1])), 2);
+    assert_eq!(database_after(100..2_000, Some(vec![1])), 2, "it only grows");
+    assert_eq!(database_after(0..1_000, None), 2, "half of it lives");
+    assert_eq!(database_after(1_000..1_900, None), 3);
+    assert_eq!(database_after(0..0, None), 3, "nothing has changed");
+}
+
 /// The leftovers of a crash are removed only after the next checkpoint.
 fn keeps_the_next_checkpoint(path: &Path, case: &str) {
     let new = many(3, "new");
