@@ -7,8 +7,8 @@
 //! The new database has the same contents as the one before, because nothing is written to that one while it is copied.
 //!
 //! The size of the file alone does not show that it is mostly dead. sled writes a whole index page whenever a leaf of
-//! 16 keys splits, so even a new copy of small records takes five times their bytes. So each rewrite but the first after
-//! a start also waits until much more has died than it would copy, which keeps its cost per change constant.
+//! 16 keys splits, so even a new copy of small records takes five times their bytes. So each rewrite but the first
+//! after a start also waits until much more has died than it would copy, which keeps its cost per change constant.
 //!
 //! A rewrite can wait, so it never costs a node its life: if the disk lacks the free space, the old database stays in
 //! use.
