@@ -30,6 +30,7 @@ mod figures;
 mod jobs;
 mod locks;
 mod profiles;
+mod topics;
 
 use super::queue_samples;
 
@@ -64,6 +65,7 @@ const _: () = {
             || has(figures::ANSWERED, *command)
             || has(batches::ANSWERED, *command)
             || has(profiles::ANSWERED, *command)
+            || has(topics::ANSWERED, *command)
             || has(jobs::ANSWERED, *command);
         assert!(has_sample, "{}", command.name());
         commands = rest;
@@ -100,6 +102,7 @@ pub(crate) fn all() -> Vec<Sample> {
         figures::responses(),
         batches::responses(),
         profiles::responses(),
+        topics::responses(),
     ]
     .concat()
     {
@@ -308,6 +311,7 @@ fn of_queues() -> impl Iterator<Item = (&'static str, RequestHeader, Request)> {
         .chain(figures::requests())
         .chain(batches::requests())
         .chain(profiles::requests())
+        .chain(topics::requests())
         .map(|(name, request)| (name, HEADER, request))
 }
 

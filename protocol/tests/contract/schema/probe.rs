@@ -53,6 +53,7 @@ const SIZES: &[(&str, [u64; 2])] = &[
     ("OpenSession.timeout_ms", [0, SESSION_MS_MIN as u64]),
     ("Rate.count", [1, 0]),
     ("Rate.per_ms", [RATE_PERIOD_MS_MIN as u64; 2]),
+    ("SubscribeQueue.lease_ms", [0, SESSION_MS_MIN as u64]),
     ("Timing.cron", [1, 0]),
     ("Timing.every_ms", [0, EVERY_MS_MIN]),
     ("Transact.enqueue", [1, 1]),
@@ -258,7 +259,9 @@ fn edge(mut accepted: u64, end: u64, accepts: impl Fn(u64) -> bool) -> u64 {
 /// The lowest and the highest size of each part of a request that has bounds, by the name of the part.
 pub(super) fn bounds() -> Value {
     let mut found = BTreeMap::new();
-    for probe in Command::ALL.iter().copied().map(Probe::new) {
+    // A node does not check the messages of a transfer again, so that command would lift the bounds of every batch.
+    let of_clients = Command::ALL.iter().copied().filter(|command| *command != Command::ApplyTransfer);
+    for probe in of_clients.map(Probe::new) {
         for part in &probe.parts {
             let Some(size_max) = part.size_max() else { continue };
             let (widest, _) = found.entry(part.name.clone()).or_insert((None, size_max));
