@@ -33,6 +33,9 @@ func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
 	return nil
 }
 
+// suspectSnooze delays a job that waits for a suspect if the node cannot decline. It is the delay of a first decline.
+const suspectSnooze = time.Second
+
 // fail reports an error, as a decline or a snooze if it is one, and otherwise as a nack.
 func (a *attempt) fail(err error) {
 	var reason declined
@@ -41,7 +44,7 @@ func (a *attempt) fail(err error) {
 	}
 	if reason == errWaitsForSuspect {
 		// The node has refused the decline. A nack would use up the attempt that the wait is meant to save.
-		err = Snooze(0)
+		err = Snooze(suspectSnooze)
 	}
 	var delay snooze
 	if errors.As(err, &delay) {

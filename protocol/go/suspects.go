@@ -115,12 +115,17 @@ func (job *heldJob) restSlot(ctx context.Context) {
 	}
 }
 
-// addLastAttempt notes a job, and returns the suspect of the process, of which there is at most one. That is one step,
-// so either the job sees the suspect, or the suspect waits for the job.
-func (s *suspects) addLastAttempt(a *attempt) *heldJob {
+func (s *suspects) addLastAttempt(a *attempt) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	s.lastAttempts[a] = struct{}{}
+}
+
+// findSuspect returns the suspect of the process, of which there is at most one. A job calls addLastAttempt first, so
+// either it sees the suspect, or the suspect waits for it.
+func (s *suspects) findSuspect() *heldJob {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
 	for _, other := range s.held {
 		if other.level == suspect {
 			return other
@@ -194,10 +199,10 @@ func (a *attempt) isolate() error {
 // admitLastAttempt declines a job that would run beside a suspect. Without a suspect, it costs no request.
 func (a *attempt) admitLastAttempt() error {
 	process := a.in.suspects
-	conflict := process.addLastAttempt(a)
+	conflict := process.findSuspect()
 	if conflict != nil {
 		process.releaseCleared(a.in.taking, conflict.attempt)
-		conflict = process.addLastAttempt(a)
+		conflict = process.findSuspect()
 	}
 	if conflict != nil {
 		a.declinedFor = conflict
