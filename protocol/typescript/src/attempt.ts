@@ -11,8 +11,9 @@ import { Lease } from "./lease.js";
 import { type EventOf, GIVE_BACK, type Report, type ThreadEvent, WAITS_FOR_SUSPECT } from "./messages.js";
 import { attemptsOf, retries } from "./options.js";
 import { describe } from "./reasons.js";
+import { claim, type StartCells } from "./starts.js";
 import { Steps } from "./steps.js";
-import { addLastAttempt, admit, admitAtOnce, beginReport, type Candidate, dismiss, restSlot } from "./suspects.js";
+import { admit, admitAtOnce, beginReport, type Candidate, dismiss, findSuspect, restSlot } from "./suspects.js";
 import type { Task } from "./task.js";
 import { clearTimeout, setTimeout } from "./timers.js";
 import type { Delivery } from "./wire.js";
@@ -63,6 +64,7 @@ export class Attempt {
   /** Is set once, when the attempt ends. */
   verdict?: Verdict;
   readonly #delivery: Delivery;
+  readonly #cell: number;
   readonly #scope: Scope;
   readonly #timers: NodeJS.Timeout[] = [];
   #task?: Task<unknown, unknown>;
@@ -82,9 +84,11 @@ export class Attempt {
     private readonly tasks: ReadonlyMap<string, Task<unknown, unknown>>,
     private readonly emitError: (error: Error) => void,
     private readonly exitIfBlocked: () => number,
-    { id, queue, delivery, until }: EventOf<"job">,
+    private readonly startCells: StartCells,
+    { id, cell, queue, delivery, until }: EventOf<"job">,
   ) {
     this.#delivery = delivery;
+    this.#cell = cell;
     this.#scope = { id, headers: delivery.headers, abandoned: { listeners: new Set() }, locks: [] };
     this.lease = new Lease(thread, `job ${delivery.id} of '${queue}'`, until);
     this.job = new Job(context, queue, delivery, this.lease, () => this.#getSteps());
@@ -93,7 +97,7 @@ export class Attempt {
   async run(): Promise<void> {
     const refusal = this.#prepare();
     if (refusal) return this.#end(refusal);
-    if (this.lease.reason) return this.#end(GIVEN_BACK);
+    if (this.lease.reason || this.#isReported) return this.#end(GIVEN_BACK);
     if (!admitAtOnce(this.job)) {
       this.#admission = new AbortController();
       const { signal } = this.#admission;
@@ -103,7 +107,7 @@ export class Attempt {
       if (signal.aborted) return this.#end(GIVEN_BACK);
       if (conflict) return this.#end({ report: WAITS_FOR_SUSPECT, keepsSlotFor: conflict.keepsSlotFor });
     }
-    if (this.lease.isStopped()) return this.#end(GIVEN_BACK);
+    if (this.lease.isStopped() || this.#isReported) return this.#end(GIVEN_BACK);
     if (this.context.tracing.around) return this.#runTraced();
     return this.#runInScope();
   }
@@ -111,7 +115,8 @@ export class Attempt {
   /** Takes the place of `run` for a job that the background thread has declined. */
   endAsDeclined(): void {
     this.#prepare();
-    this.#end({ report: WAITS_FOR_SUSPECT, keepsSlotFor: addLastAttempt(this.job) });
+    lastAttempts.add(this.job);
+    this.#end({ report: WAITS_FOR_SUSPECT, keepsSlotFor: findSuspect() });
   }
 
   onEvent(event: ThreadEvent): void {
@@ -122,6 +127,7 @@ export class Attempt {
   /** The report is over, or the worker has given up on it. */
   onReported(): void {
     this.#isReported = true;
+    this.stopWaiting();
     lastAttempts.delete(this.job);
     const suspect = this.verdict?.keepsSlotFor;
     if (suspect) restSlot(suspect, () => this.thread.outbox.add({ type: "freeSlot", id: this.#scope.id }));
@@ -231,6 +237,7 @@ export class Attempt {
   }
 
   async #execute(): Promise<void> {
+    if (!claim(this.startCells, this.#cell, this.#scope.id)) return this.#end(GIVEN_BACK);
     const { handler, options } = this.#task as Task<unknown, unknown>;
     if (options.timeout) this.#startTimeout(options.timeout);
     let verdict: Verdict;

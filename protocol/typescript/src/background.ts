@@ -116,6 +116,11 @@ export class BackgroundThread {
         this.#onReady();
         continue;
       }
+      if (event.type === "ping") {
+        // A busy loop that checks its signal gets here too, but the outbox waits for a turn of the event loop.
+        this.outbox.add({ type: "pong" });
+        continue;
+      }
       const listener = "worker" in event ? this.workers.get(event.worker) : this.leases.get(event.id);
       listener?.(event);
     }

@@ -6,15 +6,24 @@ import { write } from "node:fs";
 const EXIT_MS = 5_000;
 
 /** `console` writes through the main thread, which is blocked. */
-export function warn(text: string): void {
+export function warn(text: string, onWritten = () => {}): void {
   // The standard error may be closed or full, which must not end the renewals.
-  write(2, `trine: ${text}\n`, () => {});
+  write(2, `trine: ${text}\n`, onWritten);
 }
 
 /** `process.exit` would end only this thread. */
-export function endProcess(): void {
+export function endProcess(warning: string): void {
   // Only this stops native code that blocks. The first process of a container ignores it, though.
   setTimeout(() => process.kill(process.pid, "SIGKILL"), EXIT_MS);
+  // An exit would drop a warning that is still on its way. But a full pipe must not prevent the exit.
+  const written = new Promise<void>((resolve) => {
+    warn(warning, resolve);
+    setTimeout(resolve, EXIT_MS / 2);
+  });
+  void written.then(exitMainThread);
+}
+
+function exitMainThread(): void {
   try {
     // The inspector interrupts JavaScript that is running. It is used within the process, and opens no port.
     const { Session } = require("node:inspector") as typeof import("node:inspector");

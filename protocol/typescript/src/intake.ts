@@ -1,5 +1,5 @@
 // Takes the jobs of one queue, renews their leases, and reports their ends. Runs in the background thread, so a handler that blocks the
-// event loop costs no job its delivery: neither its own, nor one that arrives meanwhile.
+// event loop costs no running job its delivery. Jobs that it keeps from starting go back: see `watchdog.ts`.
 //
 // An intake has one slot for each job that may run at a time. A slot is free, or reserved by a request for jobs, or held by a job until the
 // main thread ends its attempt. A batch of acknowledgements asks for the next jobs in the same request, so a busy queue needs only one
@@ -11,6 +11,8 @@ import type { CallOptions, Nodes, Request } from "./http.js";
 import { decode } from "./json.js";
 import { GIVE_BACK, type IntakeConfig, type Report, type ThreadEvent, WAITS_FOR_SUSPECT } from "./messages.js";
 import { Renewal } from "./renewal.js";
+import { useFreeRestart } from "./restarts.js";
+import { claim, offer } from "./starts.js";
 import type { AckResult, Delivery } from "./wire.js";
 
 const BATCH_MAX = 256;
@@ -25,7 +27,9 @@ const LINGER_MS = 3;
 export interface HeldJob {
   /** Names the delivery between the threads. It is not the job's id in its queue. */
   id: number;
-  receipt: string;
+  /** Its place in the start cells of its intake. */
+  cell: number;
+  delivery: Delivery;
   intake: Intake;
   renewal: Renewal;
   /** Fires if the main thread has not ended the attempt long after its timeout. */
@@ -36,6 +40,8 @@ export interface HeldJob {
   isReported?: boolean;
   /** Why this thread has reported in place of the main one. */
   overruled?: string;
+  /** This thread has given it back before its start. */
+  isWithdrawn?: boolean;
   /** The cluster has refused a decline. */
   hasFallenBack?: boolean;
 }
@@ -46,8 +52,8 @@ type Fetch = (fields: Request<"queue/receive">, options: CallOptions<unknown>) =
 /** The jobs that hold a slot of any intake, by their ids. */
 export const heldJobs = new Map<number, HeldJob>();
 export const mainThread = {
-  /** Is set from an overdue timeout until its next message. No job is taken meanwhile. */
-  isBlocked: false,
+  /** No job is taken meanwhile. */
+  isBlocked: (): boolean => false,
   holdsSuspect: (): boolean => false,
 };
 let lastId = 0;
@@ -55,6 +61,7 @@ let lastId = 0;
 export class Intake {
   /** Slots that have no job, and that no request has reserved. */
   #freeSlots: number;
+  readonly #freeCells: number[];
   /** The ids of the declined jobs whose slots stay taken while the process holds a suspect. */
   readonly #keptSlots = new Set<number>();
   /** The jobs that wait for a batch of acknowledgements. */
@@ -75,6 +82,7 @@ export class Intake {
     private readonly emit: (event: ThreadEvent) => void,
   ) {
     this.#freeSlots = config.concurrency;
+    this.#freeCells = [...config.startCells.keys()];
   }
 
   /**
@@ -88,6 +96,7 @@ export class Intake {
   /** Reports a job whose attempt has ended, and frees its slot unless it keeps that. */
   end(job: HeldJob, report: Report, { keepsSlot = false } = {}): void {
     heldJobs.delete(job.id);
+    this.#freeCells.push(job.cell);
     clearTimeout(job.overdueTimer);
     if (keepsSlot) this.#keptSlots.add(job.id);
     else this.#freeSlots++;
@@ -101,14 +110,33 @@ export class Intake {
   }
 
   /** The main thread has not ended an attempt long after its timeout, so its event loop is blocked, perhaps for ever. */
-  failOverdue(job: HeldJob, report: Report, isBlocker: boolean): void {
-    mainThread.isBlocked = true;
+  failOverdue(job: HeldJob, report: Report): void {
     this.#report(job, report, "it has timed out");
-    // A job may compute for as long as it likes. If it were given back for the timeouts of others, it might never end.
-    if (!isBlocker) return;
-    for (const other of heldJobs.values()) {
-      other.intake.#report(other, GIVE_BACK, "a job that has timed out blocks the event loop");
-    }
+  }
+
+  /** Gives a job back if it waits for the main thread to start it, and returns whether it did. */
+  withdraw(job: HeldJob): boolean {
+    if (!job.isHandedOver || job.isReported || !claim(this.config.startCells, job.cell, job.id)) return false;
+    job.isWithdrawn = true;
+    this.#report(job, GIVE_BACK);
+    return true;
+  }
+
+  /** Takes a job away from an event loop that is not expected to turn again, even if its handler has begun. */
+  async evict(job: HeldJob): Promise<void> {
+    if (!job.isHandedOver || job.isReported || this.withdraw(job)) return;
+    this.#reportsInFlight++;
+    const isFree = await useFreeRestart(this.nodes, { queue: this.config.queue, receipt: job.delivery.receipt });
+    this.#reportsInFlight--;
+    const why = "another job has timed out and blocks the event loop";
+    const defaults = { max_deliveries: this.#maxAttempts(job.delivery) };
+    this.#report(job, isFree ? GIVE_BACK : { route: "nack", reason: `WorkerLost: ${why}`, defaults }, why);
+    this.pump();
+  }
+
+  /** Whether the cluster has yet to answer a report. */
+  get hasReports(): boolean {
+    return this.#pendingAcks.length > 0 || this.#batchesInFlight > 0 || this.#reportsInFlight > 0;
   }
 
   /** Starts the requests that are due. Call it after any change of state. */
@@ -132,14 +160,13 @@ export class Intake {
   }
 
   get #acceptsJobs(): boolean {
-    return !this.#isStopping && !mainThread.isBlocked;
+    return !this.#isStopping && !mainThread.isBlocked();
   }
 
   #isIdle(): boolean {
     // A poll has slots reserved, so this covers it too. A kept slot has no job, and must not hold up a stop.
     const areAllSlotsEmpty = this.#freeSlots + this.#keptSlots.size === this.config.concurrency;
-    const hasReports = this.#pendingAcks.length > 0 || this.#batchesInFlight > 0 || this.#reportsInFlight > 0;
-    return areAllSlotsEmpty && !hasReports;
+    return areAllSlotsEmpty && !this.hasReports;
   }
 
   /** How many jobs the next request asks for. */
@@ -213,7 +240,7 @@ export class Intake {
   /** Acknowledges a batch of jobs, and fills the free slots in the same request. */
   async #acknowledge(jobs: HeldJob[]): Promise<void> {
     this.#batchesInFlight++;
-    const receipts = jobs.map((job) => job.receipt);
+    const receipts = jobs.map((job) => job.delivery.receipt);
     let results: AckResult[] = [];
     let tries = 0;
     const countTry = () => {
@@ -258,11 +285,11 @@ export class Intake {
     const renewal = new Renewal({
       leaseMs: visibility_ms,
       renew: (options) => this.nodes.call("queue/extend", { queue, receipt, visibility_ms }, options),
-      onHeld: (until) => this.#onHeld(job, delivery, until),
-      onLost: (why) => this.#onLost(job, delivery, why),
+      onHeld: (until) => this.#onHeld(job, until),
+      onLost: (why) => this.#onLost(job, why),
     });
     lastId++;
-    const job: HeldJob = { id: lastId, receipt, intake: this, renewal };
+    const job: HeldJob = { id: lastId, cell: this.#freeCells.pop() as number, delivery, intake: this, renewal };
     heldJobs.set(job.id, job);
 
     // An older node does not tell the visibility timeout, without which no lease can be renewed in time.
@@ -275,38 +302,40 @@ export class Intake {
     renewal.start(asked);
   }
 
-  #onHeld(job: HeldJob, delivery: Delivery, until: Moment): void {
+  #onHeld(job: HeldJob, until: Moment): void {
     if (job.isHandedOver) {
       this.emit({ type: "held", id: job.id, until });
       return;
     }
+    const { id, cell, delivery } = job;
+    // A suspect may block the event loop until it crashes, and the main thread could then decline nothing.
+    const isDeclined = mainThread.holdsSuspect() && delivery.attempt === this.#maxAttempts(delivery);
     if (!this.#acceptsJobs) {
-      this.end(job, GIVE_BACK);
+      this.end(job, isDeclined && !this.#isStopping ? WAITS_FOR_SUSPECT : GIVE_BACK);
       return;
     }
     job.isHandedOver = true;
-    const { worker, queue } = this.config;
-    // A suspect may block the event loop until it crashes, and the main thread could then decline nothing.
-    const isDeclined = mainThread.holdsSuspect() && this.#isLastAttempt(delivery);
-    this.emit({ type: "job", id: job.id, worker, queue, delivery, until, isDeclined });
+    const { worker, queue, startCells } = this.config;
+    offer(startCells, cell, id);
+    this.emit({ type: "job", id, cell, worker, queue, delivery, until, isDeclined });
     if (isDeclined) this.#report(job, WAITS_FOR_SUSPECT);
   }
 
-  #isLastAttempt({ attempt, max_attempts, body }: Delivery): boolean {
+  #maxAttempts({ max_attempts, body }: Delivery): number | undefined {
     try {
-      return attempt === (max_attempts ?? this.config.attempts.get(decode<{ task: string }>(body).task));
+      return max_attempts ?? this.config.attempts.get(decode<{ task: string }>(body).task);
     } catch {
       // The main thread rejects a body that is no task.
-      return false;
+      return undefined;
     }
   }
 
-  #onLost(job: HeldJob, delivery: Delivery, why: string): void {
+  #onLost(job: HeldJob, why: string): void {
     if (job.isHandedOver) {
       this.emit({ type: "lost", id: job.id, why });
       return;
     }
-    const detail = `job ${delivery.id} of '${this.config.queue}' is lost before its start: ${why}`;
+    const detail = `job ${job.delivery.id} of '${this.config.queue}' is lost before its start: ${why}`;
     this.#emitError({ code: "NotInFlight", detail }, { isFatal: false });
     this.end(job, GIVE_BACK);
   }
@@ -330,7 +359,7 @@ export class Intake {
   async #sendReport(job: HeldJob, report: Report, { mayBeDone }: { mayBeDone: boolean }): Promise<void> {
     this.#reportsInFlight++;
     const { route, fallback: _, ...fields } = { fallback: undefined, ...report };
-    const request = { queue: this.config.queue, receipt: job.receipt, ...fields };
+    const request = { queue: this.config.queue, receipt: job.delivery.receipt, ...fields };
     try {
       await this.nodes.call(`queue/${route}`, request, { deadline: Infinity });
       this.#settle(job);
@@ -369,9 +398,9 @@ export class Intake {
   }
 
   /** The report of a job is over. Until now its lease was renewed, so that a report that a silent node holds up is not too late. */
-  #settle({ id, renewal, isHandedOver, overruled, hasFallenBack }: HeldJob, refusal?: string): void {
+  #settle({ id, renewal, isHandedOver, overruled, hasFallenBack, isWithdrawn }: HeldJob, refusal?: string): void {
     renewal.stop();
-    if (isHandedOver) this.emit({ type: "reported", id, refusal: overruled ?? refusal, hasFallenBack });
+    if (isHandedOver) this.emit({ type: "reported", id, refusal: overruled ?? refusal, hasFallenBack, isWithdrawn });
   }
 
   /** Copies the fields of the error, because a message between threads would lose them. */

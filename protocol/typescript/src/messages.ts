@@ -2,6 +2,7 @@
 
 import type { Moment } from "./clock.js";
 import type { Request } from "./http.js";
+import type { StartCells } from "./starts.js";
 import { setImmediate } from "./timers.js";
 import type { Delivery } from "./wire.js";
 
@@ -21,7 +22,8 @@ export const WAITS_FOR_SUSPECT: Report = {
   route: "decline",
   reason: "waiting for another job that may have crashed a worker",
   waits_for_suspect: true,
-  fallback: GIVE_BACK,
+  // The delay of a first decline. Without one, the job would come back at once.
+  fallback: { route: "snooze", delay_ms: 1_000 },
 };
 
 /** How one worker takes the jobs of one queue. */
@@ -33,6 +35,7 @@ export interface IntakeConfig {
   visibility?: number;
   /** The limit on attempts of each task, by its name. */
   attempts: Map<string, number>;
+  startCells: StartCells;
 }
 
 /** From the main thread to the background thread. */
@@ -47,18 +50,24 @@ export type Command =
   | { type: "watchTimeout"; id: number; ms: number; report: Report; exitAfterMs: number }
   /** With `keepsSlot`, the job's slot stays taken until `freeSlot`, or until its worker stops. */
   | { type: "report"; id: number; report: Report; keepsSlot: boolean }
-  | { type: "freeSlot"; id: number };
+  | { type: "freeSlot"; id: number }
+  | { type: "pong" };
 
 /** From the background thread to the main thread. */
 export type ThreadEvent =
   | { type: "ready" }
+  /** Asks for a `pong`, which shows that the event loop turns. */
+  | { type: "ping" }
   /** With `isDeclined`, the background thread has reported that the job waits for a suspect. */
-  | { type: "job"; id: number; worker: number; queue: string; delivery: Delivery; until: Moment; isDeclined: boolean }
+  | { type: "job"; id: number; cell: number; worker: number; queue: string; delivery: Delivery; until: Moment; isDeclined: boolean }
   /** The lease is certain until then. */
   | { type: "held"; id: number; until: Moment }
   | { type: "lost"; id: number; why: string }
-  /** `refusal` is present if the report has certainly had no effect. `hasFallenBack`: the fallback of a decline was sent. */
-  | { type: "reported"; id: number; refusal?: string; hasFallenBack?: boolean }
+  /**
+   * `refusal` is present if the report has certainly had no effect. `hasFallenBack`: the fallback of a decline was sent. `isWithdrawn`: the
+   * background thread has given the job back before its start.
+   */
+  | { type: "reported"; id: number; refusal?: string; hasFallenBack?: boolean; isWithdrawn?: boolean }
   | { type: "error"; worker: number; error: { code: string; detail: string }; isFatal: boolean }
   /** One queue of the worker has no request and no job left. */
   | { type: "stopped"; worker: number };

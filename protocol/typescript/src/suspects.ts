@@ -60,7 +60,9 @@ const refusedAt = new WeakMap<Nodes, number>();
 /** Admits a job that needs no question to a node, as most do. After `false`, call `admit`. */
 export function admitAtOnce(job: Candidate): boolean {
   if (job.attempt > 1) return false;
-  return !job.isLastAttempt || addLastAttempt(job) === undefined;
+  if (!job.isLastAttempt) return true;
+  lastAttempts.add(job);
+  return findSuspect() === undefined;
 }
 
 /**
@@ -74,7 +76,7 @@ export async function admit(nodes: Nodes, job: Candidate, signal: AbortSignal): 
   const suspicion = job.attempt > 1 ? await askSuspicion(nodes, delivery) : "none";
   if (signal.aborted) return undefined;
   if (suspicion !== "suspect" && suspicion !== "timed_out") {
-    return job.isLastAttempt ? admitLastAttempt(job, signal) : undefined;
+    return job.isLastAttempt ? admitLastAttempt() : undefined;
   }
   // The node may not know the task's limit.
   const isSuspect = suspicion === "suspect" || job.isLastAttempt;
@@ -93,19 +95,16 @@ export async function admit(nodes: Nodes, job: Candidate, signal: AbortSignal): 
   return undefined;
 }
 
-async function admitLastAttempt(job: Candidate, signal: AbortSignal): Promise<Conflict | undefined> {
-  const suspect = addLastAttempt(job);
+async function admitLastAttempt(): Promise<Conflict | undefined> {
+  const suspect = findSuspect();
   if (!suspect) return undefined;
   await dismissIfCleared(suspect);
-  // The job may be reported by now, and nothing would delete it again.
-  if (signal.aborted) return undefined;
-  const keepsSlotFor = addLastAttempt(job);
+  const keepsSlotFor = findSuspect();
   return keepsSlotFor ? { keepsSlotFor } : undefined;
 }
 
-/** Notes a job, and returns the one suspect that the process may hold. So either the job sees a suspect, or that waits for the job. */
-export function addLastAttempt(job: Candidate): Candidate | undefined {
-  lastAttempts.add(job);
+/** The one suspect that the process may hold. A job enters `lastAttempts` first, so either it sees a suspect, or that waits for it. */
+export function findSuspect(): Candidate | undefined {
   for (const [other, { isSuspect }] of held) {
     if (isSuspect) return other;
   }

@@ -2,11 +2,19 @@
 
 import { type MessagePort, workerData } from "node:worker_threads";
 import { endProcess, warn } from "./blocked.js";
+import { now } from "./clock.js";
 import { type Connection, Nodes } from "./http.js";
 import { type HeldJob, heldJobs, Intake, mainThread } from "./intake.js";
 import { type Command, type CommandOf, type IntakeConfig, Outbox, type ThreadEvent } from "./messages.js";
 import { Renewal } from "./renewal.js";
+import { COUNT_MS } from "./restarts.js";
 import { applyTlsDefaults, type TlsDefaults } from "./tls.js";
+import { TICK_MS, Watchdog } from "./watchdog.js";
+
+/** Stands in for `exitIfBlocked` in a process that must not be ended, which would otherwise hold its running jobs for ever. */
+const EVICT_MS = 60_000;
+/** The time for the cluster to take the last reports before the process ends. */
+const REPORTS_MS = 2 * COUNT_MS + 10_000;
 
 interface Setup {
   connection: Connection;
@@ -24,7 +32,17 @@ const outbox = new Outbox<ThreadEvent>(port);
 const intakes = new Set<Intake>();
 const locks = new Map<number, Renewal>();
 /** Is set while a job that has timed out blocks the event loop. */
-let exitTimer: NodeJS.Timeout | undefined;
+let giveUpTimer: NodeJS.Timeout | undefined;
+const watchdog = new Watchdog({ ping: () => outbox.add({ type: "ping" }), withdrawJobs });
+mainThread.isBlocked = () => watchdog.isBlocked;
+
+function withdrawJobs(): boolean {
+  let hasWithdrawn = false;
+  for (const job of heldJobs.values()) {
+    if (job.intake.withdraw(job)) hasWithdrawn = true;
+  }
+  return hasWithdrawn;
+}
 
 function startIntake(config: IntakeConfig): void {
   const intake = new Intake(nodes, config, (event) => {
@@ -66,19 +84,32 @@ function watchTimeout({ id, ms, report, exitAfterMs }: CommandOf<"watchTimeout">
   if (!job) return;
   // The check repeats, because this job may get the event loop, and block it, only after another one lets go.
   job.overdueTimer = setInterval(() => {
-    const isBlocker = hasEventLoop(job);
-    job.intake.failOverdue(job, report, isBlocker);
-    if (!isBlocker) return;
-    const problem = `a job of '${job.intake.config.queue}' has timed out and still blocks the event loop`;
-    warn(`${problem}; this process takes no jobs until it returns`);
-    if (exitAfterMs === Infinity) return;
-    exitTimer ??= setTimeout(() => {
-      exitTimer = undefined;
-      if (!hasEventLoop(job)) return;
-      warn(`${problem}, so the process ends; see the worker's option exitIfBlocked`);
-      endProcess();
-    }, exitAfterMs);
+    job.intake.failOverdue(job, report);
+    // Another job may compute for as long as it likes.
+    if (!hasEventLoop(job)) return;
+    warn(`${describeBlock(job)}; this process takes no jobs until it returns`);
+    // The running jobs stay until then. If each block restarted them, a long one might never end.
+    const mayExit = exitAfterMs !== Infinity;
+    giveUpTimer ??= setTimeout(() => giveUp(job, { mayExit }), mayExit ? exitAfterMs : EVICT_MS);
   }, ms);
+}
+
+function describeBlock(blocker: HeldJob): string {
+  return `a job of '${blocker.intake.config.queue}' has timed out and still blocks the event loop`;
+}
+
+/** Leaves all jobs to other workers, and ends the process once the cluster knows that. */
+function giveUp(blocker: HeldJob, { mayExit }: { mayExit: boolean }): void {
+  giveUpTimer = undefined;
+  if (!hasEventLoop(blocker)) return;
+  for (const job of heldJobs.values()) void job.intake.evict(job);
+  if (!mayExit) return;
+  const deadline = now() + REPORTS_MS;
+  giveUpTimer = setInterval(() => {
+    if (now() < deadline && [...intakes].some((intake) => intake.hasReports)) return;
+    clearInterval(giveUpTimer);
+    endProcess(`${describeBlock(blocker)}, so the process ends; see the worker's option exitIfBlocked`);
+  }, TICK_MS);
 }
 
 function endJob({ id, report, keepsSlot }: CommandOf<"report">): void {
@@ -109,15 +140,21 @@ function execute(command: Command): void {
     case "freeSlot":
       for (const intake of intakes) intake.freeSlot(command.id);
       break;
+    case "pong":
+      // The watchdog takes any message for an answer.
+      break;
   }
 }
 
 port.on("message", (commands: Command[]) => {
-  mainThread.isBlocked = false;
-  clearTimeout(exitTimer);
-  exitTimer = undefined;
+  watchdog.onMessage();
+  clearTimeout(giveUpTimer);
+  giveUpTimer = undefined;
   for (const command of commands) execute(command);
   // Requests start only after all commands, so that the acknowledgements among them share a batch.
   for (const intake of intakes) intake.pump();
 });
+setInterval(() => {
+  if (intakes.size > 0) watchdog.tick();
+}, TICK_MS);
 outbox.add({ type: "ready" });

@@ -10,6 +10,7 @@ import { LostError, TrineError } from "./errors.js";
 import type { Job } from "./job.js";
 import type { EventOf, ThreadEvent } from "./messages.js";
 import { closeOnSignals, programHandlesSignals, stopClosingOnSignals } from "./signals.js";
+import { newStartCells, type StartCells } from "./starts.js";
 import { consumerName } from "./suspects.js";
 import type { Task } from "./task.js";
 import { clearTimeout, queueMicrotask, setTimeout } from "./timers.js";
@@ -67,6 +68,8 @@ export class Worker {
   readonly #events = new EventEmitter();
   /** The attempts that are not reported yet, by the ids of their leases. */
   readonly #attempts = new Map<number, Attempt>();
+  /** By the names of the queues. */
+  readonly #startCells = new Map<string, StartCells>();
   readonly #timers: NodeJS.Timeout[] = [];
   readonly #thread: BackgroundThread;
   readonly #id: number;
@@ -117,7 +120,9 @@ export class Worker {
     const consumer = consumerName();
     const attempts = new Map([...tasks].map(([name, task]) => [name, attemptsOfTask(task)]));
     for (const queue of queues) {
-      const config = { worker: this.#id, queue, concurrency, consumer, visibility, attempts };
+      const startCells = newStartCells(concurrency);
+      this.#startCells.set(queue, startCells);
+      const config = { worker: this.#id, queue, concurrency, consumer, visibility, attempts, startCells };
       this.#thread.outbox.add({ type: "startIntake", config });
     }
   }
@@ -185,8 +190,10 @@ export class Worker {
   }
 
   #startAttempt(delivered: EventOf<"job">): void {
-    const { id } = delivered;
-    const attempt = new Attempt(this.context, this.#thread, this.tasks, (error) => this.#emitError(error), this.#exitIfBlocked, delivered);
+    const { id, queue } = delivered;
+    const startCells = this.#startCells.get(queue) as StartCells;
+    const emitError = (error: Error) => this.#emitError(error);
+    const attempt = new Attempt(this.context, this.#thread, this.tasks, emitError, this.#exitIfBlocked, startCells, delivered);
     this.#attempts.set(id, attempt);
     this.#thread.leases.set(id, (event) => {
       if (event.type !== "reported") {
@@ -196,7 +203,7 @@ export class Worker {
       this.#thread.leases.delete(id);
       this.#attempts.delete(id);
       attempt.onReported();
-      this.#announce(attempt, event);
+      if (!event.isWithdrawn) this.#announce(attempt, event);
     });
     if (delivered.isDeclined) {
       attempt.endAsDeclined();

@@ -13,7 +13,7 @@ const { lastAttempts } = createRequire(import.meta.url)(join(project, "node_modu
 
 const BLOCKED_BY_SUSPECT = `const trine = new (require("trine").Trine)();
 const queue = process.argv[1];
-trine.task("single", { queue, attempts: 1 }, () => {});
+trine.task("single", { queue: process.argv[2], attempts: 1 }, () => {});
 trine.task("risky", { queue }, () => {
   require("node:fs").writeSync(1, "blocks\\n");
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0);
@@ -214,14 +214,14 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
   test("declines a last attempt while a suspect blocks the event loop", async (t) => {
     const { trine, queue } = fixture(t);
     await sendTimedOut(trine, queue, 1, 2);
-    const child = start("node", ["-e", BLOCKED_BY_SUSPECT, queue], { TRINE_URLS: url });
+    const singles = fixture(t).queue;
+    await trine.request("queue/send", { queue: singles, body: { json: { task: "single" } } });
+    // A blocked worker soon stops polling, so the proxy makes it repeat its first poll until the block has begun.
+    const proxy = await recorder(({ body }) => body.queue === singles && !child.lines.includes("blocks") && 502);
+    const child = start("node", ["-e", BLOCKED_BY_SUSPECT, queue, singles], { TRINE_URLS: proxy.url });
     t.after(() => child.kill("SIGKILL"));
-    await until(() => child.lines.includes("blocks"));
-    await trine.request("queue/send", { queue, body: { json: { task: "single" } } });
-    await until(async () => {
-      const { delivered, ready, in_flight } = await trine.request("queue/show", { queue });
-      return delivered === 3 && ready === 1 && in_flight === 1;
-    });
+    const decline = await until(() => proxy.to("queue/decline")[0]);
+    assert.deepEqual([decline.body.queue, decline.body.waits_for_suspect], [singles, true]);
   });
 
   test("lets the next suspect wait for the report of the last one", async (t) => {

@@ -206,7 +206,7 @@ describe("the installed package", { concurrency: true }, () => {
     assert.equal(readFileSync(join(source, "src/wire.ts"), "utf8"), await generate(url), "run generate.mjs");
   });
 
-  test("keeps in a bundle its lock, its job, and a job that arrives while the event loop is blocked", async (t) => {
+  test("keeps in a bundle its lock and its job while the event loop is blocked", async (t) => {
     const { trine, queue, task } = fixture(t);
     writeFileSync(join(project, "app.mjs"), BUNDLED);
     await run("esbuild", ["app.mjs", "--bundle", "--minify", "--keep-names", "--platform=node", "--format=esm", "--outfile=../app.mjs"]);
@@ -214,11 +214,10 @@ describe("the installed package", { concurrency: true }, () => {
     const [block, quick] = [task("block"), task("quick")];
     const jobs = [await block.send(undefined, { attempts: 1 })];
     await until(() => worker.lines.length);
-    jobs.push(await quick.send(undefined, { attempts: 1 }));
-    await until(async () => (await quick.state(jobs[1])).state === "running");
     // A receive is what finds a delivery that has timed out.
     assert.deepEqual(await trine.request("queue/receive", { queue, wait_ms: 5_000 }), { messages: [] });
     assert.equal((await trine.request("lock/explain", { lock: queue })).holders_total, 1);
+    jobs.push(await quick.send(undefined, { attempts: 1 }));
     writeFileSync(join(project, queue), "");
     for (const job of jobs) await until(async () => (await block.state(job)).state === "done");
     worker.kill("SIGTERM");

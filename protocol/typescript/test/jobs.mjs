@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { describe, test } from "node:test";
-import { api, fixture, OLD_NODE, PATIENCE_MS, program, project, recorder, until, WAIT } from "./setup.mjs";
+import { api, fixture, OLD_NODE, PATIENCE_MS, program, project, recorder, timesOut, until, WAIT } from "./setup.mjs";
 
 function readId(id) {
   const [, stream, number, floor] = /^trine:seq:([0-9a-f]{16}):([0-9a-f]{12}):([0-9a-f]{12}):[0-9a-f]{8}$/.exec(id) ?? assert.fail(id);
@@ -63,7 +63,7 @@ describe("jobs", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
       const [good, bad] = await echo.sendMany(["good", "bad"]);
       await echo.send("keyed", { unique: "u", delay: 3_600_000 });
       const keyed = echo.result({ unique: "u" }, WAIT);
-      await assert.rejects(echo.result(good, { timeout: 50 }), api.TimeoutError);
+      await timesOut(() => echo.result(good, { timeout: 50 }));
       await until(() => proxy.to("queue/result").some(({ body, isAnswered }) => body.job.unique && isAnswered));
       const results = [echo.result(good, WAIT), keyed, echo.result(bad, WAIT).catch((error) => error.state)];
       work();

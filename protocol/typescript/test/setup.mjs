@@ -76,6 +76,13 @@ export async function until(ask) {
   assert.fail(`never true: ${ask}`);
 }
 
+/** Expects a short wait to time out. On a stalled machine it may get no answer at all, and is then repeated. */
+export async function timesOut(wait) {
+  const unlessUnanswered = (error) => !["NoAnswer", "Unreachable"].includes(error.code) && error;
+  const error = await until(() => wait().then(() => assert.fail("the wait has a result"), unlessUnanswered));
+  assert(error instanceof api.TimeoutError, error);
+}
+
 export async function ephemeral() {
   const child = start(program, ["up", "--ephemeral"]);
   return { child, url: JSON.parse(await until(() => child.lines[0])).http };

@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, test } from "node:test";
-import { api, fixture, PATIENCE_MS, project, standIn, start, until, url, WAIT } from "./setup.mjs";
+import { api, fixture, PATIENCE_MS, project, recorder, standIn, start, timesOut, until, url, WAIT } from "./setup.mjs";
 
 const never = () => new Promise(() => {});
 
@@ -21,6 +21,16 @@ trine.task("compute", { queue, keep: 600_000 }, async (job) => {
   while (!require("node:fs").existsSync(queue)) job.signal.throwIfAborted();
 });
 trine.task("other", { queue }, () => new Promise(() => console.log("started")));
+const { readSync, writeSync } = require("node:fs");
+function blockUntilInput(job) {
+  writeSync(1, "blocks " + job.id + "\\n");
+  readSync(0, Buffer.alloc(1));
+}
+trine.task("block", { queue, keep: 600_000 }, blockUntilInput);
+trine.task("overrun", { queue, timeout: 100 }, blockUntilInput);
+const finishers = [];
+trine.task("long", { queue, keep: 600_000 }, () => new Promise((finish) => finishers.push(finish) && console.log("started")));
+trine.task("finish", { queue, keep: 600_000 }, () => finishers.forEach((finish) => finish()));
 trine.worker({ concurrency: 3, grace: 3_600_000, ...JSON.parse(process.argv[3] ?? "{}") });
 setInterval(() => {}, 1_000);
 `;
@@ -43,17 +53,76 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert(events.failed.every(([, error]) => error instanceof api.TimeoutError));
   });
 
-  test("fails a job that blocks the event loop past its timeout, and gives the others back", async (t) => {
-    const { trine, queue, task } = fixture(t);
+  test("fails a job that blocks the event loop past its timeout, and restarts no other", async (t) => {
+    const { queue, task } = fixture(t);
     const worker = start(process.execPath, ["program.cjs", queue], { TRINE_URLS: url });
     t.after(() => worker.kill("SIGKILL"));
-    const [spin, other] = [task("spin"), task("other")];
-    const innocent = await other.send(undefined, { attempts: 1 });
+    const [overrun, long] = [task("overrun"), task("long")];
+    const healthy = await long.send(undefined, { attempts: 1 });
     await until(() => worker.lines.length);
-    await assert.rejects(spin.result(await spin.send(undefined, { attempts: 1 }), WAIT), /TimeoutError/);
-    const back = await until(async () => (await trine.request("queue/receive", { queue })).messages[0]);
-    assert.deepEqual([`${back.id}`, back.attempt], [innocent.id, 1]);
+    const blocker = await overrun.send(undefined, { attempts: 1 });
+    await assert.rejects(overrun.result(blocker, WAIT), /TimeoutError/);
     await until(() => /has timed out and still blocks the event loop/.test(worker.log));
+    worker.stdin.write("x");
+    await task("finish").send();
+    await until(async () => worker.lines.length > 2 || (await long.state(healthy)).state === "done");
+    assert.deepEqual(worker.lines, ["started", `blocks ${blocker.id}`]);
+  });
+
+  test("gives its running jobs back before a blocked event loop ends it, but not the same job for ever", async (t) => {
+    const { trine, queue, task } = fixture(t);
+    const receive = async () => (await trine.request("queue/receive", { queue, visibility_ms: 600_000 })).messages[0];
+    const other = task("other");
+    const restarted = await other.send(undefined, { attempts: 1 });
+    const { receipt } = await until(receive);
+    const storeRestart = (_, i) => trine.request("queue/step", { queue, receipt, name: `trine:restart:${i + 1}`, result: { json: 0 } });
+    await Promise.all(Array.from({ length: 20 }, storeRestart));
+    await trine.request("queue/snooze", { queue, receipt, delay_ms: 0 });
+    const fresh = await other.send(undefined, { attempts: 1 });
+    const worker = start(process.execPath, ["program.cjs", queue, '{"exitIfBlocked": 1000}'], { TRINE_URLS: url });
+    t.after(() => worker.kill("SIGKILL"));
+    await until(() => worker.lines.length === 2);
+    await task("spin").send(undefined, { attempts: 1 });
+    await until(() => worker.exitCode ?? worker.signalCode);
+    await until(async () => (await trine.queue(queue).counts()).running === 0);
+    assert.match(`${(await other.state(restarted)).reason}`, /^WorkerLost: .* blocks the event loop/);
+    const back = await until(receive);
+    const { steps } = await trine.request("queue/steps", { queue, receipt: back.receipt });
+    assert.deepEqual([`${back.id}`, back.attempt, steps.map(({ name }) => name)], [fresh.id, 1, ["trine:restart:1"]]);
+  });
+
+  test("gives back the jobs that a blocked event loop cannot start, and runs each once when it turns again", async (t) => {
+    const { trine, queue, task } = fixture(t);
+    const block = task("block");
+    const jobs = await block.sendMany([1, 2, 3], { attempts: 1 });
+    const proxy = await recorder();
+    const worker = start(process.execPath, ["program.cjs", queue, '{"concurrency": 8}'], { TRINE_URLS: proxy.url });
+    t.after(() => worker.kill("SIGKILL"));
+    await until(() => worker.lines.length);
+    // The worker has free slots, so this holds only once it has stopped asking for jobs.
+    await until(async () => proxy.open.size === 0 && (await trine.queue(queue).counts()).waiting === 2);
+    worker.stdin.end();
+    for (const job of jobs) await block.result(job, WAIT);
+    worker.kill("SIGKILL");
+    await until(() => worker.stdout.readableEnded);
+    assert.deepEqual(worker.lines.sort(), jobs.map(({ id }) => `blocks ${id}`).sort());
+  });
+
+  test("starts a job although the event loop turns only between long blocks", async (t) => {
+    const { queue, task } = fixture(t);
+    const finish = task("finish");
+    const job = await finish.send();
+    // The next block begins right after the messages to the background thread have left, so each delivery arrives during one.
+    const busy = `const { Outbox } = require("./node_modules/trine/dist/cjs/messages.js");
+      const { flush } = Outbox.prototype;
+      Outbox.prototype.flush = function () {
+        flush.call(this);
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_800);
+      };
+      require("./program.cjs");`;
+    const worker = start(process.execPath, ["-e", busy, "busy", queue], { TRINE_URLS: url });
+    t.after(() => worker.kill("SIGKILL"));
+    await finish.result(job, WAIT);
   });
 
   for (const [name, end] of [
@@ -178,7 +247,7 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const job = await busy.send(undefined, { attempts: 1 });
     await until(async () => (await busy.state(job)).state === "delayed");
     assert.deepEqual((await busy.state(job)).progress, { attempt: 1 });
-    await assert.rejects(busy.result(job, { timeout: 1 }), api.TimeoutError);
+    await timesOut(() => busy.result(job, { timeout: 1 }));
   });
 
   test("names the arguments of another language by params", async (t) => {

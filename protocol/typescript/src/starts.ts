@@ -1,0 +1,21 @@
+// Decides whether the main thread starts a job, or the background thread gives it back.
+//
+// A message could not decide that, because it may cross the start of the handler. So each job that is handed over has a cell in shared
+// memory, which holds the job's id until one of the threads claims it.
+
+/** The cells of one intake: one for each slot. */
+export type StartCells = Int32Array;
+
+export function newStartCells(slots: number): StartCells {
+  return new Int32Array(new SharedArrayBuffer(slots * Int32Array.BYTES_PER_ELEMENT));
+}
+
+export function offer(cells: StartCells, cell: number, id: number): void {
+  Atomics.store(cells, cell, id);
+}
+
+/** Returns true at most once for each offer. */
+export function claim(cells: StartCells, cell: number, id: number): boolean {
+  // A cell has only the low 32 bits of an id.
+  return Atomics.compareExchange(cells, cell, id, ~id) === (id | 0);
+}
