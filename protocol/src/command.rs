@@ -352,6 +352,11 @@ commands! {
         0x0236 ChangeMessages: queue -> MessagesChanged, InSession, level 4;
         0x024d SendJob: queue -> JobSent, InSession, level 5;
         0x024e Decline: queue -> Declined, InSession, level 5;
+        0x0250 ApplyTransfer: queue -> TransferApplied, InSession, level 5;
+        0x0252 StartMoveBySource: queue -> MoveBySourceStarted, InSession, level 5;
+        0x0253 DeclareTopic: queue -> TopicDeclared, InSession, level 5;
+        0x0254 SubscribeQueue: queue -> QueueSubscribed, InSession, level 5;
+        0x0255 UnsubscribeQueue: queue -> QueueUnsubscribed, InSession, level 5;
     }
     // The same for locks.
     Lock by Log {
@@ -403,6 +408,10 @@ commands! {
         0x0245 ListSources: queue -> Sources, Freely, level 3;
         0x0246 PeekMove: queue -> MovePage, Freely, level 4;
         0x024f ShowJobs: queue -> JobsShown, Freely, level 5;
+        0x0251 ReadTransfer: queue -> TransferRead, Freely, level 5;
+        0x0256 ShowTopic: queue -> TopicShown, Freely, level 5;
+        0x0257 ListTopics: queue -> Topics, Freely, level 5;
+        0x0258 ListLosses: queue -> Losses, Freely, level 5;
         0x0304 Inspect: lock -> Inspected, Freely, level 1;
         0x0308 ExplainLock: lock -> LockExplained, Freely, level 1;
         0x0309 ExplainClient: lock -> ClientExplained, Freely, level 1;

@@ -89,6 +89,12 @@ limits! {
     ATTRIBUTES_MAX: usize = 128, "Attributes of a queue; above it `InvalidArgument`.";
     ATTRIBUTES_BYTES_MAX: usize = 48 * 1024, "Bytes of all names and values of a queue's attributes; above it `TooLarge`. They share a record on disk.";
     MOVES_KEPT_MAX: usize = 10, "Moves that a queue remembers; the oldest are dropped.";
+    TOPIC_SUBSCRIPTIONS_MAX: usize = 1_000, "Subscribed queues of one topic; above it `TooLarge`.";
+    TOPIC_FILTERS_MAX: usize = 16, "Filters of one subscription to a topic; above it `InvalidArgument`.";
+    TOPIC_FILTERS_BYTES_MAX: usize = 1024, "Bytes of all filters of one subscription to a topic; above it `TooLarge`.";
+    TOPIC_BACKLOG_DEFAULT: u64 = 1_000_000, "Messages that wait in a topic for its queues, unless it has a `messages_max`; above it `QueueFull`.";
+    ROUTING_KEY_BYTES_MAX: usize = 255, "Bytes of a published message's routing key, and of a filter; above it `TooLarge`.";
+    LOSS_SHOWN_MS: u64 = 3_600_000, "Milliseconds for which a queue shows its last refusal or loss of each kind.";
     BACK_OFF_MS_MAX: u32 = 3_888_000_000, "Longest back-off, or delay of a nack, in milliseconds, 45 days; above it `InvalidArgument`. More than 12 hours need feature level 4.";
     RATE_COUNT_MAX: u32 = 100_000, "Deliveries in one period of a rate; above it `InvalidArgument`.";
     RATE_PERIOD_MS_MIN: u32 = 1_000, "Shortest period of a rate in milliseconds; below it `InvalidArgument`. A leader checks its timers every 20 ms.";

@@ -232,13 +232,22 @@ impl<G: Gateway> Authorizer<G> {
     }
 }
 
+/// The steps of transfers name any payer and pass every check, so no permission allows them.
+fn check_is_for_clients(request: &Request) -> Result<(), Error> {
+    if matches!(request, Request::ApplyTransfer(_) | Request::ReadTransfer(_)) {
+        let why = format!("only nodes send {}: use StartMove, dead_to or a topic", request.command().name());
+        return Err(Error::new(ErrorCode::Forbidden, why));
+    }
+    Ok(())
+}
+
 impl<G: Gateway> Gateway for Authorizer<G> {
     fn call(
         &self,
         mut request: Request,
         mut options: CallOptions,
     ) -> impl Future<Output = Result<Response, Error>> + Send {
-        if let Err(error) = self.check_session(&request, &mut options) {
+        if let Err(error) = check_is_for_clients(&request).and_then(|()| self.check_session(&request, &mut options)) {
             return Either::Right(Either::Left(ready(Err(error))));
         }
         if !self.trusts_headers {

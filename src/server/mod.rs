@@ -35,6 +35,7 @@ mod others;
 mod peers;
 mod ports;
 mod process;
+mod queue_sample;
 mod quotas;
 mod replica_task;
 mod replicas;
@@ -46,6 +47,7 @@ mod standing;
 mod start;
 mod systemd;
 mod timeline;
+mod transfers;
 
 pub(crate) use ephemeral::EphemeralNode;
 pub use error::ServeError;

@@ -1,7 +1,8 @@
 //! Holds back the moves between queues while a backup copies their groups.
 //!
 //! A backup copies one group after the other. A message that moves from a later group to an earlier one meanwhile would
-//! be in neither copy. So each backup holds the moves out of the groups that it has yet to copy.
+//! be in neither copy, and one that moves the other way would be in both. So a backup holds all moves until it ends.
+//! Topics go on: those in the groups that it has yet to copy only keep their messages for longer.
 //!
 //! A hold is only in memory, and a node may miss it. That costs time and no message: each copy names its group's last
 //! move, and the backup begins again if one has slipped through.
@@ -54,16 +55,19 @@ impl MoveHolds {
 
     /// Replaces the hold of a backup, and waits until the rounds under way have ended.
     pub(super) async fn hold(&self, &HoldMoves { backup, first_group }: &HoldMoves) {
-        let held = self.rounds.get(first_group as usize..).unwrap_or_default();
+        let is_over = first_group as usize >= self.rounds.len();
         {
             let mut holds = self.current();
             holds.remove(&backup);
-            if !held.is_empty() && holds.len() < HOLDS_MAX {
+            if is_over {
+                return;
+            }
+            if holds.len() < HOLDS_MAX {
                 holds.insert(backup, Hold { first_group, until_us: clock::mono_us() + MOVES_HOLD_MS * 1_000 });
             }
         }
         let ended = async {
-            for rounds in held {
+            for rounds in &self.rounds {
                 drop(rounds.write().await);
             }
         };
@@ -71,11 +75,21 @@ impl MoveHolds {
         drop(tokio::time::timeout(ROUNDS_WAIT_MAX, ended).await);
     }
 
-    /// Waits until no backup holds the moves of a group. A round keeps the guard until it ends.
-    pub(super) async fn begin_round(&self, group: u32) -> RwLockReadGuard<'_, ()> {
+    /// Whether a backup has yet to copy a group.
+    pub(super) fn awaits_backup(&self, group: u32) -> bool {
+        self.current().values().any(|hold| hold.first_group <= group)
+    }
+
+    /// Begins a round of a topic's subscription, which keeps the guard until it ends.
+    pub(super) async fn begin_copy(&self, group: u32) -> RwLockReadGuard<'_, ()> {
+        self.rounds[group as usize].read().await
+    }
+
+    /// Begins a round of a move, once no backup runs. The round keeps the guard until it ends.
+    pub(super) async fn begin_move(&self, group: u32) -> RwLockReadGuard<'_, ()> {
         loop {
             let round = self.rounds[group as usize].read().await;
-            if self.current().values().all(|hold| hold.first_group > group) {
+            if self.current().is_empty() {
                 return round;
             }
             drop(round);
@@ -93,20 +107,22 @@ mod tests {
     #[tokio::test]
     async fn a_group_waits_until_every_backup_has_released_it_or_expired() {
         let holds = MoveHolds::new(3);
-        let running = || Vec::from_iter((0..3).filter(|group| holds.begin_round(*group).now_or_never().is_some()));
+        let running = || Vec::from_iter((0..3).filter(|group| !holds.awaits_backup(*group)));
         holds.hold(&HoldMoves { backup: 7, first_group: 1 }).await;
         holds.hold(&HoldMoves { backup: 8, first_group: 2 }).await;
         assert_eq!(running(), [0]);
         holds.hold(&HoldMoves { backup: 7, first_group: u32::MAX }).await;
         assert_eq!(running(), [0, 1]);
+        assert!(holds.begin_move(0).now_or_never().is_none(), "a job would be in the copies of both groups");
         holds.current().values_mut().for_each(|hold| hold.until_us -= MOVES_HOLD_MS * 1_000);
         assert_eq!(running(), [0, 1, 2]);
+        assert!(holds.begin_move(0).now_or_never().is_some());
     }
 
     #[tokio::test]
     async fn a_hold_waits_for_the_round_under_way() {
         let holds = MoveHolds::new(2);
-        let round = holds.begin_round(1).await;
+        let round = holds.begin_move(0).await;
         let mut holding = std::pin::pin!(holds.hold(&HoldMoves { backup: 7, first_group: 1 }));
         assert!((&mut holding).now_or_never().is_none());
         drop(round);

@@ -1,4 +1,5 @@
-//! Runs the moves between queues that are due in a group, while this node leads it. The rules are in [`Mover`].
+//! Runs the moves between queues that are due in a group below feature level 5, while this node leads it. The rules are
+//! in [`Mover`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,7 +51,7 @@ pub(super) async fn run(
                 let (key, identity) = (key.clone(), identity.clone());
                 rounds.push(async move {
                     let turn = turns.acquire().await;
-                    let under_way = holds.begin_round(group).await;
+                    let under_way = holds.begin_move(group).await;
                     let pause_ms = round(gateway, access, &key, &identity).await;
                     drop((under_way, turn));
                     let retries = if pause_ms.is_some() { 0 } else { u32::saturating_add(retries, 1) };

@@ -28,6 +28,7 @@ use super::meter::Meter;
 use super::movers::Due;
 use super::replica_task::{self, GroupHealth, Shell};
 use super::reply_table::ReplyTable;
+use super::transfers::WorkList;
 
 /// The handle by which other tasks reach the replica of one group.
 #[derive(Clone, Debug)]
@@ -35,6 +36,7 @@ pub(super) struct GroupHandle {
     pub(super) inbox: Arc<Inbox>,
     pub(super) health: watch::Receiver<GroupHealth>,
     pub(super) moves: watch::Receiver<Due>,
+    pub(super) work: Arc<WorkList>,
     pub(super) last_move: Arc<AtomicU64>,
 }
 
@@ -67,11 +69,13 @@ impl SharedResources {
             let group = GroupId(number);
             let (health_sender, health) = watch::channel(replica_task::not_started(group));
             let moves = watch::Sender::new(None);
+            let work = Arc::<WorkList>::default();
             let last_move = Arc::new(AtomicU64::new(0));
             groups.push(GroupHandle {
                 inbox: Arc::clone(inbox),
                 health,
                 moves: moves.subscribe(),
+                work: Arc::clone(&work),
                 last_move: Arc::clone(&last_move),
             });
             let shell = Shell {
@@ -83,6 +87,7 @@ impl SharedResources {
                 disk: Arc::clone(&self.disk),
                 health: health_sender,
                 moves,
+                work,
                 last_move,
                 received_roster: self.received_roster.clone(),
                 main_memory: self.redis.clone().map(|server| main_memory::start(group, server, Arc::clone(inbox))),

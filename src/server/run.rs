@@ -57,6 +57,7 @@ use super::security::Protection;
 use super::standing::Standing;
 use super::start::Started;
 use super::timeline::SAMPLE_MS;
+use super::transfers::Transfers;
 use super::{hangs, movers, process, start, systemd};
 
 /// Longest shutdown. Every supervisor waits longer before it kills a node: `trine up`, `docker-compose.yml`,
@@ -346,6 +347,8 @@ impl Node {
         for (group, handle) in (0..).zip(&self.groups) {
             let (gateway, holds) = (self.gateway.clone(), self.gateway.move_holds());
             self.peer_tasks.spawn(movers::run(gateway, Arc::clone(access), holds, group, handle.moves.clone()));
+            let transfers = Transfers::new(self.gateway.clone(), Arc::clone(access), group, self.groups.len());
+            self.peer_tasks.spawn(transfers.run(Arc::clone(&handle.work), self.stages.close_peers.clone()));
         }
     }
 

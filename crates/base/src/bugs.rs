@@ -114,6 +114,10 @@ bugs! {
         ChangedAttemptRepeated,
         /// A move removes messages that their target has not confirmed.
         RemovedWithoutCopy,
+        /// The target of a transfer stores a batch again that it has stored before.
+        RepeatedBatchStored,
+        /// A subscribed queue stores a message again that it has stored before.
+        RepeatedPublishStored,
         /// A deleted queue keeps its deduplication ids.
         DedupOutlivesDeletion,
         /// A scheduled message is delivered before its time.

@@ -99,7 +99,8 @@ pub const COMBINED_WRITES: u32 = 5;
 pub const KEPT_LIFETIMES: u32 = 5;
 /// From here on, the keys of a former member can be released without touching those of its successor.
 pub const FORMER_OWNERS: u32 = Command::ReleaseKeys.level();
-/// From here on, a queue keeps suspects apart, and forgets the deduplication ids of finished sends early.
+/// From here on, a queue keeps suspects apart, forgets the deduplication ids of finished sends early, and transfers
+/// jobs in numbered streams.
 pub const QUEUE_RULES_V5: u32 = 5;
 /// From here on, the least holding time of a lock also passes during an outage, and in a backup.
 pub const ELAPSED_LEAST_TIMES: u32 = 5;

@@ -18,7 +18,7 @@
 //!   request, time, rules
 //! ```
 //!
-//! `legacy` has what only old logs need. `mover` is a client of the queue, which takes messages to another one.
+//! `legacy` has what only old logs need. [`transfers`] is a client of the queue, which takes jobs to other ones.
 //!
 //! # Life of a message
 //!
@@ -75,7 +75,7 @@
 //! # Invariants
 //!
 //! [`State::check_invariants`] checks them: a message is in exactly one of the states ready, delayed, in flight and
-//! dead; every message that is in flight or backs off has one deadline; lanes and keys hold what `scheduling` says; a queue
+//! dead, or in transit to another queue; every message that is in flight or backs off has one deadline; lanes and keys hold what `scheduling` says; a queue
 //! has messages or was declared; the sums equal a recount.
 //!
 //! # Caveats
@@ -95,7 +95,7 @@ mod jobs;
 mod legacy;
 mod lifecycle;
 mod monitor;
-mod mover;
+
 mod request;
 mod rules;
 mod scheduling;
@@ -104,6 +104,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod time;
+pub mod transfers;
 
 pub use answer::{DeliveredMessage, Received};
 pub use command::{Answer, Command};
@@ -117,8 +118,9 @@ pub use jobs::rate_limiter::LIMITERS_MAX;
 pub use jobs::schedules::{Calendar, Firing, Permissions, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
 pub use jobs::steps::STEP_BYTES_MAX;
 pub use jobs::tombstones::TOMBSTONES_MAX;
+pub use jobs::topics::TOPIC_SUBSCRIPTIONS_PER_GROUP_MAX;
+pub use legacy::mover::{MoveStep, Mover};
 pub use lifecycle::Finishing;
-pub use mover::{MoveStep, Mover};
 pub use request::{ONLY_UNREPEATED, Progress};
 pub use rules::Rules;
 pub use state::State;

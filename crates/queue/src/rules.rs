@@ -71,6 +71,14 @@ pub struct Rules {
     pub(crate) groups_dead_by_cause: bool,
     /// A job that moves to another queue keeps its unique key, its steps and its previous ids.
     pub(crate) moves_keep_jobs: bool,
+    /// Jobs move in numbered streams (`transfers`), which also take a schedule's message to its partition.
+    pub(crate) uses_streams: bool,
+    /// A unique key that no job holds names the newest job with that key that is dead or has moved.
+    pub(crate) keys_find_dead_jobs: bool,
+    /// A job that reaches the age limit in its own back-off becomes a dead letter, if its queue has a `dead_to`.
+    pub(crate) buries_aged_retries: bool,
+    /// A queue records what it refuses and loses: see `store::losses`.
+    pub(crate) records_losses: bool,
 
     // Settings.
     /// A declaration records when its queue was paused.
@@ -109,6 +117,10 @@ impl Rules {
             redrive_skips_broken_joins: from_level_4,
             groups_dead_by_cause: from_level_4,
             moves_keep_jobs: from_level_4,
+            uses_streams: from_level_5,
+            keys_find_dead_jobs: from_level_5,
+            buries_aged_retries: from_level_5,
+            records_losses: from_level_5,
             records_pause_time: from_level_4,
             refuses_contradictions: from_level_4,
         }

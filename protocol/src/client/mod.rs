@@ -56,6 +56,7 @@ mod route;
 mod session;
 mod shared;
 mod subscription;
+mod topics;
 #[cfg(not(feature = "tls"))]
 mod without_tls;
 mod write_back;
@@ -88,6 +89,7 @@ use crate::queue::{Ack, AckWhich, Acked, Dequeue, Dequeued, Enqueue, Enqueued};
 
 pub use partitioned::Partitioned;
 pub use subscription::{Subscription, SubscriptionConfig};
+pub use topics::Listener;
 
 use call::Call;
 use route::Chosen;

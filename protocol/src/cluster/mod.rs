@@ -217,7 +217,7 @@ pub struct BackupStands {
 pub struct HoldMoves {
     /// A random number. The request replaces an earlier one with that number.
     pub backup: u64,
-    /// The moves out of this group and all later ones wait. A number beyond the last group ends the pause.
+    /// The first group that the backup has yet to copy. A number beyond the last group ends the pause.
     pub first_group: u32,
 }
 

@@ -16,7 +16,8 @@
 //! | `manage` | [`declare`], [`amend`], [`undeclare`], [`delete`], [`set_flow`], [`purge`], [`redrive`] |
 //! | `queries` | [`show`], [`list`], [`peek`], [`explain`] |
 //! | `figures` | [`dead_groups`], [`peek_dead`], [`consumers`], [`traceback`] |
-//! | `search` | [`search()`], [`change`], [`history`] |
+//! | `search` | [`search()`], [`change`], [`bury`], [`history`] |
+//! | `topics` | [`publish`], [`subscribe_queue`], [`unsubscribe_queue`], [`topics()`], [`delete_topic`] |
 //! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
 //! | `workers` | [`step`], [`call`], [`signal`], [`fail`], [`decline`], [`suspicion`] |
 //! | `cache` | [`write_key`], [`await_keys`] |
@@ -45,6 +46,7 @@ mod messages;
 mod queries;
 mod schedules;
 mod search;
+mod topics;
 mod workers;
 
 pub(crate) use batches::has_room;
@@ -66,7 +68,8 @@ pub use schedules::{
     Scheduled, change_schedule, put_schedule, put_schedule_within, run_schedule, schedule_page, schedules,
     show_schedule,
 };
-pub use search::{Changed, Cursor, History, Searched, change, history, search};
+pub use search::{Changed, Cursor, History, Searched, bury, change, history, search};
+pub use topics::{delete_topic, publish, subscribe_queue, topics, unsubscribe_queue};
 pub use workers::{Retries, call, decline, fail, result_wanted_ms, signal, step, suspicion};
 
 /// Deliveries, and the name of the queue or partition that they are from.

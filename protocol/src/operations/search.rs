@@ -20,6 +20,9 @@ use crate::queue::{
     SearchMessages, SearchPlace, SearchState, ShowHistory, TaskFigures, TrafficSample, Wanted,
 };
 
+/// The groups of causes that a search keeps when it has too many.
+const CAUSES_KEPT: usize = 4 * SEARCH_LOOKS_MAX;
+
 /// The position of a partition that has no more messages. No message has the id 0.
 const END: SearchPlace = SearchPlace { order: 1, id: 0 };
 
@@ -151,7 +154,7 @@ pub async fn search(
     let mut all = Searched { cursor, ..Searched::default() };
     let count_max = if search.count_max == 0 { BATCH_MAX } else { search.count_max };
     let mut page = Page { count_max: count_max as usize, ..Page::default() };
-    let (mut causes, mut totals) = (BTreeMap::<String, (CauseGroup, Option<u32>)>::new(), BTreeMap::new());
+    let (mut causes, mut totals) = (BTreeMap::<String, FoundCause>::new(), BTreeMap::new());
     loop {
         let mut next = all.cursor.open_part(0);
         while let Some(number) = next {
@@ -159,12 +162,15 @@ pub async fn search(
             (all.matched, all.examined) = (all.matched + found.matched, all.examined + found.examined);
             totals.insert(number, found.total);
             for group in found.causes {
-                if causes.len() < SEARCH_LOOKS_MAX || causes.contains_key(&group.cause) {
-                    let (merged, partition) = causes.entry(group.cause.clone()).or_default();
-                    if merged.absorb(group) {
-                        *partition = all.cursor.partition(number);
-                    }
+                let (merged, partition) = causes.entry(group.cause.clone()).or_default();
+                if merged.absorb(group) {
+                    *partition = all.cursor.partition(number);
                 }
+            }
+            if causes.len() > 2 * CAUSES_KEPT {
+                // Reasons may contain a name, so there can be as many causes as messages. The smallest groups go.
+                let largest = largest_causes(causes, CAUSES_KEPT).into_iter();
+                causes = largest.map(|found| (found.0.cause.clone(), found)).collect();
             }
             page.parts.entry(number).or_default().extend(found.messages);
             while let Some((number, SearchPlace { order, id })) = page.drop_surplus() {
@@ -180,10 +186,18 @@ pub async fn search(
     while let Some((number, message)) = page.take_newest() {
         all.messages.push((message, all.cursor.partition(number)));
     }
-    all.causes = causes.into_values().collect();
-    all.causes.sort_by_key(|(group, _)| Reverse((group.count, group.example.at_ms)));
-    all.causes.truncate(DEAD_GROUPS_MAX);
+    all.causes = largest_causes(causes, DEAD_GROUPS_MAX);
     Ok(Searched { total: totals.values().sum(), ..all })
+}
+
+/// A group of failed messages, and the partition of its example.
+type FoundCause = (CauseGroup, Option<u32>);
+
+fn largest_causes(causes: BTreeMap<String, FoundCause>, count_max: usize) -> Vec<FoundCause> {
+    let mut causes: Vec<FoundCause> = causes.into_values().collect();
+    causes.sort_by_key(|(group, _)| Reverse((group.count, group.example.at_ms)));
+    causes.truncate(count_max);
+    causes
 }
 
 /// The newest messages of all partitions. Each partition keeps its own order, so that its cursor can go back.
@@ -252,11 +266,47 @@ pub async fn change(
             "only the states dead and retrying can be retried: name one",
         ));
     }
-    let search = SearchMessages::new(queue, filter, Wanted::Picks);
+    let action = per_second.map_or(Action::Remove, |per_second| Action::Retry { per_second });
+    change_all(node, SearchMessages::new(queue, filter, Wanted::Picks), action, cursor, has_time).await
+}
+
+/// Like [`change`], but makes the matching messages dead, so that they stop retrying until somebody retries them. Needs
+/// feature level 5.
+///
+/// # Errors
+/// Those of [`change`]; `InvalidArgument` unless the filter asks for retrying messages.
+pub async fn bury(
+    node: &dyn Call,
+    queue: &str,
+    filter: MessageFilter,
+    cursor: Cursor,
+    has_time: &(dyn Fn() -> bool + Sync),
+) -> Result<Changed, Error> {
+    crate::validate::holds(
+        filter.state == Some(SearchState::Retrying),
+        "only the state retrying can be buried: name it",
+    )?;
+    change_all(node, SearchMessages::new(queue, filter, Wanted::Picks), Action::Bury, cursor, has_time).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Remove,
+    Retry { per_second: u32 },
+    Bury,
+}
+
+async fn change_all(
+    node: &dyn Call,
+    search: SearchMessages,
+    action: Action,
+    cursor: Cursor,
+    has_time: &(dyn Fn() -> bool + Sync),
+) -> Result<Changed, Error> {
     let mut done = Changed { cursor, ..Changed::default() };
     let mut next = done.cursor.open_part(0);
     while let Some(number) = next {
-        let result = done.step(node, &search, per_second, number).await;
+        let result = done.step(node, &search, action, number).await;
         result.map_err(|error| Progress { messages: done.messages, more: true }.stopped_by(error))?;
         next = done.cursor.open_part(number + 1).or_else(|| done.cursor.open_part(0).filter(|_| has_time()));
     }
@@ -268,7 +318,7 @@ impl Changed {
         &mut self,
         node: &dyn Call,
         search: &SearchMessages,
-        per_second: Option<u32>,
+        action: Action,
         number: usize,
     ) -> Result<(), Error> {
         let picks = self.cursor.step(node, search, number).await?.picks;
@@ -276,8 +326,12 @@ impl Changed {
         let (picked, earlier) = (picks.len() as u64, self.cursor.changed.try_into().unwrap_or(u32::MAX));
         // The last step asks in any case, so that a missing permission is refused also if nothing matches.
         if picked > 0 || self.cursor.next().is_none() {
-            let retry = per_second.map(|per_second| RetryPace { per_second, earlier, chosen });
-            let changed = u64::from(ask(node, ChangeMessages::new(queue, picks, retry)).await?.messages);
+            let retry = match action {
+                Action::Retry { per_second } => Some(RetryPace { per_second, earlier, chosen }),
+                Action::Remove | Action::Bury => None,
+            };
+            let change = ChangeMessages { queue, picks, retry, bury: action == Action::Bury };
+            let changed = u64::from(ask(node, change).await?.messages);
             self.messages += changed;
             self.spared += picked.saturating_sub(changed);
             self.cursor.changed += changed;

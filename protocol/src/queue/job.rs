@@ -131,7 +131,8 @@ pub struct Submitted {
 pub enum WhichJob {
     /// The job with this id.
     Id(u64),
-    /// The job that holds this unique key.
+    /// The job that holds this unique key. From feature level 5, if none does, the newest one with the key that is dead
+    /// or has moved.
     Unique(String),
 }
 

@@ -14,6 +14,7 @@ mod figures;
 mod hand_off;
 mod history;
 mod job;
+mod losses;
 mod moving;
 mod policy;
 mod profile;
@@ -28,7 +29,9 @@ mod settings;
 mod steps;
 mod suspects;
 mod throttle;
+mod topic;
 mod transact;
+mod transfer;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -43,6 +46,7 @@ pub use figures::*;
 pub use hand_off::*;
 pub use history::*;
 pub use job::*;
+pub use losses::*;
 pub use moving::*;
 pub use policy::*;
 pub use profile::*;
@@ -57,7 +61,9 @@ pub use settings::*;
 pub use steps::*;
 pub use suspects::*;
 pub use throttle::*;
+pub use topic::*;
 pub use transact::*;
+pub use transfer::*;
 
 /// Appends a message to a queue, and creates the queue if necessary. The answer comes once a majority of the group has
 /// the message on disk.

@@ -11,7 +11,7 @@ pub const MOVED_DEDUP_PREFIX: &str = "trine:moved:";
 /// The earlier ids that a job keeps. Each can cost a read of the cache when a worker looks for the job's progress.
 pub const EARLIER_MAX: usize = 8;
 
-/// Reads the messages that a move takes next. The leader of the queue's group sends this itself. Needs feature level 4.
+/// Reads the messages that a move takes next. At feature level 4, the leader of the queue's group sends this itself.
 ///
 /// Errors: `QueuePartitioned`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,7 +166,7 @@ impl Request {
     /// Drops the headers that only the cluster writes. They are no error, because programs send a message on with the
     /// headers that it came with.
     pub fn drop_headers_of_cluster(&mut self) {
-        let is_own = |it: &Header| !it.tells_past() && it.name != Header::SQS_SENDER;
+        let is_own = |it: &Header| !it.tells_past() && it.name != Header::SQS_SENDER && it.name != Header::TOPIC;
         let drop = |headers: &mut Vec<Header>| headers.retain(is_own);
         match self {
             Self::Submit(submit) => drop(&mut submit.headers),

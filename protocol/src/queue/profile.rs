@@ -78,7 +78,7 @@ pub enum MoveState {
 }
 
 /// Moves the ready messages of a declared queue to another one, where they are new messages. The cluster does the work
-/// by itself. A crash may double a message, and never loses one. Needs feature level 3.
+/// by itself. It never loses a message, and from feature level 5 never doubles one. Needs feature level 3.
 ///
 /// Errors: `NoSuchQueue`; `QueuePartitioned`; `VersionMismatch` while another move of the queue runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,7 +89,7 @@ pub struct StartMove {
     /// this is still that queue's [`Profile::dead_to`].
     #[serde(default)]
     pub to: String,
-    /// Most messages a second; 0 means 500. Each takes a deduplication id at its target.
+    /// Most messages a second; 0 means 500.
     #[serde(default)]
     pub per_second: u32,
 }
@@ -124,6 +124,35 @@ impl StartMoveByCause {
     /// Limits a move to this cause.
     pub fn new(start: StartMove, cause: impl Into<String>) -> Self {
         Self { start, cause: cause.into() }
+    }
+}
+
+/// A [`StartMove`] of only the dead letters that have come from one queue. Needs feature level 5.
+///
+/// Errors: those of [`StartMove`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StartMoveBySource {
+    /// The queue, the target and the pace.
+    pub start: StartMove,
+    /// The queue in which they have died. It includes its partitions.
+    pub source: String,
+    /// As in [`StartMoveByCause::cause`]; nil for any cause.
+    #[serde(default)]
+    pub cause: Option<String>,
+}
+
+/// Answer to [`StartMoveBySource`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveBySourceStarted {
+    /// [`MoveTask::task`].
+    pub task: u64,
+}
+
+impl StartMoveBySource {
+    /// Limits a move to this source, and to a cause if one is given.
+    pub fn new(start: StartMove, source: impl Into<String>, cause: Option<String>) -> Self {
+        Self { start, source: source.into(), cause }
     }
 }
 
@@ -234,6 +263,16 @@ specs! {
     }
     StartMoveByCause { start, cause } {
         check: [start.check(), at_most("cause", cause.len(), REASON_BYTES_MAX)],
+        needs: [start],
+        routing: FirstName,
+        effect: crate::spec::Spec::effect(start),
+    }
+    StartMoveBySource { start, source, cause } {
+        check: [
+            start.check(),
+            name("source", source),
+            at_most("cause", cause.as_ref().map_or(0, String::len), REASON_BYTES_MAX),
+        ],
         needs: [start],
         routing: FirstName,
         effect: crate::spec::Spec::effect(start),

@@ -202,6 +202,10 @@ pub struct ChangeMessages {
     pub picks: Vec<Pick>,
     /// Retries dead and retrying messages like this; nil removes the messages.
     pub retry: Option<RetryPace>,
+    /// Makes retrying messages dead instead of removing them, so that they wait for a retry by hand. Needs feature
+    /// level 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bury: bool,
 }
 
 /// When retried messages become ready. A message that is retrying never waits longer for this.
@@ -239,7 +243,7 @@ impl MessageFilter {
 impl ChangeMessages {
     /// Retries the picks at a pace, or removes them.
     pub fn new(queue: impl Into<String>, picks: Vec<Pick>, retry: Option<RetryPace>) -> Self {
-        Self { queue: queue.into(), picks, retry }
+        Self { queue: queue.into(), picks, retry, bury: false }
     }
 }
 
@@ -291,10 +295,15 @@ specs! {
         routing: Names,
         effect: Effect::NONE,
     }
-    ChangeMessages { queue, picks, retry } {
-        check: [name("queue", queue), count("picks", picks, 0, BATCH_MAX as usize)],
+    ChangeMessages { queue, picks, retry, bury } {
+        check: [
+            name("queue", queue),
+            count("picks", picks, 0, BATCH_MAX as usize),
+            validate::holds(!bury || retry.is_none(), "messages are either retried or buried: leave one of the two out"),
+        ],
         needs: [On(QueueManage, queue)],
         routing: Names,
         effect: Effect { has_spans: retry.is_some_and(|pace| pace.per_second > 0), ..Effect::NONE },
+        level: if *bury { 5 } else { 4 },
     }
 }

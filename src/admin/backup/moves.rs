@@ -1,5 +1,5 @@
-//! Makes the nodes hold back the moves between queues, so that no message passes from a group that is not copied yet to
-//! one that is.
+//! Makes the nodes hold back the moves between queues, so that no message passes between a group that is not copied yet
+//! and one that is.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const RENEW_EVERY: Duration = Duration::from_millis(MOVES_HOLD_MS / 5);
 pub(super) struct Hold<'a> {
     nodes: &'a Nodes,
     backup: u64,
-    /// The first group whose moves wait.
+    /// The first group that is not copied yet.
     first_group: watch::Sender<u32>,
 }
 
@@ -27,7 +27,7 @@ impl<'a> Hold<'a> {
         Self { nodes, backup, first_group: watch::Sender::new(1) }
     }
 
-    /// Holds the moves of all groups but the first. Returns, for each group, an index that is committed by now: every
+    /// Holds the moves. Returns, for each group, an index that is committed by now: every
     /// message that has left the group up to there is in its target.
     pub(super) async fn begin(&self, groups: u32) -> Vec<u64> {
         self.first_group.send_replace(1);
@@ -38,7 +38,7 @@ impl<'a> Hold<'a> {
         indexes
     }
 
-    /// Lets the moves of a group that is copied go on.
+    /// Tells the nodes that a group is copied, so that its topics can forget what they have sent.
     pub(super) fn release(&self, group: u32) {
         self.first_group.send_replace(group + 1);
     }

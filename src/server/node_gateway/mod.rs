@@ -31,6 +31,7 @@ use trine_protocol::cache::{
 use trine_protocol::cluster::{BackupBegun, BackupRead, BackupReplica, GroupStatus, NodeStatus, RefusalsListed, Role};
 use trine_protocol::operations::{answer, mismatch};
 use trine_protocol::placement::Ring;
+use trine_protocol::queue::{ShowJob, WhichJob};
 use trine_protocol::{Error, ErrorCode, Request, Response, Rpc, requests};
 use trine_storage::{StorageStats, redis};
 
@@ -59,6 +60,7 @@ mod all_nodes;
 mod declare;
 mod delete_prefix;
 mod hit_ratio;
+mod moved_jobs;
 mod multi;
 mod readiness;
 mod writes;
@@ -126,6 +128,8 @@ enum Call {
     DeletePrefix(DeletePrefix),
     /// Guards a change of the number of partitions.
     Declare(Box<Declaration>),
+    /// A command for one job, which follows that job if it has moved.
+    Job(Box<Request>, Submitted),
     /// Involves every node.
     AllNodes(BoxFuture<'static, Result<Response, Error>>),
 }
@@ -174,6 +178,10 @@ impl NodeGateway {
 
     pub(super) fn examiner(&self) -> Arc<Examiner> {
         Arc::clone(&self.router.node.examiner)
+    }
+
+    pub(super) fn group_of_queue(&self, queue: &str) -> u32 {
+        self.router.ring.group_of_queue(queue)
     }
 
     pub(super) fn move_holds(&self) -> Arc<MoveHolds> {
@@ -460,6 +468,9 @@ impl Gateway for NodeGateway {
                 Err(error) => Call::refused(error),
             },
             Request::DeletePrefix(delete) => Call::DeletePrefix(delete),
+            Request::CancelJob(_) | Request::Signal(_) | Request::ShowJob(ShowJob { job: WhichJob::Unique(_), .. }) => {
+                Call::Job(Box::new(request.clone()), self.router.submit(request, &options))
+            }
             Request::Declare(declare) => {
                 let (queue, partitions) = (declare.queue.clone(), declare.policy.partitions.max(1));
                 Call::Declare(Box::new(Declaration { queue, partitions, request: declare.into() }))
@@ -484,6 +495,10 @@ impl Gateway for NodeGateway {
                 Call::Reads(reads) => Box::pin(router.join_reads(*reads, &options)).await,
                 Call::Writes(writes, answer) => answer(Box::pin(writes.join(&router)).await),
                 Call::AllNodes(call) => call.await,
+                Call::Job(request, submitted) => {
+                    let result = router.answer(submitted, options.deadline).await;
+                    Box::pin(router.follow_job(*request, result, options)).await
+                }
                 Call::Declare(change) => Box::pin(Arc::clone(&router).declare(*change, options)).await,
                 Call::DeletePrefix(delete) => Box::pin(router.delete_prefix(delete, &options)).await,
             };
@@ -583,8 +598,7 @@ impl Gateway for NodeGateway {
             (health.status.role == Role::Leader).then(|| (health.status.group, Arc::clone(&health.queues)))
         };
         let groups = self.router.groups.iter().filter_map(led).collect::<Vec<_>>();
-        let queues = groups.iter().flat_map(|(group, lines)| lines.iter().map(move |line| (*group, line)));
-        metrics::render_queues(&queues.filter(|(_, line)| is_shown(&line.queue)).collect::<Vec<_>>())
+        super::queue_sample::render(&groups, is_shown)
     }
 }
 

@@ -50,6 +50,7 @@ fn bench_with(roster: Roster) -> Bench {
             inbox: Arc::clone(inbox),
             health: health.subscribe(),
             moves: watch::channel(None).1,
+            work: Arc::default(),
         })
         .collect();
     let identity = NodeIdentity {

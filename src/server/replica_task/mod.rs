@@ -32,7 +32,6 @@ use trine_core::node::redis::MainMemory;
 use trine_core::node::{Replica, Roster};
 use trine_core::raft::{self, Raft};
 use trine_protocol::cluster::{GroupStatus, Role};
-use trine_protocol::queue::QueueLine;
 
 use crate::api::native::Outbox;
 use crate::clock;
@@ -45,7 +44,9 @@ use super::latencies::Latencies;
 use super::lines::SharedLines;
 use super::meter::{Meter, Sample};
 use super::movers::Due;
+use super::queue_sample::QueueSample;
 use super::reply_table::ReplyTable;
+use super::transfers::WorkList;
 
 /// Time between two ticks of a replica that does not rest. It needs one every 50 ms at least.
 const TICK_US: u64 = 20_000;
@@ -71,6 +72,7 @@ pub(super) trait Replicated: Send + 'static {
     fn due_moves(&self) -> Due {
         None
     }
+    fn announce_work(&mut self, _: &WorkList) {}
     fn last_move(&self) -> Index {
         0
     }
@@ -105,8 +107,15 @@ impl Replicated for Replica {
     }
 
     fn due_moves(&self) -> Due {
-        let due = self.machine()?.queue().due_moves();
-        (!due.is_empty() && self.commit_of_leader().is_some()).then(|| Arc::clone(due))
+        let queues = self.machine()?.queue();
+        let due = queues.due_moves();
+        (!queues.uses_streams() && !due.is_empty() && self.commit_of_leader().is_some()).then(|| Arc::clone(due))
+    }
+
+    fn announce_work(&mut self, list: &WorkList) {
+        let new = self.take_new_work();
+        let all = || self.machine().map(|machine| machine.queue().due_work()).unwrap_or_default();
+        list.update(self.commit_of_leader().is_some(), new, all);
     }
 
     fn last_move(&self) -> Index {
@@ -157,7 +166,7 @@ pub(super) struct GroupHealth {
     /// How full the tables were at the last measurement.
     pub(super) usage: Arc<[Usage]>,
     /// The queues with metrics of their own at the last measurement, if this node led then.
-    pub(super) queues: Arc<[QueueLine]>,
+    pub(super) queues: Arc<QueueSample>,
     /// The counts of that measurement.
     pub(super) counts: GroupCounts,
 }
@@ -190,6 +199,7 @@ pub(super) struct Shell<D> {
     pub(super) disk: Arc<D>,
     pub(super) health: watch::Sender<GroupHealth>,
     pub(super) moves: watch::Sender<Due>,
+    pub(super) work: Arc<WorkList>,
     /// [`Replica::last_move`]. It is stored before any answer or checkpoint shows that entry.
     pub(super) last_move: Arc<AtomicU64>,
     /// The newest roster that any replica of this node has received.
@@ -290,6 +300,7 @@ impl<D: Disk> Shell<D> {
             }
         }
         replica.measure_locks(&self.meter);
+        replica.announce_work(&self.work);
         let due = replica.due_moves();
         if due.as_ref().map(Arc::as_ptr) != self.moves.borrow().as_ref().map(Arc::as_ptr) {
             self.moves.send_replace(due);
@@ -370,7 +381,7 @@ impl<D: Disk> Shell<D> {
         let now = clock::now();
         let sample = measure.then(|| replica.sample(now, &self.queue_metrics));
         let usage = sample.as_ref().map(|sample| sample.usage.as_slice().into());
-        let queues = sample.as_ref().filter(|sample| !sample.skips_queues).map(|sample| Arc::clone(&sample.queues));
+        let queues = sample.as_ref().and_then(|sample| sample.queues.clone());
         let health = GroupHealth {
             counts: sample.as_ref().map_or_else(|| self.health.borrow().counts, |sample| sample.counts(now)),
             usage: usage.unwrap_or_else(|| Arc::clone(&self.health.borrow().usage)),

@@ -121,6 +121,7 @@ fn start(script: impl FnOnce(&Arc<ReplyTable>, &Arc<SharedLines>) -> Vec<Effects
         meter: Meter::new(GROUP),
         queue_metrics: QueueMetricsArgs::default(),
         moves: watch::Sender::new(None),
+        work: Arc::default(),
         last_move: Arc::default(),
         latencies: Latencies::default(),
         fatal: |reason| FATAL.lock().unwrap().push(reason.to_owned()),

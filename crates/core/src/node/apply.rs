@@ -6,8 +6,8 @@ use std::mem::take;
 use bytes::Bytes;
 use trine_protocol::cluster::SessionOpened;
 use trine_protocol::queue::{
-    AckedAndDequeued, Delivery, Dequeued, Durability, Enqueued, EnqueuedBatch, HandedOff, MovePage, MovingMessage,
-    Peeked, PeekedMessage, ReceivedMessages, Transacted,
+    AckedAndDequeued, Delivery, Dequeued, Durability, Enqueued, EnqueuedBatch, HandedOff, MessageContent, MovePage,
+    MovingMessage, Peeked, PeekedMessage, ReceivedMessages, Transacted, TransferRead,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response, error};
 
@@ -65,6 +65,8 @@ pub(crate) enum WithoutBodies {
     Delivered(Delivered),
     Peeked(Peeked),
     Moving(MovePage),
+    /// The result of a query of a transfer, and the messages whose contents it needs.
+    Transfer(Vec<u8>, Vec<Index>),
     Searched(Box<queue::Scan>),
 }
 
@@ -97,6 +99,12 @@ impl WithoutBodies {
             Self::Peeked(Peeked { messages, more }) => {
                 let messages = messages.into_iter().filter_map(filled).collect();
                 return Response::Peek(Peeked { messages, more });
+            }
+            Self::Transfer(result, ids) => {
+                let content =
+                    |id| visible_content(id).map(|Content { body, headers }| MessageContent { id, body, headers });
+                let contents = ids.into_iter().filter_map(content).collect();
+                return Response::ReadTransfer(TransferRead { result: result.into(), contents });
             }
             Self::Searched(scan) => return Response::SearchMessages(scan.finish(&filled)),
             Self::Moving(MovePage { messages, stays_through }) => {
@@ -171,7 +179,7 @@ impl Replica {
             if let Some(batch) = once.operation.batch() {
                 member.batches.push(entry.index, batch.messages.len());
             }
-            if once.operation.ends_move() {
+            if member.machine.queue.take_has_transferred() || once.operation.ends_move() {
                 member.last_move = entry.index;
             }
         }
@@ -283,6 +291,7 @@ impl Replica {
             WithoutBodies::Peeked(peeked) => peeked.messages.iter().map(|message| message.id).collect(),
             WithoutBodies::Moving(page) => page.messages.iter().map(|moving| moving.message.id).collect(),
             WithoutBodies::Searched(scan) => scan.unread(),
+            WithoutBodies::Transfer(_, ids) => ids.clone(),
         };
         // The state store is read once. A body that is still missing afterwards belongs to a removed message.
         let mut missing = Vec::new();

@@ -27,6 +27,12 @@ impl Replica {
         self.member.last_move
     }
 
+    /// The work with other groups that may have come up since the last call. Only a leader does it, but every replica has
+    /// to be asked, or the list would grow.
+    pub fn take_new_work(&mut self) -> std::collections::BTreeSet<crate::queue::transfers::Work> {
+        self.member.machine.queue.take_new_work()
+    }
+
     /// The newest list of nodes that this node knows.
     pub fn roster(&self) -> &Roster {
         &self.roster

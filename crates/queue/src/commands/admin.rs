@@ -21,6 +21,7 @@ use super::Handle;
 use crate::jobs::keys::LimitKey;
 use crate::lifecycle::Engine;
 use crate::request::Progress;
+use crate::store::queues::STATES;
 use crate::store::table::Slot;
 use crate::store::{Budget, Store};
 
@@ -64,6 +65,12 @@ fn next_chunk(
 impl Handle for Purge {
     fn handle(&self, engine: &mut Engine, _: At, from: Progress) -> Result<Purged, Error> {
         check_name("queue", &self.queue)?;
+        if from.through == 0
+            && let messages @ 1.. = purge_on_their_way(engine, &self.queue, self.state)
+        {
+            // The client asks again, learns of the partitions, and goes on with those.
+            return Ok(Purged { messages, more: true });
+        }
         let Some(slot) = engine.store.find_unpartitioned(&self.queue)? else {
             return Ok(Purged { messages: from.messages, more: false });
         };
@@ -83,6 +90,23 @@ impl Handle for Purge {
         engine.unfinished = chunk.unfinished;
         Ok(Purged { messages: from.messages + chunk.ids.len() as u32, more: chunk.more })
     }
+}
+
+/// Purges the jobs in transit, and some of those that wait under the name of a partitioned queue. Counts only the
+/// latter, because a job in transit may have arrived already.
+fn purge_on_their_way(engine: &mut Engine, queue: &str, state: Option<MessageState>) -> u32 {
+    let Some(slot) = engine.store.queues.find(queue) else { return 0 };
+    engine.store.purge_in_transit(slot, state);
+    let queue = &engine.store.queues[slot];
+    if queue.policy().partitions <= 1 {
+        return 0;
+    }
+    let states = STATES.into_iter().filter(|it| state.is_none_or(|state| state == *it));
+    let ids = Vec::from_iter(states.flat_map(|state| queue.in_state(state, 0)).take(engine.store.budget().changes_max));
+    for id in &ids {
+        purge_one(engine, *id);
+    }
+    ids.len() as u32
 }
 
 fn purge_one(engine: &mut Engine, id: Index) {
@@ -168,7 +192,7 @@ fn paced_wait_ms(position: u64, per_second: u32) -> u64 {
     (position * 1_000).checked_div(per_second.into()).unwrap_or(0)
 }
 
-/// Retries or removes the messages that a search has picked, as far as they are unchanged since.
+/// Retries, buries or removes the messages that a search has picked, as far as they are unchanged since.
 impl Handle for ChangeMessages {
     fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<MessagesChanged, Error> {
         self.check()?;
@@ -186,6 +210,12 @@ impl Handle for ChangeMessages {
                 let wait_ms = paced_wait_ms(u64::from(earlier) + u64::from(changed), per_second);
                 let was_retried = retry(engine, at, slot, pick.id, wait_ms, chosen);
                 changed += u32::from(was_retried);
+            } else if self.bury {
+                if engine.store.queues[slot].retrying.contains(&pick.id) {
+                    // Without a note of its own, it keeps the cause of its last failure.
+                    engine.reject(pick.id, String::new(), at.elapsed_ms);
+                    changed += 1;
+                }
             } else {
                 purge_one(engine, pick.id);
                 changed += 1;

@@ -10,15 +10,25 @@
 //! declared. So circles are allowed, and a limit on the number of moves ends them.
 
 use trine_base::ids::{At, Index};
-use trine_protocol::queue::{BatchMessage, EnqueueBatch, Submitted};
+use trine_protocol::queue::{BatchMessage, EnqueueBatch, Submit, Submitted};
 use trine_protocol::{Error, ErrorCode};
 
 use super::enqueue::{check_message, find_duplicate, queue_full, store_message};
 use crate::jobs::event::JobRef;
 use crate::lifecycle::Engine;
-use crate::request::{CopyKind, MovedCopy, NewMessage, dedup_id_of};
+use crate::request::{CopyKind, MovedCopy, NewMessage, Via, dedup_id_of};
 use crate::store::Store;
 use crate::store::job_options::{DeadFlags, JobOptions};
+use crate::store::queues::Queue;
+
+/// Refuses the copies of a former leader that does not know of feature level 5 yet. A stream may have brought their jobs.
+pub(super) fn check_level(store: &Store, batch: &EnqueueBatch) -> Result<(), Error> {
+    if store.rules.uses_streams && batch.messages.iter().any(BatchMessage::has_moved) {
+        let why = "deduplication ids that begin with 'trine:moved:' belong to moves below feature level 5";
+        return Err(Error::new(ErrorCode::Overloaded, why));
+    }
+    Ok(())
+}
 
 /// Makes a move task wait for a full target even under `DropOldest`, where it would drop its own messages. Dead letters
 /// do drop older ones, which is how a dead-letter queue is bounded.
@@ -36,15 +46,20 @@ pub(super) fn check_task_drops_nothing(store: &Store, batch: &EnqueueBatch) -> R
             bytes += message.body.len() as u64;
         }
     }
+    check_drops_nothing(queue, count, bytes)
+}
+
+/// Refuses so many more messages and bytes of a move task if the queue would drop others for them.
+pub(super) fn check_drops_nothing(queue: &Queue, count: u64, bytes: u64) -> Result<(), Error> {
     // A single body that never fits gets its own error.
     let can_wait = count > 1 || (count == 1 && !queue.overflows(1, bytes));
     if can_wait && queue.overflows(queue.len() + count, queue.bytes + bytes) {
-        return Err(queue_full(format!("queue '{}' is full, and a move drops nothing", batch.queue)));
+        return Err(queue_full(format!("queue '{}' is full, and a move drops nothing", queue.name)));
     }
     Ok(())
 }
 
-/// Stores a copy under this id. It can be a duplicate only of itself, because its original is removed afterwards.
+/// Stores a copy of feature level 4 under this id. It can be a duplicate only of itself.
 pub(super) fn arrive(
     engine: &mut Engine,
     at: At,
@@ -53,10 +68,21 @@ pub(super) fn arrive(
     wire: &BatchMessage,
     kind: CopyKind,
 ) -> Result<Submitted, Error> {
-    let queue = batch.queue.as_str();
     let single = batch.single(wire.clone());
-    let message = NewMessage::decode(&single.enqueue);
-    let copy = MovedCopy::decode(queue, wire, kind);
+    store_copy(engine, at, id, &single, Via::Client, MovedCopy::decode(&batch.queue, wire, kind))
+}
+
+/// Stores a job that has moved under this id, with all that it brings along.
+pub(super) fn store_copy(
+    engine: &mut Engine,
+    at: At,
+    id: Index,
+    single: &Submit,
+    via: Via,
+    copy: MovedCopy<'_>,
+) -> Result<Submitted, Error> {
+    let message = NewMessage::decode(&single.enqueue).via(via);
+    let queue = message.queue;
     let is_outdated = copy
         .unique_key
         .is_some_and(|key| engine.jobs.moves.was_outdated(&engine.store, queue, key, &copy.previous_ids));
@@ -82,7 +108,7 @@ pub(super) fn arrive(
     if let Some(key) = copy.unique_key {
         take_unique_key(engine, at, id, key, conflict);
     }
-    engine.jobs.moves.record_arrival(queue, id, copy.previous_ids);
+    engine.jobs.moves.record_arrival(&engine.store, queue, id, copy.previous_ids);
     if let Some(steps) = copy.steps {
         engine.jobs.steps.adopt(&engine.store, id, steps);
     }

@@ -52,6 +52,7 @@ impl Handle for EnqueueBatch {
         if let Some(delivery) = &self.if_delivery {
             engine.check_delivery(delivery)?;
         }
+        arrival::check_level(&engine.store, self)?;
         arrival::check_task_drops_nothing(&engine.store, self)?;
         let mut single = Single::new(&self.queue);
         if self.atomic {
@@ -59,6 +60,7 @@ impl Handle for EnqueueBatch {
                 if error.code == ErrorCode::QueueFull {
                     engine.store.counts.refused += self.messages.len() as u64;
                 }
+                engine.store.record_refusal(&self.queue, self.messages.len() as u64, &error);
                 return Err(error);
             }
             engine.store.ledger.waive_quotas();
@@ -79,17 +81,17 @@ impl Handle for EnqueueBatch {
 }
 
 /// One request that is reused for the plain messages of a batch, so that the queue's name is not copied for each.
-struct Single(Enqueue);
+pub(super) struct Single(Enqueue);
 
 impl Single {
-    fn new(queue: &str) -> Self {
+    pub(super) fn new(queue: &str) -> Self {
         Self(Enqueue { queue: queue.to_owned(), ..Enqueue::default() })
     }
 
-    fn decode(&mut self, message: &BatchMessage) -> NewMessage<'_> {
+    pub(super) fn decode<'a>(&'a mut self, message: &'a BatchMessage) -> NewMessage<'a> {
         self.0.body = message.body.clone();
         self.0.options.clone_from(&message.options);
-        NewMessage::decode(&self.0)
+        NewMessage::decode(&self.0).with_headers(&message.headers)
     }
 }
 
@@ -111,7 +113,7 @@ fn send_one(
     } else if message.job.is_some() {
         send_job(engine, at, id, batch, message)
     } else {
-        store_message(engine, at, id, &single.decode(message), None)
+        store_message(engine, at, id, &single.decode(message).checked(batch.atomic), None)
     };
     if header_bytes > 0 && engine.store.is_live(id) {
         engine.store.charge_headers(id, header_bytes);
@@ -128,7 +130,10 @@ fn send_job(
 ) -> Result<Submitted, Error> {
     let request = job_of_batch(batch, message);
     let payer = engine.store.ledger.payer().clone();
-    let result = NewJob::decode(&request, &engine.store.rules).and_then(|job| submit::submit(engine, at, id, &job));
+    let result = NewJob::decode(&request, &engine.store.rules).and_then(|job| {
+        let message = job.message.with_headers(&message.headers).checked(batch.atomic);
+        submit::submit(engine, at, id, &NewJob { message, ..job })
+    });
     // A job that replaces another one may waive the quotas, but only for itself.
     engine.store.ledger.set_payer(Some(payer));
     result

@@ -34,7 +34,7 @@ pub(crate) fn ack_and_dequeue(
     // First everything that could refuse the dequeue, because the acknowledgements cannot be undone.
     step.check()?;
     engine.store.marks.check_not_retired(&step.dequeue.queue)?;
-    engine.store.find_unpartitioned(&step.dequeue.queue)?;
+    engine.store.find_consumable(&step.dequeue.queue)?;
     let acked = step.ack.handle(engine, at, Progress::new(engine.store.first_id(at)))?;
     Ok((acked, dequeue(engine, at, &step.dequeue)?))
 }
@@ -43,7 +43,7 @@ pub(crate) fn ack_and_dequeue(
 pub(super) fn take_ready(engine: &mut Engine, at: At, dequeue: &Dequeue, mode: Mode) -> Result<Received, Error> {
     check_fields(dequeue)?;
     engine.store.marks.check_not_retired(&dequeue.queue)?;
-    let Some(slot) = engine.store.find_unpartitioned(&dequeue.queue)? else { return Ok(Received::default()) };
+    let Some(slot) = engine.store.find_consumable(&dequeue.queue)? else { return Ok(Received::default()) };
     let queue = &engine.store.queues[slot];
     if queue.flow() == Flow::Paused && !bugs::has(Bug::PausedDelivers) {
         return Ok(Received::default());

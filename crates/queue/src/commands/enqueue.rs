@@ -2,7 +2,7 @@
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
-use trine_base::refusal::check_name;
+use trine_base::refusal::{check_name, invalid};
 use trine_protocol::limits::{BATCH_MAX, DEDUP_WINDOW_MS_DEFAULT};
 use trine_protocol::queue::{Enqueue, Flow, Overflow, Submitted};
 use trine_protocol::{Error, ErrorCode};
@@ -10,7 +10,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::legacy::copy_ids;
 use crate::lifecycle::timers::DUE_MAX;
 use crate::lifecycle::{Engine, overflow};
-use crate::request::{MessageOptions, NewMessage, check_body};
+use crate::request::{MessageOptions, NewMessage, Via, check_body};
 use crate::store::attributes::Attributes;
 use crate::store::dedup::Remembered;
 use crate::store::table::{Digest, Message, Slot};
@@ -18,6 +18,9 @@ use crate::store::{Store, validate};
 
 /// When a client should retry at a queue that is full or draining.
 const RETRY_AFTER_MS: u32 = 500;
+
+/// The messages that wait under the name of a partitioned queue for room in their partitions.
+const UNPARTITIONED_MAX: u64 = 1_024;
 
 pub(super) fn queue_full(why: String) -> Error {
     Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS)
@@ -29,7 +32,7 @@ pub(crate) fn enqueue(engine: &mut Engine, at: At, enqueue: &Enqueue) -> Result<
 }
 
 /// Stores a message under this id, unless it is a duplicate. It may use the space of the job that it `replaces`.
-pub(super) fn store_message(
+pub(crate) fn store_message(
     engine: &mut Engine,
     at: At,
     id: Index,
@@ -44,6 +47,9 @@ pub(super) fn store_message(
         }
         Err(error) => {
             engine.store.counts.refused += u64::from(error.code == ErrorCode::QueueFull);
+            if message.via == Via::Client {
+                engine.store.record_refusal(message.queue, 1, &error);
+            }
             return Err(error);
         }
     }
@@ -77,6 +83,9 @@ pub(super) fn store_message(
     }
     engine.order().count_message(slot, id);
     engine.make_ready_at(slot, id, due);
+    if engine.store.queues[slot].passes_messages_on() {
+        engine.pass_on(at, slot, id, message);
+    }
     Ok(Submitted { id, ..Submitted::default() })
 }
 
@@ -165,7 +174,9 @@ fn check_queue_accepts(
     if queue.features.is_none() {
         return Ok(());
     }
-    store.find_unpartitioned(&queue.name)?;
+    if queue.passes_messages_on() {
+        check_can_pass_on(engine, slot, message)?;
+    }
     if replaces.is_none() {
         engine.jobs.rate_limiter.check_room_for_message(store, queue)?;
     }
@@ -174,7 +185,37 @@ fn check_queue_accepts(
         let why = format!("queue '{}' is being drained, and takes nothing in", queue.name);
         return Err(Error::new(ErrorCode::QueueDraining, why).retry_after(RETRY_AFTER_MS));
     }
+    // The limits of a partitioned queue are those of each partition.
+    if queue.policy().partitions > 1 {
+        return Ok(());
+    }
     check_queue_has_room(store, slot, message, replaces)
+}
+
+/// Checks a message for a topic, or for a queue with partitions.
+#[inline(never)]
+fn check_can_pass_on(engine: &Engine, slot: Slot, message: &NewMessage<'_>) -> Result<(), Error> {
+    let store = &engine.store;
+    let queue = &store.queues[slot];
+    match message.via {
+        Via::Client | Via::Schedule if queue.is_topic() => {
+            engine.jobs.topics.check_publish(queue, message.routing_key(), message.is_checked)
+        }
+        // No group could see a circle of topics, in which a message would multiply for ever.
+        Via::Topic | Via::Move if queue.is_topic() => {
+            Err(invalid(format!("'{}' is a topic, and messages move only to queues: name a queue", queue.name)))
+        }
+        Via::Schedule | Via::Topic if store.rules.uses_streams => {
+            if queue.ready.len() >= UNPARTITIONED_MAX {
+                return Err(queue_full(format!(
+                    "the partitions of queue '{}' have yet to take its last messages",
+                    queue.name
+                )));
+            }
+            Ok(())
+        }
+        _ => store.find_unpartitioned(&queue.name).map(drop),
+    }
 }
 
 /// Checks the `messages_max` and the `bytes_max` of a queue.
@@ -213,7 +254,9 @@ fn check_queue_has_room(
             more_bytes = growth;
         }
     }
-    if policy.bytes_max > 0 && bytes + more_bytes > policy.bytes_max {
+    // A published body above the limit gets the queue to itself. Otherwise it would be lost, or block its subscription.
+    let is_alone = bytes == 0 && message.via == Via::Topic;
+    if policy.bytes_max > 0 && bytes + more_bytes > policy.bytes_max && !is_alone {
         return full("bytes", bytes, policy.bytes_max);
     }
     Ok(())

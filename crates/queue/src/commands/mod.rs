@@ -8,6 +8,7 @@
 //! | `by_id`, `steps` | cancel or run one job, and take its steps |
 //! | `admin` | purge or redrive many messages, and hold deliveries |
 //! | `schedules`, `moves` | recurring messages, and moves between queues |
+//! | `topics`, `transfers` | topics and their subscriptions; the steps by which jobs reach other queues |
 //! | `settings` | declare, change and delete queues |
 //!
 //! # Invariants
@@ -29,6 +30,8 @@ pub(crate) mod schedules;
 pub(crate) mod settings;
 mod steps;
 mod submit;
+mod topics;
+pub(crate) mod transfers;
 
 use trine_base::ids::At;
 use trine_protocol::{Error, Rpc};

@@ -1,14 +1,17 @@
 //! The commands that start, cancel and record moves between queues.
 //!
-//! No entry reaches another group, so the state only says which moves are due. A [`Mover`](crate::Mover) does them, and
-//! reports each round with these commands. A move is either a *task*, which a client starts for the ready messages of
+//! No entry reaches another group, so the state only says which moves are due. [`transfers`](crate::transfers) does
+//! them. Below feature level 5 a [`Mover`](crate::Mover) does, and reports each round with the commands here.
+//!
+//! A move is either a *task*, which a client starts for the ready messages of
 //! a queue, or the standing move of dead messages to the queue's `dead_to`.
 
 use trine_base::ids::{At, Index};
 use trine_protocol::limits::MOVES_KEPT_MAX;
 use trine_protocol::queue::{
-    CancelMove, IfQueue, JobPlace, JobState, MoveByCauseStarted, MoveCancelled, MoveRecorded, MoveSettled, MoveStarted,
-    MoveState, MoveTask, MovedMessage, RecordMove, SettleMove, StartMove, StartMoveByCause,
+    CancelMove, IfQueue, JobPlace, JobState, MoveByCauseStarted, MoveBySourceStarted, MoveCancelled, MoveRecorded,
+    MoveSettled, MoveStarted, MoveState, MoveTask, MovedMessage, RecordMove, SettleMove, StartMove, StartMoveByCause,
+    StartMoveBySource,
 };
 use trine_protocol::{Error, ErrorCode};
 
@@ -17,14 +20,10 @@ use super::settings::{draft_profile, set_profile};
 use crate::jobs::event::JobRef;
 use crate::jobs::moves::DEAD_LETTERS;
 use crate::lifecycle::Engine;
-use crate::request::Progress;
+use crate::request::{Progress, SOME_STAY};
 use crate::store::Store;
 use crate::store::profiles::StoredProfile;
 use crate::time::Clock;
-
-/// The last error of a task that has had to skip messages.
-const SOME_STAY: &str = "some jobs stay: they belong to joins, are too large for the target, or their unique keys are held \
-    or replaced there; for those that come from no queue with this dead_to, name a target";
 
 impl Handle for StartMove {
     fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<MoveStarted, Error> {
@@ -40,12 +39,21 @@ impl Handle for StartMoveByCause {
     }
 }
 
+impl Handle for StartMoveBySource {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<MoveBySourceStarted, Error> {
+        self.check()?;
+        let task = start_task(engine, at, &self.start, self.cause.clone())?;
+        engine.jobs.streams.set_task_source(&self.start.queue, &self.source);
+        Ok(MoveBySourceStarted { task })
+    }
+}
+
 /// Returns the number of the task, which is the first id that it does not take.
 fn start_task(engine: &mut Engine, at: At, start: &StartMove, cause: Option<String>) -> Result<u64, Error> {
     let store = &engine.store;
     let queue = &start.queue;
     store.check_condition(queue, Some(IfQueue::Declared))?;
-    let slot = store.find_unpartitioned(queue)?;
+    let slot = store.find_consumable(queue)?;
     if let Some(MoveTask { task, .. }) = store.profiles.running_task(queue) {
         let why = format!("move {task} of queue '{queue}' still runs: wait for its end, or cancel it");
         return Err(Error::new(ErrorCode::VersionMismatch, why).with_hint(task.to_string()));
@@ -68,6 +76,7 @@ fn start_task(engine: &mut Engine, at: At, start: &StartMove, cause: Option<Stri
     draft.only_unwanted = false;
     store.profiles.charge(store.ledger.payer(), queue, &mut draft)?;
     set_profile(engine, queue, Some(draft));
+    engine.jobs.streams.forget_task(queue);
     // A first profile changes the version that a waiting receive may require.
     if let Some(slot) = slot {
         engine.order_tables.wake(slot);
@@ -76,7 +85,7 @@ fn start_task(engine: &mut Engine, at: At, start: &StartMove, cause: Option<Stri
 }
 
 /// The running task of a queue, if it has this number.
-fn running_task<'a>(store: &'a Store, queue: &str, task: u64) -> Option<&'a MoveTask> {
+pub(super) fn running_task<'a>(store: &'a Store, queue: &str, task: u64) -> Option<&'a MoveTask> {
     store.profiles.running_task(queue).filter(|running| running.task == task)
 }
 
@@ -95,7 +104,7 @@ impl Handle for CancelMove {
 
 /// Stops the deliveries of a queue for a round of its running task, or lets them go on. A report of any other move
 /// must not end the hold of the running task.
-fn set_held(engine: &mut Engine, queue: &str, task: u64, is_held: bool) {
+pub(super) fn set_held(engine: &mut Engine, queue: &str, task: u64, is_held: bool) {
     let applies = match engine.store.profiles.running_task(queue) {
         Some(running) => running.task == task,
         None => !is_held,
@@ -107,7 +116,7 @@ fn set_held(engine: &mut Engine, queue: &str, task: u64, is_held: bool) {
 }
 
 fn is_in_queue(store: &Store, queue: &str, id: Index) -> bool {
-    store.is_live(id) && *store.queue_of(id).name == *queue
+    store.state_of(id).is_some() && *store.queue_of(id).name == *queue
 }
 
 /// Begins a round, or ends one and leaves a forwarding record for each message that it has moved.
@@ -142,7 +151,7 @@ impl Handle for RecordMove {
 }
 
 /// Lets the other dead messages of a queue move without this one.
-fn keep_dead_letter(engine: &mut Engine, queue: &str, id: Index) {
+pub(super) fn keep_dead_letter(engine: &mut Engine, queue: &str, id: Index) {
     let Some(slot) = engine.store.queues.find(queue) else { return };
     if !engine.store.queues[slot].dead.contains(&id) {
         return;

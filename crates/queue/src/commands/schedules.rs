@@ -8,9 +8,11 @@ use trine_protocol::queue::{
 };
 
 use super::Handle;
+use super::submit::submit;
 use crate::jobs::schedules::Firing;
 use crate::lifecycle::Engine;
-use crate::request::Progress;
+use crate::request::{NewJob, Progress, Via};
+use crate::store::losses::LossKind;
 use crate::time::Clock;
 
 impl Handle for PutSchedule {
@@ -43,6 +45,7 @@ pub(crate) fn fire(engine: &mut Engine, at: At, firing: &Firing) {
     let result = send(engine, at, firing);
     engine.store.ledger.set_payer(None);
 
+    let (schedule, queue) = &firing.key;
     let counts = &mut engine.store.counts;
     match result {
         Ok(sent) => {
@@ -52,10 +55,15 @@ pub(crate) fn fire(engine: &mut Engine, at: At, firing: &Firing) {
                 None => {}
             }
             counts.schedule_missed += firing.missed;
+            if firing.missed > 0 {
+                let reason = format!("'{schedule}' could not send in time");
+                engine.store.record_loss(queue, LossKind::ScheduleMissed, firing.missed, &reason);
+            }
             engine.jobs.schedules.record_firing(at.index, firing, sent);
         }
         Err(error) => {
             counts.schedule_refused += 1;
+            engine.store.record_loss(queue, LossKind::ScheduleRefused, 1, &format!("'{schedule}': {error}"));
             let wall_ms = engine.store.time.read(Clock::Wall, at.into());
             engine.jobs.schedules.record_error(at.index, &firing.key, error, wall_ms);
         }
@@ -68,8 +76,8 @@ fn send(engine: &mut Engine, at: At, firing: &Firing) -> Result<Option<Submitted
         return Err(firing.error.clone());
     }
     let Some(job) = &firing.job else { return Ok(None) };
-    match job.handle(engine, at, Progress::new(engine.store.first_id(at))) {
-        Ok(sent) => Ok(Some(sent)),
-        Err(error) => Err(error.message),
-    }
+    let sent = NewJob::decode(job, &engine.store.rules).and_then(|job| {
+        submit(engine, at, engine.store.first_id(at), &NewJob { message: job.message.via(Via::Schedule), ..job })
+    });
+    sent.map(Some).map_err(|error| error.message)
 }

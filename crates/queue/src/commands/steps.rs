@@ -73,7 +73,8 @@ impl Handle for Signal {
 fn check_keeps_signal(engine: &Engine, id: Index, state: JobState) -> Result<(), Error> {
     let Engine { store, jobs, .. } = engine;
     jobs.check_not_moving(store, id)?;
-    if state == JobState::Dead && store.has_dead_letter_queue(store.slot_of(id)) && !jobs.stays_when_dead(store, id) {
+    let may_be_copied = !store.rules.uses_streams && state == JobState::Dead;
+    if may_be_copied && store.has_dead_letter_queue(store.slot_of(id)) && !jobs.stays_when_dead(store, id) {
         let why = format!("job {id} is on its way to a dead-letter queue, and its copy would lack the signal");
         return Err(Error::new(ErrorCode::Overloaded, why).retry_after(RETRY_AFTER_MS));
     }

@@ -17,6 +17,7 @@
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
+use trine_base::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::queue::{
     FencedSubmitted, JobSent, JobState, Member, Overflow, SendJob, Submit, SubmitFenced, Submitted,
@@ -75,6 +76,7 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
         engine.check_delivery(delivery)?;
     }
     engine.jobs.tasks.check_not_deleting(queue)?;
+    check_suits_queue(engine, job)?;
     if let Some(member) = job.member {
         engine.check_is_join(&member.queue, member.id)?;
         if let Some(first) = engine.jobs.joins.check_member(&engine.store, member_key(member))? {
@@ -117,6 +119,24 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
     }
     store_job_options(engine, stored_job, job, first_ms);
     Ok(Submitted { id, replaced: succession.replaces.unwrap_or(0), ..Submitted::default() })
+}
+
+fn check_suits_queue(engine: &Engine, job: &NewJob<'_>) -> Result<(), Error> {
+    let queue = job.message.queue;
+    let depends_on_others = job.unique.is_some() || job.join.is_some() || job.member.is_some();
+    if depends_on_others && !engine.store.topics.is_empty() && engine.store.find_topic(queue).is_ok() {
+        return Err(invalid(format!(
+            "'{queue}' is a topic, which has no unique jobs and no joins: use a dedup_id, or send to a queue"
+        )));
+    }
+    // An edit must not pass for a duplicate of a holder that may be leaving, and no job for one of a purged holder.
+    if let Some(unique) = job.unique.filter(|_| !engine.store.in_transit.is_empty())
+        && let Some(holder) = engine.jobs.unique_keys.holder(&engine.store, queue, unique.key)
+        && (unique.replace || unique.rerun || engine.store.in_transit.get(&holder).is_some_and(|job| job.is_purged))
+    {
+        engine.check_not_in_transit(queue, holder)?;
+    }
+    Ok(())
 }
 
 fn member_key(member: &Member) -> MemberKey {
@@ -257,7 +277,7 @@ fn take_unique_key(engine: &mut Engine, job: JobRef, queue: &str, unique: &Uniqu
         for older in holder.into_iter().chain(dead) {
             engine.store.job_options.update(&older, |options| options.flags.outdated = true);
         }
-        engine.jobs.moves.outdate_moved_jobs(queue, unique.key, job.id);
+        engine.jobs.moves.outdate_moved_jobs(&engine.store, queue, unique.key, job.id);
     }
     if holder.is_some() {
         engine.jobs.unique_keys.add_rerun(job, unique.key);

@@ -65,7 +65,9 @@ fn check_message_state(store: &Store, queue: &Queue, id: Index) {
     let delayed = queue.delayed.contains(&id);
     let dead = queue.dead.contains(&id);
     let in_flight = delivery.is_some_and(Delivery::is_in_flight);
-    let states = [ready, delayed, dead, in_flight].into_iter().filter(|is| *is).count();
+    let in_transit = queue.in_transit.contains(&id);
+    assert_eq!(in_transit, store.in_transit.contains(&id), "whether message {id} is in transit");
+    let states = [ready, delayed, dead, in_flight, in_transit].into_iter().filter(|is| *is).count();
     assert_eq!(states, 1, "message {id}: ready {ready}, delayed {delayed}, dead {dead}, in flight {in_flight}");
     assert_eq!(ready, store.gauges.ready.contains(id), "message {id} is ready in its queue and in the group");
     assert_eq!(dead, attributes.is_some_and(|attributes| attributes.dead.is_some()), "message {id} is dead");

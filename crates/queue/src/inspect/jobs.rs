@@ -5,8 +5,8 @@ use trine_base::ids::Index;
 use trine_protocol::Error;
 use trine_protocol::limits::STEPS_BYTES_MAX;
 use trine_protocol::queue::{
-    About, JobBrief, JobMoves, JobRun, JobShown, JobState, JobsShown, MessageState, MovePage, MovingMessage, PeekMove,
-    PeekedMessage, ShowJobs, Suspicion, WhichJob,
+    About, Cause, JobBrief, JobMoves, JobRun, JobShown, JobState, JobsShown, MessageState, MovePage, MovingMessage,
+    PeekMove, PeekedMessage, ShowJobs, Suspicion, WhichJob,
 };
 
 use super::explain::{self, Waiters};
@@ -20,10 +20,13 @@ const PAGE_STEP_BYTES_MAX: usize = 2 * STEPS_BYTES_MAX;
 
 pub(crate) fn show(engine: &Engine, now: Instants, name: &str, job: &WhichJob) -> Result<JobShown, Error> {
     let Engine { store, jobs, .. } = engine;
-    if let WhichJob::Id(id) = job
-        && let Some(moved) = show_moved(engine, name, *id)
+    let id = engine.id_of(name, job);
+    // After a change of partitions, a holder of the key may be in any of them.
+    let is_wanted = matches!(job, WhichJob::Id(_)) || store.partitions_of(name) == 1;
+    if is_wanted
+        && let Some(elsewhere) = show_moved(engine, name, id).or_else(|| show_in_transit(engine, now, name, id))
     {
-        return Ok(moved);
+        return Ok(elsewhere);
     }
     let (id, state) = engine.find_job(name, job)?;
     if !is_in_queue(state) {
@@ -35,7 +38,7 @@ pub(crate) fn show(engine: &Engine, now: Instants, name: &str, job: &WhichJob) -
     let run = JobRun { terms: store.reported_terms(queue, id), steps };
     let has_run = run != JobRun::default();
     let moves = match jobs.moves.previous_ids(id) {
-        Some(previous_ids) => Some(Box::new(JobMoves { to: None, earlier: previous_ids.to_vec() })),
+        Some(earlier) => Some(Box::new(JobMoves { to: None, earlier })),
         // An answer can leave out only its last fields, and `run` follows this one.
         None if has_run => Some(Box::default()),
         None => None,
@@ -45,12 +48,31 @@ pub(crate) fn show(engine: &Engine, now: Instants, name: &str, job: &WhichJob) -
         state,
         summary: explain::explain(engine, now, name, &About::Message(id), Waiters::default()).summary,
         message: Some(Box::new(store.peeked_message(now, queue, id, message_state))),
-        unique: store.unique_key_of(id).unwrap_or_default().to_owned(),
+        unique: jobs.moves.shown_unique_key(store, id).to_owned(),
         replaced_by: 0,
         join: jobs.joins.counts(id),
         max_deliveries: Some(store.attributes.get(&id).map_or(0, |attributes| attributes.max_deliveries)),
         moves,
         run: has_run.then(|| Box::new(run)),
+    })
+}
+
+/// Shows a job in transit in the state in which it has left.
+fn show_in_transit(engine: &Engine, now: Instants, queue: &str, id: Index) -> Option<JobShown> {
+    let transit = engine.describe_transit(queue, id)?;
+    let message = engine.store.peek_in_transit(now, id)?;
+    let summary = match message.dead.clone() {
+        Some(dead) => format!("{}; {transit}", Cause::Dead { reason: dead.reason, note: dead.note }),
+        None => transit,
+    };
+    let unique = engine.jobs.moves.shown_unique_key(&engine.store, id).to_owned();
+    Some(JobShown {
+        id,
+        state: message.state.into(),
+        summary,
+        message: Some(Box::new(message)),
+        unique,
+        ..JobShown::default()
     })
 }
 
@@ -68,8 +90,11 @@ pub(crate) fn show_many(engine: &Engine, show: &ShowJobs) -> Result<JobsShown, E
             JobBrief::new(state, suspicion)
         }
         Ok((_, state)) => JobBrief::new(state, Suspicion::None),
-        // The only error that is left is that the job has moved.
-        Err(_) => JobBrief::new(JobState::Removed, Suspicion::None),
+        // The job has moved, or is in transit.
+        Err(_) => {
+            let in_transit = store.in_transit.get(&engine.id_of(&show.queue, &WhichJob::Id(*id)));
+            JobBrief::new(in_transit.map_or(JobState::Removed, |job| job.state_before().into()), Suspicion::None)
+        }
     };
     Ok(JobsShown::new(show.ids.iter().map(brief).collect()))
 }
@@ -82,7 +107,7 @@ pub(crate) fn show_ended(engine: &Engine, id: Index, state: JobState) -> JobShow
         JobState::Cancelled => "it was cancelled".to_owned(),
         JobState::Replaced => format!("job {replaced_by} has replaced it"),
         JobState::Removed => "it has expired, or was dropped or purged".to_owned(),
-        _ if id == 0 => "no job holds this unique key; one that is done or dead is found by its id".to_owned(),
+        _ if id == 0 => "no job holds this unique key; one that has ended is found by its id".to_owned(),
         _ => "it is not in the queue: it never was, or it has ended and was not kept".to_owned(),
     };
     JobShown { id, state, summary, replaced_by, ..JobShown::default() }
@@ -94,7 +119,7 @@ pub(crate) fn show_moved(engine: &Engine, queue: &str, id: Index) -> Option<JobS
     Some(engine.jobs.moves.forwarding(queue, id)?.show(id))
 }
 
-/// The next messages of a move.
+/// The next messages of a move at feature level 4.
 pub(crate) fn peek_move(engine: &Engine, now: Instants, peek: &PeekMove) -> Result<MovePage, Error> {
     let Engine { store, jobs, .. } = engine;
     peek.check()?;

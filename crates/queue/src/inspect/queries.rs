@@ -1,7 +1,10 @@
 //! Totals for metrics, lists of queues, and pages of messages.
 
 use trine_protocol::Error;
-use trine_protocol::queue::{Peek, PeekedMessage, QueueLine, QueueShown, QueueTraffic};
+use trine_protocol::limits::QUEUES_LISTED_MAX;
+use trine_protocol::queue::{
+    ListLosses, ListTopics, Losses, Peek, PeekedMessage, QueueLine, QueueShown, QueueTraffic, TopicShown, Topics,
+};
 
 use crate::jobs::JobTotals;
 use crate::lifecycle::Engine;
@@ -94,15 +97,18 @@ fn queue_line(store: &Store, now: Instants, queue: &Queue) -> QueueLine {
 /// The line of a queue without its name, its traffic and its waiting dequeues.
 pub(super) fn figures(store: &Store, now: Instants, queue: &Queue) -> QueueLine {
     let oldest = queue.ready.first();
+    // A job in transit counts until its target has it, so an empty queue means that all have arrived.
+    let left_dead = queue.in_transit.iter().filter(|id| store.is_dead_or_left_dead(**id)).count() as u64;
+    let left_ready = queue.in_transit.len() as u64 - left_dead;
     QueueLine {
         queue: String::new(),
         declared: queue.is_declared(),
         flow: queue.flow(),
-        ready: queue.ready.len(),
+        ready: queue.ready.len() + left_ready,
         held_by_key: queue.ready.len() - queue.deliverable() - queue.count_aside(),
         delayed: queue.delayed.len() as u64,
         in_flight: queue.in_flight,
-        dead: queue.dead.len() as u64,
+        dead: queue.dead.len() as u64 + left_dead,
         bytes: queue.bytes,
         oldest_ready_ms: oldest.map_or(0, |id| now.log_ms.saturating_sub(store.messages[id].enqueued_ms)),
         waiting: 0,
@@ -132,4 +138,33 @@ pub(crate) fn peek(store: &Store, now: Instants, peek: &Peek) -> Result<(Vec<Pee
     let Some(slot) = store.find_unpartitioned(&peek.queue)? else { return Ok((Vec::new(), false)) };
     let queue = &store.queues[slot];
     Ok(store.page(now, queue, peek.state, queue.in_state(peek.state, peek.after), peek.count_max))
+}
+
+pub(crate) fn show_topic(engine: &Engine, now: Instants, name: &str) -> Result<TopicShown, Error> {
+    let topic = &engine.store.queues[engine.store.find_topic(name)?];
+    Ok(TopicShown {
+        line: engine.jobs.topics.line(topic),
+        subscriptions: engine.jobs.topics.subscription_lines(name, now.log_ms),
+    })
+}
+
+pub(crate) fn list_topics(engine: &Engine, ListTopics { prefix, after, .. }: &ListTopics) -> Topics {
+    let following = engine.store.topics.range(prefix.max(after)..).map(|(name, _)| name).filter(|name| *name != after);
+    let mut topics =
+        following.take_while(|name| name.starts_with(prefix)).filter_map(|name| engine.store.queues.get(name));
+    let page = topics.by_ref().take(QUEUES_LISTED_MAX).map(|topic| engine.jobs.topics.line(topic)).collect();
+    Topics { topics: page, more: topics.next().is_some() }
+}
+
+pub(crate) fn list_losses(store: &Store, now: Instants, ListLosses { prefix, after, .. }: &ListLosses) -> Losses {
+    let following = store.losses_from(now, prefix.max(after)).filter(|loss| loss.queue != *after);
+    let mut page = Losses::default();
+    for loss in following.take_while(|loss| loss.queue.starts_with(prefix)) {
+        if page.losses.len() >= QUEUES_LISTED_MAX && page.losses.last().is_some_and(|last| last.queue != loss.queue) {
+            page.more = true;
+            break;
+        }
+        page.losses.push(loss);
+    }
+    page
 }

@@ -8,6 +8,7 @@ use trine_base::ledger::Usage;
 use trine_protocol::queue::JobState;
 
 use super::keys::{HeldSlotKey, LimitKey};
+use crate::request::transfer::Work;
 use crate::store::Store;
 use crate::store::side_table::Records;
 use crate::store::table::Slot;
@@ -69,6 +70,12 @@ pub(crate) enum Effect {
     EndDelay(Index),
     /// Make this delayed job dead.
     Reject { id: Index, note: String },
+    /// Remove this message from its topic, because no subscription wants it.
+    Remove(Index),
+    /// End the subscription of this topic and this queue.
+    Unsubscribe((String, String)),
+    /// Tell the leader that there is this work.
+    Wake(Work),
 }
 
 /// Effects in the order in which they have to be performed. Nearly always empty, which allocates nothing.

@@ -74,7 +74,7 @@ impl Jobs {
         queue.in_flight + u64::from(self.held_slots.count(&queue.name, LimitBy::Queue, ""))
     }
 
-    /// Refuses to cancel or replace a job whose copy may be on its way to another queue, because that copy would run.
+    /// At feature level 4, refuses to cancel or replace a job whose copy may be on its way to another queue.
     pub(crate) fn check_not_moving(&self, store: &Store, id: Index) -> Result<(), Error> {
         let queue = store.queue_of(id);
         if !self.rate_limiter.is_held_by_move(&queue.name) || !queue.ready.contains(id) {

@@ -11,6 +11,8 @@
 //! | [`HeldSlots`] | cancelled jobs that count in the limits until their workers have stopped |
 //! | [`BackgroundTasks`] | work on a whole queue that takes several entries |
 //! | [`Schedules`] | recurring messages |
+//! | [`Streams`] | the batches on their way to other queues, and the last ones that have come |
+//! | [`Topics`] | subscriptions, and the messages that each has yet to get |
 //! | [`Moves`] | where jobs have moved to, and which moves have work to do |
 //!
 //! A message that uses none of this takes no more memory, and its commands only find that the tables are empty.
@@ -35,8 +37,10 @@ pub(crate) mod moves;
 pub(crate) mod rate_limiter;
 pub(crate) mod schedules;
 pub(crate) mod steps;
+pub(crate) mod streams;
 pub(crate) mod tasks;
 pub(crate) mod tombstones;
+pub(crate) mod topics;
 pub(crate) mod unique_keys;
 
 use event::Part;
@@ -46,8 +50,10 @@ use moves::Moves;
 use rate_limiter::RateLimiter;
 use schedules::Schedules;
 use steps::Steps;
+use streams::Streams;
 use tasks::BackgroundTasks;
 use tombstones::Tombstones;
+use topics::Topics;
 use trine_base::ids::Index;
 use trine_base::record::BadRecord;
 use unique_keys::UniqueKeys;
@@ -67,6 +73,8 @@ pub(crate) struct Jobs {
     pub(crate) held_slots: HeldSlots,
     pub(crate) tasks: BackgroundTasks,
     pub(crate) schedules: Schedules,
+    pub(crate) streams: Streams,
+    pub(crate) topics: Topics,
     pub(crate) moves: Moves,
 }
 
@@ -86,7 +94,7 @@ pub struct JobTotals {
 }
 
 impl Jobs {
-    pub(crate) const PARTS: usize = 9;
+    pub(crate) const PARTS: usize = 11;
 
     /// The parts, in the order in which they get each event and handle their timers.
     ///
@@ -94,15 +102,39 @@ impl Jobs {
     /// replicas must agree on it. `moves` is last because it counts the dead messages, which earlier effects change.
     #[inline(always)]
     pub(crate) fn parts_mut(&mut self) -> [&mut dyn Part; Self::PARTS] {
-        let Self { rate_limiter, steps, tombstones, unique_keys, joins, held_slots, tasks, schedules, moves } = self;
-        [rate_limiter, steps, tombstones, unique_keys, joins, held_slots, tasks, schedules, moves]
+        let Self {
+            rate_limiter,
+            steps,
+            tombstones,
+            unique_keys,
+            joins,
+            held_slots,
+            tasks,
+            schedules,
+            streams,
+            topics,
+            moves,
+        } = self;
+        [rate_limiter, steps, tombstones, unique_keys, joins, held_slots, tasks, schedules, streams, topics, moves]
     }
 
     /// The same, for reading.
     #[inline(always)]
     pub(crate) fn parts(&self) -> [&dyn Part; Self::PARTS] {
-        let Self { rate_limiter, steps, tombstones, unique_keys, joins, held_slots, tasks, schedules, moves } = self;
-        [rate_limiter, steps, tombstones, unique_keys, joins, held_slots, tasks, schedules, moves]
+        let Self {
+            rate_limiter,
+            steps,
+            tombstones,
+            unique_keys,
+            joins,
+            held_slots,
+            tasks,
+            schedules,
+            streams,
+            topics,
+            moves,
+        } = self;
+        [rate_limiter, steps, tombstones, unique_keys, joins, held_slots, tasks, schedules, streams, topics, moves]
     }
 
     /// Whether the group has stored anything that needs the feature level of jobs.
@@ -143,7 +175,7 @@ impl Jobs {
         };
         let job = event::JobRef { id, slot: message.slot };
         let is_dead = store.queues[job.slot].dead.contains(&id);
-        self.unique_keys.index_restored_job(store, job, is_dead);
+        self.unique_keys.index_restored_job(store, job, store.is_dead_or_left_dead(id));
         if is_dead && self.stays_when_dead(store, id) {
             self.moves.index_staying(job);
         }

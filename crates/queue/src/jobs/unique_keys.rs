@@ -63,6 +63,13 @@ impl UniqueKeys {
         self.holders.get(&(slot, key.to_owned())).copied()
     }
 
+    /// The newest dead job with a key of a queue that is not outdated.
+    pub(crate) fn newest_dead(&self, store: &Store, queue: &str, key: &str) -> Option<Index> {
+        let slot = store.queues.find(queue)?;
+        let entry = |id| ((slot, key.to_owned()), id);
+        self.dead.range(entry(0)..=entry(Index::MAX)).next_back().map(|(_, id)| *id)
+    }
+
     /// The job that holds the key of this one, which may be this job itself.
     pub(crate) fn holder_of_same_key(&self, store: &Store, id: Index) -> Option<Index> {
         self.holders.get(&key_of(store, id)?).copied()
@@ -189,7 +196,7 @@ impl Part for UniqueKeys {
         let mut holders = 0;
         let mut dead = BTreeSet::new();
         for (id, options) in store.job_options.iter() {
-            if store.queue_of(*id).dead.contains(id) {
+            if store.is_dead_or_left_dead(*id) {
                 dead.extend(dead_entry(store, *id));
             } else if options.unique_key().is_some() && self.runs_after(store, *id).is_none() {
                 holders += 1;

@@ -7,7 +7,9 @@
 //! | module | below level | what it does |
 //! | --- | --- | --- |
 //! | `passes` | 4 | orders the tenants of a fair queue by how much of its share each has used |
-//! | `copy_ids` | 4 | the deduplication ids of messages that move |
+//! | `mover` | 5 | copies messages to another queue, and then removes them |
+//! | `copy_ids` | 5 | the deduplication ids of messages that move |
 
 pub(crate) mod copy_ids;
+pub(crate) mod mover;
 pub(crate) mod passes;

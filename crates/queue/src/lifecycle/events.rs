@@ -4,7 +4,7 @@
 //! because no effect ends a job that others wait for, except by its time to live.
 
 use trine_base::ids::Index;
-use trine_protocol::queue::Receipt;
+use trine_protocol::queue::{JobState, Receipt};
 
 use super::Engine;
 use crate::jobs::Jobs;
@@ -18,7 +18,7 @@ impl Engine {
     /// ignore it. With a loop, a batch of plain messages costs a sixth more instructions.
     #[inline(always)]
     pub(crate) fn emit(&mut self, job: JobRef, event: JobEvent) {
-        const { assert!(Jobs::PARTS == 9, "each part needs a line here") };
+        const { assert!(Jobs::PARTS == 11, "each part needs a line here") };
         self.emit_to::<0>(job, event);
         self.emit_to::<1>(job, event);
         self.emit_to::<2>(job, event);
@@ -28,6 +28,8 @@ impl Engine {
         self.emit_to::<6>(job, event);
         self.emit_to::<7>(job, event);
         self.emit_to::<8>(job, event);
+        self.emit_to::<9>(job, event);
+        self.emit_to::<10>(job, event);
     }
 
     #[inline(always)]
@@ -59,6 +61,13 @@ impl Engine {
                 Effect::JoinReleased { id, ttl_ms } => {
                     self.store.restart_clocks(id, ttl_ms);
                     self.store.counts.joined += 1;
+                }
+                Effect::Remove(id) => self.remove_message(id, JobState::Removed),
+                Effect::Unsubscribe(key) => {
+                    self.unsubscribe(&key);
+                }
+                Effect::Wake(work) => {
+                    self.new_work.insert(work);
                 }
                 Effect::EndDelay(id) => self.end_delay(id),
                 Effect::Reject { id, note } => self.reject(id, note, self.store.time.now.elapsed_ms),

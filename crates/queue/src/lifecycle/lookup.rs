@@ -7,6 +7,7 @@ use trine_protocol::queue::{CANCELLED, JobState, QueueReceipt, Receipt, WhichJob
 use trine_protocol::{Error, ErrorCode};
 
 use super::Engine;
+use crate::jobs::tasks::RETRY_AFTER_MS;
 use crate::store::table::Slot;
 
 /// Whether a job in this state is in its queue.
@@ -29,13 +30,56 @@ pub(crate) fn too_late(id: Index) -> Error {
 }
 
 impl Engine {
-    /// The id and the state of a job, also of one that has ended. The id is 0 if no job holds the unique key.
+    /// The last id that a job has had in a queue; 0 if a unique key names none.
+    pub(crate) fn id_of(&self, queue: &str, job: &WhichJob) -> Index {
+        match job {
+            WhichJob::Id(id) => self.jobs.moves.latest_id(&self.store, queue, *id),
+            WhichJob::Unique(key) => {
+                let holder = self.jobs.unique_keys.holder(&self.store, queue, key);
+                holder.or_else(|| self.newest_former_holder(queue, key)).unwrap_or(0)
+            }
+        }
+    }
+
+    /// The newest job with a unique key that is dead in a queue, has moved out of it, or is a dead letter there.
+    fn newest_former_holder(&self, queue: &str, key: &str) -> Option<Index> {
+        let Self { store, jobs, .. } = self;
+        if !store.rules.keys_find_dead_jobs {
+            return None;
+        }
+        let dead = jobs.unique_keys.newest_dead(store, queue, key);
+        let moved = jobs.moves.traces.with_key(queue, key).next();
+        // Teams may share a dead-letter queue, and whoever may send to a queue may cancel there by a key.
+        let mut letters = jobs.moves.origins.with_key(queue, key).take(store.capacity.budget.scans_max);
+        let letter = letters.find(|id| store.ledger.payer().knows(&store.sender_of(*id)));
+        dead.max(moved).max(letter)
+    }
+
+    /// Where a job of this queue is on its way to, in words. None unless it is in transit.
+    pub(crate) fn describe_transit(&self, queue: &str, id: Index) -> Option<String> {
+        self.store.in_transit.get(&id)?;
+        let (_, batch) =
+            self.jobs.streams.batches().find(|(_, batch)| batch.of.queue == queue && batch.ids.contains(&id))?;
+        Some(format!("job {id} is on its way to queue '{}'", batch.to))
+    }
+
+    /// Only its target knows whether a job in transit has arrived. So a command for it has to wait for that answer.
+    pub(crate) fn check_not_in_transit(&self, queue: &str, id: Index) -> Result<(), Error> {
+        let Some(transit) = self.describe_transit(queue, id) else { return Ok(()) };
+        Err(Error::new(ErrorCode::Overloaded, format!("{transit}: try again")).retry_after(RETRY_AFTER_MS))
+    }
+
+    /// Whether a queue has a job, or knows how it has ended or where it has gone.
+    pub(crate) fn knows_job(&self, queue: &str, id: Index) -> bool {
+        let is_here = self.store.is_live(id) && *self.store.queue_of(id).name == *queue;
+        is_here || self.jobs.tombstones.end_of(queue, id).is_some() || self.jobs.moves.traces.has(queue, id)
+    }
+
+    /// The id and the state of a job, also of one that has ended. The id is 0 if a unique key names no job.
     pub(crate) fn find_job(&self, queue: &str, job: &WhichJob) -> Result<(Index, JobState), Error> {
         let slot = self.store.find_unpartitioned(queue)?;
-        let id = match job {
-            WhichJob::Id(id) => self.jobs.moves.latest_id(&self.store, queue, *id),
-            WhichJob::Unique(key) => self.jobs.unique_keys.holder(&self.store, queue, key).unwrap_or(0),
-        };
+        let id = self.id_of(queue, job);
+        self.check_not_in_transit(queue, id)?;
         if let Some(forwarding) = self.jobs.moves.forwarding(queue, id) {
             return Err(forwarding.refusal(id));
         }

@@ -12,11 +12,12 @@
 //! | `timers` | handles what is due at the start of each entry |
 //! | `overflow` | drops messages under `DropOldest` |
 //! | `tasks` | works on the background tasks |
+//! | `transit`, `work` | a job leaves for another queue; what the leader has to do for that |
 //! | `lookup` | finds the job or the delivery that a command names |
 //! | `records` | writes all tables as records, and restores them |
 //!
 //! # Invariants
-//! - Between two calls a message is in exactly one state. A function that leaves it in none says so.
+//! - Between two calls a message is in exactly one state, or in transit. A function that leaves it in none says so.
 
 mod deliveries;
 mod events;
@@ -26,14 +27,21 @@ mod records;
 mod states;
 mod tasks;
 pub(crate) mod timers;
+mod transit;
+mod work;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 pub use records::Finishing;
 use trine_base::ids::Index;
 use trine_protocol::queue::JobState;
 
 use crate::jobs::Jobs;
+use crate::jobs::moves::DueMoves;
 use crate::monitor::Monitor;
 use crate::request::Progress;
+use crate::request::transfer::Work;
 use crate::scheduling::{Order, OrderTables};
 use crate::store::Store;
 
@@ -52,6 +60,12 @@ pub(crate) struct Engine {
     pub(crate) removed: Vec<Index>,
     /// How far the last command has come, if it needs another entry.
     pub(crate) unfinished: Option<Progress>,
+    /// The work with other groups that has come up since the replica last took this list.
+    pub(crate) new_work: BTreeSet<Work>,
+    /// Whether jobs have arrived, or have left for good, since the replica last asked. A backup needs to know.
+    pub(crate) has_transferred: bool,
+    /// The moves that were due when the replica last took `new_work`.
+    announced_moves: Arc<DueMoves>,
 }
 
 impl Engine {

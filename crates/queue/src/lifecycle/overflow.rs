@@ -12,6 +12,7 @@ use super::Engine;
 use super::timers::DUE_MAX;
 use crate::store::Store;
 use crate::store::blocked::BlockedSums;
+use crate::store::losses::LossKind;
 use crate::store::table::Slot;
 
 /// What has to fit into a queue beside the messages that it has.
@@ -133,6 +134,7 @@ impl Engine {
             dropped += 1;
         }
         self.store.counts.dropped += dropped as u64;
+        self.store.record_loss_in(slot, LossKind::Dropped, dropped as u64, "the queue is full, and drops its oldest");
         dropped
     }
 }

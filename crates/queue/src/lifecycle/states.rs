@@ -10,6 +10,7 @@ use crate::jobs::keys::HeldSlotKey;
 use crate::scheduling::Origin;
 use crate::store::attributes::Attributes;
 use crate::store::delivery::Marks;
+use crate::store::losses::LossKind;
 use crate::store::table::Slot;
 use crate::time::{Deadline, Instants};
 
@@ -73,22 +74,27 @@ impl Engine {
             note.clone_from(nack_reason);
         }
         let has_just_failed = last_attempt.is_some_and(|attempt| attempt.ended_ms == elapsed_ms);
-        attributes.dead = Some(DeadLetter { reason, note, since_ms: elapsed_ms });
-        if let Some(expiry) = attributes.expiry() {
-            self.store.timers.expiries.remove(expiry, id);
-        }
         self.monitor.ended(&mut self.store, slot, id, JobState::Dead, has_just_failed);
         self.monitor.changes.note(id);
-
-        let queue = &mut self.store.queues[slot];
-        queue.dead.insert(id);
-        queue.deaths.insert((elapsed_ms, id));
-        queue.traffic.died += 1;
-        self.store.gauges.dead += 1;
+        self.enter_dead(slot, id, DeadLetter { reason, note, since_ms: elapsed_ms });
+        self.store.queues[slot].traffic.died += 1;
         self.store.counts.buried += 1;
         self.ended.push((id, JobState::Dead));
         let in_join = self.jobs.joins.involves(&self.store, id);
         self.emit(JobRef { id, slot }, JobEvent::Died { in_join });
+    }
+
+    /// Lists a message among the dead ones, without telling the parts.
+    pub(super) fn enter_dead(&mut self, slot: Slot, id: Index, dead: DeadLetter) {
+        let queue = &mut self.store.queues[slot];
+        queue.dead.insert(id);
+        queue.deaths.insert((dead.since_ms, id));
+        self.store.gauges.dead += 1;
+        let attributes = self.store.attributes.or_default(&id);
+        attributes.dead = Some(dead);
+        if let Some(expiry) = attributes.expiry() {
+            self.store.timers.expiries.remove(expiry, id);
+        }
     }
 }
 
@@ -219,13 +225,34 @@ impl Engine {
     pub(super) fn expire_message(&mut self, id: Index, reason: DeadReason, elapsed_ms: u64) {
         let slot = self.store.slot_of(id);
         self.store.counts.expired += 1;
-        match self.store.queues[slot].policy().expired {
-            Expired::Drop => self.remove_message(id, JobState::Removed),
-            Expired::Bury => {
-                self.leave_state(slot, id);
-                self.bury(id, reason, String::new(), elapsed_ms);
-            }
+        let why = if reason == DeadReason::TooOld {
+            "the queue's age_ms_max was reached"
+        } else {
+            "the time to live has ended"
+        };
+        self.store.record_loss_in(slot, LossKind::Expired, 1, why);
+        if self.buries_expired(slot, id, reason) {
+            self.leave_state(slot, id);
+            self.bury(id, reason, String::new(), elapsed_ms);
+        } else {
+            self.remove_message(id, JobState::Removed);
         }
+    }
+
+    fn buries_expired(&self, slot: Slot, id: Index, reason: DeadReason) -> bool {
+        let store = &self.store;
+        let queue = &store.queues[slot];
+        // No redrive would reach it there.
+        if queue.passes_messages_on() {
+            return false;
+        }
+        // A job that has failed was on its way to the dead-letter queue, and only its back-off has made it too old.
+        let was_nacked = queue
+            .deliveries
+            .get(id)
+            .is_some_and(|delivery| delivery.is_void() && !delivery.is_snoozed() && delivery.count > 0);
+        let is_aged_retry = store.rules.buries_aged_retries && reason == DeadReason::TooOld && was_nacked;
+        queue.policy().expired == Expired::Bury || (is_aged_retry && store.has_dead_letter_queue(slot))
     }
 }
 

@@ -9,6 +9,13 @@ use crate::jobs::keys::LimitKey;
 use crate::jobs::tasks::{TaskKey, TaskKind};
 
 impl Engine {
+    /// Begins to remove all that a queue has, except its declaration. The first part is done at once, so a short queue
+    /// is gone with this entry.
+    pub(crate) fn begin_deletion(&mut self, queue: &str) {
+        self.jobs.tasks.start(&self.store, queue, TaskKind::Delete);
+        self.run_task((queue.to_owned(), TaskKind::Delete));
+    }
+
     /// Works on a task, and puts it back if it is unfinished.
     pub(crate) fn run_task(&mut self, key: TaskKey) {
         let mut task = self.jobs.tasks.take(&key);
@@ -41,6 +48,10 @@ impl Engine {
             self.remove_message(id, JobState::Removed);
             self.store.counts.purged += 1;
         }
+        if let Some(slot) = self.store.queues.find(queue) {
+            self.store.purge_in_transit(slot, None);
+        }
+        self.store.forget_losses(queue);
         self.store.queues.idle.take(queue);
         self.monitor.histories.forget(queue);
 

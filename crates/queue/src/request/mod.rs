@@ -11,17 +11,27 @@
 //! | a receipt with the token `ANY_TOKEN` | [`Acknowledgement::any_delivery`] |
 //! | the first receipt is [`ONLY_UNREPEATED`] | [`UnseenDeliveries::only_unrepeated`] |
 //! | the prefix of a deduplication id, and the headers that a move writes | [`MovedCopy`] |
+//! | the header `trine:routing_key` | [`NewMessage::routing_key`] |
+//! | the bytes of `ApplyTransfer` and `ReadTransfer` | [`transfer::Step`], [`transfer::Query`] |
 
 mod moved_copy;
+pub(crate) mod past;
 mod receipts;
 mod send;
+pub(crate) mod transfer;
 
 pub(crate) use moved_copy::{CopyKind, MovedCopy, TASK_PREFIX, steps_header};
 pub use receipts::ONLY_UNREPEATED;
 pub(crate) use receipts::{Acknowledgement, UnseenDeliveries};
-pub(crate) use send::{Delay, MessageOptions, NewJob, NewMessage, UniqueKey, check_body, dedup_id_of, job_of_batch};
+pub(crate) use send::{
+    Delay, MessageOptions, NewJob, NewMessage, UniqueKey, Via, check_body, dedup_id_of, job_of_batch,
+};
 use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;
+
+/// The last error of a move task that has had to skip messages.
+pub(crate) const SOME_STAY: &str = "some jobs stay: they belong to joins, are too large for the target, or their unique keys are held \
+    or replaced there; for those that come from no queue with this dead_to, name a target";
 
 /// How far a command has come that needs several entries, such as a purge or a redrive. Sessions store it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! The copy of a message that moves here from another queue.
 //!
-//! A mover sends copies in an ordinary batch. The prefix of the deduplication id marks a message as a copy, and its
-//! headers carry the job's past.
+//! Its headers carry the job's past. Below feature level 5 it comes in an ordinary batch, in which the prefix of its
+//! deduplication id marks it as a copy.
 
 use trine_base::record;
 use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX};
@@ -63,7 +63,7 @@ impl<'a> MovedCopy<'a> {
         let is_last_move = match header(Header::DEATHS).and_then(|count| count.parse::<u32>().ok()) {
             Some(deaths) => deaths >= DEATHS_MAX,
             // Without room for the header, nothing would count its moves.
-            None => kind == CopyKind::DeadLetter && !has_room_for_headers(message),
+            None => message.has_moved() && kind == CopyKind::DeadLetter && !has_room_for_headers(message),
         };
         Self {
             unique_key: required_key.or(key_of_dead_letter).filter(|key| !key.is_empty()),

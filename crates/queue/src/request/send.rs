@@ -76,6 +76,15 @@ impl<'a> MessageOptions<'a> {
     }
 }
 
+/// What brings a message to its queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Via {
+    Client,
+    Schedule,
+    Topic,
+    Move,
+}
+
 /// A message to store.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NewMessage<'a> {
@@ -83,13 +92,42 @@ pub(crate) struct NewMessage<'a> {
     pub(crate) body: &'a [u8],
     /// None for a plain message, which skips everything that options need.
     pub(crate) options: Option<MessageOptions<'a>>,
+    pub(crate) via: Via,
+    /// It belongs to an atomic batch that has passed its check, and so must not be refused.
+    pub(crate) is_checked: bool,
+    pub(crate) headers: &'a [Header],
     wire: &'a Enqueue,
 }
 
 impl<'a> NewMessage<'a> {
     pub(crate) fn decode(enqueue: &'a Enqueue) -> Self {
         let options = enqueue.options.as_deref().map(MessageOptions::decode);
-        Self { queue: &enqueue.queue, body: &enqueue.body, options, wire: enqueue }
+        Self {
+            queue: &enqueue.queue,
+            body: &enqueue.body,
+            options,
+            via: Via::Client,
+            is_checked: false,
+            headers: &[],
+            wire: enqueue,
+        }
+    }
+
+    pub(crate) fn with_headers(self, headers: &'a [Header]) -> Self {
+        Self { headers, ..self }
+    }
+
+    pub(crate) fn checked(self, is_checked: bool) -> Self {
+        Self { is_checked, ..self }
+    }
+
+    pub(crate) fn via(self, via: Via) -> Self {
+        Self { via, ..self }
+    }
+
+    /// What the filters of a topic see; empty if it has none.
+    pub(crate) fn routing_key(&self) -> &'a str {
+        Header::find(self.headers, Header::ROUTING_KEY).unwrap_or_default()
     }
 
     /// Checks that every field is in range.
@@ -147,10 +185,10 @@ impl<'a> NewJob<'a> {
     /// Validates and decodes a job.
     pub(crate) fn decode(submit: &'a Submit, rules: &Rules) -> Result<Self, Error> {
         submit.check()?;
-        let Submit { enqueue, headers: _, if_delivery, unique, keep_ms, join, member } = submit;
+        let Submit { enqueue, headers, if_delivery, unique, keep_ms, join, member } = submit;
         let rerun = rules.reruns && submit.runs_again();
         Ok(Self {
-            message: NewMessage::decode(enqueue),
+            message: NewMessage::decode(enqueue).with_headers(headers),
             if_delivery: if_delivery.as_ref(),
             unique: unique.as_ref().map(|unique| UniqueKey::decode(unique, enqueue, rerun)),
             keep_ms: *keep_ms,

@@ -50,14 +50,14 @@ pub(crate) fn next_of_same_key(store: &Store, queue: &Queue, delivered: Index) -
     next_holder.is_none_or(|holder| next < *holder).then_some(next)
 }
 
-/// How many messages dequeues could take now; under limits, at least so many. It is 1 for a partitioned queue or a
-/// retired partition, so that a waiting dequeue runs and gets its error.
+/// How many messages dequeues could take now; under limits, at least so many. It is 1 for a topic, a partitioned queue
+/// or a retired partition, so that a waiting dequeue runs and gets its error.
 pub(crate) fn deliverable(store: &Store, jobs: &Jobs, name: &str) -> u64 {
     if store.marks.is_retired(name) {
         return 1;
     }
     let Some(queue) = store.queues.get(name) else { return 0 };
-    if queue.policy().partitions > 1 {
+    if queue.passes_messages_on() {
         return 1;
     }
     if queue.flow() == Flow::Paused {

@@ -8,19 +8,21 @@
 
 mod reads;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trine_base::ids::{At, Index};
 use trine_base::ledger::Ledger;
 use trine_base::record::{BadRecord, Change};
 use trine_protocol::Error;
-use trine_protocol::queue::{Enqueue, EnqueueBatch, Receipt};
+use trine_protocol::queue::{Enqueue, EnqueueBatch, Header, Receipt};
 
 use crate::command::{Answer, Command};
 use crate::commands::{ack, enqueue, schedules};
 use crate::jobs::schedules::Firing;
 use crate::lifecycle::{Engine, Finishing};
-use crate::request::{Acknowledgement, Progress};
+use crate::request::transfer::Work;
+use crate::request::{Acknowledgement, NewMessage, Progress};
 use crate::rules::Rules;
 use crate::time::Instants;
 
@@ -101,8 +103,20 @@ impl State {
     ///
     /// # Errors
     /// Those of [`State::check_enqueue`].
-    pub fn enqueue_one(&mut self, at: At, enqueue: &Enqueue) -> Result<(Index, bool), Error> {
-        enqueue::enqueue(&mut self.engine, at, enqueue).map(|stored| (stored.id, stored.duplicate))
+    pub fn enqueue_one(&mut self, at: At, enqueue: &Enqueue, headers: &[Header]) -> Result<(Index, bool), Error> {
+        let id = self.engine.store.first_id(at);
+        let stored =
+            enqueue::store_message(&mut self.engine, at, id, &NewMessage::decode(enqueue).with_headers(headers), None)?;
+        Ok((stored.id, stored.duplicate))
+    }
+
+    /// [`State::check_enqueue`] for a message with headers. Its queue records a refusal.
+    ///
+    /// # Errors
+    /// Those of an enqueue.
+    pub fn admit(&mut self, enqueue: &Enqueue, headers: &[Header]) -> Result<(), Error> {
+        let checked = enqueue::check_message(&self.engine, &NewMessage::decode(enqueue).with_headers(headers), None);
+        checked.map(drop).inspect_err(|error| self.engine.store.record_refusal(&enqueue.queue, 1, error))
     }
 
     /// Removes a message whose receipt has passed [`State::check_receipt`], and returns its id.
@@ -131,6 +145,16 @@ impl State {
         }
         self.engine.order_tables.clear_woken();
         Vec::new()
+    }
+
+    /// The part of [`State::due_work`] that may have come up since the last call.
+    pub fn take_new_work(&mut self) -> BTreeSet<Work> {
+        self.engine.take_new_work()
+    }
+
+    /// Whether a step of a transfer that must not fall into a backup was applied since the last call.
+    pub fn take_has_transferred(&mut self) -> bool {
+        std::mem::take(&mut self.engine.has_transferred)
     }
 
     /// Learns the task of a message that was sent before this replica's start, from the body of its delivery.

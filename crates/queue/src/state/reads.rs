@@ -1,19 +1,21 @@
 //! The methods of [`State`] that change nothing. Where an answer has messages, the caller fills in their bodies.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trine_base::ids::Index;
 use trine_base::ledger::{Identity, Payer, Usage};
 use trine_protocol::queue::{
     About, Consumers, DeadCounted, DeadFound, Enqueue, ExplainedQueue, FindDead, JobShown, JobState, JobsShown,
-    ListMembers, ListSchedules, Members, MovePage, Peek, PeekMove, PeekedMessage, PutSchedule, QueueHistory, QueueLine,
-    QueueRanking, QueueReceipt, QueueShown, QueueTraffic, RankQueues, Receipt, Receive, ScheduleShown, Schedules,
-    SearchMessages, ShowHistory, ShowJobs, WhichJob,
+    ListLosses, ListMembers, ListSchedules, ListTopics, Losses, Members, MovePage, Peek, PeekMove, PeekedMessage,
+    PutSchedule, QueueHistory, QueueLine, QueueRanking, QueueReceipt, QueueShown, QueueTraffic, RankQueues,
+    ReadTransfer, Receipt, Receive, ScheduleShown, Schedules, SearchMessages, ShowHistory, ShowJobs, TopicShown,
+    Topics, WhichJob,
 };
 use trine_protocol::{Error, Request};
 
 use super::State;
-use crate::commands::{batch, enqueue, receive};
+use crate::commands::{batch, enqueue, receive, transfers};
 use crate::inspect::explain::{self, Waiters};
 use crate::inspect::queries::{self, Stats, Totals};
 use crate::inspect::search::{self, Scan};
@@ -21,6 +23,7 @@ use crate::inspect::{census, invariants, jobs, rank};
 use crate::jobs::moves::DueMoves;
 use crate::jobs::schedules::{Firing, Permissions, ScheduleKey};
 use crate::request::NewMessage;
+use crate::request::transfer::Work;
 use crate::scheduling::{choice, suspects};
 use crate::time::Instants;
 
@@ -93,6 +96,16 @@ impl State {
     /// The moves that have work to do. A caller that keeps a clone sees a change by the pointer.
     pub fn due_moves(&self) -> &Arc<DueMoves> {
         self.engine.jobs.moves.due()
+    }
+
+    /// Whether [`State::due_work`] has the moves, and not [`State::due_moves`].
+    pub fn uses_streams(&self) -> bool {
+        self.engine.store.rules.uses_streams
+    }
+
+    /// All that the leader has to do with other groups. This takes time in proportion to the queues and subscriptions.
+    pub fn due_work(&self) -> BTreeSet<Work> {
+        self.engine.due_work()
     }
 
     /// Checks every invariant. Takes time in proportion to the messages: for tests and the simulator.
@@ -170,6 +183,16 @@ impl State {
         queries::list(&self.engine.store, now, after, count_max)
     }
 
+    /// A page of the topics.
+    pub fn list_topics(&self, list: &ListTopics) -> Topics {
+        queries::list_topics(&self.engine, list)
+    }
+
+    /// A page of what the queues have lately refused or lost.
+    pub fn list_losses(&self, now: Instants, list: &ListLosses) -> Losses {
+        queries::list_losses(&self.engine.store, now, list)
+    }
+
     /// Answers a [`RankQueues`]. `waiting` tells how many dequeues wait at a queue.
     pub fn rank(&self, now: Instants, request: &RankQueues, waiting: &dyn Fn(&str) -> u32) -> QueueRanking {
         rank::rank(&self.engine.store, now, request, waiting)
@@ -226,6 +249,16 @@ impl State {
     /// The next messages of a move.
     pub fn peek_move(&self, now: Instants, peek: &PeekMove) -> Result<MovePage, Error> {
         jobs::peek_move(&self.engine, now, peek)
+    }
+
+    /// The result of a transfer's query, and the messages whose contents belong to the answer.
+    pub fn read_transfer(&self, now: Instants, read: &ReadTransfer) -> Result<(Vec<u8>, Vec<Index>), Error> {
+        transfers::queries::answer(&self.engine, now, read)
+    }
+
+    /// A topic with its subscriptions.
+    pub fn show_topic(&self, now: Instants, topic: &str) -> Result<TopicShown, Error> {
+        queries::show_topic(&self.engine, now, topic)
     }
 
     /// Takes a step of a search. The wall clock is `wall_offset_ms` ahead of elapsed time.

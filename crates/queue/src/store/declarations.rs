@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 use trine_base::bugs::{self, Bug};
+use trine_base::refusal::invalid;
 use trine_protocol::queue::{Flow, IfQueue, Policy, QueueLimits};
 use trine_protocol::{Error, ErrorCode};
 
@@ -42,6 +43,14 @@ impl Serialize for Declaration {
     }
 }
 
+/// Marks a declared queue as a topic. `jobs::topics` has its subscriptions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct IsTopic {}
+
+impl Row for IsTopic {
+    const LETTER: u8 = b'T';
+}
+
 impl Row for QueueLimits {
     const LETTER: u8 = b'l';
 }
@@ -69,6 +78,21 @@ impl Store {
             "queue '{queue}' is declared in {partitions} partitions: name one of '{queue}#0' to '{queue}#{last}'"
         );
         Err(Error::new(ErrorCode::QueuePartitioned, why).with_hint(partitions.to_string()))
+    }
+
+    /// [`Store::find_unpartitioned`] for a command that takes messages out of the queue, which no topic allows.
+    pub(crate) fn find_consumable(&self, queue: &str) -> Result<Option<Slot>, Error> {
+        let slot = self.find_unpartitioned(queue)?;
+        if slot.is_some_and(|slot| self.queues[slot].is_topic()) {
+            return Err(invalid(format!("'{queue}' is a topic: subscribe a queue to it, and take messages from that")));
+        }
+        Ok(slot)
+    }
+
+    /// The slot of a topic.
+    pub(crate) fn find_topic(&self, topic: &str) -> Result<Slot, Error> {
+        let slot = self.queues.find(topic).filter(|slot| self.queues[*slot].is_topic());
+        slot.ok_or_else(|| Error::new(ErrorCode::NoSuchQueue, format!("there is no topic '{topic}': declare it first")))
     }
 
     /// The number of a queue's partitions; 1 if it has none, or does not exist.

@@ -13,7 +13,8 @@
 //! | `lanes`, `keys`, `positions`, `transition` | the data structures that `scheduling` keeps in order |
 //! | `blocked` | the number of jobs that wait for other jobs |
 //! | `dedup`, `payers` | the deduplication ids, and who pays for each message and queue |
-//! | `counts`, `attempts`, `idle` | figures for people who watch the queues |
+//! | `transit`, `excess` | the jobs on their way to other queues, and the quotas that they exceed there |
+//! | `counts`, `attempts`, `idle`, `losses` | figures for people who watch the queues |
 //! | `tracked`, `side_table` | maps that know which of their records have changed |
 //! | `stored`, `records` | the format of the records; writing and restoring them |
 
@@ -26,11 +27,13 @@ pub(crate) mod declarations;
 pub(crate) mod dedup;
 pub(crate) mod dedup_stream;
 pub(crate) mod delivery;
+pub(crate) mod excess;
 mod idle;
 pub(crate) mod isolation;
 pub(crate) mod job_options;
 pub(crate) mod keys;
 pub(crate) mod lanes;
+pub(crate) mod losses;
 mod messages;
 pub(crate) mod partitions;
 pub(crate) mod payers;
@@ -45,6 +48,7 @@ pub(crate) mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod tracked;
+pub(crate) mod transit;
 pub(crate) mod transition;
 pub(crate) mod validate;
 
@@ -55,10 +59,12 @@ use attributes::Attributes;
 use bitmap::{Bitmap, TimeoutSet};
 use blocked::BlockedJobs;
 use counts::Counts;
-use declarations::Declaration;
+use declarations::{Declaration, IsTopic};
 use dedup::Dedup;
 use delivery::BodyKey;
+use excess::KnownExcess;
 use job_options::JobOptions;
+use losses::{LossKind, LossRun};
 use partitions::Marks;
 use payers::{LargeHeaders, Payers};
 use positions::Position;
@@ -68,8 +74,9 @@ use records::DirtyBuckets;
 use side_table::SideTable;
 use table::{Message, Slot, Table};
 use tracked::Tracked;
+use transit::InTransit;
 use trine_base::ids::{At, Index};
-use trine_base::ledger::Ledger;
+use trine_base::ledger::{Identity, Ledger};
 use trine_protocol::limits::DEQUEUE_BYTES_MAX;
 use trine_protocol::queue::QueueLimits;
 
@@ -108,6 +115,9 @@ pub(crate) struct Store {
     id_offset: Tracked<(), u64>,
     pub(crate) dedup: Dedup,
     payers: Payers,
+    pub(crate) in_transit: SideTable<Index, InTransit>,
+    /// By identity and group.
+    pub(crate) excess: SideTable<(Identity, u32), KnownExcess>,
 
     // The queues and their settings, by name.
     pub(crate) queues: Queues,
@@ -115,6 +125,8 @@ pub(crate) struct Store {
     pub(crate) queue_limits: SideTable<String, QueueLimits>,
     pub(crate) profiles: Profiles,
     pub(crate) marks: Marks,
+    pub(crate) topics: SideTable<String, IsTopic>,
+    losses: SideTable<(String, LossKind), LossRun>,
 
     // Derived indexes, kept up to date so that nothing has to be searched.
     pub(crate) timers: Timers,

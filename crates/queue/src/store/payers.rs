@@ -52,12 +52,12 @@ impl Store {
         fills.into_iter().flat_map(|fill| self.ledger.usage(fill))
     }
 
-    fn messages_fill(&self) -> Fill {
+    pub(super) fn messages_fill(&self) -> Fill {
         Table::Messages.at(self.messages.len(), self.capacity.messages_max)
     }
 
     /// Bodies are on disk, so the group has no limit for them. Only a quota from the access file applies.
-    fn bytes_fill(&self) -> Fill {
+    pub(super) fn bytes_fill(&self) -> Fill {
         Fill { table: Table::MessageBytes, used: self.gauges.bytes, max: u64::MAX }
     }
 
@@ -70,7 +70,12 @@ impl Store {
             let message = format!("the group holds {} messages, as many as it may", self.capacity.messages_max);
             Error::new(ErrorCode::QueueFull, message)
         })?;
-        self.ledger.check(self.bytes_fill(), bytes)
+        self.ledger.check(self.bytes_fill(), bytes)?;
+        if !self.excess.is_empty() {
+            self.check_with_excess(self.messages_fill(), count)?;
+            self.check_with_excess(self.bytes_fill(), bytes)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn check_room_for_queue(&self) -> Result<(), Error> {

@@ -7,6 +7,7 @@ use trine_protocol::queue::{AttemptEnd, DeadReason, DeliveryTerms, MessageState,
 
 use super::Store;
 use super::attributes::Attributes;
+use super::delivery::Delivery;
 use super::queues::Queue;
 use crate::answer::DeliveredMessage;
 use crate::time::Instants;
@@ -39,7 +40,16 @@ impl Store {
 
     /// A message as `peek` shows it.
     pub(crate) fn peeked_message(&self, now: Instants, queue: &Queue, id: Index, state: MessageState) -> PeekedMessage {
-        let delivery = queue.deliveries.get(id);
+        self.describe_message(now, id, state, queue.deliveries.get(id))
+    }
+
+    pub(super) fn describe_message(
+        &self,
+        now: Instants,
+        id: Index,
+        state: MessageState,
+        delivery: Option<&Delivery>,
+    ) -> PeekedMessage {
         let attributes = self.attributes.get(&id);
         let due_in_ms = match delivery.and_then(|delivery| delivery.deadline_ms) {
             Some(deadline_ms) => deadline_ms.saturating_sub(now.log_ms),
@@ -92,6 +102,12 @@ impl Store {
             return None;
         }
         Some(due.ms.saturating_sub(self.time.read(due.clock, now)))
+    }
+
+    /// What is left of a message's time to live, and at least 1. It is 0 for a message without one.
+    pub(crate) fn ttl_left_ms(&self, now: Instants, id: Index) -> u64 {
+        let expiry = self.attributes.get(&id).and_then(Attributes::expiry);
+        expiry.map_or(0, |expiry| expiry.ms.saturating_sub(self.time.read(expiry.clock, now)).max(1))
     }
 
     /// Whether a dead message is in the group of dead messages that has this note.

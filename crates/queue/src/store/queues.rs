@@ -31,7 +31,7 @@ pub(crate) const STATES: [MessageState; 4] =
 /// The policy of an undeclared queue.
 static UNDECLARED: LazyLock<Policy> = LazyLock::new(Policy::default);
 
-/// One queue. A message is in `ready`, `delayed` or `dead`, or its delivery is in flight.
+/// One queue. A message is in `ready`, `delayed` or `dead`, or its delivery is in flight, or it is `in_transit`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Queue {
     pub(crate) name: Arc<str>,
@@ -47,6 +47,8 @@ pub(crate) struct Queue {
     pub(crate) dead: BTreeSet<ids::Index>,
     /// The same by the elapsed time of their death.
     pub(crate) deaths: BTreeSet<(u64, ids::Index)>,
+    /// Jobs on their way to another queue. They are in no state, so only [`Queue::len`] sees them.
+    pub(crate) in_transit: BTreeSet<ids::Index>,
     /// Number of deliveries in flight.
     pub(crate) in_flight: u64,
     /// Body bytes of the messages in flight.
@@ -64,6 +66,7 @@ pub(crate) struct Queue {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Features {
     pub(crate) declared: bool,
+    pub(crate) is_topic: bool,
     pub(crate) policy: Policy,
     pub(crate) limits: QueueLimits,
     pub(crate) flow: Flow,
@@ -141,9 +144,9 @@ impl Queue {
             && self.features.as_ref().is_none_or(|features| !features.declared && features.transition.is_none())
     }
 
-    /// Number of messages, in all states.
+    /// Number of messages, in all states and in transit.
     pub(crate) fn len(&self) -> u64 {
-        self.ready.len() + self.in_flight + self.delayed.len() as u64 + self.dead.len() as u64
+        self.ready.len() + self.in_flight + (self.delayed.len() + self.dead.len() + self.in_transit.len()) as u64
     }
 
     /// Whether a message is in this state.
@@ -175,7 +178,7 @@ impl Queue {
 
     /// Number of messages in one state, or in all.
     pub(crate) fn count(&self, state: Option<SearchState>) -> u64 {
-        state.map_or(self.len(), |state| match state {
+        state.map_or(self.len() - self.in_transit.len() as u64, |state| match state {
             SearchState::Ready => self.ready.len(),
             SearchState::Delayed => self.delayed.len() as u64,
             SearchState::Scheduled => (self.delayed.len() - self.retrying.len()) as u64,
@@ -241,6 +244,7 @@ impl Queue {
         let policy = self.policy();
         let exceeds = |amount: u64, max: u64| max > 0 && amount > max;
         policy.overflow == Overflow::DropOldest
+            && policy.partitions <= 1
             && (exceeds(messages, policy.messages_max) || exceeds(bytes, policy.bytes_max))
     }
 
@@ -281,6 +285,15 @@ impl Queue {
 
     pub(crate) fn flow(&self) -> Flow {
         self.features.as_ref().map_or(Flow::Open, |features| features.flow)
+    }
+
+    pub(crate) fn is_topic(&self) -> bool {
+        self.features.as_ref().is_some_and(|features| features.is_topic)
+    }
+
+    /// Whether its messages only wait to go on to other queues: it is a topic, or has partitions.
+    pub(crate) fn passes_messages_on(&self) -> bool {
+        self.features.as_ref().is_some_and(|features| features.is_topic || features.policy.partitions > 1)
     }
 
     pub(crate) fn is_declared(&self) -> bool {

@@ -110,15 +110,33 @@ impl Store {
         records
     }
 
-    pub(crate) fn side_tables(&self) -> [&dyn Records; 4] {
-        [&self.job_options, &self.large_headers, &self.queue_limits, self.profiles.table()]
+    pub(crate) fn side_tables(&self) -> [&dyn Records; 8] {
+        [
+            &self.job_options,
+            &self.large_headers,
+            &self.queue_limits,
+            self.profiles.table(),
+            &self.in_transit,
+            &self.excess,
+            &self.topics,
+            &self.losses,
+        ]
     }
 
-    pub(crate) fn side_tables_mut(&mut self) -> [&mut dyn Records; 4] {
-        [&mut self.job_options, &mut self.large_headers, &mut self.queue_limits, self.profiles.table_mut()]
+    pub(crate) fn side_tables_mut(&mut self) -> [&mut dyn Records; 8] {
+        [
+            &mut self.job_options,
+            &mut self.large_headers,
+            &mut self.queue_limits,
+            self.profiles.table_mut(),
+            &mut self.in_transit,
+            &mut self.excess,
+            &mut self.topics,
+            &mut self.losses,
+        ]
     }
 
-    /// Whether any of [`Store::side_tables`] has a row.
+    /// Whether any side table of feature level 3 has a row. Later levels are announced in the log.
     pub(crate) fn has_side_rows(&self) -> bool {
         !(self.job_options.is_empty()
             && self.large_headers.is_empty()
@@ -295,7 +313,8 @@ impl Store {
             }
             let slot = self.queues.find_or_create(name);
             let limits = self.limits_of(name).unwrap_or_default();
-            let features = Features { declared: true, policy, limits, flow, ..Features::default() };
+            let is_topic = self.topics.find(|| name.to_string()).is_some();
+            let features = Features { declared: true, is_topic, policy, limits, flow, ..Features::default() };
             self.queues[slot].features = Some(Box::new(features));
             with_features.push(slot);
         }
@@ -303,6 +322,7 @@ impl Store {
             let bad = || BadRecord::new(&stored::message_key(Kind::Position, *id), "the position of no message");
             with_features.push(self.messages.get(*id).ok_or_else(bad)?.slot);
         }
+        self.apply_restored_transit()?;
         self.profiles.rebuild();
         self.charge_restored_headers();
         Ok(with_features)

@@ -8,10 +8,13 @@ use trine_protocol::queue::{Expired, Policy};
 use trine_protocol::words::span;
 
 use super::Store;
-use crate::request::{Delay, NewMessage};
+use crate::request::{Delay, NewMessage, Via};
 
 /// Checks a new policy for a queue.
 pub(crate) fn check_policy(store: &Store, queue: &str, policy: &Policy) -> Result<(), Error> {
+    if policy.partitions > 1 && store.find_topic(queue).is_ok() {
+        return Err(invalid(format!("'{queue}' is a topic, which has no partitions: give them to its queues")));
+    }
     // A queue that has such settings from an older version may keep them, because programs declare at each start.
     let is_grandfathered = store.declarations.get(queue).is_some_and(|old| check_back_off(&old.policy).is_err());
     if !store.rules.refuses_contradictions || is_grandfathered {
@@ -22,15 +25,17 @@ pub(crate) fn check_policy(store: &Store, queue: &str, policy: &Policy) -> Resul
 
 /// Checks a new message against the policy of its queue.
 pub(crate) fn check_message(store: &Store, message: &NewMessage<'_>, policy: &Policy) -> Result<(), Error> {
-    let Some(options) = &message.options else { return Ok(()) };
-    if !store.rules.refuses_contradictions {
+    // No publisher would learn of the refusal, and the message would hold up all later ones.
+    if !store.rules.refuses_contradictions || message.via == Via::Topic {
         return Ok(());
     }
     // A client gives up at its deadline, but a move would wait for free space for ever.
     let never_fits = policy.bytes_max > 0 && message.body.len() as u64 > policy.bytes_max;
-    if options.is_copy && never_fits {
+    let is_transfer = message.via == Via::Move || message.options.is_some_and(|it| it.is_copy);
+    if never_fits && is_transfer {
         return Err(too_large("body", message.body.len(), policy.bytes_max as usize));
     }
+    let Some(options) = &message.options else { return Ok(()) };
     // A job does not age while it waits for others.
     let Delay::Ms(delay_ms) = options.delay else { return Ok(()) };
     let wall_ms = store.time.known_wall_ms(store.time.now);

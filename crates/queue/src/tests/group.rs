@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 
 use trine_base::ids::At;
-use trine_protocol::queue::{BatchMessage, MessageState, Peek, Peeked, PeekedMessage};
+use trine_base::ledger::Payer;
+use trine_protocol::queue::{BatchMessage, MessageContent, MessageState, Peek, Peeked, PeekedMessage, TransferRead};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::SwitchRules;
 use super::disk::Disk;
-use crate::{Command, Instants, State};
+use crate::transfers::{Next, Stepper};
+use crate::{Command, Instants, Rules, State};
 
 /// The date at log time 0.
 pub(super) const DATE_MS: u64 = 7_000;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Group {
     pub state: State,
     pub disk: Disk,
@@ -22,6 +24,11 @@ pub(super) struct Group {
     pub contents: BTreeMap<u64, BatchMessage>,
     /// Whether it is below feature level 4.
     pub is_old: bool,
+    /// Whether it is at feature level 4, unless it `is_old`.
+    pub has_mover: bool,
+    pub token_floor: u64,
+    /// Who sends the next commands.
+    pub payer: Option<Payer>,
 }
 
 impl Group {
@@ -31,6 +38,9 @@ impl Group {
         self.state = self.disk.restore(self.state.engine.store.capacity);
         self.state.set_old_rules(self.is_old);
         self.state.set_budgeted(true);
+        if self.has_mover && !self.is_old {
+            self.state.set_rules(Rules::at(4));
+        }
     }
 
     /// Restarts, and executes a request.
@@ -47,17 +57,52 @@ impl Group {
                 page.messages.iter_mut().for_each(|moving| self.fill(&mut moving.message));
                 return Ok(Response::PeekMove(page));
             }
+            Request::ReadTransfer(read) => {
+                let (result, ids) = self.state.read_transfer(self.now(), &read)?;
+                let content = |id| {
+                    let BatchMessage { body, headers, .. } = self.contents[&id].clone();
+                    MessageContent { id, body, headers }
+                };
+                let contents = ids.into_iter().map(content).collect();
+                return Ok(Response::ReadTransfer(TransferRead { result: result.into(), contents }));
+            }
             Request::ShowQueue(show) => return Ok(Response::ShowQueue(self.state.show(self.now(), &show.queue))),
             Request::Peek(peek) => return self.peek(&peek).map(Response::Peek),
             other => Command::of(other).unwrap(),
         };
         let at = self.next_entry();
+        self.state.ledger().set_payer(self.payer.clone());
         let answer = self.state.apply(at, &command);
-        if let Command::EnqueueBatch(batch) = command {
+        self.state.ledger().set_payer(None);
+        let batch = match command {
+            Command::EnqueueBatch(batch) => Some(batch),
+            Command::ApplyTransfer(transfer) => transfer.batch.map(|batch| *batch),
+            _ => None,
+        };
+        if let Some(batch) = batch {
             self.contents.extend((self.state.engine.store.first_id(at)..).zip(batch.messages.clone()));
             self.state.use_ids(&batch);
         }
         Ok(answer?.into_response().unwrap())
+    }
+
+    /// Does the due work until it ends or keeps failing, as the only group. Returns the pauses of its rates.
+    pub(super) fn run_transfers(&mut self) -> Vec<u64> {
+        let mut pauses = Vec::new();
+        for work in self.state.due_work() {
+            let mut stepper = Stepper::new(0, work, |_| 0, DATE_MS);
+            while let Some(request) = stepper.request().cloned() {
+                match stepper.answer(self.call(request)) {
+                    Some(Next::Retry(6..)) => break,
+                    Some(Next::Pause(ms @ 1..)) => pauses.push(ms),
+                    _ => {}
+                }
+                if pauses.len() == 20 {
+                    return pauses;
+                }
+            }
+        }
+        pauses
     }
 
     pub(super) fn now(&self) -> Instants {
@@ -68,7 +113,7 @@ impl Group {
         let Instants { log_ms, elapsed_ms } = self.now();
         self.index += 1;
         self.state.expire(log_ms, elapsed_ms);
-        At { index: self.index, log_ms, elapsed_ms, generation: 0, token_floor: 0 }
+        At { index: self.index, log_ms, elapsed_ms, generation: 0, token_floor: self.token_floor }
     }
 
     pub(super) fn in_state(&self, queue: &str, state: MessageState) -> Vec<PeekedMessage> {

@@ -17,6 +17,7 @@ mod script;
 mod search;
 mod steps;
 mod totals;
+mod transfers;
 mod twins;
 
 use trine_base::level;

@@ -112,16 +112,20 @@ impl Replica {
                 Ok(self.explain_queue(now, explain, waiters))
             }
             Request::Peek(peek) => return self.peek(step, now, reply_to, peek),
-            Request::PeekMove(peek) => match queues.peek_move(now, peek) {
-                Ok(page) => return self.add_bodies(step, reply_to, WithoutBodies::Moving(page), &BTreeMap::new()),
-                Err(error) => Err(error),
-            },
-            Request::SearchMessages(search) => match queues.search(now, self.wall_offset_ms(step), search) {
-                Ok(scan) => {
-                    return self.add_bodies(step, reply_to, WithoutBodies::Searched(scan.into()), &BTreeMap::new());
-                }
-                Err(error) => Err(error),
-            },
+            Request::PeekMove(peek) => {
+                return self.answer_with_bodies(step, reply_to, queues.peek_move(now, peek).map(WithoutBodies::Moving));
+            }
+            Request::ReadTransfer(read) => {
+                let read = queues.read_transfer(now, read).map(|(result, ids)| WithoutBodies::Transfer(result, ids));
+                return self.answer_with_bodies(step, reply_to, read);
+            }
+            Request::SearchMessages(search) => {
+                let scan = queues.search(now, self.wall_offset_ms(step), search);
+                return self.answer_with_bodies(step, reply_to, scan.map(|scan| WithoutBodies::Searched(scan.into())));
+            }
+            Request::ShowTopic(show) => queues.show_topic(now, &show.topic).map(Response::ShowTopic),
+            Request::ListTopics(list) => Ok(Response::ListTopics(queues.list_topics(list))),
+            Request::ListLosses(list) => Ok(Response::ListLosses(queues.list_losses(now, list))),
             Request::ShowHistory(show) => self.show_history(step, show),
             Request::ShowJob(show) => return self.show_job(step, reply_to, &payer, show),
             Request::ShowJobs(show) => queues.show_jobs(show).map(Response::ShowJobs),
@@ -162,6 +166,13 @@ impl Replica {
             requests!(Queue, Lock, Log, Leader, Cache, Node, Connection) => Err(not_for_the_leader(&request)),
         };
         self.answer(step, reply_to, result.map(|response| self.for_level(response)));
+    }
+
+    fn answer_with_bodies(&mut self, step: &mut Step, reply_to: ReplyTo, result: Result<WithoutBodies, Error>) {
+        match result {
+            Ok(answer) => self.add_bodies(step, reply_to, answer, &BTreeMap::new()),
+            Err(error) => self.answer(step, reply_to, Err(error)),
+        }
     }
 
     fn peek(&mut self, step: &mut Step, now: Instants, reply_to: ReplyTo, peek: &Peek) {

@@ -400,10 +400,13 @@ impl Operation {
 
     /// The batch of messages that it enqueues.
     pub(crate) fn batch(&self) -> Option<&EnqueueBatch> {
+        if let Self::Queue(queue::Command::ApplyTransfer(transfer)) = self {
+            return transfer.batch.as_deref();
+        }
         if let Self::Queue(queue::Command::EnqueueBatch(batch)) = self { Some(batch) } else { None }
     }
 
-    /// Whether it removes messages whose copies another queue has stored.
+    /// Whether it removes messages whose copies another queue has stored, below feature level 5.
     pub(crate) fn ends_move(&self) -> bool {
         matches!(self, Self::Queue(queue::Command::SettleMove(settle)) if !settle.ids.is_empty())
             || matches!(self, Self::Queue(queue::Command::RecordMove(record)) if !record.moved.is_empty())
@@ -411,6 +414,10 @@ impl Operation {
 
     /// The options of the messages that it enqueues.
     pub(crate) fn options_mut(&mut self) -> Vec<&mut EnqueueOptions> {
+        if let Self::Queue(queue::Command::ApplyTransfer(transfer)) = self {
+            let messages = transfer.batch.iter_mut().flat_map(|batch| &mut batch.messages);
+            return messages.filter_map(|message| message.options.as_deref_mut()).collect();
+        }
         if let Self::Queue(queue::Command::EnqueueBatch(batch)) = self {
             return batch.messages.iter_mut().filter_map(|message| message.options.as_deref_mut()).collect();
         }

@@ -48,7 +48,7 @@ impl Machine {
 
     /// Executes the steps of a transaction other than its cache write.
     pub(crate) fn transact(&mut self, at: At, by: lock::Caller, transact: &Transact) -> Result<StepsDone, Error> {
-        let Transact { if_delivery, ack, enqueue, headers: _, lock, fence, write: _ } = transact;
+        let Transact { if_delivery, ack, enqueue, headers, lock, fence, write: _ } = transact;
         if let Some(ack) = ack {
             self.queue.release_slot_of(&ack.queue, ack.receipt);
         }
@@ -64,7 +64,7 @@ impl Machine {
             self.queue.check_receipt(&ack.queue, ack.receipt)?;
         }
         if let Some(enqueue) = enqueue {
-            self.queue.check_enqueue(enqueue)?;
+            self.queue.admit(enqueue, headers)?;
         }
         let fenced = match fence {
             Some(fence) => Some(self.lock.check_fence(at, fence)?),
@@ -87,7 +87,7 @@ impl Machine {
             done.acked = Some(self.queue.acknowledge(ack.receipt));
         }
         if let Some(enqueue) = enqueue {
-            done.enqueued = Some(self.queue.enqueue_one(at, enqueue).expect("it was checked"));
+            done.enqueued = Some(self.queue.enqueue_one(at, enqueue, headers).expect("it was checked"));
         }
         Ok(done)
     }

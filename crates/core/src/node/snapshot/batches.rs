@@ -170,18 +170,25 @@ fn messages_in(entry: &Entry) -> Option<Vec<Message<'_>>> {
     }
     #[derive(Deserialize)]
     enum OfQueue<'a> {
-        EnqueueBatch(
-            IgnoredAny,
-            #[serde(borrow)] Vec<Message<'a>>,
-            IgnoredAny,
-            IgnoredAny,
-            IgnoredAny,
-            #[serde(default)] IgnoredAny,
-        ),
+        EnqueueBatch(#[serde(borrow)] Messages<'a>),
+        ApplyTransfer(IgnoredAny, IgnoredAny, #[serde(borrow)] Option<Messages<'a>>),
+    }
+    #[derive(Deserialize)]
+    struct Messages<'a> {
+        _queue: IgnoredAny,
+        #[serde(borrow)]
+        messages: Vec<Message<'a>>,
+        _atomic: IgnoredAny,
+        _if_token: IgnoredAny,
+        _if_delivery: IgnoredAny,
+        #[serde(default)]
+        _if_queue: IgnoredAny,
     }
     let (Command::Once(once) | Command::OnceBeforeGap(once, _)) = codec::decode_stored(&entry.data).ok()?;
-    let Operation::Queue(OfQueue::EnqueueBatch(_, messages, ..)) = once.operation;
-    Some(messages)
+    match once.operation {
+        Operation::Queue(OfQueue::EnqueueBatch(batch)) => Some(batch.messages),
+        Operation::Queue(OfQueue::ApplyTransfer(_, _, batch)) => Some(batch?.messages),
+    }
 }
 
 #[derive(Deserialize)]
@@ -194,7 +201,7 @@ struct Message<'a> {
 
 #[cfg(test)]
 mod tests {
-    use trine_protocol::queue::{BatchJob, BatchMessage, Enqueue, EnqueueBatch, EnqueueOptions, Header};
+    use trine_protocol::queue::{ApplyTransfer, BatchJob, BatchMessage, Enqueue, EnqueueBatch, EnqueueOptions, Header};
 
     use super::*;
     use crate::node::machine::command::Sent;
@@ -215,6 +222,9 @@ mod tests {
             contents.extend(messages.iter().map(|it| Content { body: it.body.clone(), headers: it.headers.clone() }));
             let command = match count {
                 0 => queue::Command::Enqueue(Enqueue { body: messages[0].body.clone(), ..Enqueue::default() }),
+                256 => {
+                    queue::Command::ApplyTransfer(ApplyTransfer::new(0, "step", Some(EnqueueBatch::new("q", messages))))
+                }
                 _ => queue::Command::EnqueueBatch(EnqueueBatch::new("q", messages)),
             };
             let once = Once::new(7, index, 0, Operation::Queue(command));

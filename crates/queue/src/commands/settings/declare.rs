@@ -10,7 +10,7 @@ use trine_protocol::queue::{
 
 use super::{find_or_check_room, remove_declaration, set_declaration};
 use crate::commands::Handle;
-use crate::jobs::tasks::TaskKind;
+
 use crate::lifecycle::Engine;
 use crate::request::Progress;
 use crate::store::queues::Queue;
@@ -30,7 +30,8 @@ pub(crate) fn declare(engine: &mut Engine, declare: &Declare, gradual: bool) -> 
     let store = &engine.store;
     let queue = find_or_check_room(store, name)?;
     let messages = queue.map_or(0, Queue::len);
-    if policy.partitions > 1 && messages > 0 {
+    // The messages of a queue that has partitions already are on their way to those.
+    if policy.partitions > 1 && messages > 0 && store.partitions_of(name) == 1 {
         let why =
             format!("queue '{name}' has {messages} messages, which would belong to no partition: consume them first");
         return Err(invalid(why));
@@ -57,6 +58,12 @@ impl Handle for Undeclare {
     fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<Undeclared, Error> {
         check_name("queue", &self.queue)?;
         engine.store.marks.check_count(&self.queue, engine.store.partitions_of(&self.queue), 1)?;
+        if engine.store.find_topic(&self.queue).is_ok() {
+            return Err(invalid(format!(
+                "'{}' is a topic, which exists only while it is declared: delete it",
+                self.queue
+            )));
+        }
         Ok(Undeclared { was_declared: remove_declaration(engine, &self.queue) })
     }
 }
@@ -78,17 +85,20 @@ impl Handle for SetFlow {
 impl Handle for DeleteQueue {
     fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<QueueDeleted, Error> {
         self.check()?;
+        engine.store.check_condition(&self.queue, self.if_queue)?;
+        // A partitioned queue refuses the command, and its client goes on with the partitions. Nothing else would reach the
+        // messages that are on their way to those.
+        if engine.store.queues.get(&self.queue).is_some_and(|queue| queue.policy().partitions > 1 && queue.len() > 0) {
+            engine.begin_deletion(&self.queue);
+        }
         let store = &engine.store;
-        store.check_condition(&self.queue, self.if_queue)?;
         let slot = store.find_unpartitioned(&self.queue)?;
         let messages = slot.map_or(0, |slot| store.queues[slot].len());
         let existed = store.declarations.contains_key(self.queue.as_str()) || messages > 0;
         if !self.keeps_declaration {
             remove_declaration(engine, &self.queue);
         }
-        // The first part is done at once, so a short queue is gone when the client gets its answer.
-        engine.jobs.tasks.start(&engine.store, &self.queue, TaskKind::Delete);
-        engine.run_task((self.queue.clone(), TaskKind::Delete));
+        engine.begin_deletion(&self.queue);
         Ok(QueueDeleted { existed, messages })
     }
 }

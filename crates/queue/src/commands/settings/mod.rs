@@ -26,7 +26,7 @@ use crate::store::table::Slot;
 use crate::time::Clock;
 
 /// A queue. None if there is no such queue and the group has room for it.
-fn find_or_check_room<'a>(store: &'a Store, name: &str) -> Result<Option<&'a Queue>, Error> {
+pub(super) fn find_or_check_room<'a>(store: &'a Store, name: &str) -> Result<Option<&'a Queue>, Error> {
     let queue = store.queues.get(name);
     if queue.is_none() {
         store.check_room_for_queue()?;
@@ -37,7 +37,7 @@ fn find_or_check_room<'a>(store: &'a Store, name: &str) -> Result<Option<&'a Que
 /// Stores a declaration, and lets the queue follow it. Returns whether it is the queue's first one.
 ///
 /// If the queue is over its new limits, `gradual` spreads the dropping of messages over several entries.
-fn set_declaration(engine: &mut Engine, name: &str, mut policy: Policy, flow: Flow, gradual: bool) -> bool {
+pub(super) fn set_declaration(engine: &mut Engine, name: &str, mut policy: Policy, flow: Flow, gradual: bool) -> bool {
     let store = &mut engine.store;
     let slot = store.open_queue(name);
     // Limits by key or by tenant imply settings of the policy, such as `fair`. This sets those.
@@ -76,12 +76,19 @@ fn remove_declaration(engine: &mut Engine, name: &str) -> bool {
     engine.store.declarations.remove(&name);
     engine.store.timers.overfull.remove(&name);
     set_profile(engine, &name, None);
+    engine.jobs.streams.forget_task(&name);
+    if engine.store.topics.remove(&name.to_string()).is_some() {
+        for key in Vec::from_iter(engine.jobs.topics.of_topic(&name).map(|(key, _)| key.clone())) {
+            engine.unsubscribe(&key);
+        }
+    }
     // A waiting receive may require the declaration, and the queue may vanish below.
     engine.order_tables.wake_by_name(name);
     set_limits(engine, slot, QueueLimits::default());
 
     let features = engine.store.queues[slot].features_mut();
     features.declared = false;
+    features.is_topic = false;
     features.flow = Flow::Open;
     let old_policy = std::mem::take(&mut features.policy);
     engine.order().policy_changed(slot, &old_policy);

@@ -10,6 +10,7 @@ mod basic;
 mod jobs;
 mod limits;
 mod remarks;
+mod transfers;
 
 use trine_protocol::limits::CAUSES_MAX;
 use trine_protocol::queue::{About, Cause, ExplainedQueue, FurtherCause};
@@ -51,6 +52,12 @@ pub(crate) fn explain(engine: &Engine, now: Instants, name: &str, about: &About,
     let explainer =
         store.queues.find(name).map(|slot| Explainer { store, jobs, now, slot, queue: &store.queues[slot] });
 
+    if let About::Message(id) = about
+        && let Some(summary) = engine.describe_transit(name, *id)
+    {
+        return ExplainedQueue { further: vec![cause("Moving", &summary)], summary, causes: Vec::new() };
+    }
+
     // First the causes that may hold something up, because the summary is one of those.
     let mut causes = Vec::new();
     let mut further = Vec::new();
@@ -58,7 +65,10 @@ pub(crate) fn explain(engine: &Engine, now: Instants, name: &str, about: &About,
         causes = explainer.basic_causes(about, waiters);
         causes.truncate(CAUSES_MAX);
         further = explainer.causes_of_jobs(about, causes.last());
-        if !further.is_empty() {
+        if explainer.queue.is_topic() {
+            causes.retain(|cause| matches!(cause, Cause::Paused | Cause::Draining | Cause::LimitReached { .. }));
+            further = explainer.topic_causes();
+        } else if !further.is_empty() {
             causes.retain(|cause| explainer.holds_beside_limits(cause));
         }
     } else {
@@ -86,6 +96,10 @@ pub(crate) fn explain(engine: &Engine, now: Instants, name: &str, about: &About,
         && let Some((schedule, error)) = jobs.schedules.first_refused(name)
     {
         further.push(cause("Schedule", format!("schedule '{schedule}' cannot send: {error}")));
+    }
+    if *about == About::Queue {
+        let losses = store.losses_from(now, name).take_while(|loss| loss.queue == name);
+        further.extend(losses.map(|loss| cause("Loss", loss.sentence)));
     }
     ExplainedQueue { summary, causes, further }
 }

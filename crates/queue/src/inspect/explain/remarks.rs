@@ -108,6 +108,7 @@ impl Explainer<'_> {
             remarks.push(cause("Moving", format!("{stay} here: explain one of them to see why")));
         }
         remarks.extend(self.task_remark());
+        remarks.extend(self.transit_remarks());
         if !queue.dead.is_empty() {
             let dead = counted(queue.dead.len() as u64, "message is", "messages are");
             remarks.push(cause("DeadMessages", format!("{dead} dead: peek shows why, redrive retries")));

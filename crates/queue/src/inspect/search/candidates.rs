@@ -16,7 +16,8 @@ use crate::store::queues::Queue;
 enum Source {
     /// Those that the filter names.
     Named(BTreeSet<Index>),
-    /// The holder and the rerun of a unique key, and all dead messages, because a dead job has a key without holding it.
+    /// The holder, the rerun and the dead letters with a unique key. Also all dead messages, because a dead job has a key
+    /// without holding it.
     UniqueKey(BTreeSet<Index>),
     /// All messages, or those of one state.
     State(Option<SearchState>),
@@ -36,7 +37,9 @@ pub(super) fn candidates<'a>(
         let keys = &engine.jobs.unique_keys;
         let holder = keys.holder(&engine.store, &queue.name, &filter.unique);
         let rerun = holder.and_then(|holder| keys.rerun_of_same_key(&engine.store, holder));
-        Source::UniqueKey(holder.into_iter().chain(rerun).collect())
+        let is_ahead = |id: &Index| after.is_none_or(|last| if ascending { *id > last.id } else { *id < last.id });
+        let letters = engine.jobs.moves.origins.with_key(&queue.name, &filter.unique).filter(is_ahead);
+        Source::UniqueKey(holder.into_iter().chain(rerun).chain(letters).collect())
     } else if filter.state == Some(SearchState::Dead) && !ascending {
         // Dead messages are listed by the time of their death.
         let end = after.map_or(Unbounded, |last| Excluded((last.order, last.id)));

@@ -151,7 +151,7 @@ impl Scan {
         // Tokens grow with the log, so that of a message's last delivery or other change tells when that was.
         let last_change = token.max(monitor.changes.token_of(id));
         let is_unchanged_since = |moment: Moment| id < moment.id && last_change <= moment.token;
-        let unique = store.unique_key_of(id).unwrap_or_default();
+        let unique = engine.jobs.moves.shown_unique_key(store, id);
         let task = monitor.histories.task(id);
         let retrying = queue.retrying.contains(&id);
         let failure = store.last_failure(queue, id);

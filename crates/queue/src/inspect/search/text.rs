@@ -1,6 +1,6 @@
 //! Finds a text in a message, whatever its case, and also where JSON has escaped it.
 
-use trine_protocol::queue::{AttemptEnd, FoundMessage};
+use trine_protocol::queue::{AttemptEnd, FoundMessage, Header};
 
 /// Whether the body, a key, a header or the reason of a failure contains `needle`, which is in lower case.
 pub(super) fn has_text(found: &FoundMessage, needle: &str) -> bool {
@@ -12,7 +12,8 @@ pub(super) fn has_text(found: &FoundMessage, needle: &str) -> bool {
         AttemptEnd::GivenBack(reason) => Some(reason),
         AttemptEnd::TimedOut => None,
     });
-    let own_headers = message.attributes.headers.iter().filter(|header| !header.tells_past());
+    let own_headers =
+        message.attributes.headers.iter().filter(|header| !header.tells_past() || header.name == Header::UNIQUE);
     let others =
         keys.into_iter().chain(last_failure).chain(nack_reasons).chain(own_headers.map(|header| &header.value));
     contains(&body, needle) || others.into_iter().any(|text| contains(text, needle))

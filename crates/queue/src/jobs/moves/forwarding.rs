@@ -1,4 +1,5 @@
-//! The rows that a job leaves behind in a queue that it moves out of, and that it gets in the next one.
+//! The rows that a job leaves behind in a queue that it moves out of, and that it gets in the next one, at feature level
+//! 4. Later levels store `traces` and `origins`, and show a trace as a [`Forwarding`].
 
 use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;

@@ -1,4 +1,4 @@
-//! What a group knows about jobs that move between queues. `mover` does the moving.
+//! What a group knows about jobs that move between queues. `transfers` does the moving.
 //!
 //! A job that moves gets a new id, and leaves a *forwarding record* under its old one:
 //!
@@ -18,17 +18,23 @@
 //! - A group knows nothing of another one. A record says where a job has gone, and that queue knows what became of it.
 
 mod forwarding;
+pub(crate) mod origins;
+mod traces;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(crate) use forwarding::Forwarding;
 use forwarding::{MovedKey, PreviousIds};
+use origins::Origins;
+use traces::Traces;
 use trine_base::ids::{At, Index};
 use trine_base::ledger::{Identity, Table};
 use trine_protocol::queue::{JobPlace, MessageState, PeekedMessage};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::event::{self, Effects, JobEvent, JobRef, Part};
+use super::event::{self, Effect, Effects, JobEvent, JobRef, Part};
+use crate::request::transfer::Work;
 use crate::store::Store;
 use crate::store::side_table::{Records, SideTable};
 use crate::store::table::Slot;
@@ -41,21 +47,31 @@ const FORWARDING_MS_MIN: u64 = 604_800_000;
 /// The task number that stands for the move of a queue's dead letters.
 pub(crate) const DEAD_LETTERS: u64 = 0;
 
-/// The moves that have work to do, by queue and task (0 for dead messages), and who pays for their copies.
+/// The moves that have work to do, by queue and task (0 for dead messages), and who has set them up.
 pub type DueMoves = BTreeMap<(Arc<str>, u64), Identity>;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Moves {
+    pub(crate) traces: Traces,
+    pub(crate) origins: Origins,
+
+    // What feature level 4 stores instead.
     /// By the id that the job had here.
     forwardings: SideTable<Index, Forwarding>,
     /// By the id that the job has now.
     previous_ids: SideTable<Index, PreviousIds>,
     /// By queue and unique key.
     moved_keys: SideTable<(String, String), MovedKey>,
+
     /// The dead messages that do not move, for each queue that has any.
     staying: BTreeMap<Slot, BTreeSet<Index>>,
     /// Shared, so that a caller who keeps a clone sees a change by comparing pointers.
     due: Arc<DueMoves>,
+}
+
+/// Stands for a unique key of a queue in an index, where it takes less memory than both texts.
+fn key_hash(queue: &str, key: &str) -> u128 {
+    xxh3_128_with_seed(key.as_bytes(), xxh3_64(queue.as_bytes()))
 }
 
 /// Whether a job stays in its queue when it dies, even if the queue has a dead-letter queue.
@@ -66,8 +82,17 @@ pub(super) fn stays_when_dead(store: &Store, id: Index, in_join: bool) -> bool {
 /// Where jobs have gone, and where they have come from.
 impl Moves {
     /// The forwarding record of a job that has left this queue.
-    pub(crate) fn forwarding(&self, queue: &str, id: Index) -> Option<&Forwarding> {
+    pub(crate) fn forwarding(&self, queue: &str, id: Index) -> Option<Forwarding> {
+        self.traces.forwarding(queue, id).or_else(|| self.old_forwarding(queue, id).cloned())
+    }
+
+    fn old_forwarding(&self, queue: &str, id: Index) -> Option<&Forwarding> {
         self.forwardings.get(&id).filter(|forwarding| forwarding.queue == queue)
+    }
+
+    /// The unique key of a job, or the one that it had before it became a dead letter. Empty for none.
+    pub(crate) fn shown_unique_key<'a>(&'a self, store: &'a Store, id: Index) -> &'a str {
+        store.unique_key_of(id).or_else(|| Some(&self.origins.dormant(id)?.unique)).unwrap_or_default()
     }
 
     /// The id that a job has had last in its queue, which differs from `id` if the job has left and come back.
@@ -82,11 +107,13 @@ impl Moves {
     }
 
     /// The ids that a job had before, newest first. None if it has not moved.
-    pub(crate) fn previous_ids(&self, id: Index) -> Option<&[JobPlace]> {
-        self.previous_ids.get(&id).map(|PreviousIds(ids)| ids.as_slice())
+    pub(crate) fn previous_ids(&self, id: Index) -> Option<Vec<JobPlace>> {
+        let ids =
+            self.previous_ids.get(&id).map_or_else(|| self.origins.previous_ids(id), |PreviousIds(ids)| ids.clone());
+        (!ids.is_empty()).then_some(ids)
     }
 
-    /// Remembers where a job goes that is about to leave its queue. The record lasts for at least `keep_ms`.
+    /// At feature level 4, remembers where a job goes that is about to leave its queue, for at least `keep_ms`.
     pub(crate) fn record_departure(&mut self, store: &Store, at: At, id: Index, to: JobPlace, keep_ms: u64) {
         let queue = store.queue_of(id);
         let mut dead = None;
@@ -122,7 +149,8 @@ impl Moves {
     }
 
     /// Notes that a new job replaces those with its unique key, which includes the ones that have moved away.
-    pub(crate) fn outdate_moved_jobs(&mut self, queue: &str, unique_key: &str, new_id: Index) {
+    pub(crate) fn outdate_moved_jobs(&mut self, store: &Store, queue: &str, unique_key: &str, new_id: Index) {
+        self.traces.outdate(queue, unique_key, store.capacity.budget.scans_max);
         self.moved_keys.update(&(queue.to_owned(), unique_key.to_owned()), |key| key.outdated_below = new_id);
     }
 
@@ -131,20 +159,28 @@ impl Moves {
         let Some(last_here) = previous.iter().find(|previous| previous.queue == queue) else { return false };
         let moved_key = self.moved_keys.get(&(queue.to_owned(), unique_key.to_owned()));
         // The original may still be here, because a move removes it only after the copy is stored.
-        moved_key.is_some_and(|key| last_here.id < key.outdated_below) || store.is_outdated(last_here.id)
+        moved_key.is_some_and(|key| last_here.id < key.outdated_below)
+            || store.is_outdated(last_here.id)
+            || self.traces.is_outdated(queue, last_here.id)
     }
 
     /// Keeps the previous ids of a job that has arrived, and lets those of this queue lead to it.
-    pub(crate) fn record_arrival(&mut self, queue: &str, id: Index, previous_ids: Vec<JobPlace>) {
-        for previous in &previous_ids {
-            if previous.queue == queue && previous.id < id && self.forwarding(queue, previous.id).is_some() {
+    pub(crate) fn record_arrival(&mut self, store: &Store, queue: &str, id: Index, previous_ids: Vec<JobPlace>) {
+        for previous in previous_ids.iter().filter(|previous| previous.queue == queue && previous.id < id) {
+            self.traces.mark_back(queue, previous.id, id);
+            if self.old_forwarding(queue, previous.id).is_some() {
                 self.forwardings.update(&previous.id, |forwarding| {
                     forwarding.to = JobPlace { queue: queue.to_owned(), id };
                     forwarding.dead = None;
                 });
             }
         }
-        if !previous_ids.is_empty() {
+        if previous_ids.is_empty() {
+            return;
+        }
+        if store.rules.uses_streams {
+            self.origins.add_previous(id, previous_ids);
+        } else {
             self.previous_ids.insert(id, PreviousIds(previous_ids));
         }
     }
@@ -176,7 +212,7 @@ impl Moves {
         self.staying.entry(job.slot).or_default().insert(job.id);
     }
 
-    /// Call this after a change of a queue's profile.
+    /// Call this after a change of a queue's profile, and after dead messages have left for another queue or returned.
     pub(crate) fn update_due(&mut self, store: &Store, queue: &str) {
         if let Some(slot) = store.queues.find(queue) {
             self.set_due(store, slot, self.count_dead_letters(store, slot) > 0);
@@ -252,6 +288,9 @@ impl Part for Moves {
             JobEvent::Revived => self.job_leaves_dead(store, job),
             JobEvent::Left { was_dead, .. } => {
                 self.previous_ids.remove(&job.id);
+                if !self.origins.rows.is_empty() {
+                    self.origins.remove(store, job.id);
+                }
                 if was_dead {
                     self.job_leaves_dead(store, job);
                 }
@@ -263,7 +302,8 @@ impl Part for Moves {
     }
 
     fn next_due_ms(&self) -> Option<u64> {
-        event::earlier(self.forwardings.next_due_ms(), self.moved_keys.next_due_ms())
+        let of_level_4 = event::earlier(self.forwardings.next_due_ms(), self.moved_keys.next_due_ms());
+        event::earlier(of_level_4, self.traces.next_due_ms())
     }
 
     fn expire_next(&mut self, store: &Store) -> Effects {
@@ -274,28 +314,42 @@ impl Part for Moves {
         if let Some(key) = self.moved_keys.first_due(now_ms) {
             self.moved_keys.remove(&key);
         }
-        Effects::new()
+        self.traces.begin_check(now_ms).map(|queue| Effect::Wake(Work::Traces { queue })).into_iter().collect()
     }
 
     fn has_rows(&self) -> bool {
-        !self.forwardings.is_empty() || !self.previous_ids.is_empty() || !self.moved_keys.is_empty()
+        !self.forwardings.is_empty()
+            || !self.previous_ids.is_empty()
+            || !self.moved_keys.is_empty()
+            || !self.traces.rows.is_empty()
+            || !self.origins.rows.is_empty()
     }
 
     fn tables(&self) -> Vec<&dyn Records> {
-        vec![&self.forwardings, &self.previous_ids, &self.moved_keys]
+        vec![&self.forwardings, &self.previous_ids, &self.moved_keys, &self.traces.rows, &self.origins.rows]
     }
 
     fn tables_mut(&mut self) -> Vec<&mut dyn Records> {
-        vec![&mut self.forwardings, &mut self.previous_ids, &mut self.moved_keys]
+        vec![
+            &mut self.forwardings,
+            &mut self.previous_ids,
+            &mut self.moved_keys,
+            &mut self.traces.rows,
+            &mut self.origins.rows,
+        ]
     }
 
     fn rebuild(&mut self, store: &Store) {
+        self.traces.rebuild();
+        self.origins.rebuild(store);
         for queue in store.profiles.queues() {
             self.update_due(store, queue);
         }
     }
 
     fn check_invariants(&self, store: &Store) {
+        self.traces.check_invariants(store);
+        self.origins.check_invariants(store);
         assert!(self.previous_ids.iter().all(|(id, _)| store.is_live(*id)), "previous ids of no message");
         assert!(self.forwardings.iter().all(|(id, _)| !store.is_live(*id)), "a job is forwarded and still there");
         let due_in = |slot| due_moves_of(store, slot, self.count_dead_letters(store, slot) > 0);

@@ -70,7 +70,9 @@ fn known_wall_ms(store: &Store, at: At) -> Option<u64> {
 }
 
 /// The queue that gets the messages of a schedule, or its first partition: only that one is sure to be in this group.
-/// A key of another partition is refused, because its order and its limit hold only within one partition.
+///
+/// The order and the limit of a key hold only within its own partition. So a message with a key of another partition is
+/// stored under the queue's own name, and a transfer takes it on. Below feature level 5 it is refused.
 fn destination(store: &Store, queue: &str, definition: &Schedule) -> Result<String, Error> {
     let count = store.partitions_of(queue);
     if count == 1 {
@@ -81,6 +83,9 @@ fn destination(store: &Store, queue: &str, definition: &Schedule) -> Result<Stri
     let name = partition_name(queue, number);
     if number == 0 {
         return Ok(name);
+    }
+    if store.rules.uses_streams {
+        return Ok(queue.to_owned());
     }
     Err(invalid(format!(
         "a schedule of '{queue}' sends to the first partition, and the key '{key}' belongs to '{name}': name that as the queue, or leave the key out"

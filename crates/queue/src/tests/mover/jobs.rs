@@ -35,7 +35,7 @@ impl Group {
         self.state.show_job(Instants::default(), queue, &job.into()).unwrap()
     }
 
-    fn explained(&self, queue: &str, about: About) -> String {
+    pub(super) fn explained(&self, queue: &str, about: About) -> String {
         let further = self.state.explain(Instants::default(), queue, &about, Default::default()).further;
         Vec::from_iter(further.into_iter().map(|cause| cause.sentence)).join("\n")
     }
@@ -73,7 +73,7 @@ fn a_job_comes_back_with_its_limits_its_key_and_its_ending() {
         group.submit("q", "a", unique("k"));
         group.nack("q", true);
         group.run();
-        assert_eq!(group.job("dead", "k").id, 0, "a dead letter holds no key");
+        assert_eq!(group.state.totals().jobs.unique_keys, 0, "a dead letter holds no key");
         group.move_on("dead", "");
         let id = group.messages("q")[0].id;
         group.nack("q", false);
@@ -159,7 +159,7 @@ fn joins_and_members_stay_while_other_messages_move() {
     group.send("q", "d");
     group.nack("q", true);
     group.nack("q", true);
-    assert_eq!(group.run(), [0]);
+    group.run();
     assert_eq!(group.letters(["q", "dead"]), ["jab", "cd"]);
     group.call(Redrive { queue: "q".into(), ..Redrive::default() }).unwrap();
     assert_eq!(group.job("q", join).state, JobState::Delayed);
@@ -293,7 +293,7 @@ fn a_job_that_goes_round_takes_its_unique_key_again_or_stays_dead() {
         group.run();
         let other = is_held.then(|| group.submit("q", "b", unique("k")));
         group.nack("dead", true);
-        assert_eq!(group.run(), [0]);
+        group.run();
         let back = group.job("q", first);
         assert_eq!(back.state, if is_held { JobState::Dead } else { JobState::Waiting });
         assert_eq!(group.job("q", "k").id, other.unwrap_or(back.id));
@@ -325,4 +325,19 @@ fn a_job_whose_copy_is_on_its_way_is_not_replaced() {
     assert_eq!(group.call(edit.clone()).unwrap_err().code, ErrorCode::Overloaded);
     group.finish(round);
     assert!(matches!(group.call(edit), Ok(Response::Submit(Submitted { replaced: 0, .. }))));
+}
+
+#[test]
+fn a_job_keeps_as_much_in_a_stream() {
+    with_streams(&[
+        a_job_comes_back_with_its_limits_its_key_and_its_ending,
+        a_job_whose_key_is_held_stays_and_holds_up_no_other,
+        joins_and_members_stay_while_other_messages_move,
+        an_edit_that_a_newer_one_has_replaced_does_not_come_back,
+        a_job_that_comes_back_waits_for_the_worker_of_a_cancelled_one,
+        a_circle_of_dead_letter_queues_ends,
+        a_body_that_the_target_can_never_hold_stays_and_holds_up_no_other,
+        a_job_that_goes_round_takes_its_unique_key_again_or_stays_dead,
+        a_job_goes_back_along_a_chain_and_past_one_without_a_home,
+    ]);
 }

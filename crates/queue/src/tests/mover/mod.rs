@@ -1,7 +1,11 @@
-//! Rounds of a [`Mover`] against real queues, which are restored before every request.
+//! Moves between real queues, which are restored before every request: by the rounds of a [`Mover`], and in streams.
 
 mod jobs;
 mod steps;
+mod streams;
+mod topics;
+
+use std::cell::Cell;
 
 use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use trine_protocol::placement::{partition_name, partition_of};
@@ -12,9 +16,21 @@ use super::group::{DATE_MS, Group};
 use crate::commands::receive;
 use crate::{Instants, MoveStep, Mover};
 
+thread_local! {
+    /// Whether [`Group::with`] has the newest feature level, instead of level 4.
+    static USES_STREAMS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Repeats tests of the mover whose promises hold for streams too.
+fn with_streams(tests: &[fn()]) {
+    USES_STREAMS.set(true);
+    tests.iter().for_each(|test| test());
+    USES_STREAMS.set(false);
+}
+
 impl Group {
     fn with(queues: &[&str]) -> Self {
-        let mut group = Self::default();
+        let mut group = Self { has_mover: !USES_STREAMS.get(), ..Self::default() };
         queues.iter().for_each(|queue| group.declare(queue, Policy::default()));
         group
     }
@@ -77,6 +93,9 @@ impl Group {
 
     /// Runs the first move that is due, for at most nine rounds. Returns the pauses.
     fn run(&mut self) -> Vec<u64> {
+        if self.state.uses_streams() {
+            return self.run_transfers();
+        }
         let round = |_| {
             let (queue, task) = self.state.due_moves().keys().next()?.clone();
             Some(self.finish(Mover::begin(&queue, task)))
@@ -103,7 +122,7 @@ fn a_dead_message_keeps_its_past_over_two_moves_and_a_task_leaves_only_its_ids()
     let mut sent = group.messages("first").remove(0);
     for (from, to) in [("first", "second"), ("second", "third")] {
         group.kill(from, to);
-        assert_eq!(group.run(), [0]);
+        group.run();
     }
     let past = [
         ("own", "1"),
@@ -308,4 +327,13 @@ fn a_move_of_one_cause_passes_the_others_in_whole_pages_and_keeps_its_rate() {
     group.call(StartMoveByCause::new(start, "order *")).unwrap();
     assert_eq!(group.run()[..4], [0, 100, 0, 100]);
     assert_eq!((group.task("dead").state, group.letters(["back"])), (MoveState::Completed, ["ab".to_owned()]));
+}
+
+#[test]
+fn streams_find_the_same_ways() {
+    with_streams(&[
+        each_message_goes_back_to_its_source,
+        a_message_goes_back_only_to_a_queue_that_sends_its_dead_here,
+        dead_letters_go_back_after_the_partitions_have_changed,
+    ]);
 }

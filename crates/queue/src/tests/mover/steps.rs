@@ -290,3 +290,8 @@ fn a_late_step_makes_only_the_job_dead_that_still_waits_for_its_delivery() {
         }
     }
 }
+
+#[test]
+fn steps_move_in_a_stream_too() {
+    with_streams(&[steps_move_to_the_dead_letter_queue_and_back]);
+}

@@ -21,7 +21,7 @@ use trine_protocol::table::{Kind, Row, Unit, Value};
 
 /// The options of a send, and what consumers do. [`verbs::OF_OPERATORS`] has the other verbs.
 const OF_CLIENTS: &str = "priority key tenant delay ttl dedup own_limits keep unique replace again join batch \
-    receive nack poison reject time_out extend give_back snooze steps late_ack old_handle dead_to";
+    receive nack poison reject time_out extend give_back snooze steps late_ack old_handle dead_to topic";
 
 /// A feature has an effect only with one feature of each of these sets.
 const NEEDS: &[(&str, &[&str])] = &[

@@ -94,8 +94,7 @@ pub(super) struct Model {
     /// An earlier rate may hold jobs back until then.
     pub old_rate_ms: u64,
     pub holds: BTreeMap<(LimitBy, String), u64>,
-    /// Whether a move is copying ready messages.
-    pub is_moving: bool,
+    pub has_dead_to: bool,
     /// Set while a message arrives that does not fit, to the join that it is a member of.
     pub overflows: Option<Option<u64>>,
 }
@@ -158,7 +157,6 @@ impl Model {
         let is_spaced = |rate: Rate| self.rated_within(job, rate.per_ms * 21 / 20 / rate.count + 2) == 0;
         let differs = |other: &Job| self.share(other) != self.share(job);
         self.allows(job).is_ok()
-            && !self.is_moving
             && self.now_ms >= self.old_rate_ms
             && self.limits.rate.is_none_or(is_spaced)
             && !self.ready().any(|(_, other)| job.shares(other, LimitBy::Key) && differs(other))
@@ -279,7 +277,9 @@ impl Model {
             && self.overflows.is_some_and(|join| !is_spared(join));
         let dead_ms_max = self.limits.dead_ms_max;
         let is_long_dead = job.state == Some(Dead) && dead_ms_max > 0 && job.died_ms + dead_ms_max <= self.now_ms;
-        promise(is_dropped || is_long_dead || self.expires(job, Expired::Drop), "no job is lost")?;
+        // A job keeps its time to live in the other queue, which drops it.
+        let has_expired_away = job.state.is_none() && job.expires_ms.is_some_and(|ms| ms <= self.now_ms);
+        promise(is_dropped || is_long_dead || has_expired_away || self.expires(job, Expired::Drop), "no job is lost")?;
         self.jobs[number].end = Some(JobState::Removed);
         Ok(())
     }
@@ -293,7 +293,7 @@ impl Model {
             }
             job.has_begun |= job.id != id;
             (job.id, job.attempts, job.due_ms) = (id, 0, now_ms);
-            (job.expires_ms, job.is_rejected) = (None, false);
+            job.is_rejected = false;
             self.forgive_passes(number);
         }
         let job = &self.jobs[number];
@@ -304,8 +304,12 @@ impl Model {
             Dead if job.state != Some(Dead) => {
                 let is_spent = self.attempts_max(job).is_some_and(|max| job.attempts >= max);
                 let has_failed = job.waits && !job.parts.join.is_some_and(is_complete);
-                let has_reason = job.is_rejected || is_spent || has_failed || self.expires(job, Expired::Bury);
+                // "A job that has failed, and reaches the age limit before its next attempt, becomes a dead letter."
+                let is_aged_retry = self.has_dead_to && job.has_begun && self.expires(job, Expired::Drop);
+                let has_reason =
+                    job.is_rejected || is_aged_retry || is_spent || has_failed || self.expires(job, Expired::Bury);
                 self.jobs[number].died_ms = now_ms;
+                self.jobs[number].expires_ms = None;
                 promise(has_reason, "no job dies without a reason")
             }
             Ready if job.waits => {

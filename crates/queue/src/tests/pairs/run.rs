@@ -1,4 +1,4 @@
-//! One run: producers, consumers and the mover use a queue, and the model hears of each entry.
+//! One run: producers, consumers and transfers use a queue, and the model hears of each entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Arguments, Write as _};
@@ -10,14 +10,17 @@ use trine_protocol::{Error, ErrorCode, Request, Response};
 use super::model::{Flight, Job, Kept, Model, promise};
 use super::verbs::OF_OPERATORS;
 use super::{draw_ms, draw_setting};
+use crate::Waiters;
 use crate::commands::{dequeue, receive};
 use crate::store::queues::STATES;
 use crate::tests::group::Group;
-use crate::{MoveStep, Mover, Waiters};
+use crate::transfers::{Stepper, Work};
 
 pub(super) const QUEUE: &str = "q";
 /// The target of dead letters and of moves. It has no consumer.
 pub(super) const OTHER: &str = "other";
+/// The queue is subscribed to it.
+const TOPIC: &str = "topic";
 const STEPS: usize = 120;
 const BACKLOG: usize = 7;
 
@@ -26,13 +29,24 @@ pub(super) struct Run<'a> {
     pub features: &'a BTreeSet<&'static str>,
     pub group: Group,
     pub model: Model,
+    /// The options and the body of the message that the topic has yet to pass on.
+    published: Option<(EnqueueOptions, Vec<u8>)>,
+    runners: BTreeMap<Work, Stepper>,
     /// What has happened, for the second run of a case that fails.
     pub story: Option<String>,
 }
 
 impl<'a> Run<'a> {
     pub(super) fn new(random: Random, features: &'a BTreeSet<&'static str>, story: Option<String>) -> Self {
-        Self { random, features, group: Group::default(), model: Model::default(), story }
+        Self {
+            random,
+            features,
+            group: Group::default(),
+            model: Model::default(),
+            published: None,
+            runners: BTreeMap::new(),
+            story,
+        }
     }
 
     pub(super) fn run(&mut self) -> Kept {
@@ -42,6 +56,9 @@ impl<'a> Run<'a> {
         settings.extend(self.features.contains("dead_to").then(|| Setting::DeadTo(OTHER.into())));
         self.amend(Vec::new())?;
         self.amend(settings)?;
+        self.model.has_dead_to = self.features.contains("dead_to");
+        self.ask(DeclareTopic::new(TOPIC)).unwrap();
+        self.ask(SubscribeQueue::new(TOPIC, QUEUE)).unwrap();
         for _ in 0..STEPS {
             let pause_ms = self.random.below(200);
             self.wait(pause_ms)?;
@@ -84,7 +101,8 @@ impl<'a> Run<'a> {
             if self.model.in_queue().all(|(_, job)| job.state == Some(MessageState::Dead)) {
                 // Dead messages can fill the target of a move.
                 self.purge(Some(MessageState::Dead))?;
-                if self.group.state.due_moves().is_empty() {
+                if self.group.state.due_work().is_empty() {
+                    promise(self.published.is_none(), "a queue gets what was published")?;
                     self.group.restart();
                     return Ok(());
                 }
@@ -136,7 +154,45 @@ impl<'a> Run<'a> {
         self.group.contents[&id].body[0].into()
     }
 
+    /// Publishes a message, unless one waits. The model numbers jobs as they reach the queue, so no send may pass it.
+    fn publish(&mut self) -> Kept {
+        if self.published.is_none() {
+            // These three count from the publish, which the model of a queue does not know.
+            let options = EnqueueOptions {
+                delay_ms: 0,
+                ttl_ms: 0,
+                dedup_id: String::new(),
+                ..self.draw_options(&BatchJob::default())
+            };
+            let body = vec![self.model.jobs.len() as u8; 4];
+            let message = BatchMessage { options: Some(Box::new(options.clone())), ..BatchMessage::new(body.clone()) };
+            self.ask(EnqueueBatch { atomic: true, ..EnqueueBatch::new(TOPIC, [message]) }).unwrap();
+            self.published = Some((options, body));
+        }
+        self.move_some()
+    }
+
+    /// Tells the model of the published message, if that has arrived.
+    fn note_copy(&mut self) -> Kept {
+        let number = self.model.jobs.len();
+        let Some(&(id, _)) = self.jobs_in(QUEUE).get(&number) else { return Ok(()) };
+        let (options, body) = self.published.take().ok_or("a queue gets only what was published")?;
+        let model = &mut self.model;
+        let fits = model.fits(1, body.len());
+        promise(
+            model.flow != Flow::Draining && (fits || model.policy.overflow == Overflow::DropOldest),
+            "a topic keeps the limits of its queue",
+        )?;
+        model.overflows = (!fits).then_some(None);
+        model.jobs.push(Job { id, options, bytes: body.len() as u64, ..Job::default() });
+        model.release(number);
+        Ok(())
+    }
+
     fn send_some(&mut self) -> Kept {
+        if self.published.is_some() || self.uses("topic", 500) {
+            return self.publish();
+        }
         if !self.uses("join", 300) {
             let replace = self.uses("replace", 500);
             let key = format!("u{}", self.random.below(3));
@@ -256,27 +312,31 @@ impl<'a> Run<'a> {
         promise(!why.causes.iter().any(is_mute), "explain names what holds a job back")
     }
 
-    /// One round of each move that is due. Clients come between its requests.
+    /// One round of each transfer that is due. Clients come between its requests, except while jobs are in transit: the
+    /// model has no such state, and `tests::transfers` covers it.
     fn move_some(&mut self) -> Kept {
-        for (queue, task) in Vec::from_iter(self.group.state.due_moves().keys().cloned()) {
-            let (mut mover, mut step) = Mover::begin(&queue, task);
-            self.model.is_moving = task > 0 && *queue == *QUEUE;
-            while let MoveStep::Ask(request) = step {
-                step = mover.next(self.ask(*request), self.group.now().elapsed_ms);
-                // A job that has come back is in both queues until the next request.
-                if *queue == *QUEUE {
+        for work in self.group.state.due_work() {
+            let begun = self.runners.remove(&work).filter(|stepper| stepper.request().is_some());
+            let mut stepper =
+                begun.unwrap_or_else(|| Stepper::new(0, work.clone(), |_| 0, self.group.now().elapsed_ms));
+            while let Some(request) = stepper.request().cloned() {
+                let ends_round = stepper.answer(self.ask(request)).is_some();
+                self.note_copy()?;
+                if self.group.state.engine.store.in_transit.is_empty() {
                     self.look()?;
                     self.meddle()?;
                 }
+                if ends_round {
+                    break;
+                }
             }
-            self.model.is_moving = false;
-            self.look()?;
+            self.runners.insert(work, stepper);
         }
         self.model.jobs.iter().try_for_each(|job| self.tells_the_truth(job))
     }
 
     fn meddle(&mut self) -> Kept {
-        if self.model.is_moving && self.uses("cancel", 300) {
+        if self.uses("cancel", 100) {
             self.cancel()?;
         } else if self.random.chance(200) {
             self.take()?;

@@ -183,7 +183,7 @@ impl Run<'_> {
         let Some((number, job)) = self.any_job() else { return Ok(()) };
         let is_cancelled = self.ask(CancelJob { queue: QUEUE.into(), job }).is_ok();
         self.model.jobs[number].end = is_cancelled.then_some(JobState::Cancelled);
-        promise(is_cancelled || self.model.is_moving, "a job in any state can be cancelled")
+        promise(is_cancelled, "a job in any state can be cancelled")
     }
 
     fn run_now(&mut self) -> Kept {

@@ -1,4 +1,5 @@
-//! Moves messages to a queue of any group, by ordinary commands. The node that leads the source's group runs this.
+//! Moves messages to a queue of any group below feature level 5, by ordinary commands. The node that leads the source's
+//! group runs this.
 //!
 //! ```text
 //!   ShowQueue --> PeekMove --> (ShowQueue of their first queue) --> EnqueueBatch at the target --> RecordMove
@@ -15,22 +16,21 @@
 //! - A job that has no target, is too large for it, or whose unique key is held there stays where it is, and holds up no other.
 
 use trine_base::bugs::{self, Bug};
-use trine_base::record;
+
 use trine_base::refusal::invalid;
 use trine_protocol::cause::has_cause;
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, REASON_BYTES_MAX};
 use trine_protocol::placement::{partition, partition_name, partition_of};
 use trine_protocol::queue::{
-    Attributes, BatchJob, BatchMessage, EARLIER_MAX, EnqueueBatch, EnqueueOptions, Header, IfQueue, JobPlace,
-    MOVED_DEDUP_PREFIX, MessageState, MovePage, MoveState, MovedMessage, MovingMessage, Peek, PeekMove, PeekedMessage,
-    Profile, QueueShown, RecordMove, SettleMove, ShowQueue, Unique,
+    BatchMessage, EnqueueBatch, Header, IfQueue, MOVED_DEDUP_PREFIX, MessageState, MovePage, MoveState, MovedMessage,
+    MovingMessage, Peek, PeekMove, Profile, QueueShown, RecordMove, SettleMove, ShowQueue,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::legacy::copy_ids::OLD_PREFIX;
-use crate::request::{TASK_PREFIX, steps_header};
+use super::copy_ids::{self, OLD_PREFIX};
+use crate::request::past::{died_in, for_target};
+use crate::request::{CopyKind, TASK_PREFIX, steps_header};
 
 /// The pause after a round that has moved nothing.
 const RETRY_MS: u64 = 500;
@@ -233,8 +233,8 @@ impl Mover {
         };
         let goes_back = self.to.is_empty();
         if goes_back {
-            let source = died_in(first, &self.queue);
-            let is_alike = |moving: &MovingMessage| died_in(&moving.message, &self.queue) == source;
+            let source = died_in(&first.attributes.headers, &self.queue);
+            let is_alike = |moving: &MovingMessage| died_in(&moving.message.attributes.headers, &self.queue) == source;
             self.alike_through =
                 messages.iter().take_while(|moving| is_alike(moving)).last().map_or(0, |last| last.message.id);
             messages.retain(is_alike);
@@ -258,83 +258,30 @@ impl Mover {
         if goes_back || self.probed_target.is_some() { self.ask_target(self.to.clone()) } else { self.send() }
     }
 
-    /// The same job at the target. A dead letter does not hold its unique key, and takes it again with a task.
-    fn copy(&self, moving: MovingMessage, wall_ms: u64) -> BatchMessage {
-        let MovingMessage { message, max_deliveries, back_off, keep_ms, unique, steps } = moving;
-        let mut past = vec![(Header::EARLIER, self.earlier(&message, !unique.is_empty()))];
-        let of_dead = || Header::find(&message.attributes.headers, Header::UNIQUE).map(str::to_owned);
-        let unique = match unique {
-            _ if self.is_old => None,
-            key if key.is_empty() => of_dead(),
-            key => Some(key),
+    /// The same job at the target, with as many headers about its past as a client could send.
+    fn copy(&self, mut moving: MovingMessage, wall_ms: u64) -> BatchMessage {
+        let hash = copy_ids::hash(&self.queue, moving.message.id, moving.message.token, &moving.message.body);
+        let (kind, prefix) = match self.source {
+            Source::DeadLetters => (CopyKind::DeadLetter, MOVED_DEDUP_PREFIX),
+            Source::Task { .. } => (CopyKind::Task, TASK_PREFIX),
         };
-        let unique = match self.source {
-            Source::DeadLetters => {
-                past.splice(..0, [(Header::DIED_IN, Some(self.queue.clone())), (Header::UNIQUE, unique)]);
-                past.extend(self.death(&message, wall_ms));
-                None
-            }
-            Source::Task { .. } => unique.map(|key| Unique { key, ..Unique::default() }),
-        };
-        let PeekedMessage { id, body, token, attributes, .. } = message;
-        // The token and the body tell messages apart whose ids repeat after a restore.
-        let hash = xxh3_128(&record::encode(&(&self.queue, id, token, xxh3_64(&body))));
-        let dedup_id = match self.source {
-            _ if self.is_old => format!("{OLD_PREFIX}{hash:x}"),
-            Source::DeadLetters => format!("{MOVED_DEDUP_PREFIX}{hash:x}"),
-            Source::Task { .. } => format!("{TASK_PREFIX}{hash:x}"),
-        };
-        let Attributes { priority, key, tenant, headers } = attributes;
-        let options =
-            EnqueueOptions { priority, key, tenant, dedup_id, max_deliveries, back_off, ..Default::default() };
-        let job =
-            (unique.is_some() || keep_ms > 0).then(|| Box::new(BatchJob { unique, keep_ms, ..Default::default() }));
-        let mut copy = BatchMessage { body, headers, options: Some(Box::new(options)), job };
-        copy.headers.retain(|header| !header.tells_past());
+        let steps = moving.steps.take();
+        let (mut copy, mut past) = for_target(&self.queue, kind, moving, wall_ms);
+        let prefix = if self.is_old { OLD_PREFIX } else { prefix };
+        copy.options.get_or_insert_default().dedup_id = format!("{prefix}{hash:x}");
+        if self.is_old {
+            copy.job = None;
+            past.retain(|header| ![Header::EARLIER, Header::UNIQUE, Header::DEATHS].contains(&header.name.as_str()));
+        }
         // Also without room: the target then refuses the copy, and the job stays whole.
         copy.headers.extend(steps.as_ref().map(steps_header));
-        for (name, value) in past {
+        for header in past {
             let room = ENQUEUE_BATCH_BYTES_MAX.saturating_sub(copy.payload_bytes());
-            if let Some(value) = value
-                && copy.headers.len() < HEADERS_MAX
-                && name.len() + value.len() <= room
-            {
-                copy.headers.push(Header { name: name.to_owned(), value });
+            if copy.headers.len() < HEADERS_MAX && header.name.len() + header.value.len() <= room {
+                copy.headers.push(header);
             }
         }
         copy
-    }
-
-    /// The ids under which a message may have progress or a sender who asks for it. A stay in a queue in which it was
-    /// neither delivered, nor has died, nor held a unique key adds none.
-    fn earlier(&self, message: &PeekedMessage, is_unique: bool) -> Option<String> {
-        let counts = (message.token > 0 || message.dead.is_some() || is_unique) && !self.queue.contains('\n');
-        let here = counts.then(|| JobPlace { queue: self.queue.clone(), id: message.id });
-        let ids = here.into_iter().chain(JobPlace::earlier(&message.attributes.headers)).take(EARLIER_MAX);
-        let lines = Vec::from_iter(ids.map(|JobPlace { queue, id }| format!("{id}@{queue}")));
-        (!lines.is_empty() && !self.is_old).then(|| lines.join("\n"))
-    }
-
-    /// The headers that tell how a dead letter has fared.
-    fn death(&self, message: &PeekedMessage, wall_ms: u64) -> [(&'static str, Option<String>); 6] {
-        let PeekedMessage { id, age_ms, deliveries, attributes, dead, first_delivery_ms, .. } = message;
-        let old = |name| Header::find(&attributes.headers, name).map(str::to_owned);
-        let count = |name| old(name).and_then(|count| count.parse::<u32>().ok());
-        let earlier = count(Header::DELIVERIES).unwrap_or(0);
-        // The first death writes no count.
-        let has_died_before = old(Header::DIED_IN).is_some() && !self.is_old;
-        let deaths = has_died_before.then(|| count(Header::DEATHS).unwrap_or(1));
-        let first_delivery_ms = first_delivery_ms.map(|ms| ms.to_string());
-        let died_of =
-            dead.clone().map(|dead| if dead.note.is_empty() { format!("{:?}", dead.reason) } else { dead.note });
-        [
-            (Header::DEATHS, deaths.map(|deaths| deaths.saturating_add(1).to_string())),
-            (Header::FIRST_ID, old(Header::FIRST_ID).or_else(|| Some(format!("{id}@{}", self.queue)))),
-            (Header::SENT_MS, old(Header::SENT_MS).or_else(|| Some(wall_ms.saturating_sub(*age_ms).to_string()))),
-            (Header::DELIVERIES, Some(earlier.saturating_add(*deliveries).to_string())),
-            (Header::FIRST_DELIVERY_MS, old(Header::FIRST_DELIVERY_MS).or(first_delivery_ms)),
-            (Header::DIED_OF, died_of),
-        ]
     }
 
     /// The queue in which messages have died has to confirm that: its name may be another queue's by now, and before
@@ -436,13 +383,4 @@ impl Mover {
 
 fn is_unique(copy: &BatchMessage) -> bool {
     copy.job.as_ref().is_some_and(|job| job.unique.is_some())
-}
-
-/// The queue from which a message has come here. One that is on its way back along a chain has only its earlier ids.
-fn died_in(message: &PeekedMessage, here: &str) -> Option<String> {
-    let headers = &message.attributes.headers;
-    let previous_queues = JobPlace::earlier(headers).map(|previous| previous.queue);
-    let earlier = || previous_queues.skip_while(|queue| queue != here).find(|queue| queue != here);
-    let queue = Header::find(headers, Header::DIED_IN).map(str::to_owned).or_else(earlier);
-    queue.filter(|queue| ShowQueue { queue: queue.clone() }.check().is_ok())
 }

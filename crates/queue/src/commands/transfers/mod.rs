@@ -1,0 +1,61 @@
+//! What a group does for [`transfers`](crate::transfers). Every step may come late or twice, also from a former leader.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `source` | the steps at the queue or topic that jobs leave |
+//! | `target` | the steps at the queue that gets them |
+//! | `queries` | the questions to both |
+
+pub(crate) mod queries;
+mod source;
+mod target;
+
+use trine_base::ids::At;
+use trine_base::record::{self, encode};
+use trine_base::refusal::invalid;
+use trine_protocol::Error;
+use trine_protocol::queue::{ApplyTransfer, EnqueueBatch, TransferApplied};
+
+use super::Handle;
+use crate::lifecycle::Engine;
+use crate::request::Progress;
+use crate::request::transfer::Step;
+
+impl Handle for ApplyTransfer {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<TransferApplied, Error> {
+        self.check()?;
+        let step = record::decode(&[], &self.step).map_err(|_| invalid("this is no step of a transfer"))?;
+        let no_messages = EnqueueBatch::default();
+        let messages = self.batch.as_deref().unwrap_or(&no_messages);
+        let mut result = encode(&());
+        match step {
+            Step::Depart { batch, version } => result = encode(&source::depart(engine, at, batch, version)),
+            Step::Arrive { from, id, of, jobs } => {
+                result = encode(&target::arrive(engine, at, (from, id), &of, jobs, messages))
+            }
+            Step::Settle { id, verdict, other_group } => source::settle(engine, id, &verdict, other_group),
+            Step::Report { of, error } => source::report(engine, &of, &error),
+            Step::EndTask { of, version, error } => source::end_task(engine, &of, version, error),
+            Step::Copy { from, subscription, numbers } => {
+                result = encode(&target::copy(engine, at, (from, subscription), &numbers, messages))
+            }
+            Step::Confirm { subscription, through, error } => source::confirm(engine, subscription, through, &error),
+            Step::Close { from, subscription, temporary_queue } => {
+                let was_open = engine.jobs.streams.close(&engine.store, from, subscription);
+                if let Some(queue) = temporary_queue.filter(|queue| was_open && engine.store.find_topic(queue).is_err())
+                {
+                    engine.begin_deletion(&queue);
+                }
+            }
+            Step::Forget { subscription } => engine.jobs.topics.forget(subscription),
+            Step::RenewTraces { rows, gone } => source::renew_traces(engine, &rows, gone),
+            Step::SetExcess { identity, group, version, excess, further_groups } => {
+                for further in further_groups {
+                    source::watch_quota(engine, &identity, further, at.token());
+                }
+                source::set_excess(engine, &(identity, group), version, excess);
+            }
+        }
+        Ok(TransferApplied { result: result.into() })
+    }
+}

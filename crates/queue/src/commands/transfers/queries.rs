@@ -1,0 +1,211 @@
+//! Answers the queries of transfers. They are beside the steps, because they predict what those would do.
+
+use trine_base::bugs::{self, Bug};
+use trine_base::ids::Index;
+use trine_base::ledger::Payer;
+use trine_base::record::{self, encode};
+use trine_base::refusal::invalid;
+use trine_protocol::Error;
+use trine_protocol::limits::{BATCH_MAX, VALUE_BYTES_MAX};
+use trine_protocol::queue::{EnqueueOptions, Flow, JobPlace, MovingMessage, PeekedMessage, ReadTransfer, WhichJob};
+
+use super::{source, target};
+use crate::lifecycle::Engine;
+use crate::request::transfer::{
+    Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, Query, SubscriptionPage,
+};
+use crate::store::Store;
+use crate::time::{Clock, Instants};
+
+/// Returns the result, and the messages whose contents the caller has to add.
+pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Result<(Vec<u8>, Vec<Index>), Error> {
+    let Engine { store, jobs, .. } = engine;
+    let mut ids = Vec::new();
+    let result = match record::decode(&[], &read.query).map_err(|_| invalid("this is no query of a transfer"))? {
+        Query::Move { of, after, count_max } => {
+            let page = move_page(engine, &of, after, Room::new(count_max));
+            ids.extend(page.candidates.iter().map(|candidate| candidate.id));
+            encode(&page)
+        }
+        Query::Batch { id, with_contents } => {
+            let outgoing = jobs_of_batch(engine, now, id);
+            ids.extend(outgoing.iter().filter(|_| with_contents).map(|job| job.moving.message.id));
+            encode(&outgoing)
+        }
+        Query::Target { queue, kind, body_bytes } => {
+            encode(&target::describe(engine, &queue, kind, body_bytes as usize))
+        }
+        Query::Subscription { id, after, count_max } => {
+            let page = subscription_page(engine, now, id, after, Room::new(count_max));
+            ids.extend(page.iter().flat_map(|page| &page.messages).map(|(number, _)| number.id));
+            encode(&page)
+        }
+        Query::Traces { queue } => encode(&jobs.moves.traces.due(&queue)),
+        Query::Gone { queue, ids } => {
+            encode(&Vec::from_iter(ids.into_iter().filter(|id| !engine.knows_job(&queue, *id))))
+        }
+        Query::KnownExcess { identity, group } => {
+            encode(&store.excess.get(&(identity, group)).map(|known| (known.excess, known.version)))
+        }
+        Query::Excess { payer } => {
+            let further_groups = Vec::from_iter(store.excess_elsewhere(payer.identity()).map(|(group, _)| group));
+            encode(&(store.excess_of(&payer), further_groups))
+        }
+        Query::Locate { queue, job, payer } => encode(&locate(engine, &queue, &job, &payer)),
+    };
+    Ok((result, ids))
+}
+
+/// The moved jobs with one unique key among which a node looks for one that still exists.
+const LOCATED_MAX: usize = 16;
+
+fn locate(engine: &Engine, queue: &str, job: &WhichJob, payer: &Payer) -> Located {
+    let Engine { store, jobs, .. } = engine;
+    let follow = |id| Some((id, jobs.moves.traces.place_for(payer, queue, id)?));
+    let mut located = Located { partitions: store.partitions_of(queue), ..Located::default() };
+    match job {
+        WhichJob::Id(id) => {
+            located.is_here = store.is_live(*id) && *store.queue_of(*id).name == *queue;
+            located.next.extend(follow(*id));
+        }
+        WhichJob::Unique(key) => {
+            located.is_here = jobs.unique_keys.holder(store, queue, key).is_some();
+            located.next.extend(jobs.moves.traces.with_key(queue, key).take(LOCATED_MAX).filter_map(follow));
+            let dead = jobs.unique_keys.newest_dead(store, queue, key);
+            located.next.extend(dead.map(|id| (id, JobPlace { queue: queue.to_owned(), id })));
+            located.next.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
+        }
+    }
+    located
+}
+
+/// What a page can take. With the small headers, which it does not count, it still fits a frame.
+struct Room {
+    count_max: u32,
+    count: u32,
+    bytes: usize,
+}
+
+impl Room {
+    fn new(count_max: u32) -> Self {
+        Self { count_max: count_max.clamp(1, BATCH_MAX), count: 0, bytes: 0 }
+    }
+
+    /// Counts a message, and returns whether it fits. The first one always does.
+    fn take(&mut self, bytes: usize) -> bool {
+        self.count += 1;
+        self.bytes += bytes;
+        self.count == 1 || (self.count <= self.count_max && self.bytes <= VALUE_BYTES_MAX / 2)
+    }
+}
+
+fn move_page(engine: &Engine, of: &Move, after: Index, mut room: Room) -> MovePage {
+    let Engine { store, jobs, .. } = engine;
+    let batches = jobs.streams.batches().filter(|(_, batch)| batch.of == *of);
+    let mut page = MovePage {
+        batches: batches.map(|(id, batch)| (id, Batch { ids: Vec::new(), ..batch.clone() })).collect(),
+        terms: source::terms_of(engine, of),
+        version: jobs.streams.version(of),
+        ..MovePage::default()
+    };
+    let Some(slot) = store.queues.find(&of.queue).filter(|_| page.terms.is_some()) else { return page };
+    let queue = &store.queues[slot];
+    let ids: Box<dyn Iterator<Item = Index>> = match of.kind {
+        MoveKind::DeadLetters => Box::new(jobs.moves.dead_letters(store, slot)),
+        MoveKind::ToPartitions => Box::new(queue.ready.iter()),
+        // The number of a task is the first id that it does not take.
+        MoveKind::Task(task) => {
+            Box::new(std::iter::successors(queue.after(after), |id| queue.after(*id)).take_while(move |id| *id < task))
+        }
+    };
+    let mut last_scanned = after;
+    for (scanned, id) in ids.enumerate() {
+        let key = store.key_of(id);
+        let holds_key =
+            key.is_some() && queue.deliveries.get(id).is_some_and(|delivery| delivery.deadline_ms.is_some());
+        let is_listed = holds_key || of.kind == MoveKind::DeadLetters || queue.ready.contains(id);
+        if scanned == store.capacity.budget.scans_max
+            || (is_listed && !room.take(store.answer_bytes(id) + jobs.steps.bytes_of(id)))
+        {
+            page.next = Some(last_scanned);
+            break;
+        }
+        if is_listed {
+            let key = key.unwrap_or_default().to_owned();
+            let unique = store.unique_key_of(id).unwrap_or_default().to_owned();
+            page.candidates.push(Candidate { id, key, unique, holds_key, in_join: jobs.joins.involves(store, id) });
+        }
+        if !queue.ready.contains(id) && !queue.dead.contains(&id) {
+            page.first_busy.get_or_insert(id);
+        }
+        last_scanned = id;
+    }
+    page
+}
+
+fn jobs_of_batch(engine: &Engine, now: Instants, id: BatchId) -> Vec<Outgoing> {
+    let Engine { store, jobs, .. } = engine;
+    let outgoing = |&id: &Index| {
+        store.in_transit.get(&id).filter(|job| !job.is_purged)?;
+        let message = PeekedMessage { history: Vec::new(), ..store.peek_in_transit(now, id)? };
+        let attributes = store.attributes.get(&id).filter(|_| !bugs::has(Bug::MoveDropsLimits));
+        let dormant_max = jobs.moves.origins.dormant(id).map_or(0, |dormant| dormant.max_deliveries);
+        // A dead letter has to last until somebody looks at it.
+        let ttl_ms = if message.dead.is_some() { 0 } else { store.ttl_left_ms(now, id) };
+        let moving = MovingMessage {
+            message,
+            max_deliveries: attributes.map_or(0, |attributes| attributes.max_deliveries).max(dormant_max),
+            back_off: attributes.and_then(|attributes| attributes.back_off),
+            keep_ms: store.job_options.get(&id).map_or(0, |options| options.keep_ms),
+            unique: store.unique_key_of(id).unwrap_or_default().to_owned(),
+            steps: jobs.steps.show(store, id, now.log_ms),
+        };
+        Some(Outgoing { moving, ttl_ms, payer: store.sender_of(id) })
+    };
+    jobs.streams.batch(id).into_iter().flat_map(|batch| &batch.ids).filter_map(outgoing).collect()
+}
+
+fn subscription_page(
+    engine: &Engine,
+    now: Instants,
+    id: u64,
+    after: Index,
+    mut room: Room,
+) -> Option<SubscriptionPage> {
+    let Engine { store, jobs, .. } = engine;
+    let ((topic, _), subscription) = jobs.topics.find(id)?;
+    let mut page = SubscriptionPage {
+        topic: topic.clone(),
+        identity: subscription.identity.clone(),
+        has_ended: subscription.has_ended,
+        temporary: subscription.temporary,
+        last_error: subscription.last_error.clone(),
+        ..SubscriptionPage::default()
+    };
+    let is_paused = store.queues.get(topic).is_some_and(|topic| topic.flow() == Flow::Paused);
+    for id in jobs.topics.waiting(id, after) {
+        if page.has_ended || is_paused || !room.take(store.answer_bytes(id)) {
+            page.more = true;
+            break;
+        }
+        page.messages.push((jobs.topics.number_of(id), options_of_copy(store, now, id)));
+    }
+    Some(page)
+}
+
+/// The options of a published message, with what is left of its delay and its time to live.
+fn options_of_copy(store: &Store, now: Instants, id: Index) -> Option<Box<EnqueueOptions>> {
+    let attributes = store.attributes.get(&id)?;
+    let date = attributes.due().filter(|due| due.clock == Clock::Wall);
+    Some(Box::new(EnqueueOptions {
+        priority: attributes.priority,
+        key: attributes.key.clone(),
+        tenant: attributes.tenant.clone(),
+        at_ms: date.map_or(0, |date| date.ms),
+        delay_ms: store.scheduled_in_ms(now, id).filter(|_| date.is_none()).unwrap_or(0),
+        ttl_ms: store.ttl_left_ms(now, id),
+        max_deliveries: attributes.max_deliveries,
+        back_off: attributes.back_off,
+        ..EnqueueOptions::default()
+    }))
+}

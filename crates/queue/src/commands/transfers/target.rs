@@ -1,0 +1,187 @@
+//! The steps of a transfer at the queue that gets its jobs.
+
+use trine_base::bugs::{self, Bug};
+use trine_base::ids::{At, Index};
+use trine_base::ledger::{Payer, Terms};
+use trine_protocol::limits::{BATCH_MAX, VALUE_BYTES_MAX};
+use trine_protocol::queue::{BatchMessage, Enqueue, EnqueueBatch, Header, IfQueue, MOVED_DEDUP_PREFIX, Overflow};
+use trine_protocol::{Error, ErrorCode};
+
+use crate::commands::arrival::{check_drops_nothing, store_copy};
+use crate::commands::batch::Single;
+use crate::commands::enqueue::{check_message, find_duplicate, store_message};
+use crate::jobs::moves::origins::Dormant;
+use crate::legacy::copy_ids;
+use crate::lifecycle::Engine;
+use crate::request::transfer::{BatchId, Copied, JobRecord, Move, MoveKind, PublishNumber, Target, Verdict};
+use crate::request::{CopyKind, MovedCopy, NewMessage, Via};
+use crate::store::Store;
+use crate::store::payers::large_header_bytes;
+
+/// Stores the jobs of a batch from a group in their order, up to the first one that has to wait.
+pub(super) fn arrive(
+    engine: &mut Engine,
+    at: At,
+    (from, id): (u32, BatchId),
+    of: &Move,
+    jobs: Vec<JobRecord>,
+    batch: &EnqueueBatch,
+) -> Verdict {
+    if let Some(verdict) =
+        engine.jobs.streams.earlier_verdict(from, id).filter(|_| !bugs::has(Bug::RepeatedBatchStored))
+    {
+        return verdict;
+    }
+    engine.has_transferred = true;
+    let payer_of_entry = engine.store.ledger.payer().clone();
+    let mut verdict = Verdict::default();
+    for ((new_id, message), job) in (engine.store.first_id(at)..).zip(&batch.messages).zip(jobs) {
+        let old_id = job.id;
+        if let Some(copy) = copy_from_level_4(&engine.store, &batch.queue, of, &job, message) {
+            verdict.stored.push((old_id, copy));
+            continue;
+        }
+        let Err(error) = store_job(engine, at, new_id, of.kind, job, (batch, message)) else {
+            verdict.stored.push((old_id, new_id));
+            continue;
+        };
+        match (of.kind, error.code) {
+            // It is the job of a schedule that skips a run while its last job is unfinished.
+            (MoveKind::ToPartitions, ErrorCode::UniqueHeld) => {
+                engine.store.counts.schedule_skipped += 1;
+                verdict.stored.push((old_id, 0));
+            }
+            (MoveKind::DeadLetters | MoveKind::Task(_), ErrorCode::UniqueHeld | ErrorCode::TooLarge) => {
+                verdict.rejected.push(old_id)
+            }
+            _ => {
+                verdict.error = Some(error);
+                break;
+            }
+        }
+    }
+    engine.store.ledger.set_payer(Some(payer_of_entry));
+    engine.jobs.streams.record_verdict(from, id, verdict.clone());
+    verdict
+}
+
+/// The copy that the old mover has stored of a job, if the upgrade came before it could remove the original.
+fn copy_from_level_4(store: &Store, queue: &str, of: &Move, job: &JobRecord, message: &BatchMessage) -> Option<Index> {
+    if store.dedup.len() == 0 {
+        return None;
+    }
+    let hash = copy_ids::hash(&of.queue, job.id, job.token, &message.body);
+    find_duplicate(store, queue, &format!("{MOVED_DEDUP_PREFIX}{hash:x}"))
+}
+
+fn store_job(
+    engine: &mut Engine,
+    at: At,
+    id: Index,
+    kind: MoveKind,
+    job: JobRecord,
+    (batch, message): (&EnqueueBatch, &BatchMessage),
+) -> Result<(), Error> {
+    check_takes_moves(&engine.store, &batch.queue, kind, message.body.len())?;
+    // The sender goes on paying, and no quota refuses what the cluster has accepted before.
+    let terms = (!job.payer.is_nobody()).then(|| Terms { identity: job.payer, administers: true, ..Terms::default() });
+    engine.store.ledger.set_payer(Some(terms.map(Payer::from).unwrap_or_default()));
+
+    let copy_kind = if kind == MoveKind::DeadLetters { CopyKind::DeadLetter } else { CopyKind::Task };
+    let copy = MovedCopy { steps: job.steps, ..MovedCopy::decode(&batch.queue, message, copy_kind) };
+    let BatchMessage { body, headers, options, job } = message;
+    let mut single =
+        batch.single(BatchMessage { options: options.clone(), job: job.clone(), ..BatchMessage::new(body.clone()) });
+    let mut dormant = Dormant::default();
+    if kind == MoveKind::DeadLetters {
+        if copy.unique_key.is_none() {
+            Header::find(headers, Header::UNIQUE).unwrap_or_default().clone_into(&mut dormant.unique);
+        }
+        // At the end of its way, a dead letter must not die again because somebody has looked at it.
+        let leads_on = engine.store.profiles.get(&batch.queue).is_some_and(|profile| !profile.dead_to.is_empty());
+        if let Some(options) = single.enqueue.options.as_mut().filter(|_| !leads_on) {
+            dormant.max_deliveries = std::mem::take(&mut options.max_deliveries);
+        }
+    }
+    store_copy(engine, at, id, &single, via(Some(kind)), copy)?;
+    engine.jobs.moves.origins.add_dormant(&engine.store, id, dormant);
+    charge_headers(&mut engine.store, id, headers);
+    Ok(())
+}
+
+/// A message on its way to a partition has nowhere to stay, like that of a topic.
+fn via(kind: Option<MoveKind>) -> Via {
+    match kind {
+        Some(MoveKind::DeadLetters | MoveKind::Task(_)) => Via::Move,
+        Some(MoveKind::ToPartitions) | None => Via::Topic,
+    }
+}
+
+fn charge_headers(store: &mut Store, id: Index, headers: &[Header]) {
+    let bytes = large_header_bytes(headers);
+    if bytes > 0 {
+        store.charge_headers(id, bytes);
+    }
+}
+
+/// The checks that a job of a move has to pass beyond those of any message.
+fn check_takes_moves(store: &Store, name: &str, kind: MoveKind, body_bytes: usize) -> Result<(), Error> {
+    match (kind, store.queues.get(name).filter(|queue| queue.is_declared())) {
+        (MoveKind::ToPartitions, _) | (MoveKind::DeadLetters, Some(_)) => Ok(()),
+        (MoveKind::Task(_), Some(queue)) => check_drops_nothing(queue, 1, body_bytes as u64),
+        (_, None) => store.check_condition(name, Some(IfQueue::Declared)),
+    }
+}
+
+/// Stores the new ones among the messages of a subscription, up to the first one that has to wait.
+pub(super) fn copy(
+    engine: &mut Engine,
+    at: At,
+    (from, subscription): (u32, u64),
+    numbers: &[PublishNumber],
+    batch: &EnqueueBatch,
+) -> Copied {
+    let before = engine.jobs.streams.last_copy(from, subscription);
+    let mut highest = before;
+    let mut copied = Copied::default();
+    let mut single = Single::new(&batch.queue);
+    for ((id, message), number) in (engine.store.first_id(at)..).zip(&batch.messages).zip(numbers) {
+        if *number > highest || bugs::has(Bug::RepeatedPublishStored) {
+            if let Err(error) = store_message(engine, at, id, &single.decode(message).via(Via::Topic), None) {
+                copied.error = Some(error);
+                break;
+            }
+            charge_headers(&mut engine.store, id, &message.headers);
+            highest = *number;
+        }
+        copied.count += 1;
+    }
+    if highest != before {
+        engine.jobs.streams.record_copy(from, subscription, highest);
+    }
+    copied
+}
+
+/// Tells whether a queue would take a body from a move, or for None from a topic.
+pub(super) fn describe(engine: &Engine, name: &str, kind: Option<MoveKind>, body_bytes: usize) -> Target {
+    let store = &engine.store;
+    let body = vec![0; body_bytes.min(VALUE_BYTES_MAX)].into();
+    let enqueue = Enqueue { queue: name.to_owned(), body, ..Enqueue::default() };
+    let message = NewMessage::decode(&enqueue).via(via(kind));
+    let checked = kind.map_or(Ok(()), |kind| check_takes_moves(store, name, kind, body_bytes));
+    let error = checked.and_then(|()| check_message(engine, &message, None)).err();
+
+    let queue = store.queues.get(name);
+    let room = queue.filter(|queue| !queue.passes_messages_on()).and_then(|queue| {
+        let policy = queue.policy();
+        let waits_for_room = policy.overflow == Overflow::Reject || matches!(kind, Some(MoveKind::Task(_)));
+        (waits_for_room && policy.messages_max > 0).then(|| policy.messages_max.saturating_sub(queue.len()))
+    });
+    Target {
+        is_declared: queue.is_some_and(|queue| queue.is_declared()),
+        partitions: store.partitions_of(name),
+        dead_to: store.profiles.get(name).map(|profile| profile.dead_to.clone()).unwrap_or_default(),
+        error,
+        room: room.unwrap_or(u64::MAX).clamp(1, BATCH_MAX.into()) as usize,
+    }
+}

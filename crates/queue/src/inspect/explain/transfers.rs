@@ -1,0 +1,42 @@
+//! Explains topics, and the jobs that are on their way to other queues.
+
+use trine_protocol::limits::CAUSES_MAX;
+use trine_protocol::queue::{FurtherCause, SubscriptionLine};
+use trine_protocol::words::counted;
+
+use super::{Explainer, cause};
+
+fn messages_wait(count: u64) -> String {
+    counted(count, "message waits", "messages wait")
+}
+
+impl Explainer<'_> {
+    /// The queues for which a topic holds messages, the blocked ones first.
+    pub(super) fn topic_causes(self) -> Vec<FurtherCause> {
+        let mut subscriptions = self.jobs.topics.subscription_lines(&self.queue.name, self.now.log_ms);
+        if subscriptions.is_empty() {
+            return vec![cause("Topic", "it is a topic without subscriptions, so it drops every message")];
+        }
+        let count = counted(subscriptions.len() as u64, "subscription", "subscriptions");
+        subscriptions.retain(|subscription| subscription.backlog > 0);
+        if subscriptions.is_empty() {
+            return vec![cause("Topic", format!("it is a topic with {count}, and no message waits"))];
+        }
+        subscriptions.sort_by_key(|subscription| (subscription.error.is_empty(), u64::MAX - subscription.backlog));
+        let describe = |SubscriptionLine { queue, backlog, error, .. }| {
+            let colon = if String::is_empty(&error) { "" } else { ": " };
+            cause("Topic", format!("{} for queue '{queue}'{colon}{error}", messages_wait(backlog)))
+        };
+        subscriptions.into_iter().take(CAUSES_MAX).map(describe).collect()
+    }
+
+    pub(super) fn transit_remarks(self) -> impl Iterator<Item = FurtherCause> {
+        let batches = self.jobs.streams.batches().filter(move |(_, batch)| *batch.of.queue == *self.queue.name);
+        batches.take(CAUSES_MAX).map(|(_, batch)| {
+            cause(
+                "Moving",
+                format!("{} for an answer from queue '{}'", messages_wait(batch.ids.len() as u64), batch.to),
+            )
+        })
+    }
+}

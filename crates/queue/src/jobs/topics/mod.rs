@@ -1,0 +1,338 @@
+//! The subscriptions of topics, and the messages that each has yet to get. `transfers` copies those to the queues.
+//!
+//! A topic is a declared queue from which no consumer takes anything. The entry that stores a message there decides
+//! which subscriptions get it. The message leaves when the last of their queues has confirmed it.
+//!
+//! # Invariants
+//! - The messages in topics are exactly those in the backlog.
+//! - A subscription that has ended keeps its row until its queue knows. Its backlog goes a few messages at a time.
+
+mod backlog;
+mod filter;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use backlog::Backlog;
+use serde::{Deserialize, Serialize};
+use trine_base::ids::{At, Index};
+use trine_base::ledger::{Fill, Identity, Table, Usage};
+use trine_base::refusal::too_large;
+use trine_protocol::limits::{ROUTING_KEY_BYTES_MAX, TOPIC_BACKLOG_DEFAULT, TOPIC_SUBSCRIPTIONS_MAX};
+use trine_protocol::queue::{SubscribeQueue, SubscriptionLine, TopicLine};
+use trine_protocol::{Error, ErrorCode};
+
+use super::event::{Effect, Effects, JobEvent, JobRef, Part};
+use super::tasks::RETRY_AFTER_MS;
+use crate::request::transfer::{PublishNumber, Work};
+use crate::store::Store;
+use crate::store::bitmap::Bitmap;
+use crate::store::queues::Queue;
+use crate::store::side_table::{Records, Row, SideTable};
+
+/// Subscriptions to all topics of one group.
+pub const TOPIC_SUBSCRIPTIONS_PER_GROUP_MAX: usize = 100_000;
+/// Masks in the backlog of one group, which take about 60 bytes each. Above it, a topic holds only
+/// [`BACKLOG_WHEN_CROWDED`] messages, so the topics whose queues keep up go on.
+const MASKS_MAX: usize = 4_000_000;
+const BACKLOG_WHEN_CROWDED: u64 = 256;
+/// A message that matches no subscription waits for this one, which does not exist. So the next entry removes it.
+const NO_SUBSCRIPTION: u64 = 0;
+
+/// The messages that leave the backlog of an ended subscription in one step of an entry's budget.
+const RELEASES_PER_STEP: usize = 8;
+
+/// A topic, and a queue.
+pub(crate) type SubscriptionKey = (String, String);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Subscription {
+    /// The token of the entry that has made it.
+    pub(crate) id: u64,
+    filters: Vec<String>,
+    /// Who has subscribed last. It needs the permissions, and pays for the copies.
+    pub(crate) identity: Identity,
+    /// The log time at which its lease ends.
+    until_ms: Option<u64>,
+    pub(crate) temporary: bool,
+    pub(crate) has_ended: bool,
+    delivered: u64,
+    pub(crate) last_error: String,
+}
+
+impl Row for Subscription {
+    const LETTER: u8 = b'S';
+    const TABLES: &[Table] = &[Table::Subscriptions];
+
+    fn due_ms(&self) -> Option<u64> {
+        self.until_ms
+    }
+
+    fn identity(&self) -> &Identity {
+        &self.identity
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Topics {
+    subscriptions: SideTable<SubscriptionKey, Subscription>,
+    backlog: Backlog,
+    by_id: BTreeMap<u64, SubscriptionKey>,
+    /// The subscriptions that have ended and still have a backlog.
+    abandoned: BTreeSet<u64>,
+    /// The subscriptions that have got work since the leader last asked. No record has them.
+    woken: BTreeSet<u64>,
+}
+
+/// Reading.
+impl Topics {
+    pub(crate) fn find(&self, id: u64) -> Option<(&SubscriptionKey, &Subscription)> {
+        let key = self.by_id.get(&id)?;
+        Some((key, self.subscriptions.get(key)?))
+    }
+
+    /// The subscriptions of a topic that have not ended.
+    pub(crate) fn of_topic<'a>(
+        &'a self,
+        topic: &'a str,
+    ) -> impl Iterator<Item = (&'a SubscriptionKey, &'a Subscription)> {
+        let following = self.subscriptions.range((topic.to_owned(), String::new())..);
+        following.take_while(move |((name, _), _)| name == topic).filter(|(_, subscription)| !subscription.has_ended)
+    }
+
+    /// The messages after this id that a subscription has yet to get.
+    pub(crate) fn waiting(&self, subscription: u64, after: Index) -> impl Iterator<Item = Index> {
+        let next = move |id: &Index| self.backlog.of(subscription)?.after(*id);
+        std::iter::successors(next(&after), next)
+    }
+
+    pub(crate) fn number_of(&self, id: Index) -> PublishNumber {
+        self.backlog.number_of(id)
+    }
+
+    fn backlog_of(&self, subscription: u64) -> u64 {
+        self.backlog.of(subscription).map_or(0, Bitmap::len)
+    }
+
+    pub(crate) fn line(&self, topic: &Queue) -> TopicLine {
+        TopicLine {
+            topic: topic.name.to_string(),
+            subscriptions: self.of_topic(&topic.name).count() as u32,
+            blocked: self.of_topic(&topic.name).filter(|(_, it)| !it.last_error.is_empty()).count() as u32,
+            backlog: topic.len(),
+            backlog_max: self.default_limit(topic).unwrap_or(topic.policy().messages_max),
+        }
+    }
+
+    pub(crate) fn subscription_lines(&self, topic: &str, log_ms: u64) -> Vec<SubscriptionLine> {
+        let line = |((_, queue), subscription): (&SubscriptionKey, &Subscription)| SubscriptionLine {
+            queue: queue.clone(),
+            filters: subscription.filters.clone(),
+            lease_left_ms: subscription.until_ms.map(|until_ms| until_ms.saturating_sub(log_ms)),
+            temporary: subscription.temporary,
+            delivered: subscription.delivered,
+            backlog: self.backlog_of(subscription.id),
+            error: subscription.last_error.clone(),
+        };
+        self.of_topic(topic).map(line).collect()
+    }
+
+    /// The most messages that a topic holds, unless only its own `messages_max` limits them.
+    fn default_limit(&self, topic: &Queue) -> Option<u64> {
+        if self.backlog.masks() >= MASKS_MAX {
+            return Some(BACKLOG_WHEN_CROWDED);
+        }
+        (topic.policy().messages_max == 0).then_some(TOPIC_BACKLOG_DEFAULT)
+    }
+
+    /// Checks that a topic takes a message. An atomic batch `is_checked` against the limit before its first message.
+    pub(crate) fn check_publish(&self, topic: &Queue, routing_key: &str, is_checked: bool) -> Result<(), Error> {
+        if routing_key.len() > ROUTING_KEY_BYTES_MAX {
+            return Err(too_large("routing key", routing_key.len(), ROUTING_KEY_BYTES_MAX));
+        }
+
+        let Some(max) = self.default_limit(topic).filter(|max| topic.len() >= *max && !is_checked) else {
+            return Ok(());
+        };
+        let slowest = self.of_topic(&topic.name).max_by_key(|(_, subscription)| self.backlog_of(subscription.id));
+        let queue = slowest.map_or("", |((_, queue), _)| queue);
+        let why = format!(
+            "topic '{}' may hold {max} messages, and most wait for queue '{queue}': make room there, or unsubscribe it",
+            topic.name
+        );
+        Err(Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS))
+    }
+
+    fn work(&self, id: u64) -> Option<Work> {
+        let (_, queue) = self.by_id.get(&id)?;
+        Some(Work::Subscription { id, queue: queue.clone() })
+    }
+
+    pub(crate) fn due_work(&self) -> impl Iterator<Item = Work> {
+        let is_due = |it: &&Subscription| it.has_ended || !it.last_error.is_empty() || self.backlog_of(it.id) > 0;
+        self.subscriptions.iter().map(|(_, it)| it).filter(is_due).filter_map(|it| self.work(it.id))
+    }
+
+    fn fill(&self) -> Fill {
+        Table::Subscriptions.at(self.subscriptions.len(), TOPIC_SUBSCRIPTIONS_PER_GROUP_MAX)
+    }
+
+    fn list_abandoned(&self) -> BTreeSet<u64> {
+        self.backlog.subscriptions().filter(|id| self.find(*id).is_none_or(|(_, it)| it.has_ended)).collect()
+    }
+}
+
+/// Changing.
+impl Topics {
+    pub(crate) fn take_woken(&mut self) -> impl Iterator<Item = Work> {
+        std::mem::take(&mut self.woken).into_iter().filter_map(|id| self.work(id))
+    }
+
+    /// Returns whether the subscription is new.
+    pub(crate) fn subscribe(&mut self, store: &Store, at: At, request: &SubscribeQueue) -> Result<bool, Error> {
+        let SubscribeQueue { topic, queue, filters, lease_ms, temporary, .. } = request;
+        let key = (topic.clone(), queue.clone());
+        let old = self.subscriptions.get(&key);
+        // The end of a temporary subscription empties its queue, which must not hit the messages of the next one.
+        if old.is_some_and(|old| old.has_ended) {
+            let why = format!("the last subscription of queue '{queue}' is being removed: try again");
+            return Err(Error::new(ErrorCode::Overloaded, why).retry_after(RETRY_AFTER_MS));
+        }
+        let made = old.is_none();
+        if made && self.of_topic(topic).count() >= TOPIC_SUBSCRIPTIONS_MAX {
+            let why =
+                format!("topic '{topic}' has {TOPIC_SUBSCRIPTIONS_MAX} subscriptions: end one, or use another topic");
+            return Err(Error::new(ErrorCode::TooLarge, why));
+        }
+        let identity = store.ledger.identity();
+        if old.is_none_or(|old| old.identity != identity) {
+            self.subscriptions.ledger.check_for(store.ledger.payer(), self.fill(), 1)?;
+        }
+        let old = old.cloned().unwrap_or_else(|| Subscription { id: at.token(), ..Subscription::default() });
+        let until_ms = (*lease_ms > 0).then(|| at.log_ms + u64::from(*lease_ms));
+        self.by_id.insert(old.id, key.clone());
+        let new = Subscription { filters: filters.clone(), identity, until_ms, temporary: *temporary, ..old };
+        self.subscriptions.insert(key, new);
+        Ok(made)
+    }
+
+    /// Ends a subscription, and returns it with the size of its backlog. None if there is none.
+    pub(crate) fn end(&mut self, key: &SubscriptionKey) -> Option<(Subscription, u64)> {
+        let before = self.subscriptions.get(key).filter(|subscription| !subscription.has_ended)?.clone();
+        self.subscriptions.insert(key.clone(), Subscription { has_ended: true, until_ms: None, ..before.clone() });
+        self.woken.insert(before.id);
+        let backlog = self.backlog_of(before.id);
+        if backlog > 0 {
+            self.abandoned.insert(before.id);
+        }
+        Some((before, backlog))
+    }
+
+    /// Removes a subscription that has ended.
+    pub(crate) fn forget(&mut self, id: u64) {
+        if self.find(id).is_some_and(|(_, subscription)| subscription.has_ended)
+            && let Some(key) = self.by_id.remove(&id)
+        {
+            self.subscriptions.remove(&key);
+            self.woken.remove(&id);
+        }
+    }
+
+    /// Adds a new message of a topic to the backlog of each subscription that wants it. Returns whether any does.
+    pub(crate) fn publish(&mut self, at: At, topic: &str, id: Index, routing_key: &str) -> bool {
+        let wants =
+            |filters: &[String]| filters.is_empty() || filters.iter().any(|it| filter::matches(it, routing_key));
+        let ids = Vec::from_iter(self.of_topic(topic).filter(|(_, it)| wants(&it.filters)).map(|(_, it)| it.id));
+        if ids.is_empty() {
+            self.backlog.add(at.token(), id, &[NO_SUBSCRIPTION]);
+            self.abandoned.insert(NO_SUBSCRIPTION);
+            return false;
+        }
+        self.backlog.add(at.token(), id, &ids);
+        self.woken.extend(ids);
+        true
+    }
+
+    /// Notes that a queue has these messages of its backlog. Returns those that the caller has to remove.
+    pub(crate) fn confirm(&mut self, key: &SubscriptionKey, ids: &[Index], error: &str) -> Vec<Index> {
+        let unwanted = self.subscriptions.update(key, |subscription| {
+            subscription.delivered += ids.len() as u64;
+            error.clone_into(&mut subscription.last_error);
+            self.backlog.release(subscription.id, ids)
+        });
+        unwanted.unwrap_or_default()
+    }
+
+    #[inline(never)]
+    fn message_left(&mut self, id: Index) {
+        self.backlog.remove(id);
+        self.abandoned.retain(|subscription| self.backlog.of(*subscription).is_some());
+    }
+}
+
+impl Part for Topics {
+    #[inline(always)]
+    fn on_event(&mut self, _: &Store, job: JobRef, event: JobEvent) -> Effects {
+        match event {
+            JobEvent::Left { .. } if self.backlog.masks() > 0 => self.message_left(job.id),
+            // A message in a topic is never delivered, and never dies.
+            JobEvent::Left { .. }
+            | JobEvent::Died { .. }
+            | JobEvent::Revived
+            | JobEvent::Delivered
+            | JobEvent::DeliveryUnused { .. }
+            | JobEvent::Requeued
+            | JobEvent::RunNow { .. } => {}
+        }
+        Effects::new()
+    }
+
+    fn next_due_ms(&self) -> Option<u64> {
+        if self.abandoned.is_empty() { self.subscriptions.next_due_ms() } else { Some(0) }
+    }
+
+    fn expire_next(&mut self, store: &Store) -> Effects {
+        let mut effects = Effects::new();
+        if let Some(&subscription) = self.abandoned.first() {
+            let first = Vec::from_iter(self.waiting(subscription, 0).take(RELEASES_PER_STEP));
+            effects.extend(self.backlog.release(subscription, &first).into_iter().map(Effect::Remove));
+            if self.backlog_of(subscription) == 0 {
+                self.abandoned.remove(&subscription);
+            }
+        }
+        effects.extend(self.subscriptions.first_due(store.time.now.log_ms).map(Effect::Unsubscribe));
+        effects
+    }
+
+    fn has_rows(&self) -> bool {
+        !self.subscriptions.is_empty() || self.backlog.masks() > 0
+    }
+
+    fn tables(&self) -> Vec<&dyn Records> {
+        vec![&self.subscriptions, &self.backlog.buckets]
+    }
+
+    fn tables_mut(&mut self) -> Vec<&mut dyn Records> {
+        vec![&mut self.subscriptions, &mut self.backlog.buckets]
+    }
+
+    fn rebuild(&mut self, _: &Store) {
+        self.backlog.rebuild();
+        self.by_id = self.subscriptions.iter().map(|(key, subscription)| (subscription.id, key.clone())).collect();
+        self.abandoned = self.list_abandoned();
+    }
+
+    fn usage(&self) -> Vec<Usage> {
+        self.subscriptions.ledger.usage(self.fill()).collect()
+    }
+
+    fn check_invariants(&self, store: &Store) {
+        let awaited = self.backlog.check_invariants();
+        assert!(awaited.iter().all(|id| store.is_live(*id)), "a subscription waits for no message");
+        for topic in store.queues.each().filter(|queue| queue.is_topic()) {
+            let mut messages = std::iter::successors(topic.oldest(), |id| topic.after(*id));
+            assert!(messages.all(|id| awaited.contains(&id)), "a message would stay in topic {}", topic.name);
+        }
+        assert_eq!(self.by_id.len(), self.subscriptions.len(), "subscriptions by id");
+        assert_eq!(self.abandoned, self.list_abandoned(), "the backlog of subscriptions that have ended");
+    }
+}

@@ -1,0 +1,77 @@
+//! A job leaves its state for another queue, and comes out of transit again. `store::transit` says what that means.
+//!
+//! The parts get no event for either, because to them the job is still what it was.
+
+use trine_base::ids::Index;
+use trine_protocol::queue::{DeadReason, JobState};
+
+use super::Engine;
+use crate::store::delivery::BodyKey;
+use crate::store::transit::InTransit;
+
+impl Engine {
+    /// Puts jobs of one queue in transit. Each must be ready, or dead and free to move.
+    pub(crate) fn depart(&mut self, queue: &str, ids: &[Index]) {
+        for &id in ids {
+            let slot = self.store.slot_of(id);
+            let dead = self.store.attributes.get(&id).and_then(|attributes| attributes.dead.clone());
+            self.store.unindex_body(slot, id);
+            self.leave_state(slot, id);
+            self.order().uncount_message(slot, id);
+            let source = &mut self.store.queues[slot];
+            source.in_transit.insert(id);
+            let delivery = source.deliveries.remove(id);
+            self.store.in_transit.insert(id, InTransit { dead, delivery, is_purged: false });
+        }
+        self.jobs.moves.update_due(&self.store, queue);
+    }
+
+    /// Ends the transit of jobs of one queue. Those that have not arrived go back to their states.
+    pub(crate) fn end_transit(&mut self, queue: &str, ids: &[Index], has_arrived: impl Fn(Index) -> bool) {
+        // All go back first, so that each then leaves its queue like any other job.
+        let purged = Vec::from_iter(ids.iter().map(|id| self.put_back(*id)));
+        self.jobs.moves.update_due(&self.store, queue);
+        let now = self.store.time.now;
+        for (&id, is_purged) in ids.iter().zip(purged) {
+            if has_arrived(id) {
+                // The job has taken along its wish for a tombstone.
+                self.store.job_options.update(&id, |options| options.keep_ms = 0);
+                self.remove_message(id, JobState::Removed);
+            } else if is_purged {
+                self.remove_message(id, JobState::Removed);
+                self.store.counts.purged += 1;
+            } else if self.store.is_dead_or_left_dead(id) {
+                self.jobs.tasks.plan_dead_scan(&self.store, self.store.queue_of(id));
+            } else if self.store.is_expired(id, now) {
+                self.expire_message(id, DeadReason::Expired, now.elapsed_ms);
+            } else if !self.store.queue_of(id).is_declared() {
+                // Later messages may have overtaken it, which a plain queue allows only for one with attributes.
+                self.store.attributes.or_default(&id);
+            }
+        }
+    }
+
+    /// Gives a job in transit its state and its delivery again. Returns whether it was purged meanwhile.
+    fn put_back(&mut self, id: Index) -> bool {
+        let store = &mut self.store;
+        let InTransit { dead, delivery, is_purged } = store.in_transit.remove(&id).expect("the job is in transit");
+        store.mark_dirty(id);
+        let slot = store.slot_of(id);
+        let queue = &mut store.queues[slot];
+        queue.in_transit.remove(&id);
+        // A restore may have made the queue plain, because it did not see that this job is under suspicion.
+        queue.enable_features();
+        if let Some(delivery) = delivery {
+            if let Some(by_body) = store.by_body.as_mut().filter(|_| !delivery.is_void()) {
+                by_body.insert(BodyKey::new(id, &store.messages[id], &delivery));
+            }
+            queue.deliveries.insert(id, delivery);
+        }
+        self.order().count_message(slot, id);
+        match dead {
+            Some(dead) => self.enter_dead(slot, id, dead),
+            None => self.make_ready(slot, id),
+        }
+        is_purged
+    }
+}

@@ -1,0 +1,249 @@
+//! The steps and queries of transfers, which travel as bytes in `ApplyTransfer` and `ReadTransfer`. `transfers` says
+//! in which order they come.
+//!
+//! The log stores the steps, and nodes of different versions exchange all of these types. So the rules for formats
+//! apply: no variant is renamed, and a new field goes last, with a default.
+
+use serde::{Deserialize, Serialize};
+use trine_base::ids::Index;
+use trine_base::ledger::{Identity, Payer};
+use trine_protocol::Error;
+use trine_protocol::queue::{EnqueueOptions, JobPlace, JobSteps, MoveTask, MovingMessage, WhichJob};
+
+/// Something that a group's leader has to do with the help of other groups.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Work {
+    /// Takes jobs out of a queue.
+    Move(Move),
+    /// Copies the messages of a topic to the queue that has the subscription with this id.
+    Subscription { id: u64, queue: String },
+    /// Asks whether the jobs that have moved to this queue still exist.
+    Traces { queue: String },
+    /// Asks by how much transfers have put an identity over its quota in another group.
+    Quota { identity: Identity, group: u32 },
+}
+
+/// One reason for which jobs leave one queue.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Move {
+    /// The queue that they leave.
+    pub queue: String,
+    /// The reason.
+    pub kind: MoveKind,
+}
+
+/// Why jobs leave a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum MoveKind {
+    /// They are dead, and the queue has a `dead_to`.
+    DeadLetters,
+    /// The move task with this number takes them.
+    Task(u64),
+    /// A schedule or a topic has left them under the name of a partitioned queue, and they go on to their partitions.
+    ToPartitions,
+}
+
+/// Names one batch among all that a group ever sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BatchId {
+    pub(crate) stream: u32,
+    /// The token of the entry that has made the batch. Tokens grow, even through a restore.
+    pub(crate) number: u64,
+}
+
+/// Jobs that have left their queue, and whose target has not answered yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Batch {
+    pub(crate) of: Move,
+    /// The target as its user knows it.
+    pub(crate) destination: String,
+    /// That queue, or the partition of it that gets the jobs.
+    pub(crate) to: String,
+    /// In rising order.
+    pub(crate) ids: Vec<Index>,
+}
+
+/// What a job brings along that a message of a client cannot have.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobRecord {
+    /// Its id at the source.
+    pub(crate) id: Index,
+    /// The token of its last delivery there.
+    pub(crate) token: u64,
+    pub(crate) payer: Identity,
+    pub(crate) steps: Option<JobSteps>,
+}
+
+/// What a target has done with a batch. It never changes its mind. Every job that it has not stored goes back.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Verdict {
+    /// The old id and the new id of each job that it has stored, in the order of the batch.
+    pub(crate) stored: Vec<(Index, Index)>,
+    /// The jobs that it would refuse again: they are too large, or cannot have their unique keys.
+    pub(crate) rejected: Vec<Index>,
+    /// Why it has stopped before the end of the batch.
+    pub(crate) error: Option<Error>,
+}
+
+/// The number of a published message in the streams of its topic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct PublishNumber {
+    /// A token from the time of the publish. It comes first, because a restored cluster may use an id again.
+    pub(crate) token: u64,
+    pub(crate) id: Index,
+}
+
+/// By how much an identity is over its quotas in a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Excess {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+}
+
+/// A change of a group's state. Its result is `()` unless it names another one. `from` is the group of the source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// At the source: takes these jobs out of their queue, as far as they are still there. Gives `Option<BatchId>`.
+    Depart { batch: Batch, version: u64 },
+    /// At the target: stores the messages of the request, each with its record. Gives a [`Verdict`].
+    Arrive { from: u32, id: BatchId, of: Move, jobs: Vec<JobRecord> },
+    /// At the source: ends a batch. `other_group` is the target's group, unless that is this one.
+    Settle { id: BatchId, verdict: Verdict, other_group: Option<u32> },
+    /// At the source: records why a move waits, or that it no longer does.
+    Report { of: Move, error: String },
+    /// At the source: ends a move task, with an error if it has failed.
+    EndTask { of: Move, version: u64, error: String },
+    /// At a subscribed queue: stores the messages of the request. Gives [`Copied`].
+    Copy { from: u32, subscription: u64, numbers: Vec<PublishNumber> },
+    /// At the topic: a queue has all its messages up to this id, and may have refused the next one.
+    Confirm { subscription: u64, through: Index, error: String },
+    /// At a queue whose subscription has ended.
+    Close { from: u32, subscription: u64, temporary_queue: Option<String> },
+    /// At the topic: that queue knows.
+    Forget { subscription: u64 },
+    /// At the source: keeps these rows of traces for longer, except for the jobs with these new ids.
+    RenewTraces { rows: Vec<Index>, gone: Vec<Index> },
+    /// At the source: what another group has said, when the row had this version. Jobs have moved on from there
+    /// to the `further_groups`.
+    SetExcess { identity: Identity, group: u32, version: u64, excess: Excess, further_groups: Vec<u32> },
+}
+
+/// The result of [`Step::Copy`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Copied {
+    /// How many of the first messages the queue has got, now or before.
+    pub(crate) count: usize,
+    /// Why it has not taken the next one.
+    pub(crate) error: Option<Error>,
+}
+
+/// A question to a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Query {
+    /// Gives a [`MovePage`], with the contents of its candidates.
+    Move { of: Move, after: Index, count_max: u32 },
+    /// Gives the jobs of a batch as `Vec<Outgoing>`, which is empty if the batch has ended.
+    Batch { id: BatchId, with_contents: bool },
+    /// Whether a queue would take a body of this size from a move, or for None from a topic. Gives a [`Target`].
+    Target { queue: String, kind: Option<MoveKind>, body_bytes: u32 },
+    /// Gives `Option<SubscriptionPage>`, with the contents of its messages.
+    Subscription { id: u64, after: Index, count_max: u32 },
+    /// Gives the [`DueTraces`] that lead to a queue.
+    Traces { queue: String },
+    /// Gives those of these ids that a queue knows nothing about.
+    Gone { queue: String, ids: Vec<Index> },
+    /// Gives the last known [`Excess`] in another group with its version, as an `Option`.
+    KnownExcess { identity: Identity, group: u32 },
+    /// Gives the [`Excess`] in this group, and the other groups in which this one knows of some.
+    Excess { payer: Payer },
+    /// Gives [`Located`], with the places to which this payer may follow a job.
+    Locate { queue: String, job: WhichJob, payer: Payer },
+}
+
+/// What a queue knows of the jobs that an id or a unique key may name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Located {
+    /// The job with the id, or a holder of the key, is in this queue.
+    pub is_here: bool,
+    /// Otherwise the id that each of them has had here, and the place to ask next, newest first.
+    pub next: Vec<(Index, JobPlace)>,
+    /// The number of the queue's partitions.
+    pub partitions: u32,
+}
+
+/// The state of a move, and the next jobs that it could take.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MovePage {
+    /// Its batches that have not ended, without their ids.
+    pub(crate) batches: Vec<(BatchId, Batch)>,
+    /// None if it takes no more jobs.
+    pub(crate) terms: Option<MoveTerms>,
+    /// See `Streams::version`.
+    pub(crate) version: u64,
+    pub(crate) candidates: Vec<Candidate>,
+    /// The first scanned job that is in flight or delayed, and so may become ready later.
+    pub(crate) first_busy: Option<Index>,
+    /// The last id that was scanned, if more may follow.
+    pub(crate) next: Option<Index>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MoveTerms {
+    /// Its target, rate, cause and last error. A move that is no task has only the first and the last.
+    pub(crate) task: MoveTask,
+    /// It takes only the dead letters of this queue.
+    pub(crate) source: Option<String>,
+    /// Who has set it up, and so needs the permissions.
+    pub(crate) identity: Identity,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Candidate {
+    pub(crate) id: Index,
+    /// Its ordering key and its unique key; empty for none.
+    pub(crate) key: String,
+    pub(crate) unique: String,
+    /// It is in flight or backs off, so later jobs with its ordering key have to wait for it.
+    pub(crate) holds_key: bool,
+    pub(crate) in_join: bool,
+}
+
+/// A job of a batch, without its contents.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Outgoing {
+    pub(crate) moving: MovingMessage,
+    /// What is left of its time to live; 0 for none.
+    pub(crate) ttl_ms: u64,
+    pub(crate) payer: Identity,
+}
+
+/// A queue as the target of a transfer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Target {
+    pub(crate) is_declared: bool,
+    pub(crate) partitions: u32,
+    pub(crate) dead_to: String,
+    /// Why it would refuse the message now.
+    pub(crate) error: Option<Error>,
+    /// How many messages are worth sending; at least 1.
+    pub(crate) room: usize,
+}
+
+/// A subscription, and the next messages that its queue has to get.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SubscriptionPage {
+    pub(crate) topic: String,
+    pub(crate) identity: Identity,
+    pub(crate) has_ended: bool,
+    pub(crate) temporary: bool,
+    pub(crate) last_error: String,
+    pub(crate) messages: Vec<(PublishNumber, Option<Box<EnqueueOptions>>)>,
+    pub(crate) more: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DueTraces {
+    pub(crate) rows: Vec<Index>,
+    /// The ids that their jobs have got at the target.
+    pub(crate) new_ids: Vec<Index>,
+}

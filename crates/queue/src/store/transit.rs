@@ -1,0 +1,71 @@
+//! The jobs that are *in transit*: they have left their queue for another one, which has not confirmed them yet.
+//!
+//! Such a job is in no state and has no delivery, so no consumer, timer or redrive can reach it. Everything else stays:
+//! its body, its options, its steps, its unique key and its payer. It also counts in the limits of its queue. So if the
+//! target refuses the job, it can always go back as it was.
+
+use serde::{Deserialize, Serialize};
+use trine_base::ids::Index;
+use trine_base::record::BadRecord;
+use trine_protocol::queue::{DeadLetter, MessageState, PeekedMessage};
+
+use super::Store;
+use super::delivery::Delivery;
+use super::side_table::{self, Row};
+use super::table::Slot;
+use crate::time::Instants;
+
+/// What a job gets back if it returns.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct InTransit {
+    /// None if it was ready.
+    pub(crate) dead: Option<DeadLetter>,
+    pub(crate) delivery: Option<Delivery>,
+    /// Its queue was purged meanwhile. It is not sent any more, and is removed unless it has arrived already.
+    pub(crate) is_purged: bool,
+}
+
+impl Row for InTransit {
+    const LETTER: u8 = b'N';
+}
+
+impl InTransit {
+    pub(crate) fn state_before(&self) -> MessageState {
+        if self.dead.is_some() { MessageState::Dead } else { MessageState::Ready }
+    }
+}
+
+impl Store {
+    /// Whether a message is dead, or was when it left for another queue.
+    pub(crate) fn is_dead_or_left_dead(&self, id: Index) -> bool {
+        self.queue_of(id).dead.contains(&id) || self.in_transit.get(&id).is_some_and(|job| job.dead.is_some())
+    }
+
+    /// A job in transit as it was when it left. None if it is not in transit.
+    pub(crate) fn peek_in_transit(&self, now: Instants, id: Index) -> Option<PeekedMessage> {
+        let job = self.in_transit.get(&id)?;
+        let message = self.describe_message(now, id, job.state_before(), job.delivery.as_ref());
+        Some(PeekedMessage { dead: job.dead.clone(), ..message })
+    }
+
+    /// Purges the jobs in transit that have left a queue in this state, or in any.
+    pub(crate) fn purge_in_transit(&mut self, slot: Slot, state: Option<MessageState>) {
+        for id in &self.queues[slot].in_transit {
+            self.in_transit.update(id, |job| job.is_purged |= state.is_none_or(|state| state == job.state_before()));
+        }
+    }
+
+    /// Takes the restored jobs in transit out of the ready ones.
+    pub(super) fn apply_restored_transit(&mut self) -> Result<(), BadRecord> {
+        for (id, _) in self.in_transit.iter() {
+            if !self.gauges.ready.remove(*id) {
+                let key = side_table::record_key(InTransit::LETTER, id);
+                return Err(BadRecord { key, why: "a job in transit is missing, or in a state".into() });
+            }
+            let queue = &mut self.queues[self.messages[*id].slot];
+            queue.ready.remove(*id);
+            queue.in_transit.insert(*id);
+        }
+        Ok(())
+    }
+}

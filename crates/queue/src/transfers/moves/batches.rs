@@ -1,0 +1,64 @@
+//! Sends one batch to its target, and settles it with the verdict.
+
+use trine_base::ledger::Payer;
+use trine_protocol::queue::{BatchMessage, EnqueueBatch, MessageContent};
+use trine_protocol::{Error, ErrorCode};
+
+use crate::request::transfer::{BatchId, JobRecord, Move, MoveKind, Outgoing, Query, Step, Verdict};
+use crate::request::{CopyKind, past};
+use crate::transfers::Cluster;
+use crate::transfers::link::{Contents, Link};
+
+/// Ends a batch. The `known` contents save reading its bodies a second time.
+pub(super) async fn send(
+    link: &Link<'_, impl Cluster>,
+    of: &Move,
+    id: BatchId,
+    to: &str,
+    known: Option<&mut Contents>,
+) -> Result<Verdict, Error> {
+    // Only now can the jobs no longer change, so their records are read after they have departed.
+    let query = Query::Batch { id, with_contents: known.is_none() };
+    let (outgoing, mut read): (Vec<Outgoing>, _) = link.read_with_contents(query).await?;
+    let (jobs, messages) = pack(of, outgoing, known.unwrap_or(&mut read), link.cluster.wall_ms());
+
+    let target = link.to(to);
+    let arrive = |jobs| Step::Arrive { from: link.group, id, of: of.clone(), jobs };
+    let messages = (!messages.is_empty()).then(|| EnqueueBatch::new(to, messages));
+    let verdict: Verdict = match target.apply(arrive(jobs), messages, Payer::default()).await {
+        // A group that is short of disk space lets no messages into its log. The batch still needs a verdict, so that
+        // its jobs can go back, and gets one without them.
+        Err(error) if error.code == ErrorCode::QueueFull => {
+            Verdict { error: Some(error), ..target.apply(arrive(Vec::new()), None, Payer::default()).await? }
+        }
+        result => result?,
+    };
+    let other_group = Some(target.group).filter(|group| *group != link.group);
+    link.tell(Step::Settle { id, verdict: verdict.clone(), other_group }).await?;
+    Ok(verdict)
+}
+
+fn pack(
+    of: &Move,
+    outgoing: Vec<Outgoing>,
+    contents: &mut Contents,
+    wall_ms: u64,
+) -> (Vec<JobRecord>, Vec<BatchMessage>) {
+    let kind = if of.kind == MoveKind::DeadLetters { CopyKind::DeadLetter } else { CopyKind::Task };
+    let pack_one = |Outgoing { mut moving, ttl_ms, payer }: Outgoing| {
+        let MessageContent { id, body, headers } = contents.remove(&moving.message.id)?;
+        let record = JobRecord { id, token: moving.message.token, payer, steps: moving.steps.take() };
+        moving.message.body = body;
+        moving.message.attributes.headers = headers;
+        let (mut message, past) = past::for_target(&of.queue, kind, moving, wall_ms);
+        // To its consumer, a message that goes on to its partition has not moved.
+        if of.kind != MoveKind::ToPartitions {
+            message.headers.extend(past);
+        }
+        if ttl_ms > 0 {
+            message.options.get_or_insert_default().ttl_ms = ttl_ms;
+        }
+        Some((record, message))
+    };
+    outgoing.into_iter().map_while(pack_one).unzip()
+}

@@ -1,0 +1,280 @@
+//! Topics, which copy each message to their subscribed queues. All of this needs feature level 5.
+//!
+//! A topic is a kind of declared queue. So every command that sends a message can publish one, and the commands that
+//! show, limit, purge and delete a queue work on a topic too.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{BatchMessage, Header};
+use crate::error::Error;
+use crate::limits::ROUTING_KEY_BYTES_MAX;
+use crate::spec::specs;
+use crate::validate;
+
+/// Creates a topic, unless it exists. Topics and queues share their names. Needs feature level 5.
+///
+/// Errors: `InvalidArgument` if a queue of this name is declared or has messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DeclareTopic {
+    /// Name of the topic.
+    pub topic: String,
+}
+
+/// Answer to [`DeclareTopic`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicDeclared {
+    /// False if the topic existed.
+    pub made: bool,
+}
+
+/// Gives a queue the messages that are published to a topic from now on. If the queue is subscribed already, replaces
+/// its options and renews its lease. Needs feature level 5.
+///
+/// Errors: `NoSuchQueue` if there is no such topic; `TooLarge` at a limit of subscriptions; `Overloaded` while the
+/// queue's previous subscription is being removed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SubscribeQueue {
+    /// Name of the topic.
+    pub topic: String,
+    /// A queue of any group. It need not be declared, and may have partitions.
+    pub queue: String,
+    /// The queue gets the messages whose routing key matches any of these; all messages if there are none. Keys and
+    /// filters are words between dots. In a filter, the word `*` matches one word, and `#` any number of words. At most
+    /// [`crate::limits::TOPIC_FILTERS_MAX`].
+    #[serde(default)]
+    pub filters: Vec<String>,
+    /// The subscription ends unless it is renewed within so many milliseconds of log time, from
+    /// [`crate::limits::SESSION_MS_MIN`] to [`crate::limits::LEASE_MS_MAX`]; 0 for never.
+    #[serde(default)]
+    pub lease_ms: u32,
+    /// The queue exists only for this subscription, so its messages are removed when the subscription ends. Needs the
+    /// permission `queue:take` on the queue too.
+    #[serde(default)]
+    pub temporary: bool,
+}
+
+/// Answer to [`SubscribeQueue`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueSubscribed {
+    /// False if the queue was subscribed already. After a renewal, true means that messages may have been missed.
+    pub made: bool,
+}
+
+/// Ends a subscription, and drops the messages that still wait in the topic for its queue. Needs feature level 5.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UnsubscribeQueue {
+    /// Name of the topic.
+    pub topic: String,
+    /// Name of the queue.
+    pub queue: String,
+    /// The client manages the topic, so it needs the permission `queue:manage` on that, and none on the queue.
+    #[serde(default)]
+    pub as_manager: bool,
+}
+
+/// Answer to [`UnsubscribeQueue`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueUnsubscribed {
+    /// False if the queue was not subscribed.
+    pub existed: bool,
+    /// The messages that the queue had not confirmed yet.
+    pub dropped: u64,
+}
+
+/// Returns a topic with its subscriptions, ordered by queue. Needs feature level 5.
+///
+/// Errors: `NoSuchQueue` if there is no such topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ShowTopic {
+    /// Name of the topic.
+    pub topic: String,
+}
+
+/// Answer to [`ShowTopic`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicShown {
+    /// Its summary.
+    pub line: TopicLine,
+    /// At most [`crate::limits::TOPIC_SUBSCRIPTIONS_MAX`].
+    pub subscriptions: Vec<SubscriptionLine>,
+}
+
+/// Lists the topics of a group, ordered by name. Needs feature level 5.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ListTopics {
+    /// The group.
+    pub group: u32,
+    /// Only topics whose names begin so.
+    #[serde(default)]
+    pub prefix: String,
+    /// Only topics after this name: for the next page, the last name of the previous one.
+    #[serde(default)]
+    pub after: String,
+}
+
+/// Answer to [`ListTopics`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topics {
+    /// At most [`crate::limits::QUEUES_LISTED_MAX`].
+    pub topics: Vec<TopicLine>,
+    /// Whether more topics follow.
+    pub more: bool,
+}
+
+/// Summary of a topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicLine {
+    /// Its name.
+    pub topic: String,
+    /// Its subscriptions.
+    pub subscriptions: u32,
+    /// The subscriptions whose queues do not take their next message.
+    pub blocked: u32,
+    /// The messages that some queue has yet to get.
+    pub backlog: u64,
+    /// The backlog at which publishers get `QueueFull`.
+    pub backlog_max: u64,
+}
+
+/// A subscribed queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubscriptionLine {
+    /// Name of the queue.
+    pub queue: String,
+    /// As in [`SubscribeQueue::filters`].
+    pub filters: Vec<String>,
+    /// Milliseconds until its lease ends; nil if it has none.
+    pub lease_left_ms: Option<u64>,
+    /// As in [`SubscribeQueue::temporary`].
+    pub temporary: bool,
+    /// The messages that the queue has got.
+    pub delivered: u64,
+    /// The messages that it has yet to get.
+    pub backlog: u64,
+    /// Why it does not take the next one; empty if it does.
+    pub error: String,
+}
+
+impl Header {
+    /// The routing key of a published message, at most [`ROUTING_KEY_BYTES_MAX`] bytes.
+    pub const ROUTING_KEY: &str = "trine:routing_key";
+    /// The topic that has copied a message to its queue.
+    pub const TOPIC: &str = "trine:topic";
+}
+
+impl BatchMessage {
+    /// A message for a topic, with a routing key unless that is empty.
+    pub fn routed(routing_key: &str, body: impl Into<Bytes>) -> Self {
+        let header = (!routing_key.is_empty()).then(|| Header::new(Header::ROUTING_KEY, routing_key));
+        Self { headers: header.into_iter().collect(), ..Self::new(body) }
+    }
+}
+
+impl DeclareTopic {
+    /// Declares this topic.
+    pub fn new(topic: impl Into<String>) -> Self {
+        Self { topic: topic.into() }
+    }
+}
+
+impl SubscribeQueue {
+    /// A permanent subscription to all messages.
+    pub fn new(topic: impl Into<String>, queue: impl Into<String>) -> Self {
+        Self { topic: topic.into(), queue: queue.into(), ..Self::default() }
+    }
+
+    /// Adds a filter.
+    pub fn filter(mut self, filter: impl Into<String>) -> Self {
+        self.filters.push(filter.into());
+        self
+    }
+}
+
+impl UnsubscribeQueue {
+    /// Ends a subscription with the permissions that have made it.
+    pub fn new(topic: impl Into<String>, queue: impl Into<String>) -> Self {
+        Self { topic: topic.into(), queue: queue.into(), as_manager: false }
+    }
+}
+
+impl ShowTopic {
+    /// Asks for this topic.
+    pub fn new(topic: impl Into<String>) -> Self {
+        Self { topic: topic.into() }
+    }
+}
+
+impl ListTopics {
+    /// Asks for the first page.
+    pub fn new(group: u32, prefix: impl Into<String>) -> Self {
+        Self { group, prefix: prefix.into(), after: String::new() }
+    }
+}
+
+fn check_filter(filter: &str) -> Result<(), Error> {
+    validate::not_empty("a filter", filter)?;
+    // `order*` would match only itself, and its subscriber would wait in vain.
+    let is_plain_or_wildcard = |word: &str| word.len() == 1 || !word.contains(['*', '#']);
+    validate::at_most("a filter", filter.len(), ROUTING_KEY_BYTES_MAX)?;
+    validate::holds(
+        filter.split('.').all(is_plain_or_wildcard),
+        "in a filter, * and # stand for whole words: put dots around them, as in 'order.*' or 'order.#'",
+    )
+}
+
+specs! {
+    DeclareTopic { topic } {
+        check: [
+            name("topic", topic),
+            validate::holds(
+                crate::placement::partition(topic).is_none(),
+                "a name that ends in # and a number is that of a partition: give the topic another one",
+            ),
+        ],
+        needs: [On(QueueManage, topic)],
+        routing: Names,
+        effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
+    }
+    // It does not count as growth, because a lease has to be renewed while a disk is nearly full too.
+    SubscribeQueue { topic, queue, filters, lease_ms, temporary } {
+        check: [
+            name("topic", topic),
+            name("queue", queue),
+            validate::holds(topic != queue, "a topic cannot subscribe to itself: name a queue"),
+            count("filters", filters, 0, TOPIC_FILTERS_MAX),
+            filters.iter().try_for_each(|filter| check_filter(filter)),
+            at_most("the sum of the filters", filters.iter().map(String::len).sum(), TOPIC_FILTERS_BYTES_MAX),
+            if *lease_ms == 0 { Ok(()) } else { in_range("lease_ms", *lease_ms, SESSION_MS_MIN, LEASE_MS_MAX) },
+        ],
+        needs: [On(QueueTake, topic), On(QueueSend, queue), temporary.then_some(On(QueueTake, queue))],
+        routing: FirstName,
+        effect: Effect::NONE,
+    }
+    UnsubscribeQueue { topic, queue, as_manager } {
+        check: [name("topic", topic), name("queue", queue)],
+        needs: [
+            On(if *as_manager { QueueManage } else { QueueTake }, topic),
+            (!as_manager).then_some(On(QueueSend, queue)),
+        ],
+        routing: FirstName,
+        effect: Effect::NONE,
+    }
+    ShowTopic { topic } {
+        check: [name("topic", topic)],
+        needs: [On(QueueLook, topic)],
+        routing: Names,
+        effect: Effect::NONE,
+    }
+    ListTopics { group, prefix, after } {
+        check: [at_most("prefix", prefix.len(), NAME_BYTES_MAX), at_most("after", after.len(), NAME_BYTES_MAX)],
+        needs: [OnAll(QueueLook, prefix)],
+        routing: Group(*group),
+        effect: Effect::NONE,
+    }
+}

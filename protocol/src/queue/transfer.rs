@@ -1,0 +1,91 @@
+//! The commands by which nodes transfer jobs between groups. Clients cannot send them, and their contents may change
+//! with the feature level.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{EnqueueBatch, Header};
+use crate::spec::{Spec, specs};
+
+/// Applies one step of a transfer between queues. Only nodes send this. Needs feature level 5.
+///
+/// Errors: `Forbidden` for every client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ApplyTransfer {
+    /// The group.
+    pub group: u32,
+    /// The step, in the nodes' own format.
+    pub step: Bytes,
+    /// The messages that the step stores, if any.
+    pub batch: Option<Box<EnqueueBatch>>,
+}
+
+/// Answer to [`ApplyTransfer`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransferApplied {
+    /// The result, in the nodes' own format.
+    pub result: Bytes,
+}
+
+/// Reads the state of a transfer between queues. Only nodes send this. Needs feature level 5.
+///
+/// Errors: `Forbidden` for every client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReadTransfer {
+    /// The group.
+    pub group: u32,
+    /// The query, in the nodes' own format.
+    pub query: Bytes,
+}
+
+/// Answer to [`ReadTransfer`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransferRead {
+    /// The result, in the nodes' own format.
+    pub result: Bytes,
+    /// The bodies and headers of the messages in the result.
+    pub contents: Vec<MessageContent>,
+}
+
+/// The parts of a message that a group keeps on disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageContent {
+    /// The message's id.
+    pub id: u64,
+    /// Its body.
+    pub body: Bytes,
+    /// Its headers.
+    pub headers: Vec<Header>,
+}
+
+impl ApplyTransfer {
+    /// A step for a group.
+    pub fn new(group: u32, step: impl Into<Bytes>, batch: Option<EnqueueBatch>) -> Self {
+        Self { group, step: step.into(), batch: batch.map(Box::new) }
+    }
+}
+
+impl ReadTransfer {
+    /// A query for a group.
+    pub fn new(group: u32, query: impl Into<Bytes>) -> Self {
+        Self { group, query: query.into() }
+    }
+}
+
+specs! {
+    // The messages were checked when they were sent. The headers that a transfer adds may exceed the limits for clients.
+    ApplyTransfer { group, step, batch } {
+        check: [batch.as_ref().map_or(Ok(()), |batch| count("messages", &batch.messages, 1, BATCH_MAX as usize))],
+        needs: [Somewhere(ClusterChange)],
+        routing: Group(*group),
+        effect: batch.as_deref().map_or(Effect::NONE, Spec::effect),
+    }
+    ReadTransfer { group, query } {
+        check: [],
+        needs: [Somewhere(ClusterChange)],
+        routing: Group(*group),
+        effect: Effect::NONE,
+    }
+}

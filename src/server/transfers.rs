@@ -1,0 +1,162 @@
+//! Does a group's work with other groups while this node leads it, from feature level 5. The rules are in
+//! [`trine_core::queue::transfers`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::{Notify, Semaphore};
+use tokio_util::sync::CancellationToken;
+use trine_core::ledger::{Identity, Payer};
+use trine_core::queue::transfers::{Cluster, Next, Runner, Work, retry_ms};
+use trine_protocol::needs::Need;
+use trine_protocol::{Error, Request, Response};
+
+use super::move_holds::MoveHolds;
+use super::node_gateway::NodeGateway;
+use crate::access::Access;
+use crate::clock;
+use crate::gateway::{CallOptions, Gateway};
+use crate::mutex::Mutex;
+
+/// Rounds of one pool at a time. Each holds a page of messages.
+const ROUNDS_MAX: usize = 16;
+
+/// What a group's replica tells the task that does its work.
+#[derive(Debug, Default)]
+pub(super) struct WorkList {
+    /// The work that has come up and that the task has not seen. None unless this node leads.
+    new: Mutex<Option<BTreeSet<Work>>>,
+    changed: Notify,
+}
+
+impl WorkList {
+    /// Call this after the replica's inputs. `all` is asked only when the node has become the leader.
+    pub(super) fn update(&self, leads: bool, new: BTreeSet<Work>, all: impl FnOnce() -> BTreeSet<Work>) {
+        let mut listed = self.new.lock();
+        match (leads, listed.as_mut()) {
+            (true, None) => *listed = Some(all()),
+            (true, Some(listed)) if !new.is_empty() => listed.extend(new),
+            (false, Some(_)) => *listed = None,
+            _ => return,
+        }
+        self.changed.notify_one();
+    }
+
+    fn take(&self) -> Option<BTreeSet<Work>> {
+        self.new.lock().as_mut().map(std::mem::take)
+    }
+}
+
+/// The node, as the runners of one group use it.
+pub(super) struct Transfers {
+    gateway: NodeGateway,
+    access: Arc<Access>,
+    holds: Arc<MoveHolds>,
+    group: u32,
+    // A round waits for seconds if its target's group is down. Separate pools keep that from delaying the others.
+    subscriptions_by_group: Vec<Semaphore>,
+    others: Semaphore,
+    retries: Semaphore,
+}
+
+impl Cluster for Transfers {
+    async fn call(&self, request: Request, payer: Payer) -> Result<Response, Error> {
+        self.gateway.call(request, CallOptions { payer, ..CallOptions::default() }).await
+    }
+
+    fn authorize(&self, identity: &Identity, needs: &[Need<'_>]) -> Result<Payer, Error> {
+        if identity.is_nobody() { Ok(Payer::default()) } else { self.access.acting_for(identity.as_str(), needs) }
+    }
+
+    fn group_of(&self, queue: &str) -> u32 {
+        self.gateway.group_of_queue(queue)
+    }
+
+    fn wall_ms(&self) -> u64 {
+        clock::adjusted_wall_ms()
+    }
+
+    fn awaits_backup(&self, group: u32) -> bool {
+        self.holds.awaits_backup(group)
+    }
+}
+
+impl Transfers {
+    pub(super) fn new(gateway: NodeGateway, access: Arc<Access>, group: u32, groups: usize) -> Self {
+        let pool = || Semaphore::new(ROUNDS_MAX);
+        let subscriptions_by_group = std::iter::repeat_with(pool).take(groups).collect();
+        Self {
+            holds: gateway.move_holds(),
+            gateway,
+            access,
+            group,
+            subscriptions_by_group,
+            others: pool(),
+            retries: pool(),
+        }
+    }
+
+    /// Runs until `stop`. A round may be dropped at any point, like one whose node crashes.
+    pub(super) async fn run(self, list: Arc<WorkList>, stop: CancellationToken) {
+        // For each piece of work that has a runner: whether it was announced again since its last round was begun.
+        let mut running = BTreeMap::<Work, bool>::new();
+        let mut rounds = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = list.changed.notified() => {
+                    let Some(new) = list.take() else {
+                        running.clear();
+                        rounds.clear();
+                        continue;
+                    };
+                    for work in new {
+                        if let Some(is_announced) = running.get_mut(&work) {
+                            *is_announced = true;
+                        } else {
+                            running.insert(work.clone(), false);
+                            rounds.push(self.round(Runner::new(self.group, work.clone()), work, Next::Pause(0), 0));
+                        }
+                    }
+                }
+                Some((runner, work, next)) = rounds.next() => {
+                    let is_announced = running.get_mut(&work).is_some_and(std::mem::take);
+                    if next == Next::Done && !is_announced {
+                        running.remove(&work);
+                    } else {
+                        rounds.push(self.round(runner, work, next, running.len()));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Waits as the `last` round has asked, and does the next one.
+    async fn round(&self, mut runner: Runner, work: Work, last: Next, runners: usize) -> (Runner, Work, Next) {
+        let pause_ms = match last {
+            Next::Done => 0,
+            Next::Pause(ms) => ms,
+            Next::Retry(failures) => retry_ms(failures, runners),
+        };
+        if pause_ms > 0 {
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        }
+        let pool = match (&work, last) {
+            (Work::Subscription { queue, .. }, _) => &self.subscriptions_by_group[self.group_of(queue) as usize],
+            (_, Next::Retry(_)) => &self.retries,
+            _ => &self.others,
+        };
+        let _turn = pool.acquire().await;
+        let _under_way = match work {
+            Work::Move(_) => Some(self.holds.begin_move(self.group).await),
+            Work::Subscription { .. } => Some(self.holds.begin_copy(self.group).await),
+            Work::Traces { .. } | Work::Quota { .. } => None,
+        };
+        // Boxed, so that the runners that only wait take little memory.
+        let next = Box::pin(runner.round(self)).await;
+        (runner, work, next)
+    }
+}
