@@ -14,13 +14,13 @@ use crate::gateway::Gateway;
 use crate::gateway::test_clock::{AHEAD_MS_MAX, Advanced, Advances, TestClock};
 
 use super::error::ServeError;
-use super::movers::Due;
+
 use super::ports::{Ports, raise_open_files};
 use super::replicas::GroupHandle;
 use super::run::{Node, read_protection};
 use super::start;
 
-/// How long an advance waits for dead messages to move. Their target may be full for ever.
+/// How long an advance waits for dead letters and published messages. Their target may be full for ever.
 const MOVES_MAX: Duration = Duration::from_secs(2);
 
 /// A running node whose data ends with this process.
@@ -83,8 +83,11 @@ async fn advance(groups: &mut [GroupHandle], by_ms: u64) {
         drop(group.health.wait_for(|health| health.advances > before).await);
     }))
     .await;
-    // The task 0 moves dead messages. Other moves have a rate of their own.
-    let no_dead = |due: &Due| due.as_ref().is_none_or(|due| due.keys().all(|(_, task)| *task != 0));
-    let moved = join_all(groups.iter_mut().map(async |group| drop(group.moves.wait_for(no_dead).await)));
+    // Twice, because a published message may go on from its queue to a partition.
+    let moved = async {
+        for group in groups.iter().chain(groups.iter()) {
+            group.work.idle().await;
+        }
+    };
     drop(tokio::time::timeout(MOVES_MAX, moved).await);
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use trine_core::ledger::{Identity, Payer};
-use trine_core::queue::transfers::{Cluster, Next, Runner, Work, retry_ms};
+use trine_core::queue::transfers::{Cluster, MoveKind, Next, Runner, Work, retry_ms};
 use trine_protocol::needs::Need;
 use trine_protocol::{Error, Request, Response};
 
@@ -30,6 +30,8 @@ pub(super) struct WorkList {
     /// The work that has come up and that the task has not seen. None unless this node leads.
     new: Mutex<Option<BTreeSet<Work>>>,
     changed: Notify,
+    /// Whether dead letters, or messages of topics or schedules, are on their way.
+    is_busy: watch::Sender<bool>,
 }
 
 impl WorkList {
@@ -42,7 +44,27 @@ impl WorkList {
             (false, Some(_)) => *listed = None,
             _ => return,
         }
+        self.is_busy.send_replace(true);
         self.changed.notify_one();
+    }
+
+    /// Call this whenever the runners have changed.
+    fn note_running<'a>(&self, mut running: impl Iterator<Item = &'a Work>) {
+        // A move task has a rate of its own, and nobody waits for the upkeep.
+        let is_prompt = |work: &Work| match work {
+            Work::Move(of) => !matches!(of.kind, MoveKind::Task(_)),
+            Work::Subscription { .. } => true,
+            Work::Traces { .. } | Work::Quota { .. } => false,
+        };
+        let listed = self.new.lock();
+        if listed.as_ref().is_none_or(BTreeSet::is_empty) && !running.any(is_prompt) {
+            self.is_busy.send_replace(false);
+        }
+    }
+
+    /// Waits until all messages have arrived that should do so at once.
+    pub(super) async fn idle(&self) {
+        drop(self.is_busy.subscribe().wait_for(|is_busy| !is_busy).await);
     }
 
     fn take(&self) -> Option<BTreeSet<Work>> {
@@ -105,6 +127,7 @@ impl Transfers {
         let mut running = BTreeMap::<Work, bool>::new();
         let mut rounds = FuturesUnordered::new();
         loop {
+            list.note_running(running.keys());
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = list.changed.notified() => {

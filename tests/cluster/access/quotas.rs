@@ -17,7 +17,7 @@ use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::Hello;
 use trine_protocol::lock::{Acquire, Fence, Observe};
 use trine_protocol::placement::Ring;
-use trine_protocol::queue::{CacheWrite, Dequeue, Enqueue, EnqueueOptions, Transact};
+use trine_protocol::queue::{Amend, CacheWrite, Dequeue, Enqueue, EnqueueOptions, Expired, Purge, Setting, Transact};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use trine_testkit::cluster::GROUPS;
 use trine_testkit::ports::{CLIENT, LOCK_HTTP};
@@ -279,4 +279,25 @@ fn fences_are_listed_removed_and_expire() {
     assert!(page["items"][0]["left_ms"].as_u64() > Some(0), "{page}");
     assert_eq!(post("unfence", json!({ "resource": "rest/000", "token": 1 })), json!({ "token": 1 }));
     assert_eq!(post("unfence-prefix", json!({ "prefix": "rest/" })), json!({ "removed": 129 }));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_letters_in_another_group_count_until_they_are_purged() {
+    let sandbox = Sandbox::new(TRINE);
+    let _up = start(&sandbox, "messages = 2");
+    let [pay, failed] = [0, 1].map(|group| format!("{}q", tags()[group]));
+    let (mut admin, mut team) = (Sender::of(&sandbox, "admin").await, Sender::of(&sandbox, "a").await);
+    admin.call(Amend::new(&failed, Vec::new())).await.expect("a declaration");
+    admin
+        .call(Amend::new(&pay, vec![Setting::Expired(Expired::Bury), Setting::DeadTo(failed.clone())]))
+        .await
+        .expect("a declaration");
+
+    let options = Some(Box::new(EnqueueOptions { ttl_ms: 1, ..EnqueueOptions::default() }));
+    let doomed = Enqueue { queue: pay, options, ..Enqueue::default() };
+    let is_refused_for_them =
+        async || team.call(doomed.clone()).await.err().filter(|error| error.message.contains("has 0 in this group"));
+    wait::until("the dead letters to count", PATIENCE, is_refused_for_them).await;
+    admin.call(Purge { queue: failed, state: None }).await.expect("a purge");
+    wait::until("room again", PATIENCE, async || team.call(doomed.clone()).await.ok()).await;
 }

@@ -331,4 +331,29 @@ async fn the_first_id_of_a_job_follows_it_through_dead_letter_queues() {
     })
     .await;
     assert_eq!((shown.state, shown.moves.unwrap().to.unwrap().queue), (JobState::Dead, "third".into()));
+
+    let signal = trine_protocol::queue::Signal::new("first", sent.id.into(), "go", "1");
+    assert!(!client.signal(&signal).await.unwrap().answer.duplicate);
+    for was in [JobState::Dead, JobState::Cancelled] {
+        assert_eq!(client.cancel_job("first", sent.id).await.unwrap().answer.was, was);
+    }
+
+    // A unique key finds each dead letter that has it, the newest first, and none once they are gone.
+    let unique = Some(Unique { key: "k".into(), ..Unique::default() });
+    let mut ids = Vec::new();
+    for _ in 0..2 {
+        ids.push(client.submit(Submit { unique: unique.clone(), ..job("first", "b") }).await.unwrap().submitted.id);
+        let Ok(Response::Dequeue(taken)) = client.call(Dequeue { queue: "first".into(), ..Dequeue::default() }).await
+        else {
+            panic!("not taken")
+        };
+        client.reject("first", &taken.deliveries[0], "fails").await.unwrap();
+    }
+    let has_moved = async || client.job("first", ids[1]).await.ok()?.shown.moves?.to;
+    wait::until("both letters to move", wait::PATIENCE, has_moved).await;
+    for id in ids.into_iter().rev() {
+        assert_eq!(client.job("first", "k").await.unwrap().shown.id, id);
+        assert_eq!(client.cancel_job("first", "k").await.unwrap().answer.was, JobState::Waiting);
+    }
+    assert_eq!(client.job("first", "k").await.unwrap().shown.state, JobState::Gone);
 }

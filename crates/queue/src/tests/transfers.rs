@@ -281,6 +281,9 @@ impl Model {
                 }
             }
         }
+        for Side { group, .. } in &self.sides {
+            println!("left: {:?}, {:?}", Vec::from_iter(group.state.stats()), group.state.due_work());
+        }
         Err("everything arrives")
     }
 
@@ -299,13 +302,17 @@ impl Model {
         let mut jobs = BTreeMap::from_iter(self.sides.iter().flat_map(|side| &side.sent).map(|body| (*body, 0)));
         consumed.retain(|(.., body)| jobs.get_mut(body).map(|times| *times += 1).is_none());
         if jobs.values().any(|times| *times != 1) {
+            println!("jobs, and how often each was consumed: {jobs:?}");
             return Err("each job is in one place");
         }
         for (topic, queue) in (0..2).flat_map(|topic| SUBSCRIBERS.map(|queue| (topic, queue))) {
             let got =
                 consumed.iter().filter(|(name, _, body)| *name == queue && body % 2 == topic).map(|(.., body)| body);
-            if !got.eq(self.sides[topic as usize].published.iter().filter(|body| queue != "odd1" || *body / 2 % 2 == 1))
+            if !got
+                .clone()
+                .eq(self.sides[topic as usize].published.iter().filter(|body| queue != "odd1" || *body / 2 % 2 == 1))
             {
+                println!("{queue} has {:?} of {:?}", Vec::from_iter(got), self.sides[topic as usize].published);
                 return Err("each queue gets each message once and in order");
             }
         }

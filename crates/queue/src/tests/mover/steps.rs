@@ -172,8 +172,10 @@ fn steps_move_to_the_dead_letter_queue_and_back() {
     group.step(receipt, "nap", StepAction::Sleep(9_000));
     let before = group.try_step(receipt, "", StepAction::Begin).unwrap();
     group.call(Nack { queue: "q".into(), receipt, reject: true, ..Nack::default() }).unwrap();
-    let refusal = group.call(Signal::new("q", receipt.id.into(), "go", "")).unwrap_err();
-    assert_eq!(refusal.code, ErrorCode::Overloaded, "its copy may be on its way");
+    if group.has_mover {
+        let refusal = group.call(Signal::new("q", receipt.id.into(), "go", "")).unwrap_err();
+        assert_eq!(refusal.code, ErrorCode::Overloaded, "its copy may be on its way");
+    }
     group.run();
     assert_eq!(group.job("dead", group.messages("dead")[0].id).steps(), before.steps);
     group.move_on("dead", "");
@@ -236,7 +238,7 @@ fn half_of_a_quota_is_for_begun_jobs_and_those_that_they_call() {
     let shares = vec![(Table::StepBytes as u8, 2_000)];
     let payer = Payer::from(Terms { identity: Identity::named("shop"), shares, ..Terms::default() });
     let mut store = |receipt, name: &str, bytes| {
-        group.state.ledger().set_payer(Some(payer.clone()));
+        group.payer = Some(payer.clone());
         let stored = group.execute(TakeStep::new("q", receipt, name, run(&"1".repeat(bytes))).into());
         stored.map(drop).map_err(|error| error.code)
     };
