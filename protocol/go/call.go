@@ -100,7 +100,7 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 		next:    c.current.Load(),
 	}
 	switch call.route {
-	case "queue/send", "queue/send-batch", "queue/step", "queue/join":
+	case "queue/send", "queue/send-batch", "queue/step", "queue/join", "topic/publish-batch":
 		// The node adds these headers of the request to a message, because it knows whether that has room for them.
 		for name, value := range c.traceOf(ctx) {
 			f.header.Set(name, value)

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// A Code names the kind of an [Error], for [errors.Is]. Any code of the protocol works, as in Code("NoSuchQueue").
+// A Code names the kind of an [Error], for [errors.Is]. Any code of the protocol works, as in Code("QueueDraining").
 type Code string
 
 func (c Code) Error() string { return "trine: " + string(c) }
@@ -21,6 +21,7 @@ const (
 	ErrLockHeld        Code = "LockHeld"
 	ErrLockNotHeld     Code = "LockNotHeld"
 	ErrNoSuchJob       Code = "NoSuchJob"
+	ErrNoSuchQueue     Code = "NoSuchQueue"
 	ErrNotInFlight     Code = "NotInFlight"
 	ErrQueueFull       Code = "QueueFull"
 	ErrStaleReceipt    Code = "StaleReceipt"

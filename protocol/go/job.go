@@ -6,7 +6,8 @@ import (
 	"errors"
 )
 
-// A JobRef names a job by its ID, or else by the unique key that the job holds.
+// A JobRef names a job by its ID, or else by a unique key. A key names its unfinished holder, or else the newest job
+// with it that is dead or has moved.
 type JobRef struct {
 	Queue string
 	ID    uint64
@@ -78,8 +79,8 @@ func (c *Client) status(ctx context.Context, call call, ref JobRef) (Status, err
 	return status, err
 }
 
-// Cancel removes a job in any state, and returns [ErrNoSuchJob] if the job has left its queue. The context of a running
-// job ends within about 2 s.
+// Cancel removes a job in any state, also one that has moved to another queue, and returns [ErrNoSuchJob] if the job
+// is gone. The context of a running job ends within about 2 s.
 func (c *Client) Cancel(ctx context.Context, job Ref) error {
 	ref := job.ref()
 	// A repetition by the unique key could hit a later job.

@@ -163,7 +163,17 @@ func (q Queue) RetryFailed(ctx context.Context, opts *FailedOpts) (int, error) {
 func (c *Client) Retry(ctx context.Context, job Ref) error {
 	ref := job.ref()
 	if ref.ID == 0 {
-		return invalid("Retry needs the ID of a job, because a dead job has given up its unique key")
+		if ref.Unique == "" {
+			return invalid("Retry needs the ID or the unique key of a job")
+		}
+		status, err := c.Status(ctx, ref)
+		if err != nil {
+			return err
+		}
+		if status.ID == 0 {
+			return &Error{Code: ErrNoSuchJob, Detail: status.Summary, Outcome: Refused}
+		}
+		ref = status.JobRef
 	}
 	queue := ref.Queue
 	if ref.Partition != nil {

@@ -71,3 +71,20 @@ func TestAQueueThatHasNeverHadAJobIsEmpty(t *testing.T) {
 	}
 	b.equal(must(queue.RetryFailed(b.ctx, nil)), 0)
 }
+
+func TestADeadJobIsRetriedByItsUniqueKey(t *testing.T) {
+	b := setUp(t)
+	var hasFailed atomic.Bool
+	task := serve(b, Task[int, int]{MaxAttempts: 1}, WorkerConfig{}, func(context.Context, *Job[int]) (int, error) {
+		if hasFailed.Swap(true) {
+			return 7, nil
+		}
+		return 0, errors.New("down")
+	})
+	byKey := JobRef{Queue: b.name, Unique: "u"}
+	b.is(b.Retry(b.ctx, byKey), ErrNoSuchJob)
+	sent := must(task.Send(b.ctx, b.Client, 0, &SendOpts{Unique: "u"}))
+	b.reach(byKey, StateDead)
+	b.ok(b.Retry(b.ctx, byKey))
+	b.equal(must(task.Result(b.ctx, b.Client, sent)), 7)
+}

@@ -1,7 +1,10 @@
 package trine
 
-// newRoutes are those that nodes of version 0.3 lack, and without which the client can do.
-var newRoutes = []string{"queue/decline", "queue/suspicion", "queue/ended"}
+// newRoutes are those that nodes of version 0.3 lack, so that their 404 is a refusal and no outage.
+var newRoutes = []string{
+	"queue/decline", "queue/suspicion", "queue/ended",
+	"topic/declare", "topic/publish-batch", "topic/subscribe", "topic/unsubscribe", "topic/show", "topic/list", "topic/delete",
+}
 
 // routes has what the client knows about the routes that it calls.
 var routes = map[string]struct {
@@ -34,6 +37,13 @@ var routes = map[string]struct {
 	"queue/set-flow":        {"before", false},
 	"queue/search":          {"messages", true},
 	"queue/retry":           {"messages", false},
+	"topic/declare":         {"made", false},
+	"topic/publish-batch":   {"results", true},
+	"topic/subscribe":       {"made", false},
+	"topic/unsubscribe":     {"existed", false},
+	"topic/show":            {"subscriptions", true},
+	"topic/list":            {"items", true},
+	"topic/delete":          {"existed", false},
 	"schedule/put":          {"made", false},
 	"schedule/delete":       {"queue", false},
 	"lock/acquire":          {"token", false},

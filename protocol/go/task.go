@@ -99,7 +99,19 @@ func (t Task[A, R]) message(args A, o SendOpts) (fields, error) {
 	if err != nil {
 		return nil, err
 	}
-	message := fields{"body": body}.with(fields{
+	message := t.withRetries(o).message(body)
+	return message, message.check()
+}
+
+// withRetries completes the options with the task's attempts and back-off.
+func (t Task[A, R]) withRetries(o SendOpts) SendOpts {
+	o.MaxAttempts = cmp.Or(o.MaxAttempts, t.MaxAttempts)
+	o.BackOff = cmp.Or(o.BackOff, t.BackOff)
+	return o
+}
+
+func (o SendOpts) message(body data) fields {
+	return fields{"body": body}.with(fields{
 		"delay_ms":       ms(max(o.Delay, 0)),
 		"at_ms":          unixMs(o.At),
 		"ttl_ms":         ms(o.TTL),
@@ -108,10 +120,9 @@ func (t Task[A, R]) message(args A, o SendOpts) (fields, error) {
 		"tenant":         o.Tenant,
 		"dedup_id":       o.DedupID,
 		"headers":        o.Headers,
-		"max_deliveries": cmp.Or(o.MaxAttempts, t.MaxAttempts),
-		"back_off":       cmp.Or(o.BackOff, t.BackOff).fields(),
+		"max_deliveries": o.MaxAttempts,
+		"back_off":       o.BackOff.fields(),
 	})
-	return message, message.check()
 }
 
 // job returns the fields of a job that is sent by itself, which unlike a message may be unique and keep its result.

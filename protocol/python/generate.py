@@ -33,6 +33,8 @@ SCALARS = {
 TAKEN = {"count", "index"}
 # The wire has a default for these fields, but the released package requires them.
 REQUIRED = {("Reshape", "at_version")}
+# The commands that only nodes may send, with their types.
+OF_NODES = {"ApplyTransfer", "TransferApplied", "ReadTransfer", "TransferRead", "MessageContent"}
 
 # A part of the schema. A type is the name of a scalar, or a map with `optional`, `list`, `ok` and `err`, or `name`.
 Json = Any
@@ -388,12 +390,13 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from . import app, cache, cached, commit, jobs, locks, near, schedules, tasks, wire
+from . import app, cache, cached, commit, jobs, listener, locks, near, schedules, tasks, topics, wire
 from .cache import Change, Fill
 from .commit import Pending
 from .connection import Request
 from .hold import Duration
 from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
+from .listener import Gap, TopicMessage
 from .locks import Leader
 from .near import NearStats
 from .portal import TWINS, Twin, bare, in_thread
@@ -416,6 +419,8 @@ TWINS = {
     "tasks": ["Task", "Sender"],
     "commit": ["CommitSender"],
     "schedules": ["Schedules"],
+    "listener": ["Listener"],
+    "topics": ["Topic"],
     "app": ["Trine"],
 }
 # These stay in the caller's thread: the way to the event loop takes a hundred times as long as a hit in the client-side cache.
@@ -511,7 +516,7 @@ def passed(method: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
         if argument.arg != "self":
             parts.append(f"{argument.arg}={value}" if argument in asked.kwonlyargs else value)
     if asked.vararg:
-        parts.append(f"*{asked.vararg.arg}")
+        parts.insert(len(parts) - len(asked.kwonlyargs), f"*{asked.vararg.arg}")
     if asked.kwarg:
         parts.append(f"**{asked.kwarg.arg}")
     return ", ".join(parts)
@@ -519,6 +524,8 @@ def passed(method: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
 
 def main() -> int:
     schema = json.loads(SCHEMA.read_text(encoding="utf-8"))
+    for part in ("commands", "types"):
+        schema[part] = [row for row in schema[part] if row["name"] not in OF_NODES]
     differing = []
     modules = {"wire.py": wire(schema), "errors.py": errors(schema), "testing/shapes.py": shapes(schema), "sync.py": sync()}
     modules |= {"jobs/table.py": settings(schema), "specs.py": specs(schema)}

@@ -22,6 +22,8 @@ NAMES = {
     "jobs/manage": ["Message"],
     "jobs/options": ["Options", "JobOptions"],
     "jobs/job": ["Job"],
+    "topics": ["Topic"],
+    "listener": ["Listener", "TopicMessage", "Gap"],
     "schedules": ["Schedules"],
     "writes": ["Set", "Add", "Delete"],
     "locks": ["Lock", "TryLock", "Held", "Election", "Leader"],
@@ -32,7 +34,7 @@ NAMES = {
     "fixture/drain": ["Outcome"],
     "testing/__init__": ["connect", "Testing", "job", "use"],
 }
-SPECIAL = {"__aenter__": "async with {}", "__aiter__": "async for job in {}", "__call__": "{}(...)"}
+SPECIAL = {"__aenter__": "async with {}", "__aiter__": "async for ... in {}", "__call__": "{}(...)"}
 HEAD = """# Python reference
 
 `reference.py` writes this page from the docstrings.

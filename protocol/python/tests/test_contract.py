@@ -20,7 +20,7 @@ CONTRACT = PACKAGE.parent / "README.md"
 def as_sent(value: Any) -> Any:
     """The value as nodes send it: they leave out the last fields of these while they are empty."""
     growing = (wire.Attributes, wire.QueueLine, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView, wire.PeekedMessage)
-    requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue)
+    requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue, wire.ChangeMessages)
     others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery, wire.MovingMessage)
     if isinstance(value, (*growing, *others, *requests)):
         counts = {wire.QueueLine: 2, wire.QueueShown: 2, wire.DeleteQueue: 2, wire.JobShown: 3, wire.ScheduleLine: 2}
@@ -76,6 +76,8 @@ class Golden(unittest.TestCase):
         for sample in samples(file):
             if sample.name in ("peer", "push of a newer node"):
                 continue  # their bodies are nobody's business
+            if sample.name.endswith(("apply transfer", "read transfer")):
+                continue  # only nodes send these
             with self.subTest(sample.name):
                 count += 1
                 kind, values, said = self.read(sample)

@@ -8,8 +8,8 @@ from unittest import mock
 
 import trine
 from trine import errors, wire
-from trine.placement import Ring
-from trine.requests import group_of
+from trine.placement import Ring, hashed
+from trine.requests import group_of, level_of
 
 from .cluster import OnNodes, needs_nodes, taken
 from .node import Asked, Cut, Node
@@ -49,6 +49,9 @@ class Calls(unittest.IsolatedAsyncioTestCase):
                 await t.queue("q").amend(fair=True, dead_ms_max=1)
                 await t.queue("q").amend(ageing_ms=1, dead_ms_max=1)
         self.assertEqual([asked.level for asked in node.of(wire.Amend)], [0, 4, 5])
+
+    def test_a_burial_states_its_level_so_that_no_older_node_removes_the_messages(self) -> None:
+        self.assertEqual([level_of(wire.ChangeMessages("q", (), None, bury)) for bury in (False, True)], [0, 5])
 
 
 class LargeHeaders(WithWorker):
@@ -122,6 +125,29 @@ class Profiles(OnNodes, LargeHeaders):
         while await failed.size():
             await asyncio.sleep(0.01)
         self.assertEqual(((await self.queue.state(sent)).state, await self.queue.result(sent)), ("Done", "printed"))
+
+    async def test_a_moved_job_answers_to_its_unique_key_and_its_first_id(self) -> None:
+        failed = self.t.queue(f"{self.tag}failed")
+        await failed.declare()
+        await self.queue.amend(dead_to=failed.name)
+        sent = await self.queue.send("m", unique="u")
+        await (await taken(self.queue)).reject("broken")
+        letter = await taken(failed)
+        with self.assertRaisesRegex(trine.Dead, "broken"):
+            await self.queue.result("u")
+        self.assertEqual((await self.queue.signal("u", "paid"), await self.queue.cancel(sent)), (True, True))
+        self.assertEqual((await failed.state(letter.id)).state, "Cancelled")
+
+    async def test_a_unique_key_prefers_its_holder_to_a_dead_job_in_another_partition(self) -> None:
+        await self.queue.declare(partitions=2)
+        dead = await self.queue.send("m", unique="u")
+        await (await taken(self.queue)).reject("broken")
+        key = next(key for key in "abcdefgh" if hashed(key) % 2 != hashed("u") % 2)
+        holder = await self.queue.send("m", unique="u", key=key)
+        self.assertEqual((await self.queue.state("u")).queue, holder.queue)
+        self.assertTrue(await self.queue.cancel("u"))
+        status = await self.queue.state("u")
+        self.assertEqual((status.state, status.queue), ("Dead", dead.queue))
 
     async def test_a_run_is_received_from_a_declared_queue_and_retimed(self) -> None:
         receive = wire.Receive(wire.Dequeue(self.queue.name, 600_000, 10, wait_ms=20_000), "Declared", runs=True)

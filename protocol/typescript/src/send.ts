@@ -90,6 +90,27 @@ function messageOf({ text, settings, dedupId }: Prepared): wire.Message {
   return { body: { text }, dedup_id: dedupId, ...settings.fields };
 }
 
+/** Makes up the missing ids of messages at their first try. Ids from before a long wait for a slot would let the node forget nothing. */
+export async function withIds<T>(
+  context: Context,
+  queue: string,
+  messages: wire.Message[],
+  send: (onFirstTry: () => void) => Promise<T>,
+): Promise<T> {
+  let ids: OpenIds | undefined;
+  try {
+    return await send(() => {
+      for (const message of messages) {
+        if (message.dedup_id !== undefined) continue;
+        ids ??= context.dedupIds.open(queue, messages.length);
+        message.dedup_id = ids.next();
+      }
+    });
+  } finally {
+    ids?.close();
+  }
+}
+
 export class Sender {
   constructor(
     private readonly context: Context,
@@ -99,7 +120,7 @@ export class Sender {
 
   send(job: Prepared): Promise<Sent> {
     const request = { queue: this.queue, ...messageOf(job), keep_ms: this.keepMs, ...guards(job.settings.options) };
-    return this.#withIds([request], (onFirstTry) => this.#sendRequest(job, request, onFirstTry));
+    return withIds(this.context, this.queue, [request], (onFirstTry) => this.#sendRequest(job, request, onFirstTry));
   }
 
   async sendMany(jobs: Prepared[]): Promise<Sent[]> {
@@ -114,26 +135,10 @@ export class Sender {
       }
       const request = { queue: this.queue, messages: batch.map(messageOf) };
       const { signal } = first.settings.options;
-      const { results } = await this.#withIds(request.messages, (onFirstTry) =>
+      const { results } = await withIds(this.context, this.queue, request.messages, (onFirstTry) =>
         this.context.nodes.call("queue/send-batch", request, { failure: firstFailure, signal, onFirstTry }),
       );
       for (const [index, job] of batch.entries()) stored.push(sent(results[index]?.sent as wire.Sent, job));
-    }
-  }
-
-  /** Makes up the missing ids of messages at their first try. Ids from before a long wait for a slot would let the node forget nothing. */
-  async #withIds<T>(messages: wire.Message[], send: (onFirstTry: () => void) => Promise<T>): Promise<T> {
-    let ids: OpenIds | undefined;
-    try {
-      return await send(() => {
-        for (const message of messages) {
-          if (message.dedup_id !== undefined) continue;
-          ids ??= this.context.dedupIds.open(this.queue, messages.length);
-          message.dedup_id = ids.next();
-        }
-      });
-    } finally {
-      ids?.close();
     }
   }
 

@@ -13,6 +13,7 @@ import { type Holder, type LockOptions, type Tried, tryWithLock, withLock } from
 import { Queue } from "./queue.js";
 import { ResultWaits } from "./results.js";
 import { type FieldOptions, type Handler, Task, type TaskOptions } from "./task.js";
+import { listTopics, Topic, type TopicSummary } from "./topic.js";
 import type { Routes } from "./wire.js";
 import { Worker, type WorkerOptions } from "./worker.js";
 
@@ -125,6 +126,16 @@ export class Trine {
   /** Counts and pauses a queue, and lists and retries its dead jobs. */
   queue(name = "tasks"): Queue {
     return new Queue(this.#context.nodes, name);
+  }
+
+  /** A topic, whose messages have this type. It exists once it is declared. */
+  topic<Data = unknown>(name: string): Topic<Data> {
+    return new Topic(this.#context, name);
+  }
+
+  /** Lists the topics whose names begin so, ordered by name. */
+  topics(prefix = "", options?: Abortable): Promise<TopicSummary[]> {
+    return listTopics(this.#context.nodes, prefix, options?.signal);
   }
 
   /** Starts a worker for the tasks that have a handler. */

@@ -9,6 +9,7 @@ import "./failover.mjs";
 import "./guest.mjs";
 import "./jobs.mjs";
 import "./steps.mjs";
+import "./topics.mjs";
 import "./worker.mjs";
 
 // An idle client must not keep a process alive.

@@ -46,10 +46,12 @@ from .jobs import (
     Suspended,
     UnknownJob,
 )
+from .listener import Gap, Listener, TopicMessage
 from .locks import Election, Held, Leader, Lock, TryLock
 from .near import Near, NearStats
 from .schedules import Schedules
 from .tasks import Task
+from .topics import Topic
 from .transactions import NotSent, Unsent
 from .writes import Add, Delete, Set
 
@@ -62,11 +64,13 @@ __all__ = [
     "Deadlock",
     "Delete",
     "Election",
+    "Gap",
     "Held",
     "Job",
     "JobOptions",
     "JobStatus",
     "Leader",
+    "Listener",
     "Lock",
     "LockHeld",
     "LockTimeout",
@@ -95,6 +99,8 @@ __all__ = [
     "StepNotStored",
     "Suspended",
     "Task",
+    "Topic",
+    "TopicMessage",
     "Trine",
     "TrineError",
     "TryLock",

@@ -29,6 +29,7 @@ from .schedules import Defined, Schedules, define, window_of, zone_of
 from .tasks import Settings as TaskSettings
 from .tasks import Task, name_of
 from .tls import Tls
+from .topics import Topic
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -118,6 +119,21 @@ class Trine:
     def queue(self, name: str) -> Queue:
         """A queue. It exists as soon as there is a message in it."""
         return Queue(self.caller, name)
+
+    def topic(self, name: str) -> Topic:
+        """A topic. It exists once it is declared."""
+        return Topic(self.caller, name)
+
+    async def topics(self, prefix: str = "") -> list[wire.TopicLine]:
+        """The topics whose names begin so, ordered by name. Each has `topic`, `subscriptions`, `blocked`, `backlog` and `backlog_max`."""
+        found: list[wire.TopicLine] = []
+        for group in range(await self.caller.groups()):
+            after, more = "", True
+            while more:
+                page, more = await self.caller.call(wire.ListTopics(group, prefix, after))
+                found += page
+                after = page[-1].topic if page else ""
+        return sorted(found)
 
     def lock(
         self,

@@ -12,6 +12,8 @@ from .specs import SPECS, Path
 
 # This header lets a unique job follow a holder that has begun. An older node would ignore it, so its request states the level.
 AGAIN_HEADER, AGAIN_LEVEL = "trine:again", 4
+# An older node would ignore `bury`, and so remove the messages.
+BURY_LEVEL = 5
 
 
 def _at(part: Any, path: Path) -> Iterator[Any]:
@@ -61,6 +63,8 @@ def level_of(request: object) -> int:
     if type(request) is wire.EnqueueBatch:
         jobs = (message for message in _at(request, ("messages", "*")) if getattr(message, "job", None))
         return AGAIN_LEVEL if any(runs_again(getattr(job.job, "unique", None), job.headers) for job in jobs) else 0
+    if type(request) is wire.ChangeMessages:
+        return BURY_LEVEL if request.bury else 0
     if type(request) is not wire.Amend:
         return 0
     cases = [case for setting in _at(request, ("settings", "*")) if isinstance(setting, Mapping) for case in setting]

@@ -16,12 +16,13 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from . import app, cache, cached, commit, jobs, locks, near, schedules, tasks, wire
+from . import app, cache, cached, commit, jobs, listener, locks, near, schedules, tasks, topics, wire
 from .cache import Change, Fill
 from .commit import Pending
 from .connection import Request
 from .hold import Duration
 from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
+from .listener import Gap, TopicMessage
 from .locks import Leader
 from .near import NearStats
 from .portal import TWINS, Twin, bare, in_thread
@@ -604,8 +605,8 @@ class Queue(Twin):
         """Waits for what a worker gives to `ack(result=...)`. Raises `TimeoutError` if the job is unfinished by then, and `Dead` if it is dead.
         For a job that has left without a result, the error is `Cancelled`, `Replaced`, `UnknownJob`, or else their base `NoResult`.
 
-        sent: What `send` returned, its `id`, or the unique key of an unfinished job. An id counts within one partition: ask
-            `t.queue(sent.queue)` for it.
+        sent: What `send` returned, its `id`, or a unique key. A key names its unfinished holder, or else the newest job with it that is dead
+            or has moved. An id counts within one partition: ask `t.queue(sent.queue)` for it.
         timeout: The longest wait; 0 to poll once, None for no limit.
         """
         answer: Any = self._wait(self._it.result(sent, timeout=timeout))
@@ -622,7 +623,9 @@ class Queue(Twin):
         return answer
 
     def cancel(self, sent: Which) -> bool:
-        """Removes a job. Its worker is told, and its late writes are refused. Returns False if the job has ended in another way, or is unknown."""
+        """Removes a job, also one that has moved to another queue. Its worker is told, and its late writes are refused. Returns False if the
+        job has ended in another way, or is unknown.
+        """
         answer: bool = self._wait(self._it.cancel(sent))
         return answer
 
@@ -633,7 +636,7 @@ class Queue(Twin):
 
     def signal(self, sent: Which, name: str, value: object=None) -> bool:
         """Ends a job's `wait` with this name, also one that the job has not reached yet. Returns False if an earlier signal or the timeout
-        has ended it. Raises `NoSuchJob` if the job is not in the queue.
+        has ended it. Raises `NoSuchJob` if the job is neither in the queue nor in one that it has moved to.
         """
         answer: bool = self._wait(self._it.signal(sent, name, value))
         return answer
@@ -984,6 +987,104 @@ class Schedules(Twin):
         return answer
 
 
+class Listener(Twin):
+    """Receives the messages of a topic in this process. Made by `Topic.listen`."""
+
+    @property
+    def queue(self) -> str:
+        """The name of its temporary queue."""
+        answer: str = self._wrap(self._it.queue)
+        return answer
+
+    def __enter__(self) -> Self:
+        """Subscribes, and calls `close` at the end of the body. If the process dies, the subscription ends within 30 seconds."""
+        self._scope(self._it.__aenter__())
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self._scope(self._it.__aexit__(kind, error, trace))
+
+    def __iter__(self) -> Iterator[TopicMessage | Gap]:
+        """Yields messages and gaps until `close`, through any outage. Raises a refusal, such as `NoSuchQueue` for a deleted topic."""
+        answer: Iterator[TopicMessage | Gap] = self._iterate(self._it.__aiter__())
+        return answer
+
+    def close(self) -> None:
+        """Ends the subscription, and any loop over the listener."""
+        self._wait(self._it.close())
+
+
+class Topic(Twin):
+    """A topic. Each subscribed queue gets its messages once and in order."""
+
+    @property
+    def name(self) -> str:
+        """The name of the topic."""
+        answer: str = self._wrap(self._it.name)
+        return answer
+
+    def declare(self) -> bool:
+        """Creates the topic, unless it exists. Returns whether it is new."""
+        answer: bool = self._wait(self._it.declare())
+        return answer
+
+    def publish(
+        self, body: object, *, routing_key: str='', if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[Options]
+    ) -> Sent:
+        """Publishes a message, with the arguments of `Queue.send`. Raises `NoSuchQueue` unless the topic is declared.
+
+        body: As for `Queue.send`, or the call of a task from `Task.prepare`.
+        routing_key: Words between dots, which the filters of subscriptions match.
+        """
+        answer: Sent = self._wait(self._it.publish(body, routing_key=routing_key, if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
+        return answer
+
+    def publish_many(
+        self, bodies: Iterable[object], *, routing_key: str='', if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[Options]
+    ) -> list[Sent]:
+        """Publishes all messages or none: 256 at most, with 1 MiB in all. The arguments are those of `publish`, and apply to each message.
+        A `dedup_id` gets each message's index as a suffix.
+        """
+        answer: list[Sent] = self._wait(self._it.publish_many(bodies, routing_key=routing_key, if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
+        return answer
+
+    def prepare(self, body: object, *, routing_key: str='', **options: Unpack[Options]) -> Prepared:
+        """A message with a routing key and options of its own, for `publish_many` or for a schedule."""
+        answer: Prepared = self._wrap(self._it.prepare(body, routing_key=routing_key, **options))
+        return answer
+
+    def subscribe(self, queue: str, *filters: str, lease: Duration=0, temporary: bool=False) -> bool:
+        """Gives a queue the messages that are published from now on, or replaces its subscription. Returns whether that is new.
+
+        filters: The queue gets the messages whose routing key matches any of these, or all if there are none. The word `*` matches one word,
+            and `#` any number of words.
+        lease: The subscription ends unless this call is repeated within this time; 0 for never.
+        temporary: The messages of the queue are removed when the subscription ends. Its name has to begin with `TOPIC.listener-`.
+        """
+        answer: bool = self._wait(self._it.subscribe(queue, *filters, lease=lease, temporary=temporary))
+        return answer
+
+    def unsubscribe(self, queue: str) -> wire.QueueUnsubscribed:
+        """Ends a subscription. The answer says whether it `existed`, and how many messages were `dropped` on their way to the queue."""
+        answer: wire.QueueUnsubscribed = self._wait(self._it.unsubscribe(queue))
+        return answer
+
+    def listen(self, *filters: str) -> Listener:
+        """A subscription of this process, for `async with`. The filters are those of `subscribe`."""
+        answer: Listener = self._wrap(self._it.listen(*filters))
+        return answer
+
+    def show(self) -> wire.TopicShown:
+        """The topic's summary in `line`, and its `subscriptions`, each with its `queue`, `filters`, `backlog` and `error`."""
+        answer: wire.TopicShown = self._wait(self._it.show())
+        return answer
+
+    def delete(self) -> bool:
+        """Removes the topic with its subscriptions and its backlog, and returns whether it existed. A queue of this name stays."""
+        answer: bool = self._wait(self._it.delete())
+        return answer
+
+
 class Decorator(Protocol):
     """Makes a task of a function. If its first parameter is a `Job`, senders leave it out."""
 
@@ -1034,6 +1135,16 @@ class Trine(Twin):
     def queue(self, name: str) -> Queue:
         """A queue. It exists as soon as there is a message in it."""
         answer: Queue = self._wrap(self._it.queue(name))
+        return answer
+
+    def topic(self, name: str) -> Topic:
+        """A topic. It exists once it is declared."""
+        answer: Topic = self._wrap(self._it.topic(name))
+        return answer
+
+    def topics(self, prefix: str='') -> list[wire.TopicLine]:
+        """The topics whose names begin so, ordered by name. Each has `topic`, `subscriptions`, `blocked`, `backlog` and `backlog_max`."""
+        answer: list[wire.TopicLine] = self._wait(self._it.topics(prefix))
         return answer
 
     def lock(
@@ -1221,5 +1332,7 @@ TWINS.update({
     tasks.Sender: Sender,
     commit.CommitSender: CommitSender,
     schedules.Schedules: Schedules,
+    listener.Listener: Listener,
+    topics.Topic: Topic,
     app.Trine: Trine,
 })

@@ -172,6 +172,18 @@ ATTRIBUTES_MAX = 128
 ATTRIBUTES_BYTES_MAX = 49_152
 # Moves that a queue remembers; the oldest are dropped.
 MOVES_KEPT_MAX = 10
+# Subscribed queues of one topic; above it TooLarge.
+TOPIC_SUBSCRIPTIONS_MAX = 1_000
+# Filters of one subscription to a topic; above it InvalidArgument.
+TOPIC_FILTERS_MAX = 16
+# Bytes of all filters of one subscription to a topic; above it TooLarge.
+TOPIC_FILTERS_BYTES_MAX = 1_024
+# Messages that wait in a topic for its queues, unless it has a messages_max; above it QueueFull.
+TOPIC_BACKLOG_DEFAULT = 1_000_000
+# Bytes of a published message's routing key, and of a filter; above it TooLarge.
+ROUTING_KEY_BYTES_MAX = 255
+# Milliseconds for which a queue shows its last refusal or loss of each kind.
+LOSS_SHOWN_MS = 3_600_000
 # Longest back-off, or delay of a nack, in milliseconds, 45 days; above it InvalidArgument. More than 12 hours need
 # feature level 4.
 BACK_OFF_MS_MAX = 3_888_000_000
@@ -853,7 +865,7 @@ class HoldMoves(NamedTuple):
     passes the request on to the nodes that it reaches. The request needs no leader. Since version 0.3.0.
 
     backup: A random number. The request replaces an earlier one with that number.
-    first_group: The moves out of this group and all later ones wait. A number beyond the last group ends the pause.
+    first_group: The first group that the backup has yet to copy. A number beyond the last group ends the pause.
     """
 
     backup: int
@@ -1820,7 +1832,7 @@ class FurtherCause(NamedTuple):
     """A cause in words. Later versions add kinds.
 
     kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving, Schedule, DeadMessages, Priority, Turn, GaveWay,
-        Failing, Looping, Retrying, Suspect or Declined.
+        Failing, Looping, Retrying, Suspect, Declined, Topic or Loss.
     sentence: The sentence for people to read.
     ends_in_ms: Milliseconds until the cause ends; 0 if no time ends it.
     """
@@ -3416,11 +3428,14 @@ class ChangeMessages(NamedTuple):
     queue: Name of the queue.
     picks: At most BATCH_MAX.
     retry: Retries dead and retrying messages like this; nil removes the messages.
+    bury: Makes retrying messages dead instead of removing them, so that they wait for a retry by hand. Needs feature
+        level 5.
     """
 
     queue: str
     picks: Sequence[Pick]
     retry: RetryPace | None
+    bury: bool = False
 
     def answer(self, raw: object) -> MessagesChanged:
         """Reads the answer to this command."""
@@ -3623,12 +3638,12 @@ class Retimed(NamedTuple):
 
 class StartMove(NamedTuple):
     """Moves the ready messages of a declared queue to another one, where they are new messages. The cluster does the
-    work by itself. A crash may double a message, and never loses one. Needs feature level 3.
+    work by itself. It never loses a message, and from feature level 5 never doubles one. Needs feature level 3.
 
     queue: Name of the queue.
     to: A declared queue of any group. If empty, each message goes back to the queue in which it died, provided that
         this is still that queue's Profile.dead_to.
-    per_second: Most messages a second; 0 means 500. Each takes a deduplication id at its target.
+    per_second: Most messages a second; 0 means 500.
     """
 
     queue: str
@@ -3737,8 +3752,7 @@ class Sources(NamedTuple):
 
 
 class PeekMove(NamedTuple):
-    """Reads the messages that a move takes next. The leader of the queue's group sends this itself. Needs feature level
-    4.
+    """Reads the messages that a move takes next. At feature level 4, the leader of the queue's group sends this itself.
 
     queue: Name of the queue.
     task: MoveTask.task, or 0 for dead messages.
@@ -4084,6 +4098,263 @@ class JobsShown(NamedTuple):
     """
 
     jobs: Sequence[JobBrief]
+
+
+class StartMoveBySource(NamedTuple):
+    """A StartMove of only the dead letters that have come from one queue. Needs feature level 5.
+
+    start: The queue, the target and the pace.
+    source: The queue in which they have died. It includes its partitions.
+    cause: As in StartMoveByCause.cause; nil for any cause.
+    """
+
+    start: StartMove
+    source: str
+    cause: str | None = None
+
+    def answer(self, raw: object) -> MoveBySourceStarted:
+        """Reads the answer to this command."""
+        answer: MoveBySourceStarted = READERS[MoveBySourceStarted](raw)
+        return answer
+
+
+class MoveBySourceStarted(NamedTuple):
+    """Answer to StartMoveBySource.
+
+    task: MoveTask.task.
+    """
+
+    task: int
+
+
+class DeclareTopic(NamedTuple):
+    """Creates a topic, unless it exists. Topics and queues share their names. Needs feature level 5.
+
+    topic: Name of the topic.
+    """
+
+    topic: str
+
+    def answer(self, raw: object) -> TopicDeclared:
+        """Reads the answer to this command."""
+        answer: TopicDeclared = READERS[TopicDeclared](raw)
+        return answer
+
+
+class TopicDeclared(NamedTuple):
+    """Answer to DeclareTopic.
+
+    made: False if the topic existed.
+    """
+
+    made: bool
+
+
+class SubscribeQueue(NamedTuple):
+    """Gives a queue the messages that are published to a topic from now on. If the queue is subscribed already,
+    replaces its options and renews its lease. Needs feature level 5.
+
+    topic: Name of the topic.
+    queue: A queue of any group. It need not be declared, and may have partitions.
+    filters: The queue gets the messages whose routing key matches any of these; all messages if there are none. Keys
+        and filters are words between dots. In a filter, the word * matches one word, and # any number of words. At most
+        TOPIC_FILTERS_MAX.
+    lease_ms: The subscription ends unless it is renewed within so many milliseconds of log time, from SESSION_MS_MIN to
+        LEASE_MS_MAX; 0 for never.
+    temporary: The queue exists only for this subscription, so its messages are removed when the subscription ends.
+        Needs the permission queue:take on the queue too.
+    """
+
+    topic: str
+    queue: str
+    filters: Sequence[str] = ()
+    lease_ms: int = 0
+    temporary: bool = False
+
+    def answer(self, raw: object) -> QueueSubscribed:
+        """Reads the answer to this command."""
+        answer: QueueSubscribed = READERS[QueueSubscribed](raw)
+        return answer
+
+
+class QueueSubscribed(NamedTuple):
+    """Answer to SubscribeQueue.
+
+    made: False if the queue was subscribed already. After a renewal, true means that messages may have been missed.
+    """
+
+    made: bool
+
+
+class UnsubscribeQueue(NamedTuple):
+    """Ends a subscription, and drops the messages that still wait in the topic for its queue. Needs feature level 5.
+
+    topic: Name of the topic.
+    queue: Name of the queue.
+    as_manager: The client manages the topic, so it needs the permission queue:manage on that, and none on the queue.
+    """
+
+    topic: str
+    queue: str
+    as_manager: bool = False
+
+    def answer(self, raw: object) -> QueueUnsubscribed:
+        """Reads the answer to this command."""
+        answer: QueueUnsubscribed = READERS[QueueUnsubscribed](raw)
+        return answer
+
+
+class QueueUnsubscribed(NamedTuple):
+    """Answer to UnsubscribeQueue.
+
+    existed: False if the queue was not subscribed.
+    dropped: The messages that the queue had not confirmed yet.
+    """
+
+    existed: bool
+    dropped: int
+
+
+class ShowTopic(NamedTuple):
+    """Returns a topic with its subscriptions, ordered by queue. Needs feature level 5.
+
+    topic: Name of the topic.
+    """
+
+    topic: str
+
+    def answer(self, raw: object) -> TopicShown:
+        """Reads the answer to this command."""
+        answer: TopicShown = READERS[TopicShown](raw)
+        return answer
+
+
+class TopicLine(NamedTuple):
+    """Summary of a topic.
+
+    topic: Its name.
+    subscriptions: Its subscriptions.
+    blocked: The subscriptions whose queues do not take their next message.
+    backlog: The messages that some queue has yet to get.
+    backlog_max: The backlog at which publishers get QueueFull.
+    """
+
+    topic: str
+    subscriptions: int
+    blocked: int
+    backlog: int
+    backlog_max: int
+
+
+class SubscriptionLine(NamedTuple):
+    """A subscribed queue.
+
+    queue: Name of the queue.
+    filters: As in SubscribeQueue.filters.
+    lease_left_ms: Milliseconds until its lease ends; nil if it has none.
+    temporary: As in SubscribeQueue.temporary.
+    delivered: The messages that the queue has got.
+    backlog: The messages that it has yet to get.
+    error: Why it does not take the next one; empty if it does.
+    """
+
+    queue: str
+    filters: Sequence[str]
+    lease_left_ms: int | None
+    temporary: bool
+    delivered: int
+    backlog: int
+    error: str
+
+
+class TopicShown(NamedTuple):
+    """Answer to ShowTopic.
+
+    line: Its summary.
+    subscriptions: At most TOPIC_SUBSCRIPTIONS_MAX.
+    """
+
+    line: TopicLine
+    subscriptions: Sequence[SubscriptionLine]
+
+
+class ListTopics(NamedTuple):
+    """Lists the topics of a group, ordered by name. Needs feature level 5.
+
+    group: The group.
+    prefix: Only topics whose names begin so.
+    after: Only topics after this name: for the next page, the last name of the previous one.
+    """
+
+    group: int
+    prefix: str = ""
+    after: str = ""
+
+    def answer(self, raw: object) -> Topics:
+        """Reads the answer to this command."""
+        answer: Topics = READERS[Topics](raw)
+        return answer
+
+
+class Topics(NamedTuple):
+    """Answer to ListTopics.
+
+    topics: At most QUEUES_LISTED_MAX.
+    more: Whether more topics follow.
+    """
+
+    topics: Sequence[TopicLine]
+    more: bool
+
+
+class ListLosses(NamedTuple):
+    """Lists what the queues and topics of a group have refused or lost within LOSS_SHOWN_MS, ordered by queue. A queue
+    is listed even if it has vanished with its last message. Needs feature level 5.
+
+    group: The group.
+    prefix: Only queues whose names begin so.
+    after: Only queues after this name: for the next page, the last name of the previous one.
+    """
+
+    group: int
+    prefix: str = ""
+    after: str = ""
+
+    def answer(self, raw: object) -> Losses:
+        """Reads the answer to this command."""
+        answer: Losses = READERS[Losses](raw)
+        return answer
+
+
+class Loss(NamedTuple):
+    """The latest run of refusals or losses of one kind in one queue.
+
+    queue: The queue, partition or topic.
+    kind: refused, expired, dropped, unrouted, schedule_missed, schedule_refused or transfer_blocked. Later versions add
+        kinds.
+    count: How many messages or attempts.
+    first_ms: Milliseconds since the first of them.
+    last_ms: Milliseconds since the last of them.
+    sentence: All of that, and the last reason, for people to read.
+    """
+
+    queue: str
+    kind: str
+    count: int  # type: ignore[assignment]
+    first_ms: int
+    last_ms: int
+    sentence: str
+
+
+class Losses(NamedTuple):
+    """Answer to ListLosses.
+
+    losses: About QUEUES_LISTED_MAX at most. A page has all the losses of each of its queues.
+    more: Whether more queues follow.
+    """
+
+    losses: Sequence[Loss]
+    more: bool
 
 
 class Acquire(NamedTuple):
@@ -5643,7 +5914,7 @@ READERS[CauseGroup] = struct(CauseGroup, text, integer, integer, READERS[Message
 READERS[Pick] = struct(Pick, integer, integer, case)
 READERS[MessagesFound] = struct(MessagesFound, listed(READERS[FoundMessage]), listed(READERS[CauseGroup]), listed(READERS[Pick]), integer, integer, integer, optional(READERS[SearchPlace]), READERS[Moment])
 READERS[RetryPace] = struct(RetryPace, integer, integer, boolean)
-READERS[ChangeMessages] = struct(ChangeMessages, text, listed(READERS[Pick]), optional(READERS[RetryPace]))
+READERS[ChangeMessages] = struct(ChangeMessages, text, listed(READERS[Pick]), optional(READERS[RetryPace]), boolean)
 READERS[MessagesChanged] = struct(MessagesChanged, integer)
 READERS[ShowHistory] = struct(ShowHistory, text, boolean)
 READERS[TrafficSample] = struct(TrafficSample, integer, integer, integer, integer)
@@ -5687,6 +5958,23 @@ READERS[Declined] = struct(Declined, case, integer, boolean)
 READERS[ShowJobs] = struct(ShowJobs, text, listed(integer), boolean)
 READERS[JobBrief] = struct(JobBrief, case, case)
 READERS[JobsShown] = struct(JobsShown, listed(READERS[JobBrief]))
+READERS[StartMoveBySource] = struct(StartMoveBySource, READERS[StartMove], text, optional(text))
+READERS[MoveBySourceStarted] = struct(MoveBySourceStarted, integer)
+READERS[DeclareTopic] = struct(DeclareTopic, text)
+READERS[TopicDeclared] = struct(TopicDeclared, boolean)
+READERS[SubscribeQueue] = struct(SubscribeQueue, text, text, listed(text), integer, boolean)
+READERS[QueueSubscribed] = struct(QueueSubscribed, boolean)
+READERS[UnsubscribeQueue] = struct(UnsubscribeQueue, text, text, boolean)
+READERS[QueueUnsubscribed] = struct(QueueUnsubscribed, boolean, integer)
+READERS[ShowTopic] = struct(ShowTopic, text)
+READERS[TopicLine] = struct(TopicLine, text, integer, integer, integer, integer)
+READERS[SubscriptionLine] = struct(SubscriptionLine, text, listed(text), optional(integer), boolean, integer, integer, text)
+READERS[TopicShown] = struct(TopicShown, READERS[TopicLine], listed(READERS[SubscriptionLine]))
+READERS[ListTopics] = struct(ListTopics, integer, text, text)
+READERS[Topics] = struct(Topics, listed(READERS[TopicLine]), boolean)
+READERS[ListLosses] = struct(ListLosses, integer, text, text)
+READERS[Loss] = struct(Loss, text, text, integer, integer, integer, text)
+READERS[Losses] = struct(Losses, listed(READERS[Loss]), boolean)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -5865,6 +6153,13 @@ COMMANDS: dict[type, Command] = {
     SendJob: Command(0x024d, "SendJob", "queue", "InSession"),
     Decline: Command(0x024e, "Decline", "queue", "InSession"),
     ShowJobs: Command(0x024f, "ShowJobs", "queue", "Freely"),
+    StartMoveBySource: Command(0x0252, "StartMoveBySource", "queue", "InSession"),
+    DeclareTopic: Command(0x0253, "DeclareTopic", "queue", "InSession"),
+    SubscribeQueue: Command(0x0254, "SubscribeQueue", "queue", "InSession"),
+    UnsubscribeQueue: Command(0x0255, "UnsubscribeQueue", "queue", "InSession"),
+    ShowTopic: Command(0x0256, "ShowTopic", "queue", "Freely"),
+    ListTopics: Command(0x0257, "ListTopics", "queue", "Freely"),
+    ListLosses: Command(0x0258, "ListLosses", "queue", "Freely"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

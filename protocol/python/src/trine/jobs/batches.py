@@ -87,7 +87,7 @@ async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: di
         if answer is None:
             return
         errors = errors_of(answer.refused)
-        done.update((index, sent) for at, (index, sent) in enumerate(zip(indexes, _sent(queue, answer, len(indexes)))) if at not in errors)
+        done.update((index, sent) for at, (index, sent) in enumerate(zip(indexes, sent_of(queue, answer, len(indexes)))) if at not in errors)
         for at, error in errors.items():
             # A message waits for free space, unless a later one has overtaken it.
             if not isinstance(error, NotDone) or any(later in done and not done[later].duplicate for later in indexes[at:]):
@@ -110,7 +110,7 @@ async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: di
 async def _send_whole(partitions: Partitions, jobs: Sequence[wire.Submit], headers: Sequence[wire.Header], count: int) -> list[Sent]:
     queue = partitions.address(partition_key(jobs[0]), count)
     batch = _batch(queue, [job._replace(headers=headers) for job in jobs])
-    return _sent(queue, await partitions.caller.call(batch._replace(atomic=True)), len(jobs))
+    return sent_of(queue, await partitions.caller.call(batch._replace(atomic=True)), len(jobs))
 
 
 def _batch(queue: str, jobs: Sequence[wire.Submit]) -> wire.EnqueueBatch:
@@ -122,7 +122,7 @@ def _batch(queue: str, jobs: Sequence[wire.Submit]) -> wire.EnqueueBatch:
     return wire.EnqueueBatch(queue, [message(job) for job in jobs], False, jobs[0].enqueue.if_token, jobs[0].if_delivery)
 
 
-def _sent(queue: str, answer: wire.EnqueuedBatch, count: int) -> list[Sent]:
+def sent_of(queue: str, answer: wire.EnqueuedBatch, count: int) -> list[Sent]:
     """The answer of each message, if it was not refused."""
     matched = {message.place: message.submitted for message in answer.matched}
     return [submitted_to(queue, matched.get(index) or wire.Submitted(answer.first_id + index, False, False, 0), answer.reached) for index in range(count)]

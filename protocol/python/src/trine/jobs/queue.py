@@ -127,8 +127,8 @@ class Queue:
         """Waits for what a worker gives to `ack(result=...)`. Raises `TimeoutError` if the job is unfinished by then, and `Dead` if it is dead.
         For a job that has left without a result, the error is `Cancelled`, `Replaced`, `UnknownJob`, or else their base `NoResult`.
 
-        sent: What `send` returned, its `id`, or the unique key of an unfinished job. An id counts within one partition: ask
-            `t.queue(sent.queue)` for it.
+        sent: What `send` returned, its `id`, or a unique key. A key names its unfinished holder, or else the newest job with it that is dead
+            or has moved. An id counts within one partition: ask `t.queue(sent.queue)` for it.
         timeout: The longest wait; 0 to poll once, None for no limit.
         """
         return await self._one(sent).result(timeout)
@@ -142,7 +142,9 @@ class Queue:
         return await self._one(sent).status()
 
     async def cancel(self, sent: Which) -> bool:
-        """Removes a job. Its worker is told, and its late writes are refused. Returns False if the job has ended in another way, or is unknown."""
+        """Removes a job, also one that has moved to another queue. Its worker is told, and its late writes are refused. Returns False if the
+        job has ended in another way, or is unknown.
+        """
         return await self._one(sent).change(wire.CancelJob)
 
     async def run_now(self, sent: Which) -> bool:
@@ -151,7 +153,7 @@ class Queue:
 
     async def signal(self, sent: Which, name: str, value: object = None) -> bool:
         """Ends a job's `wait` with this name, also one that the job has not reached yet. Returns False if an earlier signal or the timeout
-        has ended it. Raises `NoSuchJob` if the job is not in the queue.
+        has ended it. Raises `NoSuchJob` if the job is neither in the queue nor in one that it has moved to.
         """
         return await self._one(sent).signal(name, encode(write(value, ANY, "the value of a signal")).decode())
 

@@ -60,7 +60,7 @@ class JobStatus(NamedTuple):
         has expired, or was purged or moved), or `"Gone"` if nothing is known.
     summary: Why it is in this state, as a sentence for people to read.
     queue: The queue, or the partition of it.
-    id: Its number; 0 if no job holds the unique key.
+    id: Its number; 0 if the unique key names no job.
     attempt: Number of its deliveries so far, while it is in its queue.
     consumer: The worker that has it or had it last, if that has a name.
     reason: Why a dead job is dead.
@@ -144,12 +144,22 @@ class One:
 
         async def attempt(count: int) -> tuple[str, A]:
             likely = partitions.address(key, count)
-            for name in sorted(partitions.names(count), key=lambda name: name != likely):
+            names = sorted(partitions.names(count), key=lambda name: name != likely)
+            # A dead job with the key in one partition must not hide the key's holder in another.
+            holding = await self._partition_of_holder(names, key) if count > 1 else None
+            for name in [holding] if holding else names:
                 if is_found(answer := await ask(name, {"Unique": key})):
                     break
             return name, answer
 
         return await partitions.follow(attempt)
+
+    async def _partition_of_holder(self, names: Sequence[str], key: str) -> str | None:
+        with suppress(Forbidden):  # A sender may cancel a job without being allowed to see it.
+            for name in names:
+                if (await show(self._caller, name, {"Unique": key})).state in UNFINISHED:
+                    return name
+        return None
 
     async def show(self) -> tuple[str, wire.JobShown]:
         return await self._follow(*await self._find(lambda queue, which: show(self._caller, queue, which), lambda shown: shown.id))

@@ -180,7 +180,8 @@ class Jobs(Queues):
         assert not isinstance(which, str)
         line = self._whole(queue)
         if "Unique" in which:
-            return line.holder(which["Unique"])
+            with_key = [message for message in line.messages.values() if message.unique == which["Unique"]]
+            return line.holder(which["Unique"]) or max(with_key, key=lambda dead: dead.id, default=None)
         until, ended = line.tombstones.get(which["Id"], (0, None))
         return line.messages.get(which["Id"]) or (ended if self._clock.now() < until else None)
 

@@ -1,0 +1,189 @@
+package trine
+
+import (
+	"context"
+	"time"
+)
+
+// A Topic copies each message to its subscribed queues, once and in order.
+type Topic struct {
+	client *Client
+	name   string
+}
+
+// Topic returns the topic of this name. It exists once it is declared.
+func (c *Client) Topic(name string) Topic { return Topic{client: c, name: name} }
+
+func (t Topic) do(ctx context.Context, route string, request fields, answer any) error {
+	request["topic"] = t.name
+	return t.client.do(ctx, call{route: route, request: request}, answer)
+}
+
+// Declare creates the topic, unless it exists.
+func (t Topic) Declare(ctx context.Context) error { return t.do(ctx, "topic/declare", fields{}, nil) }
+
+// A Publication is a message for [Topic.PublishMany].
+type Publication struct {
+	// RoutingKey has words between dots, which the filters of subscriptions match. It may be empty.
+	RoutingKey string
+	Body       []byte
+	// Opts may have all options but Unique, Replace, Again and If.
+	Opts *SendOpts
+}
+
+// Published tells what has become of a publication.
+type Published struct {
+	// ID is that of the message in the topic. Each copy gets another one in its queue.
+	ID uint64
+	// Duplicate means that the message is an earlier one with the same DedupID.
+	Duplicate bool
+}
+
+// Publish stores a [Publication] on a majority of the nodes. A lost answer does not double the message. The error is
+// [ErrNoSuchQueue] unless the topic is declared.
+func (t Topic) Publish(ctx context.Context, routingKey string, body []byte, opts *SendOpts) (Published, error) {
+	published, err := t.PublishMany(ctx, []Publication{{RoutingKey: routingKey, Body: body, Opts: opts}})
+	if err != nil {
+		return Published{}, err
+	}
+	return published[0], nil
+}
+
+// PublishMany publishes all messages or none: 256 at most, with 1 MiB in all.
+func (t Topic) PublishMany(ctx context.Context, publications []Publication) ([]Published, error) {
+	if len(publications) == 0 {
+		return nil, nil
+	}
+	ids, end := t.client.dedup.begin(t.name, len(publications))
+	defer end()
+	messages := make([]fields, len(publications))
+	for i, publication := range publications {
+		o := orZero(publication.Opts)
+		if o.Unique != "" || o.Replace || o.Again || o.If != nil {
+			return nil, invalid("a publication has no unique key and no If; to drop repeats, set DedupID")
+		}
+		if o.DedupID == "" {
+			o.DedupID = ids[i]
+		}
+		messages[i] = o.message(publication.Body).with(fields{"routing_key": publication.RoutingKey})
+		if err := messages[i].check(); err != nil {
+			return nil, err
+		}
+	}
+	var answer struct{ Results []Published }
+	if err := t.do(ctx, "topic/publish-batch", fields{"messages": messages}, &answer); err != nil {
+		return nil, err
+	}
+	for i, publication := range publications {
+		if orZero(publication.Opts).DedupID == "" {
+			// The message can be a duplicate only of a try whose answer was lost.
+			answer.Results[i].Duplicate = false
+		}
+	}
+	return answer.Results, nil
+}
+
+// Publish publishes a job, like [Topic.Publish]. The worker of each subscribed queue runs its own handler for the
+// task's name.
+func (t Task[A, R]) Publish(ctx context.Context, topic Topic, routingKey string, args A, opts *SendOpts) (Published, error) {
+	if t.Unique != nil {
+		return Published{}, invalid("task %q is unique, and a topic has no unique jobs; to drop repeats, set DedupID", t.Name)
+	}
+	body, err := pack(t.Name, args)
+	if err != nil {
+		return Published{}, err
+	}
+	o := t.withRetries(orZero(opts))
+	return topic.Publish(ctx, routingKey, body, &o)
+}
+
+// SubscribeOpts has the options of a subscription. A nil pointer stands for all messages, without an end.
+type SubscribeOpts struct {
+	// Filters selects the messages whose routing key matches any of these. The word * matches one word, and # any
+	// number of words.
+	Filters []string
+	// Lease ends the subscription unless [Topic.Subscribe] is repeated within this time.
+	Lease time.Duration
+	// Temporary removes the messages of the queue when the subscription ends. Its name has to begin with
+	// "TOPIC.listener-".
+	Temporary bool
+}
+
+func (o SubscribeOpts) fields(queue string) fields {
+	return fields{"queue": queue}.with(fields{"filters": o.Filters, "lease_ms": ms(o.Lease), "temporary": o.Temporary})
+}
+
+// Subscribe gives a queue the messages that are published from now on, or replaces the options of its subscription.
+func (t Topic) Subscribe(ctx context.Context, queue string, opts *SubscribeOpts) error {
+	return t.do(ctx, "topic/subscribe", orZero(opts).fields(queue), nil)
+}
+
+// Unsubscribe ends the subscription of a queue, if it has one, and drops the messages that are still on their way to it.
+func (t Topic) Unsubscribe(ctx context.Context, queue string) error {
+	return t.do(ctx, "topic/unsubscribe", fields{"queue": queue}, nil)
+}
+
+// A TopicSummary has the figures of a topic.
+type TopicSummary struct {
+	Name              string `json:"topic"`
+	SubscriptionCount int    `json:"subscriptions_total"`
+	// Blocked counts the subscriptions whose queues do not take their next message.
+	Blocked int
+	// Backlog counts the messages that some queue has yet to get. At BacklogMax, publishers get [ErrQueueFull].
+	Backlog    uint64
+	BacklogMax uint64 `json:"backlog_max"`
+}
+
+// A TopicStatus is a topic with its subscriptions, ordered by queue.
+type TopicStatus struct {
+	TopicSummary
+	Subscriptions []Subscription
+}
+
+// A Subscription is a queue that gets the messages of a topic.
+type Subscription struct {
+	Queue   string
+	Filters []string
+	// LeaseLeftMs is 0 if it has no lease.
+	LeaseLeftMs        int64 `json:"lease_left_ms"`
+	Temporary          bool
+	Delivered, Backlog uint64
+	// Error says why the queue does not take its next message.
+	Error string
+}
+
+// Show returns the topic with its subscriptions, or [ErrNoSuchQueue].
+func (t Topic) Show(ctx context.Context) (status TopicStatus, err error) {
+	err = t.do(ctx, "topic/show", fields{}, &status)
+	return status, err
+}
+
+// Topics lists the topics whose names begin so, ordered by name.
+func (c *Client) Topics(ctx context.Context, prefix string) ([]TopicSummary, error) {
+	var topics []TopicSummary
+	request := fields{"prefix": prefix}
+	for {
+		var page struct {
+			Items []TopicSummary
+			Next  string
+		}
+		if err := c.do(ctx, call{route: "topic/list", request: request}, &page); err != nil {
+			return nil, err
+		}
+		topics = append(topics, page.Items...)
+		if page.Next == "" {
+			return topics, nil
+		}
+		request["after"] = page.Next
+	}
+}
+
+// Delete removes the topic, if it exists, with its subscriptions and its backlog.
+func (t Topic) Delete(ctx context.Context) error {
+	for {
+		var answer struct{ More bool }
+		if err := t.do(ctx, "topic/delete", fields{}, &answer); err != nil || !answer.More {
+			return err
+		}
+	}
+}

@@ -1,0 +1,163 @@
+"""A subscription to a topic that lasts as long as its process: a temporary queue with a lease.
+
+One task renews the lease, and another one takes the messages. Both put what they learn into an inbox, so a loop over the listener can be
+cancelled at any time without losing anything.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+from collections import deque
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+from . import wire
+from .client import Caller
+from .clock import certain_until, lease_time
+from .connection import Request
+from .errors import NotDone, Unknown
+from .guards import unguarded
+from .hold import ms
+from .routes import Backoff
+from .within import within
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+A = TypeVar("A")
+
+ROUTING_KEY_HEADER = "trine:routing_key"
+# The lease outlasts a failover and a few failed renewals.
+LEASE_MS = 30_000
+RENEW_S = 5.0
+POLL_S = 5.0
+# The messages of a lost answer come again after this time.
+VISIBILITY_MS = 10_000
+
+
+class TopicMessage(NamedTuple):
+    """A message that a `Listener` has received. It needs no acknowledgement."""
+
+    topic: str
+    routing_key: str
+    body: bytes
+    headers: dict[str, str]
+
+    @property
+    def text(self) -> str:
+        """The message, read as UTF-8."""
+        return self.body.decode()
+
+    def json(self) -> Any:
+        """The message, read as JSON."""
+        return json.loads(self.body)
+
+
+class Gap(NamedTuple):
+    """A `Listener` may have missed messages, and is subscribed again. Reload whatever the messages keep up to date."""
+
+    topic: str
+
+
+class Listener:
+    """Receives the messages of a topic in this process. Made by `Topic.listen`."""
+
+    def __init__(self, caller: Caller, topic: str, filters: Sequence[str]) -> None:
+        self._caller, self._topic = caller, topic
+        self._subscribe = wire.SubscribeQueue(topic, f"{topic}.listener-{secrets.token_hex(8)}", filters, LEASE_MS, temporary=True)
+        self._inbox: deque[TopicMessage | Gap] = deque()
+        self._changed = asyncio.Event()
+        self._emptied = asyncio.Event()
+        self._closed = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    @property
+    def queue(self) -> str:
+        """The name of its temporary queue."""
+        return self._subscribe.queue
+
+    async def __aenter__(self) -> Self:
+        """Subscribes, and calls `close` at the end of the body. If the process dies, the subscription ends within 30 seconds."""
+        if self._tasks or self._closed.is_set():
+            raise RuntimeError("a listener is used once: call `listen` again")
+        asked = lease_time()
+        await self._caller.call(self._subscribe)
+        with unguarded():
+            self._tasks = [asyncio.create_task(self._renew(asked)), asyncio.create_task(self._receive())]
+        for task in self._tasks:
+            task.add_done_callback(lambda _: self._changed.set())
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        with suppress(NotDone, Unknown):  # The lease ends the subscription too.
+            await self.close()
+
+    async def __aiter__(self) -> AsyncIterator[TopicMessage | Gap]:
+        """Yields messages and gaps until `close`, through any outage. Raises a refusal, such as `NoSuchQueue` for a deleted topic."""
+        if not self._tasks:
+            raise RuntimeError("a listener subscribes at the start of its `with`: put the loop inside one")
+        while not self._closed.is_set():
+            if self._inbox:
+                yield self._inbox.popleft()
+                continue
+            for task in self._tasks:
+                if task.done():
+                    task.result()  # Before `close`, only an error ends a task.
+            self._emptied.set()
+            self._changed.clear()
+            await self._changed.wait()
+
+    async def close(self) -> None:
+        """Ends the subscription, and any loop over the listener."""
+        was_open = self._tasks and not self._closed.is_set()
+        self._closed.set()
+        if not was_open:
+            return
+        renewing, receiving = self._tasks
+        receiving.cancel()
+        # A renewal that is under way has to end first, or it could subscribe the queue again.
+        await asyncio.gather(renewing, receiving, return_exceptions=True)
+        with unguarded():
+            await self._caller.call(wire.UnsubscribeQueue(self._topic, self.queue))
+
+    async def _renew(self, renewed: float) -> None:
+        while True:
+            with suppress(asyncio.TimeoutError):
+                await within(self._closed.wait(), RENEW_S)
+                return
+            asked = lease_time()
+            with suppress(NotDone, Unknown):
+                answer = await self._caller.call(self._subscribe)
+                # After the end of the lease, a renewal whose answer was lost may have made the subscription again.
+                if answer.made or lease_time() >= certain_until(renewed, LEASE_MS):
+                    self._inbox.append(Gap(self._topic))
+                    self._changed.set()
+                renewed = asked
+
+    async def _receive(self) -> None:
+        dequeue = wire.Dequeue(self.queue, VISIBILITY_MS, wire.BATCH_MAX, ms(POLL_S))
+        while True:
+            await self._emptied.wait()
+            deliveries = (await self._call_through_outage(dequeue, POLL_S)).deliveries
+            if not deliveries:
+                continue
+            for delivery in deliveries:
+                headers = dict(delivery.attributes.headers) if delivery.attributes else {}
+                self._inbox.append(TopicMessage(self._topic, headers.get(ROUTING_KEY_HEADER, ""), delivery.body, headers))
+            self._emptied.clear()
+            self._changed.set()
+            # No other process could take over a message, so its acknowledgement need not wait for the program.
+            receipts = [wire.Receipt(delivery.id, delivery.token) for delivery in deliveries]
+            await self._call_through_outage(wire.AckMany(self.queue, receipts))
+
+    async def _call_through_outage(self, request: Request[A], wait_s: float = 0) -> A:
+        backoff = Backoff()
+        while True:
+            try:
+                return await self._caller.call(request, wait_s)
+            except (NotDone, Unknown):
+                await asyncio.sleep(backoff.next_in_outage())

@@ -1,0 +1,155 @@
+"""Topics, which copy each message to their subscribed queues.
+
+    orders = t.topic("orders")
+    await orders.declare()
+    await orders.subscribe("billing", "*.paid")
+    await orders.publish({"order": 17}, routing_key="eu.paid")
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from . import wire
+from .bodies import to_bytes
+from .client import Caller
+from .errors import Forbidden, InvalidArgument, NoSuchQueue, TrineError
+from .hold import Duration, ms
+from .jobs import Job, JobOptions, Options, Prepared, Sent, checked, manage
+from .jobs.batches import Outgoing, errors_of, sent_of
+from .jobs.options import headers_to_wire, with_headers
+from .listener import ROUTING_KEY_HEADER, Listener
+from .locks import Held, if_token_of
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+
+class Topic:
+    """A topic. Each subscribed queue gets its messages once and in order."""
+
+    def __init__(self, caller: Caller, name: str) -> None:
+        self._caller, self._name = caller, name
+
+    @property
+    def name(self) -> str:
+        """The name of the topic."""
+        return self._name
+
+    async def declare(self) -> bool:
+        """Creates the topic, unless it exists. Returns whether it is new."""
+        return (await self._caller.call(wire.DeclareTopic(self._name))).made
+
+    async def publish(
+        self, body: object, *, routing_key: str = "", if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[Options]
+    ) -> Sent:
+        """Publishes a message, with the arguments of `Queue.send`. Raises `NoSuchQueue` unless the topic is declared.
+
+        body: As for `Queue.send`, or the call of a task from `Task.prepare`.
+        routing_key: Words between dots, which the filters of subscriptions match.
+        """
+        (sent,) = await self._publish([self.prepare(body, routing_key=routing_key, **options)], if_token, if_delivery)
+        return sent
+
+    async def publish_many(
+        self,
+        bodies: Iterable[object],
+        *,
+        routing_key: str = "",
+        if_token: Held | None = None,
+        if_delivery: Job | None = None,
+        **options: Unpack[Options],
+    ) -> list[Sent]:
+        """Publishes all messages or none: 256 at most, with 1 MiB in all. The arguments are those of `publish`, and apply to each message.
+        A `dedup_id` gets each message's index as a suffix.
+        """
+        if isinstance(bodies, (str, bytes, bytearray, memoryview, Mapping)):
+            raise TypeError(f"`publish_many` takes several bodies, and would take this {type(bodies).__name__} apart: use `publish`, or a list")
+        dedup_id = options.get("dedup_id")
+        messages = []
+        for index, body in enumerate(bodies):
+            if dedup_id:
+                options["dedup_id"] = f"{dedup_id}:{index}"
+            messages.append(self.prepare(body, routing_key=routing_key, **options))
+        return await self._publish(messages, if_token, if_delivery) if messages else []
+
+    def prepare(self, body: object, *, routing_key: str = "", **options: Unpack[Options]) -> Prepared:
+        """A message with a routing key and options of its own, for `publish_many` or for a schedule."""
+        earlier: JobOptions = {}
+        if isinstance(body, Prepared):
+            job, earlier = body.outgoing
+            if job.unique:
+                raise ValueError("a topic has no unique jobs: prepare the call with options(unique=''), and use a dedup_id")
+            body = job.enqueue.body
+        headers = {**(earlier.get("headers") or {}), **(options.get("headers") or {})}
+        if routing_key:
+            headers[ROUTING_KEY_HEADER] = routing_key
+        merged: JobOptions = {**checked(earlier, JobOptions), **checked(options), "headers": headers}
+        return Prepared(self._name, to_bytes(body), None, merged)
+
+    async def _publish(self, messages: Sequence[Prepared], if_token: Held | None, if_delivery: Job | None) -> list[Sent]:
+        delivery = if_delivery.claim.named if if_delivery else None
+        batch = partial(wire.EnqueueBatch, self._name, atomic=True, if_token=if_token_of(if_token), if_delivery=delivery, if_queue="Declared")
+
+        async def send(trace: Sequence[wire.Header]) -> wire.EnqueuedBatch:
+            return await self._caller.call(batch([_with_trace(message.outgoing, trace) for message in messages]))
+
+        try:
+            answer = await with_headers(self._name, {}, send)
+        except NoSuchQueue as refusal:
+            raise NoSuchQueue(f"there is no topic '{self._name}': declare it first") from refusal
+        for error in errors_of(answer.refused).values():
+            raise error
+        return sent_of(self._name, answer, len(messages))
+
+    async def subscribe(self, queue: str, *filters: str, lease: Duration = 0, temporary: bool = False) -> bool:
+        """Gives a queue the messages that are published from now on, or replaces its subscription. Returns whether that is new.
+
+        filters: The queue gets the messages whose routing key matches any of these, or all if there are none. The word `*` matches one word,
+            and `#` any number of words.
+        lease: The subscription ends unless this call is repeated within this time; 0 for never.
+        temporary: The messages of the queue are removed when the subscription ends. Its name has to begin with `TOPIC.listener-`.
+        """
+        # The topic's group cannot see this. A renewal must not wait for another group, so it does not ask.
+        if not lease and await self._is_known_topic(queue):
+            raise InvalidArgument(f"'{queue}' is a topic, and only queues can subscribe: name a queue")
+        return (await self._caller.call(wire.SubscribeQueue(self._name, queue, filters, ms(lease), temporary))).made
+
+    async def _is_known_topic(self, name: str) -> bool:
+        try:
+            await self._caller.call(wire.ShowTopic(name))
+        except TrineError:
+            return False
+        return True
+
+    async def unsubscribe(self, queue: str) -> wire.QueueUnsubscribed:
+        """Ends a subscription. The answer says whether it `existed`, and how many messages were `dropped` on their way to the queue."""
+        try:
+            return await self._caller.call(wire.UnsubscribeQueue(self._name, queue))
+        except Forbidden:
+            return await self._caller.call(wire.UnsubscribeQueue(self._name, queue, as_manager=True))
+
+    def listen(self, *filters: str) -> Listener:
+        """A subscription of this process, for `async with`. The filters are those of `subscribe`."""
+        return Listener(self._caller, self._name, filters)
+
+    async def show(self) -> wire.TopicShown:
+        """The topic's summary in `line`, and its `subscriptions`, each with its `queue`, `filters`, `backlog` and `error`."""
+        return await self._caller.call(wire.ShowTopic(self._name))
+
+    async def delete(self) -> bool:
+        """Removes the topic with its subscriptions and its backlog, and returns whether it existed. A queue of this name stays."""
+        try:
+            await self.show()
+        except NoSuchQueue:
+            return False
+        await manage.delete(self._caller, self._name)
+        return True
+
+
+def _with_trace(message: Outgoing, trace: Sequence[wire.Header]) -> wire.BatchMessage:
+    own = message.options["headers"]
+    headers = own if "traceparent" in own else {**dict(trace), **own}
+    return wire.BatchMessage(message.job.enqueue.body, headers_to_wire(headers), message.job.enqueue.options)

@@ -1,0 +1,160 @@
+// A topic, which copies each message to its subscribed queues.
+
+import { inspect } from "node:util";
+import { checkOptions, ms } from "./check.js";
+import { type Context, traced } from "./context.js";
+import type { Abortable, Nodes } from "./http.js";
+import { encode } from "./json.js";
+import { Listener } from "./listener.js";
+import { type JobOptions, MESSAGE_OPTIONS, message } from "./options.js";
+import { type Sent, withIds } from "./send.js";
+import type { Task } from "./task.js";
+import type * as wire from "./wire.js";
+
+const PUBLISH_OPTIONS = [...MESSAGE_OPTIONS, "at", "routingKey", "dedupId"];
+
+export interface PublishOptions extends Omit<JobOptions, "unique"> {
+  /** Words between dots, which the filters of subscriptions match. */
+  routingKey?: string;
+  /** A second message with this id is not stored within the topic's window. By default the client makes one up, which makes retries safe. */
+  dedupId?: string;
+}
+
+export interface ListenOptions extends Abortable {
+  /** Only the messages whose routing key matches one of these. The word `*` matches one word, and `#` any number of words. */
+  filters?: string[];
+}
+
+export interface SubscribeOptions extends ListenOptions {
+  /** The subscription ends unless the call is repeated within so many milliseconds. */
+  lease?: number;
+  /** The messages of the queue are removed when the subscription ends. Its name has to begin with `TOPIC.listener-`. */
+  temporary?: boolean;
+}
+
+export interface TopicSummary {
+  name: string;
+  subscriptionCount: number;
+  /** The subscriptions whose queues do not take their next message. */
+  blocked: number;
+  /** The messages that some queue has yet to get. */
+  backlog: number;
+  /** The backlog at which publishers get `QueueFull`. */
+  backlogMax: number;
+}
+
+export interface TopicSubscription {
+  queue: string;
+  filters: string[];
+  /** Milliseconds until its lease ends, if it has one. */
+  leaseLeft?: number;
+  temporary: boolean;
+  delivered: number;
+  backlog: number;
+  /** Why the queue does not take its next message. */
+  error?: string;
+}
+
+function summary({ topic, subscriptions_total, blocked, backlog, backlog_max }: wire.TopicSummary): TopicSummary {
+  return { name: topic, subscriptionCount: subscriptions_total, blocked, backlog, backlogMax: backlog_max };
+}
+
+/** @internal */
+export async function listTopics(nodes: Nodes, prefix: string, signal?: AbortSignal): Promise<TopicSummary[]> {
+  const topics: TopicSummary[] = [];
+  let after: string | undefined;
+  do {
+    const page = await nodes.call("topic/list", { prefix, after }, { signal });
+    topics.push(...page.items.map(summary));
+    after = page.next;
+  } while (after !== undefined);
+  return topics;
+}
+
+export class Topic<Data = unknown> {
+  /** @internal */
+  constructor(
+    private readonly context: Context,
+    readonly name: string,
+  ) {
+    if (typeof name !== "string" || !name) throw new TypeError(`the name of a topic is a text, not ${inspect(name)}`);
+  }
+
+  /** Creates the topic, unless it exists. */
+  async declare(options?: Abortable): Promise<void> {
+    await this.context.nodes.call("topic/declare", { topic: this.name }, { signal: options?.signal });
+  }
+
+  /** Publishes data as JSON. When this resolves, a majority of the nodes has it on disk. The topic has to be declared. */
+  async publish(data: Data, { signal, ...options }: PublishOptions & Abortable = {}): Promise<Sent> {
+    const [sent] = await this.publishMany([{ ...options, data }], { signal });
+    return sent as Sent;
+  }
+
+  /** Publishes all messages or none: 256 at most, with 1 MiB in all. */
+  async publishMany(messages: Iterable<{ data: Data } & PublishOptions>, options: Abortable = {}): Promise<Sent[]> {
+    checkOptions(options, "publishMany", ["signal"]);
+    const routed = Array.from(messages, ({ data, ...own }) => this.#routed({ body: encode(data), ...message(own) }, own));
+    return routed.length === 0 ? [] : this.#publish(routed, options.signal);
+  }
+
+  /** Publishes a job of a task. The worker of each subscribed queue runs its own handler for the task's name. */
+  async publishTask<Args, Result>(
+    task: Task<Args, Result>,
+    data: Args,
+    { signal, ...options }: PublishOptions & Abortable = {},
+  ): Promise<Sent> {
+    const [sent] = await this.#publish([this.#routed(task.pack(data, options), options)], signal);
+    return sent as Sent;
+  }
+
+  /** Gives a queue the messages that are published from now on, or replaces the options of its subscription. */
+  async subscribe(queue: string, options: SubscribeOptions = {}): Promise<void> {
+    checkOptions(options, "subscribe", ["filters", "lease", "temporary", "signal"]);
+    const { filters, lease, temporary, signal } = options;
+    await this.context.nodes.call("topic/subscribe", { topic: this.name, queue, filters, lease_ms: ms(lease), temporary }, { signal });
+  }
+
+  /** Ends the subscription of a queue, if it has one, and drops the messages that are still on their way to it. */
+  async unsubscribe(queue: string, options?: Abortable): Promise<void> {
+    await this.context.nodes.call("topic/unsubscribe", { topic: this.name, queue }, { signal: options?.signal });
+  }
+
+  /** Subscribes this process until the listener is closed, or the signal aborts. If the process dies, that ends within 30 s. */
+  async listen(options: ListenOptions = {}): Promise<Listener<Data>> {
+    checkOptions(options, "listen", ["filters", "signal"]);
+    const listener = new Listener<Data>(this.context.nodes, this.name, options.filters);
+    await listener.start(options.signal);
+    return listener;
+  }
+
+  async show(options?: Abortable): Promise<TopicSummary & { subscriptions: TopicSubscription[] }> {
+    const shown = await this.context.nodes.call("topic/show", { topic: this.name }, { signal: options?.signal });
+    const subscriptions = shown.subscriptions.map(({ lease_left_ms, ...rest }) => ({ ...rest, leaseLeft: lease_left_ms }));
+    return { ...summary(shown), subscriptions };
+  }
+
+  /** Removes the topic, if it exists, with its subscriptions and its backlog. */
+  async delete(options?: Abortable): Promise<void> {
+    for (;;) {
+      const { more } = await this.context.nodes.call("topic/delete", { topic: this.name }, { signal: options?.signal });
+      if (!more) return;
+    }
+  }
+
+  #routed(packed: wire.Message, options: PublishOptions): wire.RoutedMessage {
+    checkOptions(options, "publish", PUBLISH_OPTIONS);
+    // The copy keeps later changes of the caller out of a request that waits for a slot.
+    const headers = traced(this.context, packed.headers && { ...packed.headers });
+    return { ...packed, headers, routing_key: options.routingKey, dedup_id: options.dedupId };
+  }
+
+  async #publish(messages: wire.RoutedMessage[], signal?: AbortSignal): Promise<Sent[]> {
+    // With a made-up id, a message can be a duplicate only of a try whose answer was lost.
+    const hasOwnId = messages.map(({ dedup_id }) => dedup_id !== undefined);
+    const { results } = await withIds(this.context, this.name, messages, (onFirstTry) =>
+      this.context.nodes.call("topic/publish-batch", { topic: this.name, messages }, { signal, onFirstTry }),
+    );
+    return results.map(({ id, duplicate }, index) => ({ id: String(id), duplicate: duplicate && hasOwnId[index] === true }));
+  }
+}
