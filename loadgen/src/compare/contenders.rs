@@ -18,8 +18,8 @@ use super::others::of as other_systems;
 use super::peers::copies::TrineCopies;
 use super::peers::trine::Trine;
 use super::rows::{Kind, Load, Row};
-use super::systems::{Locks, Queues, Store};
-use super::work::{self, Batches, Commits, Cycles, Hits, KeyWrites, OwnWrites, Pipeline, SharedWrites};
+use super::systems::{Locks, Queues, Store, Topics};
+use super::work::{self, Batches, Commits, Cycles, FanOut, Hits, KeyWrites, OwnWrites, Pipeline, SharedWrites};
 
 /// One run of one row on one system.
 pub(super) type Trial = Pin<Box<dyn Future<Output = Result<Sample, Failure>> + Send>>;
@@ -42,6 +42,8 @@ const COPIES: Title = ("Trine x3, copies", "majority, flushed");
 const NO_COPIES: Title = ("Trine x3, no copies", "the same");
 const BASELINE: Title = ("Trine x3, baseline", "the same");
 const SECURE: Title = ("Trine x3, TLS", "the same");
+#[cfg(feature = "rabbit")]
+pub(super) const RABBIT: Title = ("RabbitMQ quorum x3", "majority, flushed");
 const SYNC: Title = ("one fdatasync", "one file, flushed");
 const ROUND_TRIP: Title = ("one round trip", "loopback, not on disk");
 
@@ -63,6 +65,7 @@ impl Contender {
             Kind::OwnLock => Self::locks(title, trine, row),
             Kind::HotLock => Self::locks(title, trine.waiting_in_line(), row),
             Kind::Queue { .. } | Kind::Pipeline | Kind::Commit | Kind::Limit => Self::queues(title, trine, row),
+            Kind::FanOut { queues } => Self::topics(title, trine.with_longest_deadline(), queues, row),
             Kind::Hit | Kind::SharedWrite => Self::store(title, trine, row),
             Kind::OwnedWrite => Self::store(title, trine.writing_back(true), row),
             Kind::KeyWrite { keys, writes_back } => {
@@ -114,6 +117,10 @@ impl Contender {
         })
     }
 
+    pub(super) fn topics<S: Topics + Clone>(title: Title, system: S, queues: usize, row: &'static Row) -> Self {
+        Self::new(title, move |seconds, run| Box::pin(FanOut::new(system.clone(), row, queues, run).run(seconds)))
+    }
+
     pub(super) fn store<S: Store + Clone>(title: Title, system: S, row: &'static Row) -> Self {
         Self::new(title, move |seconds, run| {
             let system = system.clone();
@@ -160,7 +167,18 @@ pub(super) fn of(row: &'static Row, arguments: &Arguments, clusters: &Clusters) 
     (Contender::trine(title, clusters.ours.clone(), row), peers)
 }
 
-#[cfg(not(feature = "peers"))]
+#[cfg(all(feature = "rabbit", not(feature = "peers")))]
+fn other_systems(row: &'static Row, arguments: &Arguments, _: &Clusters) -> Vec<Contender> {
+    let rabbit = super::peers::rabbit::Rabbit::new(&arguments.rabbit);
+    match row.kind {
+        _ if arguments.alone => Vec::new(),
+        Kind::Queue { .. } | Kind::Pipeline => vec![Contender::queues(RABBIT, rabbit, row)],
+        Kind::FanOut { queues } => vec![Contender::topics(RABBIT, rabbit, queues, row)],
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(not(feature = "rabbit"))]
 fn other_systems(_: &Row, _: &Arguments, _: &Clusters) -> Vec<Contender> {
     Vec::new()
 }

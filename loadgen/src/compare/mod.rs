@@ -38,6 +38,8 @@
 //!   connection too. RabbitMQ's client (lapin) has a thread for each connection; the others share the runtime's.
 //! - The acknowledgements of Trine, etcd, Postgres and Redis are answered. Those of NATS and RabbitMQ are sent without an answer,
 //!   as users do it.
+//! - In the rows `fan-out-*`, Trine confirms a publish once the topic has it on disk, and RabbitMQ once all queues
+//!   have. So compare their rates, which the consumers count, and not their latencies.
 //! - Postgres and Redis are one server each and replicate nothing, whatever they are compared with.
 
 mod clusters;
@@ -178,7 +180,8 @@ pub(crate) async fn main(arguments: &Arguments) -> ExitCode {
         print!("{}", rows::list());
         return ExitCode::SUCCESS;
     }
-    if !arguments.alone && !cfg!(feature = "peers") {
+    let has_clients = cfg!(feature = "peers") || (cfg!(feature = "rabbit") && arguments.peers == [Peer::Rabbit]);
+    if !arguments.alone && !has_clients {
         eprintln!("trine-loadgen: {HOW_TO_BUILD}");
         return ExitCode::FAILURE;
     }

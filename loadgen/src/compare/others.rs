@@ -3,7 +3,7 @@
 use crate::cluster::Setup;
 
 use super::clusters::Clusters;
-use super::contenders::{Contender, Title, load_of};
+use super::contenders::{Contender, RABBIT, Title, load_of};
 use super::cost;
 use super::peers::etcd::Etcd;
 use super::peers::nats::{Nats, Pull};
@@ -17,7 +17,6 @@ const ETCD: Title = ("etcd x3", "majority, flushed");
 const NATS: Title = ("NATS JetStream x3", "majority, not flushed");
 const NATS_SYNC: Title = ("NATS x3, sync always", "majority, flushed");
 const POSTGRES: Title = ("Postgres x1", "one server, flushed");
-const RABBIT: Title = ("RabbitMQ quorum x3", "majority, flushed");
 const REDIS: Title = ("Redis x1, in memory", "one process, not on disk");
 const REDIS_ALWAYS: Title = ("Redis x1, fsync always", "one process, flushed");
 
@@ -46,6 +45,9 @@ pub(super) fn of(row: &'static Row, arguments: &Arguments, clusters: &Clusters) 
             (Peer::Redis, Contender::queues(REDIS, redis, row)),
             (Peer::RedisAof, Contender::queues(REDIS_ALWAYS, always, row)),
         ],
+        Kind::FanOut { queues } => {
+            vec![(Peer::Rabbit, Contender::topics(RABBIT, Rabbit::new(&arguments.rabbit), queues, row))]
+        }
         Kind::Hit => vec![(Peer::Redis, Contender::store(REDIS, redis, row))],
         Kind::OwnedWrite | Kind::SharedWrite => vec![
             (Peer::Redis, Contender::store(REDIS, redis, row)),

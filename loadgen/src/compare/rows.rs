@@ -16,6 +16,8 @@ pub(crate) enum Kind {
     },
     /// Half of the connections publish to a queue, the others take and acknowledge the messages.
     Pipeline,
+    /// The same through a topic with so many queues. One delivery is one unit.
+    FanOut { queues: usize },
     /// Read one of a few keys that every node has in its cache.
     Hit,
     /// Write a key that only this client writes, in write-back mode on Trine.
@@ -102,6 +104,11 @@ const fn steady_row(name: &'static str, kind: Kind, note: &'static str) -> Row {
     Row { rate: Some(300), ..row(name, kind, 32, note) }
 }
 
+/// A row with the connections and publishers of `queue-8x16`.
+const fn fan_out_row(name: &'static str, queues: usize, note: &'static str) -> Row {
+    Row { in_flight: 16, ..row(name, Kind::FanOut { queues }, 16, note) }
+}
+
 /// Every row, in the order in which they are run and shown.
 pub(crate) const ROWS: &[Row] = &[
     row("lock-own-1", Kind::OwnLock, 1, "cycles of acquire + release, on a lock that only this client wants"),
@@ -129,6 +136,13 @@ pub(crate) const ROWS: &[Row] = &[
         8,
         "messages; 8 clients; p50 is that of a batch of 100, from the first publish to the last acknowledgement; Trine: one batch of enqueues, a dequeue of up to 100, one batch of acks; Redis: one LPUSH, 100 LMOVE in a pipeline, one LTRIM; Postgres: one statement for each of the three",
     ),
+    fan_out_row(
+        "fan-out-1",
+        1,
+        "acknowledged deliveries; 8 connections publish to a topic with 16 in flight on each, and its queue has one consumer; p50 is that of a publish, which Trine confirms once the topic has it, and RabbitMQ once all queues have",
+    ),
+    fan_out_row("fan-out-10", 10, "the same with 10 queues, whose consumers share 8 connections"),
+    fan_out_row("fan-out-100", 100, "the same with 100 queues"),
     steady_row("lock-steady", Kind::OwnLock, "300 cycles of lock-own-32 a second, each timed from when it was due"),
     steady_row("queue-steady", Kind::Queue { batch: 1 }, "300 cycles of queue-32 a second, timed in the same way"),
     row(

@@ -65,6 +65,22 @@ pub(crate) trait Queues: System {
     -> impl Call<()>;
 }
 
+/// Queues that each get a copy of a topic's messages.
+pub(crate) trait Topics: Queues {
+    /// Creates the topic.
+    fn create_topic(&self, connection: &Self::Connection, topic: &str) -> impl Call<()>;
+    /// Creates a queue that gets all messages of the topic. Returns a share of the connection for the queue's consumer.
+    fn subscribe(&self, connection: &Self::Connection, topic: &str, queue: &str) -> impl Call<Self::Connection>;
+    /// Removes the topic and its queues.
+    fn remove_topic(&self, connection: &Self::Connection, topic: &str, queues: &[String]) -> impl Call<()>;
+    /// Publishes a message and awaits its confirmation.
+    fn publish_to_topic(&self, connection: &Self::Connection, topic: &str, body: Bytes) -> impl Call<()>;
+    /// Like [`Queues::take`], but waits for the first message.
+    fn receive(&self, connection: &Self::Connection, queue: &str, count: usize) -> impl Call<Vec<Self::Delivery>>;
+    /// The body of a message.
+    fn body(delivery: &Self::Delivery) -> &[u8];
+}
+
 /// A store of values by key.
 pub(crate) trait Store: System {
     /// Writes a value.

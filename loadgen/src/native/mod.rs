@@ -26,11 +26,20 @@ use crate::workload::Worker;
 /// # Errors
 /// If no endpoint answers.
 pub(crate) async fn connect(endpoints: &[String], tls: Option<&Tls>, number: usize) -> Result<Client, Failure> {
+    connect_with(config(endpoints, number), tls).await
+}
+
+/// The settings of the `number`th client of [`connect`].
+pub(crate) fn config(endpoints: &[String], number: usize) -> ClientConfig {
     let mut endpoints = endpoints.to_vec();
     let first = number % endpoints.len().max(1);
     endpoints.rotate_left(first);
     let name = format!("loadgen-{number}");
-    let config = ClientConfig { name, cache_any: true, ..ClientConfig::new(endpoints) };
+    ClientConfig { name, cache_any: true, ..ClientConfig::new(endpoints) }
+}
+
+/// Like [`connect`], with these settings.
+pub(crate) async fn connect_with(config: ClientConfig, tls: Option<&Tls>) -> Result<Client, Failure> {
     Ok(match tls {
         Some(tls) => Client::connect_with_tls(config, tls.clone()).await?,
         None => Client::connect(config).await?,

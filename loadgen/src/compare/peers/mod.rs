@@ -7,14 +7,14 @@
 //! | `etcd` | locks, commit | a majority has it on disk |
 //! | `nats` | queues, commit | a majority has it; it is flushed to disk every two minutes, or at once with `sync_interval: always` |
 //! | `postgres` | queues | one server has it on disk |
-//! | `rabbit` | queues | a majority has it on disk |
-//! | `redis` | all | one process has it, in memory or on disk |
+//! | `rabbit` | queues, fan-out | a majority has it on disk |
+//! | `redis` | all but fan-out | one process has it, in memory or on disk |
 //!
 //! # Invariants
 //! - The connections are spread evenly over the nodes, and a connection stays with its node.
 //! - No time limit of a client is shorter than that of the meter.
 
-#[cfg(feature = "peers")]
+#[cfg(feature = "rabbit")]
 pub(crate) mod common;
 pub(super) mod copies;
 #[cfg(feature = "peers")]
@@ -23,7 +23,7 @@ pub(crate) mod etcd;
 pub(crate) mod nats;
 #[cfg(feature = "peers")]
 pub(super) mod postgres;
-#[cfg(feature = "peers")]
+#[cfg(feature = "rabbit")]
 pub(super) mod rabbit;
 #[cfg(feature = "peers")]
 pub(super) mod redis;

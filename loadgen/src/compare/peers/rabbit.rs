@@ -8,6 +8,8 @@
 //! - One acknowledgement covers all messages of a call (`multiple`). It is not answered, as users do it.
 //! - A client is one connection with one channel. Users would rather open many channels on one connection, but all
 //!   systems must have the same number of connections.
+//! - A topic is a fanout exchange. Each of its queues has a channel of its own, and is declared over its consumer's
+//!   connection. That spreads the leaders over the nodes, and puts each on the node of its consumer.
 
 use std::sync::Arc;
 
@@ -16,15 +18,15 @@ use futures_util::{FutureExt, StreamExt};
 use lapin::message::Delivery;
 use lapin::options::{
     BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions, ConfirmSelectOptions,
-    QueueDeclareOptions, QueueDeleteOptions,
+    ExchangeDeclareOptions, ExchangeDeleteOptions, QueueBindOptions, QueueDeclareOptions, QueueDeleteOptions,
 };
 use lapin::types::{AMQPValue, FieldTable};
-use lapin::{BasicProperties, Channel, Confirmation, ConnectionProperties, Consumer};
+use lapin::{BasicProperties, Channel, Confirmation, ConnectionProperties, Consumer, ExchangeKind};
 use tokio::sync::Mutex;
 
 use crate::failure::Failure;
 
-use super::super::systems::{Queues, System};
+use super::super::systems::{Queues, System, Topics};
 use super::common::{address_of, connected, failed};
 
 /// Delivery mode of a message that survives a restart of its broker.
@@ -48,7 +50,7 @@ impl Rabbit {
 pub(in super::super) struct Connection {
     channel: Channel,
     consumer: Arc<Mutex<Option<Consumer>>>,
-    _open: Arc<lapin::Connection>,
+    open: Arc<lapin::Connection>,
 }
 
 async fn consume(channel: &Channel, queue: &str, prefetch: usize) -> Result<Consumer, Failure> {
@@ -56,6 +58,16 @@ async fn consume(channel: &Channel, queue: &str, prefetch: usize) -> Result<Cons
     channel.basic_qos(prefetch, BasicQosOptions::default()).await.map_err(failed("Consume"))?;
     let options = BasicConsumeOptions::default();
     channel.basic_consume(queue.into(), "".into(), options, FieldTable::default()).await.map_err(failed("Consume"))
+}
+
+async fn publish(channel: &Channel, exchange: &str, routing_key: &str, body: &[u8]) -> Result<(), Failure> {
+    let properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
+    let options = BasicPublishOptions::default();
+    let sent = channel.basic_publish(exchange.into(), routing_key.into(), options, body, properties).await;
+    match sent.map_err(failed("Publish"))?.await.map_err(failed("Publish"))? {
+        Confirmation::Ack(None) => Ok(()),
+        other => Err(Failure { name: "Publish", unknown: true, text: format!("not confirmed: {other:?}") }),
+    }
 }
 
 impl System for Rabbit {
@@ -73,7 +85,7 @@ impl System for Rabbit {
             let open = open.await.map_err(failed("Connect"))?;
             let channel = open.create_channel().await.map_err(failed("Channel"))?;
             channel.confirm_select(ConfirmSelectOptions::default()).await.map_err(failed("Channel"))?;
-            Ok(Connection { channel, consumer: Arc::default(), _open: Arc::new(open) })
+            Ok(Connection { channel, consumer: Arc::default(), open: Arc::new(open) })
         })
         .await
     }
@@ -96,13 +108,7 @@ impl Queues for Rabbit {
     }
 
     async fn publish(&self, connection: &Connection, queue: &str, body: Bytes) -> Result<(), Failure> {
-        let properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
-        let options = BasicPublishOptions::default();
-        let sent = connection.channel.basic_publish("".into(), queue.into(), options, &body, properties).await;
-        match sent.map_err(failed("Publish"))?.await.map_err(failed("Publish"))? {
-            Confirmation::Ack(None) => Ok(()),
-            other => Err(Failure { name: "Publish", unknown: true, text: format!("not confirmed: {other:?}") }),
-        }
+        publish(&connection.channel, "", queue, &body).await
     }
 
     async fn take(&self, connection: &Connection, queue: &str, count: usize) -> Result<Vec<Delivery>, Failure> {
@@ -127,5 +133,52 @@ impl Queues for Rabbit {
         let Some(last) = taken.last() else { return Ok(()) };
         let options = BasicAckOptions { multiple: taken.len() > 1 };
         connection.channel.basic_ack(last.delivery_tag, options).await.map_err(failed("Acknowledge"))
+    }
+}
+
+impl Topics for Rabbit {
+    async fn create_topic(&self, connection: &Connection, topic: &str) -> Result<(), Failure> {
+        let options = ExchangeDeclareOptions { durable: true, ..ExchangeDeclareOptions::default() };
+        let declared =
+            connection.channel.exchange_declare(topic.into(), ExchangeKind::Fanout, options, FieldTable::default());
+        declared.await.map_err(failed("Declare"))
+    }
+
+    async fn subscribe(&self, connection: &Connection, topic: &str, queue: &str) -> Result<Connection, Failure> {
+        let channel = connection.open.create_channel().await.map_err(failed("Channel"))?;
+        let own = Connection { channel, consumer: Arc::default(), open: Arc::clone(&connection.open) };
+        self.create(&own, queue).await?;
+        let options = QueueBindOptions::default();
+        let bound = own.channel.queue_bind(queue.into(), topic.into(), "".into(), options, FieldTable::default());
+        bound.await.map_err(failed("Bind"))?;
+        Ok(own)
+    }
+
+    async fn remove_topic(&self, connection: &Connection, topic: &str, queues: &[String]) -> Result<(), Failure> {
+        for queue in queues {
+            self.remove(connection, queue).await?;
+        }
+        let deleted = connection.channel.exchange_delete(topic.into(), ExchangeDeleteOptions::default());
+        deleted.await.map_err(failed("Delete"))
+    }
+
+    async fn publish_to_topic(&self, connection: &Connection, topic: &str, body: Bytes) -> Result<(), Failure> {
+        publish(&connection.channel, topic, "", &body).await
+    }
+
+    async fn receive(&self, connection: &Connection, queue: &str, count: usize) -> Result<Vec<Delivery>, Failure> {
+        let deliveries = self.take(connection, queue, count).await?;
+        if deliveries.is_empty() {
+            return Err(Failure {
+                name: "Take",
+                unknown: false,
+                text: format!("the consumer of {queue} was cancelled"),
+            });
+        }
+        Ok(deliveries)
+    }
+
+    fn body(delivery: &Delivery) -> &[u8] {
+        &delivery.data
     }
 }

@@ -16,17 +16,20 @@ use futures_util::future::try_join_all;
 use trine_protocol::cache::{Got, MultiPut, Put, Source, WriteKey};
 use trine_protocol::client::Client;
 use trine_protocol::client::lock::Guard;
-use trine_protocol::queue::{AckBatch, BatchMessage, Delivery, EnqueueBatch, RefusedMessages};
+use trine_protocol::limits::DEADLINE_MS_MAX;
+use trine_protocol::queue::{AckBatch, BatchMessage, Delivery, Dequeue, EnqueueBatch, RefusedMessages, SubscribeQueue};
 use trine_protocol::tls::Tls;
 use trine_protocol::{Error, ErrorCode, Response};
 
 use crate::failure::Failure;
 use crate::native;
 
-use super::super::systems::{Loads, Locks, Queues, Store, System};
+use super::super::systems::{Loads, Locks, Queues, Store, System, Topics};
 
 /// Lease of a lock, far longer than a cycle.
 const LEASE_MS: u32 = 10_000;
+/// How long one request of a consumer waits for a message.
+const WAIT_MS: u32 = 5_000;
 
 /// A Trine cluster.
 #[derive(Clone, Debug)]
@@ -34,6 +37,8 @@ pub(crate) struct Trine {
     endpoints: Vec<String>,
     tls: Option<Tls>,
     waits: bool,
+    /// Replaces the default time limit of a call.
+    deadline: Option<Duration>,
     /// Whether cache writes ask for write-back. It is cleared if the nodes do not know that option. They are then so
     /// old that write-back is their default.
     asks_write_back: Arc<AtomicBool>,
@@ -47,6 +52,7 @@ impl Trine {
             endpoints: endpoints.to_vec(),
             tls,
             waits: false,
+            deadline: None,
             asks_write_back: Arc::default(),
             lacks_batches: Arc::default(),
         }
@@ -60,6 +66,11 @@ impl Trine {
     /// The same cluster, whose clients wait in line for a lock that is held.
     pub(crate) fn waiting_in_line(self) -> Self {
         Self { waits: true, ..self }
+    }
+
+    /// The same cluster, for a row in which one late answer would end the run. RabbitMQ's client has no deadline.
+    pub(crate) fn with_longest_deadline(self) -> Self {
+        Self { deadline: Some(Duration::from_millis(DEADLINE_MS_MAX.into())), ..self }
     }
 
     /// The answer to a batch; None if the cluster has no batches.
@@ -104,7 +115,9 @@ impl System for Trine {
     }
 
     async fn connect(&self, number: usize) -> Result<Client, Failure> {
-        native::connect(&self.endpoints, self.tls.as_ref(), number).await
+        let mut config = native::config(&self.endpoints, number);
+        config.deadline = self.deadline.unwrap_or(config.deadline);
+        native::connect_with(config, self.tls.as_ref()).await
     }
 }
 
@@ -180,6 +193,39 @@ impl Queues for Trine {
             Some(refused) => Err(Failure { name: "Refused", unknown: false, text: format!("{refused:?}") }),
             None => Ok(()),
         }
+    }
+}
+
+impl Topics for Trine {
+    async fn create_topic(&self, connection: &Client, topic: &str) -> Result<(), Failure> {
+        connection.declare_topic(topic).await?;
+        Ok(())
+    }
+
+    async fn subscribe(&self, connection: &Client, topic: &str, queue: &str) -> Result<Client, Failure> {
+        connection.subscribe_queue(SubscribeQueue::new(topic, queue)).await?;
+        Ok(connection.clone())
+    }
+
+    /// The queues are not declared, so they have vanished with their last messages.
+    async fn remove_topic(&self, connection: &Client, topic: &str, _queues: &[String]) -> Result<(), Failure> {
+        connection.delete_topic(topic).await?;
+        Ok(())
+    }
+
+    async fn publish_to_topic(&self, connection: &Client, topic: &str, body: Bytes) -> Result<(), Failure> {
+        connection.publish(topic, "", body).await?;
+        Ok(())
+    }
+
+    async fn receive(&self, connection: &Client, queue: &str, count: usize) -> Result<Vec<Delivery>, Failure> {
+        let count_max = u32::try_from(count).unwrap_or(u32::MAX);
+        let dequeue = Dequeue { queue: queue.to_owned(), count_max, wait_ms: WAIT_MS, ..Dequeue::default() };
+        Ok(connection.dequeue_with(dequeue).await?.deliveries)
+    }
+
+    fn body(delivery: &Delivery) -> &[u8] {
+        &delivery.body
     }
 }
 

@@ -1,18 +1,20 @@
 //! The work of the rows, written once for all systems.
 //!
 //! Each is a [`Workload`] over one of the traits in [`systems`](super::systems). The generator drives it, and a
-//! [`Meter`] counts.
+//! [`Meter`] counts. Only [`FanOut`] drives and counts by itself.
 //!
 //! # Invariants
 //! - The figures contain only what the note of the row says, without preparation and removal.
 //! - Every wait of one worker for another ends with the measured seconds or a time limit.
 //! - Pauses are the same on every system. There is none if the system itself can wait.
 
+mod fan_out;
 mod key_writes;
 mod lock;
 mod queue;
 mod store;
 
+pub(super) use fan_out::FanOut;
 pub(super) use key_writes::KeyWrites;
 pub(super) use lock::Cycles;
 pub(super) use queue::{Batches, Commits, Pipeline};
