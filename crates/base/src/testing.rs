@@ -25,7 +25,8 @@ pub fn processor_time() -> Duration {
 /// The memory of this process, as the operating system reports it.
 pub fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
+    // Not `VmRSS`, which also counts the pages of code that the test happens to touch.
+    let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
 }
 

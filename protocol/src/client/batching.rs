@@ -1,4 +1,4 @@
-//! Joins enqueues and acknowledgements that start together into one batch, without a timer.
+//! Joins enqueues, publishes and acknowledgements that start together into one batch, without a timer.
 //!
 //! A call goes out at once if no other of its kind is in flight for its queue. Otherwise it opens a batch for its group,
 //! or joins the open one. A task sends the batch as soon as the runtime has run the tasks that are ready, which is when
@@ -32,7 +32,10 @@ use tokio::time::Instant;
 use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode, Outcome, STORED};
 use crate::operations::{has_room, mismatch};
-use crate::queue::{Ack, AckBatch, AckWhich, Acked, Enqueue, EnqueueBatch, Enqueued, Receipt, Submitted};
+use crate::queue::{
+    Ack, AckBatch, AckWhich, Acked, BatchMessage, Enqueue, EnqueueBatch, Enqueued, EnqueuedBatch, IfQueue,
+    MatchedMessage, Receipt, Submitted,
+};
 
 use super::call::Call;
 use super::mutex::Mutex;
@@ -94,6 +97,7 @@ impl Batching {
         let (kind, queue) = match request {
             Request::Enqueue(Enqueue { queue, if_token: None, .. }) => (0, queue),
             Request::Ack(Ack { queue, which: AckWhich::Receipt { .. }, if_token: None }) => (1, queue),
+            Request::EnqueueBatch(batch) if single_publish(batch).is_some() => (2, &batch.queue),
             _ => return None,
         };
         let counter = &self.flying[(xxhash_rust::xxh64::xxh64(queue.as_bytes(), 0) as usize ^ kind) % COUNTERS];
@@ -125,6 +129,9 @@ impl Flight<'_> {
         }
         let batch = match request {
             Request::Enqueue(enqueue) => EnqueueBatch::new(&enqueue.queue, []).into(),
+            Request::EnqueueBatch(publish) => {
+                EnqueueBatch { if_queue: publish.if_queue, ..EnqueueBatch::new(&publish.queue, []) }.into()
+            }
             Request::Ack(ack) => AckBatch { queue: ack.queue.clone(), ..AckBatch::default() }.into(),
             _ => unreachable!("only these have a flight"),
         };
@@ -141,6 +148,35 @@ impl Flight<'_> {
         });
         Some(Batched(result))
     }
+}
+
+/// The message of a batch in the form that `operations::publish` gives a single one.
+fn single_publish(batch: &EnqueueBatch) -> Option<&BatchMessage> {
+    let EnqueueBatch {
+        messages,
+        atomic: true,
+        if_token: None,
+        if_delivery: None,
+        if_queue: Some(IfQueue::Declared),
+        ..
+    } = batch
+    else {
+        return None;
+    };
+    messages.first().filter(|message| messages.len() == 1 && has_room(0, 0, message.payload_bytes()))
+}
+
+/// Turns the answer to an enqueue into that to a [`single_publish`].
+fn as_batch_of_one(response: Response) -> Response {
+    let Response::Enqueue(Enqueued { id, duplicate, reached }) = response else { return response };
+    let matched =
+        duplicate.then(|| MatchedMessage { place: 0, submitted: Submitted { id, duplicate, ..Submitted::default() } });
+    Response::EnqueueBatch(EnqueuedBatch {
+        first_id: id,
+        matched: matched.into_iter().collect(),
+        refused: Vec::new(),
+        reached,
+    })
 }
 
 /// Sends the open batch of a group, if there is one.
@@ -162,10 +198,21 @@ impl Open {
     fn add(&mut self, request: &Request) -> bool {
         match (&mut self.batch, request) {
             (Request::EnqueueBatch(batch), Request::Enqueue(enqueue))
-                if batch.queue == enqueue.queue && has_room(batch.messages.len(), self.bytes, enqueue.body.len()) =>
+                if batch.queue == enqueue.queue
+                    && batch.if_queue.is_none()
+                    && has_room(batch.messages.len(), self.bytes, enqueue.body.len()) =>
             {
                 self.bytes += enqueue.body.len();
                 batch.messages.push(enqueue.into());
+            }
+            (Request::EnqueueBatch(batch), Request::EnqueueBatch(publish))
+                if batch.queue == publish.queue && batch.if_queue == publish.if_queue =>
+            {
+                let fits =
+                    |message: &&BatchMessage| has_room(batch.messages.len(), self.bytes, message.payload_bytes());
+                let Some(message) = single_publish(publish).filter(fits) else { return false };
+                self.bytes += message.payload_bytes();
+                batch.messages.push(message.clone());
             }
             (Request::AckBatch(batch), Request::Ack(Ack { queue, which: AckWhich::Receipt { id, token }, .. }))
                 if batch.queue == *queue && has_room(batch.receipts.len(), 0, 0) =>
@@ -195,8 +242,9 @@ impl Open {
             };
             // The next calls of these callers then acknowledge this answer.
             drop(call);
+            let has_publishes = matches!(&batch, Request::EnqueueBatch(batch) if batch.if_queue.is_some());
             for (caller, result) in callers.into_iter().zip(each_result(&batch, result)) {
-                let _ = caller.send(result);
+                let _ = caller.send(if has_publishes { result.map(as_batch_of_one) } else { result });
             }
         });
         let _in_runtime = runtime.enter();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::Client;
+use super::{Client, clock};
 use crate::error::{Error, ErrorCode};
 use crate::operations::{self, Deleted, ask};
 use crate::queue::{
@@ -60,9 +60,16 @@ async fn keep_subscribed(
     gaps: Arc<AtomicU64>,
     mut stopped: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
+    let mut renewed_at = clock::now();
     while tokio::time::timeout(RENEW_EVERY, &mut stopped).await.is_err() {
+        let asked_at = clock::now();
         let has_ended = match ask(&client, subscribe.clone()).await {
-            Ok(renewed) => renewed.made,
+            Ok(renewed) => {
+                // A renewal whose answer was lost may have made the subscription anew.
+                let may_have_lapsed = clock::now() - renewed_at > Duration::from_millis(LEASE_MS.into());
+                renewed_at = asked_at;
+                renewed.made || may_have_lapsed
+            }
             Err(error) => matches!(error.code, ErrorCode::NoSuchQueue | ErrorCode::Forbidden),
         };
         gaps.fetch_add(has_ended.into(), Ordering::Relaxed);

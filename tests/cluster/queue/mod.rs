@@ -14,4 +14,5 @@ mod calendar;
 mod jobs;
 mod partitions;
 mod policies;
+mod topics;
 mod transactions;

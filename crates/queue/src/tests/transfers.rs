@@ -329,6 +329,11 @@ fn every_schedule_of_faults_keeps_each_job_in_one_place() {
 }
 
 #[test]
+fn a_queue_that_loses_its_partitions_keeps_the_order_of_the_messages_in_transit() {
+    assert_eq!([127, 187].map(|seed| Model::new(seed).run()), [Ok(()); 2]);
+}
+
+#[test]
 fn the_model_finds_each_planted_bug() {
     for bug in [Bug::RepeatedBatchStored, Bug::RepeatedPublishStored, Bug::RemovedWithoutCopy] {
         assert!(bugs::with(bug, || (0..200).any(|seed| Model::new(seed).run().is_err())), "{bug:?}");

@@ -3,10 +3,10 @@
 
 use trine_base::ids::At;
 use trine_base::refusal::{check_name, invalid};
-use trine_protocol::Error;
 use trine_protocol::queue::{
     Declare, Declared, DeleteQueue, Flow, FlowSet, QueueDeleted, SetFlow, Undeclare, Undeclared,
 };
+use trine_protocol::{Error, ErrorCode};
 
 use super::{find_or_check_room, remove_declaration, set_declaration};
 use crate::commands::Handle;
@@ -14,7 +14,7 @@ use crate::commands::Handle;
 use crate::lifecycle::Engine;
 use crate::request::Progress;
 use crate::store::queues::Queue;
-use crate::store::validate;
+use crate::store::{Store, validate};
 
 /// Only entries of feature level 1 have this form. Later ones are `Command::DeclareGradual`.
 impl Handle for Declare {
@@ -40,7 +40,7 @@ pub(crate) fn declare(engine: &mut Engine, declare: &Declare, gradual: bool) -> 
         queue.limits().check(policy)?;
     }
     validate::check_policy(store, name, policy)?;
-    store.marks.check_count(name, store.partitions_of(name), policy.partitions)?;
+    check_partitions(store, name, policy.partitions)?;
     let flow = queue.map_or(Flow::Open, Queue::flow);
 
     // Clients declare the partitions of a queue with 0, and before the queue itself accepts the number. That must not
@@ -54,10 +54,23 @@ pub(crate) fn declare(engine: &mut Engine, declare: &Declare, gradual: bool) -> 
     Ok(Declared { made })
 }
 
+/// Checks that a queue may have so many partitions from now on.
+fn check_partitions(store: &Store, name: &str, wanted: u32) -> Result<(), Error> {
+    let current = store.partitions_of(name);
+    store.marks.check_count(name, current, wanted)?;
+    // They would come back after consumers have taken later messages with their keys.
+    if current > 1 && wanted <= 1 && store.queues.get(name).is_some_and(|queue| !queue.in_transit.is_empty()) {
+        let why =
+            format!("the partitions of '{name}' cannot change while messages are on their way to them: try again");
+        return Err(Error::new(ErrorCode::QueuePartitioned, why));
+    }
+    Ok(())
+}
+
 impl Handle for Undeclare {
     fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<Undeclared, Error> {
         check_name("queue", &self.queue)?;
-        engine.store.marks.check_count(&self.queue, engine.store.partitions_of(&self.queue), 1)?;
+        check_partitions(&engine.store, &self.queue, 1)?;
         if engine.store.find_topic(&self.queue).is_ok() {
             return Err(invalid(format!(
                 "'{}' is a topic, which exists only while it is declared: delete it",
