@@ -262,7 +262,7 @@ groups:
           summary: "A message of {{ with $labels.queue }}queue {{ . }} of {{ end }}group {{ $labels.group }} waits for more than a minute"
           description: "Its queue has no consumer, or too few. `trine queue explain` tells which it is."
       - alert: TrineQueueNotConsumed
-        expr: 'max by (group, queue) (last_over_time(trine_per_queue_messages{state="ready"}[1m])) > 0 and sum by (group, queue) (rate(trine_per_queue_delivered_total[5m])) == 0 or on (group) max by (group) (trine_queue_ready) > 0 and max by (group) (rate(trine_queue_delivered_total[5m])) == 0'
+        expr: 'max by (group, queue) (last_over_time(trine_per_queue_messages{state="ready"}[1m])) > 0 and sum by (group, queue) (rate(trine_per_queue_delivered_total[5m])) == 0 unless on (queue) label_replace(trine_per_topic_backlog, "queue", "$1", "topic", "(.*)") or on (group) max by (group) (trine_queue_ready) > 0 and max by (group) (rate(trine_queue_delivered_total[5m])) == 0'
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -331,6 +331,34 @@ groups:
         annotations:
           summary: "A queue of group {{ $labels.group }} refuses the messages of its schedule"
           description: "The queue is full or draining, and the leader keeps trying. `trine schedule ls` has the reason."
+      - alert: TrineQueueLosesWork
+        expr: 'max by (group, queue) (last_over_time(trine_per_queue_losses{kind=~"expired|schedule_missed"}[1m])) > 0 or on (group) max by (group) (last_over_time(trine_queues_with_losses{kind=~"expired|schedule_missed"}[1m])) > 0'
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "Work was lost in {{ with $labels.queue }}queue {{ . }} of {{ end }}group {{ $labels.group }}"
+          description: "Messages have expired, or a schedule has missed runs. `trine doctor` names the queues, and `trine queue explain` has the reason."
+      - alert: TrineQueueKeepsRefusing
+        expr: 'max by (group, queue) (last_over_time(trine_per_queue_losses{kind=~"refused|schedule_refused"}[1m])) > 0 or on (group) max by (group) (last_over_time(trine_queues_with_losses{kind=~"refused|schedule_refused"}[1m])) > 0'
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Sends are refused again and again by {{ with $labels.queue }}queue {{ . }} of {{ end }}group {{ $labels.group }}"
+          description: "It is full or draining, or a sender is over its quota. `trine queue explain` has the last reason."
+      - alert: TrineTransferBlocked
+        expr: 'max by (group, queue) (last_over_time(trine_per_queue_losses{kind="transfer_blocked"}[1m])) > 0 or on (group) max by (group) (last_over_time(trine_queues_with_losses{kind="transfer_blocked"}[1m])) > 0'
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Messages for another queue are stuck in {{ with $labels.queue }}queue {{ . }} of {{ end }}group {{ $labels.group }}"
+          description: "A subscribed queue, a dead-letter queue or the target of a move does not take them. `trine queue explain` says which and why."
+      - alert: TrineTopicAlmostFull
+        expr: 'max by (topic) (last_over_time(trine_per_topic_backlog[1m])) / max by (topic) (last_over_time(trine_per_topic_backlog_max[1m])) > 0.8'
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backlog of topic {{ $labels.topic }} is above 80 % of its limit"
+          description: "At the limit, publishers get QueueFull, so no queue gets new messages. `trine topic show` says which queue is behind."
   - name: trine-lock
     rules:
       - alert: TrineLockHeldLong

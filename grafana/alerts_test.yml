@@ -1272,6 +1272,127 @@ tests:
       - eval_time: 20m
         alertname: TrineScheduleRefused
         exp_alerts: []
+  - name: TrineQueueLosesWork fires
+    interval: 15s
+    input_series:
+      - series: 'trine_per_queue_losses{node="node1",group="0",queue="mail",kind="expired"}'
+        values: "1x100"
+      - series: 'trine_queues_with_losses{node="node1",group="0",kind="expired"}'
+        values: "1x100"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueLosesWork
+        exp_alerts:
+          - exp_labels: { group: "0", queue: "mail", severity: "warning" }
+            exp_annotations:
+              summary: "Work was lost in queue mail of group 0"
+              description: "Messages have expired, or a schedule has missed runs. `trine doctor` names the queues, and `trine queue explain` has the reason."
+  - name: TrineQueueLosesWork is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_per_queue_losses{node="node1",group="0",queue="mail",kind="dropped"}'
+        values: "1x100"
+      - series: 'trine_queues_with_losses{node="node1",group="0",kind="dropped"}'
+        values: "1x100"
+      - series: 'trine_per_queue_losses{node="node1",group="0",queue="mail",kind="unrouted"}'
+        values: "1x100"
+      - series: 'trine_queues_with_losses{node="node1",group="0",kind="unrouted"}'
+        values: "1x100"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueLosesWork
+        exp_alerts: []
+  - name: TrineQueueKeepsRefusing fires
+    interval: 15s
+    input_series:
+      - series: 'trine_per_queue_losses{node="node1",group="0",queue="mail",kind="refused"}'
+        values: "1x100"
+      - series: 'trine_queues_with_losses{node="node1",group="0",kind="refused"}'
+        values: "1x100"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueKeepsRefusing
+        exp_alerts:
+          - exp_labels: { group: "0", queue: "mail", severity: "warning" }
+            exp_annotations:
+              summary: "Sends are refused again and again by queue mail of group 0"
+              description: "It is full or draining, or a sender is over its quota. `trine queue explain` has the last reason."
+  - name: TrineQueueKeepsRefusing is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_per_queue_losses{node="node1",group="0",queue="mail",kind="refused"}'
+        values: "0x59 1x20"
+      - series: 'trine_queues_with_losses{node="node1",group="0",kind="refused"}'
+        values: "0x59 1x20"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueKeepsRefusing
+        exp_alerts: []
+  - name: TrineTransferBlocked fires
+    interval: 15s
+    input_series:
+      - series: 'trine_per_queue_losses{node="node1",group="0",queue="mail",kind="transfer_blocked"}'
+        values: "1x100"
+      - series: 'trine_queues_with_losses{node="node1",group="0",kind="transfer_blocked"}'
+        values: "1x100"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineTransferBlocked
+        exp_alerts:
+          - exp_labels: { group: "0", queue: "mail", severity: "warning" }
+            exp_annotations:
+              summary: "Messages for another queue are stuck in queue mail of group 0"
+              description: "A subscribed queue, a dead-letter queue or the target of a move does not take them. `trine queue explain` says which and why."
+  - name: TrineTransferBlocked is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_per_queue_losses{node="node1",group="0",queue="mail",kind="transfer_blocked"}'
+        values: "0x63 1x20"
+      - series: 'trine_queues_with_losses{node="node1",group="0",kind="transfer_blocked"}'
+        values: "0x63 1x20"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineTransferBlocked
+        exp_alerts: []
+  - name: TrineTopicAlmostFull fires
+    interval: 15s
+    input_series:
+      - series: 'trine_per_topic_backlog{node="node1",group="0",topic="events"}'
+        values: "81x100"
+      - series: 'trine_per_topic_backlog_max{node="node1",group="0",topic="events"}'
+        values: "100x100"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineTopicAlmostFull
+        exp_alerts:
+          - exp_labels: { topic: "events", severity: "warning" }
+            exp_annotations:
+              summary: "The backlog of topic events is above 80 % of its limit"
+              description: "At the limit, publishers get QueueFull, so no queue gets new messages. `trine topic show` says which queue is behind."
+  - name: TrineTopicAlmostFull is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_per_topic_backlog{node="node1",group="0",topic="events"}'
+        values: "80x100"
+      - series: 'trine_per_topic_backlog_max{node="node1",group="0",topic="events"}'
+        values: "100x100"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineTopicAlmostFull
+        exp_alerts: []
+  - name: TrineQueueNotConsumed is quiet for a topic, which has no consumers
+    interval: 15s
+    input_series:
+      - series: 'trine_per_queue_messages{node="node1",group="0",queue="events",state="ready"}'
+        values: "5x100"
+      - series: 'trine_per_queue_delivered_total{node="node1",group="0",queue="events"}'
+        values: "0x100"
+      - series: 'trine_per_topic_backlog{node="node1",group="0",topic="events"}'
+        values: "5x100"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineQueueNotConsumed
+        exp_alerts: []
   - name: TrineLockHeldLong fires
     interval: 15s
     input_series:

@@ -1,10 +1,10 @@
-//! The listings that come in pages: queues, locks, fences and keys. The last name of a page is the cursor of the next.
+//! The listings that come in pages, such as queues and locks. The last name of a page is the cursor of the next.
 
 use trine_protocol::cache::ListKeys;
 use trine_protocol::limits::{FENCES_LISTED_MAX, KEYS_MAX, LOCKS_SHOWN_MAX, QUEUES_LISTED_MAX};
 use trine_protocol::lock::{FenceView, ListFences, ListLocks, LockView};
 use trine_protocol::operations::{Call, ask};
-use trine_protocol::queue::{ListQueues, QueueLine};
+use trine_protocol::queue::{ListLosses, ListQueues, ListTopics, Loss, QueueLine, TopicLine};
 use trine_protocol::{Error, Rpc};
 
 /// Passes each item of a listing to `visit`, from its start. Only one page is in memory at a time.
@@ -20,6 +20,18 @@ pub(crate) async fn each<L: Listing>(
         items.into_iter().for_each(&mut *visit);
     }
     Ok(())
+}
+
+/// All items of a listing whose pages need no request to another node.
+pub(crate) fn all<L: Listing>(listing: &L, read_page: impl Fn(&L) -> L::Answer) -> Vec<L::Item> {
+    let mut all = Vec::new();
+    let mut next = Some(String::new());
+    while let Some(after) = next {
+        let (items, more) = L::items(read_page(&listing.after(after)));
+        next = items.last().filter(|_| more).map(|last| L::name(last).to_owned());
+        all.extend(items);
+    }
+    all
 }
 
 /// A request for a page of items that are ordered by name.
@@ -41,7 +53,9 @@ macro_rules! listings {
             const ITEMS_MAX: usize = $max;
 
             fn after(&self, after: String) -> Self {
-                Self { after, ..self.clone() }
+                let mut next = self.clone();
+                next.after = after;
+                next
             }
 
             fn items(page: Self::Answer) -> (Vec<$item>, bool) {
@@ -57,6 +71,8 @@ macro_rules! listings {
 
 listings! {
     ListQueues: queues of QueueLine, QUEUES_LISTED_MAX, by queue;
+    ListTopics: topics of TopicLine, QUEUES_LISTED_MAX, by topic;
+    ListLosses: losses of Loss, QUEUES_LISTED_MAX, by queue;
     ListLocks: locks of LockView, LOCKS_SHOWN_MAX, by lock;
     ListFences: fences of FenceView, FENCES_LISTED_MAX, by resource;
     ListKeys: keys of String, KEYS_MAX;

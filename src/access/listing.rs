@@ -1,4 +1,4 @@
-//! Lists the queues, schedules, locks, fences or keys that a client's permissions cover, if they cover only a part.
+//! Lists the queues, topics, locks, keys and the like that a client's permissions cover, if they cover only a part.
 //!
 //! The authorizer asks the node for ordinary pages, keeps the granted names, and skips ahead to the next permission. So
 //! the replicas know nothing of permissions, and the cost grows with the permissions and not with the names of others.
@@ -17,7 +17,7 @@ use trine_protocol::limits::{NAME_BYTES_MAX, SCHEDULES_LISTED_MAX};
 use trine_protocol::lock::{FencePage, LockPage};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::operations::answer;
-use trine_protocol::queue::{ListSchedules, ListSources, Queues, RankQueues, Schedules, Sources};
+use trine_protocol::queue::{ListSchedules, ListSources, Losses, Queues, RankQueues, Schedules, Sources, Topics};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::gateway::{CallOptions, Gateway};
@@ -64,6 +64,14 @@ impl Visible {
                 let (queues, more) = self.page(node, list, &list.after).await?;
                 Response::ListQueues(Queues { queues, more })
             }
+            Request::ListTopics(list) => {
+                let (topics, more) = self.page(node, list, &list.after).await?;
+                Response::ListTopics(Topics { topics, more })
+            }
+            Request::ListLosses(list) => {
+                let (losses, more) = self.page(node, list, &list.after).await?;
+                Response::ListLosses(Losses { losses, more })
+            }
             Request::ListLocks(list) => {
                 let (locks, more) = self.page(node, list, &list.after).await?;
                 Response::ListLocks(LockPage { locks, more })
@@ -98,13 +106,17 @@ impl Visible {
             let is_granted =
                 |item: &L::Item| missing(&self.permissions, &[Need::On(self.action, L::name(item))]).is_none();
             page.extend(items.into_iter().filter(is_granted));
-            if !more || page.len() > L::ITEMS_MAX {
+            // The cursor is a name, so a page must not end between two losses of one queue.
+            let begins_name = |index: &usize| L::name(&page[*index]) != L::name(&page[index - 1]);
+            if let Some(end) = (L::ITEMS_MAX..page.len()).find(begins_name) {
+                page.truncate(end);
+                return Ok((page, true));
+            }
+            if !more {
                 break;
             }
         }
-        let more = page.len() > L::ITEMS_MAX;
-        page.truncate(L::ITEMS_MAX);
-        Ok((page, more))
+        Ok((page, false))
     }
 
     /// Schedules are granted by their queue and ordered by their own name, so each range is listed by itself.
@@ -164,8 +176,9 @@ pub(super) async fn sources<G: Gateway>(
 
 /// Whether the request lists names.
 pub(super) fn is_listing(request: &Request) -> bool {
-    use Request::{ListFences, ListKeys, ListLocks, ListQueues, ListSchedules};
+    use Request::{ListFences, ListKeys, ListLocks, ListLosses, ListQueues, ListSchedules, ListTopics};
     matches!(request, ListQueues(_) | ListLocks(_) | ListFences(_) | ListKeys(_) | ListSchedules(_))
+        || matches!(request, ListTopics(_) | ListLosses(_))
         || matches!(request, Request::RankQueues(RankQueues { within: None, .. }))
 }
 

@@ -10,7 +10,7 @@ use clap::Command;
 type Group = (&'static str, &'static [&'static str]);
 
 const ROOT_GROUPS: &[Group] = &[
-    ("Common commands", &["up", "status", "queue", "schedule", "lock", "cache"]),
+    ("Common commands", &["up", "status", "queue", "topic", "schedule", "lock", "cache"]),
     ("Cluster commands", &["serve", "doctor", "health", "cluster", "config"]),
     ("Backup commands", &["backup", "restore", "recover"]),
     ("Security commands", &["cert", "access"]),
@@ -28,7 +28,7 @@ const ROOT_EXAMPLES: &str = "  trine up                            # start three
 const QUEUE_GROUPS: &[Group] = &[
     ("Common commands", &["push", "pull", "ack", "nack", "ls", "show", "explain"]),
     ("Inspection commands", &["peek", "search", "count", "finished", "traffic"]),
-    ("Failure commands", &["causes", "retry", "redrive"]),
+    ("Failure commands", &["causes", "retry", "bury", "redrive"]),
     ("Job commands", &["state", "result", "cancel", "run", "signal", "join", "members"]),
     ("Worker commands", &["extend", "snooze", "progress"]),
     ("Management commands", &["declare", "set", "undeclare", "pause", "hold", "drain", "move"]),

@@ -21,6 +21,7 @@ mod queue;
 mod schedule;
 mod status;
 mod timeline;
+mod topic;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -76,6 +77,9 @@ enum Command {
     /// Sends, receives and inspects messages and background jobs, and manages queues.
     #[command(subcommand)]
     Queue(queue::QueueCommand),
+    /// Publishes messages to several queues at once.
+    #[command(subcommand)]
+    Topic(topic::TopicCommand),
     /// Sends messages at recurring times.
     #[command(subcommand)]
     Schedule(schedule::ScheduleCommand),
@@ -164,6 +168,7 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
         Command::Config(command) => command.run(),
         Command::Cache(command) => in_one_thread(Box::pin(command.run())),
         Command::Queue(command) => in_one_thread(Box::pin(command.run())),
+        Command::Topic(command) => in_one_thread(Box::pin(command.run())),
         Command::Schedule(command) => in_one_thread(Box::pin(command.run())),
         Command::Lock(command) => in_one_thread(Box::pin(command.run())),
         Command::Cluster(command) => in_one_thread(Box::pin(command.run())),

@@ -46,6 +46,7 @@ pub(crate) enum Check {
     DeadMessages,
     OldMessages,
     Failures,
+    Losses,
     CacheOwners,
     Measurements,
     Queues,

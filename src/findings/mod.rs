@@ -21,6 +21,7 @@ mod cluster;
 mod finding;
 pub(crate) mod limits;
 mod links;
+pub(crate) mod losses;
 pub(crate) mod machines;
 pub(crate) mod majority;
 pub(crate) mod owners;

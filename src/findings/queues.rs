@@ -1,16 +1,17 @@
-//! The rules on messages: dead ones, ready ones that nobody takes, and attempts that fail.
+//! The rules on messages: dead ones, ready ones that nobody takes, attempts that fail, and refused or lost work.
 //!
-//! The queues are listed with the client's own permissions, so a finding names only what that client may look at. A
-//! listing works at every feature level, and only a page of it is in memory at a time.
+//! The queues are listed with the client's own permissions, so a finding names only what that client may look at. Only
+//! a page of a listing is in memory at a time. Losses need feature level 5, and the rest works at every level.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trine_protocol::operations::Call;
-use trine_protocol::queue::{Flow, ListQueues, QueueLine};
+use trine_protocol::queue::{Flow, ListLosses, ListQueues, Loss, QueueLine};
 use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
 
-use crate::paging;
+use crate::findings::losses::{self, Impact};
+use crate::paging::{self, Listing};
 use crate::text::printable::escaped;
 use crate::text::units::span;
 
@@ -36,6 +37,11 @@ pub(crate) enum ProblemKind {
     Dead,
     /// The queue is the dead-letter queue of another, and has messages.
     DeadLetters,
+    // One for each `Impact` of a loss.
+    Refused,
+    Lost,
+    Blocked,
+    Discarded,
 }
 
 /// What is wrong in one queue.
@@ -49,6 +55,8 @@ pub(crate) struct Problem {
     pub(crate) for_ms: Option<u64>,
     /// The message that loops.
     pub(crate) id: Option<u64>,
+    /// The kind of the loss, if it is one.
+    pub(crate) loss: Option<String>,
     pub(crate) sentence: String,
     /// A few words for a finding. They quote no reason, because a finding may go into a support bundle.
     brief: String,
@@ -61,6 +69,8 @@ pub(crate) struct Survey {
     /// The messages in dead-letter queues that are not dead themselves.
     pub(crate) dead_letters: u64,
     pub(crate) findings: Vec<Finding>,
+    /// What is worth knowing, and needs no attention.
+    pub(crate) notes: Vec<String>,
     /// The worst of each kind, and the number of all.
     worst: BTreeMap<ProblemKind, (Vec<Problem>, usize)>,
     targets: BTreeSet<String>,
@@ -69,6 +79,42 @@ pub(crate) struct Survey {
 impl Survey {
     pub(crate) fn problems(&self) -> Vec<&Problem> {
         self.worst.values().flat_map(|(problems, _)| problems).collect()
+    }
+
+    fn add(&mut self, problem: Problem) {
+        let (problems, all) = self.worst.entry(problem.kind).or_default();
+        problems.push(problem);
+        let figure = |it: &Problem| match it.kind {
+            ProblemKind::Old | ProblemKind::Blocked => it.for_ms,
+            _ => Some(it.count),
+        };
+        problems.sort_by(|one, other| (figure(other), &one.queue).cmp(&(figure(one), &other.queue)));
+        problems.truncate(PROBLEMS_MAX);
+        *all += 1;
+    }
+
+    fn add_loss(&mut self, loss: Loss) {
+        let kind = match Impact::of(&loss) {
+            Impact::Refused => ProblemKind::Refused,
+            Impact::Lost => ProblemKind::Lost,
+            Impact::Blocked => ProblemKind::Blocked,
+            Impact::Discarded => ProblemKind::Discarded,
+        };
+        let brief = match kind {
+            ProblemKind::Blocked => format!("for {}", span(loss.first_ms)),
+            _ => format!("{}: {}, the last {} ago", loss.kind.replace('_', " "), loss.count, span(loss.last_ms)),
+        };
+        let Loss { queue, count, first_ms, sentence, .. } = loss;
+        self.add(Problem {
+            kind,
+            queue,
+            count,
+            for_ms: Some(first_ms),
+            id: None,
+            loss: Some(loss.kind),
+            sentence,
+            brief,
+        });
     }
 
     fn add_queue(&mut self, line: &QueueLine, age_ms: u64) {
@@ -82,20 +128,8 @@ impl Survey {
         }
         let mut add = |kind, count, for_ms, sentence, brief: String| {
             let id = health.looping.as_ref().filter(|_| kind == ProblemKind::Looping).map(|looping| looping.id);
-            let (problems, all) = self.worst.entry(kind).or_default();
-            problems.push(Problem {
-                kind,
-                queue: line.queue.clone(),
-                count,
-                for_ms,
-                id,
-                sentence,
-                brief: brief + paused,
-            });
-            let figure = |it: &Problem| if kind == ProblemKind::Old { it.for_ms } else { Some(it.count) };
-            problems.sort_by(|one, other| (figure(other), &one.queue).cmp(&(figure(one), &other.queue)));
-            problems.truncate(PROBLEMS_MAX);
-            *all += 1;
+            let queue = line.queue.clone();
+            self.add(Problem { kind, queue, count, for_ms, id, loss: None, sentence, brief: brief + paused });
         };
         let messages_are = |count| counted(count, "message is", "messages are");
         if let Some(failing) = &health.failing {
@@ -124,24 +158,54 @@ impl Survey {
         }
     }
 
-    fn judge(&mut self, kind: ProblemKind, check: Check, start: &str, advice: &str) {
-        let Some((problems, all)) = self.worst.get(&kind) else { return };
+    /// Names the worst queues with this kind of problem, if there are any.
+    fn names(&self, kind: ProblemKind) -> Option<String> {
+        let (problems, all) = self.worst.get(&kind)?;
         let name = |problem: &Problem| escaped(&format!("'{}' ({})", problem.queue, problem.brief)).into_owned();
         let named = Vec::from_iter(problems.iter().take(NAMED_MAX).map(name)).join(", ");
         let rest = if *all > NAMED_MAX { format!(" and {} more", all - NAMED_MAX) } else { String::new() };
-        self.findings.push(check.finds(Warning, format!("{start} {named}{rest}"), advice));
+        Some(named + &rest)
+    }
+
+    fn judge(&mut self, kind: ProblemKind, check: Check, start: &str, advice: &str) {
+        if let Some(names) = self.names(kind) {
+            self.findings.push(check.finds(Warning, format!("{start} {names}"), advice));
+        }
+    }
+
+    fn judge_losses(&mut self) {
+        let make_room = "see why with `trine queue explain QUEUE`: most often it is full, draining or over a quota";
+        self.judge(ProblemKind::Refused, Check::Losses, "sends were refused by", make_room);
+        let send_again = "see why with `trine queue explain QUEUE`, and send again what is still needed";
+        self.judge(ProblemKind::Lost, Check::Losses, "work was lost in", send_again);
+        let unblock = "see which queue does not take them, and why, with `trine queue explain QUEUE`";
+        self.judge(ProblemKind::Blocked, Check::Losses, "messages for other queues are stuck in", unblock);
+        if let Some(names) = self.names(ProblemKind::Discarded) {
+            self.notes.push(format!("messages were discarded, as their settings say, by {names}"));
+        }
     }
 }
 
 /// Scans the queues of each group that has a leader.
 pub(crate) async fn examine(node: &dyn Call, answers: &Answers, age_ms: u64) -> Survey {
     let (mut survey, leaders) = (Survey::default(), leaders(answers));
-    let mut failure = each_queue(node, &leaders, &mut |line| survey.add_queue(&line, age_ms)).await.err();
+    let queues = |group| ListQueues { group, after: String::new() };
+    let mut failure = each_in_groups(node, &leaders, queues, &mut |line| survey.add_queue(&line, age_ms)).await.err();
     if !survey.targets.is_empty() {
         // A dead-letter queue may come before the queue that names it.
         survey = Survey { targets: survey.targets, ..Survey::default() };
-        failure = each_queue(node, &leaders, &mut |line| survey.add_queue(&line, age_ms)).await.err();
+        failure = each_in_groups(node, &leaders, queues, &mut |line| survey.add_queue(&line, age_ms)).await.err();
     }
+    let records_losses = answers.values().flatten().all(|status| status.level >= losses::LEVEL);
+    // After an error, a second listing would only wait for the same one.
+    if records_losses && failure.is_none() {
+        let listing = |group| ListLosses::new(group, "");
+        failure = each_in_groups(node, &leaders, listing, &mut |loss| survey.add_loss(loss)).await.err();
+    }
+    if failure.is_none() && leaders.contains(&None) {
+        failure = Some(Error::new(ErrorCode::NoLeader, "a group has no leader"));
+    }
+    survey.judge_losses();
     let causes = "see why with `trine queue causes QUEUE --state retrying` and `trine queue explain QUEUE`";
     survey.judge(ProblemKind::Failing, Check::Failures, "most attempts fail in", causes);
     let limit = "cancel the message, or give its queue a limit with `trine queue set QUEUE --max-deliveries`";
@@ -165,13 +229,14 @@ pub(crate) async fn examine(node: &dyn Call, answers: &Answers, age_ms: u64) -> 
 }
 
 /// Ends at the first error, because each further group might take a whole deadline too.
-async fn each_queue(
+async fn each_in_groups<L: Listing>(
     node: &dyn Call,
     leaders: &[Option<&str>],
-    visit: &mut (dyn FnMut(QueueLine) + Send),
+    listing: fn(u32) -> L,
+    visit: &mut (dyn FnMut(L::Item) + Send),
 ) -> Result<(), Error> {
     for (group, _) in (0..).zip(leaders).filter(|(_, leader)| leader.is_some()) {
-        paging::each(node, ListQueues { group, after: String::new() }, visit).await?;
+        paging::each(node, listing(group), visit).await?;
     }
-    if leaders.contains(&None) { Err(Error::new(ErrorCode::NoLeader, "a group has no leader")) } else { Ok(()) }
+    Ok(())
 }

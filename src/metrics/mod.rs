@@ -65,6 +65,7 @@ pub use node::{
     storage,
 };
 pub use queues::render_queues;
+pub(crate) use queues::{render_losses, render_topics};
 pub(crate) use table::REQUEST as REQUEST_SECONDS;
 pub use table::{Metric, MetricKind, TABLE};
 

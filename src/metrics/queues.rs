@@ -1,11 +1,11 @@
-//! Writes the metrics that have the name of a queue.
+//! Writes the metrics that have the name of a queue or topic.
 //!
 //! They bypass the recorder, which cannot drop the series of a queue that is gone, nor leave some out for one scraper.
 
 use std::fmt::Write;
 
 use trine_protocol::placement::partition;
-use trine_protocol::queue::{Flow, QueueLine, QueueTraffic};
+use trine_protocol::queue::{Flow, Loss, QueueLine, QueueTraffic, TopicLine};
 
 use super::table::{MetricKind, TABLE};
 
@@ -51,10 +51,52 @@ pub fn render_queues(queues: &[(u32, &QueueLine)]) -> String {
     text
 }
 
+/// The same for topics.
+pub(crate) fn render_topics(topics: &[(u32, &TopicLine)]) -> String {
+    let gauge = |name, value: fn(&TopicLine) -> u64| {
+        let series = topics
+            .iter()
+            .map(|(group, line)| (format!("group=\"{group}\",topic=\"{}\"", escaped(&line.topic)), value(line)));
+        render_gauge(name, series.collect())
+    };
+    [
+        gauge("trine_per_topic_subscriptions", |line| line.subscriptions.into()),
+        gauge("trine_per_topic_blocked", |line| line.blocked.into()),
+        gauge("trine_per_topic_backlog", |line| line.backlog),
+        gauge("trine_per_topic_backlog_max", |line| line.backlog_max),
+    ]
+    .concat()
+}
+
+/// The same for refusals and losses.
+pub(crate) fn render_losses(losses: &[(u32, &Loss)]) -> String {
+    let series = losses
+        .iter()
+        .map(|(group, loss)| (format!("{},kind=\"{}\"", labels(*group, &loss.queue), loss.kind), loss.count));
+    render_gauge("trine_per_queue_losses", series.collect())
+}
+
+/// Writes a gauge of the table from the labels and the value of each series.
+fn render_gauge(name: &str, series: Vec<(String, u64)>) -> String {
+    if series.is_empty() {
+        return String::new();
+    }
+    let metric = TABLE.iter().find(|metric| metric.name == name).expect("the table has every metric");
+    let mut text = format!("# HELP {name} {}\n# TYPE {name} gauge\n", metric.help);
+    for (labels, value) in series {
+        writeln!(text, "{name}{{{labels}}} {value}").expect("a string grows");
+    }
+    text
+}
+
+fn escaped(label: &str) -> String {
+    label.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
 /// A partition has the name of its queue, so that a sum by queue has all its messages.
 fn labels(group: u32, name: &str) -> String {
     let (queue, number) = partition(name).map_or((name, String::new()), |(queue, number)| (queue, number.to_string()));
-    let queue = queue.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+    let queue = escaped(queue);
     format!("group=\"{group}\",queue=\"{queue}\",partition=\"{number}\"")
 }
 

@@ -176,6 +176,12 @@ table! {
     "trine_per_queue_acknowledged_total" Counter "messages" ["group", "queue", "partition"] "Messages acknowledged under this leader.";
     "trine_per_queue_failed_total" Counter "deliveries" ["group", "queue", "partition"] "Deliveries that were nacked or timed out under this leader.";
     "trine_per_queue_died_total" Counter "messages" ["group", "queue", "partition"] "Messages that became dead under this leader.";
+    "trine_queues_with_losses" Gauge "queues" ["group", "kind"] "Queues and topics with a refusal or loss of this kind in the last 5 minutes, or with a transfer that is blocked now; 0 if this node does not lead.";
+    "trine_per_queue_losses" Gauge "messages" ["group", "queue", "partition", "kind"] "For each of those queues: its refusals or losses of this kind since the last hour without any.";
+    "trine_per_topic_subscriptions" Gauge "subscriptions" ["group", "topic"] "Queues that are subscribed to the topic.";
+    "trine_per_topic_blocked" Gauge "subscriptions" ["group", "topic"] "Subscribed queues that do not take their next message.";
+    "trine_per_topic_backlog" Gauge "messages" ["group", "topic"] "Messages of the topic that some queue has yet to get.";
+    "trine_per_topic_backlog_max" Gauge "messages" ["group", "topic"] "The backlog at which the topic refuses its publishers.";
     // Locks, as this node has applied them.
     "trine_locks_held" Gauge "locks" ["group"] "Locks of the group that are held.";
     "trine_lock_oldest_held_seconds" Gauge "seconds" ["group"] "How long the oldest holder has held its lock, in log time; 0 if no lock is held.";

@@ -22,19 +22,13 @@ use trine_core::ledger::{Table, Usage};
 use trine_core::node::Replica;
 use trine_core::{lock, queue, raft};
 use trine_protocol::cluster::{GroupStatus, Role};
-use trine_protocol::queue::QueueLine;
 
 use crate::config::QueueMetricsArgs;
+use crate::findings::losses;
 use crate::gateway::inquiry::GroupCounts;
 use crate::metrics::{self, MirroredTotal};
 
-/// The most queues that a leader walks over in an average second. The walk holds up its group.
-const WALKED_MAX: u64 = 10_000;
-
-/// Whether the measurement at this time walks over the queues of a group that has so many.
-fn is_walk_due(mono_us: u64, queues: u64) -> bool {
-    (mono_us / 1_000_000).is_multiple_of(queues.div_ceil(WALKED_MAX).max(1))
-}
+use super::queue_sample::QueueSample;
 
 /// A replica's counts and sizes at one instant.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -43,11 +37,8 @@ pub(super) struct Sample {
     lags: Vec<(NodeId, u64)>,
     log_time_ms: u64,
     queue: queue::Totals,
-    /// The queues with metrics of their own, and how many more have no room.
-    pub(super) queues: Arc<[QueueLine]>,
-    queues_left_out: usize,
-    /// Whether those two are not measured, and stay as they were.
-    pub(super) skips_queues: bool,
+    /// None if they are not measured this time, and stay as they were.
+    pub(super) queues: Option<Arc<QueueSample>>,
     polls: usize,
     locks: lock::Stats,
     lock_counts: lock::Counts,
@@ -73,6 +64,7 @@ impl Sample {
             client_copies,
             copy_notices,
             usage: replica.usage(),
+            queues: Some(Arc::default()),
             ..Self::default()
         };
         if let Some(raft) = replica.raft() {
@@ -91,13 +83,9 @@ impl Sample {
             sample.cache_memory_resident_bytes = machine.memory().footprint();
             // Before the first entry of its term, a leader has the counts that the last one has reported.
             let leads = |raft: &raft::Raft| raft.role() == raft::Role::Leader && raft.term() == machine.applied().term;
-            let reports = chosen.queue_metrics_max > 0 && replica.raft().is_some_and(leads);
-            sample.skips_queues = reports && !is_walk_due(now.mono_us, sample.queue.queues);
-            if reports && !sample.skips_queues {
-                let now = queue::Instants { log_ms: sample.log_time_ms, ..queue::Instants::default() };
-                let (lines, left_out) =
-                    machine.queue().busiest(now, &|name| chosen.has(name), chosen.queue_metrics_max as usize);
-                (sample.queues, sample.queues_left_out) = (lines.into(), left_out);
+            if let Some(raft) = replica.raft().filter(|raft| leads(raft)) {
+                let instants = queue::Instants { log_ms: sample.log_time_ms, elapsed_ms: raft.elapsed_time_ms(now) };
+                sample.queues = QueueSample::of(machine.queue(), instants, now.mono_us, chosen).map(Arc::new);
             }
         }
         sample
@@ -205,6 +193,7 @@ pub(super) struct Meter {
     /// In the order of [`GAUGES`] and [`TOTALS`].
     gauges: Vec<Gauge>,
     totals: Vec<MirroredTotal>,
+    queues_with_losses: [Gauge; losses::KINDS.len()],
     lags: BTreeMap<NodeId, Gauge>,
 }
 
@@ -215,7 +204,15 @@ impl Meter {
         let gauges = GAUGES.iter().map(|(name, own, _)| metrics::gauge(name, &labels(own))).collect();
         let totals =
             TOTALS.iter().map(|(name, own, _)| MirroredTotal::new(metrics::counter(name, &labels(own)))).collect();
-        Self { group, handles: metrics::GroupMetrics::new(group.0), gauges, totals, lags: BTreeMap::new() }
+        let queues_with_losses = losses::KINDS.map(|kind| metrics::gauge("trine_queues_with_losses", &labels(&[kind])));
+        Self {
+            group,
+            handles: metrics::GroupMetrics::new(group.0),
+            gauges,
+            totals,
+            queues_with_losses,
+            lags: BTreeMap::new(),
+        }
     }
 
     /// Updates every metric of the group that is sampled.
@@ -237,8 +234,11 @@ impl Meter {
             let gauge = self.lags.entry(*peer).or_insert_with(|| metrics::raft_peer_lag(group, peer.as_str()));
             gauge.set(*lag as f64);
         }
-        if !sample.skips_queues {
-            handles.queues_without_metrics.set(sample.queues_left_out as f64);
+        if let Some(queues) = &sample.queues {
+            handles.queues_without_metrics.set(queues.left_out as f64);
+            for (gauge, count) in self.queues_with_losses.iter().zip(queues.queues_with_losses) {
+                gauge.set(count as f64);
+            }
         }
         handles.lines_modified.set(lines.modified as f64);
         handles.lines_exclusive.set(lines.exclusive as f64);
@@ -275,12 +275,6 @@ fn one_if(yes: bool) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn many_queues_are_walked_over_less_often() {
-        let walks = |queues| (0..60).filter(|second| is_walk_due(second * 1_000_000 + 20_000, queues)).count();
-        assert_eq!([0, 10_000, 10_001, 100_000].map(walks), [60, 60, 30, 6]);
-    }
 
     #[test]
     fn an_age_counts_from_its_beginning_and_is_nothing_without_one() {

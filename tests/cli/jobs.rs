@@ -31,7 +31,7 @@ impl Real {
         ended.text().trim_end().to_owned()
     }
 
-    async fn pull(&self, queue: &str) -> String {
+    pub(super) async fn pull(&self, queue: &str) -> String {
         let pulled = self.ok(&format!("queue pull {queue} --wait 20s --visibility 10m")).await;
         pulled.split('\t').next().unwrap().to_owned()
     }

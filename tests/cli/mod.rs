@@ -29,6 +29,7 @@ mod queues;
 mod screen;
 mod settings;
 mod terminal;
+mod transfers;
 mod under_lock;
 
 const DONE: i32 = 0;

@@ -206,3 +206,12 @@ async fn an_older_cluster_refuses_a_profile_and_a_condition_instead_of_dropping_
     node.trine("queue set q --attribute team").await.rejects_arguments("NAME=VALUE");
     node.trine("queue move q --cancel 7 --to failed").await.rejects_arguments("--to");
 }
+
+#[tokio::test]
+async fn an_empty_criterion_does_not_select_all_messages() {
+    let node = Node::start().await;
+    for (command, option) in [("redrive", "--tenant"), ("redrive", "--key"), ("bury", "--cause"), ("move", "--source")]
+    {
+        node.trine(&format!("queue {command} orders {option}=")).await.rejects_arguments(option);
+    }
+}

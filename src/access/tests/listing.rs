@@ -9,7 +9,7 @@ use trine_protocol::cache::{Keys, ListKeys};
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::limits::KEYS_MAX;
 use trine_protocol::lock::{ListLocks, LockPage, LockView};
-use trine_protocol::queue::{ListQueues, QueueLine, Queues};
+use trine_protocol::queue::{ListLosses, ListQueues, Loss, Losses, QueueLine, Queues};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::access::Authorizer;
@@ -38,6 +38,11 @@ impl Gateway for Named {
             Request::ListQueues(list) => {
                 let (queues, more) = self.page("", &list.after, |queue| QueueLine { queue, ..QueueLine::default() });
                 Response::ListQueues(Queues { queues, more })
+            }
+            Request::ListLosses(list) => {
+                let three_losses = |queue| vec![Loss { queue, ..Loss::default() }; 3];
+                let (losses, more) = self.page(&list.prefix, &list.after, three_losses);
+                Response::ListLosses(Losses { losses: losses.concat(), more })
             }
             Request::ListLocks(list) => {
                 let view = |lock| LockView { lock, holder: None, holders: 0, waiters: 0, waited_ms: 0 };
@@ -143,4 +148,14 @@ async fn the_names_of_others_are_skipped_and_not_read() {
     let node = node();
     assert_eq!(list(&node, "queue", &["a", "d/*"], "").await.unwrap().len(), 4);
     assert_eq!(node.reads.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test]
+async fn a_page_has_all_losses_of_its_last_queue() {
+    let names = (0..400).map(|number| format!("own/{number:03}")).collect();
+    let node = Named { names: Arc::new(names), reads: Arc::default() };
+    let authorizer = Authorizer::new(node, Some(super::access("enforce", &["queue:look own/*".to_owned()])));
+    let answer = authorizer.call(ListLosses::new(0, "").into(), CallOptions::default()).await;
+    let Ok(Response::ListLosses(page)) = answer else { panic!("{answer:?}") };
+    assert_eq!((page.losses.len(), page.more), (1_002, true));
 }

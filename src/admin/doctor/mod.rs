@@ -65,6 +65,7 @@ pub(crate) async fn run(args: DoctorArgs) -> Result<Exit, Failure> {
         "checked": { "nodes": visit.nodes(), "links": visit.links(), "queues": visit.queues },
         "skipped": args.skip,
         "findings": visit.findings,
+        "notes": visit.notes,
     });
     let exit = match worst {
         None => Exit::Done,
@@ -74,7 +75,8 @@ pub(crate) async fn run(args: DoctorArgs) -> Result<Exit, Failure> {
     if args.bundle == Some(Some("-".into())) {
         return print(format!("{:#}\n", bundle::with_evidence(object, &visit)).as_bytes()).map(|()| exit);
     }
-    let mut text = visit.findings.iter().map(paragraph).collect::<String>() + &summary(&visit);
+    let notes = visit.notes.iter().map(|note| format!("note: {}\n\n", escaped(note)));
+    let mut text = visit.findings.iter().map(paragraph).chain(notes).collect::<String>() + &summary(&visit);
     let written =
         args.bundle.map(|path| bundle::write(path, &bundle::with_evidence(object.clone(), &visit))).transpose();
     if let Ok(Some(path)) = &written {

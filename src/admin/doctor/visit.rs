@@ -25,6 +25,8 @@ pub(super) struct Visit {
     pub(super) queues: usize,
     /// The worst first.
     pub(super) findings: Vec<Finding>,
+    /// The losses that somebody has asked for. They change neither the verdict nor the exit code.
+    pub(super) notes: Vec<String>,
 }
 
 impl Visit {
@@ -37,7 +39,7 @@ impl Visit {
         excuse_hidden_nodes(&mut asked);
         let Asked { answers, clients, mut expiries, .. } = asked;
         let (vitals, mut more) = measure(&answers, &clients).await;
-        let queues::Survey { queues, findings: of_queues, .. } =
+        let queues::Survey { queues, findings: of_queues, mut notes, .. } =
             queues::examine(&client, &answers, args.message_age.unwrap_or(queues::AGE_MS_DEFAULT)).await;
         more.extend(of_queues);
         // A key can be a secret, such as the id of a session, and a bundle goes to other people.
@@ -53,7 +55,10 @@ impl Visit {
         let evidence = Evidence { answers: &answers, vitals: &vitals, now, backup_age_ms: args.backup_age };
         let mut findings = findings::judge(&evidence, more);
         findings.retain(|finding| !args.skip.contains(&finding.check));
-        Ok(Self { answers, vitals, queues, findings })
+        if args.skip.contains(&Check::Losses) {
+            notes.clear();
+        }
+        Ok(Self { answers, vitals, queues, findings, notes })
     }
 
     pub(super) fn nodes(&self) -> usize {

@@ -20,6 +20,7 @@ import { queueView } from "./views/queue.js";
 import { queuesView } from "./views/queues.js";
 import { schedulesView, scheduleView } from "./views/schedules.js";
 import { signInView } from "./views/sign-in.js";
+import { topicsView, topicView } from "./views/topics.js";
 
 const app = /** @type {HTMLElement} */ (document.getElementById("app"));
 
@@ -35,6 +36,8 @@ function view([section, name, part]) {
     case "queues":
       if (!part) return name ? queueView(name) : queuesView();
       return /^[1-9]\d*$/.test(part) ? messageView(name, Number(part)) : noPage();
+    case "topics":
+      return name ? topicView(name) : topicsView();
     case "schedules":
       return name && part ? scheduleView(name, part) : schedulesView();
     case "locks":

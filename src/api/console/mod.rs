@@ -35,9 +35,9 @@ const FILES: &[(&str, &str)] = files! {
     "parts/table.js"
     "styles/base.css" "styles/parts.css" "styles/views.css"
     "views/cache.js" "views/causes.js" "views/changes.js" "views/dead-letters.js" "views/finished.js"
-    "views/incidents.js" "views/key.js" "views/locks.js" "views/message.js" "views/messages.js" "views/nodes.js"
-    "views/overview.js" "views/policy.js" "views/queue-actions.js" "views/queue.js" "views/queues.js"
-    "views/schedules.js" "views/sign-in.js" "views/steps.js" "views/verdict.js" "views/waits.js"
+    "views/incidents.js" "views/key.js" "views/locks.js" "views/losses.js" "views/message.js" "views/messages.js"
+    "views/nodes.js" "views/overview.js" "views/policy.js" "views/queue-actions.js" "views/queue.js" "views/queues.js"
+    "views/schedules.js" "views/sign-in.js" "views/steps.js" "views/topics.js" "views/verdict.js" "views/waits.js"
 };
 
 /// One tag for all files, because they belong together.

@@ -39,7 +39,7 @@ type Cluster = {
   troubles: Trouble[];
   dead_letters: number;
 };
-type Trouble = { kind: string; queue: string; count: number; for_ms?: number; id?: number; sentence: string };
+type Trouble = { kind: string; loss?: string; queue: string; count: number; for_ms?: number; id?: number; sentence: string };
 type ClusterSample = Traffic &
   Record<"at_ms" | "queue" | "lock" | "cache" | "found" | "missing", number> & { median_us?: number; slowest_us?: number };
 type ClusterEvent = { at_ms: number; kind: string; node: string; sentence: string };
@@ -115,6 +115,19 @@ type Job = {
 };
 type Changed = { messages: number; next?: string };
 type Sent = { id: number; partition?: number };
+
+type Loss = { queue: string; kind: string; expected: boolean; sentence: string };
+type TopicLine = { topic: string; subscriptions_total: number; blocked: number; backlog: number; backlog_max: number };
+type Subscription = {
+  queue: string;
+  filters: string[];
+  lease_left_ms?: number;
+  temporary: boolean;
+  delivered: number;
+  backlog: number;
+  error?: string;
+};
+type Topic = TopicLine & { subscriptions: Subscription[] };
 
 type Schedule = {
   schedule: string;
@@ -198,8 +211,16 @@ type Answers = {
   "queue/amend": unknown;
   "queue/remove": Changed;
   "queue/retry": Changed;
+  "queue/bury": Changed;
+  "queue/losses": { losses: Loss[] };
   "queue/start-move": unknown;
   "queue/cancel-move": { moved: number };
+  "topic/list": Page<TopicLine>;
+  "topic/show": Topic;
+  "topic/declare": unknown;
+  "topic/publish": { id: number };
+  "topic/subscribe": { made: boolean };
+  "topic/unsubscribe": { dropped: number };
   "schedule/list": Page<Schedule, { schedule: string; queue: string }>;
   "schedule/show": Schedule & { message: Content; upcoming: { at_ms: number }[]; catch_up?: string; skip_if_unfinished?: boolean };
   "schedule/run": Sent;

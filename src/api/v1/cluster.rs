@@ -15,6 +15,7 @@ use crate::metrics::REQUEST_SECONDS;
 use super::cache::KEY;
 use super::common::PAIR;
 use super::form::{FLAG, Form, NUMBER, TEXT, choice};
+use super::losses::LOSS_KIND;
 use super::node::Caller;
 
 const NODE: Form = TEXT.about("Name of the node.");
@@ -68,14 +69,19 @@ words! {
         Old => "old",
         Dead => "dead",
         DeadLetters => "dead_letters",
+        Refused => "refused",
+        Lost => "lost",
+        Blocked => "blocked",
+        Discarded => "discarded",
     };
 }
 
 answers! {
     PROBLEM = Trouble(problem: Problem) {
-        kind: PROBLEM_KINDS, "`dead_letters` is a dead-letter queue with messages.";
+        kind: PROBLEM_KINDS, "`dead_letters` is a dead-letter queue with messages. `discarded` needs no attention.";
+        loss?: LOSS_KIND, "For the last four kinds: the `kind` that `/v1/queue/losses` has.";
         queue: TEXT, "The queue or partition.";
-        count: NUMBER, "The messages that retry, are ready or are dead; for `looping`, the attempts.";
+        count: NUMBER, "The messages that it concerns; for `looping`, the attempts.";
         for_ms?: NUMBER, "For how long it has lasted; for `dead`, the time since the last death.";
         id?: NUMBER, "The message that loops.";
         sentence: TEXT, "The same for a person.";

@@ -18,6 +18,7 @@ use super::json::{Encoding, Json};
 use super::locks::{HOLDER, HOLDERS_TOTAL, IDENTITY, RESOURCE, WAITERS_TOTAL};
 use super::node::Caller;
 use super::queries::QUEUE_SUMMARY;
+use super::topics::TOPIC_SUMMARY;
 
 /// Names on a page. With more than a group lists at once, some would be skipped.
 const PAGE_MAX: usize = 1_000;
@@ -31,24 +32,25 @@ pub(super) const NEXT: Form = TEXT.about("Present if more follow.");
 
 /// The names that a request asks for.
 #[derive(Default)]
-struct Window {
+pub(super) struct Window {
     prefix: String,
     after: String,
     count_max: usize,
 }
 
 /// Its items are written as they come, because their bytes count as the request's memory.
-struct Page {
-    items: Vec<Json>,
-    next: Option<String>,
+pub(super) struct Page {
+    pub(super) items: Vec<Json>,
+    pub(super) next: Option<String>,
 }
 
-const fn items<T>(of: &'static Shown<T>) -> Form<Items<Plain>> {
+pub(super) const fn items<T>(of: &'static Shown<T>) -> Form<Items<Plain>> {
     Form::new(of.list().kind, Items(Plain)).about("Ordered by name.")
 }
 
 requests! {
     OF_NAMES = Window(window: Window) { after?: text(NAME_BYTES_MAX), AFTER; count_max = PAGE_MAX: COUNT_MAX };
+    pub(super) OF_PREFIX = PrefixWindow(window: Window) { prefix?: text(NAME_BYTES_MAX), PREFIX; ..OF_NAMES };
 }
 
 answers! {
@@ -79,7 +81,7 @@ routes! {
     /// Lists the locks that are held, waited for or delayed.
     reads "/v1/lock/list" {
         example: r#"{"prefix": "rep"}"#,
-        request: ListLocksRequest(window: Window) { prefix?: text(NAME_BYTES_MAX), PREFIX; ..OF_NAMES },
+        request: ListLocksRequest(window: Window) { ..OF_PREFIX },
         answer: LockPage(page: Page) { items: items(&LOCK_SUMMARY); next?: NEXT },
         execute: |caller| page(caller, window, |group, prefix, after| ListLocks { group, prefix, after }.into()).await?,
     }
@@ -87,7 +89,7 @@ routes! {
     /// Lists the fences, each with its highest token.
     reads "/v1/lock/list-fences" {
         example: r#"{"prefix": "orders/"}"#,
-        request: ListFencesRequest(window: Window) { prefix?: text(NAME_BYTES_MAX), PREFIX; ..OF_NAMES },
+        request: ListFencesRequest(window: Window) { ..OF_PREFIX },
         answer: FencePage(page: Page) { items: items(&FENCE_SUMMARY); next?: NEXT },
         execute: |caller| {
             page(caller, window, |group, prefix, after| ListFences { group, prefix, after }.into()).await?
@@ -107,7 +109,11 @@ routes! {
     }
 }
 
-async fn page(caller: Caller<'_>, window: Window, request: fn(u32, String, String) -> Request) -> Result<Page, Error> {
+pub(super) async fn page(
+    caller: Caller<'_>,
+    window: Window,
+    request: fn(u32, String, String) -> Request,
+) -> Result<Page, Error> {
     let (mut items, mut more) = (BTreeMap::new(), false);
     let mut memory = caller.node.memory();
     // One group at a time, so that only one page is kept while the request waits.
@@ -131,6 +137,10 @@ fn add(items: &mut BTreeMap<String, Json>, response: Response) -> Result<bool, E
     match response {
         Response::ListQueues(page) => {
             items.extend(page.queues.iter().map(|line| item(&line.queue, QUEUE_SUMMARY, line)));
+            Ok(page.more)
+        }
+        Response::ListTopics(page) => {
+            items.extend(page.topics.iter().map(|line| item(&line.topic, TOPIC_SUMMARY, line)));
             Ok(page.more)
         }
         Response::ListLocks(page) => {

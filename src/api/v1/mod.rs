@@ -1,5 +1,5 @@
-//! The complete API: `/v1/queue/...`, `/v1/schedule/...`, `/v1/lock/...`, `/v1/cache/...`, `/v1/transact`,
-//! `/v1/cluster/show`, `/v1/access/show` and `/v1/clock/advance`.
+//! The complete API: `/v1/queue/...`, `/v1/topic/...`, `/v1/schedule/...`, `/v1/lock/...`, `/v1/cache/...`,
+//! `/v1/transact`, `/v1/cluster/show`, `/v1/access/show` and `/v1/clock/advance`.
 //!
 //! Every route is a `POST` of one JSON object, and is answered with one. Both are declared over the structs that hold
 //! their values, with one row for each member (`declare`). From the rows follow the reader, the writer, and the shape
@@ -39,6 +39,7 @@ mod jobs;
 mod json;
 mod lists;
 mod locks;
+mod losses;
 mod manage;
 mod node;
 pub(crate) mod objects;
@@ -50,6 +51,7 @@ mod search;
 mod send;
 mod shape;
 mod steps;
+mod topics;
 mod trace;
 mod transact;
 
@@ -89,10 +91,12 @@ const TABLE: &[&[Route]] = &[
     search::ROUTES,
     figures::ROUTES,
     history::ROUTES,
+    losses::ROUTES,
     jobs::ROUTES,
     steps::ROUTES,
     manage::ROUTES,
     profile::ROUTES,
+    topics::ROUTES,
     schedules::ROUTES,
     locks::ROUTES,
     cache::ROUTES,

@@ -2,11 +2,12 @@
 
 use serde_json::Value;
 use trine_protocol::cluster::Timeline;
-use trine_protocol::operations::{Changed, History, Searched};
+use trine_protocol::operations::{Changed, Deleted, History, Searched};
+use trine_protocol::queue::{QueueSubscribed, QueueUnsubscribed, Submitted, TopicDeclared, TopicLine, TopicShown};
 
 use super::form::Shown;
 use super::json::Encoding;
-use super::{history, search};
+use super::{history, search, topics};
 
 fn object<T>(form: Shown<T>, value: &T) -> Value {
     form.render(value, Encoding::Text).into_value()
@@ -28,4 +29,11 @@ objects! {
     finished(History) = history::FINISHED;
     traffic(History) = history::QUEUE_TRAFFIC;
     timeline(Timeline) = history::TIMELINE;
+    topic_declared(TopicDeclared) = topics::DECLARED;
+    published(Submitted) = topics::PUBLISHED;
+    subscribed(QueueSubscribed) = topics::SUBSCRIBED;
+    unsubscribed(QueueUnsubscribed) = topics::UNSUBSCRIBED;
+    topic_summary(TopicLine) = topics::TOPIC_SUMMARY;
+    topic(TopicShown) = topics::SHOWN;
+    topic_deleted(Deleted) = topics::DELETED;
 }

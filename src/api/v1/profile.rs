@@ -2,7 +2,9 @@
 
 use trine_protocol::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX, NAME_BYTES_MAX};
 use trine_protocol::operations;
-use trine_protocol::queue::{CancelMove, Header, MoveCancelled, MoveState, MoveTask, Profile, Setting, StartMove};
+use trine_protocol::queue::{
+    CancelMove, Header, MoveCancelled, MoveState, MoveTask, Profile, Setting, StartMove, StartMoveBySource,
+};
 
 use super::common::{NAME, QUEUE};
 use super::form::{Form, NUMBER, TEXT, nonempty, plain, range, text};
@@ -74,14 +76,18 @@ routes! {
     /// Starts to move the ready messages of a declared queue to another one. `show` tells how far it is.
     changes "/v1/queue/start-move" {
         example: r#"{"queue": "failed", "to": "jobs", "per_second": 100}"#,
-        request: StartMoveRequest(start: StartMove, cause: Option<String>) {
+        request: StartMoveRequest(start: StartMove, cause: Option<String>, source: Option<String>) {
             queue: QUEUE;
             to?: TO;
             per_second?: PER_SECOND;
             *cause?: CAUSE, "Only the dead letters with this `cause` of `/v1/queue/causes`.";
+            *source?: NAME, "Only the dead letters that have died in this queue.";
         },
         answer: MoveStarted(task: u64) { *task: TASK },
-        execute: |caller| operations::start_move(caller.node, start, cause).await?,
+        execute: |caller| match source {
+            Some(source) => caller.ask(StartMoveBySource::new(start, source, cause)).await?.task,
+            None => operations::start_move(caller.node, start, cause).await?,
+        },
     }
 
     /// Stops a move. The messages that have moved stay at their target.

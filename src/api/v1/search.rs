@@ -87,7 +87,7 @@ answers! {
     EXTENT = SearchExtent(searched: Searched) {
         examined: NUMBER, "Messages that this request has looked at.";
         total: NUMBER, "Messages that the whole search looks at.";
-        as_of: CURSOR, "For `remove` and `retry`." => searched.cursor.as_of().to_string();
+        as_of: CURSOR, "For `remove`, `retry` and `bury`." => searched.cursor.as_of().to_string();
         next?: NEXT => searched.cursor.next().map(Cursor::to_string);
     };
     pub(super) PAGE = SearchPage(searched: Searched) {
@@ -156,6 +156,17 @@ routes! {
         },
         answer: CHANGED,
         execute: |caller| change(caller, asked.0, Some(per_second), &asked.1).await?,
+    }
+
+    /// Makes the matching messages of the state `retrying` dead, so that they wait until somebody retries them.
+    changes "/v1/queue/bury" {
+        example: r#"{"queue": "jobs", "state": "retrying", "cause": "order * was declined"}"#,
+        request: CHANGE(request, as_of),
+        answer: CHANGED,
+        execute: |caller| {
+            let cursor = Cursor::read(&as_of).unwrap_or_default();
+            operations::bury(caller.node, &request.queue, request.filter, cursor, &caller.has_time()).await?
+        },
     }
 }
 

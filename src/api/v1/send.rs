@@ -7,7 +7,7 @@ use trine_protocol::limits::{
 };
 use trine_protocol::operations::{Each, Queue, Sent};
 use trine_protocol::queue::{
-    BatchMessage, EnqueueBatch, EnqueueOptions, IfQueue, Join, Member, OnCancelled, OnDead, Submit, Unique,
+    BatchMessage, EnqueueBatch, EnqueueOptions, Header, IfQueue, Join, Member, OnCancelled, OnDead, Submit, Unique,
 };
 
 use super::common::{ATOMIC, ID, IF_DELIVERY, IF_TOKEN, NAME, PARTITION, QUEUE, TTL_MS};
@@ -140,12 +140,26 @@ async fn send(caller: Caller<'_>, mut job: Submit, if_declared: bool) -> Result<
 }
 
 async fn send_batch(caller: Caller<'_>, mut batch: EnqueueBatch, messages: Vec<Submit>) -> Result<Each<Sent>, Error> {
-    let trace = trace::of(caller);
-    for (index, Submit { enqueue, mut headers, .. }) in messages.into_iter().enumerate() {
-        trace::add(&trace, &mut headers);
-        let message = BatchMessage { body: enqueue.body, headers, options: enqueue.options, job: None };
-        message.check().map_err(|error| Error { message: format!("/messages/{index}: {}", error.message), ..error })?;
-        batch.messages.push(message);
-    }
+    batch.messages = batch_messages(caller, messages)?;
     Queue::new(batch.queue.as_str()).send_batch(caller.node, &batch).await
+}
+
+/// Adds the request's trace to each message, and checks it. An error names the position of its message.
+pub(super) fn batch_messages(caller: Caller<'_>, messages: Vec<Submit>) -> Result<Vec<BatchMessage>, Error> {
+    let trace = trace::of(caller);
+    let convert = |(index, message)| {
+        batch_message(&trace, message)
+            .map_err(|error| Error { message: format!("/messages/{index}: {}", error.message), ..error })
+    };
+    messages.into_iter().enumerate().map(convert).collect()
+}
+
+pub(super) fn batch_message(
+    trace: &[Header],
+    Submit { enqueue, mut headers, .. }: Submit,
+) -> Result<BatchMessage, Error> {
+    trace::add(trace, &mut headers);
+    let message = BatchMessage { body: enqueue.body, headers, options: enqueue.options, job: None };
+    message.check()?;
+    Ok(message)
 }

@@ -1,6 +1,7 @@
 //! Commands that change a whole queue: undeclare, rm, pause, drain, purge and redrive.
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use serde_json::json;
 use trine_protocol::client::Client;
 use trine_protocol::limits::REDRIVE_MAX;
@@ -111,7 +112,7 @@ fn reasons() -> [(&'static str, DeadReason); 4] {
     all.map(|reason| (super::queries::reason_name(reason), reason))
 }
 
-/// Which dead messages to redrive, and how fast.
+/// Which dead messages to redrive, and how fast. An empty text is refused, because an unset variable would select all.
 #[derive(Debug, Args)]
 pub(crate) struct RedriveArgs {
     queue: String,
@@ -119,11 +120,11 @@ pub(crate) struct RedriveArgs {
     #[arg(long, value_parser = one_of(&reasons()))]
     reason: Option<DeadReason>,
     /// Only messages with this key.
-    #[arg(long, default_value = "")]
-    key: String,
+    #[arg(long, value_parser = NonEmpty::new())]
+    key: Option<String>,
     /// Only messages of this tenant.
-    #[arg(long, default_value = "")]
-    tenant: String,
+    #[arg(long, value_parser = NonEmpty::new())]
+    tenant: Option<String>,
     /// Only the message with this id; may be repeated.
     #[arg(long = "id")]
     ids: Vec<u64>,
@@ -140,7 +141,7 @@ pub(crate) struct RedriveArgs {
 impl RedriveArgs {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         let Self { queue, reason, key, tenant, ids, count, per_second, client } = self;
-        let filter = RedriveFilter { reason, key, tenant, ids };
+        let filter = RedriveFilter { reason, key: key.unwrap_or_default(), tenant: tenant.unwrap_or_default(), ids };
         let filter = (filter != RedriveFilter::default()).then_some(filter);
         let redrive = Redrive { queue: queue.clone(), filter, count_max: count, per_second };
         let connected = client.connect().await?;

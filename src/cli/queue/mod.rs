@@ -191,7 +191,8 @@ pub(super) enum QueueCommand {
     Redrive(admin::RedriveArgs),
     /// Starts to move the ready messages of a declared queue to another one, and prints the id of the move.
     ///
-    /// The cluster does the work by itself; `show` tells how far it is. A crash may double a message, and loses none.
+    /// The cluster does the work by itself; `show` tells how far it is. Each message arrives exactly once, even
+    /// after a crash. Until an upgrade has reached feature level 5, that is at least once.
     Move(profile::MoveArgs),
     /// Deletes the messages of a queue.
     Purge {

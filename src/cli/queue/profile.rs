@@ -4,13 +4,16 @@ use clap::Args;
 use serde_json::{Value, json};
 use trine_protocol::client::Client;
 use trine_protocol::operations::{ask, start_move};
-use trine_protocol::queue::{CancelMove, Header, MoveState, MoveTask, Profile, Setting, StartMove};
+use trine_protocol::queue::{CancelMove, Header, MoveState, MoveTask, Profile, Setting, StartMove, StartMoveBySource};
 
 use crate::cli::delivery::{header, headers_json};
 use crate::log_lines;
 use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure, print_error};
 use crate::text::printable::escaped;
+
+/// The feature level from which messages can move to a queue with partitions.
+const PARTITIONED_TARGET_LEVEL: u32 = 5;
 
 /// The changes of a profile that a command line names.
 #[derive(Debug, Args)]
@@ -65,7 +68,10 @@ pub(super) async fn print_changes(connected: &Client, mut profile: Profile, sett
 async fn unfit_target(connected: &Client, to: &str) -> Option<String> {
     match connected.show_queue(given(to)?).await.ok()?.policy {
         None => Some(format!("queue '{to}' is not declared: declare it")),
-        Some(policy) => (policy.partitions > 1).then(|| format!("queue '{to}' has partitions: name one without")),
+        Some(policy) if policy.partitions > 1 && connected.status().await.ok()?.level < PARTITIONED_TARGET_LEVEL => {
+            Some(format!("queue '{to}' has partitions: name one without, or run `trine cluster upgrade`"))
+        }
+        Some(_) => None,
     }
 }
 
@@ -86,8 +92,11 @@ pub(crate) struct MoveArgs {
     /// Only the dead letters with this cause, as `causes --state ready` prints it.
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     cause: Option<String>,
+    /// Only the dead letters that have died in this queue.
+    #[arg(long, value_name = "QUEUE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    source: Option<String>,
     /// Stop the move with this id instead. The messages that have moved stay at their target.
-    #[arg(long, value_name = "ID", conflicts_with_all = ["to", "per_second", "cause"])]
+    #[arg(long, value_name = "ID", conflicts_with_all = ["to", "per_second", "cause", "source"])]
     cancel: Option<u64>,
     #[command(flatten)]
     client: ClientArgs,
@@ -95,7 +104,7 @@ pub(crate) struct MoveArgs {
 
 impl MoveArgs {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
-        let Self { queue, to, per_second, cause, cancel, client } = self;
+        let Self { queue, to, per_second, cause, source, cancel, client } = self;
         let (connected, to) = (client.connect().await?, to.unwrap_or_default());
         if let Some(task) = cancel {
             let moved = ask(&connected, CancelMove { queue: queue.clone(), task }).await?.moved;
@@ -105,7 +114,11 @@ impl MoveArgs {
         if let Some(why) = unfit_target(&connected, &to).await {
             return Err(Failure::refused(why));
         }
-        let task = start_move(&connected, StartMove { queue: queue.clone(), to, per_second }, cause).await?;
+        let start = StartMove { queue: queue.clone(), to, per_second };
+        let task = match source {
+            Some(source) => ask(&connected, StartMoveBySource::new(start, source, cause)).await?.task,
+            None => start_move(&connected, start, cause).await?,
+        };
         client.answer(task.to_string(), &json!({ "status": "started", "queue": queue, "task": task }))
     }
 }

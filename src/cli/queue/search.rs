@@ -1,9 +1,10 @@
-//! `trine queue search`, `causes`, `count`, `remove` and `retry`, which select messages by the same criteria.
+//! `trine queue search`, `causes`, `count`, `remove`, `retry` and `bury`, which select messages by the same criteria.
 
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use clap::{Args, Subcommand};
+use trine_protocol::client::Client;
 use trine_protocol::limits::BATCH_MAX;
-use trine_protocol::operations::{self, Cursor, Searched};
+use trine_protocol::operations::{self, Changed, Cursor, Searched};
 use trine_protocol::queue::{CauseGroup, FoundMessage, JobState, MessageFilter, SearchMessages, SearchState, Wanted};
 use trine_protocol::words::counted;
 
@@ -70,6 +71,14 @@ pub(in crate::cli) enum SearchCommand {
         #[arg(long, default_value_t = 0)]
         per_second: u32,
     },
+    /// Makes the retrying messages that meet all criteria dead, so that they wait for `retry`.
+    Bury {
+        #[command(flatten)]
+        chosen: Chosen,
+        /// Leave the messages that have come or changed their state since this count or search.
+        #[arg(long, value_name = "CURSOR", value_parser = cursor)]
+        as_of: Option<Cursor>,
+    },
 }
 
 /// A queue, and criteria for its messages. An empty text is refused, because an unset variable would select all.
@@ -128,6 +137,7 @@ impl SearchCommand {
                 Err(Failure::usage(format!("this deletes {messages} for good: {confirm}")))
             }
             Self::Retry { chosen, as_of, per_second } => chosen.of_dead().change(Some(per_second), as_of).await,
+            Self::Bury { chosen, as_of } => chosen.bury(as_of.unwrap_or_default()).await,
         }
     }
 }
@@ -231,15 +241,25 @@ impl Chosen {
         let (connected, cursor) = (self.client.connect().await?, as_of.unwrap_or_default());
         let changed =
             operations::change(&connected, &self.target()?, self.filter(), per_second, cursor, &|| true).await?;
+        self.report(&connected, if per_second.is_some() { "retried" } else { "removed" }, &changed).await
+    }
+
+    async fn bury(mut self, as_of: Cursor) -> Result<Exit, Failure> {
+        self.state.get_or_insert(SearchState::Retrying);
+        let connected = self.client.connect().await?;
+        let changed = operations::bury(&connected, &self.target()?, self.filter(), as_of, &|| true).await?;
+        self.report(&connected, "buried", &changed).await
+    }
+
+    async fn report(&self, connected: &Client, verb: &str, changed: &Changed) -> Result<Exit, Failure> {
         if changed.messages == 0 {
-            warn_if_missing(&connected, &self.queue).await;
+            warn_if_missing(connected, &self.queue).await;
         }
-        let verb = if per_second.is_some() { "retried" } else { "removed" };
         let spared = match changed.spared {
             0 => String::new(),
-            spared => format!("; {spared} have changed meanwhile, or cannot be retried: `explain --message` says why"),
+            spared => format!("; {spared} have changed meanwhile, or cannot be {verb}: `explain --message` says why"),
         };
-        self.client.answer(format!("{verb} {}{spared}", changed.messages), &objects::changed(&changed))
+        self.client.answer(format!("{verb} {}{spared}", changed.messages), &objects::changed(changed))
     }
 }
 

@@ -51,6 +51,61 @@ class Incidents(Browsing):
         self.incident("Paused", "<b>index").click()
         expect(self.main).to_contain_text(re.compile(f"It has been paused {SINCE}"))
 
+    def test_a_queue_that_has_vanished_with_its_expired_messages(self) -> None:
+        self.node("queue/send", queue="<b>codes", body={"text": "1234"}, ttl_ms=1)
+        self.open("")
+        expect(self.main.get_by_label("Health")).to_contain_text("work was refused or lost in")
+        expect(self.main.get_by_label("Health")).not_to_contain_text("healthy")
+        self.incident("Lost", "<b>codes").click()
+        expect(self.main).to_contain_text("1 message has expired")
+
+    def test_a_queue_that_nobody_has_consumed_for_days(self) -> None:
+        old = {"kind": "old", "queue": "forgotten", "count": 1, "for_ms": 172_800_000, "sentence": "1 message is ready"}
+        shown = self.node("cluster/show") | {"findings": [], "problems": [], "troubles": [old]}
+        self.page.route("**/v1/cluster/show", lambda route: route.fulfill(json=shown))
+        self.open("")
+        expect(self.main.get_by_label("Health")).to_contain_text("needs attention: messages are held up in 1 queue")
+        expect(self.main.locator(".incidents")).to_contain_text("forgotten")
+
+    def test_a_blocked_subscription(self) -> None:
+        self.node("topic/declare", topic="<b>events")
+        self.node("queue/set-flow", queue="<b>audit", flow="draining")
+        self.open("queues")
+        self.rows("Queues").filter(has_text="topic").get_by_role("link").click()
+        self.button("Subscribe a queue").click()
+        self.dialog.get_by_label("Queue", exact=True).fill("<b>audit")
+        self.dialog.get_by_label("Filters").fill("user.#\norder.*\n")
+        self.confirm("from now on", "Subscribe")
+        self.button("Publish").click()
+        self.dialog.get_by_label("Routing key").fill("order.paid")
+        self.confirm("gets a copy", "Publish")
+        expect(self.rows("Subscriptions")).to_contain_text([re.compile(r"<b>audit.*blocked.*QueueDraining.*order\.\*")])
+        self.assert_sound()
+        self.open("")
+        self.incident("Blocked", "<b>events")
+        self.open("topics")
+        self.rows("Topics").filter(has_text="blocked").get_by_role("link").click()
+        self.button("Unsubscribe: <b>audit").click()
+        self.confirm("now 1 message", "Unsubscribe")
+        expect(self.main).to_contain_text("No subscriptions")
+
+    def test_buried_jobs_go_back_to_one_source(self) -> None:
+        self.node("queue/declare", queue="parked")
+        for queue in ["mail", "pay"]:
+            self.node("queue/amend", queue=queue, settings={"dead_to": "parked"})
+        self.fail_all("mail", ["down"], reject=True)
+        self.fail_all("pay", ["down"], delay_ms=600_000)
+        self.open("queues/pay?state=retrying")
+        self.button("Bury 1 message: down").click()
+        self.confirm("Bury 1 retrying message of pay?", "Bury")
+        self.open("queues/parked")
+        expect(self.rows("Ready messages")).to_have_count(2)
+        self.button("Send all back").click()
+        self.dialog.get_by_label("Only those that died in").select_option("pay")
+        self.confirm("of parked back?", "Send back")
+        expect(self.main).to_contain_text("1 message went back.")
+        self.node.take("pay")
+
     def test_a_stuck_lock(self) -> None:
         self.node("lock/acquire", lock="ledger", client="<b>migration", lease_ms=600_000, note=MARKUP)
         waiting = self.wait_for_lock("ledger", "checkout")

@@ -7,10 +7,12 @@ mod gone;
 mod input;
 mod jobs;
 mod locks;
+mod losses;
 mod profiles;
 mod queues;
 mod search;
 mod steps;
+mod topics;
 mod verbs;
 mod workers;
 

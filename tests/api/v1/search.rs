@@ -198,3 +198,28 @@ fn the_timeline_has_the_past_of_all_nodes() {
     );
     assert_eq!(api.ok("cluster/timeline", json!({ "since_ms": 1_u64 << 60 }))["samples"], json!([]));
 }
+
+#[tokio::test]
+async fn the_largest_cause_is_listed_behind_more_than_a_thousand_newer_ones() {
+    let api = Api::start(1);
+    for _ in 0..2 {
+        bury(&api, "q", "old", "the bank is down");
+    }
+    let client = api.sandbox.patient_client(&[1]).await;
+    for _ in 0..11 {
+        api.ok(
+            "queue/send-batch",
+            json!({ "queue": "q", "messages": vec![json!({ "body": { "text": "new" } }); 100] }),
+        );
+        let deliveries = client.dequeue("q", 600_000, 100).await.unwrap().deliveries;
+        let rejections = deliveries.iter().map(|delivery| {
+            // A cause has `*` for a number, so the names consist of letters.
+            let name: String = delivery.id.to_string().bytes().map(|digit| char::from(digit - b'0' + b'k')).collect();
+            client.reject("q", delivery, format!("no such user {name}"))
+        });
+        futures_util::future::try_join_all(rejections).await.unwrap();
+    }
+    // Unlike the route, the command has no limit of time.
+    let ended = api.sandbox.run(["queue", "causes", "q", "--endpoints", &api.sandbox.endpoints(&[1])]);
+    assert_eq!(ended.printed.lines().next(), Some("2\tthe bank is down"));
+}

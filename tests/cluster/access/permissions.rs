@@ -156,7 +156,8 @@ async fn fill(admin: &Client, requests: &[Request]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: a long scenario on real nodes"]
 async fn each_command_is_done_with_exactly_the_permissions_that_it_needs() {
-    let requests = samples::requests();
+    let is_for_nodes = |request: &Request| matches!(request, Request::ApplyTransfer(_) | Request::ReadTransfer(_));
+    let (for_nodes, requests): (Vec<_>, Vec<_>) = samples::requests().into_iter().partition(is_for_nodes);
     let mut file = AccessFile::default();
     file.add("admin", &ALL, "");
     file.add("nobody", &[""; 0], "");
@@ -181,6 +182,10 @@ async fn each_command_is_done_with_exactly_the_permissions_that_it_needs() {
             let error = closed.connect(&identity).await.error(request).await;
             assert_eq!(error.map(|error| error.code), Some(ErrorCode::Forbidden), "{identity}: {request:?}");
         }
+    }
+    for request in &for_nodes {
+        let error = closed.connect("admin").await.error(request).await;
+        assert_eq!(error.map(|error| error.code), Some(ErrorCode::Forbidden), "{request:?}");
     }
     assert_eq!(closed.state(&admin).await, before, "something was refused and done");
     for (number, request) in requests.iter().enumerate() {
@@ -235,6 +240,8 @@ const ROUTES: &[(&str, &[&str])] = &[
     ("/v1/queue/count", &["queue:look jobs"]),
     ("/v1/queue/remove", &["queue:look jobs", "queue:manage jobs"]),
     ("/v1/queue/retry", &["queue:look jobs", "queue:manage jobs"]),
+    ("/v1/queue/bury", &["queue:look jobs", "queue:manage jobs"]),
+    ("/v1/queue/losses", &["queue:look jobs"]),
     ("/v1/queue/sources", &["queue:look failed"]),
     ("/v1/queue/finished", &["queue:take jobs"]),
     ("/v1/queue/traffic", &["queue:look jobs"]),
@@ -263,6 +270,14 @@ const ROUTES: &[(&str, &[&str])] = &[
     ("/v1/queue/hold", &["queue:take jobs"]),
     ("/v1/queue/join", &["queue:send jobs"]),
     ("/v1/queue/members", &["queue:take jobs"]),
+    ("/v1/topic/declare", &["queue:manage events"]),
+    ("/v1/topic/subscribe", &["queue:take events", "queue:send invoices"]),
+    ("/v1/topic/publish", &["queue:send events"]),
+    ("/v1/topic/publish-batch", &["queue:send events"]),
+    ("/v1/topic/show", &["queue:look events"]),
+    ("/v1/topic/list", &["queue:look ev*"]),
+    ("/v1/topic/unsubscribe", &["queue:take events", "queue:send invoices"]),
+    ("/v1/topic/delete", &["queue:look events", "queue:manage events"]),
     ("/v1/schedule/put", &["queue:manage jobs", "queue:send jobs"]),
     ("/v1/schedule/show", &["queue:send jobs"]),
     ("/v1/schedule/list", &["queue:look jo*"]),
@@ -308,7 +323,7 @@ const ROUTES: &[(&str, &[&str])] = &[
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_route_is_served_with_exactly_the_permission_that_it_needs() {
     let mut file = AccessFile::default();
-    for (number, (_, permissions)) in ROUTES.iter().enumerate() {
+    for (number, (path, permissions)) in ROUTES.iter().enumerate() {
         file.add(&format!("r{number}"), permissions, "");
         for left_out in 0..permissions.len() {
             file.add(
@@ -320,7 +335,9 @@ async fn each_route_is_served_with_exactly_the_permission_that_it_needs() {
         // Everything but that.
         let needed =
             |action: &&Action| permissions.iter().any(|permission| permission.starts_with(&action.to_string()));
-        let others = Action::ALL.iter().filter(|action| !needed(action));
+        // A manager of a topic may end its subscriptions too.
+        let also_suffices = |action: &Action| *path == "/v1/topic/unsubscribe" && *action == Action::QueueManage;
+        let others = Action::ALL.iter().filter(|action| !needed(action) && !also_suffices(action));
         let others = others.map(|action| if action.has_names() { format!("{action} *") } else { action.to_string() });
         file.add(&format!("o{number}"), &others.collect::<Vec<_>>(), "");
     }
@@ -334,6 +351,8 @@ async fn each_route_is_served_with_exactly_the_permission_that_it_needs() {
     let description = ask("GET", "/openapi.json", "", "").await.json();
     let paths = description["paths"].as_object().expect("paths");
     assert_eq!(paths.len(), ROUTES.len(), "every route has its row: {:?}", paths.keys());
+    // Deleting a topic that does not exist only looks.
+    closed.client("admin").await.declare_topic("events").await.expect("a topic");
     let before = closed.state(&closed.client("admin").await).await;
     let mut allowed = Vec::new();
     for (number, (path, permissions)) in ROUTES.iter().enumerate() {

@@ -148,7 +148,9 @@ impl Asking {
 async fn every_command_at_its_largest_and_beyond_leaves_a_node_within_its_memory() {
     let schema: Value = serde_json::from_str(include_str!("../../../protocol/schema.json")).expect("JSON");
     let mut random = Random::new(SEED);
-    let cases: Vec<_> = Command::ALL.iter().map(|it| (*it, commands::cases(&schema, *it, &mut random))).collect();
+    // No client may send the steps of transfers, so only the frame limits them.
+    let for_clients = Command::ALL.iter().filter(|it| !matches!(it, Command::ApplyTransfer | Command::ReadTransfer));
+    let cases: Vec<_> = for_clients.map(|it| (*it, commands::cases(&schema, *it, &mut random))).collect();
     let node = Node::start("text").await;
     for token in [STRANGER, ADMIN] {
         let (mut sent, mut done, mut grown) = (0, 0, 0);

@@ -33,7 +33,7 @@ const RATE_INTERVAL: &str = "8s";
 /// Panels that may show only zeros in a run without faults, and why.
 const QUIET: &[(&str, &str)] = &[
     ("Refused because full", "no queue of the run is full"),
-    ("Missed and refused schedules", "no group is without a leader for long, and no queue is full"),
+    ("Missed and refused schedules", "no group is without a leader for long"),
     ("SQS receives excused", "no client of the run speaks SQS"),
     ("Paused", "no queue of the run is paused"),
     ("Queues without metrics", "the run has few queues"),

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
-use trine_protocol::Error;
 use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
 use trine_protocol::client::{Client, SubscriptionConfig};
 use trine_protocol::queue::{
-    Enqueue, EnqueueOptions, MessageState, Rate, Redrive, Schedule, Setting, Submit, Timing, Unique,
+    Enqueue, EnqueueOptions, Flow, MessageState, Rate, Redrive, Schedule, Setting, Submit, SubscribeQueue, Timing,
+    Unique,
 };
+use trine_protocol::{Error, operations};
 
 /// A few messages of this size make a checkpoint due.
 const LARGE_BYTES: usize = 1_000_000;
@@ -40,6 +41,7 @@ pub(crate) async fn work(clients: Vec<Client>, address: SocketAddr) {
     let jobs = async {
         loop {
             let _ = job_round(three).await;
+            let _ = topic_round(three).await;
             let _ = large_round(one).await;
             tokio::time::sleep(50 * PAUSE).await;
         }
@@ -144,6 +146,17 @@ pub(crate) async fn job_round(client: &Client) -> Result<(), Error> {
     for delivery in client.dequeue("joins", 30_000, 1).await?.deliveries {
         client.reject("joins", &delivery, "no JSON").await?;
     }
+    Ok(())
+}
+
+/// A topic and a schedule whose queue refuses their messages.
+pub(crate) async fn topic_round(client: &Client) -> Result<(), Error> {
+    operations::set_flow(client, "closed", Flow::Draining).await?;
+    client.declare_topic("events").await?;
+    client.subscribe_queue(SubscribeQueue::new("events", "closed")).await?;
+    client.publish("events", "", "waits").await?;
+    let timing = Timing { every_ms: 1_000, ..Timing::default() };
+    client.put_schedule("refused", "closed", Schedule { timing, ..Schedule::default() }).await?;
     Ok(())
 }
 

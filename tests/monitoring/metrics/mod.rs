@@ -186,6 +186,7 @@ async fn every_metric_is_there_and_what_is_worked_with_is_counted() {
     .await;
     drop(subscription);
     // Afterwards, because jobs would change the gauges above.
+    super::dashboards::load::topic_round(&client).await.unwrap();
     let jobs = wait::until("the metrics of jobs", PATIENCE, async || {
         super::dashboards::load::job_round(&client).await.unwrap();
         let sums = scrape(&sandbox);
@@ -194,11 +195,12 @@ async fn every_metric_is_there_and_what_is_worked_with_is_counted() {
             "trine_schedule_skipped_total",
             "trine_queue_joins",
             "trine_per_queue_failing",
+            "trine_per_topic_blocked",
         ];
-        last.iter().all(|name| sums[*name] > 0.0).then_some(sums)
+        last.iter().all(|name| sums.get(*name).is_some_and(|sum| *sum > 0.0)).then_some(sums)
     });
     for (name, value) in jobs.await {
-        sums.entry(name).and_modify(|sum| *sum = sum.max(value));
+        sums.entry(name).and_modify(|sum| *sum = sum.max(value)).or_insert(value);
     }
     for metric in TABLE {
         let name = match metric.kind {

@@ -122,7 +122,7 @@ export function selectionsOf(queue, rows) {
 
 /**
  * Returns the number of messages that it has changed.
- * @param {"queue/remove" | "queue/retry"} route
+ * @param {"queue/remove" | "queue/retry" | "queue/bury"} route
  * @param {Selected[]} selections
  * @param {number} [per_second]
  */

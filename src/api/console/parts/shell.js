@@ -14,6 +14,7 @@ const THEME = "trine-theme";
 const SECTIONS = [
   ["", "Overview", "overview"],
   ["queues", "Queues", "queues"],
+  ["topics", "Topics", "topics"],
   ["schedules", "Schedules", "schedules"],
   ["locks", "Locks", "locks"],
   ["cache", "Cache", "cache"],
@@ -82,7 +83,7 @@ function health({ data, error }) {
           ? ["bad", counted(data.problems.length, "problem")]
           : data.warnings.length
             ? ["warning", counted(data.warnings.length, "warning")]
-            : ["good", "Healthy"];
+            : ["good", "Nodes ready"];
   const up = data?.nodes.filter((node) => node.answers).length;
   return h(
     "a.health",

@@ -6,7 +6,7 @@ import { here, withQuery } from "../lib/route.js";
 import { causes } from "../lib/search.js";
 import { may } from "../lib/session.js";
 import { button, card, loaded, moment } from "../parts/basics.js";
-import { deleteGroup, retryGroup } from "./changes.js";
+import { buryGroup, deleteGroup, retryGroup } from "./changes.js";
 import { maySendBack, sendBack } from "./dead-letters.js";
 
 /**
@@ -44,6 +44,7 @@ export function causesCard(queue, state, total) {
         ),
       ),
       revival && button(revival.verb, "retry", () => revival.run(cause), "small", label(revival.verb)),
+      mayManage && state === "retrying" && button("Bury", "down", () => buryGroup(queue, cause), "small", label("Bury")),
       mayManage && button("Delete", "remove", () => deleteGroup(queue, state, cause), "small bare danger", label("Delete")),
     );
   }

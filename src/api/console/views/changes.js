@@ -1,4 +1,4 @@
-// Removes or retries many messages. Each question names their number, and the cluster changes no others.
+// Removes, retries or buries many messages. Each question names their number, and the cluster changes no others.
 
 import { h } from "../lib/dom.js";
 import { count, counted } from "../lib/format.js";
@@ -7,6 +7,7 @@ import { changeAll, countAll, selectionsOf } from "../lib/search.js";
 import { ask, askAfter, field } from "../parts/dialog.js";
 
 const ONLY_THESE = "A message that comes or changes its state from now on stays.";
+const BURIED = "They become dead, so they make no further attempt until you retry them.";
 
 /** @param {number} number @param {State} state */
 const messagesIn = (number, state) => counted(number, `${STATES[state].toLowerCase()} message`);
@@ -37,6 +38,12 @@ async function retry(named, selections, rate) {
   const retried = await changeAll("queue/retry", selections, Number(rate) || undefined);
   const pace = rate ? `, ${rate} a second` : "";
   return `Retrying ${counted(retried, "message")}${pace}.${spared(named, retried, "had changed meanwhile or cannot be retried")}`;
+}
+
+/** @param {number} named @param {Selected[]} selections */
+async function bury(named, selections) {
+  const buried = await changeAll("queue/bury", selections);
+  return `Buried ${counted(buried, "message")}.${spared(named, buried, "had changed or left meanwhile")}`;
 }
 
 /** @param {string} queue @param {string} shown The state that the question begins with. */
@@ -100,6 +107,18 @@ export function retryGroup(queue, state, cause) {
   );
 }
 
+/** @param {string} queue @param {string} cause */
+export function buryGroup(queue, cause) {
+  askAfter(
+    `Bury messages of ${queue}?`,
+    (isWanted) => countAll({ queue, state: "retrying", cause }, isWanted),
+    ({ messages, selection }) => {
+      const title = `Bury ${messagesIn(messages, "retrying")} of ${queue}?`;
+      ask({ title, text: `${BURIED} ${ONLY_THESE}`, fields: ofCause(cause), verb: "Bury" }, () => bury(messages, [selection]));
+    },
+  );
+}
+
 /** @param {Found[]} rows */
 const ids = (rows) =>
   h("code.quoted", rows.map(({ id, partition }) => (partition === undefined ? id : `${id} in #${partition}`)).join(", "));
@@ -129,4 +148,10 @@ export function retryChosen(queue, rows, done) {
     },
     () => retry(rows.length, selectionsOf(queue, rows)).finally(done),
   );
+}
+
+/** @param {string} queue @param {Found[]} rows @param {() => void} done */
+export function buryChosen(queue, rows, done) {
+  const title = `Bury ${counted(rows.length, "message")} of ${queue}?`;
+  ask({ title, text: BURIED, fields: ids(rows), verb: "Bury" }, () => bury(rows.length, selectionsOf(queue, rows)).finally(done));
 }

@@ -9,7 +9,7 @@ import { href } from "../lib/route.js";
 import { countAll } from "../lib/search.js";
 import { may } from "../lib/session.js";
 import { button, moment, notice, progress } from "../parts/basics.js";
-import { act, ask, askAfter } from "../parts/dialog.js";
+import { act, ask, askAfter, field } from "../parts/dialog.js";
 import { ofCause, rateField } from "./changes.js";
 
 const NAMED_MAX = 8;
@@ -19,8 +19,15 @@ export const sourcesOf = (/** @type {string} */ queue) => live("queue/sources", 
 
 export const maySendBack = (/** @type {string} */ queue) => may("queue:manage", queue) && may("queue:take", queue);
 
+/** @param {string[]} sources */
+function sourceField(sources) {
+  const options = [h("option", { value: "" }, "Any queue"), sources.map((name) => h("option", { value: name }, visible(name)))];
+  return field("Only those that died in", h("select", { name: "source" }, options), "The number above counts those of all queues.");
+}
+
 /** @param {string} queue @param {string} [cause] Without it, all ready messages. */
 export function sendBack(queue, cause) {
+  const sources = [...new Set(sourcesOf(queue).data?.queues.map(wholeName))];
   askAfter(
     `Send messages of ${queue} back?`,
     (isWanted) => countAll({ queue, state: "ready", cause }, isWanted),
@@ -29,12 +36,12 @@ export function sendBack(queue, cause) {
         {
           title: `Send ${counted(messages, "message")} of ${queue} back?`,
           text: "Each goes to the queue in which it died, with fresh attempts. Those that arrive before you confirm go too.",
-          fields: [ofCause(cause), rateField("500")],
+          fields: [ofCause(cause), sources.length > 1 && sourceField(sources), rateField("500")],
           verb: "Send back",
         },
-        async ({ rate }) => {
-          await call("queue/start-move", { queue, cause, per_second: Number(rate) || undefined });
-          return `The messages of ${queue} are on their way back.`;
+        async ({ rate, source }) => {
+          await call("queue/start-move", { queue, cause, source: source || undefined, per_second: Number(rate) || undefined });
+          return `The messages of ${queue} are on their way back${source ? ` to ${source}` : ""}.`;
         },
       ),
   );

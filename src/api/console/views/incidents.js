@@ -1,4 +1,4 @@
-// What needs a person now: nodes that are away, queues that fail or are paused, and locks that hold clients up.
+// What needs a person now: nodes that are away, queues that fail, lose work or wait, and locks that hold clients up.
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -15,7 +15,20 @@ const LOCKS_MAX = 3;
 /** Each has 1,000 locks. */
 const LOCK_PAGES_MAX = 10;
 
-/** @typedef {{ kind: string, tone: string, name: string, text: string, sinceMs?: number, address: string }} Incident */
+/**
+ * The badge and the tone of the troubles that only link to their queue.
+ * @type {Record<string, { kind: string, tone: string }>}
+ */
+const BADGES = {
+  refused: { kind: "Refused", tone: "bad" },
+  lost: { kind: "Lost", tone: "bad" },
+  blocked: { kind: "Blocked", tone: "warning" },
+  paused: { kind: "Paused", tone: "warning" },
+  old: { kind: "Waiting", tone: "warning" },
+  discarded: { kind: "Discarded", tone: "" },
+};
+
+/** @typedef {{ kind: string, tone: string, name: string, text: string, sinceMs?: number, address: string, loss?: string }} Incident */
 
 /** @param {Cluster} data @returns {Incident[]} */
 const ofNodes = ({ nodes }) =>
@@ -27,11 +40,11 @@ const ofNodes = ({ nodes }) =>
       return { kind: "Node away", tone: "bad", name: node, text, sinceMs: away?.at_ms, address: href(["nodes", node]) };
     });
 
-/** @param {Live<Cluster>} surveyed @returns {Incident[]} */
-function ofQueues(surveyed) {
-  const troubles = surveyed.data?.troubles ?? [];
-  return troubles.flatMap(({ kind, queue, count, for_ms, id, sentence: said }) => {
-    const known = { name: queue, text: sentence(said), sinceMs: for_ms === undefined ? undefined : began(surveyed, for_ms) };
+/** @param {Live<Cluster>} surveyed @param {(kind: string) => boolean} isWanted @returns {Incident[]} */
+function ofQueues(surveyed, isWanted) {
+  const troubles = surveyed.data?.troubles.filter(({ kind }) => isWanted(kind)) ?? [];
+  return troubles.flatMap(({ kind, queue, count, for_ms, id, loss, sentence: said }) => {
+    const known = { name: queue, loss, text: sentence(said), sinceMs: for_ms === undefined ? undefined : began(surveyed, for_ms) };
     const address = href(["queues", queue]);
     const has = (/** @type {string} */ other) => troubles.some((it) => it.queue === queue && it.kind === other);
     if (kind === "failing") {
@@ -41,7 +54,9 @@ function ofQueues(surveyed) {
       return { ...known, kind: "Failing", tone: "bad", address: href(["queues", queue], { state }) };
     }
     if (kind === "looping") return { ...known, kind: "Looping", tone: "bad", address: id ? href(["queues", queue, id]) : address };
-    return kind === "paused" ? { ...known, kind: "Paused", tone: "warning", address } : [];
+    // Those rows say why the messages wait.
+    if (kind === "old" && (has("paused") || has("blocked"))) return [];
+    return kind in BADGES ? { ...known, ...BADGES[kind], address } : [];
   });
 }
 
@@ -72,20 +87,31 @@ function ofLocks() {
   });
 }
 
+const row = (/** @type {Incident} */ { kind, tone, name, text, sinceMs, address, loss = "" }) =>
+  h(
+    "li",
+    { key: `${kind} ${loss} ${name}` },
+    h(
+      "a",
+      { href: address },
+      h("span.kind", badge(kind, tone)),
+      h("div", h("strong", visible(name)), h("span.muted", { title: text }, text)),
+      sinceMs !== undefined && h("span.muted", sinceWhen(sinceMs)),
+    ),
+  );
+
 /** @param {Cluster | undefined} cluster @param {Live<Cluster> | undefined} surveyed */
 export function incidents(cluster, surveyed) {
-  const all = [...(cluster ? ofNodes(cluster) : []), ...(surveyed ? ofQueues(surveyed) : []), ...(may("lock:look") ? ofLocks() : [])];
-  const row = (/** @type {Incident} */ { kind, tone, name, text, sinceMs, address }) =>
-    h(
-      "li",
-      { key: `${kind} ${name}` },
-      h(
-        "a",
-        { href: address },
-        h("span.kind", badge(kind, tone)),
-        h("div", h("strong", visible(name)), h("span.muted", { title: text }, text)),
-        sinceMs !== undefined && h("span.muted", sinceWhen(sinceMs)),
-      ),
-    );
+  const queues = surveyed ? ofQueues(surveyed, (kind) => kind !== "discarded") : [];
+  const all = [...(cluster ? ofNodes(cluster) : []), ...queues, ...(may("lock:look") ? ofLocks() : [])];
   return all.length > 0 && card("Needs attention", null, h("ul.rows.incidents", all.map(row)));
+}
+
+/**
+ * The losses that somebody has asked for, which need no attention.
+ * @param {Live<Cluster>} surveyed
+ */
+export function discards(surveyed) {
+  const all = ofQueues(surveyed, (kind) => kind === "discarded");
+  return all.length > 0 && card("Discarded on purpose", "last hour", h("ul.rows.incidents", all.map(row)));
 }

@@ -10,7 +10,7 @@ import { may } from "../lib/session.js";
 import { badge, button, card, empty, forbidden, loaded, moment, progress } from "../parts/basics.js";
 import { preview } from "../parts/data.js";
 import { filter, pager, table } from "../parts/table.js";
-import { deleteChosen, retryChosen } from "./changes.js";
+import { buryChosen, deleteChosen, retryChosen } from "./changes.js";
 import { jobButtons } from "./queue-actions.js";
 
 /** @type {Record<State, string>} */
@@ -123,9 +123,11 @@ function extent({ examined, total, goesOn, next, isPeeked }, isSearch, isHeld) {
 function actions(queue, chosen) {
   const done = () => choice.keys.clear();
   const failed = chosen.filter(({ state }) => canRetry(state));
+  const retrying = chosen.filter(({ state }) => state === "retrying");
   return h(
     "div.actions",
     failed.length > 0 && button(`Retry ${failed.length} chosen`, "retry", () => retryChosen(queue, failed, done), "small"),
+    retrying.length > 0 && button(`Bury ${retrying.length} chosen`, "down", () => buryChosen(queue, retrying, done), "small"),
     button(`Delete ${chosen.length} chosen`, "remove", () => deleteChosen(queue, chosen, done), "small danger"),
   );
 }

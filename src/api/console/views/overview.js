@@ -10,7 +10,7 @@ import { causes } from "../lib/search.js";
 import { may } from "../lib/session.js";
 import { card, empty, heading, loaded, moment } from "../parts/basics.js";
 import { chart, spans } from "../parts/chart.js";
-import { incidents } from "./incidents.js";
+import { discards, incidents } from "./incidents.js";
 import { events, groups, nodes } from "./nodes.js";
 import { noQueues, totals } from "./queues.js";
 import { verdict } from "./verdict.js";
@@ -21,7 +21,8 @@ export function overview() {
   const state = cluster();
   // Paused queues and dead-letter queues wait on purpose, and may fill the first rows.
   const oldest = may("queue:look") ? ranking({ sort: "oldest_ready_ms", descending: true, count_max: 6 * LISTED_MAX }, {}) : undefined;
-  const surveyed = oldest?.data?.total ? survey(oldest.data.total) : undefined;
+  // Also without any queue, because one may have vanished with its last expired message.
+  const surveyed = oldest?.data ? survey(oldest.data.total) : undefined;
   const series = may("node:metrics") && activity();
   // Without its node, the page cannot know what is well.
   const isLost = !!state.data && state.error?.code === "NoAnswer";
@@ -37,6 +38,7 @@ export function overview() {
       : h("p.muted", "The charts, and the checks of links, disks and backups, need the permission ", h("code", "node:metrics"), "."),
     oldest &&
       (oldest.data?.total === 0 ? h("section.card", noQueues()) : h("div.columns", waiting(oldest, surveyed?.data), dying(surveyed))),
+    !isLost && surveyed && discards(surveyed),
     state.data && h("div.columns", nodes(state.data), groups(state.data)),
     series && h("div.capped", events()),
   ];

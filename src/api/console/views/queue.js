@@ -15,16 +15,18 @@ import { causesCard } from "./causes.js";
 import { purge } from "./changes.js";
 import { lastMove, sourcesNotice, sourcesOf } from "./dead-letters.js";
 import { finished } from "./finished.js";
+import { lossesOf, lossNotices } from "./losses.js";
 import { messages, searchField } from "./messages.js";
 import { policy } from "./policy.js";
 import { sendTest, setFlow } from "./queue-actions.js";
+import { topicNames } from "./topics.js";
 
 /** The causes that stop a queue until somebody acts. */
 const STUCK = ["NoQuorum", "Paused", "Draining", "LimitReached", "NobodyAsks"];
 /** Those that a busy queue has between any two deliveries. */
 const PASSING = ["NobodyAsks", "NothingReady", "Next", "Retrying"];
 /** Those that have a tile or a notice of their own. */
-const TOLD = ["DeadMessages", "Failing", "Looping"];
+const TOLD = ["DeadMessages", "Failing", "Looping", "Loss"];
 const CAUSES_MAX = 6;
 
 /** @param {string} queue */
@@ -39,6 +41,7 @@ export function queueView(queue) {
   const past = live("queue/traffic", { queue }, { everyMs: 5_000 });
   const [isCurrent, series] = [!needsUpgrade(past.error), traffic(past.data)];
   const sources = (may("queue:look", whole) && sourcesOf(queue).data?.queues) || [];
+  const isTopic = topicNames(queue).includes(queue);
   const { query } = here();
   const state = STATE_NAMES.find((name) => name === query.state) ?? (isCurrent && query.state === "finished" ? undefined : "ready");
   const isSearch = isCurrent && !!query.find;
@@ -47,13 +50,16 @@ export function queueView(queue) {
     heading(queue, {
       trail,
       badges: data && [
+        isTopic && badge("topic"),
         data.flow !== "open" && badge(data.flow, "warning"),
         data.policy?.partitions > 1 && badge(`${data.policy?.partitions} partitions`),
       ],
       actions: data && actions(data, isCurrent && (state ?? "ready")),
     }),
     !isCurrent && upgrade(),
+    isTopic && notice("info", "This is the backlog of a topic. ", h("a", { href: href(["topics", queue]) }, "Show its subscriptions")),
     failures(shown),
+    lossNotices(queue, lossesOf(queue)),
     sources.length > 0 && sourcesNotice(sources),
     why(queue, shown, series, sources.length > 0),
     data && lastMove(data),
@@ -69,7 +75,7 @@ export function queueView(queue) {
       h(
         "div.stack",
         isCurrent && chart("Traffic", ["per second", spans(series)], series, TRAFFIC, short),
-        consumers(queue),
+        !isTopic && consumers(queue),
         policy(shown),
         attributes(data?.profile),
       ),
@@ -176,7 +182,8 @@ function why(queue, shown, { samples }, keepsDead) {
   const causes = explained.data?.causes.filter(({ name }) => !told.includes(name)) ?? [];
   const isUsual = causes.every(({ name }) => PASSING.includes(name));
   const isDeserted = causes.some(({ name }) => name === "NobodyAsks") && (data?.oldest_ready_ms ?? 0) >= WAIT_MS_MIN;
-  if (isUsual && (keepsDead || (fails && !isDeserted))) return null;
+  const loses = lossesOf(queue).some(({ expected }) => !expected);
+  if (isUsual && (keepsDead || ((fails || loses) && !isDeserted))) return null;
   return loaded(
     explained,
     () => {

@@ -9,6 +9,7 @@ import { may } from "../lib/session.js";
 import { badge, button, empty, figure, forbidden, heading, loaded } from "../parts/basics.js";
 import { filter, order, pager, table } from "../parts/table.js";
 import { sendTest } from "./queue-actions.js";
+import { topicNames } from "./topics.js";
 
 const PAGE = 50;
 
@@ -56,7 +57,7 @@ export function queuesView() {
           if (total === 0)
             return contains ? empty("search", "No queue matches", `No name contains “${contains}”. Case counts.`) : noQueues();
           return [
-            table("Queues", columns(state.samples, keepDead), items, (line) => line.queue),
+            table("Queues", columns(state.samples, keepDead, topicNames()), items, (line) => line.queue),
             pager(`${counted(total, "queue")} · ${bytes(sums.bytes)}`, next),
           ];
         },
@@ -77,8 +78,8 @@ function sample(now, before, seconds) {
   );
 }
 
-/** @param {Sample[]} samples @param {string[]} keepDead @returns {import("../parts/table.js").Column<QueueLine>[]} */
-function columns(samples, keepDead) {
+/** @param {Sample[]} samples @param {string[]} keepDead @param {string[]} topics @returns {import("../parts/table.js").Column<QueueLine>[]} */
+function columns(samples, keepDead, topics) {
   const perSecond = (/** @type {string} */ name) => {
     const value = samples.at(-1)?.figures[name];
     return h("span", { class: !value && "zero" }, value === undefined ? "–" : short(value));
@@ -87,7 +88,12 @@ function columns(samples, keepDead) {
   const name = (line) =>
     h(
       "span.named",
-      h("a.row", { href: queueHref(line), title: line.queue }, visible(line.queue)),
+      h(
+        "a.row",
+        { href: topics.includes(line.queue) ? href(["topics", line.queue]) : queueHref(line), title: line.queue },
+        visible(line.queue),
+      ),
+      topics.includes(line.queue) && badge("topic"),
       line.flow !== "open" && badge(line.flow, "warning"),
       line.failing ? badge("failing", "bad") : line.looping && badge("looping", "bad"),
       keepDead.includes(line.queue) && badge("dead letters", "dead"),

@@ -8,6 +8,16 @@ import { icon } from "../parts/icons.js";
 const TONES = /** @type {const} */ ({ problem: "bad", warning: "warning", unchecked: "info" });
 
 /**
+ * What to say of the kinds of trouble beside which a cluster is not healthy.
+ * @type {[string, string[]][]}
+ */
+const COMPLAINTS = [
+  ["jobs fail", ["failing", "looping"]],
+  ["work was refused or lost", ["refused", "lost"]],
+  ["messages are held up", ["old", "blocked"]],
+];
+
+/**
  * A node puts commands between backticks.
  * @param {string} text
  */
@@ -31,11 +41,13 @@ export const findingList = (findings) => findings.length > 0 && h("ul.findings",
  * @param {Cluster | undefined} surveyed
  */
 export function verdict({ findings, problems, nodes }, surveyed) {
-  const failing = surveyed?.troubles.filter(({ kind }) => kind === "failing" || kind === "looping") ?? [];
-  const queues = new Set(failing.map(({ queue }) => wholeName(queue))).size;
-  const tone = problems.length ? "bad" : findings.length || queues ? "warning" : "good";
-  const own = problems.length ? `has ${counted(problems.length, "problem")}` : findings.length ? "needs attention" : "is healthy";
-  const state = queues ? `${own}, ${findings.length ? "and" : "but"} jobs fail in ${counted(queues, "queue")}` : own;
+  const complaints = COMPLAINTS.flatMap(([complaint, kinds]) => {
+    const queues = new Set(surveyed?.troubles.filter(({ kind }) => kinds.includes(kind)).map(({ queue }) => wholeName(queue)));
+    return queues.size > 0 ? `${complaint} in ${counted(queues.size, "queue")}` : [];
+  });
+  const tone = problems.length ? "bad" : findings.length || complaints.length ? "warning" : "good";
+  const own = { bad: `has ${counted(problems.length, "problem")}`, warning: "needs attention", good: "is healthy" }[tone];
+  const state = complaints.length ? `${own}${findings.length ? ", and" : ":"} ${complaints.join(", and ")}` : own;
   const well = nodes.length === 1 ? "Its node is ready." : `All ${nodes.length} nodes are ready, and every group has a leader.`;
   const unchecked = surveyed?.findings.filter(({ check }) => check === "queues") ?? [];
   return h(

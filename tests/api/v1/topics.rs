@@ -1,0 +1,37 @@
+//! Topics on real nodes.
+
+use serde_json::json;
+
+use super::{Api, each, with};
+
+#[test]
+fn each_subscribed_queue_gets_the_messages_that_match() {
+    let api = Api::start(1);
+    let topic = json!({ "topic": "events" });
+    let message = |key: &str| json!({ "routing_key": key, "body": { "text": key }, "dedup_id": key });
+    api.refused("topic/publish", with(&topic, message("early")), "NoSuchQueue");
+    assert_eq!(api.ok("topic/declare", topic.clone())["made"], true);
+    api.ok("topic/subscribe", with(&topic, json!({ "queue": "all" })));
+    api.ok("topic/subscribe", with(&topic, json!({ "queue": "orders", "filters": ["order.*"] })));
+    api.refused("topic/subscribe", with(&topic, json!({ "queue": "q", "filters": ["order*"] })), "InvalidArgument");
+
+    // A consumer that publishes a message again has its old key among the headers.
+    let again = with(&message("order.paid"), json!({ "headers": { "trine:routing_key": "old" } }));
+    api.ok("topic/publish", with(&topic, again));
+    let messages = ["order.paid", "user.new", "order.sent"].map(message);
+    let published = api.ok("topic/publish-batch", with(&topic, json!({ "messages": messages })));
+    assert_eq!(each(&published["results"], "/duplicate"), json!([true, false, false]));
+    api.until("topic/show", topic.clone(), "backlog", json!(0));
+    assert_eq!(each(&api.receive("all"), "/body/text"), json!(["order.paid", "user.new", "order.sent"]));
+    assert_eq!(each(&api.receive("orders"), "/headers/trine:routing_key"), json!(["order.paid", "order.sent"]));
+    assert_eq!(each(&api.ok("topic/show", topic.clone())["subscriptions"], "/delivered"), json!([3, 2]));
+
+    assert_eq!(api.ok("topic/unsubscribe", with(&topic, json!({ "queue": "all" })))["existed"], true);
+    api.ok("topic/declare", json!({ "topic": "news" }));
+    let first = api.ok("topic/list", json!({ "count_max": 1 }));
+    assert_eq!(each(&first["items"], "/subscriptions_total"), json!([1]));
+    assert_eq!(each(&api.ok("topic/list", json!({ "after": first["next"] }))["items"], "/topic"), json!(["news"]));
+    assert_eq!(api.ok("topic/delete", json!({ "topic": "orders" }))["existed"], false, "a queue is no topic");
+    assert_eq!(api.ok("topic/delete", topic.clone())["existed"], true);
+    api.refused("topic/show", topic, "NoSuchQueue");
+}
