@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
 use trine_base::ids::{At, Index};
 
 /// A moment, by the two clocks that every log entry carries.
@@ -28,7 +29,7 @@ impl From<At> for Instants {
 }
 
 /// The clock that a [`Deadline`] refers to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Clock {
     Elapsed,
     Log,
@@ -41,7 +42,7 @@ impl Clock {
 }
 
 /// The time at which something is due.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Deadline {
     pub(crate) clock: Clock,
     pub(crate) ms: u64,

@@ -31,7 +31,7 @@ use trine_protocol::cache::{
 use trine_protocol::cluster::{BackupBegun, BackupRead, BackupReplica, GroupStatus, NodeStatus, RefusalsListed, Role};
 use trine_protocol::operations::{answer, mismatch};
 use trine_protocol::placement::Ring;
-use trine_protocol::queue::{ShowJob, WhichJob};
+use trine_protocol::queue::{ExplainQueue, ShowJob, WhichJob};
 use trine_protocol::{Error, ErrorCode, Request, Response, Rpc, requests};
 use trine_storage::{StorageStats, redis};
 
@@ -60,6 +60,7 @@ mod all_nodes;
 mod declare;
 mod delete_prefix;
 mod hit_ratio;
+mod losses;
 mod moved_jobs;
 mod multi;
 mod readiness;
@@ -130,6 +131,7 @@ enum Call {
     Declare(Box<Declaration>),
     /// A command for one job, which follows that job if it has moved.
     Job(Box<Request>, Submitted),
+    ExplainPartition(Box<ExplainQueue>),
     /// Involves every node.
     AllNodes(BoxFuture<'static, Result<Response, Error>>),
 }
@@ -468,6 +470,9 @@ impl Gateway for NodeGateway {
                 Err(error) => Call::refused(error),
             },
             Request::DeletePrefix(delete) => Call::DeletePrefix(delete),
+            Request::ExplainQueue(explain) if losses::queue_to_include(&explain).is_some() => {
+                Call::ExplainPartition(Box::new(explain))
+            }
             Request::CancelJob(_) | Request::Signal(_) | Request::ShowJob(ShowJob { job: WhichJob::Unique(_), .. }) => {
                 Call::Job(Box::new(request.clone()), self.router.submit(request, &options))
             }
@@ -499,6 +504,7 @@ impl Gateway for NodeGateway {
                     let result = router.answer(submitted, options.deadline).await;
                     Box::pin(router.follow_job(*request, result, options)).await
                 }
+                Call::ExplainPartition(explain) => Box::pin(router.explain_queue(*explain, options)).await,
                 Call::Declare(change) => Box::pin(Arc::clone(&router).declare(*change, options)).await,
                 Call::DeletePrefix(delete) => Box::pin(router.delete_prefix(delete, &options)).await,
             };

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use trine_protocol::client::{Client, SubscriptionConfig};
 use trine_protocol::operations::{self, Sent};
+use trine_protocol::placement::partition_of;
 use trine_protocol::queue::{
     Amend, BackOff, CANCELLED, Declare, Delivery, Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, HandOff,
     INSTANT_HEADER, JobState, Join, Member, Nack, Policy, PutSchedule, PutScheduleWithin, Rate, Schedule,
@@ -356,4 +357,29 @@ async fn the_first_id_of_a_job_follows_it_through_dead_letter_queues() {
         assert_eq!(client.cancel_job("first", "k").await.unwrap().answer.was, JobState::Waiting);
     }
     assert_eq!(client.job("first", "k").await.unwrap().shown.state, JobState::Gone);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_job_does_not_hide_the_holder_of_its_key_in_another_partition() {
+    let Doomed { cluster: _cluster, client, .. } = Doomed::start().await;
+    let declare = async |partitions| client.declare_partitioned("q", Policy { partitions, ..Policy::default() }).await;
+    let name_where = |fits: fn(&str) -> bool| (0..1_000).map(|number| format!("n{number}")).find(|name| fits(name));
+    // A lookup begins in partition 0, which the ordering key leaves when the queue grows.
+    let key = name_where(|name| partition_of(name, 3) == 0).unwrap();
+    let order = name_where(|name| partition_of(name, 2) == 0 && partition_of(name, 3) != 0).unwrap();
+    let send = unique(&key, false, with(EnqueueOptions { key: order, ..EnqueueOptions::default() }, job("q", "a")));
+
+    declare(2).await.unwrap();
+    for (queue, to) in [("dead", ""), ("q#0", "dead")] {
+        client.call(Amend::new(queue, vec![Setting::DeadTo(to.into())])).await.unwrap();
+    }
+    client.submit(send.clone()).await.unwrap();
+    client.reject("q#0", &take(&client, "q#0").await, "fails").await.unwrap();
+    wait::until("the letter to leave", wait::PATIENCE, async || declare(3).await.ok()).await;
+    client.submit(send).await.unwrap();
+
+    for state in [JobState::Waiting, JobState::Dead] {
+        assert_eq!(client.job("q", key.as_str()).await.unwrap().shown.state, state);
+        client.cancel_job("q", key.as_str()).await.unwrap();
+    }
 }

@@ -1,8 +1,8 @@
 //! Topics on three real nodes, through the Rust client.
 
 use futures_util::future::try_join_all;
-use trine_protocol::operations::ask;
-use trine_protocol::queue::{Dequeue, SubscribeQueue};
+use trine_protocol::operations::{self, ask};
+use trine_protocol::queue::{About, Dequeue, Policy, SubscribeQueue};
 use trine_testkit::cluster::Cluster;
 use trine_testkit::wait;
 
@@ -37,4 +37,22 @@ async fn each_queue_gets_concurrent_publishes_in_the_order_of_their_ids_through_
     }
     listener.close().await.unwrap();
     assert_eq!(client.show_topic("events").await.unwrap().line.subscriptions, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn explain_tells_of_copies_that_wait_for_their_partitions() {
+    let cluster = Cluster::start(TRINE).await;
+    let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
+    client.declare_topic("t").await.unwrap();
+    client.declare_partitioned("q", Policy { partitions: 2, messages_max: 1, ..Policy::default() }).await.unwrap();
+    client.call(SubscribeQueue::new("t", "q")).await.unwrap();
+    for body in ["a", "b", "c"] {
+        client.publish("t", "", body).await.unwrap();
+    }
+    wait::until("the blocked transfer to show", wait::PATIENCE, async || {
+        let partitions = operations::explain(&client, "q", &About::Queue).await.ok()?;
+        let mut causes = partitions.into_iter().flat_map(|partition| partition.explained.further);
+        causes.find(|cause| cause.sentence.contains("wait for their partitions"))
+    })
+    .await;
 }

@@ -80,6 +80,11 @@ pub(crate) fn store_message(
     if let Some(options) = &message.options {
         store_options(store, at, slot, id, options);
         due = store.attributes.get(&id).and_then(Attributes::due);
+        // A publisher cannot know that its delay outlasts the age limit of a subscribed queue.
+        if message.via == Via::Topic && store.queues[slot].age_ms_max() > 0 {
+            let delay_ms = store.scheduled_in_ms(at.into(), id).unwrap_or(0);
+            store.messages.restart_age(id, at.log_ms.saturating_add(delay_ms));
+        }
     }
     engine.order().count_message(slot, id);
     engine.make_ready_at(slot, id, due);
@@ -206,7 +211,7 @@ fn check_can_pass_on(engine: &Engine, slot: Slot, message: &NewMessage<'_>) -> R
             Err(invalid(format!("'{}' is a topic, and messages move only to queues: name a queue", queue.name)))
         }
         Via::Schedule | Via::Topic if store.rules.uses_streams => {
-            if queue.ready.len() >= UNPARTITIONED_MAX {
+            if queue.len() >= UNPARTITIONED_MAX {
                 return Err(queue_full(format!(
                     "the partitions of queue '{}' have yet to take its last messages",
                     queue.name

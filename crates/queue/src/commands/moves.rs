@@ -174,13 +174,15 @@ impl Handle for SettleMove {
                 removed += 1;
             }
         }
-        engine.store.profiles.update(&self.queue, |stored| record_round(stored, self, removed));
+        // A round that outlives the upgrade does not see the jobs in transit, so it cannot tell how its move stands.
+        let is_outdated = engine.jobs.streams.has_begun(&self.queue, self.task);
+        engine.store.profiles.update(&self.queue, |stored| record_round(stored, self, removed, is_outdated));
         engine.jobs.moves.update_due(&engine.store, &self.queue);
         Ok(MoveSettled { removed })
     }
 }
 
-fn record_round(stored: &mut StoredProfile, settle: &SettleMove, removed: u32) {
+fn record_round(stored: &mut StoredProfile, settle: &SettleMove, removed: u32, is_outdated: bool) {
     let profile = &mut stored.profile;
     let error = &settle.trouble;
     if settle.task == DEAD_LETTERS {
@@ -190,7 +192,7 @@ fn record_round(stored: &mut StoredProfile, settle: &SettleMove, removed: u32) {
     let Some(task) = profile.moves.iter_mut().find(|task| task.task == settle.task) else { return };
     // A late round of a task that has ended still counts what it has moved.
     task.moved += u64::from(removed);
-    if !is_running {
+    if !is_running || is_outdated {
         return;
     }
     let has_left_wanted_messages = stored.skipped.is_some() && !stored.only_unwanted;

@@ -226,7 +226,7 @@ fn check_order(engine: &Engine, queue: &Queue, features: &Features) {
     }
     check_tenants(engine, queue, features);
 
-    let age_ms_max = features.policy.age_ms_max;
+    let age_ms_max = queue.age_ms_max();
     let oldest = if age_ms_max > 0 { queue.ready.first() } else { None };
     let age_due = oldest.map(|id| (store.messages[id].enqueued_ms.saturating_add(age_ms_max), id));
     assert_eq!(features.age_due, age_due, "age timer of queue {name}");

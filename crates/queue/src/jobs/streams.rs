@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use trine_base::ids::At;
 
 use super::event::{Effects, JobEvent, JobRef, Part};
 use crate::request::transfer::{Batch, BatchId, Move, MoveKind, PublishNumber, Verdict};
@@ -46,6 +47,8 @@ struct LastCopy {
     number: PublishNumber,
     /// The log time at which the row is removed, if the subscription has ended.
     closed_until_ms: Option<u64>,
+    /// The generation of the cluster in which it has ended. A restore begins a new one, and may undo the end.
+    closed_in: Option<u16>,
 }
 
 impl Row for LastCopy {
@@ -112,6 +115,12 @@ impl Streams {
         task.map_or(0, |task| task.version)
     }
 
+    /// Whether the running task of a queue has used a stream.
+    pub(crate) fn has_begun(&self, queue: &str, task: u64) -> bool {
+        let of = Move { queue: queue.to_owned(), kind: MoveKind::Task(task) };
+        self.version(&of) > 0 || self.batches().any(|(_, batch)| batch.of == of)
+    }
+
     pub(crate) fn raise_version(&mut self, queue: &str) {
         let task = self.tasks.remove(&queue.to_owned()).unwrap_or_default();
         self.tasks.insert(queue.to_owned(), TaskState { version: task.version + 1, ..task });
@@ -147,17 +156,21 @@ impl Streams {
         self.last_copies.get(&(from, subscription)).map(|last| last.number).unwrap_or_default()
     }
 
-    /// This also opens a closed subscription again, because a restore may have undone its end.
+    pub(crate) fn is_closed(&self, at: At, from: u32, subscription: u64) -> bool {
+        self.last_copies.get(&(from, subscription)).is_some_and(|last| last.closed_in == Some(at.generation))
+    }
+
     pub(crate) fn record_copy(&mut self, from: u32, subscription: u64, number: PublishNumber) {
-        self.last_copies.insert((from, subscription), LastCopy { number, closed_until_ms: None });
+        self.last_copies.insert((from, subscription), LastCopy { number, closed_until_ms: None, closed_in: None });
     }
 
     /// Notes the end of a subscription. Returns false if that is known already.
-    pub(crate) fn close(&mut self, store: &Store, from: u32, subscription: u64) -> bool {
+    pub(crate) fn close(&mut self, at: At, from: u32, subscription: u64) -> bool {
         let key = (from, subscription);
         let was_open = self.last_copies.get(&key).is_none_or(|last| last.closed_until_ms.is_none());
-        let closed_until_ms = Some(store.time.now.log_ms + CLOSED_MS);
-        self.last_copies.insert(key, LastCopy { number: self.last_copy(from, subscription), closed_until_ms });
+        let closed_until_ms = Some(at.log_ms + CLOSED_MS);
+        let number = self.last_copy(from, subscription);
+        self.last_copies.insert(key, LastCopy { number, closed_until_ms, closed_in: Some(at.generation) });
         was_open
     }
 }

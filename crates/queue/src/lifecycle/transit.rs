@@ -10,18 +10,20 @@ use crate::store::delivery::BodyKey;
 use crate::store::transit::InTransit;
 
 impl Engine {
-    /// Puts jobs of one queue in transit. Each must be ready, or dead and free to move.
+    /// Puts jobs of one queue in transit. Each must be ready, scheduled, or dead and free to move.
     pub(crate) fn depart(&mut self, queue: &str, ids: &[Index]) {
         for &id in ids {
             let slot = self.store.slot_of(id);
-            let dead = self.store.attributes.get(&id).and_then(|attributes| attributes.dead.clone());
+            let attributes = self.store.attributes.get(&id);
+            let dead = attributes.and_then(|attributes| attributes.dead.clone());
+            let due = attributes.and_then(|attributes| attributes.due());
             self.store.unindex_body(slot, id);
             self.leave_state(slot, id);
             self.order().uncount_message(slot, id);
             let source = &mut self.store.queues[slot];
             source.in_transit.insert(id);
             let delivery = source.deliveries.remove(id);
-            self.store.in_transit.insert(id, InTransit { dead, delivery, is_purged: false });
+            self.store.in_transit.insert(id, InTransit { dead, delivery, is_purged: false, due });
         }
         self.jobs.moves.update_due(&self.store, queue);
     }
@@ -54,7 +56,7 @@ impl Engine {
     /// Gives a job in transit its state and its delivery again. Returns whether it was purged meanwhile.
     fn put_back(&mut self, id: Index) -> bool {
         let store = &mut self.store;
-        let InTransit { dead, delivery, is_purged } = store.in_transit.remove(&id).expect("the job is in transit");
+        let InTransit { dead, delivery, is_purged, due } = store.in_transit.remove(&id).expect("the job is in transit");
         store.mark_dirty(id);
         let slot = store.slot_of(id);
         let queue = &mut store.queues[slot];
@@ -67,10 +69,13 @@ impl Engine {
             }
             queue.deliveries.insert(id, delivery);
         }
+        if due.is_some() {
+            store.attributes.or_default(&id).set_due(due);
+        }
         self.order().count_message(slot, id);
         match dead {
             Some(dead) => self.enter_dead(slot, id, dead),
-            None => self.make_ready(slot, id),
+            None => self.make_ready_at(slot, id, due),
         }
         is_purged
     }

@@ -214,6 +214,9 @@ pub(crate) struct Outgoing {
     pub(crate) moving: MovingMessage,
     /// What is left of its time to live; 0 for none.
     pub(crate) ttl_ms: u64,
+    /// When it becomes ready, as in `EnqueueOptions`.
+    pub(crate) at_ms: u64,
+    pub(crate) delay_ms: u64,
     pub(crate) payer: Identity,
 }
 

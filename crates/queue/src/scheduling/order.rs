@@ -289,8 +289,8 @@ impl Order<'_> {
     pub(crate) fn update_age_timer(&mut self, slot: Slot) {
         let store = &mut *self.store;
         let queue = &mut store.queues[slot];
+        let age_ms_max = queue.age_ms_max();
         let Some(features) = queue.features.as_deref_mut() else { return };
-        let age_ms_max = features.policy.age_ms_max;
         let oldest = if age_ms_max > 0 { queue.ready.first() } else { None };
         let timer = oldest.map(|id| (store.messages[id].enqueued_ms.saturating_add(age_ms_max), id));
         let previous = std::mem::replace(&mut features.age_due, timer);

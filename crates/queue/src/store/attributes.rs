@@ -89,7 +89,7 @@ impl Attributes {
     }
 
     /// The deadline must be on the wall clock, or on the message's own clock.
-    fn set_due(&mut self, due: Option<Deadline>) {
+    pub(crate) fn set_due(&mut self, due: Option<Deadline>) {
         let by_wall = due.is_some_and(|due| due.clock == Clock::Wall);
         self.due_ms = due.map(|due| due.ms);
         self.due_by_wall = (by_wall || self.by_log).then_some(by_wall);

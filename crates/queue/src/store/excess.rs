@@ -55,7 +55,7 @@ impl Store {
         }
         let why = format!(
             "'{identity}' has {own} in this group and {excess} too many in the groups that its jobs have moved to, \
-             and its quota of {table} is {quota}: purge its dead letters, or send them back"
+             and its quota of {table} is {quota}: consume or purge its moved jobs, such as dead letters"
         );
         Err(Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS))
     }

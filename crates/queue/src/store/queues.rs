@@ -296,6 +296,12 @@ impl Queue {
         self.features.as_ref().is_some_and(|features| features.is_topic || features.policy.partitions > 1)
     }
 
+    /// The age at which its ready messages expire; 0 for none. A message on its way to a partition ages only there.
+    pub(crate) fn age_ms_max(&self) -> u64 {
+        let policy = self.policy();
+        if policy.partitions > 1 { 0 } else { policy.age_ms_max }
+    }
+
     pub(crate) fn is_declared(&self) -> bool {
         self.features.as_ref().is_some_and(|features| features.declared)
     }

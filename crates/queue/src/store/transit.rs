@@ -13,16 +13,18 @@ use super::Store;
 use super::delivery::Delivery;
 use super::side_table::{self, Row};
 use super::table::Slot;
-use crate::time::Instants;
+use crate::time::{Deadline, Instants};
 
 /// What a job gets back if it returns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct InTransit {
-    /// None if it was ready.
+    /// None unless it was dead.
     pub(crate) dead: Option<DeadLetter>,
     pub(crate) delivery: Option<Delivery>,
     /// Its queue was purged meanwhile. It is not sent any more, and is removed unless it has arrived already.
     pub(crate) is_purged: bool,
+    /// The end of its delay. Only a message on its way to a partition leaves before that.
+    pub(crate) due: Option<Deadline>,
 }
 
 impl Row for InTransit {
@@ -31,7 +33,11 @@ impl Row for InTransit {
 
 impl InTransit {
     pub(crate) fn state_before(&self) -> MessageState {
-        if self.dead.is_some() { MessageState::Dead } else { MessageState::Ready }
+        match (&self.dead, self.due) {
+            (Some(_), _) => MessageState::Dead,
+            (None, Some(_)) => MessageState::Delayed,
+            (None, None) => MessageState::Ready,
+        }
     }
 }
 

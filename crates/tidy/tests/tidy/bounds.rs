@@ -24,6 +24,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("src/server/node_gateway/writes.rs", &["MULTI_MAX"]),
     ("src/server/reply_table.rs", &["UNANSWERED_MAX"]),
     ("src/server/timeline.rs", &["SAMPLES_MAX", "EVENTS_MAX"]),
+    ("src/server/transfers.rs", &["ROUNDS_MAX", "QUEUES_MAX", "TOPIC_SUBSCRIPTIONS_PER_GROUP_MAX"]),
     ("src/findings/queues.rs", &["PROBLEMS_MAX", "TARGETS_MAX"]),
     ("src/tls/listed.rs", &["CONNECTIONS_MAX"]),
     ("src/api/native/answers.rs", &["REQUESTS_BYTES_MAX"]),

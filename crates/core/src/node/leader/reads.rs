@@ -86,23 +86,18 @@ impl Replica {
         // Below this level, an older node that forwards the answer could not read the traffic.
         let shows_traffic = self.roster.level() >= level::FIGURES;
         let traffic = |queue: &str| if shows_traffic { queues.traffic(now, queue) } else { None };
+        let complete = |queue: &str, line| QueueLine { waiting: waiting(queue), traffic: traffic(queue), ..line };
         let result = match &request {
             Request::Backup(_) => Ok(Response::Backup(BackupBegun { backup: 0, index: machine.applied().index })),
             Request::ListQueues(list) => {
                 let lines = queues.list(now, &list.after, QUEUES_LISTED_MAX + 1).into_iter();
-                let complete = |line: QueueLine| QueueLine {
-                    waiting: waiting(&line.queue),
-                    traffic: traffic(&line.queue),
-                    ..line
-                };
-                let (queues, more) = page(lines.map(complete), QUEUES_LISTED_MAX);
+                let (queues, more) = page(lines.map(|line| complete(&line.queue.clone(), line)), QUEUES_LISTED_MAX);
                 Ok(Response::ListQueues(Queues { queues, more }))
             }
             Request::ShowQueue(show) => {
                 let mut shown = queues.show(now, &show.queue);
                 // The line of a queue that does not exist has no name.
-                shown.line.waiting = waiting(&show.queue);
-                shown.line.traffic = traffic(&show.queue);
+                shown.line = complete(&show.queue, shown.line);
                 shown.group = group;
                 Ok(Response::ShowQueue(shown))
             }

@@ -41,7 +41,7 @@ impl Handle for ApplyTransfer {
             }
             Step::Confirm { subscription, through, error } => source::confirm(engine, subscription, through, &error),
             Step::Close { from, subscription, temporary_queue } => {
-                let was_open = engine.jobs.streams.close(&engine.store, from, subscription);
+                let was_open = engine.jobs.streams.close(at, from, subscription);
                 if let Some(queue) = temporary_queue.filter(|queue| was_open && engine.store.find_topic(queue).is_err())
                 {
                     engine.begin_deletion(&queue);

@@ -15,7 +15,7 @@ use crate::request::transfer::{
     Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, Query, SubscriptionPage,
 };
 use crate::store::Store;
-use crate::time::{Clock, Instants};
+use crate::time::{Clock, Deadline, Instants};
 
 /// Returns the result, and the messages whose contents the caller has to add.
 pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Result<(Vec<u8>, Vec<Index>), Error> {
@@ -110,20 +110,20 @@ fn move_page(engine: &Engine, of: &Move, after: Index, mut room: Room) -> MovePa
     };
     let Some(slot) = store.queues.find(&of.queue).filter(|_| page.terms.is_some()) else { return page };
     let queue = &store.queues[slot];
+    let all_after = |after| std::iter::successors(queue.after(after), |id| queue.after(*id));
     let ids: Box<dyn Iterator<Item = Index>> = match of.kind {
         MoveKind::DeadLetters => Box::new(jobs.moves.dead_letters(store, slot)),
-        MoveKind::ToPartitions => Box::new(queue.ready.iter()),
+        // Delayed messages go at once too, or later ones with their keys would overtake them.
+        MoveKind::ToPartitions => Box::new(all_after(0).filter(|id| !store.is_blocked(*id))),
         // The number of a task is the first id that it does not take.
-        MoveKind::Task(task) => {
-            Box::new(std::iter::successors(queue.after(after), |id| queue.after(*id)).take_while(move |id| *id < task))
-        }
+        MoveKind::Task(task) => Box::new(all_after(after).take_while(move |id| *id < task)),
     };
     let mut last_scanned = after;
     for (scanned, id) in ids.enumerate() {
         let key = store.key_of(id);
         let holds_key =
             key.is_some() && queue.deliveries.get(id).is_some_and(|delivery| delivery.deadline_ms.is_some());
-        let is_listed = holds_key || of.kind == MoveKind::DeadLetters || queue.ready.contains(id);
+        let is_listed = holds_key || !matches!(of.kind, MoveKind::Task(_)) || queue.ready.contains(id);
         if scanned == store.capacity.budget.scans_max
             || (is_listed && !room.take(store.answer_bytes(id) + jobs.steps.bytes_of(id)))
         {
@@ -146,7 +146,7 @@ fn move_page(engine: &Engine, of: &Move, after: Index, mut room: Room) -> MovePa
 fn jobs_of_batch(engine: &Engine, now: Instants, id: BatchId) -> Vec<Outgoing> {
     let Engine { store, jobs, .. } = engine;
     let outgoing = |&id: &Index| {
-        store.in_transit.get(&id).filter(|job| !job.is_purged)?;
+        let job = store.in_transit.get(&id).filter(|job| !job.is_purged)?;
         let message = PeekedMessage { history: Vec::new(), ..store.peek_in_transit(now, id)? };
         let attributes = store.attributes.get(&id).filter(|_| !bugs::has(Bug::MoveDropsLimits));
         let dormant_max = jobs.moves.origins.dormant(id).map_or(0, |dormant| dormant.max_deliveries);
@@ -160,7 +160,8 @@ fn jobs_of_batch(engine: &Engine, now: Instants, id: BatchId) -> Vec<Outgoing> {
             unique: store.unique_key_of(id).unwrap_or_default().to_owned(),
             steps: jobs.steps.show(store, id, now.log_ms),
         };
-        Some(Outgoing { moving, ttl_ms, payer: store.sender_of(id) })
+        let (at_ms, delay_ms) = date_and_delay(store, now, job.due);
+        Some(Outgoing { moving, ttl_ms, at_ms, delay_ms, payer: store.sender_of(id) })
     };
     jobs.streams.batch(id).into_iter().flat_map(|batch| &batch.ids).filter_map(outgoing).collect()
 }
@@ -196,16 +197,25 @@ fn subscription_page(
 /// The options of a published message, with what is left of its delay and its time to live.
 fn options_of_copy(store: &Store, now: Instants, id: Index) -> Option<Box<EnqueueOptions>> {
     let attributes = store.attributes.get(&id)?;
-    let date = attributes.due().filter(|due| due.clock == Clock::Wall);
+    let (at_ms, delay_ms) = date_and_delay(store, now, attributes.due());
     Some(Box::new(EnqueueOptions {
         priority: attributes.priority,
         key: attributes.key.clone(),
         tenant: attributes.tenant.clone(),
-        at_ms: date.map_or(0, |date| date.ms),
-        delay_ms: store.scheduled_in_ms(now, id).filter(|_| date.is_none()).unwrap_or(0),
+        at_ms,
+        delay_ms,
         ttl_ms: store.ttl_left_ms(now, id),
         max_deliveries: attributes.max_deliveries,
         back_off: attributes.back_off,
         ..EnqueueOptions::default()
     }))
+}
+
+/// The options `at_ms` and `delay_ms` that make a message due at the same time in another group.
+fn date_and_delay(store: &Store, now: Instants, due: Option<Deadline>) -> (u64, u64) {
+    match due {
+        None => (0, 0),
+        Some(Deadline { clock: Clock::Wall, ms }) => (ms, 0),
+        Some(Deadline { clock, ms }) => (0, ms.saturating_sub(store.time.read(clock, now))),
+    }
 }

@@ -62,7 +62,8 @@ pub(super) fn depart(engine: &mut Engine, at: At, mut batch: Batch, version: u64
             return queue.dead.contains(&id) && !jobs.stays_when_dead(store, id);
         }
         let key = store.key_of(id);
-        if !queue.ready.contains(id) {
+        let takes_its_delay_along = of.kind == MoveKind::ToPartitions && queue.delayed.contains(&id);
+        if !queue.ready.contains(id) && !takes_its_delay_along {
             held_keys.extend(key);
             return false;
         }

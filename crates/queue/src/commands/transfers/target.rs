@@ -3,6 +3,7 @@
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
 use trine_base::ledger::{Payer, Terms};
+use trine_base::refusal::invalid;
 use trine_protocol::limits::{BATCH_MAX, VALUE_BYTES_MAX};
 use trine_protocol::queue::{BatchMessage, Enqueue, EnqueueBatch, Header, IfQueue, MOVED_DEDUP_PREFIX, Overflow};
 use trine_protocol::{Error, ErrorCode};
@@ -141,6 +142,10 @@ pub(super) fn copy(
     numbers: &[PublishNumber],
     batch: &EnqueueBatch,
 ) -> Copied {
+    // The late copy of a former leader would stay in a temporary queue for ever, or follow those of the next subscription.
+    if engine.jobs.streams.is_closed(at, from, subscription) {
+        return Copied { count: 0, error: Some(invalid("the subscription has ended")) };
+    }
     let before = engine.jobs.streams.last_copy(from, subscription);
     let mut highest = before;
     let mut copied = Copied::default();

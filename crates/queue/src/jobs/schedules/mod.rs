@@ -119,6 +119,9 @@ impl Schedules {
         window: ScheduleWindow,
     ) -> Result<SchedulePut, Error> {
         destination(store, &put.queue, &put.definition)?;
+        if put.definition.skip_if_unfinished && store.find_topic(&put.queue).is_ok() {
+            return Err(invalid("a topic cannot tell when its messages are finished: leave out skip_if_unfinished"));
+        }
         let key = (put.schedule.clone(), put.queue.clone());
         let payer = store.ledger.payer();
         let old = self.table.get(&key);

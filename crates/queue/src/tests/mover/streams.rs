@@ -275,3 +275,13 @@ fn rejected_jobs_do_not_use_up_the_room_of_their_target() {
     group.run();
     assert_eq!((group.letters(["small"]), group.task("q").state), (["a".into()], MoveState::Failed));
 }
+
+#[test]
+fn a_late_round_of_the_mover_does_not_end_a_task_with_jobs_in_transit() {
+    let mut group = group();
+    group.send("q", "a");
+    let task = group.start("q", "dead", 0);
+    group.depart();
+    group.finish(Mover::begin("q", task));
+    assert_eq!(group.task("q").state, MoveState::Running);
+}

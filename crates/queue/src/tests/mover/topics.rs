@@ -1,8 +1,11 @@
 //! The rules of topics that need no faults. `tests::transfers` has the others.
 
+use trine_base::record::encode;
+
 use super::jobs::unique;
 use super::*;
 use crate::commands::dequeue;
+use crate::request::transfer::{PublishNumber, Step};
 
 /// The topic `t`, with these subscribed queues.
 fn topic_with(queues: &[&str]) -> Group {
@@ -113,7 +116,10 @@ fn a_topic_refuses_what_only_a_queue_can_do() {
     group.send("q", "a");
     let mut misnamed = listener();
     misnamed.queue = "q".into();
-    let refused: [trine_protocol::Request; 7] = [
+    let timing = Timing { every_ms: 1_000, ..Timing::default() };
+    let definition = Box::new(Schedule { timing, skip_if_unfinished: true, ..Schedule::default() });
+    let refused: [trine_protocol::Request; 8] = [
+        PutSchedule { queue: "t".into(), schedule: "s".into(), definition }.into(),
         DeclareTopic::new("q").into(),
         misnamed.into(),
         SubscribeQueue::new("t", "q").filter("order*").into(),
@@ -130,4 +136,69 @@ fn a_topic_refuses_what_only_a_queue_can_do() {
     assert!(
         dequeue::dequeue(&mut group.state.engine, at, &Dequeue { queue: "t".into(), ..Dequeue::default() }).is_err()
     );
+}
+
+/// The topic `t` with the plain queue `q`, and `p` with two partitions. Also gives a key that belongs to `p#0`.
+fn plain_and_partitioned(policy: &Policy) -> (Group, EnqueueOptions) {
+    let mut group = topic_with(&["p", "q"]);
+    for (queue, partitions) in [("q", 0), ("p#0", 0), ("p#1", 0), ("p", 2)] {
+        group.declare(queue, Policy { partitions, ..policy.clone() });
+    }
+    let key = (0..).map(|key: u32| key.to_string()).find(|key| partition_of(key, 2) == 0).unwrap();
+    (group, EnqueueOptions { key, ..EnqueueOptions::default() })
+}
+
+#[test]
+fn a_copy_does_not_age_while_it_waits_for_room() {
+    let (mut group, keyed) = plain_and_partitioned(&Policy { messages_max: 1, age_ms_max: 100, ..Policy::default() });
+    group.send_with("t", "abc", keyed);
+    group.run();
+    group.run();
+    for letter in ["a", "b", "c"] {
+        assert_eq!(group.letters(["q", "p#0"]), [letter; 2]);
+        group.pass(100);
+    }
+}
+
+#[test]
+fn a_delayed_copy_keeps_its_place_and_ages_from_the_end_of_its_delay() {
+    let (mut group, keyed) = plain_and_partitioned(&Policy { age_ms_max: 100, ..Policy::default() });
+    group.send_with("t", "a", EnqueueOptions { delay_ms: 500, ..keyed.clone() });
+    group.send_with("t", "b", keyed);
+    group.run();
+    group.run();
+    for queue in ["q", "p#0"] {
+        let delayed = &group.in_state(queue, MessageState::Delayed)[0];
+        assert_eq!(delayed.due_in_ms, 500);
+        assert!(delayed.id < group.messages(queue)[0].id);
+    }
+    group.pass(499);
+    group.pass(100);
+    assert_eq!(group.letters(["q", "p#0"]), ["a"; 2]);
+    group.pass(1);
+    assert_eq!(group.letters(["q", "p#0"]), [""; 2]);
+}
+
+#[test]
+fn a_copy_that_its_partition_refuses_keeps_its_delay() {
+    let (mut group, keyed) = plain_and_partitioned(&Policy { messages_max: 1, ..Policy::default() });
+    group.send_with("t", "ab", EnqueueOptions { delay_ms: 500, ..keyed });
+    group.run();
+    group.pass(100);
+    group.call(Purge { queue: "p#0".into(), state: None }).unwrap();
+    group.run();
+    let delayed = &group.in_state("p#0", MessageState::Delayed)[0];
+    assert_eq!((delayed.body[0], delayed.due_in_ms), (b'b', 400));
+}
+
+#[test]
+fn a_late_copy_does_not_revive_the_queue_of_a_listener() {
+    let mut group = topic_with(&[]);
+    let queue = listener().queue;
+    let close = Step::Close { from: 0, subscription: 7, temporary_queue: Some(queue.clone()) };
+    group.call(ApplyTransfer::new(0, encode(&close), None)).unwrap();
+    let copy = Step::Copy { from: 0, subscription: 7, numbers: vec![PublishNumber { token: 1, id: 1 }] };
+    let batch = EnqueueBatch::new(&queue, [BatchMessage::new("a")]);
+    group.call(ApplyTransfer::new(0, encode(&copy), Some(batch))).unwrap();
+    assert!(group.state.is_empty());
 }

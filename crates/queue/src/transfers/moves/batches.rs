@@ -45,7 +45,7 @@ fn pack(
     wall_ms: u64,
 ) -> (Vec<JobRecord>, Vec<BatchMessage>) {
     let kind = if of.kind == MoveKind::DeadLetters { CopyKind::DeadLetter } else { CopyKind::Task };
-    let pack_one = |Outgoing { mut moving, ttl_ms, payer }: Outgoing| {
+    let pack_one = |Outgoing { mut moving, ttl_ms, at_ms, delay_ms, payer }: Outgoing| {
         let MessageContent { id, body, headers } = contents.remove(&moving.message.id)?;
         let record = JobRecord { id, token: moving.message.token, payer, steps: moving.steps.take() };
         moving.message.body = body;
@@ -55,8 +55,11 @@ fn pack(
         if of.kind != MoveKind::ToPartitions {
             message.headers.extend(past);
         }
-        if ttl_ms > 0 {
-            message.options.get_or_insert_default().ttl_ms = ttl_ms;
+        if ttl_ms > 0 || at_ms > 0 || delay_ms > 0 {
+            let options = message.options.get_or_insert_default();
+            options.ttl_ms = ttl_ms;
+            options.at_ms = at_ms;
+            options.delay_ms = delay_ms;
         }
         Some((record, message))
     };

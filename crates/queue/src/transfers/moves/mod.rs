@@ -1,4 +1,10 @@
 //! Runs one move: the dead letters of a queue, a move task, or the messages that go on to their partitions.
+//!
+//! A round reads a page of candidates, and sends them in batches, by destination. `scans` keeps the place in the queue,
+//! so that jobs with a blocked destination hold up no others. `batches` takes one batch through the protocol.
+//!
+//! A runner keeps nothing that it cannot read again. It first ends the batches that a former leader has left, and it
+//! starts over whenever the move's version shows that somebody else has changed the move.
 
 mod batches;
 mod scans;
@@ -22,7 +28,7 @@ use crate::request::transfer::{Batch, BatchId, Candidate, Move, MoveKind, MovePa
 /// The rate of a task that names none. Its jobs have failed before, so they should not all come back at once.
 const PER_SECOND_DEFAULT: u32 = 500;
 const ROUNDS_PER_SECOND: u32 = 10;
-/// The pause while the next jobs are delayed, or wait for a consumer that holds their key.
+/// The pause while the next jobs wait for a consumer that holds their key.
 const POLL_MS: u64 = 250;
 
 /// Why the jobs for one destination have not all moved.
@@ -97,8 +103,10 @@ impl MoveRunner {
         }
         let terms = page.terms.take();
         page.candidates.retain(|job| !self.rejected.contains(&job.id));
-        if self.recorded.is_none() {
-            self.recorded = terms.as_ref().map(|terms| terms.task.trouble.clone());
+        // A former leader, or the mover of feature level 4, may have recorded an error after this runner's first round.
+        let shown = terms.as_ref().map(|terms| &terms.task.trouble);
+        if self.recorded.is_none() || shown.is_some_and(|error| !error.is_empty()) {
+            self.recorded = shown.cloned();
         }
 
         let next = if let Some((id, batch)) = page.batches.iter().find(|(_, batch)| self.serves()(&batch.destination)) {
