@@ -21,6 +21,9 @@ use trine_core::ids::{GroupId, Index};
 /// The visibility timeout while a queue is drained. If an answer is lost, its messages are delivered again after it.
 const DRAIN_VISIBILITY_MS: u32 = 3_000;
 
+/// The tasks that end transfers side by side. A single one would take too long on a slow network.
+const TRANSFER_TASKS: usize = 6;
+
 /// One step of a task.
 #[derive(Clone, Debug)]
 enum Question {
@@ -32,7 +35,7 @@ enum Question {
     Drain { queue: String },
     /// Takes once from a queue that schedules may keep filling. Its checker judges the answer.
     Sample { queue: String },
-    /// Opens closed partitions, and runs rounds until no move is due.
+    /// Opens closed partitions and other targets, and runs rounds until no move is due.
     EndMoves,
     /// Opens a queue that may be paused, then revives its dead messages.
     Open { queue: String },
@@ -111,8 +114,9 @@ impl Audit {
             group,
             questions: vec![Question::Sample { queue: queue.to_owned() }],
         });
+        let movers = if swarm.transfers { TRANSFER_TASKS } else { swarm.progress.into() };
         let background_tasks =
-            swarm.progress.then(|| Task { node_index: up[0], group: GroupId(0), questions: vec![Question::EndMoves] });
+            (0..movers).map(|_| Task { node_index: up[0], group: GroupId(0), questions: vec![Question::EndMoves] });
         let tasks = reads
             .chain(drains)
             .chain(shared)

@@ -99,7 +99,9 @@ bank! {
     PackOutOfOrder 0 10 steady_moves "a batch that is gathered from the wrong end";
     KeyTakenBackLate 0 10 steady_moves "a heartbeat after the timeout gives a group two consumers";
     ChangedAttemptRepeated 0 10 steady_moves "SQS repeats an attempt only while none of its messages has changed";
-    RemovedWithoutCopy 5 10 moves "dead letters that are sent without a confirmation";
+    RemovedWithoutCopy 5 10 old_moves "dead letters that are sent without a confirmation";
+    RepeatedBatchStored 2 10 transfers "Trine itself: a retry beside a move doubles a batch of jobs";
+    RepeatedPublishStored 3 10 transfers "transactional outbox: a relay that restarts sends its last messages again";
     DedupOutlivesDeletion 2 10 moves "a queue that is made again confirms a message and drops it";
     DeliveredEarly 0 10 busy_queues "pulsar 22716: delays that are lost with the broker";
     KeyOrderIgnored 1 10 busy_queues "nats-server 2043: no order per key";
@@ -277,6 +279,18 @@ fn batches(swarm: &mut Swarm) {
 fn moves(swarm: &mut Swarm) {
     batches(swarm);
     (swarm.moves, swarm.groups, swarm.think_us_max) = (true, 2, 60_000);
+    swarm.hazards.hang_up_per_mille = 30;
+}
+
+/// As [`moves`] at feature level 4, where a move copies a message and then removes it.
+fn old_moves(swarm: &mut Swarm) {
+    moves(swarm);
+    swarm.before_streams = true;
+}
+
+/// Busy clients move jobs and publish to topics, and hang up now and then.
+fn transfers(swarm: &mut Swarm) {
+    swarm.use_transfers();
     swarm.hazards.hang_up_per_mille = 30;
 }
 

@@ -183,9 +183,9 @@ impl Cluster {
     pub(crate) fn wake(&mut self, client: usize) {
         let now_us = self.schedule.now_us();
         let mut planned = match client.checked_sub(self.workload.clients()) {
-            None if self.phase == Phase::Faulty => self.next_shared_request().unwrap_or_else(|| {
-                self.workload.next(&mut self.random, now_us, client, self.services.jobs.progress.as_ref())
-            }),
+            None if self.phase == Phase::Faulty => self
+                .next_shared_request()
+                .unwrap_or_else(|| self.workload.next(&mut self.random, now_us, client, &self.services.jobs)),
             None => return,
             Some(task) => match self.next_question(task) {
                 Some(planned) => planned,
@@ -253,6 +253,9 @@ impl Cluster {
                 self.outsider.ended(&operation, &verdict)?;
                 for (group, key) in self.services.cache.take_risen() {
                     self.check_key(group, &key)?;
+                }
+                if let Some(runners) = &mut self.workload.runners {
+                    runners.ended(now_us, &operation, &verdict, &self.services.jobs);
                 }
                 if auditing {
                     return self.audited(client, &operation, &verdict);

@@ -37,7 +37,6 @@ use super::workload::Workload;
 use super::write_modes::{Wrapped, WriteMode};
 use trine_core::cache::Found;
 use trine_core::ids::{GroupId, Incarnation, NodeId};
-use trine_core::level;
 use trine_core::node::effect::{Effects, Input, RequestId};
 use trine_core::node::message::GroupMessage;
 use trine_core::node::start::{Flags, Start};
@@ -196,7 +195,11 @@ impl Cluster {
                 swarm.choose_features(seed);
                 swarm.choose_hazards(seed);
                 swarm.choose_mistakes(seed);
-                swarm.choose_outage(seed, options.outage);
+                if options.transfers {
+                    swarm.use_transfers();
+                } else {
+                    swarm.choose_outage(seed, options.outage);
+                }
             }
         }
         let may_restart_nodes = !swarm.hazards.steady && swarm.hazards.outage.is_none();
@@ -402,7 +405,8 @@ impl Cluster {
         let node = &self.nodes[node_index];
         let boot = node.boots;
         let mut state = self.seed ^ (node_index as u64) << 32 ^ u64::from(group.0) << 40 ^ boot << 48;
-        let setup = Setup::of(start, group, level::this_build(node.next_version), split_mix(&mut state), self.timing());
+        let setup =
+            Setup::of(start, group, self.versions.build(node.next_version), split_mix(&mut state), self.timing());
         let setup = Setup { redis: self.swarm.redis.is_some(), generation: GENERATION, ..setup };
         match self.swarm.mistakes {
             Some(_) => setup,

@@ -42,8 +42,10 @@
 //!   pauses.
 //! - One seed in six has tenants that appear once, give-backs under rates, partitions whose number changes, and
 //!   dead-letter queues with moves back (`workload::progress`).
+//! - One seed in six has dead letters, move tasks and topics, with targets that are full or deleted, and with purges,
+//!   cancels, redrives and signals beside them (`workload::transfers`).
 //!
-//! Only the worlds of the bank have receives, and moves between queues that are full or deleted (`workload::moves`).
+//! Only the worlds of the bank check receives against a model (`workload::moves`).
 //!
 //! It also draws [`Hazards`], the faults around the replicas:
 //!
@@ -82,6 +84,8 @@
 //! - For moves, likewise: a message leaves its queue only after another has stored its copy, and keys keep their order.
 //! - For progress, likewise: no job is passed over beyond the documented bound, a give-back costs no rate, a job that
 //!   moves stays the same job, no partition strands a message, and every move ends after the faults.
+//! - For transfers, likewise: each job is in exactly one place, each subscribed queue gets each matching message once
+//!   and in order, and everything arrives after the faults.
 //! - For load: no step is busy with the state for an election timeout, no command is proposed while it is under way,
 //!   and no wait holds back the results of short commands.
 //! - For availability, in the seeds with a single fault: while a majority is healthy, each client is served within 3 s.
@@ -193,7 +197,7 @@ pub struct Report {
     pub delivered: BTreeMap<&'static str, u64>,
     /// Rare branches that ran, and how often.
     pub marks: BTreeMap<&'static str, u64>,
-    /// How often each rule of receives, moves and progress was put to the test, if the run has them.
+    /// How often each rule of receives, moves, progress and transfers was put to the test, if the run has them.
     pub rules: BTreeMap<&'static str, u64>,
     /// Virtual time that passed, in microseconds.
     pub virtual_us: u64,

@@ -4,6 +4,7 @@
 //!   trine-sim --seeds 50000 --start 0      checks every promise in each seed; exits with 1 at the first broken one
 //!   trine-sim --seeds 50000 --keep-going   goes on past failing seeds, and lists them
 //!   trine-sim --seeds 10000 --outages      gives each seed one lasting fault, and checks availability too
+//!   trine-sim --seeds 10000 --transfers    gives each seed moves and topics
 //!   trine-sim --seed 4711 --trace          runs one seed, one line per event
 //!   trine-sim --bugs                       plants each known bug and counts the seeds until one finds it
 //! ```
@@ -67,6 +68,9 @@ struct Arguments {
     /// Give every seed a single lasting fault, and check that clients are served. Otherwise one seed in ten has one.
     #[arg(long, conflicts_with_all = ["bugs", "bug", "world_of"])]
     outages: bool,
+    /// Give every seed moves and topics, and check that each job is in one place. Otherwise one seed in six has them.
+    #[arg(long, conflicts_with_all = ["bugs", "bug", "world_of", "outages"])]
+    transfers: bool,
     /// Go on past failing seeds: print a line for each, and list them at the end.
     #[arg(long, conflicts_with_all = ["seed", "bugs", "bug"])]
     keep_going: bool,
@@ -92,6 +96,8 @@ struct Totals {
     virtual_us: u64,
     /// How often each kind of message arrived, each fault struck and each rare branch ran.
     reached: BTreeMap<&'static str, u64>,
+    /// The rules of moves and transfers among those.
+    rules: BTreeSet<&'static str>,
 }
 
 impl Totals {
@@ -102,7 +108,8 @@ impl Totals {
         self.checked += report.answered + report.failed.values().sum::<u64>();
         self.elections += report.elections;
         self.virtual_us += report.virtual_us;
-        for (name, count) in report.delivered.iter().chain(&report.faults).chain(&report.marks) {
+        self.rules.extend(report.rules.keys());
+        for (name, count) in report.delivered.iter().chain(&report.faults).chain(&report.marks).chain(&report.rules) {
             *self.reached.entry(name).or_default() += count;
         }
     }
@@ -241,12 +248,14 @@ fn check(arguments: &Arguments, options: &Options) -> ExitCode {
         let again = trine_sim::run(report.seed, &Options { trace: true, ..options.clone() });
         let world = arguments.world_of.as_ref().map(|name| format!(" --world-of {name}"));
         let world = world.or(arguments.outages.then(|| " --outages".to_owned()));
+        let world = world.or(arguments.transfers.then(|| " --transfers".to_owned()));
         explain(&again, &what, &world.unwrap_or_default());
         println!("{}, then this one failed", sum.line(took));
         return ExitCode::FAILURE;
     }
     sum.print("messages", KINDS.iter().copied());
     sum.print("faults", fault_names());
+    sum.print("rules of moves and transfers", sum.rules.iter().copied());
     sum.print("rare branches", Rare::ALL.iter().map(|branch| branch.text()));
     if !sum.failing.is_empty() {
         println!("{}; {} failed: {:?}", sum.line(took), sum.failing.len(), sum.failing);
@@ -316,8 +325,10 @@ fn main() -> ExitCode {
         eprintln!("trine-sim: there is no bug of that name; known are {}", known.join(", "));
         return ExitCode::FAILURE;
     }
-    let options =
-        name.map_or_else(|| Options { outage: arguments.outages, ..Options::default() }, |_| bugs[0].options());
+    let options = name.map_or_else(
+        || Options { outage: arguments.outages, transfers: arguments.transfers, ..Options::default() },
+        |_| bugs[0].options(),
+    );
     match arguments.seed {
         Some(seed) => replay(&arguments, &options, seed, arguments.bug.as_ref().map(|_| bugs[0])),
         None if arguments.bugs || arguments.bug.is_some() => find(&arguments, &bugs),

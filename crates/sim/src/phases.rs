@@ -79,8 +79,7 @@ impl Cluster {
     /// The next request of an audit task.
     pub(crate) fn next_question(&mut self, task: usize) -> Option<PlannedRequest> {
         let (now_us, client) = (self.now_us(), self.workload.clients() + task);
-        let background_task =
-            || self.workload.team.as_mut()?.finish(now_us, client, self.services.jobs.progress.as_ref()?);
+        let background_task = || self.workload.finish_moves(&mut self.random, now_us, client, &self.services.jobs);
         self.audit.as_mut()?.next(task, background_task)
     }
 
@@ -90,6 +89,7 @@ impl Cluster {
         // A write or a notice may still be on its way, so the question is asked again.
         let verdict = if self.differs_from_redis(operation, verdict)? { &Verdict::Unknown } else { verdict };
         let now_us = self.now_us();
+        self.services.jobs.check_arrived()?;
         self.workload.team.iter_mut().for_each(|team| team.ended(operation, verdict));
         let audit = self.audit.as_mut().expect("only an audit asks as one");
         audit.ended(now_us, client - self.workload.clients(), operation, verdict, in_vain, &self.services);

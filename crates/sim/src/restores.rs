@@ -41,6 +41,9 @@ impl Cluster {
             return Ok(());
         }
         self.count_mistake(super::mistakes::RESTORED, 0);
+        if let Some(runners) = &mut self.workload.runners {
+            runners.clear();
+        }
         let mut disks = Disks::new();
         for node_index in node_indexes {
             self.stop(node_index, true);

@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 
 use trine_core::ids::{GroupId, NodeId};
-use trine_core::level;
 use trine_core::node::effect::Input;
 use trine_core::node::start::{Bootstrap, Disk, Flags, Introduction, Known, Peers, Progress, Reaction, Start, plan};
 use trine_core::node::{Recovered, Replica, Roster};
@@ -170,7 +169,7 @@ impl Cluster {
             self.nodes[from].starts.connected.insert(to, boots[1]);
             for (teller, node_index, boot) in [(from, to, boots[1]), (to, from, boots[0])] {
                 let teller = &self.nodes[teller];
-                let input = Input::PeerBuild { node: teller.id, build: level::this_build(teller.next_version) };
+                let input = Input::PeerBuild { node: teller.id, build: self.versions.build(teller.next_version) };
                 self.schedule.after(0, Event::Input { node_index, boot, group: GroupId(0), input });
             }
         }

@@ -45,11 +45,20 @@ pub struct Options {
     pub adjust: Option<fn(&mut Swarm)>,
     /// Whether the seed gets an [`Outage`](super::Outage) in any case.
     pub outage: bool,
+    /// Whether the seed gets the workload of [transfers](Swarm::transfers) in any case, and so no outage.
+    pub transfers: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { faulty_us: 10_000_000, healing_us_max: 30_000_000, trace: false, adjust: None, outage: false }
+        Self {
+            faulty_us: 10_000_000,
+            healing_us_max: 30_000_000,
+            trace: false,
+            adjust: None,
+            outage: false,
+            transfers: false,
+        }
     }
 }
 
@@ -101,6 +110,9 @@ pub struct Swarm {
     pub wall_error_ms: u64,
     /// Forces nodes to run two versions. One seed in four does so anyway.
     pub two_versions: bool,
+    /// Whether nodes run a version that reads only feature level 4, where jobs move without streams. With two versions,
+    /// the next one reads level 5. Needs an operator who makes no mistakes.
+    pub before_streams: bool,
     /// Whether workers write bookmarks under their deliveries, and hand off with headers and cache writes.
     pub transactions: bool,
     /// Whether clients use unique jobs, joins, cancels, limits and schedules.
@@ -113,6 +125,8 @@ pub struct Swarm {
     /// Whether clients use fair queues, rates, partitions and dead-letter queues whose progress is checked. Needs
     /// batches.
     pub progress: bool,
+    /// Whether clients use moves and topics, with a check that each job is in one place: see [`Swarm::use_transfers`].
+    pub transfers: bool,
     /// Whether clients write keys in batches.
     pub key_batches: bool,
     /// Whether clients write more evictable values than main memory holds. Needs batches of keys, and no Redis.
@@ -248,6 +262,9 @@ impl Swarm {
         self.jobs = drawn(JOBS_STREAM) % 3 == 0;
         self.progress = drawn(JOBS_STREAM) % 6 == 1;
         self.batches |= self.progress;
+        if drawn(JOBS_STREAM) % 6 == 2 {
+            self.use_transfers();
+        }
         if self.jobs || self.progress {
             // Only a busy queue reaches its rate.
             self.clients = self.clients.max(4);
@@ -256,6 +273,15 @@ impl Swarm {
         if self.process.churn.is_some() && drawn(OLD_COPIES_STREAM) % 2 == 0 {
             self.process.old_copy = Some(500_000 + drawn(OLD_COPIES_STREAM) / 2 % 1_000_000);
         }
+    }
+
+    /// Makes transfers between two groups the main work of busy clients.
+    pub fn use_transfers(&mut self) {
+        (self.transfers, self.batches) = (true, true);
+        (self.jobs, self.progress) = (false, false);
+        self.groups = 2;
+        self.clients = self.clients.max(5);
+        self.think_us_max = self.think_us_max.min(40_000);
     }
 
     /// Gives some seeds an operator, and then no flipped bits: both may remove nodes for good, which is too much for

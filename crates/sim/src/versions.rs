@@ -3,6 +3,8 @@
 //! Nodes of the next version know one more feature level, [`level::REHEARSAL`], and use what it adds once the cluster
 //! has reached it. The cluster raises its level on its own, soon after every node runs the next version.
 //!
+//! Seeds in which jobs move go from level 4 to level 5 instead, so that streams take over in the middle of moves.
+//!
 //! ```text
 //!   a node starts ──▶ which version? ── the cluster's level allows both ──▶ either; later in the run rather the next one
 //!                          └─────────── the node has reported that it is too old ──▶ the next one
@@ -19,6 +21,7 @@ use trine_core::node::effect::Input;
 use trine_core::node::{Command, Timing};
 use trine_core::raft::Entry;
 use trine_core::random::Random;
+use trine_protocol::build::Build;
 
 use super::checker::Check;
 use super::cluster::{Cluster, Event, Phase};
@@ -35,6 +38,8 @@ const RISES_AFTER_US: u64 = 300_000;
 const HANDSHAKE_US: u64 = 2_000;
 /// The shortest and longest time between two restarts that install another version.
 const RESTART_US: (u64, u64) = (200_000, 1_500_000);
+/// The same if the next version brings streams.
+const BEFORE_STREAMS_US: (u64, u64) = (3_000_000, 6_000_000);
 
 /// The operator who installs versions.
 #[derive(Debug)]
@@ -42,6 +47,8 @@ pub(crate) struct Versions {
     random: Random,
     /// Whether this seed has two versions.
     pub(crate) two: bool,
+    /// The feature level that only the next version reads.
+    next_level: u32,
     /// Whether the cluster stays at the first feature level, as one of the first release that nobody upgrades.
     first: bool,
     /// The nodes whose next start installs the old version. None until the level is about to rise.
@@ -54,7 +61,27 @@ impl Versions {
         let mut random = Random::new(seed ^ STREAM);
         let drawn = random.chance(PER_MILLE) && draws;
         let two = swarm.two_versions || drawn;
-        Self { random, two, first: !two && seed % 8 == 7, going_back: None }
+        let upgrades_moves = drawn && (swarm.progress || swarm.transfers) && swarm.mistakes.is_none();
+        let next_level = if swarm.before_streams || upgrades_moves { level::QUEUE_RULES_V5 } else { level::REHEARSAL };
+        let first = !two && !swarm.transfers && seed % 8 == 7;
+        Self { random, two, next_level, first, going_back: None }
+    }
+
+    /// The build of the old version, or of the next one.
+    pub(crate) fn build(&self, is_next: bool) -> Build {
+        let level_max = if is_next { self.next_level } else { self.next_level - 1 };
+        Build { level_max, ..level::this_build(is_next) }
+    }
+
+    /// Whether the entry raises the cluster to the level that only the next version knows.
+    fn raises(&self, entry: &Entry) -> bool {
+        let Ok(Some(command)) = Command::read(entry, u32::MAX) else { return false };
+        command.level() >= self.next_level && matches!(command, Command::Upgrade(_) | Command::Found(_))
+    }
+
+    /// Whether the upgrade brings streams. Moves have to run before and after it, so no node goes back.
+    fn brings_streams(&self) -> bool {
+        self.next_level == level::QUEUE_RULES_V5
     }
 
     /// When a cluster that can have a higher feature level has it: with two versions after a while, and otherwise at
@@ -70,17 +97,12 @@ impl Versions {
     }
 }
 
-/// Whether the entry raises the cluster to the level that only the next version knows.
-fn raises(entry: &Entry) -> bool {
-    let Ok(Some(command)) = Command::read(entry, u32::MAX) else { return false };
-    command.level() >= level::REHEARSAL && matches!(command, Command::Upgrade(_) | Command::Found(_))
-}
-
 impl Cluster {
     /// Schedules the next installation, if this seed has two versions.
     pub(crate) fn schedule_versions(&mut self) {
         if self.versions.two {
-            let delay_us = self.versions.random.between(RESTART_US.0, RESTART_US.1);
+            let (shortest_us, longest_us) = if self.versions.brings_streams() { BEFORE_STREAMS_US } else { RESTART_US };
+            let delay_us = self.versions.random.between(shortest_us, longest_us);
             self.schedule.after(delay_us, Event::OtherVersion);
         }
     }
@@ -89,7 +111,11 @@ impl Cluster {
     pub(crate) fn restart_for_a_version(&mut self) {
         if self.phase == Phase::Faulty {
             let node_index = self.versions.random.below(self.nodes.len() as u64) as NodeIndex;
-            self.crash(node_index, false);
+            if !self.versions.brings_streams() {
+                self.crash(node_index, false);
+            } else if let Some(old) = self.nodes.iter().position(|node| node.is_up() && !node.next_version) {
+                self.crash(old, false);
+            }
             self.schedule_versions();
         }
     }
@@ -101,7 +127,7 @@ impl Cluster {
             return;
         }
         let raft = self.nodes[node_index].replicas.get(&group).and_then(|replica| replica.raft());
-        if !raft.and_then(|raft| raft.entry(raft.last_index())).is_some_and(raises) {
+        if !raft.and_then(|raft| raft.entry(raft.last_index())).is_some_and(|entry| self.versions.raises(entry)) {
             return;
         }
         let node_indexes: BTreeSet<NodeIndex> =
@@ -118,13 +144,17 @@ impl Cluster {
         if !self.versions.two {
             return;
         }
-        let needed = self.nodes[node_index].roster.level() >= level::REHEARSAL || self.nodes[node_index].too_old;
+        let needed =
+            self.nodes[node_index].roster.level() >= self.versions.next_level || self.nodes[node_index].too_old;
         let late_per_mille = 1_000 * self.now_us() / self.options.faulty_us.max(1);
         let goes_back = self.versions.going_back.as_mut().is_some_and(|node_indexes| node_indexes.remove(&node_index));
         // Nodes go back only while there are faults, so the level has to rise early.
         let hurries = self.swarm.hazards.goes_back && self.versions.going_back.is_none();
         let per_mille = if hurries { 800 } else { 300 } + late_per_mille;
         let next = (self.versions.random.chance(per_mille) && !goes_back) || self.phase != Phase::Faulty;
+        // One node begins with the old version, and keeps the cluster at its level for the first part of the run.
+        let next =
+            if self.versions.brings_streams() { node_index > 0 || self.now_us() >= BEFORE_STREAMS_US.0 } else { next };
         self.nodes[node_index].next_version = next || needed;
         let version = if next || needed { "next" } else { "old" };
         self.note(|| format!("n{node_index} runs the {version} version"));
@@ -137,7 +167,7 @@ impl Cluster {
             for (from, to) in [(node_index, other), (other, node_index)] {
                 let node = self.nodes[from].id;
                 let boot = self.nodes[to].boots;
-                let build = level::this_build(self.nodes[from].next_version);
+                let build = self.versions.build(self.nodes[from].next_version);
                 let input = Input::PeerBuild { node, build };
                 let event = Event::Input { node_index: to, boot, group: GroupId(0), input };
                 self.schedule.after(HANDSHAKE_US, event);
@@ -168,11 +198,12 @@ impl Cluster {
         let logs = self.nodes.iter().filter_map(|node| node.replicas.get(&GroupId(0))?.raft());
         let mut committed =
             logs.flat_map(|raft| (raft.base().index + 1..=raft.commit()).filter_map(|index| raft.entry(index)));
-        self.nodes.iter().any(|node| node.roster.level() >= level::REHEARSAL) || committed.any(raises)
+        self.nodes.iter().any(|node| node.roster.level() >= self.versions.next_level)
+            || committed.any(|entry| self.versions.raises(entry))
     }
 
     /// Whether node `to` refuses `from` because that one is too old for the cluster.
     pub(crate) fn refuses_version(&self, to: NodeIndex, from: NodeIndex) -> bool {
-        self.versions.two && self.nodes[to].roster.level() >= level::REHEARSAL && !self.nodes[from].next_version
+        self.versions.two && self.nodes[to].roster.level() >= self.versions.next_level && !self.nodes[from].next_version
     }
 }

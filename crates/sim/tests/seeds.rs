@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use trine_base::testing::short_or_full;
 use trine_core::bugs::Bug;
 use trine_core::marks::Rare;
-use trine_sim::{BANK, Case, MODELLED, Options, Report, fault_names};
+use trine_sim::{BANK, Case, MODELLED, Options, Report, Swarm, fault_names};
 
 /// How many rare branches a run of hundreds of seeds may miss.
 const MARKS_MISSED_MAX: usize = 12;
@@ -230,7 +230,7 @@ fn every_bug_is_in_the_bank() {
 
 #[test]
 fn a_node_that_goes_back_while_the_level_rises_stops_and_the_cluster_recovers() {
-    let adjust = |swarm: &mut trine_sim::Swarm| (swarm.two_versions, swarm.hazards.goes_back) = (true, true);
+    let adjust = |swarm: &mut Swarm| (swarm.two_versions, swarm.hazards.goes_back) = (true, true);
     let options = Options { adjust: Some(adjust), trace: true, ..Options::default() };
     let has_a_stop = |seed: &u64| {
         let report = trine_sim::run(*seed, &options);
@@ -244,7 +244,7 @@ fn a_node_that_goes_back_while_the_level_rises_stops_and_the_cluster_recovers() 
 #[test]
 #[ignore = "simulation: runs until it has tested every rule"]
 fn receives_and_moves_keep_every_promise() {
-    check_worlds(&[(Bug::RemovedWithoutCopy, 24), (Bug::PackOutOfOrder, 3)], 8);
+    check_worlds(&[(Bug::RemovedWithoutCopy, 16), (Bug::QueueNotRequired, 8), (Bug::PackOutOfOrder, 3)], 8);
 }
 
 #[test]
@@ -253,7 +253,31 @@ fn every_job_gets_its_turn_and_every_move_ends() {
     check_worlds(&[(Bug::MoveDropsLimits, 6), (Bug::NewTenantsGoFirst, 4)], 8);
 }
 
-/// The short form of the two tests above.
+#[test]
+#[ignore = "simulation: runs until it has tested every rule"]
+fn each_job_is_in_one_place_and_every_transfer_arrives() {
+    check_worlds(&[(Bug::RepeatedBatchStored, 10)], 14);
+}
+
+/// These two bugs are in the streams and in the mover of feature level 4. The bank has one world for each.
+#[test]
+#[ignore = "simulation: searches for seeds"]
+fn the_bugs_of_moves_are_found_with_and_without_streams() {
+    let old_progress: fn(&mut Swarm) = |swarm| {
+        (case_of(Bug::MoveDropsLimits).adjust)(swarm);
+        swarm.before_streams = true;
+    };
+    let transfers = case_of(Bug::RepeatedBatchStored).adjust;
+    for (bug, adjust) in
+        [(Bug::RemovedWithoutCopy, transfers), (Bug::MoveDropsLimits, transfers), (Bug::MoveDropsLimits, old_progress)]
+    {
+        let case = Case { adjust, seed: 0, ..*case_of(bug) };
+        let seed = find(&case).unwrap_or_else(|| panic!("no seed finds {bug:?}"));
+        assert_eq!(trine_sim::run(seed, &case.options()).violation, None, "seed {seed} without {bug:?}");
+    }
+}
+
+/// The short form of the tests of moves and of progress.
 #[test]
 fn a_seed_with_moves_and_one_with_tenants_keep_every_promise() {
     for bug in [Bug::RemovedWithoutCopy, Bug::MoveDropsLimits] {
@@ -261,9 +285,13 @@ fn a_seed_with_moves_and_one_with_tenants_keep_every_promise() {
     }
 }
 
+fn case_of(bug: Bug) -> &'static Case {
+    BANK.iter().find(|case| case.bug == bug).expect("it is in the bank")
+}
+
 /// Runs a seed in the world of a bug, without that bug, and checks that it passes.
 fn run_in_world_of(bug: Bug, seed: u64) -> Report {
-    let world = BANK.iter().find(|case| case.bug == bug).expect("it is in the bank");
+    let world = case_of(bug);
     let report = trine_sim::run(seed, &world.options());
     assert_eq!(report.violation, None, "replay: trine-sim --world-of {} --seed {seed} --trace", world.name);
     report

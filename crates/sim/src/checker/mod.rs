@@ -35,7 +35,7 @@ use trine_protocol::lock::{Granted, Released};
 use trine_protocol::queue::{HandOff, LockStep};
 
 use crate::swarm::Swarm;
-use crate::workload::{moves, progress};
+use crate::workload::{moves, progress, transfers};
 use received::Fate;
 
 /// The result of a check; an error says what is wrong.
@@ -158,7 +158,11 @@ impl Services {
         if let Request::GiveBack(back) = request {
             back.receipts.iter().for_each(|receipt| self.deliveries.renounce(operation.group, *receipt));
         }
-        if jobs::queue_of(request).is_some() || moves::queue_of(request).is_some() || progress::is_named(request) {
+        if jobs::queue_of(request).is_some()
+            || moves::queue_of(request).is_some()
+            || progress::is_named(request)
+            || transfers::is_named(request)
+        {
             return;
         }
         if let Some((put, _)) = cache::watches::as_put(operation, &Verdict::Unknown) {
@@ -201,6 +205,10 @@ impl Services {
         if let Some(checker) = self.jobs.progress.as_ref().filter(|_| progress::is_named(&operation.request)) {
             let Verdict::Answered(response) = verdict else { return Ok(()) };
             return checker.answered(&operation.request, response);
+        }
+        if let Some(checker) = self.jobs.transfers.as_ref().filter(|_| transfers::is_named(&operation.request)) {
+            let Verdict::Answered(response) = verdict else { return Ok(()) };
+            return checker.answered(operation.group, response);
         }
         if let Some((put, verdict)) = cache::watches::as_put(operation, verdict) {
             return self.ended(now_us, &put, &verdict);

@@ -5,7 +5,7 @@
 //! hot keys.
 //!
 //! This file has the plain queues and the cache. The submodules have locks, holders, work queues, managed queues,
-//! batches, moves, jobs and their progress.
+//! batches, moves, jobs and their progress, transfers, and the runners that do those.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use trine_protocol::cache::{Add, Delete, Filling, Get, GetOrFill, KeyWatched, OnlyIf, Put, Version, WriteBack};
 use trine_protocol::cluster::{KeepAlive, OpenSession};
 use trine_protocol::command::AnsweredBy;
-use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Enqueue};
+use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Enqueue, ShowQueue};
 use trine_protocol::{ErrorCode, Request, Response};
 
 mod batches;
@@ -23,8 +23,10 @@ mod lock;
 pub(crate) mod managed;
 pub(crate) mod moves;
 pub(crate) mod progress;
+pub(crate) mod runners;
+pub(crate) mod transfers;
 
-use super::checker::jobs::ProgressChecker;
+use super::checker::jobs::JobsChecker;
 use super::checker::{Operation, Verdict};
 use super::long_faults::HOLDERS;
 use super::network::NodeIndex;
@@ -69,6 +71,9 @@ pub(crate) struct Workload {
     moves: Option<moves::Known>,
     /// The users of the queues whose progress is checked, if the seed has any.
     pub(crate) team: Option<progress::Team>,
+    /// The users of the queues whose transfers are checked, if the seed has any.
+    transfers: Option<transfers::Users>,
+    pub(crate) runners: Option<runners::Runners>,
     /// The clients from this number on are holders.
     first_holder: usize,
     /// How many acquires they have sent.
@@ -158,6 +163,8 @@ impl Workload {
             jobs: swarm.jobs.then(jobs::Known::default),
             moves: swarm.moves.then(moves::Known::default),
             team: swarm.progress.then(|| progress::Team::new(random, swarm.groups)),
+            transfers: swarm.transfers.then(transfers::Users::default),
+            runners: runners::Runners::new(swarm),
             first_holder: swarm.clients - swarm.hazards.long_fault.map_or(0, |_| HOLDERS),
             holds: 0,
         }
@@ -183,7 +190,7 @@ impl Workload {
         random: &mut Random,
         now_us: u64,
         client: usize,
-        seen: Option<&ProgressChecker>,
+        seen: &JobsChecker,
     ) -> PlannedRequest {
         let group = GroupId(random.below(u64::from(self.swarm.groups)) as u32);
         if client >= self.first_holder {
@@ -196,8 +203,7 @@ impl Workload {
             let request = OpenSession { group: group.0, timeout_ms }.into();
             return PlannedRequest { group, request, session: None };
         }
-        if let Some((team, seen)) = self.team.as_mut().zip(seen).filter(|_| random.chance(960)) {
-            let (group, request) = team.next(random, now_us, client, seen);
+        if let Some((group, request)) = self.next_informed_request(random, now_us, client, seen) {
             return PlannedRequest { group, session: self.session(client, group, &request), request };
         }
         let [queue, lock, cache] = self.swarm.weights;
@@ -224,6 +230,50 @@ impl Workload {
             if self.swarm.hazards.watches { self.maybe_watch(random, client, group, request) } else { request };
         let session = self.session(client, group, &request);
         PlannedRequest { group, request, session }
+    }
+
+    /// Draws a request of the workloads that look at the committed state.
+    fn next_informed_request(
+        &mut self,
+        random: &mut Random,
+        now_us: u64,
+        client: usize,
+        seen: &JobsChecker,
+    ) -> Option<Drawn> {
+        let runners = self.runners.as_mut()?;
+        if random.chance(if self.swarm.moves { 400 } else { 700 })
+            && let Some(drawn) = runners.next(random, now_us, client, seen)
+        {
+            return Some(drawn);
+        }
+        if random.chance(40) {
+            return None;
+        }
+        match &mut self.transfers {
+            Some(users) => Some(users.next(random, seen)),
+            None => Some(self.team.as_mut()?.next(random, now_us, client, seen.progress.as_ref()?)),
+        }
+    }
+
+    /// The audit's next request: it repairs the targets, and runs each move to its end. None if this client has nothing
+    /// left to do.
+    pub(crate) fn finish_moves(
+        &mut self,
+        random: &mut Random,
+        now_us: u64,
+        client: usize,
+        seen: &JobsChecker,
+    ) -> Option<Drawn> {
+        if seen.awaits_level() {
+            // Any question keeps the audit's task alive.
+            return Some((GroupId(0), ShowQueue { queue: transfers::SHARDS.into() }.into()));
+        }
+        let repair = match self.team.as_mut().zip(seen.progress.as_ref()) {
+            Some((team, progress)) => team.finish(now_us, client, progress),
+            // A cluster that has lost a node early may never reach the feature level for a repair.
+            None => transfers::open_targets(random, seen).filter(|_| seen.has_due_work()),
+        };
+        repair.or_else(|| self.runners.as_mut()?.finish(now_us, client, seen))
     }
 
     /// The session for a request. Cache requests have none, because the node asked is the cache itself, and a
@@ -338,6 +388,9 @@ impl Workload {
         }
         if let Some(team) = self.team.as_mut().filter(|_| progress::is_named(&operation.request)) {
             return team.ended(operation, verdict);
+        }
+        if let Some(users) = self.transfers.as_mut().filter(|_| transfers::is_named(&operation.request)) {
+            return users.ended(operation, verdict);
         }
         self.moves.iter_mut().for_each(|known| known.ended(operation, verdict));
         let Verdict::Answered(response) = verdict else { return };

@@ -1,7 +1,8 @@
 //! How clients use receives and conditions, and move messages between the queues of two groups.
 //!
-//! Any client may run a round of the real [`Mover`], as the leader of a group does. So rounds overlap, stall and stop
-//! at every step. An operator amends the queues, deletes them and creates them again.
+//! At feature level 4, any client may run a round of the real [`Mover`], as the leader of a group does. So rounds
+//! overlap, stall and stop at every step. From level 5, [`runners`](super::runners) move the messages. An operator
+//! amends the queues, deletes them and creates them again.
 
 use std::collections::BTreeMap;
 
@@ -53,6 +54,10 @@ struct Round {
 pub(crate) fn queue_of(request: &Request) -> Option<(&'static str, GroupId)> {
     let queue = super::queue_of(request)?;
     QUEUES.into_iter().find(|(name, _)| *name == queue)
+}
+
+pub(super) fn group_of(queue: &str) -> u32 {
+    QUEUES.into_iter().find(|(name, _)| *name == queue).map_or(0, |(_, group)| group.0)
 }
 
 impl Known {
@@ -111,7 +116,9 @@ impl Known {
 impl Workload {
     pub(super) fn next_move(&mut self, random: &mut Random, now_us: u64, client: usize) -> Drawn {
         let known = self.moves.as_mut().expect("asked only where there are moves");
-        if let Some(request) = known.go_on(random, now_us, client) {
+        if self.swarm.before_streams
+            && let Some(request) = known.go_on(random, now_us, client)
+        {
             return (queue_of(&request).expect("a mover asks about these queues").1, request);
         }
         let (name, group) = *random.pick(&QUEUES);

@@ -11,8 +11,8 @@
 //! - Nothing is accepted under the receipt of a cancelled job.
 //! - In a world without faults, a client that waits for a message or for the end of a job is served in time.
 //!
-//! `moves` judges receives, conditions and moves between queues by the same witness, and `progress` that
-//! each job gets its turn.
+//! `moves` judges receives, conditions and moves between queues by the same witness, `progress` that each job gets its
+//! turn, and `transfers` that each job is in exactly one place.
 //!
 //! # Caveats
 //! - The model has no budget. If an entry comes near its budget, the model gives that group up.
@@ -24,14 +24,19 @@ mod moves;
 mod pace;
 mod progress;
 mod schedules;
+mod transfers;
 mod witness;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use trine_core::ids::{GroupId, Index, Term};
+use trine_core::queue::{Command, Instants, State};
 use trine_core::raft::{Entry, Snapshot};
-use trine_protocol::queue::{BatchMessage, EnqueueBatch, EnqueuedBatch, JobState, ShowJob, WhichJob};
+use trine_protocol::limits::BATCH_MAX;
+use trine_protocol::queue::{
+    BatchMessage, EnqueueBatch, EnqueuedBatch, JobState, MessageState, Peek, Pick, ShowJob, WhichJob,
+};
 use trine_protocol::{Request, Response};
 
 use super::raft::RaftChecker;
@@ -43,7 +48,8 @@ use crate::workload::progress::homes;
 use ledger::Ledger;
 use moves::MovesChecker;
 pub(crate) use progress::ProgressChecker;
-use witness::Witness;
+pub(crate) use transfers::TransfersChecker;
+use witness::{Applied, Event, Witness};
 
 /// The groups that have such queues.
 #[derive(Debug, Default)]
@@ -51,6 +57,7 @@ pub(crate) struct JobsChecker {
     groups: BTreeMap<GroupId, Group>,
     pub(crate) moves: Option<MovesChecker>,
     pub(crate) progress: Option<ProgressChecker>,
+    pub(crate) transfers: Option<TransfersChecker>,
 }
 
 /// How often each rule was put to the test.
@@ -72,6 +79,8 @@ struct Group {
     ledger: Option<Ledger>,
     /// The verdicts that wait for the next commit; see [`JobsChecker::leader_left`].
     unjudged: Option<Vec<(Operation, String, Verdict)>>,
+    /// Whether it was restored from a backup of feature level 5.
+    is_restored_with_streams: bool,
 }
 
 fn same<T: PartialEq + Debug>(what: &str, is: T, right: T) -> Check {
@@ -82,6 +91,27 @@ fn same<T: PartialEq + Debug>(what: &str, is: T, right: T) -> Check {
 fn newly_stored<'a>(batch: &'a EnqueueBatch, got: &EnqueuedBatch) -> impl Iterator<Item = (u64, &'a BatchMessage)> {
     let results = batch.messages.iter().zip(got.results(batch.messages.len()));
     results.filter_map(|(sent, got)| Some((got.ok().filter(|got| !got.duplicate)?.id, sent)))
+}
+
+/// The messages that a step of a transfer has stored, each with its queue and its id.
+fn arrivals<'a>(applied: &'a Applied, state: &State) -> Vec<(&'a str, u64, &'a BatchMessage)> {
+    let Event::Queue(command, _) = &applied.event else { return Vec::new() };
+    let Command::ApplyTransfer(transfer) = &**command else { return Vec::new() };
+    let Some(batch) = &transfer.batch else { return Vec::new() };
+    let stored = (applied.id..).zip(&batch.messages).filter(|(id, _)| state.is_live(*id));
+    stored.map(|(id, message)| (batch.queue.as_str(), id, message)).collect()
+}
+
+/// The messages that peeks at a queue show, by id. Those in transit are not among them.
+fn usable(state: &State, queue: &str) -> BTreeMap<u64, Pick> {
+    let mut picks = BTreeMap::new();
+    for wanted in [MessageState::Ready, MessageState::Delayed, MessageState::InFlight, MessageState::Dead] {
+        let peek = Peek { queue: queue.to_owned(), state: wanted, after: 0, count_max: BATCH_MAX };
+        let (messages, more) = state.peek(Instants::default(), &peek).unwrap_or_default();
+        assert!(!more, "the workload lets {queue} grow beyond a page");
+        picks.extend(messages.iter().map(|it| (it.id, Pick { id: it.id, token: it.token, state: wanted })));
+    }
+    picks
 }
 
 /// The queue of a request, if it is a job queue.
@@ -115,17 +145,57 @@ impl JobsChecker {
             let own = homes.iter().filter(|(_, home)| **home == group).map(|(queue, _)| (*queue).to_owned());
             let witness = Witness::new(group, jobs::queues(group).chain(own));
             let ledger = swarm.jobs.then(|| Ledger::new(patience_us(swarm)));
-            (group, Group { written: BTreeMap::new(), witness, ledger, unjudged: None })
+            (
+                group,
+                Group { written: BTreeMap::new(), witness, ledger, unjudged: None, is_restored_with_streams: false },
+            )
         };
         let of_moves = QUEUES.into_iter().filter(|_| swarm.moves).map(|(_, group)| group);
         let moves = swarm.moves.then(|| MovesChecker::new(patience_us(swarm)));
-        let groups = jobs::groups(swarm).chain(of_moves).chain(homes.values().copied()).map(group).collect();
-        Self { groups, moves, progress: swarm.progress.then(|| ProgressChecker::new(homes)) }
+        let of_transfers = crate::workload::transfers::GROUPS.into_iter().filter(|_| swarm.transfers);
+        let transfers = swarm.transfers.then(TransfersChecker::default);
+        let groups =
+            jobs::groups(swarm).chain(of_moves).chain(of_transfers).chain(homes.values().copied()).map(group).collect();
+        Self { groups, moves, transfers, progress: swarm.progress.then(|| ProgressChecker::new(homes)) }
     }
 
-    /// How often each rule of moves and of progress was put to the test.
+    /// The committed state of each group that has a witness.
+    pub(crate) fn states(&self) -> impl Iterator<Item = (GroupId, &State)> {
+        self.groups.iter().map(|(id, group)| (*id, group.witness.queues()))
+    }
+
+    pub(crate) fn state(&self, id: GroupId) -> &State {
+        self.groups[&id].witness.queues()
+    }
+
+    /// Whether clients may have answers that the witness has yet to see: see [`Self::leader_left`].
+    pub(crate) fn is_behind(&self, id: GroupId) -> bool {
+        self.groups.get(&id).is_some_and(|group| group.unjudged.is_some())
+    }
+
+    /// Whether group 0 has yet to regain its feature level. A simulated restore leaves it without the list of nodes
+    /// until its first leader writes one, and it lists no transfers meanwhile.
+    pub(crate) fn awaits_level(&self) -> bool {
+        self.groups.values().any(|group| group.is_restored_with_streams && !group.witness.queues().uses_streams())
+    }
+
+    pub(crate) fn has_due_work(&self) -> bool {
+        self.states().any(|(_, state)| !state.due_moves().is_empty() || !state.due_work().is_empty())
+    }
+
+    /// Checks that every transfer has arrived, unless some work is due. The audit goes on until none is.
+    pub(crate) fn check_arrived(&self) -> Check {
+        let Some(transfers) = &self.transfers else { return Ok(()) };
+        if self.has_due_work() || self.awaits_level() {
+            return Ok(());
+        }
+        self.states().try_for_each(|(group, state)| transfers.check_arrived(group, state))
+    }
+
+    /// How often each rule of moves, progress and transfers was put to the test.
     pub(crate) fn reached(&self) -> BTreeMap<&'static str, u64> {
         let all = self.moves.iter().map(|it| &it.reached).chain(self.progress.iter().map(|it| &it.reached));
+        let all = all.chain(self.transfers.iter().map(|it| &it.reached));
         all.flat_map(|reached| reached.0.clone()).collect()
     }
 
@@ -145,7 +215,7 @@ impl JobsChecker {
             unjudged.extend(group.unjudged.take().into_iter().flatten());
             let entry = group.written.remove(&(index, term));
             let entry = entry.ok_or_else(|| format!("{id}: entry {index} is committed, and no node has written it"))?;
-            group.apply(now_us, id, &entry, self.moves.as_mut(), self.progress.as_mut())?;
+            group.apply(now_us, id, &entry, self.moves.as_mut(), self.progress.as_mut(), self.transfers.as_mut())?;
             group.witness.compare(consensus)?;
         }
         unjudged.iter().try_for_each(|(operation, queue, verdict)| self.ended(now_us, operation, queue, verdict))
@@ -162,16 +232,16 @@ impl JobsChecker {
     pub(crate) fn backed_up(&mut self, now_us: u64, id: GroupId, entries: &[Entry]) -> Check {
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
         let through = group.witness.index();
-        entries
-            .iter()
-            .filter(|entry| entry.index > through)
-            .try_for_each(|entry| group.apply(now_us, id, entry, self.moves.as_mut(), self.progress.as_mut()))
+        entries.iter().filter(|entry| entry.index > through).try_for_each(|entry| {
+            group.apply(now_us, id, entry, self.moves.as_mut(), self.progress.as_mut(), self.transfers.as_mut())
+        })
     }
 
     /// A group begins again with this state. The model goes on: a restore keeps every job, limit and schedule.
     pub(crate) fn restored(&mut self, id: GroupId, backup: &Snapshot) -> Check {
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
         group.written.clear();
+        group.is_restored_with_streams = group.witness.queues().uses_streams();
         group.witness.restore(backup)
     }
 
@@ -196,13 +266,15 @@ impl Group {
         entry: &Entry,
         moves: Option<&mut MovesChecker>,
         progress: Option<&mut ProgressChecker>,
+        transfers: Option<&mut TransfersChecker>,
     ) -> Check {
         let at = |what| format!("{id}, entry {} at {} ms: {what}", entry.index, entry.log_ms);
         let applied = self.witness.apply(entry).map_err(at)?;
         self.ledger.take_if(|_| applied.is_near_budget());
         self.ledger.as_mut().map_or(Ok(()), |ledger| ledger.apply(now_us, entry, &applied)).map_err(at)?;
         let woken = self.witness.check(&applied).map_err(at)?;
-        progress.map_or(Ok(()), |it| it.apply(id, entry.log_ms, &applied.event, self.witness.queues())).map_err(at)?;
+        transfers.map_or(Ok(()), |it| it.apply(id, entry, &applied, self.witness.queues())).map_err(at)?;
+        progress.map_or(Ok(()), |it| it.apply(id, entry.log_ms, &applied, self.witness.queues())).map_err(at)?;
         moves
             .map_or(Ok(()), |moves| moves.apply(now_us, (id, entry), &applied, self.witness.queues(), &woken))
             .map_err(at)

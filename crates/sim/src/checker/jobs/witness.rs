@@ -60,6 +60,8 @@ pub(super) struct Applied {
     pub(super) old_rules: bool,
     /// Whether timeouts put jobs under suspicion.
     pub(super) isolates: bool,
+    /// Whether a unique key that no job holds names the newest dead job.
+    pub(super) keys_find_dead_jobs: bool,
 }
 
 impl Applied {
@@ -105,6 +107,7 @@ impl Witness {
         let outcome = self.machine.apply(entry, command.as_ref());
         let old_rules = self.machine.level() < trine_core::level::QUEUE_RULES_V4;
         let isolates = self.machine.level() >= trine_core::level::QUEUE_RULES_V5;
+        let keys_find_dead_jobs = self.machine.level() >= trine_core::level::QUEUE_RULES_V5;
         let by_log = matches!(command, Some(Command::OnceBeforeGap(..)));
         let event = match (command, outcome) {
             (
@@ -126,7 +129,15 @@ impl Witness {
             (Some(Command::Date(ahead_ms)), _) => Event::WallClock(ahead_ms),
             _ => Event::Nothing,
         };
-        Ok(Applied { event, id, by_log, old_rules, isolates, timed_out: timed_out(&self.machine) - before })
+        Ok(Applied {
+            event,
+            id,
+            by_log,
+            old_rules,
+            isolates,
+            keys_find_dead_jobs,
+            timed_out: timed_out(&self.machine) - before,
+        })
     }
 
     /// Checks what the last entry tells the dequeues that wait. Returns the queues at which it wakes them.

@@ -1,5 +1,5 @@
-//! Work of several requests, each sent after the answer to the last: a declaration, a change of partitions, or a round
-//! of the real [`Mover`]. Any client sends the next request.
+//! Work of several requests, each sent after the answer to the last: a declaration, or a change of partitions. Any
+//! client sends the next request.
 //!
 //! # Caveats
 //! - A change of partitions follows the steps of the server, and shares no code with it. It does not first check
@@ -7,7 +7,6 @@
 
 use std::collections::VecDeque;
 
-use trine_core::queue::{MoveStep, Mover};
 use trine_protocol::queue::{Amend, Declare, IfQueue, Policy, Repartition, RepartitionStep, Repartitioned, Setting};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
@@ -26,7 +25,6 @@ pub(super) struct Shape {
 #[derive(Debug, Default)]
 pub(super) struct BackgroundTask {
     steps: VecDeque<Request>,
-    mover: Option<Mover>,
     /// The client that has sent the first of the steps, and when.
     sent: Option<(usize, u64)>,
     /// It stalls until then.
@@ -66,11 +64,6 @@ impl BackgroundTask {
         Self { steps, ..Self::default() }
     }
 
-    pub(super) fn round(queue: &str, task: u64) -> Self {
-        let (mover, MoveStep::Ask(request)) = Mover::begin(queue, task) else { unreachable!("a round asks first") };
-        Self { steps: [*request].into(), mover: Some(mover), ..Self::default() }
-    }
-
     /// The next request, if it is due.
     pub(super) fn take(&mut self, now_us: u64, client: usize) -> Option<Request> {
         let request = self.steps.front().filter(|_| self.sent.is_none() && self.due_us <= now_us)?;
@@ -85,17 +78,12 @@ impl BackgroundTask {
         }
         self.sent = None;
         self.steps.pop_front();
-        match (&mut self.mover, verdict.result()) {
-            // The client's node is behind the feature level, which the leader that runs a real round is not.
-            (_, Err(Error { code: ErrorCode::InvalidArgument, .. })) => return false,
-            (Some(mover), result) => {
-                if let MoveStep::Ask(request) = mover.next(result, operation.sent_us / 1_000) {
-                    self.steps.push_back(*request);
-                }
-            }
-            (None, Ok(Response::Repartition(got))) => self.plan(&operation.request, got),
-            (None, Ok(_)) => {}
-            (None, Err(_)) => self.steps.retain(|left| {
+        match verdict.result() {
+            // The client's node is behind the feature level.
+            Err(Error { code: ErrorCode::InvalidArgument, .. }) => return false,
+            Ok(Response::Repartition(got)) => self.plan(&operation.request, got),
+            Ok(_) => {}
+            Err(_) => self.steps.retain(|left| {
                 matches!(left, Request::Repartition(Repartition { step: RepartitionStep::End { .. }, .. }))
             }),
         }

@@ -5,12 +5,13 @@
 //!   split, in parts  <-- dies, moves back -->  split-dead
 //! ```
 //!
-//! The real ring assigns these queues to groups. Clients also run the `background` tasks of a server. They ask the
-//! [checker](ProgressChecker) which moves are due, as a leader asks its state, and how long a queue is.
+//! The real ring assigns these queues to groups. Clients also run the `background` tasks and the
+//! [`runners`](super::runners) of a server. They ask the [checker](ProgressChecker) how long a queue is.
 
 mod background;
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use trine_core::ids::GroupId;
@@ -38,10 +39,21 @@ const BACKLOG_MAX: usize = 16;
 /// Senders use the partitions for so long, and then hardly for twice as long: only empty partitions can change.
 const TIDE_US: u64 = 1_000_000;
 
+/// The function that gives the group of a queue. A runner cannot take a closure, so at most three groups are used.
+pub(super) fn placement(groups: u32) -> fn(&str) -> u32 {
+    static RINGS: LazyLock<[Ring; 3]> =
+        LazyLock::new(|| [1, 2, 3].map(|groups| Ring::new(groups).expect("a valid number of groups")));
+    match groups {
+        1 => |queue| RINGS[0].group_of_queue(queue),
+        2 => |queue| RINGS[1].group_of_queue(queue),
+        _ => |queue| RINGS[2].group_of_queue(queue),
+    }
+}
+
 /// The group of each queue.
 pub(crate) fn homes(groups: u32) -> BTreeMap<&'static str, GroupId> {
-    let ring = Ring::new(groups).expect("a seed has a valid number of groups");
-    QUEUES.map(|queue| (queue, GroupId(ring.group_of_queue(queue)))).into()
+    let group_of = placement(groups);
+    QUEUES.map(|queue| (queue, GroupId(group_of(queue)))).into()
 }
 
 /// Whether a request is for one of these queues.
@@ -87,15 +99,12 @@ impl Team {
         self.routed(request)
     }
 
-    /// The audit's next request: it repairs the partitions, and runs each move to its end. None if nothing is left.
+    /// The audit's next request, which repairs the partitions. None if nothing is left.
     pub(crate) fn finish(&mut self, now_us: u64, client: usize, seen: &ProgressChecker) -> Option<Drawn> {
-        if self.background_tasks.is_empty() {
-            self.background_tasks.push(match seen.is_unsettled() {
-                true => BackgroundTask::repartition(&self.shapes[1], seen.partitions(), seen),
-                false => seen.due_moves().next().map(|(queue, task)| BackgroundTask::round(queue, task))?,
-            });
+        if self.background_tasks.is_empty() && seen.is_unsettled() {
+            self.background_tasks.push(BackgroundTask::repartition(&self.shapes[1], seen.partitions(), seen));
         }
-        self.background_tasks[0].due_us = 0;
+        self.background_tasks.first_mut()?.due_us = 0;
         let request =
             self.background_tasks[0].take(now_us, client).expect("the audit asks one question after the other");
         Some(self.routed(request))
@@ -121,15 +130,11 @@ impl Team {
         }
         let is_unusable = seen.partitions() < 2 || seen.is_unsettled();
         let is_empty = is_ebb(now_us) && PARTITIONS.iter().all(|queue| seen.backlog(queue) == 0);
-        let due: Vec<_> = seen.due_moves().collect();
         if !seen.moves_dead(TASKS) {
             self.background_tasks.push(BackgroundTask::declare(&self.shapes[0]));
         } else if random.chance(if is_unusable { 400 } else { 2 + 60 * u64::from(is_empty) }) {
             let partitions = if (seen.partitions() == 2) == random.chance(800) { 3 } else { 2 };
             self.background_tasks.push(BackgroundTask::repartition(&self.shapes[1], partitions, seen));
-        } else if !due.is_empty() && random.chance(200) {
-            let (queue, task) = *random.pick(&due);
-            self.background_tasks.push(BackgroundTask::round(queue, task));
         }
     }
 

@@ -38,6 +38,7 @@ pub(super) struct Now {
     pub(super) by_log: bool,
     old_rules: bool,
     isolates: bool,
+    keys_find_dead_jobs: bool,
     /// The true time of its commit.
     true_us: u64,
 }
@@ -201,6 +202,7 @@ impl Ledger {
             by_log: applied.by_log,
             old_rules: applied.old_rules,
             isolates: applied.isolates,
+            keys_find_dead_jobs: applied.keys_find_dead_jobs,
             true_us,
         };
         if std::mem::replace(&mut self.now, now).term != term {
@@ -375,7 +377,10 @@ impl Ledger {
     fn check_found(&self, queue: &str, job: &WhichJob, id: Index, was: JobState) -> Check {
         let right = match job {
             WhichJob::Id(id) => Some(*id),
-            WhichJob::Unique(key) => self.holder(queue, key),
+            WhichJob::Unique(key) => self.holder(queue, key).or_else(|| {
+                let newest_dead = self.ids(queue, |job| job.unique.as_ref() == Some(key)).pop();
+                newest_dead.filter(|_| self.now.keys_find_dead_jobs)
+            }),
         };
         expect((Some(id), was), (right, self.job(id)?.state()))
     }

@@ -9,6 +9,7 @@
 //!
 //! # Caveats
 //! - Movers stop with the faults, so only `progress` requires that a move ends.
+//! - From feature level 5 the model only follows the messages that streams take and bring. `transfers` judges those.
 
 mod model;
 
@@ -25,7 +26,7 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::witness::{Applied, Event};
-use super::{Reached, newly_stored, same};
+use super::{Reached, arrivals, newly_stored, same, usable};
 use crate::checker::received::{Deliveries, Fate};
 use crate::checker::{Check, Operation};
 use crate::workload::moves::{ORIGIN, QUEUES};
@@ -91,6 +92,7 @@ impl MovesChecker {
             self.queue(name).old_rules = applied.old_rules;
             self.queue(name).advance(entry.index, entry.log_ms);
             self.judge((name, group), entry, applied).map_err(|what| format!("queue {name}: {what}"))?;
+            self.follow_transfer(name, applied, state);
             let shown = state.show(Instants::default(), name);
             self.queue(name).task = shown.profile.and_then(|profile| profile.running().map(|running| running.task));
             let (queue, line) = (&self.queues[name], shown.line);
@@ -105,6 +107,19 @@ impl MovesChecker {
             }
         }
         Ok(())
+    }
+
+    /// Follows a step of a stream, if the entry is one.
+    fn follow_transfer(&mut self, name: Name, applied: &Applied, state: &State) {
+        if !matches!(&applied.event, Event::Queue(_, Answer::TransferApplied(_))) {
+            return;
+        }
+        for (_, id, message) in arrivals(applied, state).into_iter().filter(|(queue, ..)| *queue == name) {
+            self.queue(name).messages.insert(id, Message::new(message));
+            self.stored.insert((name, id), message.clone());
+        }
+        let shown = usable(state, name);
+        self.queue(name).follow_transit(|id| shown.contains_key(&id), |id| state.is_live(id));
     }
 
     fn judge(&mut self, (name, group): (Name, GroupId), entry: &Entry, applied: &Applied) -> Check {

@@ -58,6 +58,8 @@ pub(super) struct Queue {
     pub(super) held_ms: u64,
     /// The messages that have moved away in flight. Each holds its key until its delivery ends.
     pub(super) departed: BTreeMap<u64, Message>,
+    /// The messages that a stream has taken. They count in the states in which they have left.
+    in_transit: BTreeMap<u64, Message>,
     /// The current entry and its log time.
     index: u64,
     now_ms: u64,
@@ -74,7 +76,8 @@ impl Queue {
 
     /// The messages that are ready, in flight and dead.
     pub(super) fn counts(&self) -> [u64; 3] {
-        let count = |is: fn(&Message) -> bool| self.messages.values().filter(|message| is(message)).count() as u64;
+        let all = || self.messages.values().chain(self.in_transit.values());
+        let count = |is: fn(&Message) -> bool| all().filter(|message| is(message)).count() as u64;
         [count(Message::is_ready), count(|message| message.until_ms.is_some()), count(|message| message.died.is_some())]
     }
 
@@ -99,6 +102,17 @@ impl Queue {
         let message = self.remove(id);
         if message.until_ms.is_some() && !message.key.is_empty() && !self.old_rules {
             self.departed.insert(id, message);
+        }
+    }
+
+    /// Sets aside the messages that a stream has taken, and puts back those that it has returned.
+    pub(super) fn follow_transit(&mut self, is_usable: impl Fn(u64) -> bool, is_stored: impl Fn(u64) -> bool) {
+        let before = std::mem::take(&mut self.in_transit);
+        self.messages.extend(before.into_iter().filter(|(id, _)| is_stored(*id)));
+        let taken = Vec::from_iter(self.messages.keys().copied().filter(|id| !is_usable(*id)));
+        for id in taken {
+            let message = self.remove(id);
+            self.in_transit.insert(id, message);
         }
     }
 

@@ -39,6 +39,8 @@ pub(super) enum Stage {
 pub(super) struct Job {
     pub(super) sent: Rc<Sent>,
     pub(super) stage: Stage,
+    /// It keeps the stage in which it has left.
+    pub(super) is_in_transit: bool,
     attempts: u32,
 }
 
@@ -100,7 +102,7 @@ impl Line {
     /// The jobs that are ready, in flight, delayed and dead.
     pub(super) fn counts(&self) -> [u64; 4] {
         let mut counts = [0; 4];
-        for job in self.jobs.values() {
+        for job in self.jobs.values().filter(|job| !job.is_in_transit) {
             counts[match job.stage {
                 Stage::Ready | Stage::Spent => 0,
                 Stage::Running(_) => 1,
@@ -127,7 +129,7 @@ impl Line {
 
     pub(super) fn store(&mut self, id: u64, sent: Rc<Sent>) {
         self.watch();
-        self.jobs.insert(id, Job { sent, stage: Stage::Ready, attempts: 0 });
+        self.jobs.insert(id, Job { sent, stage: Stage::Ready, is_in_transit: false, attempts: 0 });
     }
 
     fn is_within_rate(&self, job: &Job) -> bool {

@@ -26,8 +26,8 @@ use trine_protocol::queue::{
 };
 use trine_protocol::{ErrorCode, Request, Response};
 
-use super::witness::Event;
-use super::{Reached, newly_stored, same};
+use super::witness::{Applied, Event};
+use super::{Reached, arrivals, newly_stored, same, usable};
 use crate::checker::Check;
 use crate::workload::progress::{PARTITIONS, SPLIT, SPLIT_DEAD};
 use line::{Job, Line, Sent, Stage};
@@ -96,14 +96,17 @@ impl ProgressChecker {
     }
 
     /// Judges an entry with this log time, and the state after it.
-    pub(super) fn apply(&mut self, group: GroupId, now_ms: u64, event: &Event, state: &State) -> Check {
+    pub(super) fn apply(&mut self, group: GroupId, now_ms: u64, applied: &Applied, state: &State) -> Check {
         let names: Vec<Name> = self.homes.iter().filter(|(_, home)| **home == group).map(|(name, _)| *name).collect();
         let counts: Vec<_> =
             state.stats().map(|it| (it.queue, [it.ready, it.in_flight, it.delayed, it.dead])).collect();
         for name in names {
             let at = |what| format!("queue {name}: {what}");
             self.line(name).advance(now_ms);
-            if let Event::Queue(command, answer) = event {
+            for (_, id, message) in arrivals(applied, state).into_iter().filter(|(queue, ..)| *queue == name) {
+                self.store(name, id, message).map_err(at)?;
+            }
+            if let Event::Queue(command, answer) = &applied.event {
                 self.judge(name, command, answer, state).map_err(at)?;
             }
             let is = counts.iter().find(|(queue, _)| *queue == name).map_or([0; 4], |(_, counts)| *counts);
@@ -137,8 +140,12 @@ impl ProgressChecker {
                 accepted.try_for_each(|(_, receipt)| self.line(name).give_back(*receipt))
             }
             (Command::RecordMove(it), _) if it.queue == name => {
-                it.moved.iter().try_for_each(|moved| self.leave(name, &it.to, moved, state))
+                // A late round of the old mover leaves the jobs that a stream has taken since.
+                let mut moved = it.moved.clone();
+                moved.retain(|moved| self.lines[name].jobs.get(&moved.id).is_some_and(|job| !job.is_in_transit));
+                moved.iter().try_for_each(|moved| self.leave(name, &it.to, moved, state))
             }
+            (Command::ApplyTransfer(_), _) => self.follow_transit(name, state),
             _ => Ok(()),
         }
     }
@@ -197,6 +204,20 @@ impl ProgressChecker {
         }
         let owed = line.owed().filter(|_| messages.len() < dequeue.count_max as usize);
         owed.map_or(Ok(()), |id| Err(format!("job {id} is left waiting, and every limit allows it")))
+    }
+
+    /// Finds the jobs that a step of a transfer has taken, put back or removed.
+    fn follow_transit(&mut self, name: Name, state: &State) -> Check {
+        let shown = usable(state, name);
+        let jobs = &mut self.line(name).jobs;
+        jobs.iter_mut().for_each(|(id, job)| job.is_in_transit = !shown.contains_key(id));
+        let gone = Vec::from_iter(jobs.keys().copied().filter(|id| !state.is_live(*id)));
+        for id in gone {
+            let to = show(state, name, id).moves.and_then(|moves| moves.to);
+            let to = to.ok_or_else(|| format!("job {id} is removed, and its id leads nowhere"))?;
+            self.leave(name, &to.queue, &MovedMessage { id, new_id: to.id }, state)?;
+        }
+        Ok(())
     }
 
     fn leave(&mut self, name: Name, to: &str, moved: &MovedMessage, state: &State) -> Check {

@@ -1,0 +1,134 @@
+//! A model of topics: which messages each subscription is owed, and in which order.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use trine_core::ids::GroupId;
+use trine_core::queue::{Answer, Command, State};
+use trine_protocol::queue::{BatchMessage, Header, SubscribeQueue};
+
+use super::{Name, Place};
+use crate::checker::Check;
+use crate::checker::jobs::{Reached, same};
+use crate::workload::transfers::{FILTERS, group_of};
+
+#[derive(Debug)]
+struct Subscription {
+    terms: SubscribeQueue,
+    /// The log time at which its lease ends.
+    until_ms: Option<u64>,
+    /// It is owed nothing more, but what is on its way may still arrive.
+    has_ended: bool,
+    owed: VecDeque<Place>,
+}
+
+impl Subscription {
+    fn wants(&self, routing_key: &str) -> bool {
+        let matches = |own: &String| FILTERS.iter().any(|(filter, keys)| filter == own && keys.contains(&routing_key));
+        self.terms.filters.is_empty() || self.terms.filters.iter().any(matches)
+    }
+}
+
+#[derive(Debug)]
+struct Published {
+    topic: Name,
+    message: BatchMessage,
+    is_purged: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Topics {
+    /// All that ever were. The position of each is its number.
+    subscriptions: Vec<Subscription>,
+    published: BTreeMap<Place, Published>,
+}
+
+impl Topics {
+    /// The number of a queue's current subscription.
+    pub(super) fn find(&self, topic: &str, queue: &str) -> Option<usize> {
+        self.subscriptions.iter().position(|it| !it.has_ended && it.terms.topic == topic && it.terms.queue == queue)
+    }
+
+    pub(super) fn has_ended(&self, subscription: usize) -> bool {
+        self.subscriptions[subscription].has_ended
+    }
+
+    pub(super) fn published(&self, place: Place) -> Option<&BatchMessage> {
+        self.published.get(&place).map(|published| &published.message)
+    }
+
+    /// The messages that have to arrive yet, each with its queue.
+    pub(super) fn owed(&self) -> impl Iterator<Item = (&str, Place)> {
+        let current = self.subscriptions.iter().filter(|it| !it.has_ended);
+        let owed = current.flat_map(|it| it.owed.iter().map(|place| (it.terms.queue.as_str(), *place)));
+        owed.filter(|(_, place)| !self.published[place].is_purged)
+    }
+
+    /// Begins an entry of a group.
+    pub(super) fn advance(&mut self, group: GroupId, log_ms: u64, reached: &mut Reached) {
+        for it in self.subscriptions.iter_mut().filter(|it| !it.has_ended && group_of(&it.terms.topic) == group.0) {
+            it.has_ended = it.until_ms.is_some_and(|until_ms| until_ms <= log_ms);
+            reached.note("lease that ends", it.has_ended);
+        }
+    }
+
+    pub(super) fn judge(&mut self, log_ms: u64, command: &Command, answer: &Answer) -> Check {
+        match (command, answer) {
+            (Command::SubscribeQueue(terms), Answer::QueueSubscribed(got)) => {
+                let current = self.find(&terms.topic, &terms.queue);
+                same("the subscription is new", got.made, current.is_none())?;
+                let until_ms = (terms.lease_ms > 0).then(|| log_ms + u64::from(terms.lease_ms));
+                let new = Subscription { terms: terms.clone(), until_ms, has_ended: false, owed: VecDeque::new() };
+                match current.map(|number| &mut self.subscriptions[number]) {
+                    Some(old) => *old = Subscription { owed: std::mem::take(&mut old.owed), ..new },
+                    None => self.subscriptions.push(new),
+                }
+            }
+            (Command::UnsubscribeQueue(it), Answer::QueueUnsubscribed(got)) => {
+                let current = self.find(&it.topic, &it.queue);
+                same("the subscription has existed", got.existed, current.is_some())?;
+                if let Some(number) = current {
+                    self.subscriptions[number].has_ended = true;
+                }
+            }
+            (Command::DeleteQueue(delete), _) => {
+                self.subscriptions.iter_mut().for_each(|it| it.has_ended |= it.terms.topic == delete.queue);
+            }
+            (Command::Purge(purge), _) => {
+                self.published.values_mut().for_each(|it| it.is_purged |= it.topic == purge.queue);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn publish(&mut self, topic: Name, place: Place, message: &BatchMessage) {
+        let routing_key = Header::find(&message.headers, Header::ROUTING_KEY).unwrap_or_default();
+        for it in &mut self.subscriptions {
+            if !it.has_ended && it.terms.topic == topic && it.wants(routing_key) {
+                it.owed.push_back(place);
+            }
+        }
+        self.published.insert(place, Published { topic, message: message.clone(), is_purged: false });
+    }
+
+    /// A queue has stored a copy of a published message. Returns the subscription that was owed it.
+    pub(super) fn copied(&mut self, place: Place, queue: Name, copy: &BatchMessage) -> Result<usize, String> {
+        same("its topic", Header::find(&copy.headers, Header::TOPIC), Some(self.published[&place].topic))?;
+        let number = self.subscriptions.iter().position(|it| it.terms.queue == queue && it.owed.contains(&place));
+        let number = number.ok_or("the queue has got this message before, or has not subscribed to it")?;
+        while let Some(earlier) = self.subscriptions[number].owed.pop_front().filter(|first| *first != place) {
+            if !self.published[&earlier].is_purged {
+                return Err(format!("it overtakes {:?}", self.published[&earlier].message.body));
+            }
+        }
+        Ok(number)
+    }
+
+    /// A topic keeps each message that a queue has yet to get.
+    pub(super) fn check_kept(&self, group: GroupId, state: &State) -> Check {
+        match self.owed().find(|(_, (home, id))| *home == group && !state.is_live(*id)) {
+            Some((queue, place)) => Err(format!("{:?} is lost for {queue}", self.published[&place].message.body)),
+            None => Ok(()),
+        }
+    }
+}
