@@ -83,7 +83,7 @@ async fn a_command_that_leaves_a_job_as_it_is_says_so() {
     assert_eq!(node.trine(push).await.errors, format!("trine: nothing was sent, because job {first} is running\n"));
 
     node.ok(&format!("queue nack mail {receipt} --reject")).await;
-    node.trine("queue result mail --unique k").await.fails(NOTHING, &["by its id"]);
+    node.trine("queue result mail --unique k").await.fails(REFUSED, &["is dead"]);
     let second = node.ok(push).await;
     assert!(node.trine("queue redrive mail").await.errors.starts_with("trine: 1 still dead"));
     let cancel = format!("queue cancel mail {second}");

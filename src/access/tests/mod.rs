@@ -14,7 +14,7 @@ use trine_protocol::cluster::{ListRefusals, NodeStatus};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::queue::{Dequeue, Enqueue, QueueNames, RankQueues, Subscribe};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
-use trine_testkit::samples::{permissions, requests};
+use trine_testkit::samples::{self, permissions};
 
 use crate::config::Secret;
 use crate::gateway::{CallOptions, Credentials, Gateway, Pushes};
@@ -82,6 +82,24 @@ fn call(authorizer: &Authorizer<Behind>, request: Request) -> ErrorCode {
         // The authorizer answers this request itself.
         Ok(Response::ListRefusals(_)) => ErrorCode::NotReady,
         Ok(other) => panic!("{other:?}"),
+    }
+}
+
+fn is_between_nodes(request: &Request) -> bool {
+    matches!(request.command(), Command::ApplyTransfer | Command::ReadTransfer)
+}
+
+/// A sample of every request that a client may send.
+fn requests() -> Vec<Request> {
+    samples::requests().into_iter().filter(|request| !is_between_nodes(request)).collect()
+}
+
+#[test]
+fn no_client_sends_the_steps_of_a_transfer() {
+    for request in samples::requests().into_iter().filter(is_between_nodes) {
+        for access in [None, Some(access("enforce", &permissions(&request)))] {
+            assert_eq!(call(&Authorizer::new(Behind::default(), access), request.clone()), ErrorCode::Forbidden);
+        }
     }
 }
 
