@@ -34,7 +34,9 @@ class InMemory(OnMemory):
                     raise AssertionError("the body may do this") from lost
 
     async def test_every_write_of_the_schema_raises_lost(self) -> None:
-        writes = [getattr(wire, command["name"]) for command in SCHEMA["commands"] if command["writes"]]
+        # Only nodes send the steps of transfers, so the package does not have them.
+        names = {command["name"] for command in SCHEMA["commands"] if command["writes"]} - {"ApplyTransfer", "ReadTransfer"}
+        writes = [getattr(wire, name) for name in sorted(names)]
         self.assertLessEqual({wire.Put, wire.Amend, wire.Hold, wire.Undeclare, wire.Fence, wire.WriteKeys}, set(writes))
         slipped = []
         async with self.lost_lock():

@@ -91,8 +91,13 @@ class Schedules(WithSchedules):
         with self.assertRaisesRegex(ValueError, "has no time zone"):
             await schedules.put(name, message, OLD, end=past.replace(tzinfo=None))
 
-    async def test_a_key_of_another_partition_is_refused(self) -> None:
+    async def test_a_key_of_another_partition_needs_real_nodes(self) -> None:
         await self.queue.declare(partitions=3)
+        if isinstance(self, OnNodes):
+            await self.t.schedules.put(f"{self.tag}s", self.queue.prepare(1, key="a"), OLD)
+            await self.t.schedules.run(f"{self.tag}s")
+            self.assertEqual((await taken(self.t.queue(f"{self.queue.name}#2"))).json(), 1)
+            return
         with self.assertRaisesRegex(errors.InvalidArgument, f"belongs to '{self.queue.name}#2'"):
             await self.t.schedules.put(f"{self.tag}s", self.queue.prepare(1, key="a"), OLD)
         self.assertTrue(await self.t.schedules.put(f"{self.tag}s", self.queue.prepare(1, key="b"), OLD))
