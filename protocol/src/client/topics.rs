@@ -65,7 +65,7 @@ async fn keep_subscribed(
         let asked_at = clock::now();
         let has_ended = match ask(&client, subscribe.clone()).await {
             Ok(renewed) => {
-                // A renewal whose answer was lost may have made the subscription anew.
+                // If the answer to a renewal is lost, that renewal may recreate the subscription unnoticed.
                 let may_have_lapsed = clock::now() - renewed_at > Duration::from_millis(LEASE_MS.into());
                 renewed_at = asked_at;
                 renewed.made || may_have_lapsed

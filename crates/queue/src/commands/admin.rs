@@ -212,7 +212,7 @@ impl Handle for ChangeMessages {
                 changed += u32::from(was_retried);
             } else if self.bury {
                 if engine.store.queues[slot].retrying.contains(&pick.id) {
-                    // Without a note of its own, it keeps the cause of its last failure.
+                    // If the note is empty, the job keeps the cause of its last failure.
                     engine.reject(pick.id, String::new(), at.elapsed_ms);
                     changed += 1;
                 }
