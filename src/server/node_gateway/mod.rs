@@ -64,6 +64,7 @@ mod losses;
 mod moved_jobs;
 mod multi;
 mod readiness;
+mod transfer_targets;
 mod writes;
 
 /// How long the gateway waits past a request's deadline. The replica answers at the deadline itself, but checks only
@@ -132,6 +133,8 @@ enum Call {
     /// A command for one job, which follows that job if it has moved.
     Job(Box<Request>, Submitted),
     ExplainPartition(Box<ExplainQueue>),
+    /// Checks first that no topic becomes the target of a transfer.
+    CheckTarget(Box<Request>),
     /// Involves every node.
     AllNodes(BoxFuture<'static, Result<Response, Error>>),
 }
@@ -484,6 +487,7 @@ impl Gateway for NodeGateway {
                 let queue = undeclare.queue.clone();
                 Call::Declare(Box::new(Declaration { queue, partitions: 1, request: undeclare.into() }))
             }
+            request if transfer_targets::needs_check(&request) => Call::CheckTarget(Box::new(request)),
             requests!(Queue, Lock, Log, Read, Leader, Cache, Connection) => {
                 Call::One(self.router.submit(request, &options))
             }
@@ -505,6 +509,7 @@ impl Gateway for NodeGateway {
                     Box::pin(router.follow_job(*request, result, options)).await
                 }
                 Call::ExplainPartition(explain) => Box::pin(router.explain_queue(*explain, options)).await,
+                Call::CheckTarget(request) => Box::pin(router.check_target_and_execute(*request, options)).await,
                 Call::Declare(change) => Box::pin(Arc::clone(&router).declare(*change, options)).await,
                 Call::DeletePrefix(delete) => Box::pin(router.delete_prefix(delete, &options)).await,
             };

@@ -35,3 +35,22 @@ fn each_subscribed_queue_gets_the_messages_that_match() {
     assert_eq!(api.ok("topic/delete", topic.clone())["existed"], true);
     api.refused("topic/show", topic, "NoSuchQueue");
 }
+
+#[test]
+fn a_topic_cannot_become_the_target_of_a_transfer() {
+    let api = Api::start(1);
+    for topic in ["events", "news"] {
+        api.ok("topic/declare", json!({ "topic": topic }));
+    }
+    api.ok("queue/amend", json!({ "queue": "mail", "settings": { "dead_to": "failed" } }));
+    api.ok("topic/subscribe", json!({ "topic": "events", "queue": "audit" }));
+    for (route, request) in [
+        ("queue/amend", json!({ "queue": "mail", "settings": { "dead_to": "news" } })),
+        ("queue/start-move", json!({ "queue": "mail", "to": "news" })),
+        ("topic/subscribe", json!({ "topic": "events", "queue": "news" })),
+        ("topic/declare", json!({ "topic": "failed" })),
+        ("topic/declare", json!({ "topic": "audit" })),
+    ] {
+        api.refused(route, request, "InvalidArgument");
+    }
+}

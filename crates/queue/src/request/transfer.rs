@@ -158,6 +158,8 @@ pub(crate) enum Query {
     Excess { payer: Payer },
     /// Gives [`Located`], with the places to which this payer may follow a job.
     Locate { queue: String, job: WhichJob, payer: Payer },
+    /// Whether a subscription or a `dead_to` of this group names a queue. Gives a `bool`.
+    IsTarget { queue: String },
 }
 
 /// What a queue knows of the jobs that an id or a unique key may name.

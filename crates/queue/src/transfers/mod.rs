@@ -159,3 +159,13 @@ pub fn locate(group: u32, queue: &str, job: &WhichJob, payer: &Payer) -> ReadTra
 pub fn located(answer: &TransferRead) -> Result<Located, Error> {
     link::decode(&answer.result)
 }
+
+/// Asks a group whether it sends messages to a queue. [`is_target`] reads the answer.
+pub fn ask_is_target(group: u32, queue: &str) -> ReadTransfer {
+    ReadTransfer::new(group, trine_base::record::encode(&Query::IsTarget { queue: queue.to_owned() }))
+}
+
+/// Reads the answer to [`ask_is_target`].
+pub fn is_target(answer: &TransferRead) -> bool {
+    link::decode(&answer.result) == Ok(true)
+}

@@ -51,6 +51,9 @@ pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Res
             let further_groups = Vec::from_iter(store.excess_elsewhere(payer.identity()).map(|(group, _)| group));
             encode(&(store.excess_of(&payer), further_groups))
         }
+        Query::IsTarget { queue } => {
+            encode(&(jobs.topics.has_subscriber(&queue) || store.profiles.sources(&queue, "").next().is_some()))
+        }
         Query::Locate { queue, job, payer } => encode(&locate(engine, &queue, &job, &payer)),
     };
     Ok((result, ids))

@@ -99,6 +99,11 @@ impl Topics {
         following.take_while(move |((name, _), _)| name == topic).filter(|(_, subscription)| !subscription.has_ended)
     }
 
+    /// Whether a queue is subscribed to any topic. This scans all subscriptions.
+    pub(crate) fn has_subscriber(&self, queue: &str) -> bool {
+        self.subscriptions.iter().any(|((_, subscriber), subscription)| subscriber == queue && !subscription.has_ended)
+    }
+
     /// The messages after this id that a subscription has yet to get.
     pub(crate) fn waiting(&self, subscription: u64, after: Index) -> impl Iterator<Item = Index> {
         let next = move |id: &Index| self.backlog.of(subscription)?.after(*id);
