@@ -7,8 +7,7 @@ a lock or job leaves a guard in its context, and `Caller.call` asks the guards b
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from contextvars import ContextVar
 
 _GUARDS: ContextVar[tuple[Guard, ...]] = ContextVar("trine_guards", default=())
@@ -24,10 +23,6 @@ class Guard:
     def end(self) -> None:
         self.check = None
 
-    def leave_context(self) -> None:
-        """Guards only the copies of the current context that exist by now."""
-        _GUARDS.set(tuple(guard for guard in _GUARDS.get() if guard is not self))
-
 
 def before_write() -> None:
     """Raises `Lost` if the caller is in the body of a lock or job that may be another's by now."""
@@ -36,14 +31,17 @@ def before_write() -> None:
             check()
 
 
-@contextmanager
-def unguarded() -> Iterator[None]:
-    """Surrounds writes that are right whoever holds a lock or job by now, and the start of tasks that make them."""
-    before = _GUARDS.set(())
-    try:
-        yield
-    finally:
-        _GUARDS.reset(before)
+class unguarded:
+    """Surrounds writes that are right whoever holds a lock or job by now, and the start of tasks that make them.
+
+    Every job passes through it, and a class costs a fraction of `contextmanager`.
+    """
+
+    def __enter__(self) -> None:
+        self._before = _GUARDS.set(())
+
+    def __exit__(self, *_: object) -> None:
+        _GUARDS.reset(self._before)
 
 
 if hasattr(os, "register_at_fork"):

@@ -29,7 +29,7 @@ from .jobs.partitions import Partitions
 from .jobs.sending import send, submission
 from .keys import Keys
 from .locks import Held
-from .values import Calls, encode, module_of, read, signature_of, write_anyhow
+from .values import Arguments, Calls, encode, module_of, read, signature_of, write_anyhow
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -105,13 +105,13 @@ class Definition:
         limit = (options or self.settings.options).get("max_deliveries", 0)
         return encode({"task": self.settings.name, "args": plain_args, "kwargs": plain_kwargs, LIMIT: limit})
 
-    def unpack(self, args: list[Any], kwargs: dict[str, Any]) -> inspect.BoundArguments:
+    def unpack(self, args: list[Any], kwargs: dict[str, Any]) -> Arguments:
         """The arguments, with the types that the function asks for. Raises `UnknownField` for a field that a class lacks."""
         if self.settings.ignore_unknown_fields:
             args, kwargs = self.calls.read_known(args, kwargs)
         else:
             args, kwargs = self.calls.read(args, kwargs)
-        return self._signature.bind(*args, **kwargs)
+        return self.calls.bind(args, kwargs)
 
     def pack_result(self, result: object) -> object:
         """The result for `Job.ack`. Raises `TypeError` if it has no form in JSON."""

@@ -14,10 +14,10 @@ pydantic and msgspec convert their own models. Neither can do the rest: they can
 runs without them.
 """
 
-from .calls import Calls
+from .calls import Arguments, Calls
 from .hints import Kind, module_of, signature_of
 from .read import read
 from .unknown import UnknownField
 from .write import encode, write, write_anyhow
 
-__all__ = ["Calls", "Kind", "UnknownField", "encode", "module_of", "read", "signature_of", "write", "write_anyhow"]
+__all__ = ["Arguments", "Calls", "Kind", "UnknownField", "encode", "module_of", "read", "signature_of", "write", "write_anyhow"]

@@ -7,12 +7,27 @@ import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from inspect import Parameter
-from typing import Any
+from typing import Any, NamedTuple
 
 from .hints import ANY, Kind, Scope, signature_of
 from .read import read
 from .unknown import UnknownField, ignoring_unknown, refused_field
 from .write import write
+
+# A function with `**kwargs` can be called in any number of ways, and only so many are remembered.
+_LAYOUTS_MAX = 256
+
+
+class Arguments(NamedTuple):
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
+class _Layout(NamedTuple):
+    """The keywords of a call, by how `Signature.bind` passes their values on."""
+
+    by_position: tuple[str, ...]
+    by_name: tuple[str, ...]
 
 
 class Calls:
@@ -29,8 +44,8 @@ class Calls:
         self._named = {parameter.name: self.kinds[parameter.name] for parameter in parameters if parameter.kind in by_name}
         self._rest = {parameter.kind: self.kinds[parameter.name] for parameter in parameters}
         self.positional_max = sys.maxsize if Parameter.VAR_POSITIONAL in self._rest else len(positional)
-        # Calls by their number of arguments and their keywords, which `bind` has accepted. It takes longer than all the rest.
-        self._accepted: set[tuple[object, ...]] = set()
+        # By the number of arguments and the keywords of a call, because `Signature.bind` takes longer than all the rest.
+        self._layouts: dict[tuple[object, ...], _Layout] = {}
 
     @functools.cached_property
     def result(self) -> Kind:
@@ -40,17 +55,13 @@ class Calls:
 
     @property
     def key_kinds(self) -> dict[str, Kind]:
-        """The kinds of the values that `bind` gives, which are a tuple for `*args` and a dictionary for `**kwargs`."""
+        """The kinds of the values that `Signature.bind` gives, which are a tuple for `*args` and a dictionary for `**kwargs`."""
         rest: dict[object, Kind] = {Parameter.VAR_POSITIONAL: Kind(tuple), Parameter.VAR_KEYWORD: Kind(dict)}
         return {name: rest.get(parameter.kind, self.kinds[name]) for name, parameter in self.signature.parameters.items()}
 
     def write(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """Raises `TypeError` for a wrong call, so that it fails here and not in a worker."""
-        call = (len(args), *kwargs)
-        if call not in self._accepted:
-            self.signature.bind(*args, **kwargs)
-            if len(self._accepted) < 256:
-                self._accepted.add(call)
+        self._layout(args, kwargs)
         return (
             [write(value, *self._at(index)) for index, value in enumerate(args)],
             {name: write(value, self._of(name), f"the argument `{name}`") for name, value in kwargs.items()},
@@ -81,6 +92,26 @@ class Calls:
         if Parameter.VAR_KEYWORD in self._rest:
             return []
         return [name for name in kwargs if name not in self._named]
+
+    def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
+        """The arguments as `Signature.bind` arranges them, which a decorator may rely on. Raises `TypeError` for a wrong call."""
+        layout = self._layout(args, kwargs)
+        if not kwargs:
+            return Arguments(tuple(args), {})
+        moved = [kwargs[name] for name in layout.by_position]
+        return Arguments((*args, *moved), {name: kwargs[name] for name in layout.by_name})
+
+    def _layout(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _Layout:
+        """Raises `TypeError` for a wrong call."""
+        call = (len(args), *kwargs)
+        layout = self._layouts.get(call)
+        if layout is None:
+            # Each keyword stands in for its value, to show where that goes.
+            bound = self.signature.bind(*args, **{name: name for name in kwargs})
+            layout = _Layout(bound.args[len(args) :], tuple(bound.kwargs))
+            if len(self._layouts) < _LAYOUTS_MAX:
+                self._layouts[call] = layout
+        return layout
 
     def _at(self, index: int) -> tuple[Kind, str]:
         if index < len(self._positional):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from .. import tracing
 from ..errors import Lost
-from ..guards import Guard, unguarded
+from ..guards import unguarded
 from ..hold import Duration
 from ..jobs import Job
 from ..jobs.job import give_back_all
@@ -78,7 +78,9 @@ class Attempt:
         self._pool = pool
         self.job = job
         self.journal_slot = journal_slot
-        self._log_fields: dict[str, Any] = {"queue": job.queue, "job": job.id, "attempt": job.attempt}
+        claim = job.claim
+        delivery = claim.delivery
+        self._log_fields: dict[str, Any] = {"queue": claim.queue, "job": delivery.id, "attempt": delivery.deliveries}
         self._task: Task[Any, Any, Any] | None = None
         self._message: Any = None
         self._execution: Execution | None = None
@@ -95,9 +97,8 @@ class Attempt:
         if self._task:
             self._label = cut(self._task.name, TASK_BYTES_MAX)
             self._timeout_s = self._task.definition.timeout_s
-        claim = job.claim
         self.entry = Entry(
-            job.queue, job.id, job.token, job.attempt, claim.taken, claim.visibility_ms, self._label, self._timeout_s, claim.limits
+            claim.queue, delivery.id, delivery.token, delivery.deliveries, claim.taken, claim.visibility_ms, self._label, self._timeout_s, claim.limits
         )
         # The supervisor renews the delivery while this process is blocked.
         claim.renewed_elsewhere = functools.partial(pool.journal.renewed, journal_slot, self.entry)
@@ -239,14 +240,11 @@ class Attempt:
         """Runs the function until it has a verdict."""
         pool = self._pool
         job = self.job
-        guard = Guard(job.claim.check_unless_settled)
         pack_result = self._result_packer(task)
         middleware = pool.t.program.middleware
         layers = Layers(middleware, self._job_for(task), task.name) if middleware else None
         execution = Execution(job.claim, self._call, pack_result, pool.journal, self.journal_slot, layers, pool.threads)
         self._execution = execution
-        # The execution has copied the context, so the guard applies to the function and not to the report.
-        guard.leave_context()
 
         timer = None
         if self._timeout_s is not None:
@@ -258,7 +256,7 @@ class Attempt:
             timer.cancel()
 
         if not execution.is_interrupted:
-            guard.end()
+            execution.guard.end()
             # A write that the guard has refused is no failure of the task.
             if isinstance(verdict.error, Lost) and job.is_lost:
                 self.verdict = Verdict(State.UNFINISHED, str(verdict.error))
@@ -271,7 +269,7 @@ class Attempt:
         if job.is_cancelled and verdict.state is State.UNFINISHED and not pool.is_ending:
             # No attempt follows, so work in a thread may end by itself, and the process need not be replaced.
             await execution.ends_within(self._timeout_s or math.inf)
-        guard.check = self._refuse_write
+        execution.guard.check = self._refuse_write
         return await self._after_interruption(execution, verdict)
 
     def _result_packer(self, task: Task[Any, Any, Any]) -> PackResult | None:

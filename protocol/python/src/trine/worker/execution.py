@@ -24,6 +24,7 @@ from types import FrameType
 from typing import Any
 
 from ..clock import lease_time
+from ..guards import Guard
 from ..hold import Duration
 from ..jobs import Snooze, StepNotStored
 from ..jobs.claim import Claim
@@ -35,7 +36,9 @@ from .middleware import Layers
 from .reports import DONE, Declined, Verdict, not_stored
 from .threads import Threads
 
-CURRENT: contextvars.ContextVar[Execution | None] = contextvars.ContextVar("trine_execution", default=None)
+# The helpers of the current execution. The execution itself would form a cycle with the context of its task, and only the garbage
+# collector could free a job.
+_HELPERS: contextvars.ContextVar[set[concurrent.futures.Future[Any]] | None] = contextvars.ContextVar("trine_helpers", default=None)
 # How often the worker checks whether an interrupted function has ended.
 END_POLL_S = 0.02
 
@@ -69,9 +72,12 @@ class Execution:
         self._thread: threading.Thread | None = None
         self._task: asyncio.Task[None] | None = None
         self._context = contextvars.copy_context()
+        # It is only in the copy, so it applies to the function and not to the report.
+        self.guard = self._context.run(Guard, claim.check_unless_settled)
         # The work that an async function has passed to threads, and that its cancellation does not end.
-        self.helpers: set[concurrent.futures.Future[Any]] = set()
-        self.verdict: asyncio.Future[Verdict] = asyncio.get_running_loop().create_future()
+        self._helpers: set[concurrent.futures.Future[Any]] = set()
+        self._loop = asyncio.get_running_loop()
+        self.verdict: asyncio.Future[Verdict] = self._loop.create_future()
         self.is_interrupted = False
 
     def start(self, *, is_async: bool) -> None:
@@ -105,7 +111,7 @@ class Execution:
     def is_running(self) -> bool:
         """After `interrupt`: whether some code of the function goes on."""
         if self._task:
-            return not self._task.done() or bool(self.helpers)
+            return not self._task.done() or bool(self._helpers)
         return self._first["thread"] == "interrupted" and self._thread is not None and self._threads.is_working(self._thread)
 
     async def ends_within(self, seconds: float) -> bool:
@@ -156,14 +162,14 @@ class Execution:
 
     def _start_in_loop(self, pending: object) -> None:
         if not self.is_interrupted:
-            self._task = self._context.run(asyncio.create_task, self._run_in_loop(pending))
+            self._task = self._context.run(self._loop.create_task, self._run_in_loop(pending))
             self._task.add_done_callback(self._on_task_done)
 
     async def _run_in_loop(self, value: Any) -> None:
         """value: The awaitable that the function has returned in a thread, or None to call the function here."""
         error = None
         is_called_here = value is None
-        CURRENT.set(self)
+        _HELPERS.set(self._helpers)
         self._claim.task = self._task
         try:
             if self._threads.is_loop_away:
@@ -181,7 +187,7 @@ class Execution:
         except BaseException as raised:  # noqa: BLE001 - `SystemExit` would end the event loop
             error = raised
         self._exit_if_forked(error)
-        self._claim.task = None  # This breaks a cycle: the task refers to this object, and so to the claim.
+        self._claim.task = None  # This breaks a cycle: the context of the task has the guard, which refers to the claim.
 
         if self._claim.running_steps:
             with suppress(asyncio.CancelledError):
@@ -198,6 +204,8 @@ class Execution:
                 await close_broken_connections()
         self._conclude(value, error)
         self._publish_verdict()
+        if self._task:  # The callback has nothing left to do, and the event loop need not schedule it.
+            self._task.remove_done_callback(self._on_task_done)
 
     def _on_task_done(self, _: asyncio.Task[None]) -> None:
         if not self.verdict.done():  # Another task has cancelled this one before its first step.
@@ -288,9 +296,9 @@ class Helpers(concurrent.futures.ThreadPoolExecutor):
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> concurrent.futures.Future[Any]:
         future = super().submit(fn, *args, **kwargs)
-        execution = CURRENT.get()
+        helpers = _HELPERS.get()
         # The lookup of a host name is no work of the job, and may hang in each attempt.
-        if execution and getattr(fn, "__name__", "") != "getaddrinfo":
-            execution.helpers.add(future)
-            future.add_done_callback(execution.helpers.discard)
+        if helpers is not None and getattr(fn, "__name__", "") != "getaddrinfo":
+            helpers.add(future)
+            future.add_done_callback(helpers.discard)
         return future

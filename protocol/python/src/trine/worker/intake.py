@@ -40,7 +40,7 @@ from ..jobs.queue import ROUND_S, Taker
 from ..routes import Backoff
 from ..within import within
 from .logs import log_event
-from .pool import Pool
+from .pool import LINGER_S, Pool
 
 # How long the request of a busy queue waits at the node. It is not 0, because only for a request that waits does the node take the jobs
 # back if the consumer has disconnected meanwhile.
@@ -231,7 +231,11 @@ class Intake:
                     jobs = await self._request(source, count)
                     # A long poll from the last idle period may have brought a job meanwhile.
                     if jobs or source.pending:
+                        # Slots have become free during the request, and none of the queue's jobs has outlasted it.
+                        are_jobs_short = source.slots > count and not self._pool.running_by_queue[source.name]
                         self._receive(source, jobs)
+                        if are_jobs_short:
+                            await self._linger(source)
                         continue
                     wants_reservation = source.has_had_job and source.may_have_rate
                 except Refused:
@@ -246,6 +250,19 @@ class Intake:
                 long_poll.cancel()
             await asyncio.gather(*source.long_polls.values(), return_exceptions=True)
             self._give_back(source, source.pending)
+
+    async def _linger(self, source: Source) -> None:
+        """Waits briefly for the jobs that have just started, so that one request acknowledges them and fills all slots.
+
+        Otherwise the slots stay split in two groups, each of which ends during the request of the other and is acknowledged separately.
+        That takes four requests where one is enough.
+        """
+        source.wake.clear()
+        timer = asyncio.get_running_loop().call_later(LINGER_S, source.wake.set)
+        try:
+            await source.wake.wait()
+        finally:
+            timer.cancel()
 
     def _jobs_to_request(self, source: Source) -> int:
         if source.pending:  # These get the next slots.

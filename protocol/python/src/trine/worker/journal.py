@@ -113,8 +113,10 @@ class Journal:
 
     def mark(self, slot: int, state: State, reason: str = "") -> None:
         start = slot * SLOT_BYTES
-        encoded = cut(reason, wire.REASON_BYTES_MAX).encode() if reason else b""
-        self._write(start + _REASON_AT, encoded)
+        if reason:
+            self._write(start + _REASON_AT, cut(reason, wire.REASON_BYTES_MAX).encode())
+        else:
+            _LENGTH.pack_into(self._memory, start + _REASON_AT, 0)
         self._memory[start] = state
 
     def note_renewal(self, slot: int, entry: Entry, sent: float) -> None:

@@ -99,6 +99,7 @@ class Pool:
         return max(free, 0)
 
     def start(self, jobs: list[Job], queue: str) -> None:
+        loop = asyncio.get_running_loop()
         self._batch = set()
         for job in jobs:
             journal_slot = self.free_journal_slots.pop()
@@ -106,7 +107,7 @@ class Pool:
             self.journal.enter(journal_slot, attempt.entry)
             self._running[attempt] = queue
             self._batch.add(attempt)
-            self.held[attempt] = asyncio.create_task(self._work(attempt))
+            self.held[attempt] = loop.create_task(self._work(attempt))
         self.metrics.samples["jobs_running"] = len(self._running)
         self.running_by_queue[queue] += len(jobs)
         self._started += len(jobs)
@@ -232,9 +233,10 @@ class Pool:
         self.release(attempt)
         attempt.end()
         self.journal.mark(attempt.journal_slot, State.FREE)
+        # Unless a full journal has kept jobs from starting, the refill after `release` has offered every slot.
+        was_journal_full = len(self.free_journal_slots) < self.concurrency - len(self._running)
         self.free_journal_slots.append(attempt.journal_slot)
-        # A full journal may have kept jobs from starting.
-        if not self._refill_handle:
+        if was_journal_full and not self._refill_handle:
             self.on_free_slot()
 
     # The end of the worker.

@@ -1,0 +1,78 @@
+"""What a worker spends on short jobs, counted in requests and objects."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import inspect
+import unittest
+import weakref
+from typing import Any
+from unittest import mock
+
+import trine
+from trine import wire
+from trine.values import Calls
+from trine.worker import intake
+
+from .cluster import until
+from .test_verbs import HOUR, WithWorker
+
+
+class Overhead(WithWorker):
+    async def test_short_jobs_return_to_full_batches_after_a_partial_one(self) -> None:
+        ran: list[int] = []
+        requested: list[int] = []
+        call = self.t.caller.call
+
+        @self.t.task(queue=self.queue.name, name="short")
+        async def short() -> None:
+            ran.append(1)
+
+        async def slower_than_the_jobs(request: Any, *args: Any, **kwargs: Any) -> Any:
+            dequeue = request.dequeue if isinstance(request, wire.AckAndDequeue) else request
+            if isinstance(dequeue, wire.Dequeue):
+                if not requested:  # As after a long poll, which brings one job.
+                    request = dequeue._replace(count_max=1)
+                requested.append(dequeue.count_max)
+            if isinstance(request, wire.Dequeue):
+                await until(lambda: not worker.pool.held)
+            return await call(request, *args, **kwargs)
+
+        await short.send_many([()] * 40)
+        with mock.patch.object(self.t.caller, "call", slower_than_the_jobs), mock.patch.object(intake, "LINGER_S", HOUR):
+            worker = self.work(concurrency=8)
+            await until(lambda: len(ran) == 40)
+        self.assertEqual(requested[:6], [8, 7, 8, 8, 8, 8])
+
+    async def test_a_job_is_freed_without_the_garbage_collector(self) -> None:
+        jobs: list[weakref.ref[trine.Job]] = []
+        earlier_job_is_freed = asyncio.Future[bool]()
+
+        @self.t.task(queue=self.queue.name, name="note")
+        async def note(job: trine.Job) -> None:
+            jobs.append(weakref.ref(job))
+            if len(jobs) == 10:
+                earlier_job_is_freed.set_result(jobs[4]() is None)
+
+        gc.disable()
+        self.addCleanup(gc.enable)
+        await note.send_many([()] * 10)
+        self.work(concurrency=1)
+        self.assertTrue(await asyncio.wait_for(earlier_job_is_freed, 30))
+
+
+class Binding(unittest.TestCase):
+    def test_a_remembered_call_is_arranged_as_by_its_signature(self) -> None:
+        def function(a: int, /, b: int = 0, c: int = 0, *rest: int, d: int = 0, **others: int) -> None:
+            pass
+
+        calls = Calls(function)
+        for first in (10, 20):
+            for count, keywords in ((1, ""), (5, ""), (1, "cb"), (1, "c"), (2, "xdc"), (4, "a")):
+                args = range(first, first + count)
+                kwargs = {name: first + ord(name) for name in keywords}
+                expected = inspect.signature(function).bind(*args, **kwargs)
+                self.assertEqual(calls.bind(args, kwargs), (expected.args, expected.kwargs))
+            with self.assertRaisesRegex(TypeError, "multiple values"):
+                calls.bind([1, 2], {"b": 3})
