@@ -5,6 +5,7 @@
 
 import * as http from "node:http";
 import * as https from "node:https";
+import { urlToHttpOptions } from "node:url";
 import { after, left, type Moment, moment, now } from "./clock.js";
 import { afterReading } from "./exchange.js";
 import type { Connection } from "./http.js";
@@ -37,6 +38,8 @@ export class Address {
   readonly #module: typeof http | typeof https;
   readonly #agent: http.Agent;
   readonly #headers: http.OutgoingHttpHeaders;
+  /** A busy worker repeats one request, whose URL is then parsed only once. */
+  #lastTarget?: { path: string; options: http.RequestOptions };
   /** Ends each request that is outstanding. */
   readonly #outstanding = new Set<() => void>();
   #isWatched = false;
@@ -70,12 +73,20 @@ export class Address {
     // The agent's own timeout is a timer, which does not run while the process is blocked or frozen.
     if (left(after(this.#used, IDLE_MS)) <= 0) this.closeIdle();
     this.#used = moment();
-    const request = this.#module.request(this.url + path, { method, headers: this.#headers, agent: this.#agent });
+    const request = this.#module.request({ ...this.#optionsFor(path), method });
     request.on("response", (response) => {
       this.#heard = showsRunningNode(response) ? moment() : undefined;
       this.#silence = undefined;
     });
     return request;
+  }
+
+  #optionsFor(path: string): http.RequestOptions {
+    if (this.#lastTarget?.path !== path) {
+      const { protocol, hostname, port, auth, path: fullPath } = urlToHttpOptions(new URL(this.url + path));
+      this.#lastTarget = { path, options: { protocol, hostname, port, auth, path: fullPath, headers: this.#headers, agent: this.#agent } };
+    }
+    return this.#lastTarget.options;
   }
 
   closeIdle(): void {

@@ -1,14 +1,14 @@
 // One delivery in a worker: finds its task, runs the handler within its time, and decides the report.
 
+import { JobTimeout, noteActiveJob } from "./active-job.js";
 import type { BackgroundThread } from "./background.js";
-import { now } from "./clock.js";
 import { type Context, type Scope, scope } from "./context.js";
 import { LostError, Snooze, TimeoutError, UnrecoverableError } from "./errors.js";
 import { Job } from "./job.js";
 import { decode, encode } from "./json.js";
 import { lastAttempts } from "./last-attempts.js";
 import { Lease } from "./lease.js";
-import { type EventOf, GIVE_BACK, type Report, type ThreadEvent, WAITS_FOR_SUSPECT } from "./messages.js";
+import { ACK, type EventOf, GIVE_BACK, type Report, type ThreadEvent, WAITS_FOR_SUSPECT } from "./messages.js";
 import { attemptsOf, retries } from "./options.js";
 import { describe } from "./reasons.js";
 import { claim, type StartCells } from "./starts.js";
@@ -45,13 +45,12 @@ interface Envelope {
 }
 
 export function readEnvelope(body: Delivery["body"]): Envelope {
-  const envelope: Envelope = { args: [], kwargs: {}, ...decode<{ task: string }>(body) };
-  const { task, args, kwargs } = envelope;
+  const { task, args = [], kwargs = {} } = decode<Partial<Envelope> | null>(body) ?? {};
   const areKwargsValid = kwargs instanceof Object && !Array.isArray(kwargs);
   if (typeof task !== "string" || !Array.isArray(args) || !areKwargsValid) {
     throw new TypeError("`task` is a text, `args` a list, and `kwargs` an object");
   }
-  return envelope;
+  return { task, args, kwargs };
 }
 
 export function attemptsOfTask(task: Task<unknown, unknown> | undefined): number {
@@ -66,7 +65,8 @@ export class Attempt {
   readonly #delivery: Delivery;
   readonly #cell: number;
   readonly #scope: Scope;
-  readonly #timers: NodeJS.Timeout[] = [];
+  #timeout?: JobTimeout;
+  #abandonTimer?: NodeJS.Timeout;
   #task?: Task<unknown, unknown>;
   #steps?: Steps;
   /** Is set if the job cannot start at once, and ends its wait. */
@@ -89,27 +89,35 @@ export class Attempt {
   ) {
     this.#delivery = delivery;
     this.#cell = cell;
-    this.#scope = { id, headers: delivery.headers, abandoned: { listeners: new Set() }, locks: [] };
+    this.#scope = { id, threadId: thread.id, headers: delivery.headers, abandoned: { listeners: new Set() }, locks: [] };
     this.lease = new Lease(thread, `job ${delivery.id} of '${queue}'`, until);
     this.job = new Job(context, queue, delivery, this.lease, () => this.#getSteps());
   }
 
-  async run(): Promise<void> {
+  /** The usual path makes no promise of its own. Each one runs the async hooks, which cost more than the rest of a short job. */
+  run(): void {
     const refusal = this.#prepare();
-    if (refusal) return this.#end(refusal);
-    if (this.lease.reason || this.#isReported) return this.#end(GIVEN_BACK);
-    if (!admitAtOnce(this.job)) {
-      this.#admission = new AbortController();
-      const { signal } = this.#admission;
-      const conflict = await admit(this.context.nodes, this.job, signal);
-      // The attempt may have ended during the wait.
-      if (this.verdict) return dismiss(this.job);
-      if (signal.aborted) return this.#end(GIVEN_BACK);
-      if (conflict) return this.#end({ report: WAITS_FOR_SUSPECT, keepsSlotFor: conflict.keepsSlotFor });
-    }
-    if (this.lease.isStopped() || this.#isReported) return this.#end(GIVEN_BACK);
-    if (this.context.tracing.around) return this.#runTraced();
-    return this.#runInScope();
+    if (refusal) this.#end(refusal);
+    else if (this.lease.reason || this.#isReported) this.#end(GIVEN_BACK);
+    else if (admitAtOnce(this.job)) this.#start();
+    else void this.#startWhenAdmitted();
+  }
+
+  async #startWhenAdmitted(): Promise<void> {
+    this.#admission = new AbortController();
+    const { signal } = this.#admission;
+    const conflict = await admit(this.context.nodes, this.job, signal);
+    // The attempt may have ended during the wait.
+    if (this.verdict) return dismiss(this.job);
+    if (signal.aborted) return this.#end(GIVEN_BACK);
+    if (conflict) return this.#end({ report: WAITS_FOR_SUSPECT, keepsSlotFor: conflict.keepsSlotFor });
+    this.#start();
+  }
+
+  #start(): void {
+    if (this.lease.isStopped() || this.#isReported) this.#end(GIVEN_BACK);
+    else if (this.context.tracing.around) void this.#runTraced();
+    else this.#runInScope();
   }
 
   /** Takes the place of `run` for a job that the background thread has declined. */
@@ -143,7 +151,7 @@ export class Attempt {
     if (this.verdict || this.#interruptVerdict) return;
     this.#interruptVerdict = verdict;
     this.stopWaiting();
-    this.#timers.push(setTimeout(() => this.#abandon(verdict, reason), NOTICE_MS));
+    this.#abandonTimer = setTimeout(() => this.#abandon(verdict, reason), NOTICE_MS);
     this.lease.abort(reason);
   }
 
@@ -228,47 +236,56 @@ export class Attempt {
         if (report.route === "nack") reject(error);
         else resolve();
       };
-      void this.#runInScope();
+      this.#runInScope();
     });
   }
 
-  #runInScope(): Promise<void> {
-    return scope.run(this.#scope, () => this.#execute());
+  #runInScope(): void {
+    if (claim(this.startCells, this.#cell, this.#scope.id)) scope.run(this.#scope, () => this.#execute());
+    else this.#end(GIVEN_BACK);
   }
 
-  async #execute(): Promise<void> {
-    if (!claim(this.startCells, this.#cell, this.#scope.id)) return this.#end(GIVEN_BACK);
+  #execute(): void {
     const { handler, options } = this.#task as Task<unknown, unknown>;
+    noteActiveJob();
     if (options.timeout) this.#startTimeout(options.timeout);
-    let verdict: Verdict;
-    let hasReturned = false;
+    const onReturn = (result: unknown) => this.#onHandlerEnd(this.#success(result), { hasReturned: true });
+    const onThrow = (error: unknown) => this.#onHandlerEnd(this.#failure(error), { hasReturned: false });
     try {
-      const result = await handler?.(this.job);
-      verdict = this.#success(result);
-      hasReturned = true;
+      const returned = handler?.(this.job);
+      const mayBePromise = returned === Object(returned);
+      if (mayBePromise) {
+        this.thread.trackActiveJob();
+        Promise.resolve(returned).then(onReturn, onThrow);
+      } else {
+        onReturn(returned);
+      }
     } catch (error) {
-      verdict = this.#failure(error);
+      onThrow(error);
     }
+  }
+
+  #onHandlerEnd(ownVerdict: Verdict, { hasReturned }: { hasReturned: boolean }): void {
     // A handler that returns at its signal has not done its work. One that knows nothing of the signal has, and must not run again.
     const hasFinishedInDrain = hasReturned && this.lease.reason === this.#drainReason && !this.lease.hasSignal && !this.#steps;
-    if (this.lease.reason && !hasFinishedInDrain) verdict = this.#interruptVerdict ?? GIVEN_BACK;
-    if (this.#steps) await this.#steps.close(hasReturned);
-    this.#end(verdict);
+    const isInterrupted = this.lease.reason !== undefined && !hasFinishedInDrain;
+    const verdict = isInterrupted ? (this.#interruptVerdict ?? GIVEN_BACK) : ownVerdict;
+    if (this.#steps) void this.#steps.close(hasReturned).then(() => this.#end(verdict));
+    else this.#end(verdict);
   }
 
   /** A timeout is watched in three ways, because the handler may block the event loop. */
   #startTimeout(timeoutMs: number): void {
     const error = new TimeoutError(`the task took longer than ${timeoutMs} ms`);
     const verdict = this.#failure(error);
-    const expire = () => this.interrupt(error, verdict);
-    // For a handler that blocks the loop, but checks its signal.
-    this.lease.timeout = { at: now() + timeoutMs, expire };
     // For a handler that lets the loop run.
-    this.#timers.push(setTimeout(expire, timeoutMs));
+    this.#timeout = new JobTimeout(this.#scope, timeoutMs, () => this.interrupt(error, verdict));
+    // For a handler that blocks the loop, but checks its signal.
+    this.lease.timeout = this.#timeout;
     // For one that does neither. The background thread waits longer than this one would take to abandon the handler.
     this.thread.trackActiveJob();
-    const ms = timeoutMs + NOTICE_MS + BLOCKED_MS;
-    this.thread.sendNow({ type: "watchTimeout", id: this.#scope.id, ms, report: verdict.report, exitAfterMs: this.exitIfBlocked() });
+    const limits = { timeoutMs, overdueMs: NOTICE_MS + BLOCKED_MS, exitAfterMs: this.exitIfBlocked() };
+    this.thread.sendNow({ type: "watchTimeout", id: this.#scope.id, report: verdict.report, ...limits });
   }
 
   /** Most jobs have no steps, so the first one makes this object. */
@@ -288,7 +305,7 @@ export class Attempt {
   #success(result: unknown): Verdict {
     // Both the task and the sender can ask to keep the result.
     const keepMs = Math.max(this.#task?.options.keep ?? 0, this.#delivery.keep_ms ?? 0);
-    if (!keepMs) return { result, report: { route: "ack" } };
+    if (!keepMs) return { result, report: ACK };
     try {
       const stored = { value: encode(result), keep_ms: keepMs };
       return { result, report: { route: "ack", result: stored } };
@@ -332,7 +349,8 @@ export class Attempt {
   #end(verdict: Verdict): void {
     if (this.verdict) return;
     this.verdict = verdict;
-    for (const timer of this.#timers) clearTimeout(timer);
+    this.#timeout?.stop();
+    clearTimeout(this.#abandonTimer);
     this.lease.end();
     if (this.#isReported) dismiss(this.job);
     else beginReport(this.job);

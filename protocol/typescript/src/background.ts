@@ -2,9 +2,10 @@
 
 import { createHook } from "node:async_hooks";
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
-import { scope } from "./context.js";
+import { activeJob, noteActiveJob } from "./active-job.js";
 import type { Connection } from "./http.js";
 import { type Command, Outbox, type ThreadEvent } from "./messages.js";
+import { type PackedEvents, packCommands, unpackEvents } from "./packing.js";
 import { suspectFlag } from "./suspects.js";
 import { source } from "./thread-source.js";
 import { clearTimeout, setTimeout } from "./timers.js";
@@ -17,6 +18,7 @@ type Listener = (event: ThreadEvent) => void;
 
 export class BackgroundThread {
   hasEnded = false;
+  readonly id: number;
   readonly ready: Promise<void>;
   readonly outbox: Outbox<Command>;
   /** Who gets the events of each lease, by its id. */
@@ -25,9 +27,7 @@ export class BackgroundThread {
   readonly workers = new Map<number, Listener>();
   readonly #port: MessagePort;
   readonly #thread: Worker;
-  /** The id of the job whose code has the event loop, or 0. The thread reads it when that loop is blocked. */
-  readonly #activeJob = new Int32Array(new SharedArrayBuffer(4));
-  readonly #activeJobHook = createHook({ before: () => this.#noteActiveJob() });
+  readonly #activeJobHook = createHook({ before: noteActiveJob });
   #onReady = () => {};
   #idleTimer?: NodeJS.Timeout;
   #users = 0;
@@ -36,7 +36,7 @@ export class BackgroundThread {
   constructor(connection: Connection) {
     const { port1: ownPort, port2: threadPort } = new MessageChannel();
     this.#port = ownPort;
-    this.outbox = new Outbox(ownPort);
+    this.outbox = new Outbox((commands) => ownPort.postMessage(packCommands(commands)));
     this.ready = new Promise((resolve) => {
       this.#onReady = resolve;
     });
@@ -49,9 +49,10 @@ export class BackgroundThread {
       // The program's loaders and agents stay out of the thread, whether it names them in its flags or in NODE_OPTIONS.
       execArgv: [],
       env,
-      workerData: { connection, port: threadPort, activeJob: this.#activeJob, suspectFlag, tlsDefaults },
+      workerData: { connection, port: threadPort, activeJob, suspectFlag, tlsDefaults },
       transferList: [threadPort],
     });
+    this.id = this.#thread.threadId;
     // Only `retain` keeps the process alive.
     this.#thread.unref();
     ownPort.on("message", (events) => this.#dispatch(events));
@@ -72,10 +73,9 @@ export class BackgroundThread {
     return () => this.#release();
   }
 
-  /** From now on, the thread can tell which job blocks the event loop. Only a timeout needs that, and each callback pays for it. */
+  /** From now on, the thread can tell which job blocks the event loop. Each callback of the program pays for that. */
   trackActiveJob(): void {
     this.#activeJobHook.enable();
-    this.#noteActiveJob();
   }
 
   /** Sends a command before the caller can block the event loop. */
@@ -106,12 +106,8 @@ export class BackgroundThread {
     void this.#thread.terminate();
   }
 
-  #noteActiveJob(): void {
-    this.#activeJob[0] = scope.getStore()?.id ?? 0;
-  }
-
-  #dispatch(events: ThreadEvent[]): void {
-    for (const event of events) {
+  #dispatch(events: PackedEvents): void {
+    for (const event of unpackEvents(events)) {
       if (event.type === "ready") {
         this.#onReady();
         continue;

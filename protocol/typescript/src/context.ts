@@ -30,6 +30,9 @@ export interface Context {
 export interface Scope {
   /** Names the delivery to the background thread. */
   id: number;
+  /** Names that thread, because each client has its own. */
+  threadId: number;
+  timeout?: { at: number };
   headers: Record<string, string>;
   /** Has a reason once the attempt has ended while its handler may still run. */
   abandoned: { reason?: Error; listeners: Set<(reason: Error) => void> };

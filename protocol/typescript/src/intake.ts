@@ -126,11 +126,12 @@ export class Intake {
   async evict(job: HeldJob): Promise<void> {
     if (!job.isHandedOver || job.isReported || this.withdraw(job)) return;
     this.#reportsInFlight++;
-    const isFree = await useFreeRestart(this.nodes, { queue: this.config.queue, receipt: job.delivery.receipt });
+    const delayMs = await useFreeRestart(this.nodes, { queue: this.config.queue, receipt: job.delivery.receipt });
     this.#reportsInFlight--;
-    const why = "another job has timed out and blocks the event loop";
+    const why = "other code blocks the event loop";
     const defaults = { max_deliveries: this.#maxAttempts(job.delivery) };
-    this.#report(job, isFree ? GIVE_BACK : { route: "nack", reason: `WorkerLost: ${why}`, defaults }, why);
+    const failure: Report = { route: "nack", reason: `WorkerLost: ${why}`, defaults };
+    this.#report(job, delayMs === undefined ? failure : { route: "snooze", delay_ms: delayMs }, why);
     this.pump();
   }
 

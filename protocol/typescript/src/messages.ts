@@ -14,6 +14,9 @@ export type Report = ReportTo<"ack"> | ReportTo<"nack"> | ReportTo<"snooze"> | D
 /** No handler has begun, so the job loses no attempt. An older cluster cannot do that, and gets `fallback`. */
 type Decline = { route: "decline"; reason: string; waits_for_suspect?: boolean; fallback: Report };
 
+/** Acknowledges a job that has no result to store. */
+export const ACK: Report = { route: "ack" };
+
 /** Returns a job to its queue without using an attempt. */
 export const GIVE_BACK: Report = { route: "snooze", delay_ms: 0 };
 
@@ -25,6 +28,9 @@ export const WAITS_FOR_SUSPECT: Report = {
   // The delay of a first decline. Without one, the job would come back at once.
   fallback: { route: "snooze", delay_ms: 1_000 },
 };
+
+/** The positions in the shared array that describes the job whose code has the event loop. Outside any job, its id is 0. */
+export const ACTIVE_JOB = { id: 0, threadId: 1, timeoutAt: 2 } as const;
 
 /** How one worker takes the jobs of one queue. */
 export interface IntakeConfig {
@@ -46,8 +52,8 @@ export type Command =
   | { type: "holdLock"; id: number; renew: Request<"lock/renew">; asked: Moment }
   /** Ends those renewals, but does not release the lock. */
   | { type: "dropLock"; id: number }
-  /** The background thread sends the report if none has come within `ms`. If the job blocks for `exitAfterMs` more, the process ends. */
-  | { type: "watchTimeout"; id: number; ms: number; report: Report; exitAfterMs: number }
+  /** The report is sent if the job blocks the loop `overdueMs` after its timeout. If it blocks for `exitAfterMs` more, the process ends. */
+  | { type: "watchTimeout"; id: number; timeoutMs: number; overdueMs: number; report: Report; exitAfterMs: number }
   /** With `keepsSlot`, the job's slot stays taken until `freeSlot`, or until its worker stops. */
   | { type: "report"; id: number; report: Report; keepsSlot: boolean }
   | { type: "freeSlot"; id: number }
@@ -79,7 +85,7 @@ export type EventOf<T extends ThreadEvent["type"]> = Extract<ThreadEvent, { type
 export class Outbox<T> {
   #items: T[] = [];
 
-  constructor(private readonly port: { postMessage(items: T[]): void }) {}
+  constructor(private readonly post: (items: T[]) => void) {}
 
   add(item: T): void {
     const isFirst = this.#items.length === 0;
@@ -91,6 +97,6 @@ export class Outbox<T> {
     if (this.#items.length === 0) return;
     const batch = this.#items;
     this.#items = [];
-    this.port.postMessage(batch);
+    this.post(batch);
   }
 }

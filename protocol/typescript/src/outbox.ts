@@ -1,15 +1,15 @@
-// Writes jobs into the table `trine_outbox`, as a part of the caller's SQL transaction. A relay sends the committed rows.
+// Writes jobs and signals into the table `trine_outbox`, as a part of the caller's SQL transaction. A relay sends the committed rows.
 
 import { inspect } from "node:util";
 import { checkInteger } from "./check.js";
 import { TrineError } from "./errors.js";
-import { stringifyRequest } from "./json.js";
+import { stringify, stringifyRequest } from "./json.js";
 import type { Prepared } from "./send.js";
 
 /** Postgres takes 65,535 parameters in a statement. */
 const ROWS_MAX = 1_000;
 // The limits of a node. The relay would park a row beyond them, long after its sender has committed.
-const BYTES_MAX = { "the job": 1 << 20, queue: 512, key: 128, tenant: 64, unique: 256, dedupId: 128 };
+const BYTES_MAX = { "the job": 1 << 20, queue: 512, key: 128, tenant: 64, unique: 256, dedupId: 128, name: 128, value: 64 << 10 };
 const HEADERS_MAX = 64;
 const HEADERS_BYTES_MAX = 4_096;
 
@@ -42,7 +42,9 @@ function checkHeaders(headers: Record<string, string>): void {
   checkLimit("the job", bytes, "bytes of headers", HEADERS_BYTES_MAX);
 }
 
-function row({ text, settings, dedupId }: Prepared, keepMs?: number): [body: string, options: string] {
+type Row = [body: string, options: string];
+
+function row({ text, settings, dedupId }: Prepared, keepMs?: number): Row {
   const { fields } = settings;
   checkText("the job", text);
   checkText("key", fields.key);
@@ -57,11 +59,24 @@ function row({ text, settings, dedupId }: Prepared, keepMs?: number): [body: str
 }
 
 export async function insertJobs(connection: SqlConnection, queue: string, jobs: Prepared[], keepMs?: number): Promise<void> {
+  const rows = jobs.map((job) => row(job, keepMs));
+  await insertRows(connection, queue, rows);
+}
+
+export async function insertSignal(connection: SqlConnection, queue: string, unique: string, name: string, value: unknown): Promise<void> {
+  if (!unique || !name) throw new TypeError("a signal in a transaction needs a name, and its job as { unique: key }");
+  const body = stringify(value);
+  checkText("unique", unique);
+  checkText("name", name);
+  checkText("value", body);
+  await insertRows(connection, queue, [[body, stringifyRequest({ signal: { unique, name } })]]);
+}
+
+async function insertRows(connection: SqlConnection, queue: string, rows: Row[]): Promise<void> {
   if (typeof connection?.query !== "function") throw new TypeError("give the connection of your transaction, with query(text, values)");
   // This is how a `Pool` of the package `pg` differs from its clients.
   if ("idleCount" in connection) throw new TypeError("a pool would write outside your transaction; give the client that has begun it");
   checkText("queue", queue);
-  const rows = jobs.map((job) => row(job, keepMs));
   for (let start = 0; start < rows.length; start += ROWS_MAX) {
     const part = rows.slice(start, start + ROWS_MAX);
     // A driver that sees a parameter of the type jsonb may encode the text once more.

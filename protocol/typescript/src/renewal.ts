@@ -20,13 +20,14 @@ function runAt(time: Moment, callback: () => void): NodeJS.Timeout {
 /** The end of each lease that is held. */
 const leaseEnds = new Map<Renewal, Moment>();
 
-function loseExpiredLeases(): void {
+function checkLeases(): void {
   for (const [renewal, until] of leaseEnds) {
     if (left(until) <= 0) renewal.lose(TOO_LATE);
+    else renewal.scheduleRenewal(until);
   }
 }
 
-setInterval(loseExpiredLeases, CLOCK_POLL_MS);
+setInterval(checkLeases, CLOCK_POLL_MS);
 
 export interface Renewable {
   leaseMs: number;
@@ -37,6 +38,8 @@ export interface Renewable {
 }
 
 export class Renewal {
+  /** The time of the next renewal, until that has a timer. */
+  #renewAt?: Moment;
   /** Starts the next renewal. */
   #renewTimer?: NodeJS.Timeout;
   /** Loses the lease if the renewal in flight comes too late. */
@@ -71,6 +74,13 @@ export class Renewal {
     this.lease.onLost(why);
   }
 
+  /** Sets the timer of the next renewal, unless that has one or is in flight. `until` is the end of the lease. */
+  scheduleRenewal(until: Moment): void {
+    if (!this.#renewAt) return;
+    this.#renewTimer = runAt(this.#renewAt, () => this.#renew(until));
+    this.#renewAt = undefined;
+  }
+
   /** The cluster has started the lease at some time after `asked`. */
   #confirm(asked: Moment): void {
     const { leaseMs } = this.lease;
@@ -78,7 +88,9 @@ export class Renewal {
     leaseEnds.set(this, until);
     clearTimeout(this.#expiryTimer);
     const intervalMs = Math.min(leaseMs / 3, INTERVAL_MS_MAX);
-    this.#renewTimer = runAt(after(asked, intervalMs), () => this.#renew(until));
+    this.#renewAt = after(asked, intervalMs);
+    // Most jobs end before the next reading of the clocks, and need no timer. Only a long lease can afford to wait for that.
+    if (intervalMs < INTERVAL_MS_MAX) this.scheduleRenewal(until);
     this.lease.onHeld(until);
   }
 

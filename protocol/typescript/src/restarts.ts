@@ -10,19 +10,22 @@ import type { QueueReceipt } from "./wire.js";
  * with the default of 10 attempts, stays well below this.
  */
 const FREE_RESTARTS_MAX = 20;
+/** The delay of a restart doubles up to this, so that a job outlasts a burst of blocking jobs: its free restarts take nine hours. */
+const DELAY_MS_MAX = 3_600_000;
 const STEP_PREFIX = "trine:restart:";
 /** The deadline of each of the two requests. */
 export const COUNT_MS = 10_000;
 
-/** Uses one of a job's free restarts. Resolves to false if none is left. */
-export async function useFreeRestart(nodes: Nodes, delivery: QueueReceipt): Promise<boolean> {
+/** Uses one of a job's free restarts. Resolves to its delay, or to `undefined` if none is left. */
+export async function useFreeRestart(nodes: Nodes, delivery: QueueReceipt): Promise<number | undefined> {
+  let used = 0;
   try {
     const { steps } = await nodes.call("queue/steps", delivery, { deadline: COUNT_MS });
-    const used = steps.filter(({ name }) => name.startsWith(STEP_PREFIX)).length;
-    if (used >= FREE_RESTARTS_MAX) return false;
+    used = steps.filter(({ name }) => name.startsWith(STEP_PREFIX)).length;
+    if (used >= FREE_RESTARTS_MAX) return undefined;
     await nodes.call("queue/step", { ...delivery, name: `${STEP_PREFIX}${used + 1}`, result: { text: "null" } }, { deadline: COUNT_MS });
   } catch {
     // For example, there is no room for steps. That must not cost the job an attempt.
   }
-  return true;
+  return Math.min((2 ** used - 1) * 1_000, DELAY_MS_MAX);
 }

@@ -19,7 +19,7 @@ import {
   type Retries,
   retries,
 } from "./options.js";
-import { insertJobs, type SqlConnection } from "./outbox.js";
+import { insertJobs, insertSignal, type SqlConnection } from "./outbox.js";
 import { type JobRef, which } from "./refs.js";
 import { isUnfinished } from "./results.js";
 import { type Prepared, Sender, type SendOptions, type Sent, type Settings } from "./send.js";
@@ -142,6 +142,11 @@ export class Task<Data = void, Result = void> {
     options: OutboxOptions | ((data: Data) => OutboxOptions) = {},
   ): Promise<void> {
     await insertJobs(connection, this.queue, this.#prepareMany(items, options, OUTBOX_OPTIONS), this.options.keep);
+  }
+
+  /** Like `signal`, but through the outbox. The relay delivers it after a job that `sendTx` has written earlier. */
+  async signalTx(connection: SqlConnection, job: { unique: string }, name: string, value?: unknown): Promise<void> {
+    await insertSignal(connection, this.queue, job?.unique, name, value);
   }
 
   /** Waits for what the handler returns, by default for 30 s. Throws a `JobError` if the job ends otherwise. The task needs `keep`. */

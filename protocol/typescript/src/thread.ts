@@ -1,11 +1,13 @@
 // The program of the background thread, which takes jobs and renews leases whatever the main thread does.
 
-import { type MessagePort, workerData } from "node:worker_threads";
+import { type MessagePort, threadId, workerData } from "node:worker_threads";
 import { endProcess, warn } from "./blocked.js";
+import { TIMER_MS_MAX } from "./check.js";
 import { now } from "./clock.js";
 import { type Connection, Nodes } from "./http.js";
 import { type HeldJob, heldJobs, Intake, mainThread } from "./intake.js";
-import { type Command, type CommandOf, type IntakeConfig, Outbox, type ThreadEvent } from "./messages.js";
+import { ACTIVE_JOB, type Command, type CommandOf, type IntakeConfig, Outbox, type ThreadEvent } from "./messages.js";
+import { type PackedCommands, packEvents, unpackCommands } from "./packing.js";
 import { Renewal } from "./renewal.js";
 import { COUNT_MS } from "./restarts.js";
 import { applyTlsDefaults, type TlsDefaults } from "./tls.js";
@@ -19,7 +21,7 @@ const REPORTS_MS = 2 * COUNT_MS + 10_000;
 interface Setup {
   connection: Connection;
   port: MessagePort;
-  activeJob: Int32Array;
+  activeJob: Float64Array;
   suspectFlag: Int32Array;
   tlsDefaults?: TlsDefaults;
 }
@@ -28,12 +30,12 @@ const { connection, port, activeJob, suspectFlag, tlsDefaults } = workerData as 
 if (tlsDefaults) applyTlsDefaults(tlsDefaults);
 mainThread.holdsSuspect = () => Atomics.load(suspectFlag, 0) === 1;
 const nodes = new Nodes(connection);
-const outbox = new Outbox<ThreadEvent>(port);
+const outbox = new Outbox<ThreadEvent>((events) => port.postMessage(packEvents(events)));
 const intakes = new Set<Intake>();
 const locks = new Map<number, Renewal>();
 /** Is set while a job that has timed out blocks the event loop. */
 let giveUpTimer: NodeJS.Timeout | undefined;
-const watchdog = new Watchdog({ ping: () => outbox.add({ type: "ping" }), withdrawJobs });
+const watchdog = new Watchdog({ ping: () => outbox.add({ type: "ping" }), withdrawJobs, evictJobs });
 mainThread.isBlocked = () => watchdog.isBlocked;
 
 function withdrawJobs(): boolean {
@@ -42,6 +44,14 @@ function withdrawJobs(): boolean {
     if (job.intake.withdraw(job)) hasWithdrawn = true;
   }
   return hasWithdrawn;
+}
+
+/** The job that blocks the loop stays. Without a timeout it may compute for as long as it likes, and it would only block the next worker. */
+function evictJobs(): void {
+  warn(`the event loop has been blocked for ${Math.round(watchdog.silentMs / 1_000)} s, so the jobs that wait for it go back`);
+  for (const job of heldJobs.values()) {
+    if (!hasEventLoop(job)) void job.intake.evict(job);
+  }
 }
 
 function startIntake(config: IntakeConfig): void {
@@ -75,23 +85,27 @@ function dropLock(id: number): void {
 }
 
 function hasEventLoop(job: HeldJob): boolean {
-  // The shared cell has only the low 32 bits of an id.
-  return Atomics.load(activeJob, 0) === (job.id | 0);
+  return activeJob[ACTIVE_JOB.id] === job.id && activeJob[ACTIVE_JOB.threadId] === threadId;
 }
 
-function watchTimeout({ id, ms, report, exitAfterMs }: CommandOf<"watchTimeout">): void {
+function watchTimeout({ id, timeoutMs, overdueMs, report, exitAfterMs }: CommandOf<"watchTimeout">): void {
   const job = heldJobs.get(id);
   if (!job) return;
-  // The check repeats, because this job may get the event loop, and block it, only after another one lets go.
-  job.overdueTimer = setInterval(() => {
-    job.intake.failOverdue(job, report);
-    // Another job may compute for as long as it likes.
-    if (!hasEventLoop(job)) return;
+  const limitMs = Math.min(timeoutMs + overdueMs, TIMER_MS_MAX);
+  const check = () => {
+    // Code outside any job may still work for this one, such as the listener of a shared connection.
+    const isBlockedByProgram = activeJob[ACTIVE_JOB.id] === 0 && watchdog.silentMs >= limitMs;
+    const isBlocker = hasEventLoop(job) && now() >= (activeJob[ACTIVE_JOB.timeoutAt] as number) + overdueMs;
+    // The check repeats, because the blocks of other jobs postpone the timeout.
+    job.overdueTimer = setTimeout(check, isBlocker ? limitMs : TICK_MS);
+    if (isBlocker || isBlockedByProgram) job.intake.failOverdue(job, report);
+    if (!isBlocker) return;
     warn(`${describeBlock(job)}; this process takes no jobs until it returns`);
     // The running jobs stay until then. If each block restarted them, a long one might never end.
     const mayExit = exitAfterMs !== Infinity;
     giveUpTimer ??= setTimeout(() => giveUp(job, { mayExit }), mayExit ? exitAfterMs : EVICT_MS);
-  }, ms);
+  };
+  job.overdueTimer = setTimeout(check, limitMs);
 }
 
 function describeBlock(blocker: HeldJob): string {
@@ -102,7 +116,7 @@ function describeBlock(blocker: HeldJob): string {
 function giveUp(blocker: HeldJob, { mayExit }: { mayExit: boolean }): void {
   giveUpTimer = undefined;
   if (!hasEventLoop(blocker)) return;
-  for (const job of heldJobs.values()) void job.intake.evict(job);
+  evictJobs();
   if (!mayExit) return;
   const deadline = now() + REPORTS_MS;
   giveUpTimer = setInterval(() => {
@@ -146,15 +160,15 @@ function execute(command: Command): void {
   }
 }
 
-port.on("message", (commands: Command[]) => {
+port.on("message", (commands: PackedCommands) => {
   watchdog.onMessage();
   clearTimeout(giveUpTimer);
   giveUpTimer = undefined;
-  for (const command of commands) execute(command);
+  for (const command of unpackCommands(commands)) execute(command);
   // Requests start only after all commands, so that the acknowledgements among them share a batch.
   for (const intake of intakes) intake.pump();
 });
 setInterval(() => {
-  if (intakes.size > 0) watchdog.tick();
+  if (intakes.size > 0) watchdog.tick(activeJob[ACTIVE_JOB.id] as number);
 }, TICK_MS);
 outbox.add({ type: "ready" });

@@ -68,6 +68,8 @@ export class Worker {
   readonly #events = new EventEmitter();
   /** The attempts that are not reported yet, by the ids of their leases. */
   readonly #attempts = new Map<number, Attempt>();
+  /** The attempts that the next microtask runs. */
+  readonly #arrived: Attempt[] = [];
   /** By the names of the queues. */
   readonly #startCells = new Map<string, StartCells>();
   readonly #timers: NodeJS.Timeout[] = [];
@@ -211,7 +213,12 @@ export class Worker {
     }
     if (this.#isClosing) attempt.interruptForDrain();
     // Events are also read inside a handler that checks its signal. Another handler must not begin there.
-    queueMicrotask(() => attempt.run());
+    if (this.#arrived.length === 0) queueMicrotask(() => this.#runArrived());
+    this.#arrived.push(attempt);
+  }
+
+  #runArrived(): void {
+    for (const attempt of this.#arrived.splice(0)) attempt.run();
   }
 
   /** Tells the program how an attempt has ended, once its report is over. A snooze has no event. */

@@ -107,6 +107,24 @@ describe("jobs", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.equal(statements.length, 3);
   });
 
+  test("get signals through rows of the outbox", async (t) => {
+    const { queue, task } = fixture(t);
+    const rows = [];
+    const connection = { query: async (_, values) => rows.push(values) };
+    const order = task("order", (job) => job.wait("paid"));
+    await order.signalTx(connection, { unique: "u" }, "paid", { cents: 5 });
+    await order.signalTx(connection, { unique: "u" }, "paid");
+    await assert.rejects(order.signalTx(connection, "21", "paid"), /unique: key/);
+    await assert.rejects(order.signalTx(connection, { unique: "u" }, ""), /needs a name/);
+    await assert.rejects(order.signalTx(connection, { unique: "u" }, "a\0"), /zero byte/);
+    await assert.rejects(order.signalTx(connection, { unique: "u" }, "paid", "x".repeat(1 << 16)), { code: "TooLarge" });
+    const options = '{"signal":{"unique":"u","name":"paid"}}';
+    assert.deepEqual(rows, [
+      [queue, '{"cents":5}', options],
+      [queue, "null", options],
+    ]);
+  });
+
   test("are counted, paused, listed when dead, and retried", async (t) => {
     const { trine, queue: name, task, work } = fixture(t);
     await trine.request("queue/declare", { queue: name, policy: { partitions: 2 } });

@@ -4,21 +4,27 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import { writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { api, fixture, PATIENCE_MS, project, recorder, standIn, start, timesOut, until, url, WAIT } from "./setup.mjs";
 
+const internal = (name) => createRequire(import.meta.url)(join(project, `node_modules/trine/dist/cjs/${name}.js`));
 const never = () => new Promise(() => {});
 
 const PROGRAM = `const trine = new (require("trine").Trine)();
 const queue = process.argv[2];
 trine.task("spin", { queue, timeout: 100 }, async () => { for (await null; ; ); });
 trine.task("native", { queue, timeout: 100 }, () => require("node:fs").readFileSync(0));
-trine.task("brief", { queue, timeout: 100 }, () => new Promise(() => {}));
-trine.task("compute", { queue, keep: 600_000 }, async (job) => {
+let endBrief;
+trine.task("brief", { queue, keep: 600_000, timeout: 3_000 }, () => new Promise((end) => (endBrief = end)));
+trine.task("hung", { queue, timeout: 3_000 }, () => new Promise(() => {}));
+trine.task("compute", { queue, keep: 600_000 }, async () => {
   console.log("started");
   await new Promise(setImmediate);
-  while (!require("node:fs").existsSync(queue)) job.signal.throwIfAborted();
+  // Long enough for both threads to find the timeout of "brief" expired.
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10_500);
+  setTimeout(endBrief, 1);
 });
 trine.task("other", { queue }, () => new Promise(() => console.log("started")));
 const { readSync, writeSync } = require("node:fs");
@@ -27,6 +33,7 @@ function blockUntilInput(job) {
   readSync(0, Buffer.alloc(1));
 }
 trine.task("block", { queue, keep: 600_000 }, blockUntilInput);
+trine.task("blockLater", { queue, keep: 600_000 }, (job) => new Promise(setImmediate).then(() => blockUntilInput(job)));
 trine.task("overrun", { queue, timeout: 100 }, blockUntilInput);
 const finishers = [];
 trine.task("long", { queue, keep: 600_000 }, () => new Promise((finish) => finishers.push(finish) && console.log("started")));
@@ -35,6 +42,17 @@ trine.worker({ concurrency: 3, grace: 3_600_000, ...JSON.parse(process.argv[3] ?
 setInterval(() => {}, 1_000);
 `;
 writeFileSync(join(project, "program.cjs"), PROGRAM);
+
+/** Sends a job with one attempt to an empty queue, as if blocked event loops had restarted it so often. */
+async function sendRestarted(trine, task, restarts) {
+  const { queue } = task;
+  const job = await task.send(undefined, { attempts: 1 });
+  const { receipt } = await until(async () => (await trine.request("queue/receive", { queue, visibility_ms: 600_000 })).messages[0]);
+  const storeRestart = (_, i) => trine.request("queue/step", { queue, receipt, name: `trine:restart:${i + 1}`, result: { json: 0 } });
+  await Promise.all(Array.from({ length: restarts }, storeRestart));
+  await trine.request("queue/snooze", { queue, receipt, delay_ms: 0 });
+  return job;
+}
 
 describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("fails a job at its timeout, whether the handler throws, returns, hangs or computes, and frees its slot", async (t) => {
@@ -73,11 +91,7 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const { trine, queue, task } = fixture(t);
     const receive = async () => (await trine.request("queue/receive", { queue, visibility_ms: 600_000 })).messages[0];
     const other = task("other");
-    const restarted = await other.send(undefined, { attempts: 1 });
-    const { receipt } = await until(receive);
-    const storeRestart = (_, i) => trine.request("queue/step", { queue, receipt, name: `trine:restart:${i + 1}`, result: { json: 0 } });
-    await Promise.all(Array.from({ length: 20 }, storeRestart));
-    await trine.request("queue/snooze", { queue, receipt, delay_ms: 0 });
+    const restarted = await sendRestarted(trine, other, 20);
     const fresh = await other.send(undefined, { attempts: 1 });
     const worker = start(process.execPath, ["program.cjs", queue, '{"exitIfBlocked": 1000}'], { TRINE_URLS: url });
     t.after(() => worker.kill("SIGKILL"));
@@ -140,17 +154,57 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     });
   }
 
-  test("keeps a job that computes while another one times out", async (t) => {
+  test("stops the timeouts of other jobs while one blocks the event loop", async (t) => {
     const { queue, task } = fixture(t);
-    const [brief, compute] = [task("brief"), task("compute")];
-    const [late, long] = [await brief.send(undefined, { attempts: 1 }), await compute.send()];
+    const [brief, hung, compute] = [task("brief"), task("hung"), task("compute")];
+    const sound = await brief.send(undefined, { attempts: 1 });
+    const late = await hung.send(undefined, { attempts: 1 });
+    const long = await compute.send();
     const worker = start(process.execPath, ["program.cjs", queue], { TRINE_URLS: url });
     t.after(() => worker.kill("SIGKILL"));
-    await assert.rejects(brief.result(late, WAIT), /TimeoutError/);
-    writeFileSync(join(project, queue), "");
+    await brief.result(sound, WAIT);
     await compute.result(long, WAIT);
-    await until(() => worker.lines.length);
+    await assert.rejects(hung.result(late, WAIT), /TimeoutError/);
     assert.deepEqual(worker.lines, ["started"]);
+  });
+
+  test("gives back the neighbours of a job that blocks without a timeout, later after many restarts", async (t) => {
+    const { trine, queue, task } = fixture(t);
+    const [other, block] = [task("other"), task("blockLater")];
+    await sendRestarted(trine, other, 19);
+    const blocker = await block.send(undefined, { attempts: 1 });
+    await other.send(undefined, { attempts: 1 });
+    const impatient = `const thread = require("./node_modules/trine/dist/cjs/thread-source.js");
+      thread.source = thread.source.replace("STUCK_TICKS = 3600", "STUCK_TICKS = 20");
+      require("./program.cjs");`;
+    const proxy = await recorder();
+    const worker = start(process.execPath, ["-e", impatient, "impatient", queue], { TRINE_URLS: proxy.url });
+    t.after(() => worker.kill("SIGKILL"));
+    await until(async () => worker.lines.length === 3 && (await trine.queue(queue).counts()).running === 1);
+    assert.deepEqual(new Set(proxy.to("queue/snooze").map(({ body }) => body.delay_ms)), new Set([0, 3_600_000]));
+    worker.stdin.end();
+    await block.result(blocker, WAIT);
+    assert.equal(worker.lines.filter((line) => line.startsWith("blocks")).length, 1);
+  });
+
+  test("restarts no job for a block that is as long as one that has ended", (t) => {
+    const { Watchdog, TICK_MS } = internal("watchdog");
+    const evictJobs = t.mock.fn();
+    const watchdog = new Watchdog({ ping() {}, withdrawJobs: () => false, evictJobs });
+    const evictions = [10, 10, 21, 21, 43].map((minutes, job) => {
+      for (let ms = 0; ms < minutes * 60_000; ms += TICK_MS) watchdog.tick(job);
+      return evictJobs.mock.callCount();
+    });
+    assert.deepEqual(evictions, [0, 0, 1, 1, 2]);
+  });
+
+  test("shows a handler the key, the tenant and the headers of its job", async (t) => {
+    const { task, work } = fixture(t);
+    const show = task("show", ({ key, tenant, headers }) => ({ key, tenant, headers }));
+    work();
+    for (const options of [{ headers: {} }, { key: "k", tenant: "t", headers: { h: "1" } }]) {
+      assert.deepEqual(await show.result(await show.send(undefined, options), WAIT), options);
+    }
   });
 
   test("tells a handler that outlives its attempt of its lock's end, and lets the lease run out", async (t) => {
