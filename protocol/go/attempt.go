@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"runtime"
 	"runtime/debug"
 	"strconv"
 	"strings"
@@ -41,6 +42,7 @@ type outcome struct {
 
 // work runs one job and reports on it. It owns a slot, and one count of busy.
 func (in *intake) work(d delivery, asked instant) {
+	growStack()
 	a := in.newAttempt(d, asked)
 	ended := a.run()
 	if a.isSuspected {
@@ -73,6 +75,15 @@ func (in *intake) work(d delivery, asked instant) {
 		a.declinedFor.restSlot(in.taking)
 	}
 	in.releaseSlots(1)
+}
+
+// growStack gives a new goroutine the 8 KiB of stack that decoding JSON needs. Growing is cheap while the stack is
+// nearly empty. Deep inside the decoder, it takes a fifth of the time of a short job.
+//
+//go:noinline
+func growStack() {
+	var frame [4 << 10]byte
+	runtime.KeepAlive(&frame)
 }
 
 // newAttempt starts to renew the lease of a delivery.
@@ -166,6 +177,7 @@ func (a *attempt) checkStart() error {
 func (a *attempt) awaitHandler(ctx context.Context, body envelope) outcome {
 	returned := make(chan outcome, 1)
 	go func() {
+		growStack()
 		// runtime.Goexit skips the assignment below, but runs the deferred send.
 		ended := outcome{err: errGoexit}
 		defer func() { returned <- ended }()

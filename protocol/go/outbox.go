@@ -23,6 +23,9 @@ const (
 	tenantBytesMax  = 64
 	uniqueBytesMax  = 256
 	dedupIDBytesMax = 128
+
+	signalNameBytesMax  = 128
+	signalValueBytesMax = 64 << 10
 )
 
 // A Tx is a transaction in Postgres, such as a [*sql.Tx]. For other drivers, such as pgx, see [TxOf].
@@ -66,6 +69,33 @@ func (t Task[A, R]) SendManyTx(ctx context.Context, c *Client, tx Tx, args []A, 
 		}
 	}
 	return insertRows(ctx, tx, rows)
+}
+
+// SignalTx is like [Client.Signal], but writes the signal to the outbox as a part of the caller's transaction. The relay
+// delivers it after a job that [Task.SendTx] has written earlier. Name the job by its Queue and its Unique key.
+func (c *Client) SignalTx(ctx context.Context, tx Tx, job Ref, name string, value any) error {
+	ref := job.ref()
+	if ref.Queue == "" || ref.Unique == "" || name == "" {
+		return invalid("a signal in a transaction needs a name, and a job with its Queue and its Unique key")
+	}
+	body, err := encode(value)
+	if err != nil {
+		return err
+	}
+	err = checkRowTexts([]rowText{
+		{"Queue", ref.Queue, queueBytesMax},
+		{"Unique", ref.Unique, uniqueBytesMax},
+		{"the name of the signal", name, signalNameBytesMax},
+		{"the JSON of the signal", string(body), signalValueBytesMax},
+	})
+	if err != nil {
+		return err
+	}
+	options, err := marshal(fields{"signal": fields{"unique": ref.Unique, "name": name}})
+	if err != nil {
+		return err
+	}
+	return insertRows(ctx, tx, []outboxRow{{queue: ref.Queue, body: string(body), options: string(options)}})
 }
 
 // withTrace adds as much of a context's trace to the headers as fits, as a node does for a send.
@@ -113,23 +143,16 @@ func (t Task[A, R]) outboxRow(args A, o SendOpts) (outboxRow, error) {
 
 // checkForOutbox refuses what the relay could never send, and what Postgres would abort the transaction for.
 func (t Task[A, R]) checkForOutbox(body data, o SendOpts) error {
-	for _, text := range []struct {
-		name, value string
-		bytesMax    int
-	}{
+	err := checkRowTexts([]rowText{
 		{"the JSON of the job", string(body), bodyBytesMax},
 		{"Queue", t.queue(), queueBytesMax},
 		{"Key", o.Key, keyBytesMax},
 		{"Tenant", o.Tenant, tenantBytesMax},
 		{"Unique", o.Unique, uniqueBytesMax},
 		{"DedupID", o.DedupID, dedupIDBytesMax},
-	} {
-		if len(text.value) > text.bytesMax {
-			return tooLarge("%s has %d bytes, and the limit is %d", text.name, len(text.value), text.bytesMax)
-		}
-		if !isPostgresText(text.value) {
-			return invalid("%s has a zero byte or is not UTF-8, and Postgres cannot store it", text.name)
-		}
+	})
+	if err != nil {
+		return err
 	}
 	if !headersFit(o.Headers) {
 		return tooLarge("a job can have %d headers with %d bytes in all", headersMax, headersBytesMax)
@@ -148,6 +171,23 @@ func (t Task[A, R]) checkForOutbox(body data, o SendOpts) error {
 	t.MaxAttempts = cmp.Or(o.MaxAttempts, t.MaxAttempts)
 	t.BackOff = cmp.Or(o.BackOff, t.BackOff)
 	return t.checkSettings()
+}
+
+type rowText struct {
+	name, value string
+	bytesMax    int
+}
+
+func checkRowTexts(texts []rowText) error {
+	for _, text := range texts {
+		if len(text.value) > text.bytesMax {
+			return tooLarge("%s has %d bytes, and the limit is %d", text.name, len(text.value), text.bytesMax)
+		}
+		if !isPostgresText(text.value) {
+			return invalid("%s has a zero byte or is not UTF-8, and Postgres cannot store it", text.name)
+		}
+	}
+	return nil
 }
 
 func isPostgresText(text string) bool {

@@ -102,6 +102,29 @@ func TestTheRelayMakesAJobOfACommittedRowAndNoneOfARolledBackOne(t *testing.T) {
 	b.equal(len(started), 0)
 }
 
+func TestASignalFollowsItsJobThroughTheOutbox(t *testing.T) {
+	b := setUp(t)
+	execute := b.withRelay()
+	tx := TxOf(execute)
+	paid := make(chan int, 1)
+	task := serve(b, Task[string, int]{}, WorkerConfig{}, func(ctx context.Context, _ *Job[string]) (int, error) {
+		cents, err := Wait[int](ctx, "paid", time.Hour)
+		if err == nil {
+			paid <- cents
+		}
+		return cents, err
+	})
+	order := JobRef{Queue: b.name, Unique: "order:7"}
+	b.ok(errorOf(execute(b.ctx, "BEGIN")))
+	b.ok(task.SendTx(b.ctx, b.Client, tx, "tea", &SendOpts{Unique: order.Unique}))
+	b.is(b.SignalTx(b.ctx, tx, JobRef{Queue: b.name, ID: 7}, "paid", 1), ErrInvalidArgument)
+	b.is(b.SignalTx(b.ctx, tx, order, "\x00", 1), ErrInvalidArgument)
+	b.is(b.SignalTx(b.ctx, tx, order, "paid", strings.Repeat("x", 1<<16)), ErrTooLarge)
+	b.ok(b.SignalTx(b.ctx, tx, order, "paid", 450))
+	b.ok(errorOf(execute(b.ctx, "COMMIT")))
+	b.equal(next(b, paid), 450)
+}
+
 func TestARowThatCouldNeverBeSentIsRefusedBeforeAnyStatement(t *testing.T) {
 	b := setUp(t)
 	down := errors.New("the database is down")
