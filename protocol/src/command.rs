@@ -357,6 +357,7 @@ commands! {
         0x0253 DeclareTopic: queue -> TopicDeclared, InSession, level 5;
         0x0254 SubscribeQueue: queue -> QueueSubscribed, InSession, level 5;
         0x0255 UnsubscribeQueue: queue -> QueueUnsubscribed, InSession, level 5;
+        0x0259 UpdateSteps: queue -> StepHistory, InSession, level 5;
     }
     // The same for locks.
     Lock by Log {

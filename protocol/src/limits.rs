@@ -81,6 +81,7 @@ limits! {
     JOIN_MEMBERS_MAX: u32 = 100_000, "Members of one join; above it `InvalidArgument`.";
     JOIN_OPEN_MS_DEFAULT: u32 = 60_000, "How long a join waits for its next missing member if it does not say, in milliseconds.";
     STEP_NAME_BYTES_MAX: usize = 128, "Bytes of a step's name, so that its idempotency key fits other systems; above it `TooLarge`.";
+    STEP_ERROR_BYTES_MAX: usize = 4_096, "Bytes of the stored failure of a step; above it `TooLarge`.";
     STEPS_MAX: usize = 1_000, "Steps of one job; above it `TooLarge`.";
     STEPS_BYTES_MAX: usize = 262_144, "Names and values of one job's steps, with 128 bytes for each, so that they move with the largest body; above it `TooLarge`.";
     SIGNALS_BYTES_MAX: usize = 65_536, "The values of one job's signals, so that its other steps have room; above it `TooLarge`.";

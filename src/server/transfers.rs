@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use trine_core::ledger::{Identity, Payer};
 use trine_core::queue::transfers::{Cluster, MoveKind, Next, Runner, Work, retry_ms};
+use trine_protocol::cache::Delete;
 use trine_protocol::needs::Need;
 use trine_protocol::{Error, Request, Response};
 
@@ -54,7 +56,7 @@ impl WorkList {
         let is_prompt = |work: &Work| match work {
             Work::Move(of) => !matches!(of.kind, MoveKind::Task(_)),
             Work::Subscription { .. } => true,
-            Work::Traces { .. } | Work::Quota { .. } => false,
+            Work::Calls { .. } | Work::Traces { .. } | Work::Quota { .. } => false,
         };
         let listed = self.new.lock();
         if listed.as_ref().is_none_or(BTreeSet::is_empty) && !running.any(is_prompt) {
@@ -72,6 +74,14 @@ impl WorkList {
     }
 }
 
+/// How a runner learns that the group has announced its work again.
+#[derive(Default)]
+struct Announcements {
+    /// That has happened since its last round was begun.
+    is_unseen: bool,
+    alarm: Arc<Notify>,
+}
+
 /// The node, as the runners of one group use it.
 pub(super) struct Transfers {
     gateway: NodeGateway,
@@ -79,7 +89,7 @@ pub(super) struct Transfers {
     holds: Arc<MoveHolds>,
     group: u32,
     // A round waits for seconds if its target's group is down. Separate pools keep that from delaying the others.
-    subscriptions_by_group: Vec<Semaphore>,
+    by_target_group: Vec<Semaphore>,
     others: Semaphore,
     retries: Semaphore,
 }
@@ -104,27 +114,23 @@ impl Cluster for Transfers {
     fn awaits_backup(&self, group: u32) -> bool {
         self.holds.awaits_backup(group)
     }
+
+    async fn delete_records(&self, queue: &str, ids: &[u64]) {
+        let delete = |id: &u64| Delete { key: self.gateway.record_key(queue, *id), through: true, ..Delete::default() };
+        join_all(ids.iter().map(|id| self.call(delete(id).into(), Payer::default()))).await;
+    }
 }
 
 impl Transfers {
     pub(super) fn new(gateway: NodeGateway, access: Arc<Access>, group: u32, groups: usize) -> Self {
         let pool = || Semaphore::new(ROUNDS_MAX);
-        let subscriptions_by_group = std::iter::repeat_with(pool).take(groups).collect();
-        Self {
-            holds: gateway.move_holds(),
-            gateway,
-            access,
-            group,
-            subscriptions_by_group,
-            others: pool(),
-            retries: pool(),
-        }
+        let by_target_group = std::iter::repeat_with(pool).take(groups).collect();
+        Self { holds: gateway.move_holds(), gateway, access, group, by_target_group, others: pool(), retries: pool() }
     }
 
     /// Runs until `stop`. A round may be dropped at any point, like one whose node crashes.
     pub(super) async fn run(self, list: Arc<WorkList>, stop: CancellationToken) {
-        // For each piece of work that has a runner: whether it was announced again since its last round was begun.
-        let mut running = BTreeMap::<Work, bool>::new();
+        let mut running = BTreeMap::<Work, Announcements>::new();
         let mut rounds = FuturesUnordered::new();
         loop {
             list.note_running(running.keys());
@@ -137,20 +143,24 @@ impl Transfers {
                         continue;
                     };
                     for work in new {
-                        if let Some(is_announced) = running.get_mut(&work) {
-                            *is_announced = true;
+                        if let Some(announcements) = running.get_mut(&work) {
+                            announcements.is_unseen = true;
+                            announcements.alarm.notify_one();
                         } else {
-                            running.insert(work.clone(), false);
-                            rounds.push(self.round(Runner::new(self.group, work.clone()), work, Next::Pause(0), 0));
+                            let alarm = Arc::clone(&running.entry(work.clone()).or_default().alarm);
+                            let runner = Runner::new(self.group, work.clone());
+                            rounds.push(self.round(runner, work, Next::Pause(0), 0, alarm));
                         }
                     }
                 }
                 Some((runner, work, next)) = rounds.next() => {
-                    let is_announced = running.get_mut(&work).is_some_and(std::mem::take);
+                    let announcements = running.entry(work.clone()).or_default();
+                    let is_announced = std::mem::take(&mut announcements.is_unseen);
+                    let alarm = Arc::clone(&announcements.alarm);
                     if next == Next::Done && !is_announced {
                         running.remove(&work);
                     } else {
-                        rounds.push(self.round(runner, work, next, running.len()));
+                        rounds.push(self.round(runner, work, next, running.len(), alarm));
                     }
                 }
             }
@@ -158,24 +168,40 @@ impl Transfers {
     }
 
     /// Waits as the `last` round has asked, and does the next one.
-    async fn round(&self, mut runner: Runner, work: Work, last: Next, runners: usize) -> (Runner, Work, Next) {
+    async fn round(
+        &self,
+        mut runner: Runner,
+        work: Work,
+        last: Next,
+        runners: usize,
+        alarm: Arc<Notify>,
+    ) -> (Runner, Work, Next) {
         let pause_ms = match last {
             Next::Done => 0,
             Next::Pause(ms) => ms,
             Next::Retry(failures) => retry_ms(failures, runners),
         };
-        if pause_ms > 0 {
+        if matches!((&work, last), (Work::Calls { .. }, Next::Retry(_))) {
+            // A new call must not wait for the slow poll of the old ones. The shortest pause stays, to gather a batch.
+            let shortest_ms = retry_ms(1, runners);
+            tokio::time::sleep(Duration::from_millis(shortest_ms)).await;
+            if tokio::time::timeout(Duration::from_millis(pause_ms - shortest_ms), alarm.notified()).await.is_ok() {
+                runner.announce();
+            }
+        } else if pause_ms > 0 {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         }
         let pool = match (&work, last) {
-            (Work::Subscription { queue, .. }, _) => &self.subscriptions_by_group[self.group_of(queue) as usize],
+            (Work::Subscription { queue, .. } | Work::Calls { queue }, _) => {
+                &self.by_target_group[self.group_of(queue) as usize]
+            }
             (_, Next::Retry(_)) => &self.retries,
             _ => &self.others,
         };
         let _turn = pool.acquire().await;
         let _under_way = match work {
             Work::Move(_) => Some(self.holds.begin_move(self.group).await),
-            Work::Subscription { .. } => Some(self.holds.begin_copy(self.group).await),
+            Work::Subscription { .. } | Work::Calls { .. } => Some(self.holds.begin_copy(self.group).await),
             Work::Traces { .. } | Work::Quota { .. } => None,
         };
         // Boxed, so that the runners that only wait take little memory.

@@ -62,6 +62,16 @@ pub struct Rules {
     /// The age and the time to live of a job do not count while it waits for other jobs or for its steps.
     pub(crate) blocked_jobs_do_not_age: bool,
 
+    // Steps.
+    /// A job has all its attempts again when it takes a new step.
+    pub(crate) steps_renew_attempts: bool,
+    /// The cluster takes the outcome of a called job to its caller: see `jobs::steps::calls`.
+    pub(crate) watches_calls: bool,
+    /// No quota stops a job that has begun its steps, and no age limit drops it.
+    pub(crate) begun_jobs_can_finish: bool,
+    /// To run a job now ends its sleeps only if it waits for them, and not if it backs off.
+    pub(crate) retry_keeps_sleeps: bool,
+
     // Dead messages.
     /// A redrive restarts the age of a message.
     pub(crate) redrive_restarts_age: bool,
@@ -113,6 +123,10 @@ impl Rules {
             outdates_older_jobs: from_level_4,
             spares_blocked_jobs: from_level_4,
             blocked_jobs_do_not_age: from_level_4,
+            steps_renew_attempts: from_level_5,
+            watches_calls: from_level_5,
+            begun_jobs_can_finish: from_level_5,
+            retry_keeps_sleeps: from_level_5,
             redrive_restarts_age: from_level_4,
             redrive_skips_broken_joins: from_level_4,
             groups_dead_by_cause: from_level_4,

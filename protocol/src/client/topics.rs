@@ -106,9 +106,9 @@ impl Client {
     /// Subscribes a queue to a topic.
     ///
     /// # Errors
-    /// Those of [`operations::subscribe_queue`].
+    /// Those of [`SubscribeQueue`]; `InvalidArgument` if the queue is a topic.
     pub async fn subscribe_queue(&self, subscribe: SubscribeQueue) -> Result<QueueSubscribed, Error> {
-        operations::subscribe_queue(self, subscribe).await
+        operations::ask(self, subscribe).await
     }
 
     /// Ends the subscription of a queue.

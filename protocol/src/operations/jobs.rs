@@ -24,7 +24,7 @@ use crate::queue::{
 /// The content type of a record with progress.
 pub const PROGRESS_TYPE: &str = "application/vnd.trine.bookmark+json";
 /// The content type of a record with a result.
-pub const RESULT_TYPE: &str = "application/vnd.trine.result+json";
+pub const RESULT_TYPE: &str = crate::queue::RESULT_TYPE;
 /// How long progress stays if its worker does not say: a week.
 pub const PROGRESS_MS_DEFAULT: u64 = 604_800_000;
 /// How long a result stays if its worker does not say: an hour.

@@ -69,8 +69,8 @@ pub use schedules::{
     show_schedule,
 };
 pub use search::{Changed, Cursor, History, Searched, bury, change, history, search};
-pub use topics::{delete_topic, publish, subscribe_queue, topics, unsubscribe_queue};
-pub use workers::{Retries, call, decline, fail, result_wanted_ms, signal, step, suspicion};
+pub use topics::{delete_topic, publish, topics, unsubscribe_queue};
+pub use workers::{Retries, call, decline, fail, finish_call, is_called, result_wanted_ms, signal, step, suspicion};
 
 /// Deliveries, and the name of the queue or partition that they are from.
 pub type Taken = (String, Vec<Delivery>);

@@ -3,8 +3,8 @@
 use super::{Call, Deleted, ask, delete};
 use crate::error::{Error, ErrorCode};
 use crate::queue::{
-    BatchMessage, EnqueueBatch, IfQueue, ListTopics, QueueSubscribed, QueueUnsubscribed, ShowTopic, Submitted,
-    SubscribeQueue, TopicLine, UnsubscribeQueue,
+    BatchMessage, EnqueueBatch, IfQueue, ListTopics, QueueUnsubscribed, ShowTopic, Submitted, TopicLine,
+    UnsubscribeQueue,
 };
 
 /// Publishes messages in one commit: all of them, or none. Returns their ids in the topic.
@@ -21,20 +21,6 @@ pub async fn publish(node: &dyn Call, topic: &str, messages: Vec<BatchMessage>) 
         }
         Err(error) => Err(error),
     }
-}
-
-/// Subscribes a queue to a topic, or renews its subscription.
-///
-/// # Errors
-/// Those of `SubscribeQueue`; `InvalidArgument` if the queue is known to be a topic.
-pub async fn subscribe_queue(node: &dyn Call, subscribe: SubscribeQueue) -> Result<QueueSubscribed, Error> {
-    subscribe.check()?;
-    // The topic's group cannot see this. A renewal must not wait for another group, so it does not ask.
-    if subscribe.lease_ms == 0 && ask(node, ShowTopic::new(&subscribe.queue)).await.is_ok() {
-        let why = format!("'{}' is a topic, and only queues can subscribe: name a queue", subscribe.queue);
-        return Err(Error::new(ErrorCode::InvalidArgument, why));
-    }
-    ask(node, subscribe).await
 }
 
 /// Ends a subscription, with the permissions of either its subscriber or a manager of the topic.

@@ -6,8 +6,8 @@ use crate::error::{Error, ErrorCode};
 use crate::placement::{Ring, partition};
 use crate::queue::{
     ATTEMPTS_DEFAULT, BackOff, Decline, Delivery, Header, JobPlace, JobState, MessageState, Nack, Nacked, QueueReceipt,
-    ShowJob, ShowJobs, Signal, Signalled, Snooze, StepAction, StepLine, StepState, Submit, Suspicion, TakeStep, Unique,
-    WhichJob,
+    ShowJob, ShowJobs, Signal, Signalled, Snooze, StepAction, StepChange, StepLine, StepState, Submit, Suspicion,
+    TakeStep, Unique, UpdateSteps, WhichJob,
 };
 use crate::validate;
 
@@ -47,6 +47,11 @@ impl Default for Retries {
 pub fn result_wanted_ms(delivery: &Delivery) -> Option<u64> {
     let of_join = delivery.header(MEMBER_HEADER).filter(|member| member.ends_with(MEMBER_KEEPS));
     delivery.header(CALLER_HEADER).or(of_join).map(|_| CALLED_MS)
+}
+
+/// Whether a step has sent this job, which then has to end with [`finish_call`].
+pub fn is_called(delivery: &Delivery) -> bool {
+    delivery.header(CALLER_HEADER).is_some()
 }
 
 /// Takes one step of a delivery's job.
@@ -123,6 +128,20 @@ async fn poll_called_job(node: &dyn Call, ring: &Ring, called: &JobPlace) -> Res
     })
 }
 
+/// Acknowledges a job that a step has called, and stores its result for the caller.
+///
+/// # Errors
+/// Those of `Ack`; below feature level 5 those of `Transact`.
+pub async fn finish_call(node: &dyn Call, ring: &Ring, of: &QueueReceipt, result: String) -> Result<(), Error> {
+    match ask(node, UpdateSteps::new(&of.queue, of.receipt, StepChange::Finish(result.clone()))).await {
+        // The job was called below feature level 5, so its caller reads the record.
+        Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => {
+            ask(node, jobs::result_steps(ring, of.clone(), result.into(), CALLED_MS)).await.map(drop)
+        }
+        finished => finished.map(drop),
+    }
+}
+
 /// Sends a signal to a job.
 ///
 /// # Errors
@@ -180,7 +199,10 @@ pub async fn fail(
         let show = ShowJob { queue: nack.queue.clone(), job: WhichJob::Id(id), wait_ms: 0, as_consumer: true };
         let shown = ask(node, show).await?;
         let terms = shown.run.and_then(|run| run.terms).unwrap_or_default();
-        let attempt = shown.message.map_or(0, |message| message.deliveries).saturating_sub(terms.forgiven);
+        let attempt = shown
+            .message
+            .map_or(0, |message| message.deliveries)
+            .saturating_sub(terms.forgiven.saturating_add(terms.excused));
         nack.reject = terms.max_deliveries == 0 && (1..=attempt).contains(&max_deliveries);
         let own_ms = terms.back_off_ms.is_none().then(|| back_off.wait_ms(id, token, attempt));
         nack.delay_ms = nack.delay_ms.or(own_ms);

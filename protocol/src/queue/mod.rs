@@ -26,6 +26,7 @@ mod schedule;
 mod search;
 mod send;
 mod settings;
+mod step_history;
 mod steps;
 mod suspects;
 mod throttle;
@@ -58,6 +59,7 @@ pub use schedule::*;
 pub use search::*;
 pub use send::*;
 pub use settings::*;
+pub use step_history::*;
 pub use steps::*;
 pub use suspects::*;
 pub use throttle::*;
@@ -216,6 +218,10 @@ pub struct DeliveryTerms {
     pub back_off_ms: Option<u32>,
     /// The deliveries before the last redrive, which do not count as attempts.
     pub forgiven: u32,
+    /// The attempts since then that belong to the job's steps. `max_deliveries` is raised by them, and a worker has to
+    /// add them to a limit of its own. From feature level 5.
+    #[serde(default, skip_serializing_if = "settings::is_zero")]
+    pub excused: u32,
 }
 
 /// Attributes that a consumer gets with a message.

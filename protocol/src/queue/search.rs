@@ -66,6 +66,19 @@ pub struct MessageFilter {
     /// A [`CauseGroup::cause`].
     #[serde(default)]
     pub cause: String,
+    /// How far their steps are. Needs feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steps: Option<StepFilter>,
+}
+
+/// Selects jobs by their steps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum StepFilter {
+    /// Half-done jobs: those that have a step or a signal.
+    Begun,
+    /// Jobs that wait for a step, or until they may take one. Their cause is what they wait for.
+    Waiting,
 }
 
 /// The state of a message, with the two kinds of delay apart.
@@ -153,6 +166,20 @@ pub struct FoundMessage {
     pub task: String,
     /// Why it has died, here or before it became a dead letter, or else why its last attempt has failed.
     pub failure: Option<MessageFailure>,
+    /// What it waits for in its steps. From feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait: Option<StepWait>,
+}
+
+/// What a job waits for in its steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepWait {
+    /// In words, such as `waits for the signal 'approved'`.
+    pub what: String,
+    /// The same without the parts that differ between jobs.
+    pub cause: String,
+    /// When the wait has begun, in milliseconds since 1970.
+    pub since_ms: u64,
 }
 
 /// A failure of a message.
@@ -294,6 +321,7 @@ specs! {
         }],
         routing: Names,
         effect: Effect::NONE,
+        level: if filter.steps.is_some() { 5 } else { 4 },
     }
     ChangeMessages { queue, picks, retry, bury } {
         check: [

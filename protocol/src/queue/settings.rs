@@ -35,7 +35,7 @@ pub struct QueueLimits {
     pub burst: u32,
 }
 
-fn is_zero(number: &u32) -> bool {
+pub(super) fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 

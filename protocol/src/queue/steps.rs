@@ -34,7 +34,7 @@ pub struct TakeStep {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StepAction {
-    /// Returns all steps.
+    /// Returns all steps. A job with a failed function gets `QueueFull`, because it needs [`super::UpdateSteps`].
     #[default]
     Begin,
     /// Stores the result of a function.
@@ -43,8 +43,9 @@ pub enum StepAction {
     Sleep(u64),
     /// Waits for a [`Signal`] for so many milliseconds from its first use, up to [`crate::limits::TTL_MS_MAX`].
     Wait(u64),
-    /// Waits for the end of another job, under its current queue and id. For a job of another group, the step is due again after a quarter of its age,
-    /// and within a minute.
+    /// Waits for the end of another job, under its current queue and id. From feature level 5, the cluster stores the
+    /// outcome of a job that was sent as `Calling` says. Otherwise, for a job of another group, the step is due again
+    /// after a quarter of its age, and within a minute.
     Call(JobPlace),
     /// Stores the result of the job that `Call` has named.
     Called(String),
@@ -117,7 +118,7 @@ pub enum StepState {
     Done,
     /// No signal has come in time.
     TimedOut,
-    /// The called job is dead or gone, and the value says why.
+    /// Its function has used up its attempts, or the called job is dead or gone. The value says why.
     Failed,
 }
 
@@ -208,7 +209,7 @@ impl StepAction {
     }
 }
 
-fn check_step(name: &str, value: &str) -> Result<(), Error> {
+pub(super) fn check_step(name: &str, value: &str) -> Result<(), Error> {
     validate::not_empty("the name of a step", name)?;
     validate::at_most("the name of a step", name.len(), STEP_NAME_BYTES_MAX)?;
     validate::at_most("the value of a step", value.len(), STEPS_BYTES_MAX)

@@ -49,7 +49,7 @@ requests! {
         consumer?: CONSUMER, "Your name, for `peek` and `explain`.";
         ..ENCODING;
     };
-    DEFAULTS = RetryDefaults(retries: Retries) {
+    pub(super) DEFAULTS = RetryDefaults(retries: Retries) {
         max_deliveries?: range(0, u32::MAX), "By default 10; 0 for no limit.";
         back_off?: BACK_OFF, "By default waits that double from a second to ten minutes.";
     };
@@ -76,6 +76,8 @@ answers! {
         visibility_ms?: NUMBER, "How long it is hidden." => terms.map(|terms| terms.visibility_ms);
         max_attempts?: NUMBER, "Present if the message or its queue limits them."
             => terms.map_or(0, |terms| terms.max_deliveries);
+        excused?: NUMBER, "The attempts that belong to its steps. Add them to a task's limit; `max_attempts` has them."
+            => terms.map_or(0, |terms| terms.excused);
         back_off_ms?: NUMBER, "The wait after a failure, if the message or its queue has a back-off."
             => terms.and_then(|terms| terms.back_off_ms);
         keep_ms?: NUMBER, "Present if a step or a join waits for the result: store one for this long."

@@ -4,13 +4,13 @@ use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, REASON_BYTES_MAX, UNIQUE_KEY_BYTES_MAX};
 use trine_protocol::operations::{self, Changed, Cursor, Searched};
 use trine_protocol::queue::{
-    CauseGroup, FoundMessage, MessageFailure, MessageFilter, SearchMessages, SearchState, Wanted,
+    CauseGroup, FoundMessage, MessageFailure, MessageFilter, SearchMessages, SearchState, StepFilter, StepWait, Wanted,
 };
 
 use crate::clock;
 
 use super::common::{ENCODING, ID, NAME, PARTITION, QUEUE};
-use super::form::{Form, NUMBER, TEXT, nonempty, plain, range};
+use super::form::{Form, NUMBER, TEXT, choice, nonempty, plain, range};
 use super::node::Caller;
 use super::queries::MESSAGE;
 use super::send::{ORDER_KEY, TENANT};
@@ -39,6 +39,8 @@ words! {
     };
 }
 
+const STEPS: Form = choice("StepFilter", &["begun", "waiting"]);
+
 requests! {
     FILTER = MessageFilter(filter: MessageFilter) {
         state?: STATES, "By default any. `delayed` is `scheduled` and `retrying` together.";
@@ -49,6 +51,8 @@ requests! {
         tenant?: TENANT, "Only those of this tenant.";
         text?: nonempty(REASON_BYTES_MAX), "A text in their body, headers, keys, tenant or reasons, in any case.";
         cause?: CAUSE, "Only those that have failed of this `cause`, as `/v1/queue/causes` names it.";
+        steps?: STEPS, "Only half-done jobs, or only jobs that wait in their steps, whose cause is then that wait."
+            => filter.steps = Some(step_filter(steps));
     };
     SEARCH = SearchRequest(search: SearchMessages, after: String) {
         queue: QUEUE;
@@ -68,6 +72,11 @@ answers! {
         reason: TEXT, "The reason that its consumer gave, or else words of the cluster.";
         at_ms?: NUMBER, "Milliseconds since 1970, if that is known.";
     };
+    WAIT = StepWait(wait: StepWait) {
+        what: TEXT, "In words, such as `waits for the signal 'approved'`.";
+        cause: TEXT, "The same without the parts that differ between jobs.";
+        since_ms: NUMBER, "When the wait has begun, in milliseconds since 1970.";
+    };
     FOUND = FoundMessage(found: FoundMessage, partition: Option<u32>) {
         ..MESSAGE => found.message;
         *partition?: PARTITION;
@@ -75,6 +84,7 @@ answers! {
         task?: TEXT, "Its task.";
         unique?: TEXT, "Its unique key.";
         failure?: FAILURE, "Why it has died, here or before it became a dead letter, or else why its last attempt failed.";
+        wait?: WAIT, "What it waits for in its steps.";
     };
     GROUP = CauseGroup(group: CauseGroup, partition: Option<u32>) {
         cause: TEXT, "The class and the source location of the failures, or their reason with `*` for numbers and ids.";
@@ -168,6 +178,10 @@ routes! {
             operations::bury(caller.node, &request.queue, request.filter, cursor, &caller.has_time()).await?
         },
     }
+}
+
+fn step_filter(word: String) -> StepFilter {
+    if word == "waiting" { StepFilter::Waiting } else { StepFilter::Begun }
 }
 
 async fn search(

@@ -90,7 +90,7 @@ routes! {
             temporary?: TEMPORARY;
         },
         answer: SUBSCRIBED,
-        execute: |caller| operations::subscribe_queue(caller.node, subscribe).await?,
+        execute: |caller| caller.ask(subscribe).await?,
     }
 
     /// Publishes a message, which each matching queue gets once. The answer comes when a majority has it on disk.

@@ -89,16 +89,7 @@ pub(super) async fn set_flow(client: &ClientArgs, queue: &str, flow: Flow) -> Re
     client.answer(name, &json!({ "status": name, "queue": queue }))
 }
 
-pub(super) async fn purge(
-    client: &ClientArgs,
-    queue: &str,
-    state: Option<MessageState>,
-    accept_loss: bool,
-) -> Result<Exit, Failure> {
-    if !accept_loss {
-        let line = "this deletes the messages for good: repeat the command with --accept-loss to confirm";
-        return Err(Failure::usage(line));
-    }
+pub(super) async fn purge(client: &ClientArgs, queue: &str, state: Option<MessageState>) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
     let all = operations::purge(&connected, queue, state, &|| true).await?.messages;
     if all == 0 {

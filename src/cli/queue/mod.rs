@@ -381,8 +381,13 @@ impl QueueCommand {
             Self::Purge { queue, state: Some(state), accept_loss: true, client } if message_state(state).is_none() => {
                 Chosen::in_state(queue, state, client).change(None, None).await
             }
-            Self::Purge { queue, state, accept_loss, client } => {
-                admin::purge(&client, &queue, state.and_then(message_state), accept_loss).await
+            Self::Purge { queue, state, accept_loss: false, client } => {
+                let warning = Chosen::in_state(queue, state, client).half_done_warning().await;
+                let confirm = "repeat the command with --accept-loss to confirm";
+                Err(Failure::usage(format!("this deletes the messages for good{warning}: {confirm}")))
+            }
+            Self::Purge { queue, state, accept_loss: true, client } => {
+                admin::purge(&client, &queue, state.and_then(message_state)).await
             }
             Self::Ack { queue, receipt, message, result, keep, client } => {
                 let delivery = receipt.map(|receipt| read_receipt(&queue, &receipt)).transpose()?;

@@ -1,11 +1,15 @@
 //! `trine queue search`, `causes`, `count`, `remove`, `retry` and `bury`, which select messages by the same criteria.
 
+use std::time::Duration;
+
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use clap::{Args, Subcommand};
 use trine_protocol::client::Client;
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::operations::{self, Changed, Cursor, Searched};
-use trine_protocol::queue::{CauseGroup, FoundMessage, JobState, MessageFilter, SearchMessages, SearchState, Wanted};
+use trine_protocol::queue::{
+    CauseGroup, FoundMessage, JobState, MessageFilter, SearchMessages, SearchState, StepFilter, Wanted,
+};
 use trine_protocol::words::counted;
 
 use super::admin::warn_if_missing;
@@ -28,6 +32,10 @@ pub(super) const STATES: [(&str, SearchState); 8] = [
     (JobState::Waiting.name(), SearchState::Ready),
     (JobState::Running.name(), SearchState::InFlight),
 ];
+
+/// How long a deletion looks for half-done jobs to warn of.
+const WARNING_MS: u64 = 1_000;
+const STEP_FILTERS: [(&str, StepFilter); 2] = [("begun", StepFilter::Begun), ("waiting", StepFilter::Waiting)];
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum SearchCommand {
@@ -110,6 +118,9 @@ pub(in crate::cli) struct Chosen {
     /// Only messages that have failed of this cause, as `causes` prints it.
     #[arg(long, value_parser = NonEmpty::new())]
     cause: Option<String>,
+    /// Only half-done jobs, or only jobs that wait in their steps. The cause of those is what they wait for.
+    #[arg(long, value_parser = one_of(&STEP_FILTERS))]
+    steps: Option<StepFilter>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -124,6 +135,7 @@ impl SearchCommand {
             Self::Search { chosen, count, after, within } => {
                 chosen.list(count, after.unwrap_or_default(), within).await
             }
+            Self::Causes(chosen) if chosen.steps == Some(StepFilter::Waiting) => chosen.causes().await,
             Self::Causes(chosen) => chosen.of_dead().causes().await,
             Self::Count(chosen) => {
                 let searched = chosen.search_all(Wanted::Count, None).await?;
@@ -134,7 +146,8 @@ impl SearchCommand {
                 let Searched { matched, cursor, .. } = chosen.search_all(Wanted::Count, as_of).await?;
                 let (messages, as_of) = (counted(matched, "message", "messages"), cursor.as_of());
                 let confirm = format!("repeat the command with --accept-loss --as-of {as_of} to delete no others");
-                Err(Failure::usage(format!("this deletes {messages} for good: {confirm}")))
+                let warning = chosen.half_done_warning().await;
+                Err(Failure::usage(format!("this deletes {messages} for good{warning}: {confirm}")))
             }
             Self::Retry { chosen, as_of, per_second } => chosen.of_dead().change(Some(per_second), as_of).await,
             Self::Bury { chosen, as_of } => chosen.bury(as_of.unwrap_or_default()).await,
@@ -144,10 +157,10 @@ impl SearchCommand {
 
 impl Chosen {
     /// All messages of a queue that are in this state.
-    pub(super) fn in_state(queue: String, state: SearchState, client: ClientArgs) -> Self {
+    pub(super) fn in_state(queue: String, state: impl Into<Option<SearchState>>, client: ClientArgs) -> Self {
         Self {
             queue,
-            state: Some(state),
+            state: state.into(),
             ids: Vec::new(),
             unique: None,
             task: None,
@@ -155,7 +168,29 @@ impl Chosen {
             tenant: None,
             text: None,
             cause: None,
+            steps: None,
             client,
+        }
+    }
+
+    /// Says how many of the messages are half-done jobs. Empty if there are none, or the cluster does not tell in time.
+    pub(super) async fn half_done_warning(&self) -> String {
+        let count = async {
+            let mut search = SearchMessages::new(self.target().ok()?, self.filter(), Wanted::Count);
+            search.filter.steps.get_or_insert(StepFilter::Begun);
+            let connected = self.client.connect().await.ok()?;
+            let until_us = clock::mono_us() + WARNING_MS * 1_000;
+            operations::search(&connected, &search, Cursor::default(), &|| clock::mono_us() < until_us).await.ok()
+        };
+        match tokio::time::timeout(Duration::from_millis(2 * WARNING_MS), count).await {
+            Ok(Some(Searched { matched: matched @ 1.., cursor, .. })) => {
+                let at_least = if cursor.next().is_some() { "at least " } else { "" };
+                format!(
+                    ", including {at_least}{} (see `search --steps begun`)",
+                    counted(matched, "half-done job", "half-done jobs")
+                )
+            }
+            _ => String::new(),
         }
     }
 
@@ -165,6 +200,7 @@ impl Chosen {
 
     fn filter(&self) -> MessageFilter {
         let mut filter = MessageFilter::of(self.state);
+        filter.steps = self.steps;
         filter.ids = self.ids.iter().map(|id| id.0).collect();
         let texts = [&self.unique, &self.task, &self.key, &self.tenant, &self.text, &self.cause];
         [filter.unique, filter.task, filter.key, filter.tenant, filter.text, filter.cause] =
@@ -220,6 +256,12 @@ impl Chosen {
 
     async fn causes(&self) -> Result<Exit, Failure> {
         let searched = self.search_all(Wanted::Causes, None).await?;
+        if searched.causes.is_empty() && self.steps == Some(StepFilter::Waiting) {
+            return Err(Failure::new(
+                Exit::Nothing,
+                format!("no such job of queue '{}' waits in its steps", self.queue),
+            ));
+        }
         if searched.causes.is_empty() {
             let hint = "try --state retrying, or --state ready for a dead-letter queue";
             return Err(Failure::new(
@@ -270,7 +312,11 @@ fn row((found, partition): &(FoundMessage, Option<u32>)) -> [String; 6] {
         (*state).to_owned(),
         span(found.message.age_ms),
         found.message.deliveries.to_string(),
-        found.failure.as_ref().map_or("-", |failure| &failure.reason).to_owned(),
+        match (&found.wait, &found.failure) {
+            (Some(wait), _) => format!("{}, since {}", wait.what, ago(wait.since_ms)),
+            (None, Some(failure)) => failure.reason.clone(),
+            (None, None) => "-".to_owned(),
+        },
         String::from_utf8_lossy(&found.message.body).into_owned(),
     ]
 }

@@ -189,6 +189,10 @@ impl NodeGateway {
         self.router.ring.group_of_queue(queue)
     }
 
+    pub(super) fn record_key(&self, queue: &str, id: u64) -> String {
+        self.router.ring.record_key(queue, id)
+    }
+
     pub(super) fn move_holds(&self) -> Arc<MoveHolds> {
         Arc::clone(&self.router.move_holds)
     }

@@ -113,3 +113,22 @@ fn a_redriven_caller_sends_its_cancelled_job_anew_and_a_late_step_ends_its_wait(
     api.ok("queue/late-step", under("q", &caller, json!({ "name": "ask" })));
     assert_eq!(api.ok("queue/state", job)["state"], "dead");
 }
+
+#[test]
+fn waiting_jobs_are_found_by_what_they_wait_for() {
+    let api = Api::start(1);
+    api.ok("queue/send", json!({ "queue": "orders", "body": { "text": "reminder" }, "delay_ms": 3_600_000 }));
+    for name in ["paid:1", "paid:2", "approved"] {
+        api.ok("queue/send", json!({ "queue": "orders", "body": { "text": name } }));
+        let delivery = json!({ "queue": "orders", "receipt": api.receive("orders")[0]["receipt"] });
+        let step = api.ok("queue/step", with(&delivery, json!({ "name": name, "wait": {} })));
+        api.ok("queue/snooze", with(&delivery, json!({ "delay_ms": step["left_ms"] })));
+    }
+    let waiting = json!({ "queue": "orders", "steps": "waiting" });
+    let largest = api.ok("queue/causes", waiting.clone())["groups"][0].clone();
+    assert_eq!((&largest["cause"], &largest["count"]), (&json!("waits for the signal 'paid:*'"), &json!(2)));
+    let found = api.ok("queue/search", with(&waiting, json!({ "cause": largest["cause"] })));
+    assert_eq!(found["messages"][0]["wait"]["what"], "waits for the signal 'paid:2'");
+    assert_eq!(api.ok("queue/count", json!({ "queue": "orders", "steps": "begun" }))["messages"], 3);
+    assert_eq!(api.ok("queue/count", json!({ "queue": "orders", "state": "scheduled" }))["messages"], 4);
+}

@@ -180,11 +180,13 @@ fn matches_filter(store: &Store, id: Index, filter: &RedriveFilter) -> bool {
         && (tenant.is_empty() || store.tenant_of(id) == tenant)
 }
 
-/// A job stays dead while another one holds its unique key. One that is outdated has to be named by its id.
+/// A job stays dead while another one holds its unique key. One that is outdated or given up has to be named by its id.
 fn may_revive(engine: &Engine, id: Index, is_named: bool) -> bool {
     let Engine { store, jobs, .. } = engine;
     let key_is_free = jobs.unique_keys.holder_of_same_key(store, id).is_none();
-    key_is_free && !jobs.joins.lacks_member(store, id) && (is_named || !store.is_outdated(id))
+    key_is_free
+        && !jobs.joins.lacks_member(store, id)
+        && (is_named || !(store.is_outdated(id) || store.is_given_up(id)))
 }
 
 /// The wait of the message at this position, for a rate; 0 stands for all at once.

@@ -100,8 +100,12 @@ pub(super) fn store_copy(
 
     // Asked again, because `DropOldest` may have dropped the holder.
     let conflict = key_conflict(engine, queue, &copy, is_outdated);
-    let flags = DeadFlags { outdated: is_outdated, cannot_move: conflict.is_some() || copy.is_last_move };
-    if copy.unique_key.is_some() || copy.keep_ms > 0 || flags.cannot_move {
+    let flags = DeadFlags {
+        outdated: is_outdated,
+        cannot_move: conflict.is_some() || copy.is_last_move,
+        given_up: copy.is_given_up,
+    };
+    if copy.unique_key.is_some() || copy.keep_ms > 0 || flags.cannot_move || flags.given_up {
         let options = JobOptions { first_ms: at.log_ms, keep_ms: copy.keep_ms, flags, ..JobOptions::default() };
         engine.store.job_options.insert(id, options);
     }
@@ -110,7 +114,7 @@ pub(super) fn store_copy(
     }
     engine.jobs.moves.record_arrival(&engine.store, queue, id, copy.previous_ids);
     if let Some(steps) = copy.steps {
-        engine.jobs.steps.adopt(&engine.store, id, steps);
+        engine.jobs.steps.adopt(&engine.store, id, steps, copy.step_details);
     }
     Ok(stored)
 }
@@ -119,6 +123,7 @@ pub(super) fn store_copy(
 fn key_conflict(engine: &Engine, queue: &str, copy: &MovedCopy<'_>, is_outdated: bool) -> Option<String> {
     match engine.jobs.unique_keys.holder(&engine.store, queue, copy.unique_key?) {
         Some(holder) => Some(format!("job {holder} holds its unique key")),
+        None if copy.is_given_up => Some("its caller has gone on without it".to_owned()),
         None if is_outdated => Some("a newer job with its unique key has replaced it".to_owned()),
         None => None,
     }

@@ -61,8 +61,15 @@ impl Handle for Nack {
             *marks = Marks::default();
         }
 
+        if engine.jobs.steps.retries_step(self.receipt) {
+            engine.store.excuse(id, 1);
+        }
         let state = if self.reject || engine.store.deliveries_exhausted(id) {
-            let reason = if self.reject { DeadReason::Rejected } else { DeadReason::MaxDeliveries };
+            // A worker rejects a job whose step has used up its attempts, because a replay would only fail again.
+            let max = engine.store.max_deliveries(&engine.store.queues[slot], id);
+            let is_exhausted_step = max > 0 && engine.jobs.steps.has_used_attempts(id, max);
+            let reason =
+                if self.reject && !is_exhausted_step { DeadReason::Rejected } else { DeadReason::MaxDeliveries };
             engine.bury(id, reason, self.reason.clone(), at.elapsed_ms);
             MessageState::Dead
         } else if engine.store.is_expired(id, at.into()) {

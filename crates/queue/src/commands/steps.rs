@@ -1,13 +1,23 @@
 //! The commands for the steps of a job. `jobs::steps` keeps the steps.
 
 use trine_base::ids::{At, Index};
-use trine_protocol::queue::{JobPlace, JobState, JobSteps, Nack, Signal, Signalled, StepAction, StepState, TakeStep};
+use trine_base::refusal::invalid;
+use trine_protocol::queue::{
+    JobPlace, JobState, JobSteps, Nack, Receipt, Signal, Signalled, StepAction, StepChange, StepHistory, StepKind,
+    StepState, TakeStep, UpdateSteps,
+};
 use trine_protocol::{Error, ErrorCode};
 
-use super::Handle;
+use super::transfers::calls;
+use super::{Handle, ack};
+use crate::jobs::steps::calls::CallKey;
 use crate::jobs::tasks::RETRY_AFTER_MS;
 use crate::lifecycle::Engine;
-use crate::request::Progress;
+use crate::request::transfer::CallState;
+use crate::request::{Acknowledgement, Progress};
+
+/// A job that finds no room to begin its steps comes again after this time.
+const ROOM_WAIT_MS: u64 = 5_000;
 
 impl Handle for TakeStep {
     fn handle(&self, engine: &mut Engine, at: At, from: Progress) -> Result<JobSteps, Error> {
@@ -21,12 +31,84 @@ impl Handle for TakeStep {
         // A job that expired in a sleep would be left half done.
         engine.store.clear_ttl(id);
         let local_callee = match &self.action {
-            StepAction::Begin => return engine.jobs.steps.begin(&engine.store, id),
+            StepAction::Begin => return engine.jobs.steps.begin_without_history(&engine.store, id),
             StepAction::Call(job) => find_unfinished(engine, job),
             _ => None,
         };
-        engine.jobs.steps.take(&engine.store, self, local_callee)
+        engine.jobs.steps.take(&engine.store, self, local_callee)?;
+        if matches!(self.action, StepAction::Call(_)) {
+            // A job of this group may have ended since it was sent.
+            settle_locally(engine, id, &self.name, |engine, call, called| calls::state_of(engine, call, called));
+        }
+        renew_attempts(engine, self.receipt);
+        engine.jobs.steps.show_taken(&engine.store, self)
     }
+}
+
+impl Handle for UpdateSteps {
+    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<StepHistory, Error> {
+        self.check()?;
+        let Self { queue, receipt, change, .. } = self;
+        if let StepChange::Finish(result) = change {
+            finish_called_job(engine, queue, *receipt, result)?;
+            return Ok(StepHistory::default());
+        }
+        engine.find_in_flight(queue, *receipt)?;
+        let id = receipt.id;
+        let steps = &mut engine.jobs.steps;
+        let mut history = StepHistory::default();
+        match change {
+            StepChange::Resume => match steps.begin(&engine.store, id) {
+                Ok(()) => history = steps.resume(&engine.store, *receipt),
+                Err(_) => return Ok(StepHistory { wait_ms: ROOM_WAIT_MS, ..history }),
+            },
+            StepChange::Fail(failure) => history.steps.push(steps.fail(&engine.store, *receipt, failure)?),
+            StepChange::Handle(step) => {
+                steps.handle_failure(&engine.store, *receipt, step)?;
+                if step.kind == StepKind::Call {
+                    settle_locally(engine, id, &step.name, calls::give_up);
+                }
+                history.steps.extend(engine.jobs.steps.entry(&engine.store, *receipt, step));
+            }
+            StepChange::Ignore(names) => steps.ignore(id, names, false),
+            StepChange::Abandon(names) => steps.ignore(id, names, true),
+            _ => return Err(invalid("this node does not know the change: upgrade it")),
+        }
+        engine.store.clear_ttl(id);
+        renew_attempts(engine, *receipt);
+        Ok(history)
+    }
+}
+
+/// Makes a delivery the first attempt of its job if it has taken a new step. The limit on steps bounds that.
+fn renew_attempts(engine: &mut Engine, receipt: Receipt) {
+    let store = &mut engine.store;
+    if store.rules.steps_renew_attempts && engine.jobs.steps.has_advanced(receipt) {
+        let earlier = store.counted_deliveries(store.queue_of(receipt.id), receipt.id).saturating_sub(1);
+        store.excuse(receipt.id, earlier);
+    }
+}
+
+/// Does in this entry what the leader would do for the call of a running job, if the called job is in this group.
+fn settle_locally(engine: &mut Engine, id: Index, name: &str, ask: fn(&mut Engine, &CallKey, Index) -> CallState) {
+    let Some((call, called)) = engine.jobs.steps.watched_call(id, name) else { return };
+    let state = ask(engine, &call, called);
+    // A job of another group looks lost here.
+    if matches!(state, CallState::Done { .. } | CallState::Dead(_) | CallState::GivenUp) {
+        engine.jobs.steps.tell_running_caller(&engine.store, id, &call, &state);
+    }
+}
+
+fn finish_called_job(engine: &mut Engine, queue: &str, receipt: Receipt, result: &str) -> Result<(), Error> {
+    engine.check_receipt(queue, receipt)?;
+    if !engine.jobs.steps.results.keep(&engine.store, receipt.id, result.as_bytes(), false) {
+        return Err(invalid(format!(
+            "no step waits for job {} in this way: store the result in its record",
+            receipt.id
+        )));
+    }
+    ack::finish(engine, Acknowledgement { receipt, any_delivery: false });
+    Ok(())
 }
 
 /// The id of a job if it is in this group under that id, and has not ended.

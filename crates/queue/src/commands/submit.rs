@@ -20,12 +20,13 @@ use trine_base::ids::{At, Index};
 use trine_base::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::queue::{
-    FencedSubmitted, JobSent, JobState, Member, Overflow, SendJob, Submit, SubmitFenced, Submitted,
+    FencedSubmitted, JobSent, JobState, Member, Overflow, SendJob, Submit, SubmitFenced, Submitted, WhichJob,
 };
 
 use super::Handle;
 use super::enqueue::{check_message, queue_full, store_message};
 use crate::jobs::event::JobRef;
+use crate::jobs::steps::is_watched;
 use crate::lifecycle::{Engine, overflow};
 use crate::request::{Delay, NewJob, NewMessage, Progress, UniqueKey};
 use crate::store::job_options::{DeadFlags, JobOptions, MemberKey};
@@ -81,6 +82,14 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
         engine.check_is_join(&member.queue, member.id)?;
         if let Some(first) = engine.jobs.joins.check_member(&engine.store, member_key(member))? {
             return Ok(duplicate_of(engine, first));
+        }
+    }
+    if let Some(unique) = job.unique.filter(|unique| is_watched(&engine.store, unique.key)) {
+        // A step sends its job again if its worker has crashed at the send. The first one may be done or dead by then.
+        let done = engine.jobs.steps.results.job_of(&(queue.to_owned(), unique.key.to_owned()));
+        match done.unwrap_or_else(|| engine.id_of(queue, &WhichJob::Unique(unique.key.to_owned()))) {
+            0 => engine.jobs.steps.results.check_room_for_call(&engine.store)?,
+            first => return Ok(duplicate_of(engine, first)),
         }
     }
     let succession = match resolve_conflict(engine, at, job) {

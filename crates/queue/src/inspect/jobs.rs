@@ -11,6 +11,7 @@ use trine_protocol::queue::{
 
 use super::explain::{self, Waiters};
 use crate::jobs::moves::DEAD_LETTERS;
+use crate::jobs::tombstones::describe_end;
 use crate::lifecycle::Engine;
 use crate::lifecycle::lookup::is_in_queue;
 use crate::time::Instants;
@@ -103,12 +104,9 @@ pub(crate) fn show_many(engine: &Engine, show: &ShowJobs) -> Result<JobsShown, E
 pub(crate) fn show_ended(engine: &Engine, id: Index, state: JobState) -> JobShown {
     let replaced_by = if state == JobState::Replaced { engine.jobs.tombstones.replaced_by(id) } else { 0 };
     let summary = match state {
-        JobState::Done => "it is done".to_owned(),
-        JobState::Cancelled => "it was cancelled".to_owned(),
         JobState::Replaced => format!("job {replaced_by} has replaced it"),
-        JobState::Removed => "it has expired, or was dropped or purged".to_owned(),
         _ if id == 0 => "no job holds this unique key; one that has ended is found by its id".to_owned(),
-        _ => "it is not in the queue: it never was, or it has ended and was not kept".to_owned(),
+        _ => describe_end(state).to_owned(),
     };
     JobShown { id, state, summary, replaced_by, ..JobShown::default() }
 }

@@ -45,6 +45,18 @@ impl Row for Tombstone {
     }
 }
 
+/// How a job has left its queue, in words.
+#[expect(clippy::wildcard_enum_match_arm, reason = "a job in any other state has not ended in a known way")]
+pub(crate) fn describe_end(state: JobState) -> &'static str {
+    match state {
+        JobState::Done => "it is done",
+        JobState::Cancelled => "it was cancelled",
+        JobState::Replaced => "another job has replaced it",
+        JobState::Removed => "it has expired, or was dropped or purged",
+        _ => "it is not in the queue: it never was, or it has ended and was not kept",
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tombstones {
     by_job: SideTable<Index, Tombstone>,

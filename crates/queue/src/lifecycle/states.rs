@@ -191,9 +191,12 @@ impl Engine {
     /// Makes a dead message ready, now or after a wait. A join waits for its members again.
     pub(crate) fn revive(&mut self, at: At, slot: Slot, id: Index, wait_ms: u64) {
         self.emit(JobRef { id, slot }, JobEvent::Revived);
-        if self.store.job_options.get(&id).is_some_and(|options| options.flags.cannot_move) {
-            self.store.job_options.update(&id, |options| options.flags.cannot_move = false);
+        if self.store.job_options.get(&id).is_some_and(|options| options.flags.cannot_move || options.flags.given_up) {
+            self.store
+                .job_options
+                .update(&id, |options| (options.flags.cannot_move, options.flags.given_up) = (false, false));
         }
+        self.store.excused.remove(&id);
         self.leave_state(slot, id);
         self.store.counts.redriven += 1;
 
@@ -246,6 +249,9 @@ impl Engine {
         if queue.passes_messages_on() {
             return false;
         }
+        if store.rules.begun_jobs_can_finish && self.jobs.steps.is_half_done(id) {
+            return true;
+        }
         // A job that has failed was on its way to the dead-letter queue, and only its back-off has made it too old.
         let was_nacked = queue
             .deliveries
@@ -280,6 +286,7 @@ impl Engine {
         store.gauges.bytes -= u64::from(message.bytes);
         store.job_options.remove(&id);
         store.positions.remove(&id);
+        store.excused.remove(&id);
         if let Some(expiry) = store.attributes.remove(&id).and_then(|attributes| attributes.expiry()) {
             store.timers.expiries.remove(expiry, id);
         }

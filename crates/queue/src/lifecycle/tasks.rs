@@ -7,6 +7,7 @@ use trine_protocol::queue::{JobState, LimitBy, MessageState};
 use super::Engine;
 use crate::jobs::keys::LimitKey;
 use crate::jobs::tasks::{TaskKey, TaskKind};
+use crate::store::losses::LossKind;
 
 impl Engine {
     /// Begins to remove all that a queue has, except its declaration. The first part is done at once, so a short queue
@@ -122,6 +123,14 @@ impl Engine {
             }
         }
         let more = queue.in_state(MessageState::Dead, *cursor).next().is_some();
+        let name = queue.name.clone();
+        let half_done = too_old.iter().filter(|id| self.jobs.steps.is_half_done(**id)).count() as u64;
+        self.store.record_loss(
+            &name,
+            LossKind::Expired,
+            half_done,
+            "dead_ms_max has removed a job with half-done steps",
+        );
         self.store.counts.dead_removed += too_old.len() as u64;
         for id in too_old {
             self.remove_message(id, JobState::Removed);

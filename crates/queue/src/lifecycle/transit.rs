@@ -33,6 +33,10 @@ impl Engine {
         // All go back first, so that each then leaves its queue like any other job.
         let purged = Vec::from_iter(ids.iter().map(|id| self.put_back(*id)));
         self.jobs.moves.update_due(&self.store, queue);
+        // Before any of them is removed, which could tell a caller among the others.
+        for id in ids.iter().filter(|id| has_arrived(**id)) {
+            self.jobs.steps.moved_away(&self.store, *id);
+        }
         let now = self.store.time.now;
         for (&id, is_purged) in ids.iter().zip(purged) {
             if has_arrived(id) {

@@ -28,6 +28,7 @@ impl Engine {
             let partitioned = store.queues.each().filter(|queue| queue.policy().partitions > 1 && queue.len() > 0);
             work.extend(partitioned.map(|queue| to_partitions(&queue.name)));
             work.extend(jobs.topics.due_work());
+            work.extend(jobs.steps.due_work());
             work.extend(jobs.moves.traces.due_targets().map(|queue| Work::Traces { queue: queue.clone() }));
             work.extend(
                 store
@@ -43,6 +44,7 @@ impl Engine {
     pub(crate) fn take_new_work(&mut self) -> BTreeSet<Work> {
         let mut work = std::mem::take(&mut self.new_work);
         work.extend(self.jobs.topics.take_woken());
+        work.extend(self.jobs.steps.take_woken());
         if self.store.rules.uses_streams && !Arc::ptr_eq(&self.announced_moves, self.jobs.moves.due()) {
             self.announced_moves = Arc::clone(self.jobs.moves.due());
             work.extend(self.due_moves());

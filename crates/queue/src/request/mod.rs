@@ -29,7 +29,7 @@ pub(crate) use send::{
 use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;
 
-/// The last error of a move task that has had to skip messages.
+/// The last error of a move task that has had to skip messages, as the entries of feature level 4 store it.
 pub(crate) const SOME_STAY: &str = "some jobs stay: they belong to joins, are too large for the target, or their unique keys are held \
     or replaced there; for those that come from no queue with this dead_to, name a target";
 

@@ -8,6 +8,7 @@ use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS
 use trine_protocol::queue::{BatchMessage, Header, JobPlace, JobSteps};
 
 use super::send::dedup_id_of;
+use crate::jobs::steps::StepDetails;
 use crate::rules::Rules;
 
 /// Begins the deduplication id of a copy that a move task has made. A header could not say that, because a message may
@@ -49,6 +50,9 @@ pub(crate) struct MovedCopy<'a> {
     /// Whether it must not move again as a dead letter, because it could circle for ever.
     pub(crate) is_last_move: bool,
     pub(crate) steps: Option<JobSteps>,
+    pub(crate) step_details: Vec<StepDetails>,
+    /// Its caller has gone on without it.
+    pub(crate) is_given_up: bool,
 }
 
 impl<'a> MovedCopy<'a> {
@@ -72,6 +76,8 @@ impl<'a> MovedCopy<'a> {
             keep_ms: job.map_or(0, |job| job.keep_ms),
             is_last_move,
             steps: header(Header::STEPS).and_then(decode_steps),
+            step_details: Vec::new(),
+            is_given_up: false,
         }
     }
 }

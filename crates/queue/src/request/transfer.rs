@@ -10,6 +10,8 @@ use trine_base::ledger::{Identity, Payer};
 use trine_protocol::Error;
 use trine_protocol::queue::{EnqueueOptions, JobPlace, JobSteps, MoveTask, MovingMessage, WhichJob};
 
+use crate::jobs::steps::StepDetails;
+
 /// Something that a group's leader has to do with the help of other groups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Work {
@@ -19,6 +21,8 @@ pub enum Work {
     Subscription { id: u64, queue: String },
     /// Asks whether the jobs that have moved to this queue still exist.
     Traces { queue: String },
+    /// Asks what has become of the jobs that steps have sent to this queue.
+    Calls { queue: String },
     /// Asks by how much transfers have put an identity over its quota in another group.
     Quota { identity: Identity, group: u32 },
 }
@@ -72,6 +76,11 @@ pub(crate) struct JobRecord {
     pub(crate) token: u64,
     pub(crate) payer: Identity,
     pub(crate) steps: Option<JobSteps>,
+    #[serde(default)]
+    pub(crate) step_details: Vec<StepDetails>,
+    /// Its caller has gone on without it.
+    #[serde(default)]
+    pub(crate) is_given_up: bool,
 }
 
 /// What a target has done with a batch. It never changes its mind. Every job that it has not stored goes back.
@@ -79,7 +88,7 @@ pub(crate) struct JobRecord {
 pub(crate) struct Verdict {
     /// The old id and the new id of each job that it has stored, in the order of the batch.
     pub(crate) stored: Vec<(Index, Index)>,
-    /// The jobs that it would refuse again: they are too large, or cannot have their unique keys.
+    /// The jobs that it would refuse again: they are too large, were given up, or cannot have their unique keys.
     pub(crate) rejected: Vec<Index>,
     /// Why it has stopped before the end of the batch.
     pub(crate) error: Option<Error>,
@@ -126,6 +135,12 @@ pub(crate) enum Step {
     /// At the source: what another group has said, when the row had this version. Jobs have moved on from there
     /// to the `further_groups`.
     SetExcess { identity: Identity, group: u32, version: u64, excess: Excess, further_groups: Vec<u32> },
+    /// At the callers: what has become of the jobs with these unique keys, which they have sent to a queue.
+    UpdateCalls { queue: String, states: Vec<(String, CallState)> },
+    /// At called jobs: marks those that are dead as given up. Gives a [`CallState`] for each.
+    GiveUpCalls { queue: String, calls: Vec<OpenCall> },
+    /// At called jobs: their callers have the results with these unique keys.
+    ReleaseResults { queue: String, keys: Vec<String> },
 }
 
 /// The result of [`Step::Copy`].
@@ -160,6 +175,55 @@ pub(crate) enum Query {
     Locate { queue: String, job: WhichJob, payer: Payer },
     /// Whether a subscription or a `dead_to` of this group names a queue. Gives a `bool`.
     IsTarget { queue: String },
+    /// At the callers: gives the next calls to a queue after this unique key, as `Vec<OpenCall>`.
+    OpenCalls { queue: String, after: String },
+    /// At called jobs: gives a [`CallState`] for each.
+    CallStates { queue: String, calls: Vec<OpenCall> },
+}
+
+/// A called job that the leader of its caller's group polls.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OpenCall {
+    /// Its unique key.
+    pub(crate) key: String,
+    pub(crate) id: Index,
+    pub(crate) interest: Interest,
+}
+
+/// What the caller's group waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Interest {
+    /// That the called job ends or dies.
+    End,
+    /// That it is no longer dead.
+    Redrive,
+    /// That it is given up, or no longer dead.
+    GivingUp,
+    /// That its result is released, or that it is given up. No caller waits.
+    CleanUp,
+    /// Nothing for now, because the caller is in transit.
+    Later,
+}
+
+/// What a queue knows of a called job. The texts say why it has no result.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum CallState {
+    Unfinished,
+    /// The value is None if it is too large for a step. `cached_as` is the job's id if its record has the value too.
+    Done {
+        value: Option<String>,
+        cached_as: Option<Index>,
+    },
+    Dead(String),
+    /// It is dead, and has just been marked so that no bulk retry runs it.
+    GivenUp,
+    Lost(String),
+    Moved {
+        to: JobPlace,
+        why: String,
+    },
+    /// It is in transit, or its result does not fit into this answer.
+    Unknown,
 }
 
 /// What a queue knows of the jobs that an id or a unique key may name.
@@ -220,6 +284,8 @@ pub(crate) struct Outgoing {
     pub(crate) at_ms: u64,
     pub(crate) delay_ms: u64,
     pub(crate) payer: Identity,
+    pub(crate) step_details: Vec<StepDetails>,
+    pub(crate) is_given_up: bool,
 }
 
 /// A queue as the target of a transfer.

@@ -120,7 +120,11 @@ impl State {
     }
 
     /// Removes a message whose receipt has passed [`State::check_receipt`], and returns its id.
-    pub fn acknowledge(&mut self, receipt: Receipt) -> Index {
+    /// `result` is what the same entry writes to the job's record. If a step has called the job, it is kept for that too.
+    pub fn acknowledge(&mut self, receipt: Receipt, result: Option<&[u8]>) -> Index {
+        if let Some(result) = result {
+            self.engine.jobs.steps.results.keep(&self.engine.store, receipt.id, result, true);
+        }
         ack::finish(&mut self.engine, Acknowledgement { receipt, any_delivery: false })
     }
 

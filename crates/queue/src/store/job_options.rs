@@ -36,6 +36,10 @@ pub(crate) struct DeadFlags {
     pub(crate) outdated: bool,
     /// It has circled through dead-letter queues, or is too large for the next one. A redrive clears this.
     pub(crate) cannot_move: bool,
+    /// A step has called it, and that job has gone on without it. A redrive takes it only if it names its id, and no move
+    /// task takes it. From feature level 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) given_up: bool,
 }
 
 impl DeadFlags {
@@ -52,4 +56,12 @@ impl JobOptions {
 
 impl Row for JobOptions {
     const LETTER: u8 = b'j';
+}
+
+/// The deliveries of a job since its last redrive that count for its steps, and not for the job. From feature level 5.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Excused(pub(crate) u32);
+
+impl Row for Excused {
+    const LETTER: u8 = b'E';
 }

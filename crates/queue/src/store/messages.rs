@@ -10,6 +10,7 @@ use trine_protocol::queue::{Attempt, AttemptEnd, BackOff, DeadLetter, DeliveryTe
 
 use super::Store;
 use super::delivery::{BodyKey, Delivery};
+use super::job_options::Excused;
 use super::positions::Position;
 use super::queues::Queue;
 use super::table::Slot;
@@ -102,10 +103,32 @@ impl Store {
         }
     }
 
-    /// The deliveries of a message since its last redrive.
+    /// The back-off of a message: its own, or else that of its queue.
+    pub(crate) fn back_off(&self, queue: &Queue, id: Index) -> Option<BackOff> {
+        let of_queue = Some(queue.policy().back_off).filter(|back_off| *back_off != BackOff::None);
+        self.attributes.get(&id).and_then(|attributes| attributes.back_off).or(of_queue)
+    }
+
+    /// Whether the job that has called this one has gone on without it.
+    pub(crate) fn is_given_up(&self, id: Index) -> bool {
+        self.job_options.get(&id).is_some_and(|options| options.flags.given_up)
+    }
+
+    fn excused_deliveries(&self, id: Index) -> u32 {
+        self.excused.get(&id).map_or(0, |excused| excused.0)
+    }
+
+    /// Lets so many more deliveries of a job count for its steps instead.
+    pub(crate) fn excuse(&mut self, id: Index, deliveries: u32) {
+        if deliveries > 0 {
+            self.excused.insert(id, Excused(self.excused_deliveries(id).saturating_add(deliveries)));
+        }
+    }
+
+    /// The deliveries of a message that count towards its maximum.
     pub(crate) fn counted_deliveries(&self, queue: &Queue, id: Index) -> u32 {
         let before_redrive = self.attributes.get(&id).map_or(0, |attributes| attributes.forgiven);
-        queue.delivery_count(id).saturating_sub(before_redrive)
+        queue.delivery_count(id).saturating_sub(before_redrive).saturating_sub(self.excused_deliveries(id))
     }
 
     /// Whether a message has been delivered as often as it may be.
@@ -120,17 +143,16 @@ impl Store {
         let policy = queue.policy();
         let attributes = self.attributes.get(&id);
         let forgiven = attributes.map_or(0, |attributes| attributes.forgiven);
-        let back_off = match attributes.and_then(|attributes| attributes.back_off) {
-            Some(own) => Some(own),
-            None if policy.back_off == BackOff::None => None,
-            None => Some(policy.back_off),
-        };
-        let back_off_ms = back_off.and_then(|back_off| {
+        let excused = self.excused_deliveries(id);
+        let back_off_ms = self.back_off(queue, id).and_then(|back_off| {
             let delivery = queue.deliveries.get(id)?;
-            Some(back_off.wait_ms(id, delivery.token, delivery.count.saturating_sub(forgiven)))
+            Some(back_off.wait_ms(id, delivery.token, delivery.count.saturating_sub(forgiven).saturating_sub(excused)))
         });
-        let max_deliveries = self.max_deliveries(queue, id);
-        DeliveryTerms { visibility_ms: policy.visibility_ms, max_deliveries, back_off_ms, forgiven }
+        let max_deliveries = match self.max_deliveries(queue, id) {
+            0 => 0,
+            max => max.saturating_add(excused),
+        };
+        DeliveryTerms { visibility_ms: policy.visibility_ms, max_deliveries, back_off_ms, forgiven, excused }
     }
 
     /// Adds a delivery to the history of a message. To save memory, this is skipped if the message has no attributes

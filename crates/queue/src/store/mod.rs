@@ -118,6 +118,7 @@ pub(crate) struct Store {
     pub(crate) in_transit: SideTable<Index, InTransit>,
     /// By identity and group.
     pub(crate) excess: SideTable<(Identity, u32), KnownExcess>,
+    pub(crate) excused: SideTable<Index, job_options::Excused>,
 
     // The queues and their settings, by name.
     pub(crate) queues: Queues,

@@ -110,7 +110,7 @@ impl Store {
         records
     }
 
-    pub(crate) fn side_tables(&self) -> [&dyn Records; 8] {
+    pub(crate) fn side_tables(&self) -> [&dyn Records; 9] {
         [
             &self.job_options,
             &self.large_headers,
@@ -118,12 +118,13 @@ impl Store {
             self.profiles.table(),
             &self.in_transit,
             &self.excess,
+            &self.excused,
             &self.topics,
             &self.losses,
         ]
     }
 
-    pub(crate) fn side_tables_mut(&mut self) -> [&mut dyn Records; 8] {
+    pub(crate) fn side_tables_mut(&mut self) -> [&mut dyn Records; 9] {
         [
             &mut self.job_options,
             &mut self.large_headers,
@@ -131,6 +132,7 @@ impl Store {
             self.profiles.table_mut(),
             &mut self.in_transit,
             &mut self.excess,
+            &mut self.excused,
             &mut self.topics,
             &mut self.losses,
         ]

@@ -190,7 +190,7 @@ impl Model {
         if rejects {
             group.execute(Nack { queue: name.into(), receipt, reject: true, ..Nack::default() }.into()).unwrap();
         } else {
-            group.state.acknowledge(receipt);
+            group.state.acknowledge(receipt, None);
             consumed.push((queue, now, String::from_utf8_lossy(&group.contents[&taken.id].body).parse().unwrap()));
         }
         true

@@ -34,6 +34,7 @@
 //! wait until the topic's group is copied. A restored topic then sends those messages again, and the numbers drop the
 //! ones that a restored queue has.
 
+mod calls;
 mod link;
 mod moves;
 mod stepper;
@@ -41,6 +42,7 @@ mod subscriptions;
 mod targets;
 mod upkeep;
 
+use calls::CallRunner;
 use link::Link;
 use moves::MoveRunner;
 pub use stepper::Stepper;
@@ -81,6 +83,9 @@ pub trait Cluster {
 
     /// Whether a backup has yet to copy this group.
     fn awaits_backup(&self, group: u32) -> bool;
+
+    /// Deletes the records of these jobs from the cache. If that fails, they expire.
+    async fn delete_records(&self, queue: &str, ids: &[u64]);
 }
 
 /// What follows a round of a [`Runner`].
@@ -90,7 +95,7 @@ pub enum Next {
     Done,
     /// Another round, after so many milliseconds.
     Pause(u64),
-    /// Another round after [`retry_ms`], because so many in a row have failed.
+    /// Another round after [`retry_ms`], because so many in a row have failed, or have found nothing new.
     Retry(u32),
 }
 
@@ -113,6 +118,7 @@ pub struct Runner {
 enum Task {
     Move(MoveRunner),
     Subscription(SubscriptionRunner),
+    Calls(CallRunner),
     Traces { queue: String },
     Quota { identity: Identity, group: u32 },
 }
@@ -123,10 +129,18 @@ impl Runner {
         let task = match work {
             Work::Move(of) => Task::Move(MoveRunner::new(of)),
             Work::Subscription { id, queue } => Task::Subscription(SubscriptionRunner::new(id, queue)),
+            Work::Calls { queue } => Task::Calls(CallRunner::new(queue)),
             Work::Traces { queue } => Task::Traces { queue },
             Work::Quota { identity, group } => Task::Quota { identity, group },
         };
         Self { group, task, failures: 0 }
+    }
+
+    /// Tells the runner that the group has announced its work again.
+    pub fn announce(&mut self) {
+        if let Task::Calls(runner) = &mut self.task {
+            runner.hurry();
+        }
     }
 
     /// Does the next round, which handles at most a page of messages.
@@ -135,6 +149,7 @@ impl Runner {
         let result = match &mut self.task {
             Task::Move(runner) => runner.round(&link).await,
             Task::Subscription(runner) => runner.round(&link).await,
+            Task::Calls(runner) => runner.round(&link).await,
             Task::Traces { queue } => upkeep::check_traces(&link, queue).await,
             Task::Quota { identity, group } => upkeep::poll_quota(&link, identity, *group).await,
         };

@@ -44,6 +44,9 @@ impl Cluster for Mailbox {
     fn awaits_backup(&self, _: u32) -> bool {
         self.awaits_backup.get()
     }
+
+    /// It has no cache.
+    async fn delete_records(&self, _: &str, _: &[u64]) {}
 }
 
 /// A runner that does one round after the other, without pauses. Dropping it is a crash of its leader.

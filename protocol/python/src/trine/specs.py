@@ -104,6 +104,7 @@ SPECS: dict[type, Spec] = {
     wire.ShowTopic: Spec("Leader", False, (), names=(("queue", ("topic",)),)),
     wire.ListTopics: Spec("Leader", False, (), "group"),
     wire.ListLosses: Spec("Leader", False, (), "group"),
+    wire.UpdateSteps: Spec("Log", True, (), names=(("queue", ("queue",)),)),
     wire.Acquire: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Release: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Renew: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),

@@ -155,6 +155,8 @@ JOIN_MEMBERS_MAX = 100_000
 JOIN_OPEN_MS_DEFAULT = 60_000
 # Bytes of a step's name, so that its idempotency key fits other systems; above it TooLarge.
 STEP_NAME_BYTES_MAX = 128
+# Bytes of the stored failure of a step; above it TooLarge.
+STEP_ERROR_BYTES_MAX = 4_096
 # Steps of one job; above it TooLarge.
 STEPS_MAX = 1_000
 # Names and values of one job's steps, with 128 bytes for each, so that they move with the largest body; above it
@@ -294,6 +296,8 @@ SearchState: TypeAlias = Literal["Ready", "Delayed", "Scheduled", "Retrying", "I
 Setting: TypeAlias = str | Mapping[str, Any]
 Source: TypeAlias = Literal["LocalCache", "MainMemory"]
 StepAction: TypeAlias = str | Mapping[str, Any]
+StepChange: TypeAlias = str | Mapping[str, Any]
+StepFilter: TypeAlias = Literal["Begun", "Waiting"]
 StepKind: TypeAlias = Literal["Run", "Sleep", "Wait", "Call"]
 StepState: TypeAlias = Literal["Waiting", "Done", "TimedOut", "Failed"]
 Suspicion: TypeAlias = Literal["None", "TimedOut", "Suspect"]
@@ -1112,12 +1116,15 @@ class DeliveryTerms(NamedTuple):
     max_deliveries: The attempts that the message has; 0 for no limit.
     back_off_ms: The wait after a failure of this delivery; nil if there is no back-off.
     forgiven: The deliveries before the last redrive, which do not count as attempts.
+    excused: The attempts since then that belong to the job's steps. max_deliveries is raised by them, and a worker has
+        to add them to a limit of its own. From feature level 5.
     """
 
     visibility_ms: int
     max_deliveries: int
     back_off_ms: int | None
     forgiven: int
+    excused: int = 0
 
 
 class Delivery(NamedTuple):
@@ -1832,7 +1839,7 @@ class FurtherCause(NamedTuple):
     """A cause in words. Later versions add kinds.
 
     kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving, Schedule, DeadMessages, Priority, Turn, GaveWay,
-        Failing, Looping, Retrying, Suspect, Declined, Topic or Loss.
+        Failing, Looping, Retrying, Suspect, Declined, Steps, Topic or Loss.
     sentence: The sentence for people to read.
     ends_in_ms: Milliseconds until the cause ends; 0 if no time ends it.
     """
@@ -3267,6 +3274,7 @@ class MessageFilter(NamedTuple):
     tenant: Their tenant.
     text: A text in their body, headers, keys, tenant or reasons, in any case. At most REASON_BYTES_MAX bytes.
     cause: A CauseGroup.cause.
+    steps: How far their steps are. Needs feature level 5.
     """
 
     state: SearchState | None = None
@@ -3277,6 +3285,7 @@ class MessageFilter(NamedTuple):
     tenant: str = ""
     text: str = ""
     cause: str = ""
+    steps: StepFilter | None = None
 
 
 class SearchPlace(NamedTuple):
@@ -3314,7 +3323,7 @@ class SearchMessages(NamedTuple):
     """
 
     queue: str
-    filter: MessageFilter = MessageFilter(None, (), "", "", "", "", "", "")
+    filter: MessageFilter = MessageFilter(None, (), "", "", "", "", "", "", None)
     wants: Wanted = "Messages"
     after: SearchPlace | None = None
     as_of: Moment | None = None
@@ -3337,6 +3346,19 @@ class MessageFailure(NamedTuple):
     at_ms: int
 
 
+class StepWait(NamedTuple):
+    """What a job waits for in its steps.
+
+    what: In words, such as waits for the signal 'approved'.
+    cause: The same without the parts that differ between jobs.
+    since_ms: When the wait has begun, in milliseconds since 1970.
+    """
+
+    what: str
+    cause: str
+    since_ms: int
+
+
 class FoundMessage(NamedTuple):
     """A message that a search has found.
 
@@ -3346,6 +3368,7 @@ class FoundMessage(NamedTuple):
     unique: Its unique key; empty for none.
     task: Its task; empty for none.
     failure: Why it has died, here or before it became a dead letter, or else why its last attempt has failed.
+    wait: What it waits for in its steps. From feature level 5.
     """
 
     message: PeekedMessage
@@ -3354,6 +3377,7 @@ class FoundMessage(NamedTuple):
     unique: str
     task: str
     failure: MessageFailure | None
+    wait: StepWait | None = None
 
 
 class CauseGroup(NamedTuple):
@@ -4355,6 +4379,85 @@ class Losses(NamedTuple):
 
     losses: Sequence[Loss]
     more: bool
+
+
+class UpdateSteps(NamedTuple):
+    """Reads or changes the history of the job that a delivery belongs to. Outcomes other than failures are stored with
+    TakeStep. Every change but Finish may be repeated. Needs feature level 5.
+
+    queue: Name of the queue.
+    receipt: The delivery.
+    change: What to do.
+    """
+
+    queue: str
+    receipt: Receipt
+    change: StepChange
+
+    def answer(self, raw: object) -> StepHistory:
+        """Reads the answer to this command."""
+        answer: StepHistory = READERS[StepHistory](raw)
+        return answer
+
+
+class StepFailure(NamedTuple):
+    """A failed attempt of a step's function.
+
+    name: The step's name.
+    error: What to store if this was the last attempt, 1 to STEP_ERROR_BYTES_MAX bytes.
+    attempts_max: The attempts that the step has; 0 for as many as its job.
+    task_attempts_max: The attempts of the job if neither it nor its queue has a limit; 0 for no limit.
+    task_back_off: The back-off if neither the job nor its queue has one.
+    """
+
+    name: str
+    error: str
+    attempts_max: int
+    task_attempts_max: int
+    task_back_off: BackOff
+
+
+class StepName(NamedTuple):
+    """Names one step of a job.
+
+    kind: Its kind.
+    name: Its name.
+    """
+
+    kind: StepKind
+    name: str
+
+
+class StepEntry(NamedTuple):
+    """A step with its history.
+
+    step: The step.
+    failures: How often its function has failed.
+    handled: It has failed, and that is final.
+    awaited: This delivery waits for it already, so the worker can snooze without taking the step.
+    abandoned: The job has gone on without the branch that waited here. In a replay, that branch stops at this step.
+    """
+
+    step: StepLine
+    failures: int
+    handled: bool
+    awaited: bool
+    abandoned: bool
+
+
+class StepHistory(NamedTuple):
+    """Answer to UpdateSteps.
+
+    key: As in JobSteps.key. Only for Resume, like the next field.
+    blocks_key: As in JobSteps.blocks_key.
+    steps: All steps for Resume, and one for Fail and Handle.
+    wait_ms: Unless it is 0, the job may not begin its steps yet: snooze for so many milliseconds.
+    """
+
+    key: str
+    blocks_key: bool
+    steps: Sequence[StepEntry]
+    wait_ms: int
 
 
 class Acquire(NamedTuple):
@@ -5770,7 +5873,7 @@ READERS[Enqueued] = struct(Enqueued, integer, boolean, optional(READERS[Durabili
 READERS[Dequeue] = struct(Dequeue, text, integer, integer, integer, text)
 READERS[Header] = struct(Header, text, text)
 READERS[Attributes] = struct(Attributes, integer, text, text, listed(READERS[Header]))
-READERS[DeliveryTerms] = struct(DeliveryTerms, integer, integer, optional(integer), integer)
+READERS[DeliveryTerms] = struct(DeliveryTerms, integer, integer, optional(integer), integer, integer)
 READERS[Delivery] = struct(Delivery, integer, integer, integer, data, optional(READERS[Attributes]), optional(READERS[DeliveryTerms]))
 READERS[Dequeued] = struct(Dequeued, listed(READERS[Delivery]))
 READERS[Ack] = struct(Ack, text, case, optional(READERS[IfToken]))
@@ -5904,12 +6007,13 @@ READERS[NotedRedriven] = struct(NotedRedriven, integer, boolean)
 READERS[ListConsumers] = struct(ListConsumers, text)
 READERS[ConsumerLine] = struct(ConsumerLine, text, integer, integer)
 READERS[Consumers] = struct(Consumers, listed(READERS[ConsumerLine]), boolean)
-READERS[MessageFilter] = struct(MessageFilter, optional(case), listed(integer), text, text, text, text, text, text)
+READERS[MessageFilter] = struct(MessageFilter, optional(case), listed(integer), text, text, text, text, text, text, optional(case))
 READERS[SearchPlace] = struct(SearchPlace, integer, integer)
 READERS[Moment] = struct(Moment, integer, integer)
 READERS[SearchMessages] = struct(SearchMessages, text, READERS[MessageFilter], case, optional(READERS[SearchPlace]), optional(READERS[Moment]), integer)
 READERS[MessageFailure] = struct(MessageFailure, text, integer)
-READERS[FoundMessage] = struct(FoundMessage, READERS[PeekedMessage], READERS[SearchPlace], boolean, text, text, optional(READERS[MessageFailure]))
+READERS[StepWait] = struct(StepWait, text, text, integer)
+READERS[FoundMessage] = struct(FoundMessage, READERS[PeekedMessage], READERS[SearchPlace], boolean, text, text, optional(READERS[MessageFailure]), optional(READERS[StepWait]))
 READERS[CauseGroup] = struct(CauseGroup, text, integer, integer, READERS[MessageFailure], integer)
 READERS[Pick] = struct(Pick, integer, integer, case)
 READERS[MessagesFound] = struct(MessagesFound, listed(READERS[FoundMessage]), listed(READERS[CauseGroup]), listed(READERS[Pick]), integer, integer, integer, optional(READERS[SearchPlace]), READERS[Moment])
@@ -5975,6 +6079,11 @@ READERS[Topics] = struct(Topics, listed(READERS[TopicLine]), boolean)
 READERS[ListLosses] = struct(ListLosses, integer, text, text)
 READERS[Loss] = struct(Loss, text, text, integer, integer, integer, text)
 READERS[Losses] = struct(Losses, listed(READERS[Loss]), boolean)
+READERS[UpdateSteps] = struct(UpdateSteps, text, READERS[Receipt], case)
+READERS[StepFailure] = struct(StepFailure, text, text, integer, integer, case)
+READERS[StepName] = struct(StepName, case, text)
+READERS[StepEntry] = struct(StepEntry, READERS[StepLine], integer, boolean, boolean, boolean)
+READERS[StepHistory] = struct(StepHistory, text, boolean, listed(READERS[StepEntry]), integer)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -6160,6 +6269,7 @@ COMMANDS: dict[type, Command] = {
     ShowTopic: Command(0x0256, "ShowTopic", "queue", "Freely"),
     ListTopics: Command(0x0257, "ListTopics", "queue", "Freely"),
     ListLosses: Command(0x0258, "ListLosses", "queue", "Freely"),
+    UpdateSteps: Command(0x0259, "UpdateSteps", "queue", "InSession"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

@@ -119,6 +119,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("cancel job", CancelJob { queue: mail(), job: key }.into()),
         ("submit fenced", SubmitFenced::new(job(), fence.clone()).into()),
         ("take step", TakeStep::new(mail(), RECEIPT, "charge", StepAction::Run("true".into())).into()),
+        ("update steps", UpdateSteps::new(mail(), RECEIPT, StepChange::Fail(StepFailure::new("ship", "{}"))).into()),
         ("signal", Signal::new(mail(), WhichJob::Id(41), "approved", "true").into()),
         ("run job", RunJob { queue: mail(), job: WhichJob::Id(41) }.into()),
         ("list members", ListMembers { queue: mail(), id: 41, from: 1_000 }.into()),
@@ -163,6 +164,8 @@ answers! {
     };
     let job = Some(JobPlace { queue: mail(), id: 44 });
     let line_of_step = StepLine { name: "ship".into(), kind: StepKind::Call, left_ms: 50, job, ..StepLine::default() };
+    let entry = StepEntry { step: line_of_step.clone(), awaited: true, ..StepEntry::default() };
+    let history = StepHistory { key: "9f".into(), steps: vec![entry], ..StepHistory::default() };
     let steps = JobSteps { key: "9f".into(), steps: vec![line_of_step], blocks_key: false };
     let members = vec![MemberLine { place: 2, queue: mail(), id: 44, state: JobState::Done }];
     let schedule = ScheduleShown { line: Box::new(line()), definition: definition(), upcoming_ms: vec![1_800_086_400_000] };
@@ -175,6 +178,7 @@ answers! {
         ("answer to cancel job", Response::CancelJob(JobCancelled { id: 41, was: JobState::Running })),
         ("answer to submit fenced", Response::SubmitFenced(FencedSubmitted::default())),
         ("answer to take step", Response::TakeStep(steps)),
+        ("answer to update steps", Response::UpdateSteps(history)),
         ("answer to signal", Response::Signal(Signalled { id: 41, duplicate: true, late: false })),
         ("answer to run job", Response::RunJob(JobReadied { id: 41, was: JobState::Dead })),
         ("answer to list members", Response::ListMembers(Members { members, more: true })),

@@ -428,7 +428,7 @@ impl Machine {
             Operation::KeepAlive => Ok(Answer::Kept),
             Operation::Reshape(reshape) => self.reshape(at, reshape).map(Answer::Reshaped),
             Operation::HandOff(hand_off) => self.hand_off(at, by, hand_off),
-            Operation::Transact(transact) => self.transact(at, by, transact).map(Answer::Transacted),
+            Operation::Transact(transact) => self.transact(at, by, transact, None).map(Answer::Transacted),
         }
     }
 

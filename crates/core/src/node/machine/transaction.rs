@@ -10,7 +10,7 @@
 use trine_base::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::lock::Mode;
-use trine_protocol::queue::{HandOff, LockStep, Transact};
+use trine_protocol::queue::{HandOff, LockStep, RESULT_TYPE, Transact};
 
 use crate::bugs::{self, Bug};
 use crate::cache::{self, Applied, Own, Steps, StepsDone, WriteDone};
@@ -22,7 +22,7 @@ use crate::node::machine::command::Answer;
 impl Machine {
     pub(crate) fn hand_off(&mut self, at: At, by: lock::Caller, hand_off: &HandOff) -> Result<Answer, Error> {
         hand_off.check()?;
-        let StepsDone { acked, enqueued, .. } = self.transact(at, by, &hand_off.clone().into())?;
+        let StepsDone { acked, enqueued, .. } = self.transact(at, by, &hand_off.clone().into(), None)?;
         Ok(Answer::HandedOff { acked, enqueued })
     }
 
@@ -38,7 +38,8 @@ impl Machine {
             Some(Steps(transact)) if !self.memory.is_void(own) => transact,
             _ => return Ok(self.memory.apply(at, &write)),
         };
-        let steps = self.transact(at, by, transact);
+        let result = own.value.as_deref().filter(|_| own.content_type == RESULT_TYPE);
+        let steps = self.transact(at, by, transact, result);
         if steps.is_ok() || bugs::has(Bug::WriteWithoutItsSteps) {
             self.memory.apply(at, &write);
         }
@@ -46,8 +47,14 @@ impl Machine {
         Ok(Applied::Transacted(WriteDone { epoch: at.index, sum: own.sum, steps: Some(steps) }))
     }
 
-    /// Executes the steps of a transaction other than its cache write.
-    pub(crate) fn transact(&mut self, at: At, by: lock::Caller, transact: &Transact) -> Result<StepsDone, Error> {
+    /// Executes the steps of a transaction other than its cache write, which may store the job's `result`.
+    pub(crate) fn transact(
+        &mut self,
+        at: At,
+        by: lock::Caller,
+        transact: &Transact,
+        result: Option<&[u8]>,
+    ) -> Result<StepsDone, Error> {
         let Transact { if_delivery, ack, enqueue, headers, lock, fence, write: _ } = transact;
         if let Some(ack) = ack {
             self.queue.release_slot_of(&ack.queue, ack.receipt);
@@ -84,7 +91,7 @@ impl Machine {
         self.queue.ledger().waive_quotas();
         let mut done = StepsDone { acked: None, enqueued: None, fenced };
         if let Some(ack) = ack {
-            done.acked = Some(self.queue.acknowledge(ack.receipt));
+            done.acked = Some(self.queue.acknowledge(ack.receipt, result));
         }
         if let Some(enqueue) = enqueue {
             done.enqueued = Some(self.queue.enqueue_one(at, enqueue, headers).expect("it was checked"));

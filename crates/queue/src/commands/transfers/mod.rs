@@ -4,8 +4,10 @@
 //! | --- | --- |
 //! | `source` | the steps at the queue or topic that jobs leave |
 //! | `target` | the steps at the queue that gets them |
+//! | `calls` | the steps and questions at the queue of called jobs |
 //! | `queries` | the questions to both |
 
+pub(super) mod calls;
 pub(crate) mod queries;
 mod source;
 mod target;
@@ -46,6 +48,19 @@ impl Handle for ApplyTransfer {
                 {
                     engine.begin_deletion(&queue);
                 }
+            }
+            Step::UpdateCalls { queue, states } => {
+                for (key, state) in states {
+                    let effects = engine.jobs.steps.call_changed(&engine.store, &(queue.clone(), key), &state);
+                    engine.perform(effects);
+                }
+            }
+            Step::GiveUpCalls { queue, calls } => {
+                let states = calls.into_iter().map(|call| calls::give_up(engine, &(queue.clone(), call.key), call.id));
+                result = encode(&Vec::from_iter(states));
+            }
+            Step::ReleaseResults { queue, keys } => {
+                keys.into_iter().for_each(|key| engine.jobs.steps.results.release(&(queue.clone(), key)));
             }
             Step::Forget { subscription } => engine.jobs.topics.forget(subscription),
             Step::RenewTraces { rows, gone } => source::renew_traces(engine, &rows, gone),

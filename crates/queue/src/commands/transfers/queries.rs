@@ -9,7 +9,7 @@ use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, VALUE_BYTES_MAX};
 use trine_protocol::queue::{EnqueueOptions, Flow, JobPlace, MovingMessage, PeekedMessage, ReadTransfer, WhichJob};
 
-use super::{source, target};
+use super::{calls, source, target};
 use crate::lifecycle::Engine;
 use crate::request::transfer::{
     Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, Query, SubscriptionPage,
@@ -54,6 +54,10 @@ pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Res
         Query::IsTarget { queue } => {
             encode(&(jobs.topics.has_subscriber(&queue) || store.profiles.sources(&queue, "").next().is_some()))
         }
+        Query::OpenCalls { queue, after } => {
+            encode(&Vec::from_iter(jobs.steps.open_calls(store, &queue, after).take(BATCH_MAX as usize)))
+        }
+        Query::CallStates { queue, calls } => encode(&calls::states_of(engine, &queue, calls)),
         Query::Locate { queue, job, payer } => encode(&locate(engine, &queue, &job, &payer)),
     };
     Ok((result, ids))
@@ -164,7 +168,15 @@ fn jobs_of_batch(engine: &Engine, now: Instants, id: BatchId) -> Vec<Outgoing> {
             steps: jobs.steps.show(store, id, now.log_ms),
         };
         let (at_ms, delay_ms) = date_and_delay(store, now, job.due);
-        Some(Outgoing { moving, ttl_ms, at_ms, delay_ms, payer: store.sender_of(id) })
+        Some(Outgoing {
+            moving,
+            ttl_ms,
+            at_ms,
+            delay_ms,
+            payer: store.sender_of(id),
+            step_details: jobs.steps.details_of(id),
+            is_given_up: store.is_given_up(id),
+        })
     };
     jobs.streams.batch(id).into_iter().flat_map(|batch| &batch.ids).filter_map(outgoing).collect()
 }

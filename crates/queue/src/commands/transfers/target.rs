@@ -89,7 +89,12 @@ fn store_job(
     engine.store.ledger.set_payer(Some(terms.map(Payer::from).unwrap_or_default()));
 
     let copy_kind = if kind == MoveKind::DeadLetters { CopyKind::DeadLetter } else { CopyKind::Task };
-    let copy = MovedCopy { steps: job.steps, ..MovedCopy::decode(&batch.queue, message, copy_kind) };
+    let copy = MovedCopy {
+        steps: job.steps,
+        step_details: job.step_details,
+        is_given_up: job.is_given_up,
+        ..MovedCopy::decode(&batch.queue, message, copy_kind)
+    };
     let BatchMessage { body, headers, options, job } = message;
     let mut single =
         batch.single(BatchMessage { options: options.clone(), job: job.clone(), ..BatchMessage::new(body.clone()) });

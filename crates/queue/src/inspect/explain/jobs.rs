@@ -13,6 +13,9 @@ use crate::monitor::health;
 
 /// An explanation names the most frequent cause among this many of the newest retrying messages.
 const RETRYING_SCANS_MAX: usize = 256;
+/// It names so many kinds of waits in steps, among this many of the oldest and of the newest delayed messages.
+const WAITS_MAX: usize = 5;
+const WAIT_SCANS_MAX: usize = 500;
 
 impl Explainer<'_> {
     /// Why a delayed message waits, if it waits for other jobs or was snoozed or declined.
@@ -78,6 +81,28 @@ impl Explainer<'_> {
         let sentence =
             format!("{waiting}: a message that may crash its worker does not run beside another timed-out one");
         (count > 0).then(|| cause("Suspect", sentence))
+    }
+
+    /// What the jobs of the queue wait for in their steps, the most frequent wait first.
+    pub(super) fn step_causes(self) -> Vec<FurtherCause> {
+        let delayed = &self.queue.delayed;
+        // The oldest have waited longest, and the newest are those that a quota keeps from beginning.
+        let newest = delayed.iter().rev().take(WAIT_SCANS_MAX.min(delayed.len().saturating_sub(WAIT_SCANS_MAX)));
+        let scanned = delayed.iter().take(WAIT_SCANS_MAX).chain(newest);
+        let mut groups = BTreeMap::<String, (u64, u64)>::new();
+        for wait in scanned.filter_map(|id| self.jobs.steps.wait_of(self.store, *id)) {
+            let (count, longest_ms) = groups.entry(wait.cause).or_default();
+            *count += 1;
+            *longest_ms = self.now.log_ms.saturating_sub(wait.since_ms).max(*longest_ms);
+        }
+        let mut groups = Vec::from_iter(groups);
+        groups.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
+        let at_least = if delayed.len() > 2 * WAIT_SCANS_MAX { "at least " } else { "" };
+        let sentence = |(waits, (count, longest_ms))| match count {
+            1 => format!("{at_least}1 job {waits} (for {})", span(longest_ms)),
+            _ => format!("each of {at_least}{count} jobs {waits} (for up to {})", span(longest_ms)),
+        };
+        groups.into_iter().take(WAITS_MAX).map(|group| cause("Steps", sentence(group))).collect()
     }
 
     /// How the jobs of the queue fail, if they do.

@@ -60,6 +60,10 @@ impl Explainer<'_> {
     pub(super) fn remarks(self, about: &About) -> Vec<FurtherCause> {
         match about {
             About::Queue => self.queue_remarks(),
+            About::Message(id) if self.store.is_given_up(*id) && self.store.slot_of(*id) == self.slot => {
+                let why = "its caller has gone on without it, so it runs again only if a retry names its id";
+                vec![cause("Steps", why)]
+            }
             About::Message(id) if self.queue.dead.contains(id) => self.dead_remarks(*id),
             About::Message(_) | About::Consumer(_) => Vec::new(),
         }
@@ -87,7 +91,7 @@ impl Explainer<'_> {
 
     fn queue_remarks(self) -> Vec<FurtherCause> {
         let queue = self.queue;
-        let mut remarks = Vec::new();
+        let mut remarks = self.step_causes();
         // Without any join in the group, there is no need to scan the delayed messages.
         let mut joins = 0;
         if self.jobs.joins.len() > 0 {

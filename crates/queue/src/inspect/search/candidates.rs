@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use trine_base::ids::Index;
-use trine_protocol::queue::{SearchMessages, SearchPlace, SearchState, Wanted};
+use trine_protocol::queue::{SearchMessages, SearchPlace, SearchState, StepFilter, Wanted};
 
 use crate::lifecycle::Engine;
 use crate::store::queues::Queue;
@@ -44,6 +44,8 @@ pub(super) fn candidates<'a>(
         // Dead messages are listed by the time of their death.
         let end = after.map_or(Unbounded, |last| Excluded((last.order, last.id)));
         return Box::new(queue.deaths.range((Unbounded, end)).rev().map(|&(order, id)| SearchPlace { order, id }));
+    } else if filter.steps == Some(StepFilter::Waiting) {
+        Source::State(Some(SearchState::Delayed))
     } else {
         Source::State(filter.state)
     };

@@ -18,7 +18,7 @@ use trine_protocol::cause::{cause_of, has_cause};
 use trine_protocol::limits::{BATCH_MAX, SEARCH_LOOKS_MAX};
 use trine_protocol::queue::{
     CauseGroup, FoundMessage, Header, MessageFailure, MessageFilter, MessageState, MessagesFound, Moment,
-    PeekedMessage, Pick, SearchMessages, SearchPlace, Wanted,
+    PeekedMessage, Pick, SearchMessages, SearchPlace, StepFilter, StepWait, Wanted,
 };
 
 use crate::lifecycle::Engine;
@@ -127,7 +127,7 @@ impl Scan {
             // The wire calls the cursor of a search its place.
             let cursor = found.place;
             let PeekedMessage { id, token, state, .. } = found.message;
-            self.tally(Pick { id, token, state }, || found.failure.clone());
+            self.tally(Pick { id, token, state }, found.wait.as_ref(), || found.failure.clone());
             if self.request.wants == Wanted::Messages {
                 self.add_message(found);
             }
@@ -156,16 +156,22 @@ impl Scan {
         let retrying = queue.retrying.contains(&id);
         let failure = store.last_failure(queue, id);
         // Any other message may be a dead letter from another queue, whose cause is in a header.
-        let knows_cause = retrying || state == MessageState::Dead;
-        let has_wanted_cause =
-            failure.is_some_and(|failure| filter.cause.is_empty() || has_cause(failure.reason, &filter.cause));
+        let knows_cause = retrying || state == MessageState::Dead || self.is_about_waits();
+        let wait = self.wait_of(engine, id);
+        let has_wanted_cause = self.has_wanted_cause(wait.as_ref(), failure.map(|failure| failure.reason));
+        let has_wanted_steps = match filter.steps {
+            None => true,
+            Some(StepFilter::Waiting) => wait.is_some(),
+            Some(_) => engine.jobs.steps.is_half_done(id),
+        };
 
         let may_match = as_of.is_none_or(is_unchanged_since)
+            && has_wanted_steps
             && meets(&filter.unique, unique)
             && meets(&filter.key, store.key_of(id).unwrap_or_default())
             && meets(&filter.tenant, store.tenant_of(id))
             && task.is_none_or(|task| meets(&filter.task, task))
-            && (filter.cause.is_empty() || !knows_cause || has_wanted_cause);
+            && (!knows_cause || has_wanted_cause);
         if !may_match {
             return 0;
         }
@@ -177,14 +183,41 @@ impl Scan {
         let needs_failure = needs_body || *wants == Wanted::Causes;
         let failure = if needs_failure { failure.map(|failure| self.to_wire(failure)) } else { None };
         if !needs_body {
-            self.tally(Pick { id, token, state }, || failure);
+            self.tally(Pick { id, token, state }, wait.as_ref(), || failure);
             return 0;
         }
         let message = store.peeked_message(self.now, queue, id, state);
-        let found =
-            FoundMessage { message, place: cursor, retrying, unique: unique.to_owned(), task: String::new(), failure };
+        let found = FoundMessage {
+            message,
+            place: cursor,
+            retrying,
+            unique: unique.to_owned(),
+            task: String::new(),
+            failure,
+            wait,
+        };
         self.unread.push((found, self.found.examined));
         store.answer_bytes(id)
+    }
+
+    /// Whether the cause of a message is what it waits for, and not its failure.
+    fn is_about_waits(&self) -> bool {
+        self.request.filter.steps == Some(StepFilter::Waiting)
+    }
+
+    fn has_wanted_cause(&self, wait: Option<&StepWait>, failure: Option<&str>) -> bool {
+        match self.request.filter.cause.as_str() {
+            "" => true,
+            cause if self.is_about_waits() => wait.is_some_and(|wait| wait.cause == cause),
+            cause => failure.is_some_and(|reason| has_cause(reason, cause)),
+        }
+    }
+
+    fn wait_of(&self, engine: &Engine, id: Index) -> Option<StepWait> {
+        let wait = engine.jobs.steps.wait_of(&engine.store, id)?;
+        let waited_ms = self.now.log_ms.saturating_sub(wait.since_ms);
+        let since_ms = self.wall_ms(self.now.elapsed_ms).saturating_sub(waited_ms);
+        Some(StepWait { what: wait.what, cause: wait.cause, since_ms })
     }
 
     /// Adds the task that the body names, and the failure that a dead letter has brought along in a header.
@@ -201,9 +234,9 @@ impl Scan {
 
     /// Applies the criteria that need the body or the headers. `needle` is the filter's text in lower case.
     fn matches_body(&self, found: &FoundMessage, needle: &str) -> bool {
-        let MessageFilter { task, cause, .. } = &self.request.filter;
-        meets(task, &found.task)
-            && (cause.is_empty() || found.failure.as_ref().is_some_and(|failure| has_cause(&failure.reason, cause)))
+        let failure = found.failure.as_ref().map(|failure| failure.reason.as_str());
+        meets(&self.request.filter.task, &found.task)
+            && self.has_wanted_cause(found.wait.as_ref(), failure)
             && (needle.is_empty() || text::has_text(found, needle))
     }
 
@@ -228,13 +261,18 @@ impl Scan {
     }
 
     /// Counts a message that matches.
-    fn tally(&mut self, pick: Pick, failure: impl FnOnce() -> Option<MessageFailure>) {
+    fn tally(&mut self, pick: Pick, wait: Option<&StepWait>, failure: impl FnOnce() -> Option<MessageFailure>) {
         self.found.matched += 1;
         match self.request.wants {
             Wanted::Picks => self.found.picks.push(pick),
             Wanted::Causes => {
-                let Some(example) = failure() else { return };
-                let cause = cause_of(&example.reason);
+                let (cause, example) = match (wait.filter(|_| self.is_about_waits()), failure()) {
+                    (Some(wait), _) => {
+                        (wait.cause.clone(), MessageFailure { reason: wait.what.clone(), at_ms: wait.since_ms })
+                    }
+                    (None, Some(failure)) => (cause_of(&failure.reason), failure),
+                    (None, None) => return,
+                };
                 let group = self.causes.entry(cause.clone()).or_default();
                 group.absorb(CauseGroup { cause, count: 1, first_ms: example.at_ms, example, id: pick.id });
             }

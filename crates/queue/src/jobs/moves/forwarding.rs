@@ -14,7 +14,7 @@ use crate::store::side_table::Row;
 pub(crate) struct Forwarding {
     /// The queue that it has left.
     pub(super) queue: String,
-    pub(super) to: JobPlace,
+    pub(crate) to: JobPlace,
     /// The message as it left, without attributes and history, if it was dead.
     pub(super) dead: Option<Box<PeekedMessage>>,
     /// The log time at which the record is removed.

@@ -14,12 +14,20 @@ use crate::store::Store;
 const CALL_PREFIX: &str = "step:";
 /// The same if its caller blocks an ordering key.
 const CALL_UNDER_KEY_PREFIX: &str = "step:under-key:";
+/// Follows either prefix if the cluster takes the job's result to its caller: see `calls`.
+const WATCHED: &str = "watched:";
 /// The length of a 128-bit hash in hexadecimal.
 const HASH_DIGITS: usize = 32;
 
 /// Whether a step of another job has sent this one.
 pub(super) fn was_called(store: &Store, id: Index) -> bool {
     store.unique_key_of(id).is_some_and(|key| key.starts_with(CALL_PREFIX))
+}
+
+/// Whether this is the unique key of a job whose result the cluster takes to its caller.
+pub(crate) fn is_watched(store: &Store, key: &str) -> bool {
+    let rest = key.strip_prefix(CALL_UNDER_KEY_PREFIX).or_else(|| key.strip_prefix(CALL_PREFIX));
+    store.rules.watches_calls && rest.is_some_and(|rest| rest.starts_with(WATCHED))
 }
 
 /// Whether a job holds an ordering key while it waits, or one of its callers does.
@@ -50,5 +58,6 @@ pub(super) fn call_key(store: &Store, caller: Index, caller_key: &str, step: &St
         None => String::new(),
     };
     let hash = xxh3_128(&record::encode(&(caller_key, &step.name)));
-    format!("{prefix}{replaced}{hash:032x}")
+    let watched = if store.rules.watches_calls { WATCHED } else { "" };
+    format!("{prefix}{watched}{replaced}{hash:032x}")
 }

@@ -9,30 +9,46 @@
 //!
 //! Cache keys would do for the results. But nothing would delete them with a purged job, or keep them from eviction.
 //!
+//! | module | job |
+//! | --- | --- |
+//! | `failures` | the attempts of a function, and when its failure is final |
+//! | `calls`, `results` | how the outcome of a called job gets to its caller |
+//! | `waits` | what a job waits for, in words |
+//!
 //! # Invariants
-//! - Only a delivery in flight or a signal stores a step, and an outcome never changes.
+//! - Only a delivery in flight or a signal adds a step. A result never changes, nor does a failure that was handled.
 //! - Steps need no timers: whoever reads a step compares its time with that of the entry.
 //! - Steps and callers belong to jobs that are in a queue.
 
+pub(crate) mod calls;
+mod failures;
 mod job_keys;
+mod results;
 mod step;
+mod waits;
 
+use std::collections::BTreeSet;
+
+use calls::{CallKey, Watch};
+pub(crate) use job_keys::is_watched;
+use results::Results;
 use serde::{Deserialize, Serialize};
-use step::{OVERHEAD_BYTES, Step, StepList};
+pub(crate) use step::StepDetails;
+use step::{Failure, OVERHEAD_BYTES, Step, StepList};
 use trine_base::ids::Index;
 use trine_base::ledger::{Fill, Identity, Table, Usage};
 use trine_base::refusal::{invalid, too_large};
-use trine_protocol::limits::{SIGNALS_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX, TTL_MS_MAX};
+use trine_protocol::limits::{SIGNALS_BYTES_MAX, STEP_ERROR_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX, TTL_MS_MAX};
 use trine_protocol::queue::{JobPlace, JobSteps, Receipt, StepAction, StepKind, StepState, TakeStep};
-use trine_protocol::words::span;
 use trine_protocol::{Error, ErrorCode};
+use waits::{Obstacle, Refusal};
 
 use super::event::{Effect, Effects, JobEvent, JobRef, Part};
 use crate::store::Store;
 use crate::store::side_table::{Records, Row, SideTable};
 
-/// Bytes of the steps of all jobs in a group. A job begins only below half of this, so that begun jobs can finish,
-/// and the jobs that they call.
+/// Bytes of the steps of all jobs in a group, from which no further job begins. Jobs that have begun may exceed it,
+/// because they free their room only by finishing.
 pub const STEP_BYTES_MAX: usize = 1 << 30;
 /// When a worker should retry while no job may begin.
 const RETRY_AFTER_MS: u32 = 100;
@@ -62,6 +78,11 @@ pub(crate) struct Steps {
     by_job: SideTable<Index, StepList>,
     /// By the called job.
     callers: SideTable<Index, Caller>,
+    watches: SideTable<CallKey, Watch>,
+    pub(crate) results: Results,
+    refusals: SideTable<Index, Refusal>,
+    /// The queues whose watches have changed since the leader last asked. No record has them.
+    woken: BTreeSet<String>,
     /// The sum of the bytes in `by_job`.
     bytes: usize,
 }
@@ -137,40 +158,104 @@ impl Steps {
         self.is_suspended(store, id) && self.due_ms(store, id).is_some_and(|due_ms| due_ms <= store.time.now.log_ms)
     }
 
-    /// What a job waits for, in words, if it waits for a step.
-    pub(crate) fn describe_wait(&self, store: &Store, id: Index, due_in_ms: u64) -> Option<String> {
-        let Step { name, kind, job, due_ms, since_ms, .. } = self.awaited(store, id).min_by_key(|step| step.due_ms)?;
-        let has_timeout = due_ms.wrapping_sub(*since_ms) != TTL_MS_MAX;
-        Some(match (kind, job) {
-            (_, Some(job)) => format!("its step '{name}' waits for job {} of queue '{}'", job.id, job.queue),
-            (StepKind::Wait, None) if !has_timeout => format!("it waits for the signal '{name}'"),
-            (StepKind::Wait, None) => format!("it waits for the signal '{name}', for {} more at most", span(due_in_ms)),
-            (_, None) => format!("its step '{name}' sleeps for {} more", span(due_in_ms)),
-        })
+    /// Whether a job has a step or a signal, which would be lost with it.
+    pub(crate) fn is_half_done(&self, id: Index) -> bool {
+        self.of_job(id).next().is_some()
+    }
+
+    /// Whether a delivery has added or finished a step.
+    pub(crate) fn has_advanced(&self, Receipt { id, token }: Receipt) -> bool {
+        self.by_job.get(&id).is_some_and(|list| list.advanced_by == token)
+    }
+
+    /// What a job takes along to another queue, beside what [`Steps::show`] returns.
+    pub(crate) fn details_of(&self, id: Index) -> Vec<StepDetails> {
+        self.of_job(id).map(|step| StepDetails { failed_by: 0, ..step.details.clone() }).collect()
+    }
+
+    fn position(&self, id: Index, kind: StepKind, name: &str) -> Option<usize> {
+        self.by_job.get(&id)?.position(kind, name)
+    }
+
+    fn positions(&self, id: Index, is_wanted: impl Fn(&Step) -> bool) -> Vec<usize> {
+        self.of_job(id).enumerate().filter(|(_, step)| is_wanted(step)).map(|(position, _)| position).collect()
+    }
+
+    fn step(&self, id: Index, position: usize) -> &Step {
+        &self.by_job.get(&id).expect("the job has steps").steps[position]
     }
 }
 
 /// Changing.
 impl Steps {
-    /// Starts the steps of a job in flight, unless it has begun before. Returns all its steps.
-    pub(crate) fn begin(&mut self, store: &Store, id: Index) -> Result<JobSteps, Error> {
+    /// Prepares the steps of a job for its delivery in flight.
+    pub(crate) fn begin(&mut self, store: &Store, id: Index) -> Result<(), Error> {
         if !self.has(id) {
-            self.put(store, id, None)?;
+            self.put(store, id, None).inspect_err(|_| self.note_refusal(store, id, Obstacle::Quota))?;
         }
-        Ok(self.show(store, id, store.time.now.log_ms).expect("they were stored"))
+        if store.rules.watches_calls {
+            self.refusals.remove(&id);
+            self.reopen_failures(store, id);
+        }
+        Ok(())
     }
 
-    /// Takes a step of a job in flight, and returns that step. `local_callee` is the job that a `Call` names, if that
+    /// The same for a worker that does not know of failures in the history. Returns all steps.
+    pub(crate) fn begin_without_history(&mut self, store: &Store, id: Index) -> Result<JobSteps, Error> {
+        // A redrive undoes a failure that was not handled.
+        let stays_failed = |step: &Step| step.is_failed_function() && (step.is_handled() || !step.redriven);
+        if self.of_job(id).any(|step| stays_failed(step) || step.details.is_abandoned) {
+            self.note_refusal(store, id, Obstacle::OldWorker);
+            // With this code, such a worker snoozes the job.
+            return Err(Error::new(ErrorCode::QueueFull, format!("job {id} {}", Obstacle::OldWorker.words())));
+        }
+        self.begin(store, id)?;
+        let mut shown = self.show(store, id, store.time.now.log_ms).expect("they were stored");
+        shown.steps.retain(|line| (line.kind, line.state) != (StepKind::Run, StepState::Waiting));
+        Ok(shown)
+    }
+
+    fn note_refusal(&mut self, store: &Store, id: Index, obstacle: Obstacle) {
+        if store.rules.begun_jobs_can_finish && !self.refusals.contains(&id) {
+            self.refusals.insert(id, Refusal { obstacle, since_ms: store.time.now.log_ms });
+        }
+    }
+
+    /// The answer to a worker that has taken a step.
+    pub(crate) fn show_taken(&self, store: &Store, take: &TakeStep) -> Result<JobSteps, Error> {
+        let id = take.receipt.id;
+        let step = self.find(id, kind_of(&take.action)?.0, &take.name).expect("it was taken");
+        if step.details.failure == Failure::TooLarge {
+            let why = format!(
+                "the called job is done, but with its result the steps of job {id} would have over {STEPS_BYTES_MAX} \
+                bytes: store large results elsewhere"
+            );
+            return Err(Error::new(ErrorCode::TooLarge, why));
+        }
+        Ok(JobSteps {
+            key: self.by_job.get(&id).expect("it has a step").key.clone(),
+            steps: vec![step.to_outcome(store.time.now.log_ms)],
+            blocks_key: job_keys::blocks_ordering_key(store, id),
+        })
+    }
+
+    /// Takes a step of a job in flight. `local_callee` is the job that a `Call` names, if that
     /// is unfinished and in this group.
-    pub(crate) fn take(
-        &mut self,
-        store: &Store,
-        take: &TakeStep,
-        local_callee: Option<Index>,
-    ) -> Result<JobSteps, Error> {
+    pub(crate) fn take(&mut self, store: &Store, take: &TakeStep, local_callee: Option<Index>) -> Result<(), Error> {
         let Receipt { id, token } = take.receipt;
         let now_ms = store.time.now.log_ms;
         let (kind, for_ms) = kind_of(&take.action)?;
+        if let Some(position) = self.position(id, kind, &take.name).filter(|_| kind == StepKind::Call) {
+            // A worker need not have begun with `Begin`.
+            if self.step(id, position).redriven && store.rules.watches_calls {
+                self.reopen_failures(store, id);
+            }
+            let step = self.step(id, position);
+            if step.watched_call().is_some() || step.details.failure != Failure::Open {
+                self.take_watched(store, take, position);
+                return Ok(());
+            }
+        }
         let stored = self.find(id, kind, &take.name);
         let is_new = stored.is_none();
         let mut step = stored.cloned().unwrap_or_else(|| Step::new(kind, &take.name, now_ms, for_ms)).at(now_ms);
@@ -182,22 +267,30 @@ impl Steps {
         // A step that has an outcome keeps it, whatever a later attempt reports.
         if step.state == StepState::Waiting {
             callee = local_callee.filter(is_free);
-            self.apply_action(store, &mut step, take, is_new, callee.is_some());
-        }
-        let mut line = step.to_line(now_ms);
-        if step.has_failed() {
-            line.state = StepState::Failed;
+            // A program that uses the wire directly may name a job that it has sent in another way.
+            let is_other_job = local_callee.is_some_and(|callee| store.unique_key_of(callee) != Some(&step.unique));
+            if matches!(take.action, StepAction::Call(_)) && is_watched(store, &step.unique) && !is_other_job {
+                step.details.watched_key.clone_from(&step.unique);
+            } else {
+                // The events of a watched job are for its own caller.
+                callee = callee.filter(|callee| results::call_of(store, *callee).is_none());
+            }
+            step.details.is_ignored = false;
+            let is_notified = callee.is_some() || !step.details.watched_key.is_empty();
+            self.apply_action(store, &mut step, take, is_new, is_notified);
         }
         let has_advanced = is_new || step.state != state_before;
 
-        let key = self.put(store, id, Some(step))?;
+        self.put(store, id, Some(step))?;
         if has_advanced {
             self.by_job.update(&id, |list| list.advanced_by = token);
         }
         if let Some(callee) = callee {
             self.callers.insert(callee, Caller(id));
+        } else if kind == StepKind::Call {
+            self.watch(id, self.position(id, kind, &take.name).expect("it was stored"));
         }
-        Ok(JobSteps { key, steps: vec![line], blocks_key: job_keys::blocks_ordering_key(store, id) })
+        Ok(())
     }
 
     /// Changes a waiting step as its worker asks. `is_notified` says that the called job will wake its caller.
@@ -250,30 +343,49 @@ impl Steps {
 
     /// Notes that a delivery in flight is snoozed. None if it does not wait for a step.
     pub(crate) fn suspend(&mut self, store: &Store, Receipt { id, token }: Receipt) -> Option<Suspension> {
-        let advanced_by = self.by_job.get(&id)?.advanced_by;
-        self.by_job.update(&id, |list| {
-            for step in &mut list.steps {
-                // The job has caught this failure, so its later attempts have to meet it too.
-                if step.has_failed() && step.awaited_by == token {
-                    step.state = StepState::Failed;
-                    step.since_ms = store.time.now.log_ms;
-                    step.awaited_by = 0;
-                }
+        let StepList { advanced_by, resumed_by, .. } = *self.by_job.get(&id)?;
+        let was_raised =
+            |step: &Step| step.has_failed() && step.awaited_by == token && step.details.failure != Failure::GivingUp;
+        for position in self.positions(id, was_raised) {
+            self.edit(id, position, |step| step.awaited_by = 0);
+            // A newer worker says so itself if the job has caught the failure, which its later attempts then have to meet too.
+            if resumed_by != Some(token) {
+                self.stop_watching(store, id, position, true);
+                self.edit(id, position, |step| {
+                    (step.state, step.since_ms) = (StepState::Failed, store.time.now.log_ms)
+                });
             }
-        });
+        }
         Some(Suspension { due_ms: self.due_ms(store, id)?, has_advanced: advanced_by == token })
     }
 
     /// Gives the copy of a job the steps that it had in its last queue. A move is never refused for their size.
-    pub(crate) fn adopt(&mut self, store: &Store, id: Index, steps: JobSteps) {
+    pub(crate) fn adopt(&mut self, store: &Store, id: Index, steps: JobSteps, details: Vec<StepDetails>) {
         let mut list = StepList {
             key: steps.key,
             steps: steps.steps.into_iter().map(|line| Step::from_line(line, store.time.now.log_ms)).collect(),
             identity: store.ledger.identity(),
             ..StepList::default()
         };
+        for (step, details) in list.steps.iter_mut().zip(details) {
+            step.redriven |= details.failures > 0;
+            step.details = details;
+        }
         list.bytes = list.count_bytes();
+        let count = list.steps.len();
         self.insert(id, list);
+        (0..count).for_each(|position| self.watch(id, position));
+    }
+
+    /// Changes a stored step, whatever the limits say.
+    fn edit<T>(&mut self, id: Index, position: usize, change: impl FnOnce(&mut Step) -> T) -> T {
+        let mut list = self.remove(id).expect("the job has steps");
+        let step = &mut list.steps[position];
+        list.bytes -= step.bytes();
+        let result = change(step);
+        list.bytes += step.bytes();
+        self.insert(id, list);
+        result
     }
 
     fn call_key(&self, store: &Store, caller: Index, step: &Step) -> String {
@@ -283,15 +395,17 @@ impl Steps {
         }
     }
 
-    /// Adds or replaces a step within the limits. Without a step, only creates the job's list. Returns the job's key.
-    fn put(&mut self, store: &Store, id: Index, step: Option<Step>) -> Result<String, Error> {
+    /// Adds or replaces a step within the limits. Without a step, only creates the job's list.
+    fn put(&mut self, store: &Store, id: Index, step: Option<Step>) -> Result<(), Error> {
         let old_list = self.by_job.get(&id);
         let position = old_list.zip(step.as_ref()).and_then(|(list, step)| list.position(step.kind, &step.name));
         let replaced_bytes = old_list.zip(position).map_or(0, |(list, position)| list.steps[position].bytes());
         let old_bytes = old_list.map_or(OVERHEAD_BYTES, |list| list.bytes);
         let bytes = old_bytes + step.as_ref().map_or(0, Step::bytes) - replaced_bytes;
         let count = old_list.map_or(0, |list| list.steps.len()) + usize::from(position.is_none());
-        if count > STEPS_MAX || bytes > STEPS_BYTES_MAX {
+        // There is always room to store that a result was too large, or its function would run again at each redrive.
+        let reserve = if step.as_ref().is_some_and(Step::is_failed_function) { 2 * STEP_ERROR_BYTES_MAX } else { 0 };
+        if count > STEPS_MAX || bytes > old_bytes.max(STEPS_BYTES_MAX + reserve) {
             let why = format!(
                 "job {id} would have {count} steps with {bytes} bytes, and may have {STEPS_MAX} with \
                 {STEPS_BYTES_MAX}: store large results elsewhere, or go on in a new job"
@@ -309,9 +423,8 @@ impl Steps {
         }
         list.bytes = bytes;
         list.identity = identity;
-        let key = list.key.clone();
         self.insert(id, list);
-        Ok(key)
+        Ok(())
     }
 
     /// Checks that the steps of a job may have so many bytes, and returns who then pays for them.
@@ -328,7 +441,9 @@ impl Steps {
             None if job_keys::was_called(store, id) => {}
             None => self.check_room_to_begin(store)?,
         }
-        self.by_job.ledger.check_for(payer, fill, more_bytes)?;
+        if !store.rules.begun_jobs_can_finish {
+            self.by_job.ledger.check_for(payer, fill, more_bytes)?;
+        }
         Ok(payer.identity().clone())
     }
 
@@ -336,6 +451,13 @@ impl Steps {
         let payer = store.ledger.payer();
         let fill = self.fill();
         let own = self.by_job.ledger.of(fill.table, payer.identity());
+        if store.rules.begun_jobs_can_finish {
+            let has_room = fill.used < fill.max && (payer.identity().is_nobody() || own < payer.quota(own, fill));
+            // Without a time for a retry, so that the worker snoozes the job at once, and frees its slot.
+            let why =
+                "the steps of other jobs fill the limit or quota of step_bytes: wait for those, or raise the quota";
+            return if has_room { Ok(()) } else { Err(Error::new(ErrorCode::QueueFull, why)) };
+        }
         if 2 * fill.used < fill.max && 2 * own <= payer.quota(own, fill) {
             return Ok(());
         }
@@ -373,7 +495,36 @@ impl Steps {
         vec![Effect::WakeIfDue(caller)]
     }
 
-    /// Marks the steps of a redriven job. A marked call sends its job again if that job is gone.
+    #[inline(never)]
+    fn job_changed(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
+        let has_ended = matches!(event, JobEvent::Left { .. } | JobEvent::Died { .. });
+        match event {
+            JobEvent::Left { .. } => {
+                self.stop_watching_all(store, job.id, true);
+                self.remove(job.id);
+                self.refusals.remove(&job.id);
+            }
+            JobEvent::Revived => self.mark_redriven(job.id),
+            JobEvent::RunNow { was_delayed: true }
+                if !store.rules.retry_keeps_sleeps || self.is_suspended(store, job.id) =>
+            {
+                self.end_sleeps(job.id, store.time.now.log_ms);
+            }
+            JobEvent::Requeued if self.is_suspended(store, job.id) => return vec![Effect::RestartAge(job.id)],
+            // A dead job keeps its steps for its redrive.
+            JobEvent::Died { .. } => {}
+            JobEvent::Requeued | JobEvent::RunNow { .. } | JobEvent::Delivered | JobEvent::DeliveryUnused { .. } => {
+                return Effects::new();
+            }
+        }
+        match results::call_of(store, job.id) {
+            Some(call) => self.called_job_changed(store, job.id, &call, event),
+            None if has_ended => self.notify_caller(store, job),
+            None => Effects::new(),
+        }
+    }
+
+    /// Marks the steps of a redriven job, so that its next delivery tries the failed ones again.
     fn mark_redriven(&mut self, id: Index) {
         self.by_job.update(&id, |list| {
             for step in &mut list.steps {
@@ -406,41 +557,42 @@ fn await_call(step: &mut Step, job: &JobPlace, now_ms: u64, is_notified: bool) {
 impl Part for Steps {
     #[inline(always)]
     fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
-        if !self.has_rows() {
-            return Effects::new();
-        }
-        match event {
-            JobEvent::Left { .. } => {
-                self.remove(job.id);
-                return self.notify_caller(store, job);
-            }
-            // A dead job keeps its steps for its redrive.
-            JobEvent::Died { .. } => return self.notify_caller(store, job),
-            JobEvent::Revived => self.mark_redriven(job.id),
-            JobEvent::RunNow { was_delayed: true } => self.end_sleeps(job.id, store.time.now.log_ms),
-            JobEvent::Requeued if self.is_suspended(store, job.id) => return vec![Effect::RestartAge(job.id)],
-            JobEvent::Requeued
-            | JobEvent::RunNow { was_delayed: false }
-            | JobEvent::Delivered
-            | JobEvent::DeliveryUnused { .. } => {}
+        // A called job has options, and its caller may be in another group.
+        let may_be_called = matches!(event, JobEvent::Left { .. }) && !store.job_options.is_empty();
+        let is_unused = self.by_job.is_empty() && self.callers.is_empty() && self.refusals.is_empty();
+        if is_unused && !may_be_called { Effects::new() } else { self.job_changed(store, job, event) }
+    }
+
+    fn next_due_ms(&self) -> Option<u64> {
+        self.results.rows.next_due_ms()
+    }
+
+    fn expire_next(&mut self, store: &Store) -> Effects {
+        if let Some(call) = self.results.rows.first_due(store.time.now.log_ms) {
+            self.results.release(&call);
         }
         Effects::new()
     }
 
     fn has_rows(&self) -> bool {
-        !self.by_job.is_empty() || !self.callers.is_empty()
+        !self.by_job.is_empty()
+            || !self.callers.is_empty()
+            || !self.watches.is_empty()
+            || !self.results.rows.is_empty()
+            || !self.refusals.is_empty()
     }
 
     fn tables(&self) -> Vec<&dyn Records> {
-        vec![&self.by_job, &self.callers]
+        vec![&self.by_job, &self.callers, &self.watches, &self.results.rows, &self.refusals]
     }
 
     fn tables_mut(&mut self) -> Vec<&mut dyn Records> {
-        vec![&mut self.by_job, &mut self.callers]
+        vec![&mut self.by_job, &mut self.callers, &mut self.watches, &mut self.results.rows, &mut self.refusals]
     }
 
     fn rebuild(&mut self, _: &Store) {
         self.bytes = self.count_bytes();
+        self.results.bytes = self.results.count_bytes();
     }
 
     fn usage(&self) -> Vec<Usage> {
@@ -454,6 +606,9 @@ impl Part for Steps {
             assert_eq!(list.bytes, list.count_bytes(), "steps of {id}");
         }
         assert_eq!(self.bytes, self.count_bytes(), "bytes of steps");
+        assert_eq!(self.results.bytes, self.results.count_bytes(), "bytes of results");
+        assert!(self.refusals.iter().all(|(id, _)| store.is_live(*id)), "a refusal of no message");
+        self.check_calls(store);
     }
 }
 
@@ -484,7 +639,9 @@ mod tests {
         let store = running();
         let mut steps = Steps::default();
         for value in ["first", "second"] {
-            let taken = steps.take(&store, &step(StepAction::Run(value.into())), None).unwrap();
+            let take = step(StepAction::Run(value.into()));
+            steps.take(&store, &take, None).unwrap();
+            let taken = steps.show_taken(&store, &take).unwrap();
             assert_eq!((taken.steps[0].state, &*taken.steps[0].value), (StepState::Done, "first"));
         }
         steps.check_invariants(&store);

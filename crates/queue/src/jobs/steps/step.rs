@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use trine_base::ledger::{Identity, Table};
 use trine_protocol::limits::TTL_MS_MAX;
-use trine_protocol::queue::{JobPlace, StepKind, StepLine, StepState};
+use trine_protocol::queue::{JobPlace, StepEntry, StepKind, StepLine, StepState};
 
 use crate::store::side_table::Row;
 
@@ -22,6 +22,9 @@ pub(super) struct StepList {
     pub(super) identity: Identity,
     /// The token of the last delivery that has added or finished a step.
     pub(super) advanced_by: u64,
+    /// The token of the last delivery whose worker knows of failures in the history, from feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) resumed_by: Option<u64>,
 }
 
 impl StepList {
@@ -54,7 +57,7 @@ pub(super) struct Step {
     pub(super) name: String,
     pub(super) kind: StepKind,
     pub(super) state: StepState,
-    /// Its result. In a call that still waits, why the called job had no result at the last poll.
+    /// Its result or its failure. In a call that still waits, why the called job had no result at the last poll.
     pub(super) value: String,
     /// When a sleep ends, a wait times out, or a call polls its job next.
     pub(super) due_ms: u64,
@@ -67,9 +70,50 @@ pub(super) struct Step {
     /// The unique key of the job that a call has yet to send.
     #[serde(default)]
     pub(super) unique: String,
-    /// The caller was redriven, and has not found its called job since.
+    /// The job was redriven, and the step has not been tried since.
     #[serde(default)]
     pub(super) redriven: bool,
+    #[serde(default, skip_serializing_if = "StepDetails::is_default")]
+    pub(super) details: StepDetails,
+}
+
+/// What a step has from feature level 5. It moves with its job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StepDetails {
+    /// How often its function has failed, and the token of the last delivery in which it has.
+    pub(super) failures: u32,
+    pub(super) failed_by: u64,
+    pub(super) failure: Failure,
+    /// The job has gone on without this step, so its deliveries do not wait for it.
+    pub(super) is_ignored: bool,
+    /// See [`StepEntry::abandoned`].
+    pub(super) is_abandoned: bool,
+    /// The unique key of the called job, while the cluster watches that job.
+    pub(super) watched_key: String,
+}
+
+/// What becomes of a step's failure.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Failure {
+    /// There is none, or a redrive undoes it.
+    #[default]
+    Open,
+    /// The function has no limit on its attempts, so the next delivery undoes it.
+    Unlimited,
+    /// The called job is gone, so a redrive sends it again.
+    Lost,
+    /// The job wants to go on, and waits until the called job is marked as given up.
+    GivingUp,
+    /// The job has gone on, so nothing undoes it.
+    Handled,
+    /// The called job is done, but its result does not fit. The task must not take that for a failure of that job.
+    TooLarge,
+}
+
+impl StepDetails {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Step {
@@ -85,7 +129,19 @@ impl Step {
         let since_ms = now_ms.saturating_sub(age_ms);
         // A caller whose call has failed is on its way to a dead-letter queue, or back.
         let redriven = !value.is_empty();
-        Self { name, kind, state, value, due_ms, since_ms, job, awaited_by: 0, unique, redriven }
+        Self {
+            name,
+            kind,
+            state,
+            value,
+            due_ms,
+            since_ms,
+            job,
+            awaited_by: 0,
+            unique,
+            redriven,
+            details: StepDetails::default(),
+        }
     }
 
     /// The step as clients see it at this time.
@@ -94,6 +150,36 @@ impl Step {
         let left_ms = due_ms.saturating_sub(now_ms);
         let age_ms = now_ms.saturating_sub(since_ms);
         StepLine { name, kind, state, value, left_ms, age_ms, job, unique }
+    }
+
+    /// The step as its worker sees it, to which a call has failed as soon as the called job has.
+    pub(super) fn to_outcome(&self, now_ms: u64) -> StepLine {
+        let line = self.to_line(now_ms);
+        if self.has_failed() { StepLine { state: StepState::Failed, ..line } } else { line }
+    }
+
+    /// The same with its history, for the delivery with this token.
+    pub(super) fn to_entry(&self, now_ms: u64, token: u64) -> StepEntry {
+        let step = self.to_outcome(now_ms);
+        StepEntry {
+            failures: self.details.failures,
+            handled: self.is_handled(),
+            awaited: step.state == StepState::Waiting && self.awaited_by == token,
+            abandoned: self.details.is_abandoned,
+            step,
+        }
+    }
+
+    /// Whether it has failed for good. A call stays in the state `Waiting` until then.
+    pub(super) fn is_handled(&self) -> bool {
+        self.state == StepState::Failed && (self.kind == StepKind::Call || self.details.failure == Failure::Handled)
+    }
+
+    /// Makes its failure final.
+    pub(super) fn fail_for_good(&mut self, now_ms: u64) {
+        self.state = StepState::Failed;
+        self.details.failure = Failure::Handled;
+        self.due_ms = now_ms;
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -1,6 +1,7 @@
 //! Moves between real queues, which are restored before every request: by the rounds of a [`Mover`], and in streams.
 
 mod jobs;
+mod step_history;
 mod steps;
 mod streams;
 mod topics;

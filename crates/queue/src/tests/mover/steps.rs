@@ -7,51 +7,51 @@ use super::jobs::{unique, with_dead_letters};
 use super::*;
 
 impl Group {
-    fn try_step(&mut self, receipt: Receipt, name: &str, action: StepAction) -> Result<JobSteps, ErrorCode> {
+    pub(super) fn try_step(&mut self, receipt: Receipt, name: &str, action: StepAction) -> Result<JobSteps, ErrorCode> {
         match self.call(TakeStep::new("q", receipt, name, action)).map_err(|error| error.code)? {
             Response::TakeStep(steps) => Ok(steps),
             other => panic!("{other:?}"),
         }
     }
 
-    fn step(&mut self, receipt: Receipt, name: &str, action: StepAction) -> (StepState, String) {
+    pub(super) fn step(&mut self, receipt: Receipt, name: &str, action: StepAction) -> (StepState, String) {
         let step = self.try_step(receipt, name, action).unwrap().steps.remove(0);
         (step.state, step.value)
     }
 
-    fn suspend(&mut self, receipt: Receipt) {
+    pub(super) fn suspend(&mut self, receipt: Receipt) {
         self.call(Snooze { queue: "q".into(), receipt, delay_ms: TTL_MS_MAX, hold: false }).unwrap();
     }
 
-    fn signal(&mut self, id: u64, name: &str, value: &str) -> (bool, bool) {
+    pub(super) fn signal(&mut self, id: u64, name: &str, value: &str) -> (bool, bool) {
         let Ok(Response::Signal(it)) = self.call(Signal::new("q", id.into(), name, value)) else { panic!() };
         (it.duplicate, it.late)
     }
 
-    fn state_at(&mut self, now_ms: u64, id: u64) -> JobState {
+    pub(super) fn state_at(&mut self, now_ms: u64, id: u64) -> JobState {
         self.now_ms = now_ms;
         self.next_entry();
         self.job("q", id).state
     }
 
-    fn ack(&mut self, queue: &str) {
+    pub(super) fn ack(&mut self, queue: &str) {
         let Receipt { id, token } = self.take(queue);
         self.call(Ack { queue: queue.into(), which: AckWhich::Receipt { id, token }, if_token: None }).unwrap();
     }
 }
 
-fn running() -> (Group, Receipt) {
+pub(super) fn running() -> (Group, Receipt) {
     let mut group = Group::default();
     group.submit("q", "a", unique("k"));
     let receipt = group.take("q");
     (group, receipt)
 }
 
-fn done(value: &str) -> (StepState, String) {
+pub(super) fn done(value: &str) -> (StepState, String) {
     (StepState::Done, value.into())
 }
 
-fn run(value: &str) -> StepAction {
+pub(super) fn run(value: &str) -> StepAction {
     StepAction::Run(value.into())
 }
 
@@ -229,8 +229,8 @@ fn a_look_at_a_called_job_costs_no_rate() {
 }
 
 #[test]
-fn half_of_a_quota_is_for_begun_jobs_and_those_that_they_call() {
-    let mut group = Group::default();
+fn at_level_4_half_of_a_quota_is_for_begun_jobs_and_those_that_they_call() {
+    let mut group = Group::with(&[]);
     let [begun, new, called] = ["a", "b", "step:c"].map(|key| {
         group.submit("q", "a", unique(key));
         group.take("q")
@@ -247,8 +247,9 @@ fn half_of_a_quota_is_for_begun_jobs_and_those_that_they_call() {
 }
 
 #[test]
-fn a_job_that_is_gone_is_called_anew_only_after_a_redrive() {
+fn at_level_4_a_job_that_is_gone_is_called_anew_only_after_a_redrive() {
     let (mut group, mut receipt) = running();
+    group.has_mover = true;
     let mut keys = Vec::new();
     let take = |group: &mut Group, receipt, action| group.try_step(receipt, "b", action).unwrap().steps.remove(0);
     for id in 1..3 {

@@ -76,7 +76,12 @@ impl Run<'_> {
         let wait = self.random.pick(&[StepAction::Sleep(300), StepAction::Wait(600), call]).clone();
         for action in [StepAction::Run("1".into()), wait] {
             let name = self.model.jobs[number].steps.to_string();
-            self.model.jobs[number].steps += usize::from(self.ask(TakeStep::new(QUEUE, receipt, name, action)).is_ok());
+            if self.ask(TakeStep::new(QUEUE, receipt, name, action)).is_ok() {
+                // A new step makes this delivery the job's first attempt.
+                let job = &mut self.model.jobs[number];
+                job.steps += 1;
+                job.attempts = job.attempts.min(1);
+            }
         }
         if self.ask(Snooze { queue: QUEUE.into(), receipt, delay_ms: 900, hold: false }).is_ok() {
             let job = &mut self.model.jobs[number];

@@ -22,8 +22,11 @@ use trine_protocol::{Error, ErrorCode};
 use super::link::{Contents, Link, error_text, is_worth_recording};
 use super::targets::Route;
 use super::{Cluster, Next};
-use crate::request::SOME_STAY;
 use crate::request::transfer::{Batch, BatchId, Candidate, Move, MoveKind, MovePage, MoveTerms, Query, Step, Verdict};
+
+/// The error of a move that has had to leave jobs behind.
+const SOME_STAY: &str = "some jobs stay: they belong to joins, were given up by their callers, are too large for the target, \
+    or their unique keys are held or replaced there; for those that come from no queue with this dead_to, name a target";
 
 /// The rate of a task that names none. Its jobs have failed before, so they should not all come back at once.
 const PER_SECOND_DEFAULT: u32 = 500;

@@ -1,0 +1,162 @@
+//! Failures as a part of a job's history, from feature level 5.
+//!
+//! ```text
+//!               its last attempt fails              the task catches that, and begins another step
+//!   waiting  ---------------------------> failed ---------------------------------------------------> handled
+//!            <---------------------------
+//!                     a redrive
+//! ```
+//!
+//! The worker reports that a failure is handled *before* the next step begins. So a step that was compensated never runs
+//! again, even if the worker crashes in the middle of the compensation. Only the worker can tell which step is the next
+//! one, because a parallel branch goes on without knowing of the failure.
+
+use trine_base::ids::Index;
+use trine_base::refusal::invalid;
+use trine_protocol::Error;
+use trine_protocol::limits::BACK_OFF_MS_MAX;
+use trine_protocol::queue::{
+    ATTEMPTS_DEFAULT, Receipt, StepEntry, StepFailure, StepHistory, StepKind, StepName, StepState,
+};
+
+use super::step::{Failure, Step};
+use super::{Steps, job_keys};
+use crate::store::Store;
+
+impl Step {
+    pub(super) fn is_failed_function(&self) -> bool {
+        self.kind == StepKind::Run && self.state == StepState::Failed
+    }
+
+    /// Whether it will get an outcome without any request of a worker.
+    fn ends_by_itself(&self, now_ms: u64) -> bool {
+        let is_pending = match self.kind {
+            StepKind::Run => false,
+            StepKind::Sleep | StepKind::Wait => self.due_ms > now_ms,
+            StepKind::Call => self.watched_call().is_some() && !self.has_failed(),
+        };
+        self.state == StepState::Waiting && is_pending
+    }
+}
+
+impl Steps {
+    /// Whether a delivery has reported a failure of a function that has attempts left.
+    pub(crate) fn retries_step(&self, Receipt { id, token }: Receipt) -> bool {
+        self.of_job(id).any(|step| step.state == StepState::Waiting && step.details.failed_by == token)
+    }
+
+    /// Whether a function of a job has failed so often.
+    pub(crate) fn has_used_attempts(&self, id: Index, attempts: u32) -> bool {
+        self.of_job(id).any(|step| step.is_failed_function() && step.details.failures >= attempts)
+    }
+
+    /// Returns all steps of a job that has begun, and lets its delivery wait for those that are not over. Otherwise a job
+    /// with n calls would need n entries each time that one of them wakes it.
+    pub(crate) fn resume(&mut self, store: &Store, Receipt { id, token }: Receipt) -> StepHistory {
+        let now_ms = store.time.now.log_ms;
+        let history = self.by_job.update(&id, |list| {
+            list.resumed_by = Some(token);
+            for step in list.steps.iter_mut().filter(|step| step.ends_by_itself(now_ms) && !step.details.is_ignored) {
+                step.awaited_by = token;
+            }
+            StepHistory {
+                key: list.key.clone(),
+                blocks_key: job_keys::blocks_ordering_key(store, id),
+                steps: list.steps.iter().map(|step| step.to_entry(now_ms, token)).collect(),
+                wait_ms: 0,
+            }
+        });
+        history.expect("the job has begun")
+    }
+
+    /// Undoes the failures that a new delivery has to try again. Until then, a dead letter still shows them.
+    pub(super) fn reopen_failures(&mut self, store: &Store, id: Index) {
+        let is_affected = |step: &Step| {
+            let is_polled_by_worker =
+                step.kind == StepKind::Call && step.watched_call().is_none() && step.details.failure != Failure::Lost;
+            (step.redriven && !is_polled_by_worker) || step.details.failure == Failure::Unlimited
+        };
+        let now_ms = store.time.now.log_ms;
+        for position in self.positions(id, is_affected) {
+            self.reopen_call(store, id, position);
+            self.edit(id, position, |step| {
+                if step.kind == StepKind::Run && step.state != StepState::Done && !step.is_handled() {
+                    let failures = if step.redriven { 0 } else { step.details.failures };
+                    *step = Step::new(StepKind::Run, &step.name, now_ms, 0);
+                    step.details.failures = failures;
+                }
+                step.redriven = false;
+            });
+        }
+    }
+
+    /// Counts a failed attempt of a function, once for each delivery.
+    pub(crate) fn fail(&mut self, store: &Store, receipt: Receipt, failure: &StepFailure) -> Result<StepEntry, Error> {
+        let Receipt { id, token } = receipt;
+        let now_ms = store.time.now.log_ms;
+        let stored = self.find(id, StepKind::Run, &failure.name).cloned();
+        let mut step = stored.unwrap_or_else(|| Step::new(StepKind::Run, &failure.name, now_ms, 0));
+        if step.state != StepState::Waiting || step.details.failed_by == token {
+            return Ok(step.to_entry(now_ms, token));
+        }
+        let failures = step.details.failures.saturating_add(1);
+        step.details.failures = failures;
+        step.details.failed_by = token;
+
+        let queue = store.queue_of(id);
+        let limits = [failure.attempts_max, store.max_deliveries(queue, id), failure.task_attempts_max];
+        let attempts_max = limits.into_iter().find(|limit| *limit > 0);
+        let back_off = store.back_off(queue, id).unwrap_or(failure.task_back_off);
+        step.due_ms = now_ms + u64::from(back_off.wait_ms(id, token, failures).min(BACK_OFF_MS_MAX));
+        // Even without a limit the task gets to see the failure, because it may know another way.
+        let is_last = failures >= attempts_max.unwrap_or(ATTEMPTS_DEFAULT);
+        if is_last {
+            step.state = StepState::Failed;
+            step.since_ms = now_ms;
+            step.value.clone_from(&failure.error);
+            step.details.failure = if attempts_max.is_some() { Failure::Open } else { Failure::Unlimited };
+        }
+        let entry = step.to_entry(now_ms, token);
+        self.put(store, id, Some(step))?;
+        if is_last && attempts_max.is_some() {
+            self.by_job.update(&id, |list| list.advanced_by = token);
+        }
+        Ok(entry)
+    }
+
+    /// Makes a failure final, or for a dead job that the cluster watches, begins to do so.
+    pub(crate) fn handle_failure(&mut self, store: &Store, receipt: Receipt, name: &StepName) -> Result<(), Error> {
+        let id = receipt.id;
+        let position = self.position(id, name.kind, &name.name);
+        let position =
+            position.ok_or_else(|| invalid(format!("job {id} has no step '{}': name a failed one", name.name)))?;
+        let step = self.step(id, position);
+        if step.watched_call().is_some() {
+            self.begin_to_give_up(store, receipt, position);
+        } else if step.has_failed() || step.is_failed_function() {
+            self.edit(id, position, |step| {
+                step.fail_for_good(store.time.now.log_ms);
+                step.awaited_by = 0;
+            });
+        }
+        Ok(())
+    }
+
+    /// One step as a delivery sees it.
+    pub(crate) fn entry(&self, store: &Store, receipt: Receipt, name: &StepName) -> Option<StepEntry> {
+        Some(self.find(receipt.id, name.kind, &name.name)?.to_entry(store.time.now.log_ms, receipt.token))
+    }
+
+    /// Lets a job no longer wait for these steps.
+    pub(crate) fn ignore(&mut self, id: Index, names: &[StepName], is_abandoned: bool) {
+        self.by_job.update(&id, |list| {
+            for name in names {
+                let Some(position) = list.position(name.kind, &name.name) else { continue };
+                let step = &mut list.steps[position];
+                step.awaited_by = 0;
+                step.details.is_ignored = true;
+                step.details.is_abandoned |= is_abandoned;
+            }
+        });
+    }
+}

@@ -1,0 +1,111 @@
+//! The results of called jobs, from their acknowledgement until their callers have them. See `calls`.
+
+use serde::{Deserialize, Serialize};
+use trine_base::ids::Index;
+use trine_base::ledger::{Identity, Table};
+use trine_protocol::limits::STEPS_BYTES_MAX;
+use trine_protocol::{Error, ErrorCode};
+
+use super::calls::CallKey;
+use super::step::OVERHEAD_BYTES;
+use super::{RETRY_AFTER_MS, STEP_BYTES_MAX, job_keys};
+use crate::request::transfer::CallState;
+use crate::store::Store;
+use crate::store::side_table::{Row, SideTable};
+
+/// A result is usually collected within a second. It stays for a year if no caller knows of its job, because the worker
+/// has crashed right after the send, and the caller has not run since.
+const UNCOLLECTED_MS: u64 = 365 * 86_400_000;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CallResult {
+    id: Index,
+    /// None if it is too large for any step.
+    value: Option<String>,
+    /// An older worker has also written it to the job's record in the cache, which has to be deleted with it.
+    is_cached: bool,
+    until_ms: u64,
+    /// The sender of the job.
+    identity: Identity,
+}
+
+impl Row for CallResult {
+    const LETTER: u8 = b'A';
+    const TABLES: &[Table] = &[Table::StepBytes];
+
+    fn due_ms(&self) -> Option<u64> {
+        Some(self.until_ms)
+    }
+
+    fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    fn amount(&self, _: Table) -> usize {
+        self.bytes()
+    }
+}
+
+impl CallResult {
+    fn bytes(&self) -> usize {
+        2 * OVERHEAD_BYTES + self.value.as_ref().map_or(0, String::len)
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Results {
+    pub(super) rows: SideTable<CallKey, CallResult>,
+    pub(super) bytes: usize,
+}
+
+/// The queue and the unique key of a job, if the cluster takes its result to its caller.
+pub(super) fn call_of(store: &Store, id: Index) -> Option<CallKey> {
+    let key = store.unique_key_of(id).filter(|key| job_keys::is_watched(store, key))?;
+    Some((store.queue_of(id).name.to_string(), key.to_owned()))
+}
+
+impl Results {
+    /// Keeps the result of a job that is about to be acknowledged. Returns false if no caller would collect it.
+    pub(crate) fn keep(&mut self, store: &Store, id: Index, value: &[u8], is_cached: bool) -> bool {
+        let Some(call) = call_of(store, id) else { return false };
+        if !self.rows.contains(&call) {
+            let result = CallResult {
+                id,
+                value: (value.len() <= STEPS_BYTES_MAX).then(|| String::from_utf8_lossy(value).into_owned()),
+                is_cached,
+                until_ms: store.time.now.log_ms + UNCOLLECTED_MS,
+                identity: store.sender_of(id),
+            };
+            self.bytes += result.bytes();
+            self.rows.insert(call, result);
+        }
+        true
+    }
+
+    /// The id of the job that has ended with a result for this call.
+    pub(crate) fn job_of(&self, call: &CallKey) -> Option<Index> {
+        self.rows.get(call).map(|result| result.id)
+    }
+
+    pub(crate) fn state_of(&self, call: &CallKey) -> Option<CallState> {
+        let CallResult { id, value, is_cached, .. } = self.rows.get(call)?;
+        Some(CallState::Done { value: value.clone(), cached_as: is_cached.then_some(*id) })
+    }
+
+    pub(crate) fn release(&mut self, call: &CallKey) {
+        self.bytes -= self.rows.remove(call).map_or(0, |result| result.bytes());
+    }
+
+    /// An acknowledgement is never refused. So new calls are, while their sender has too many results that wait.
+    pub(crate) fn check_room_for_call(&self, store: &Store) -> Result<(), Error> {
+        let fill = Table::StepBytes.at(self.bytes, STEP_BYTES_MAX);
+        self.rows.ledger.check_for(store.ledger.payer(), fill, 1).map_err(|_| {
+            let why = "results that wait for their callers fill the limit or quota of step_bytes";
+            Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS)
+        })
+    }
+
+    pub(super) fn count_bytes(&self) -> usize {
+        self.rows.iter().map(|(_, result)| result.bytes()).sum()
+    }
+}

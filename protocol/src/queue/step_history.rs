@@ -1,0 +1,154 @@
+//! Failures of steps, and the other changes that make every replay of a job take the same way. All need feature level 5.
+
+use serde::{Deserialize, Serialize};
+
+use super::steps::check_step;
+use super::{BackOff, Receipt, StepKind, StepLine};
+use crate::error::Error;
+use crate::limits::{LIST_MAX, STEP_ERROR_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::spec::specs;
+use crate::validate;
+
+/// The content type of the cache key that holds the result of a job.
+pub const RESULT_TYPE: &str = "application/vnd.trine.result+json";
+
+/// Reads or changes the history of the job that a delivery belongs to. Outcomes other than failures are stored with
+/// [`super::TakeStep`]. Every change but `Finish` may be repeated. Needs feature level 5.
+///
+/// Errors: those of [`super::TakeStep`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UpdateSteps {
+    /// Name of the queue.
+    pub queue: String,
+    /// The delivery.
+    pub receipt: Receipt,
+    /// What to do.
+    pub change: StepChange,
+}
+
+/// What an [`UpdateSteps`] does.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum StepChange {
+    /// Returns all steps, and lets this delivery wait for those that are not over. Use it instead of `Begin`.
+    #[default]
+    Resume,
+    /// Counts a failed attempt of a function, and returns its step. If that still waits, end the delivery with a
+    /// [`super::Nack`] whose delay is the step's `left_ms`. That nack uses none of the job's own attempts.
+    Fail(StepFailure),
+    /// Makes a failure final, so that no redrive runs the step again. Send it before the next step begins. If the
+    /// returned step is not `handled`, begin no step, and snooze for its `left_ms`.
+    Handle(StepName),
+    /// The job no longer waits for these steps, until it takes them again. At most [`crate::limits::LIST_MAX`].
+    Ignore(Vec<StepName>),
+    /// The same, and marks them as `abandoned`.
+    Abandon(Vec<StepName>),
+    /// Acknowledges a called job, and keeps this result for its caller. It gets `InvalidArgument` unless the job was
+    /// called at feature level 5: store the result in the job's record then.
+    Finish(String),
+}
+
+/// Names one step of a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepName {
+    /// Its kind.
+    pub kind: StepKind,
+    /// Its name.
+    pub name: String,
+}
+
+/// A failed attempt of a step's function.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StepFailure {
+    /// The step's name.
+    pub name: String,
+    /// What to store if this was the last attempt, 1 to [`crate::limits::STEP_ERROR_BYTES_MAX`] bytes.
+    pub error: String,
+    /// The attempts that the step has; 0 for as many as its job.
+    pub attempts_max: u32,
+    /// The attempts of the job if neither it nor its queue has a limit; 0 for no limit.
+    pub task_attempts_max: u32,
+    /// The back-off if neither the job nor its queue has one.
+    pub task_back_off: BackOff,
+}
+
+/// Answer to [`UpdateSteps`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepHistory {
+    /// As in [`super::JobSteps::key`]. Only for `Resume`, like the next field.
+    pub key: String,
+    /// As in [`super::JobSteps::blocks_key`].
+    pub blocks_key: bool,
+    /// All steps for `Resume`, and one for `Fail` and `Handle`.
+    pub steps: Vec<StepEntry>,
+    /// Unless it is 0, the job may not begin its steps yet: snooze for so many milliseconds.
+    pub wait_ms: u64,
+}
+
+/// A step with its history.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepEntry {
+    /// The step.
+    pub step: StepLine,
+    /// How often its function has failed.
+    pub failures: u32,
+    /// It has failed, and that is final.
+    pub handled: bool,
+    /// This delivery waits for it already, so the worker can snooze without taking the step.
+    pub awaited: bool,
+    /// The job has gone on without the branch that waited here. In a replay, that branch stops at this step.
+    pub abandoned: bool,
+}
+
+impl UpdateSteps {
+    /// A change for this delivery's job.
+    pub fn new(queue: impl Into<String>, receipt: Receipt, change: StepChange) -> Self {
+        Self { queue: queue.into(), receipt, change }
+    }
+}
+
+impl StepFailure {
+    /// A failure of a step whose task has neither a limit nor a back-off.
+    pub fn new(name: impl Into<String>, error: impl Into<String>) -> Self {
+        Self { name: name.into(), error: error.into(), ..Self::default() }
+    }
+}
+
+impl StepChange {
+    fn check(&self) -> Result<(), Error> {
+        match self {
+            Self::Resume => Ok(()),
+            Self::Fail(StepFailure { name, error, .. }) => {
+                check_step(name, "")?;
+                validate::not_empty("the error of a step", error)?;
+                validate::at_most("the error of a step", error.len(), STEP_ERROR_BYTES_MAX)
+            }
+            Self::Handle(step) => check_step(&step.name, ""),
+            Self::Ignore(steps) | Self::Abandon(steps) => {
+                validate::count("steps", steps, 0, LIST_MAX)?;
+                steps.iter().try_for_each(|step| check_step(&step.name, ""))
+            }
+            Self::Finish(result) => validate::at_most("the result", result.len(), VALUE_BYTES_MAX),
+        }
+    }
+
+    fn payload_bytes(&self) -> usize {
+        match self {
+            Self::Resume | Self::Handle(_) => 0,
+            Self::Fail(failure) => failure.error.len(),
+            Self::Ignore(steps) | Self::Abandon(steps) => steps.iter().map(|step| step.name.len()).sum(),
+            Self::Finish(result) => result.len(),
+        }
+    }
+}
+
+specs! {
+    UpdateSteps { queue, receipt, change } {
+        check: [validate::name("queue", queue), change.check()],
+        needs: [On(QueueTake, queue)],
+        routing: Names,
+        effect: Effect { payload_bytes: change.payload_bytes(), ..Effect::NONE },
+    }
+}
