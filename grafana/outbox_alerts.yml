@@ -15,11 +15,11 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No relay reaches the outbox of {{ $labels.job }}"
-          description: "Postgres or the table is out of reach, or all relays have ended. Committed rows may wait unseen."
+          description: "The table is out of reach, read-only or hidden by row security, or all relays have ended. Committed rows may wait unseen."
       - alert: TrineOutboxRowsParked
         expr: 'max by (job) (trine_worker_outbox_parked_rows) > 0'
         for: 0m
         labels: { severity: warning }
         annotations:
           summary: "The outbox of {{ $labels.job }} has parked rows"
-          description: "Their jobs do not run until somebody fixes the rows. The column error says why."
+          description: "Their jobs or signals are not sent until somebody fixes the rows. The column error says why."

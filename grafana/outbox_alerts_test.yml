@@ -37,7 +37,7 @@ tests:
           - exp_labels: { job: "shop", severity: "critical" }
             exp_annotations:
               summary: "No relay reaches the outbox of shop"
-              description: "Postgres or the table is out of reach, or all relays have ended. Committed rows may wait unseen."
+              description: "The table is out of reach, read-only or hidden by row security, or all relays have ended. Committed rows may wait unseen."
   - name: TrineOutboxUnwatched fires when the last relay has ended
     interval: 15s
     input_series:
@@ -50,7 +50,7 @@ tests:
           - exp_labels: { job: "shop", severity: "critical" }
             exp_annotations:
               summary: "No relay reaches the outbox of shop"
-              description: "Postgres or the table is out of reach, or all relays have ended. Committed rows may wait unseen."
+              description: "The table is out of reach, read-only or hidden by row security, or all relays have ended. Committed rows may wait unseen."
   - name: TrineOutboxUnwatched is quiet while one relay is left
     interval: 15s
     input_series:
@@ -74,7 +74,7 @@ tests:
           - exp_labels: { job: "shop", severity: "warning" }
             exp_annotations:
               summary: "The outbox of shop has parked rows"
-              description: "Their jobs do not run until somebody fixes the rows. The column error says why."
+              description: "Their jobs or signals are not sent until somebody fixes the rows. The column error says why."
   - name: TrineOutboxRowsParked is quiet next to its threshold
     interval: 15s
     input_series:

@@ -396,6 +396,7 @@ from .commit import Pending
 from .connection import Request
 from .hold import Duration
 from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
+from .jobs.steps import Parallel, Step
 from .listener import Gap, TopicMessage
 from .locks import Leader
 from .near import NearStats
@@ -431,9 +432,11 @@ DIRECT = {
     # A connection to a database belongs to its thread.
     "CommitSender.send": "self._it.binding.put([(args, kwargs)])[0]",
     "CommitSender.send_many": "self._it.binding.put_many(calls)",
+    "CommitSender.signal": "self._it.binding.signal(job, name, value)",
     # The function of a step may belong to a transaction of this thread.
     "Job.step": "self._it._steps.run_here(self._portal.wait, name, function, args, kwargs)  # noqa: SLF001",
-    "Job.gather": "self._it._steps.gather_here(branches, return_exceptions)  # noqa: SLF001",
+    "Job.gather": "Parallel(self._it._steps).gather_here(self._portal.wait, branches, return_exceptions)  # noqa: SLF001",
+    "Job.first": "Parallel(self._it._steps, name).first_here(self._portal.wait, branches)  # noqa: SLF001",
     # A hook comes back as it is.
     "Trine.on_worker_start": "self._it.on_worker_start(hook)",
     "Trine.on_worker_stop": "self._it.on_worker_stop(hook)",

@@ -8,22 +8,25 @@ Either way the message is complete at the call, with its arguments and its trace
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
 from typing import Any, Generic, NamedTuple, ParamSpec
 
 from . import tracing, wire
 from .errors import TooLarge
-from .guards import before_write, unguarded
+from .guards import before_write
 from .jobs.batches import Outgoing, send_many
 from .jobs.options import headers_to_wire, own_headers
 from .jobs.partitions import Partitions
 from .jobs.sending import send
+from .jobs.state import One
 from .outbox import TABLE
 from .outbox.drivers import driver_of
-from .outbox.rows import values_of
-from .transactions import Unsent, hook_of
+from .outbox.rows import Signal, values_of, values_of_signal
+from .transactions import Work, hook_of
+from .values import encode, write
+from .values.hints import ANY
 
 P = ParamSpec("P")
 Call = tuple[tuple[Any, ...], Mapping[str, Any]]
@@ -74,7 +77,7 @@ class Binding:
         if messages and self._driver:
             self._driver.blocking(*_insert(messages))
         elif messages and self._hook:
-            self._hook.add(partial(self._send, messages))
+            self._hook.add(self._sending(messages))
         return list(map(_pending, messages))
 
     async def aput(self, calls: Iterable[Call]) -> list[Pending]:
@@ -82,8 +85,29 @@ class Binding:
         if messages and self._driver:
             await self._driver.arun(*_insert(messages))
         elif messages and self._hook:
-            await self._hook.aadd(partial(self._send, messages))
+            await self._hook.aadd(self._sending(messages))
         return list(map(_pending, messages))
+
+    def signal(self, job: Pending | str, name: str, value: object) -> None:
+        queue, signal = self._signal(job, name, value)
+        if self._driver:
+            self._driver.blocking(INSERT, values_of_signal(queue, signal))
+        elif self._hook:
+            self._hook.add(self._signalling(queue, signal))
+
+    async def asignal(self, job: Pending | str, name: str, value: object) -> None:
+        queue, signal = self._signal(job, name, value)
+        if self._driver:
+            await self._driver.arun(INSERT, values_of_signal(queue, signal))
+        elif self._hook:
+            await self._hook.aadd(self._signalling(queue, signal))
+
+    def _signal(self, job: Pending | str, name: str, value: object) -> tuple[str, Signal]:
+        before_write()
+        queue, unique = job if isinstance(job, Pending) else (self._partitions.queue, job)
+        signal = Signal(unique, name, encode(write(value, ANY, "the value of a signal")).decode())
+        signal.check()
+        return queue, signal
 
     def _messages(self, calls: Iterable[Call]) -> list[Outgoing]:
         before_write()
@@ -91,14 +115,17 @@ class Binding:
         with tracing.sending(self._partitions.queue) if self._driver else nullcontext(tracing.headers()) as of_trace:
             return [_complete(self._message(*call), of_trace) for call in calls]
 
-    async def _send(self, messages: Sequence[Outgoing]) -> list[Unsent]:
-        """Raises nothing, or the framework would skip its other hooks."""
-        try:
-            with unguarded():
-                await (send(self._partitions, *messages[0]) if len(messages) == 1 else send_many(self._partitions, messages))
-        except Exception as error:  # noqa: BLE001 - `NotSent` tells it
-            return [Unsent(self._task, [message.job for message in messages], error, partial(self._send, messages))]
-        return []
+    def _sending(self, messages: Sequence[Outgoing]) -> Work:
+        partitions = self._partitions
+
+        def run() -> Awaitable[object]:
+            return send(partitions, *messages[0]) if len(messages) == 1 else send_many(partitions, messages)
+
+        return Work(self._task, [message.job for message in messages], partitions.caller, partitions.queue, run)
+
+    def _signalling(self, queue: str, signal: Signal) -> Work:
+        caller = self._partitions.caller
+        return Work(self._task, [], caller, queue, partial(One(caller, queue, signal.unique).signal, signal.name, signal.value))
 
 
 def _complete(message: Outgoing, of_trace: Mapping[str, str]) -> Outgoing:
@@ -139,3 +166,7 @@ class CommitSender(Generic[P]):
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Pending]:
         """The same for several calls, as in `Task.send_many`. With `via`, that is one statement."""
         return await self.binding.aput(map(arguments_of, calls))
+
+    async def signal(self, job: Pending | str, name: str, value: object = None) -> None:
+        """Like `Task.signal`, but with the transaction, and behind a job that was sent in the same way. `job` is or has a unique key."""
+        await self.binding.asignal(job, name, value)

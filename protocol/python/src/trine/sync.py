@@ -22,6 +22,7 @@ from .commit import Pending
 from .connection import Request
 from .hold import Duration
 from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
+from .jobs.steps import Parallel, Step
 from .listener import Gap, TopicMessage
 from .locks import Leader
 from .near import NearStats
@@ -374,7 +375,7 @@ class Job(Twin):
 
     @property
     def is_last_attempt(self) -> bool:
-        """Whether the job is dead if this attempt fails."""
+        """Whether the job is dead if this attempt fails. Inside a step: whether this is the last attempt of that step."""
         answer: bool = self._wrap(self._it.is_last_attempt)
         return answer
 
@@ -448,16 +449,18 @@ class Job(Twin):
         self._wait(self._it.save(bookmark, keep=keep))
 
     @overload
-    def step(self, name: str, function: Callable[..., Coroutine[Any, Any, A]], /, *args: Any, **kwargs: Any) -> A:
+    def step(self, name: str | Step, function: Callable[..., Coroutine[Any, Any, A]], /, *args: Any, **kwargs: Any) -> A:
         ...
 
     @overload
-    def step(self, name: str, function: Callable[..., A], /, *args: Any, **kwargs: Any) -> A:
+    def step(self, name: str | Step, function: Callable[..., A], /, *args: Any, **kwargs: Any) -> A:
         ...
 
-    def step(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    def step(self, name: str | Step, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Calls the function and stores its result, unless an earlier attempt has. Returns the stored value, as the function's return annotation
         reads it. A parameter named `idempotency_key` gets a text that is the same in every attempt.
+
+        A function that fails is retried in later runs of the job. The task gets only its last exception, and gets that in each replay too.
         """
         answer: Any = self._it._steps.run_here(self._portal.wait, name, function, args, kwargs)  # noqa: SLF001
         return answer
@@ -480,7 +483,14 @@ class Job(Twin):
         """`asyncio.gather` for branches that may wait: the job is suspended once each has ended or waits. A synchronous task gives functions
         without parameters, which run one after the other, each until it waits.
         """
-        answer: list[Any] = self._it._steps.gather_here(branches, return_exceptions)  # noqa: SLF001
+        answer: list[Any] = Parallel(self._it._steps).gather_here(self._portal.wait, branches, return_exceptions)  # noqa: SLF001
+        return answer
+
+    def first(self, name: str, branches: Mapping[str, Awaitable[Any] | Callable[[], Any]]) -> tuple[str, Any]:
+        """A step that runs branches like `gather`, until one has ended. Returns its label and its value, or raises its exception.
+        A replay runs only that branch. The steps of the others may be taken again, and the jobs that they have called keep running.
+        """
+        answer: tuple[str, Any] = Parallel(self._it._steps, name).first_here(self._portal.wait, branches)  # noqa: SLF001
         return answer
 
     def members(self) -> list[Member]:
@@ -929,6 +939,10 @@ class CommitSender(Twin, Generic[P]):
         """The same for several calls, as in `Task.send_many`. With `via`, that is one statement."""
         answer: list[Pending] = self._it.binding.put_many(calls)
         return answer
+
+    def signal(self, job: Pending | str, name: str, value: object=None) -> None:
+        """Like `Task.signal`, but with the transaction, and behind a job that was sent in the same way. `job` is or has a unique key."""
+        self._it.binding.signal(job, name, value)
 
 
 class Schedules(Twin):

@@ -63,6 +63,11 @@ class WithDatabase(unittest.IsolatedAsyncioTestCase):
         self.addCleanup(connection.close)
         return connection
 
+    def use(self, url: str) -> None:
+        """Goes on with another database."""
+        self.url = url
+        self.db = self.connect(autocommit=True, client_encoding="UTF8")
+
     def column(self, sql: str) -> list[Any]:
         return [row[0] for row in self.db.execute(sql)]
 

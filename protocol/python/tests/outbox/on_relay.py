@@ -176,18 +176,6 @@ class Rows(WithRelay):
             await self.emptied()
         self.assertEqual(await self.finish(), ["first", "second"])
 
-    async def test_fences_do_not_pile_up(self) -> None:
-        with patch.object(term, "GENERATION_ROWS", 5):
-            self.start()
-            for _ in range(6):
-                await self.task.options(via=self.db).send_many([(number,) for number in range(5)])
-                await self.emptied()
-
-            async def are_few() -> bool:
-                return len(await self.t.fences()) <= 10
-
-            await until(are_few)
-
     async def test_the_schema_may_run_again(self) -> None:
         self.write("q", "kept")
         for statement in trine.outbox.STATEMENTS:

@@ -1,10 +1,11 @@
 """An outbox in Postgres: a job is a row in the caller's transaction, and a relay makes one job of each committed row.
 
     commit.CommitSender --> drivers --> INSERT      rows: a job as a row, and back
-    relay --> term --> table                        elects one relay; takes rows and deletes them
-                   --> passage                      sends a row so that a successor can tell whether it was sent
+    relay --> term --> table --> connection         elects one relay; takes rows and deletes them
+                   --> passage --> history          sends a row so that a successor can tell whether it was sent
+                               --> signals
 
-Only `table` needs psycopg, and only a relay imports it.
+Only `table` and `connection` need psycopg, and only a relay imports them.
 """
 
 TABLE = "trine_outbox"

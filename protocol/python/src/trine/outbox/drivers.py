@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from typing import Any, NamedTuple
 
+from . import TABLE
+
 Rows = Sequence[Sequence[Any]]
 
 
@@ -91,11 +93,19 @@ async def _psycopg_async(connection: Any, sql: str, values: Sequence[object]) ->
         return await cursor.fetchall() if cursor.rownumber is not None else []
 
 
+@functools.cache
+def sqlalchemy_write() -> Any:
+    """A statement that a routing session takes to its primary. The router in SQLAlchemy's manual does not count an INSERT as a write."""
+    sqlalchemy = sys.modules["sqlalchemy"]
+    return sqlalchemy.Table(TABLE, sqlalchemy.MetaData()).update()
+
+
 def _sqlalchemy(session: Any, sql: str, values: Sequence[object]) -> Rows:
     statement = sys.modules["sqlalchemy"].text(_marked(sql, r":p\1"))
+    routing = {"bind_arguments": {"clause": sqlalchemy_write()}} if hasattr(session, "get_bind") else {}
     # Sending is no reason to flush objects that are not complete yet.
     with getattr(session, "no_autoflush", nullcontext()):
-        result = session.execute(statement, {f"p{number}": value for number, value in enumerate(values, 1)})
+        result = session.execute(statement, {f"p{number}": value for number, value in enumerate(values, 1)}, **routing)
     return result.all() if result.returns_rows else []
 
 

@@ -1,7 +1,7 @@
 """Sends rows so that a later relay can tell which ones are sent, however late it comes. A deduplication id would expire.
 
-A row is sent in one log entry with a fence that is named after the row, so a row counts as sent if its fence exists. Fences are removed by
-generation, and only after their rows.
+A row is sent in one log entry with a fence that is named after the row, so a row counts as sent if its fence exists. `history` keeps
+track of the fences.
 
 The relay holds a lock in each group, and each send depends on the lock of its group. So once a successor has all locks, nothing that
 an earlier relay has sent can arrive any more, and the fences are final.
@@ -10,19 +10,31 @@ an earlier relay has sent can arrive any more, and the fences are final.
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 
 from .. import wire
 from ..app import Trine
-from ..errors import Forbidden, InvalidArgument, MalformedBody, NotDone, QueueFull, QueuePartitioned, TooLarge, TrineError
+from ..errors import (
+    Forbidden,
+    InvalidArgument,
+    MalformedBody,
+    NoSuchJob,
+    NotDone,
+    QueueFull,
+    QueuePartitioned,
+    TooLarge,
+    TrineError,
+    UniqueHeld,
+)
 from ..jobs.offers import is_too_old
 from ..jobs.partitions import Partitions
 from ..jobs.sending import partition_key
 from ..locks import Held, if_token_of
 from ..placement import Ring
-from .rows import Row
+from . import signals
+from .history import History, new_generation
+from .rows import Message, Row, Signal
+from .table import Table
 
 LEASE_S = 5.0
 # For so many queues, the number of partitions is remembered.
@@ -31,12 +43,12 @@ QUEUES_MAX = 1000
 
 def is_of_row(error: TrineError) -> bool:
     """Whether the cluster would always refuse this row. `TooLarge` with a hint means a full table."""
-    return (isinstance(error, (InvalidArgument, MalformedBody)) and not is_too_old(error)) or (isinstance(error, TooLarge) and not error.hint)
+    return (isinstance(error, (InvalidArgument, MalformedBody, NoSuchJob)) and not is_too_old(error)) or (isinstance(error, TooLarge) and not error.hint)
 
 
 def is_of_queue(error: TrineError) -> bool:
     """Whether the row was not sent, and may be later."""
-    return isinstance(error, (NotDone, Forbidden, QueuePartitioned, TooLarge)) or is_too_old(error) or is_of_row(error)
+    return isinstance(error, (NotDone, Forbidden, QueuePartitioned, TooLarge, UniqueHeld)) or is_too_old(error) or is_of_row(error)
 
 
 def _tags(ring: Ring) -> Iterator[str]:
@@ -48,14 +60,11 @@ def _tags(ring: Ring) -> Iterator[str]:
         yield tag
 
 
-def new_generation() -> str:
-    return secrets.token_hex(6)
-
-
 class Passage:
     def __init__(self, t: Trine, groups: int, table: str) -> None:
         self._t, self._caller, self._ring, self._table = t, t.caller, Ring(groups), table
         self._tags = list(_tags(self._ring))
+        self.history = History(t.caller, self._tags, table)
         self._locks: list[Held] = []
         self._partitions: dict[str, Partitions] = {}
 
@@ -73,25 +82,14 @@ class Passage:
     async def leave(self) -> None:
         await asyncio.gather(*(held.release() for held in self._locks), return_exceptions=True)
 
-    async def left_over(self) -> tuple[list[tuple[int, str]], set[str]]:
-        """The ids and UUIDs of rows that are sent, and this table's generations. An upgrade or a restore renames a table, so all rows count."""
-        rows, generations = [], set()
-        for group, tag in enumerate(self._tags):
-            page = wire.FencePage((), True)
-            while page.more:
-                page = await self._caller.call(wire.ListFences(group, tag, page.fences[-1].resource if page.fences else ""))
-                for fence in page.fences:
-                    with suppress(ValueError):  # It is no relay's.
-                        table, generation, row, uuid = fence.resource.removeprefix(tag).split("/")
-                        rows.append((int(row), uuid))
-                        generations.update([generation] if table == self._table else [])
-        return rows, generations
+    async def signal(self, row: Row, signal: Signal, generation: str, table: Table) -> None:
+        await signals.deliver(self._caller, table, row, signal, self.check)
+        group = self._ring.group("queue", row.queue)
+        await self._caller.call(self._fence(row, generation, group))
+        self.history.note(row.key, generation, group)
 
-    async def forget(self, generation: str) -> None:
-        """Removes the fences of rows that are deleted."""
-        for group, tag in enumerate(self._tags):
-            while (await self._caller.call(wire.UnfencePrefix(group, f"{tag}{self._table}/{generation}/"))).more:
-                pass
+    def _fence(self, row: Row, generation: str, group: int) -> wire.Fence:
+        return wire.Fence(self.history.fence_of(row.key, generation, group), self._locks[group].token)
 
     async def send(self, row: Row, job: wire.Submit, generation: str) -> None:
         queue = job.enqueue.queue
@@ -103,8 +101,8 @@ class Passage:
             name = partitions.address(partition_key(job), count)
             group = self._ring.group("queue", name)
             enqueue = job.enqueue._replace(queue=name, if_token=if_token_of(self._locks[group]))
-            fence = wire.Fence(f"{self._tags[group]}{self._table}/{generation}/{row.id}/{row.uuid}", self._locks[group].token)
-            await self._caller.call(wire.SubmitFenced(job._replace(enqueue=enqueue), fence))
+            await self._caller.call(wire.SubmitFenced(job._replace(enqueue=enqueue), self._fence(row, generation, group)))
+            self.history.note(row.key, generation, group)
 
         try:
             await partitions.follow(attempt)
@@ -115,9 +113,9 @@ class Passage:
             raise
 
 
-def waves(jobs: Sequence[tuple[Row, wire.Submit]]) -> list[list[tuple[Row, wire.Submit]]]:
+def waves(jobs: Sequence[tuple[Row, Message]]) -> list[list[tuple[Row, Message]]]:
     """Rows that may be sent together. A retry can reorder those, so a row comes in a later wave than the last one with any of its keys."""
-    found: list[list[tuple[Row, wire.Submit]]] = []
+    found: list[list[tuple[Row, Message]]] = []
     after: dict[tuple[str, str], int] = {}
     for row, job in jobs:
         keys = keys_of(job)
@@ -129,6 +127,8 @@ def waves(jobs: Sequence[tuple[Row, wire.Submit]]) -> list[list[tuple[Row, wire.
     return found
 
 
-def keys_of(job: wire.Submit) -> list[tuple[str, str]]:
+def keys_of(job: Message) -> list[tuple[str, str]]:
+    if isinstance(job, Signal):
+        return [("unique", job.unique)]
     keys = [("key", job.enqueue.options.key if job.enqueue.options else ""), ("unique", job.unique.key if job.unique else "")]
     return [key for key in keys if key[1]]

@@ -14,13 +14,14 @@ from ..jobs.reasons import describe
 from ..portal import bare
 from ..within import within
 from ..worker.logs import log_event
+from .connection import Address, Error
 from .passage import Passage
-from .table import Address, Error, explain
+from .table import explain, open_table
 from .term import Term
 
 # The pause after a failure doubles within these bounds.
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 2.0
-MEASURE_S, MEASURE_S_MAX = 2.0, 15.0
+MEASURE_S = 2.0
 # After this time, the locks are left to their leases.
 LEAVE_S = 2.0
 
@@ -44,15 +45,15 @@ class Relay:
             await asyncio.wait([measuring])
 
     async def _stand(self, t: Trine) -> None:
-        connect = self._address.connect
-        async with connect() as table:
-            name = await table.prepare_to_write()
+        address = self._address
+        async with open_table(address) as table:
+            name = table.identity.name
         passage = Passage(t, await t.caller.groups(), name)
         try:
             await passage.win()
-            async with connect() as reader, connect() as writer, connect() as listener:
+            async with open_table(address) as reader, open_table(address) as writer, open_table(address) as listener:
                 # The address may lead to another database by now.
-                if await writer.prepare_to_write() == name:
+                if writer.identity.name == name and reader.identity == writer.identity == listener.identity:
                     self.samples["outbox_leader"] = 1
                     await Term(passage, reader, writer, listener, self.samples).run()
         finally:
@@ -62,11 +63,12 @@ class Relay:
 
     async def _measure(self) -> None:
         try:
-            async with self._address.connect() as table:
+            async with open_table(self._address) as table:
                 while True:
-                    age_s, parked = await within(table.measure(), MEASURE_S_MAX)
+                    age_s, parked = await table.measure()
                     self.samples.update(outbox_up=1, outbox_oldest_seconds=age_s, outbox_parked_rows=parked)
                     await asyncio.sleep(MEASURE_S)
+                    await table.check()
         finally:
             self.samples["outbox_up"] = 0
 

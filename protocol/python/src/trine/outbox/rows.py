@@ -1,4 +1,4 @@
-"""A job as a row of the outbox, and back. The options have the names of REST's `/v1/queue/send`, so that any language can write them."""
+"""A job or a signal as a row of the outbox, and back. A job's options have the names of REST's `/v1/queue/send`, for any language to write."""
 
 from __future__ import annotations
 
@@ -17,7 +17,11 @@ _OPTIONS = {**wire.EnqueueOptions._field_defaults, "back_off": {}, "headers": {}
 _UNIQUE = {"key": "", **wire.Unique._field_defaults, "again": False}
 _GROWING = {"Linear": ("step_ms", "max_ms"), "Exponential": ("first_ms", "max_ms", "jitter_percent")}
 _BACK_OFF = {"fixed_ms": 0, "linear": {}, "exponential": {}}
+_SIGNAL = {"unique": "", "name": "", "receiver": {}}
 _KINDS = {int: "a whole number from 0 to 2^63 - 1", str: "a text", bool: "true or false", dict: "an object"}
+
+RowKey = tuple[int, str]
+"""The id and the UUID. After a failover or a restore, other rows can get the same ids."""
 
 
 class Row(NamedTuple):
@@ -28,6 +32,40 @@ class Row(NamedTuple):
     queue: str
     body: str | None
     options: str | None
+
+    @property
+    def key(self) -> RowKey:
+        return self.id, self.uuid
+
+
+class Receiver(NamedTuple):
+    """The job that a relay has found for a signal. `queue` includes the partition."""
+
+    queue: str
+    id: int
+
+
+class Signal(NamedTuple):
+    """A signal for the job with a unique key. `value` is JSON."""
+
+    unique: str
+    name: str
+    value: str
+    receiver: Receiver | None = None
+
+    def check(self) -> None:
+        for what, text, bytes_max in (
+            ("unique key", self.unique, wire.UNIQUE_KEY_BYTES_MAX),
+            ("name", self.name, wire.STEP_NAME_BYTES_MAX),
+            ("value", self.value, wire.SIGNALS_BYTES_MAX),
+        ):
+            if not isinstance(text, str) or not text or "\0" in text:
+                raise InvalidArgument(f"the {what} of a signal is a text that is not empty and has no zero byte, not {text!r:.100}")
+            if (size := len(text.encode())) > bytes_max:
+                raise TooLarge(f"the {what} of a signal has {size} bytes, {bytes_max} are allowed")
+
+
+Message = wire.Submit | Signal
 
 
 COLUMNS = f"""id, uuid::text, queue,
@@ -50,20 +88,46 @@ def values_of(job: wire.Submit) -> tuple[str, str, str]:
     return job.enqueue.queue, job.enqueue.body.decode(), json.dumps(options)
 
 
+def values_of_signal(queue: str, signal: Signal) -> tuple[str, str, str]:
+    """A relay of 0.3.0 parks a row with an option that it does not know, so it never takes a signal for a job."""
+    return queue, signal.value, json.dumps({"signal": {"unique": signal.unique, "name": signal.name}})
+
+
 def _named(fields: wire.EnqueueOptions | wire.Unique) -> dict[str, Any]:
     return {name: value for name, value in zip(fields._fields, fields) if value}
 
 
-def job_of(row: Row) -> wire.Submit:
+def message_of(row: Row) -> Message:
     """Checks the types. The cluster checks the ranges."""
     if row.body is None:
         raise TooLarge(f"the body has more than {wire.VALUE_BYTES_MAX} bytes")
     if row.options is None:
         raise TooLarge(f"the options have more than {OPTIONS_BYTES_MAX} bytes")
+    options = _parsed("the options", row.options)
+    if isinstance(options, dict) and "signal" in options:
+        return _signal_of(row.body, _members("options", options, {"signal": {}}))
+    return _job_of(row.queue, row.body, _members("options", options, _OPTIONS))
+
+
+def _parsed(what: str, text: str) -> object:
     try:
-        options = _members("options", json.loads(row.options), _OPTIONS)
+        return json.loads(text)
     except (ValueError, RecursionError) as error:
-        raise InvalidArgument(f"the options cannot be read: {error}") from error
+        raise InvalidArgument(f"{what} cannot be read as JSON: {error}") from error
+
+
+def _signal_of(value: str, options: dict[str, Any]) -> Signal:
+    given = _members("signal", options.get("signal"), _SIGNAL)
+    found = _members("receiver", given.get("receiver", {}), {"queue": "", "id": 0})
+    if "receiver" in options["signal"] and len(found) != len(Receiver._fields):
+        raise InvalidArgument("only the relay writes the `receiver` of a signal: leave it out")
+    signal = Signal(given.get("unique", ""), given.get("name", ""), value, Receiver(**found) if found else None)
+    signal.check()
+    _parsed("the value of a signal", value)
+    return signal
+
+
+def _job_of(queue: str, body: str, options: dict[str, Any]) -> wire.Submit:
     headers, unique, keep_ms = options.pop("headers", {}), options.pop("unique", None), options.pop("keep_ms", 0)
     headers = _members("headers", headers, dict.fromkeys(headers, ""))
     if unique is not None:
@@ -72,7 +136,7 @@ def job_of(row: Row) -> wire.Submit:
     if "back_off" in options:
         options["back_off"] = _back_off(options["back_off"])
     return wire.Submit(
-        wire.Enqueue(row.queue, row.body.encode(), None, wire.EnqueueOptions(**options) if options else None),
+        wire.Enqueue(queue, body.encode(), None, wire.EnqueueOptions(**options) if options else None),
         headers_to_wire(headers),
         unique=None if unique is None else wire.Unique(**unique),
         keep_ms=keep_ms,

@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+import json
+import logging
+import time
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import Any
+from datetime import datetime
+from typing import NamedTuple
 
 import psycopg
-from psycopg.conninfo import conninfo_to_dict
 
 from .. import wire
+from ..worker.logs import log_event
 from . import ASLEEP, TABLE
-from .rows import COLUMNS, Row
-
-Error = psycopg.Error
+from .connection import Address, Connection, Error, Unusable
+from .rows import COLUMNS, Receiver, Row, RowKey
 
 # What one poll takes of each queue, of a queue that has just refused rows for now, and of all bodies.
 ROWS_OF_QUEUE_MAX, ROWS_OF_SLOW_QUEUE_MAX, BYTES_MAX = 256, 16, 16 * wire.VALUE_BYTES_MAX
-# A server that has vanished must not keep its relay in office. The address may say otherwise.
-DEFAULTS = {"application_name": "trine-outbox", "connect_timeout": 10, "keepalives_idle": 5, "keepalives_interval": 2, "tcp_user_timeout": 15_000}
+# How often a second connection finds out whether the address still leads to the same server.
+REDIAL_S = 60.0
+# What one row can do to a statement that reads it, for example with a byte that has no form in UTF-8.
+UNREADABLE = (psycopg.DataError, psycopg.errors.ProgramLimitExceeded)
 
 # Ids commit out of order, so there is no cursor. The index is read queue by queue, so no backlog is in the way of another queue.
 # With `=` in place of BETWEEN, the planner may walk the primary key through such a backlog.
@@ -36,36 +40,45 @@ SELECT id, uuid, queue, body, options FROM (
         LIMIT CASE WHEN name = ANY (%(slow)s::text[]) THEN {ROWS_OF_SLOW_QUEUE_MAX} ELSE {ROWS_OF_QUEUE_MAX} END
     ) AS first WHERE name <> ALL (%(busy)s::text[])
 ) AS taken WHERE coalesce(bytes, 0) <= {BYTES_MAX} ORDER BY row_index, id LIMIT %(count)s"""
-IDENTITY = f"""
-SELECT left(encode(sha256(convert_to(concat_ws('/', system_identifier, current_database(), relnamespace::regnamespace), 'UTF8')), 'hex'), 16)
+# The signals of a queue that have no earlier row of a job with their unique key. EXISTS saves the sort if there are none.
+TAKE_SIGNALS = f"""
+SELECT id, uuid::text FROM (
+    SELECT id, uuid, bool_and(options ? 'signal') OVER (
+        PARTITION BY coalesce(options -> 'signal' ->> 'unique', options -> 'unique' ->> 'key') ORDER BY id
+    ) AS is_free
+    FROM {TABLE} WHERE error IS NULL AND queue = %(queue)s AND options ?| ARRAY['signal', 'unique']
+) AS keyed
+WHERE is_free AND id NOT IN (SELECT unnest(%(sent)s::bigint[]))
+    AND EXISTS (SELECT FROM {TABLE} WHERE error IS NULL AND queue = %(queue)s AND options ? 'signal')
+ORDER BY id LIMIT {ROWS_OF_QUEUE_MAX}"""
+# The ids use the index. The UUIDs are hashed, because the planner would join them in a nested loop if it takes the table for empty.
+HAS_KEY = "id = ANY (%(ids)s::bigint[]) AND (uuid::text IN (SELECT unnest(%(uuids)s::text[]))) IS TRUE"
+CHECK = f"""
+SELECT left(encode(sha256(convert_to(concat_ws('/', system_identifier, current_database(), relnamespace::regnamespace), 'UTF8')), 'hex'), 16),
+    pg_postmaster_start_time(),
+    current_setting('transaction_read_only')::bool,
+    has_table_privilege(oid, 'DELETE') AND has_column_privilege(oid, 'error', 'UPDATE'),
+    row_security_active(oid)
 FROM pg_control_system(), pg_class WHERE oid = '{TABLE}'::regclass"""
+# For each of SELECT, UPDATE and DELETE that has policies for this role: whether they allow every row.
+POLICIES = f"""
+SELECT bool_or(polpermissive AND allows_all) AND bool_and(polpermissive OR allows_all)
+FROM unnest(ARRAY['r', 'w', 'd']) AS command, pg_policy, LATERAL (SELECT (pg_get_expr(polqual, polrelid) = 'true') IS TRUE AS allows_all) AS policy
+WHERE polrelid = '{TABLE}'::regclass AND polcmd::text IN (command, '*')
+    AND EXISTS (SELECT FROM unnest(polroles) AS grantee WHERE CASE WHEN grantee = 0 THEN true ELSE pg_has_role(grantee, 'USAGE') END)
+GROUP BY command"""
 MEASURE = f"""
-SELECT coalesce((SELECT extract(epoch FROM clock_timestamp() - created_at) FROM {TABLE} WHERE error IS NULL ORDER BY id LIMIT 1), 0),
+SELECT coalesce((SELECT extract(epoch FROM clock_timestamp() - created_at) FROM {TABLE} WHERE error IS NULL AND isfinite(created_at) ORDER BY id LIMIT 1), 0),
     (SELECT count(*) FROM {TABLE} WHERE error IS NOT NULL)"""
+# How a relay of 0.3.0 begins the error of a signal.
+SIGNAL_UNKNOWN = "`options` has no member 'signal'"
 
 
-class Address:
-    """Where the database is. No message shows the address, since it may have a password."""
+class Identity(NamedTuple):
+    """`name` is the same for each address and each replica of a table. `started` tells their servers apart."""
 
-    def __init__(self, dsn: str) -> None:
-        try:
-            given = conninfo_to_dict(re.sub(r"^(postgres(?:ql)?)\+\w+://", r"\1://", dsn))  # SQLAlchemy's URLs name a driver
-        except (Error, ValueError):
-            given = {}
-        # A part of a password with a bare `@` or `/` would count as the host or the database, and appear in errors.
-        if not given or any("@" in str(given.get(name, "")) for name in ("host", "port", "dbname")):
-            raise ValueError("the outbox is a URL such as postgresql://user@host/database, with %40 for @ and %2F for / in a password, or `host=... dbname=...`")
-        self._settings: dict[str, Any] = {**DEFAULTS, **given, "client_encoding": "UTF8"}
-
-    @asynccontextmanager
-    async def connect(self) -> AsyncIterator[Table]:
-        connection = await psycopg.AsyncConnection.connect(autocommit=True, **self._settings)
-        try:
-            # The statistics of a table that is mostly empty mislead the planner, and psycopg keeps its plans.
-            await connection.execute("SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off")
-            yield Table(connection)
-        finally:
-            await connection.close()
+    name: str
+    started: datetime
 
 
 def explain(error: Error) -> str:
@@ -79,59 +92,129 @@ def _array(ids: Iterable[int]) -> str:
     return "{" + ",".join(map(str, ids)) + "}"
 
 
+def _keys(rows: Collection[RowKey]) -> dict[str, object]:
+    """The values of `HAS_KEY`."""
+    uuids = json.dumps([uuid for _, uuid in rows])
+    return {"ids": _array(number for number, _ in rows), "uuids": "{" + uuids[1:-1] + "}"}
+
+
+async def _identify(connection: Connection) -> Identity:
+    """Fails if a relay would miss rows here, or could not delete them."""
+    ((name, started, is_read_only, may_write, has_row_security),) = await connection.run(CHECK)
+    if is_read_only:
+        raise Unusable("the database is read-only: the address of the outbox must lead to the primary")
+    if not may_write:
+        raise Unusable(f"permission denied for table {TABLE}: grant SELECT, UPDATE and DELETE to the relay's role")
+    if has_row_security and await connection.run(POLICIES) != [(True,)] * 3:
+        raise Unusable(f"row-level security may hide rows of {TABLE}: give the relay's role a policy `FOR ALL USING (true)` and no restrictive one")
+    return Identity(name, started)
+
+
+@asynccontextmanager
+async def open_table(address: Address) -> AsyncIterator[Table]:
+    async with address.connect() as connection:
+        yield Table(connection, await _identify(connection))
+
+
 class Table:
-    """One connection. Each statement is a transaction."""
+    """The outbox, through one connection."""
 
-    def __init__(self, connection: psycopg.AsyncConnection[Any]) -> None:
-        self._connection = connection
+    def __init__(self, connection: Connection, identity: Identity) -> None:
+        self._connection, self._run, self.identity = connection, connection.run, identity
+        self.is_pooled = connection.is_pooled
+        self._dialled_at = time.monotonic()
 
-    async def _one(self, sql: str) -> Any:
-        return await (await self._connection.execute(sql)).fetchone()
+    async def check(self) -> None:
+        """Fails if the table has become unusable, or the application writes elsewhere by now. Polls would just find no rows."""
+        if await _identify(self._connection) != self.identity or await self._has_address_moved():
+            raise Unusable("the address of the outbox now leads to another server")
 
-    async def prepare_to_write(self) -> str:
-        """Fails on a replica, or without the privileges. Returns a name that is the same for each address of this table."""
-        # Trine forgets that it has a row once the row is deleted, so no crash may undo that.
-        await self._one("SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'")
-        await self.delete([])
-        await self.park({})
-        return str((await self._one(IDENTITY))[0])
+    async def _has_address_moved(self) -> bool:
+        if time.monotonic() < self._dialled_at + REDIAL_S:
+            return False
+        self._dialled_at = time.monotonic()
+        try:
+            async with open_table(self._connection.address) as fresh:
+                return fresh.identity != self.identity
+        except Error:  # A full server or an expired password is no reason to give up a connection that works.
+            return False
 
     async def prepare_to_take(self) -> None:
-        # Planning would take most of the time of a poll.
-        await self._connection.execute("SET plan_cache_mode = force_generic_plan")
+        if not self.is_pooled:
+            # Planning would take most of the time of a poll.
+            await self._run("SET plan_cache_mode = force_generic_plan")
 
     async def take(self, count: int, busy: Collection[str], slow: Collection[str], sent: Iterable[int]) -> list[Row]:
         """The first rows of each queue that is not `busy`, without those that are `sent`. Those of one queue are in their order."""
-        asked = {"count": count, "busy": list(busy), "slow": list(slow), "sent": _array(sent)}
-        return list(map(Row._make, await (await self._connection.execute(TAKE, asked)).fetchall()))
+        asked = {"count": count, "busy": list(busy) or "{}", "slow": list(slow) or "{}", "sent": _array(sent)}
+        try:
+            return list(map(Row._make, await self._run(TAKE, asked)))
+        except UNREADABLE:
+            return await self._read(await self._run(f"SELECT id, uuid FROM ({TAKE}) AS polled ORDER BY id", asked))
 
-    async def delete(self, ids: Iterable[int]) -> None:
-        await self._connection.execute(f"DELETE FROM {TABLE} WHERE id = ANY (%s::bigint[])", [_array(ids)])
+    async def take_signals(self, queue: str, sent: Iterable[int]) -> list[Row]:
+        """The first signals that need not wait for a job. This reads the queue's whole backlog."""
+        return await self._read(await self._run(TAKE_SIGNALS, {"queue": queue, "sent": _array(sent)}))
 
-    async def delete_sent(self, rows: Collection[tuple[int, str]]) -> int:
-        """Takes ids with their UUIDs: another table, or this one after a restore, has the same ids for other rows."""
-        sql = f"DELETE FROM {TABLE} WHERE (id, uuid::text) IN (SELECT * FROM unnest(%s::bigint[], %s::text[]))"
-        return (await self._connection.execute(sql, [_array(row[0] for row in rows), [row[1] for row in rows]])).rowcount
+    async def _read(self, rows: Sequence[RowKey]) -> list[Row]:
+        """Parks the rows that cannot be read. Postgres does not say which they are, so this bisects."""
+        if not rows:
+            return []
+        try:
+            return list(map(Row._make, await self._run(f"SELECT {COLUMNS} FROM {TABLE} WHERE {HAS_KEY} ORDER BY id", _keys(rows))))
+        except UNREADABLE as error:
+            if len(rows) == 1:
+                await self.park({rows[0]: f"the row cannot be read: {explain(error)}"})
+                return []
+        middle = len(rows) // 2
+        return await self._read(rows[:middle]) + await self._read(rows[middle:])
 
-    async def park(self, errors: Mapping[int, str]) -> None:
-        sql = f"UPDATE {TABLE} SET error = why FROM unnest(%s::bigint[], %s::text[]) AS given (row, why) WHERE id = given.row"
-        await self._connection.execute(sql, [_array(errors), [error.replace("\0", "") for error in errors.values()]])
+    async def oldest(self, count: int) -> list[RowKey]:
+        return await self._run(f"SELECT id, uuid::text FROM {TABLE} ORDER BY id LIMIT %(count)s", {"count": count})
+
+    async def delete(self, rows: Collection[RowKey]) -> int:
+        sql = f"WITH deleted AS (DELETE FROM {TABLE} WHERE {HAS_KEY} RETURNING id) SELECT count(*) FROM deleted"
+        ((count,),) = await self._run(sql, _keys(rows))
+        return int(count)
+
+    async def park(self, errors: Mapping[RowKey, str], queue: str = "") -> None:
+        encoding = "utf-8" if self._connection.is_utf8 else "ascii"
+        storable = [error.replace("\0", "").encode(encoding, "backslashreplace").decode() for error in errors.values()]
+        sql = f"UPDATE {TABLE} SET error = (%(errors)s::text[])[array_position(%(ids)s::bigint[], id)] WHERE {HAS_KEY}"
+        await self._run(sql, {**_keys(errors), "errors": storable})
+        for (number, _), error in errors.items():
+            log_event("parked a row of the outbox", logging.ERROR, row=number, queue=queue, error=error)
+
+    async def release_signals(self) -> None:
+        """Retries the signals that a relay of 0.3.0 has parked."""
+        await self._run(f"UPDATE {TABLE} SET error = NULL WHERE error IS NOT NULL AND starts_with(error, %(start)s)", {"start": SIGNAL_UNKNOWN})
+
+    async def set_receiver(self, row: RowKey, receiver: Receiver) -> bool:
+        """Returns False if the row is gone, or has a receiver."""
+        sql = f"""UPDATE {TABLE} SET options = jsonb_set(options, ARRAY['signal', 'receiver'], %(receiver)s::jsonb)
+            WHERE {HAS_KEY} AND NOT options -> 'signal' ? 'receiver' RETURNING id"""
+        return bool(await self._run(sql, {**_keys([row]), "receiver": json.dumps(receiver._asdict(), ensure_ascii=False)}))
+
+    async def clear_receiver(self, row: RowKey) -> None:
+        await self._run(f"UPDATE {TABLE} SET options = options #- ARRAY['signal', 'receiver'] WHERE {HAS_KEY}", _keys([row]))
 
     async def measure(self) -> tuple[float, int]:
         """The age of the oldest row that waits, and the number of parked ones."""
-        age_s, parked = await self._one(MEASURE)
+        ((age_s, parked),) = await self._run(MEASURE)
         return max(float(age_s), 0), parked
 
     async def ask_for_notices(self) -> bool:
         """Returns whether each writer notifies from now on. That fails while one that did not is in its transaction."""
-        return bool((await self._one(f"SELECT pg_try_advisory_lock({ASLEEP})"))[0])
+        return not self.is_pooled and await self._run(f"SELECT pg_try_advisory_lock({ASLEEP})") == [(True,)]
 
     async def end_notices(self) -> None:
-        await self._one(f"SELECT pg_advisory_unlock({ASLEEP})")
+        await self._run(f"SELECT pg_advisory_unlock({ASLEEP})")
 
     async def notices(self) -> AsyncIterator[None]:
-        """Yields once it listens, and then for each notice."""
-        await self._connection.execute(f"LISTEN {TABLE}")
+        """Yields once it listens, and then for each notice. Behind a pooler there are none."""
+        if self.is_pooled:
+            return
+        await self._run(f"LISTEN {TABLE}")
         yield
-        async for _ in self._connection.notifies():
+        async for _ in self._connection.notices():
             yield

@@ -1,6 +1,6 @@
 """What a relay does while it leads.
 
-    take --> a batch for each queue --> sent --> delete --> forget the fences
+    take --> a batch for each queue --> sent --> delete --> summarize the fences
 
 A queue has one batch at a time, and waits for no other queue. Any doubt about a send ends the term, and the next one finds out.
 """
@@ -12,48 +12,57 @@ import logging
 import time
 from collections import Counter, defaultdict
 from collections.abc import Coroutine, MutableMapping, Sequence
-from contextlib import suppress
 from typing import Any, NoReturn
 
-from .. import wire
 from ..errors import TrineError
-from ..within import within
 from ..worker.logs import log_event
-from .passage import Passage, is_of_queue, is_of_row, keys_of, new_generation, waves
-from .rows import Row, job_of
+from .history import REMEMBERED_ROWS, new_generation
+from .passage import Passage, is_of_queue, is_of_row, keys_of, waves
+from .rows import Message, Row, RowKey, Signal, message_of
 from .table import Table
 
 # Rows that are taken and not deleted yet.
 ROWS_MAX = 4096
-# A generation has about so many fences. The last full one stays, for a failover of Postgres that loses the newest deletions.
-GENERATION_ROWS = 2048
+# A generation has about so many fences.
+GENERATION_ROWS = 512
 # The pause between polls doubles within these bounds while writers do not notify. The last one is for rows that come without a notice.
 POLL_S_MIN, POLL_S_MAX, ASLEEP_S = 0.001, 0.025, 0.5
+# Behind a pooler there are no notices, so an idle relay keeps polling with this pause.
+POOLED_POLL_S_MAX = 0.05
 # From so many rows in one poll on, commits are too frequent for notices.
 CROWD = 3
 # Deletions wait for each other this long, to share a commit.
 DELETE_S = 0.05
 # A queue that takes nothing for now is left alone this long.
 REST_S = 1.0
+# The search for signals in the backlog of such a queue takes at most this share of the time.
+SEARCH_SHARE = 0.1
+# The pause between checks of the table.
+CHECK_S = 2.0
 
 
 class Batch:
     """Rows of one queue on their way."""
 
-    def __init__(self, passage: Passage, generation: str) -> None:
-        self._passage, self._generation = passage, generation
-        self.sent: list[int] = []
-        self.refused: dict[int, str] = {}
+    def __init__(self, passage: Passage, writer: Table, generation: str) -> None:
+        self._passage, self._writer, self.generation = passage, writer, generation
+        self.sent: list[RowKey] = []
+        # Rows that were sent and deleted before. Behind a proxy, a failover need not end the term.
+        self.returned: list[RowKey] = []
+        self.refused: dict[RowKey, str] = {}
         self.obstacle: TrineError | None = None
         self._stuck: set[tuple[str, str]] = set()
 
     async def run(self, rows: Sequence[Row]) -> None:
         jobs = []
         for row in rows:
+            if row.key in self._passage.history:
+                self.returned.append(row.key)
+                continue
             try:
-                jobs.append((row, job_of(row)))
+                jobs.append((row, message_of(row)))
             except TrineError as error:
-                self.refused[row.id] = str(error)
+                self.refused[row.key] = str(error)
         for wave in waves(jobs):
             free = []
             for row, job in wave:
@@ -63,15 +72,20 @@ class Batch:
                     self._stuck.update(keys_of(job))
             await self._send(free)
 
-    async def _send(self, wave: Sequence[tuple[Row, wire.Submit]]) -> None:
-        ends = await asyncio.gather(*(self._passage.send(row, job, self._generation) for row, job in wave), return_exceptions=True)
+    def _send_one(self, row: Row, message: Message) -> Coroutine[Any, Any, None]:
+        if isinstance(message, Signal):
+            return self._passage.signal(row, message, self.generation, self._writer)
+        return self._passage.send(row, message, self.generation)
+
+    async def _send(self, wave: Sequence[tuple[Row, Message]]) -> None:
+        ends = await asyncio.gather(*(self._send_one(row, job) for row, job in wave), return_exceptions=True)
         for (row, job), end in zip(wave, ends):
             if end is None:
-                self.sent.append(row.id)
+                self.sent.append(row.key)
             elif not isinstance(end, TrineError) or not is_of_queue(end):
                 raise end
             elif is_of_row(end):
-                self.refused[row.id] = str(end)
+                self.refused[row.key] = str(end)
             else:
                 self.obstacle = end
                 self._stuck.update(keys_of(job))
@@ -89,22 +103,25 @@ class Term:
         self._passed_over: set[str] = set()
         # The queues whose last batch has met an obstacle, and when that was last logged.
         self._slow: dict[str, float] = {}
-        # By id, the generation of each row that is sent and not deleted.
-        self._sent: dict[int, str] = {}
-        # By generation, oldest first, the rows that are taken and not deleted.
+        # When the backlog of such a queue may be searched for signals again.
+        self._search_at: dict[str, float] = {}
+        # The generation of each row that is sent and not deleted.
+        self._sent: dict[RowKey, str] = {}
+        # By generation, the rows that are taken and not deleted.
         self._open: Counter[str] = Counter()
         self._generation, self._generation_rows = new_generation(), 0
 
     async def run(self) -> NoReturn:
-        rows, generations = await self._passage.left_over()
-        deleted = await self._writer.delete_sent(rows)
-        # The new generation has no fences, but shows now whether the permission to remove them is missing.
-        for generation in (*generations, self._generation):
-            await self._passage.forget(generation)
+        sent_before = await self._passage.history.load(await self._reader.oldest(REMEMBERED_ROWS))
+        deleted = 0
+        for start in range(0, len(sent_before), ROWS_MAX):
+            deleted += await self._writer.delete(sent_before[start : start + ROWS_MAX])
+        await self._passage.history.compact(in_use=())
+        await self._writer.release_signals()
         await self._reader.prepare_to_take()
-        log_event("relaying the outbox", sent_before=deleted)
+        log_event("relaying the outbox", pooled=self._reader.is_pooled, sent_before=deleted)
         try:
-            for work in (self._listen(), self._take(), self._delete()):
+            for work in (self._listen(), self._take(), self._delete(), self._check()):
                 self._start(work)
             await self._failure
         finally:
@@ -128,13 +145,23 @@ class Term:
         async for _ in self._listener.notices():
             self._news.set()
 
+    async def _check(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_S)
+            await self._writer.check()
+
+    def _sent_ids(self) -> list[int]:
+        return [number for number, _ in self._sent]
+
     async def _take(self) -> None:
+        loop = asyncio.get_running_loop()
         pause_s = POLL_S_MIN
+        pause_s_max = POOLED_POLL_S_MAX if self._reader.is_pooled else POLL_S_MAX
         while True:
             self._passage.check()
             self._news.clear()
             self._passed_over = set(self._busy)
-            rows = await self._reader.take(max(ROWS_MAX - self._open.total(), 0), self._busy, self._slow, self._sent)
+            rows = await self._reader.take(max(ROWS_MAX - self._open.total(), 0), self._busy, self._slow, self._sent_ids())
             self._start_batches(rows)
             if rows:
                 pause_s = POLL_S_MIN
@@ -145,41 +172,60 @@ class Term:
                 self._is_notified = True
                 continue  # A row may have come just before.
             else:
-                pause_s = min(2 * pause_s, POLL_S_MAX)
+                pause_s = min(2 * pause_s, pause_s_max)
             # The end of a batch is news too, so a relay that is busy with one queue need not poll so often.
-            with suppress(asyncio.TimeoutError):
-                await within(self._news.wait(), ASLEEP_S if self._is_notified else POLL_S_MAX if rows else pause_s)
+            timer = loop.call_later(ASLEEP_S if self._is_notified else POLL_S_MAX if rows else pause_s, self._news.set)
+            await self._news.wait()
+            timer.cancel()
 
-    def _start_batches(self, rows: Sequence[Row]) -> None:
+    def _new_batch(self, rows: Sequence[Row]) -> Batch:
         if self._generation_rows >= GENERATION_ROWS:
             self._generation, self._generation_rows = new_generation(), 0
         self._generation_rows += len(rows)
         self._open[self._generation] += len(rows)
+        return Batch(self._passage, self._writer, self._generation)
+
+    def _start_batches(self, rows: Sequence[Row]) -> None:
         queues = defaultdict(list)
         for row in rows:
             queues[row.queue].append(row)
         for queue, of_queue in queues.items():
             self._busy.add(queue)
-            self._start(self._run_batch(queue, of_queue, self._generation))
+            self._start(self._run_batch(queue, of_queue, self._new_batch(of_queue)))
 
-    async def _run_batch(self, queue: str, rows: Sequence[Row], generation: str) -> None:
-        batch = Batch(self._passage, generation)
+    async def _send(self, queue: str, rows: Sequence[Row], batch: Batch) -> None:
         await batch.run(rows)
-        self._sent.update(dict.fromkeys(batch.sent, generation))
-        self._open[generation] -= len(rows) - len(batch.sent)
+        to_delete = batch.sent + batch.returned
+        self._sent.update(dict.fromkeys(to_delete, batch.generation))
+        self._open[batch.generation] -= len(rows) - len(to_delete)
         self._samples["outbox_sent_total"] += len(batch.sent)
         self._has_sent.set()
+        if batch.returned:
+            log_event("deleted rows of the outbox have come back, and are not sent again", logging.WARNING, queue=queue, rows=len(batch.returned))
         if batch.refused:
-            await self._writer.park(batch.refused)
-            for row, error in batch.refused.items():
-                log_event("parked a row of the outbox", logging.ERROR, row=row, queue=queue, error=error)
+            await self._writer.park(batch.refused, queue)
+
+    async def _send_signals(self, queue: str) -> None:
+        """Lets signals pass the jobs that wait for a full or draining queue, since only a signal may be able to make room there."""
+        begun = time.monotonic()
+        if begun < self._search_at.get(queue, 0):
+            return
+        rows = await self._writer.take_signals(queue, self._sent_ids())
+        self._search_at[queue] = begun + (time.monotonic() - begun) / SEARCH_SHARE
+        if rows:
+            await self._send(queue, rows, self._new_batch(rows))
+
+    async def _run_batch(self, queue: str, rows: Sequence[Row], batch: Batch) -> None:
+        await self._send(queue, rows, batch)
         if batch.obstacle:
             if time.monotonic() >= self._slow.get(queue, 0):
                 self._slow[queue] = time.monotonic() + 60
                 log_event("rows of the outbox wait for their queue", logging.WARNING, queue=queue, error=str(batch.obstacle))
+            await self._send_signals(queue)
             await asyncio.sleep(REST_S)
         else:
             self._slow.pop(queue, None)
+            self._search_at.pop(queue, None)
         self._busy.remove(queue)
         # A needless poll would compete with the start of the job that was just sent.
         if not self._is_notified or batch.obstacle or queue in self._passed_over:
@@ -190,12 +236,10 @@ class Term:
             await self._has_sent.wait()
             await asyncio.sleep(DELETE_S)
             self._has_sent.clear()
-            ids, was_full = list(self._sent), self._open.total() >= ROWS_MAX
-            await self._writer.delete(ids)
-            self._open.subtract(self._sent.pop(row) for row in ids)
+            rows, was_full = list(self._sent), self._open.total() >= ROWS_MAX
+            await self._writer.delete(rows)
+            # This subtraction also drops the generations that have no rows left.
+            self._open -= Counter(self._sent.pop(row) for row in rows)
             if was_full:
                 self._news.set()
-            for generation in list(self._open)[:-2]:
-                if not self._open[generation]:
-                    del self._open[generation]
-                    await self._passage.forget(generation)
+            await self._passage.history.compact(in_use=[*self._open, self._generation])

@@ -24,7 +24,7 @@ FAMILIES = {
     "restarts_total": ("counter", "Processes that were replaced."),
     "outbox_oldest_seconds": ("gauge", "Age of the oldest row of the outbox that is not parked."),
     "outbox_parked_rows": ("gauge", "Rows of the outbox that were refused."),
-    "outbox_up": ("gauge", "1 while the outbox can be measured."),
+    "outbox_up": ("gauge", "1 while the outbox can be read and written."),
     "outbox_leader": ("gauge", "1 while this relay leads."),
     "outbox_sent_total": ("counter", "Rows of the outbox that this relay has sent."),
 }
