@@ -184,6 +184,12 @@ def _uncancel(task: asyncio.Task[Any]) -> int:
     return int(task.uncancel()) if hasattr(task, "uncancel") else 0
 
 
+class Exiting(BaseException):
+    """Takes a `KeyboardInterrupt` or `SystemExit` to the thread that it belongs to. Either would end the event loop."""
+
+
+# The exception that the thread of `trine.sync` is handling.
+HANDLING: ContextVar[BaseException | None] = ContextVar("trine_handling", default=None)
 # The thread for which `trine.sync` works.
 THREAD: ContextVar[str | None] = ContextVar("trine_thread", default=None)
 _tasks: WeakKeyDictionary[asyncio.Task[Any], int] = WeakKeyDictionary()

@@ -8,13 +8,15 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import os
+import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from concurrent.futures import Future
 from types import FunctionType
 from typing import Any
 
 from .green import Green, greenlet_id, patched
-from .hold import THREAD
+from .hold import HANDLING, THREAD, Exiting
 
 
 class Portal:
@@ -38,23 +40,30 @@ class Portal:
         """The result of something that has to be awaited. An interrupted wait is cancelled."""
         green = patched()
         holder = f"greenlet-{greenlet_id():x}" if green else f"thread-{threading.get_native_id()}"
+        handling = sys.exc_info()[1]
 
         async def run() -> Any:
             THREAD.set(holder)  # in the task's own context, so that tasks which the caller starts later do not inherit it
+            if handling is not None:
+                HANDLING.set(handling)
             return await awaitable
 
         loop = self._running(green)
         if asyncio._get_running_loop() is loop:
             why = f", as is every thread that {green.name} has patched" if green else ""
             raise RuntimeError(f"this is the thread of the event loop{why}: use the names of `trine`, with `await`")
-        if green:
-            return green.wait(run(), loop)
-        result = asyncio.run_coroutine_threadsafe(run(), loop)
         try:
-            return result.result()
-        except BaseException:
-            result.cancel()
-            raise
+            return green.wait(run(), loop) if green else _result(asyncio.run_coroutine_threadsafe(run(), loop))
+        except Exiting as exiting:
+            raise exiting.args[0] from None
+
+
+def _result(future: Future[Any]) -> Any:
+    try:
+        return future.result()
+    except BaseException:
+        future.cancel()
+        raise
 
 
 def _after_fork() -> None:
@@ -103,7 +112,7 @@ class Twin:
             return self._wait(run())
         finally:
             for variable, value in contexts[0].items() if contexts else ():
-                if variable is not THREAD:
+                if variable not in (THREAD, HANDLING):
                     variable.set(value)
 
     def _iterate(self, iterator: AsyncIterator[Any]) -> Iterator[Any]:

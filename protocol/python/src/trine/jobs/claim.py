@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .. import wire
 from ..client import Caller
@@ -18,6 +19,9 @@ from .reasons import cut
 from .record import Record
 from .sending import together
 from .state import CANCELLED, await_cancel
+
+if TYPE_CHECKING:
+    from .steps import Steps
 
 
 async def give_back(caller: Caller, queue: str, deliveries: Sequence[wire.Delivery]) -> None:
@@ -43,11 +47,14 @@ class Claim:
         # What a `nack`, a `reject` or a `decline` has told the cluster.
         self.reason = ""
         self.is_cancelled = False
-        # Set once a step has ended the attempt: the longest time until the job goes on.
-        self.suspended_ms: int | None = None
-        # The task of asyncio that works on the job, and the ends of the steps that it or others run.
+        # The worker has stopped the function, for its timeout, its loss or a shutdown.
+        self.is_interrupted = False
+        # The task of asyncio that works on the job.
         self.task: asyncio.Task[Any] | None = None
-        self.running_steps: tuple[asyncio.Future[None], ...] = ()
+        # Set by the first step. The job owns them: a cycle of references would keep its body until the garbage collector runs.
+        self._steps: weakref.ref[Steps] | None = None
+        # A new step is stored, so the cluster counts this delivery as the first attempt.
+        self.has_advanced = False
         # The results of members that were read, which the acknowledgement deletes.
         self.read: Sequence[Record] = ()
         # A worker sets them, in case the message has none of its own.
@@ -77,11 +84,28 @@ class Claim:
         return wire.QueueReceipt(self.queue, self.receipt)
 
     @property
+    def steps(self) -> Steps | None:
+        return self._steps() if self._steps else None
+
+    @steps.setter
+    def steps(self, steps: Steps) -> None:
+        self._steps = weakref.ref(steps)
+
+    @property
+    def attempts_max(self) -> int:
+        """The limit of the message, its queue or its task; 0 for none."""
+        terms = self.delivery.terms
+        if terms and terms.max_deliveries:
+            return terms.max_deliveries - terms.excused
+        return self.limits.deliveries_max if self.limits else 0
+
+    @property
     def is_last_attempt(self) -> bool:
         terms = self.delivery.terms
+        if self.has_advanced:
+            return self.attempts_max == 1
         if terms:
-            of_task = self.limits.deliveries_max if self.limits else 0
-            return 0 < (terms.max_deliveries or of_task) <= self.delivery.deliveries - terms.forgiven
+            return 0 < self.attempts_max <= self.delivery.deliveries - terms.forgiven - terms.excused
         # The message has no limit of its own, or the cluster is too old to tell.
         if not self.limits:
             return False
@@ -114,10 +138,20 @@ class Claim:
             self.is_cancelled = True
             self.hold.lose("it was cancelled")
 
-    async def store_steps(self, error: BaseException | None) -> None:
-        """Waits for the steps that go on after the function has ended, because the report would void their results."""
-        while self.running_steps and not isinstance(error, asyncio.CancelledError):
-            await asyncio.wait(self.running_steps)
+    async def finish_call(self, result: str) -> bool:
+        """Acknowledges a called job with its result. Returns False if it was called below feature level 5, so that its caller reads the record."""
+        request = wire.UpdateSteps(self.queue, self.receipt, {"Finish": result})
+        with suppress(InvalidArgument), self.hold.ending():
+            if await unless_too_old(self.caller, "steps", lambda: self.caller.call(request)) is not None:
+                self.end()
+                self.drop_bookmark()
+                return True
+        return False
+
+    def ending(self, error: BaseException | None, *, may_commit: bool = False) -> BaseException | None:
+        """What the attempt ends with. A step that has halted the job decides that, whatever the function has caught."""
+        steps = self._steps() if self._steps else None
+        return steps.control.ending(error, may_commit=may_commit) if steps else error
 
     def note(self, refused: TrineError) -> None:
         self.is_cancelled = self.is_cancelled or refused.hint == CANCELLED

@@ -25,14 +25,16 @@ from ..values import Kind, read
 from ..values.untagged import dump
 from ..writes import Set, Write, write_to_wire
 from .claim import Claim, give_back
-from .joins import Member, Prepared, keep_of_result, members_of
+from .joins import CALLER_HEADER, Member, Prepared, keep_of_result, members_of
 from .options import Options, options_to_wire, with_headers
 from .partitions import Partitions, sent_to
 from .reasons import cut, reason_of
 from .record import BOOKMARK, RESULT, Record, previous_ids
 from .sending import partition_key, together
+from .snooze import Snooze
 from .state import NoResult
-from .steps import StepNotStored, Steps, Suspended
+from .steps import Parallel, Step, StepNotStored, Steps
+from .steps.control import handled_exception
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -40,16 +42,6 @@ if TYPE_CHECKING:
 A = TypeVar("A")
 
 SCHEDULE_HEADER, FIRE_TIME_HEADER = "trine-schedule", "trine-scheduled-ms"
-
-
-class Snooze(Exception):
-    """Raise it in a task or in `async with job` to put the job off. The arguments are those of `Job.snooze`."""
-
-    def __init__(self, delay: Duration, hold: bool = False) -> None:
-        if ms(delay) > wire.TTL_MS_MAX:
-            raise ValueError(f"the delay is {delay}, up to {wire.TTL_MS_MAX // 1000} seconds are allowed")
-        super().__init__(delay, hold)
-        self.delay, self.hold = delay, hold
 
 
 class Job:
@@ -81,8 +73,9 @@ class Job:
 
     @property
     def is_last_attempt(self) -> bool:
-        """Whether the job is dead if this attempt fails."""
-        return self.claim.is_last_attempt
+        """Whether the job is dead if this attempt fails. Inside a step: whether this is the last attempt of that step."""
+        steps = self.claim.steps
+        return steps.is_last_attempt if steps else self.claim.is_last_attempt
 
     @property
     def body(self) -> bytes:
@@ -156,14 +149,16 @@ class Job:
             raise self.claim.hold.lost() from refused
 
     @overload
-    async def step(self, name: str, function: Callable[..., Coroutine[Any, Any, A]], /, *args: Any, **kwargs: Any) -> A: ...
+    async def step(self, name: str | Step, function: Callable[..., Coroutine[Any, Any, A]], /, *args: Any, **kwargs: Any) -> A: ...
 
     @overload
-    async def step(self, name: str, function: Callable[..., A], /, *args: Any, **kwargs: Any) -> A: ...
+    async def step(self, name: str | Step, function: Callable[..., A], /, *args: Any, **kwargs: Any) -> A: ...
 
-    async def step(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    async def step(self, name: str | Step, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Calls the function and stores its result, unless an earlier attempt has. Returns the stored value, as the function's return annotation
         reads it. A parameter named `idempotency_key` gets a text that is the same in every attempt.
+
+        A function that fails is retried in later runs of the job. The task gets only its last exception, and gets that in each replay too.
         """
         return await self._steps.run(name, function, args, kwargs)
 
@@ -183,11 +178,18 @@ class Job:
         """`asyncio.gather` for branches that may wait: the job is suspended once each has ended or waits. A synchronous task gives functions
         without parameters, which run one after the other, each until it waits.
         """
-        return await self._steps.gather(branches, return_exceptions)
+        return await Parallel(self._steps).gather(branches, return_exceptions)
+
+    async def first(self, name: str, branches: Mapping[str, Awaitable[Any] | Callable[[], Any]]) -> tuple[str, Any]:
+        """A step that runs branches like `gather`, until one has ended. Returns its label and its value, or raises its exception.
+        A replay runs only that branch. The steps of the others may be taken again, and the jobs that they have called keep running.
+        """
+        return await Parallel(self._steps, name).first(branches)
 
     @cached_property
     def _steps(self) -> Steps:
         steps: Steps = self.__dict__.setdefault("_steps", Steps(self.claim))  # Two threads may be the first to ask.
+        self.claim.steps = steps
         return steps
 
     async def members(self) -> list[Member]:
@@ -228,6 +230,9 @@ class Job:
         if result is not ...:
             if write:
                 raise ValueError("one step writes one key: give `write` or `result`, not both")
+            is_plain = not (if_token or if_delivery or release)
+            if is_plain and CALLER_HEADER in self.headers and await self.claim.finish_call(dump(result).decode()):
+                return
             write = Set(await self.claim.record.key(), dump(result), keep_of_result(self.attributes.headers, keep), content_type=RESULT)
         if release or write or if_delivery:
             if if_token and if_token is not release and not write:
@@ -247,10 +252,12 @@ class Job:
 
     async def nack(self, reason: str = "", *, delay: Duration | None = None) -> None:
         """Returns the message to the queue, for another attempt after `delay`, or after the back-off of the message or the queue."""
-        delay_ms, is_last = None if delay is None else ms(delay), False
+        decided = self.claim.steps.control.next_attempt() if self.claim.steps else None
         if self.claim.limits:
-            is_last, back_off_ms = await self.claim.limits.after(self.claim.caller, self.queue, self.id, self.attempt)
-            reason, delay_ms = reason or "returned by its task", back_off_ms if delay is None else delay_ms
+            reason = reason or "returned by its task"
+            decided = decided or await self.claim.limits.after(self.claim.caller, self.queue, self.id, self.attempt)
+        is_last, back_off_ms = decided or (False, None)
+        delay_ms = back_off_ms if delay is None else ms(delay)
         nacked = await self.claim.caller.call(wire.Nack(self.queue, self.claim.receipt, delay_ms, cut(reason), is_last))
         self.claim.reason = reason
         self.claim.end("dead" if nacked.state == "Dead" else "returned")
@@ -267,6 +274,8 @@ class Job:
         hold: Also holds the jobs that share its limit for that time, as after a 429. Without a limit these are the jobs of its key, else those
             of its tenant in a fair queue, else all.
         """
+        if self.claim.steps:
+            self.claim.steps.control.check_may_snooze(handled_exception())
         await self.claim.caller.call(wire.Snooze(self.queue, self.claim.receipt, ms(delay), hold))
         self.claim.end("snoozed")
 
@@ -348,9 +357,10 @@ class Job:
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool | None:
         (guard, processing), self._bodies = self._bodies[-1], self._bodies[:-1]
-        await self.claim.store_steps(error)
+        if self.claim.steps:
+            await self.claim.steps.finish(error)
         guard.end()
-        error = put_off(self.claim, error)
+        of_body, error = error, self.claim.ending(error)
         kind = type(error) if error else None
         try:
             await self._leave(kind, error)
@@ -359,6 +369,8 @@ class Job:
             raise
         is_snooze = isinstance(error, Snooze)
         processing.end(*(None, "") if is_snooze else (error, _failure(error)))
+        if isinstance(error, Exception) and not is_snooze and error is not of_body:
+            raise error  # The body has only seen the suspension of the step that has failed.
         return is_snooze
 
     async def _leave(self, kind: type[BaseException] | None, error: BaseException | None) -> None:
@@ -398,18 +410,6 @@ async def give_back_all(jobs: Iterable[Job]) -> None:
         queues.setdefault(job.queue, []).append(job.claim)
     for queue, claims in queues.items():
         await give_back(claims[0].caller, queue, [claim.delivery for claim in claims])
-
-
-def put_off(claim: Claim, error: BaseException | None) -> BaseException | None:
-    """What an attempt ends with: a `Snooze` if a step has suspended the job, unless something else has failed."""
-    if claim.suspended_ms is None or (error and not _is_suspension(error)):
-        return error
-    return Snooze(claim.suspended_ms / 1000)
-
-
-def _is_suspension(error: BaseException) -> bool:
-    """A group of tasks raises a group of exceptions."""
-    return isinstance(error, Suspended) or all(map(_is_suspension, getattr(error, "exceptions", ()))) and hasattr(error, "exceptions")
 
 
 def _failure(error: BaseException | None) -> str:

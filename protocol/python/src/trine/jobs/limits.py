@@ -10,7 +10,7 @@ from .. import wire
 from ..client import Caller
 from ..errors import Refused
 from ..hold import ms
-from .options import JITTER_PERCENT, Options
+from .options import JITTER_PERCENT, Options, back_off_to_wire
 from .state import show
 
 DEFAULTS: Options = {"max_deliveries": 10, "back_off": (1.0, 600.0)}
@@ -31,6 +31,11 @@ class Limits(NamedTuple):
         first, longest = asked if isinstance(asked, tuple) else (asked, asked)
         return Limits(options.get("max_deliveries", 0), ms(first), ms(longest))
 
+    @property
+    def back_off(self) -> wire.BackOff:
+        first_s, longest_s = self.first_ms / 1000, self.longest_ms / 1000
+        return back_off_to_wire(first_s if first_s == longest_s else (first_s, longest_s))
+
     def is_last(self, attempt: int) -> bool:
         # The attempts count on after a redrive, which grants the same number again.
         return self.deliveries_max > 0 and attempt % self.deliveries_max == 0
@@ -42,7 +47,7 @@ class Limits(NamedTuple):
             shown = await show(caller, queue, {"Id": identity}, as_consumer=True)
         if shown and shown.max_deliveries is not None:
             terms = (shown.run and shown.run.terms) or wire.DeliveryTerms(0, 0, None, 0)
-            attempt -= terms.forgiven
+            attempt -= terms.forgiven + terms.excused
             own_ms = self._wait_ms(attempt, wire.BACK_OFF_MS_MAX) if terms.back_off_ms is None else None
             return not terms.max_deliveries and 0 < self.deliveries_max <= attempt, own_ms
         # An older cluster does not tell. A message that outlives its claim was redriven, or has no limit.

@@ -30,14 +30,18 @@ def cut(text: str, bytes_max: int = wire.REASON_BYTES_MAX) -> str:
     return text.encode(errors="backslashreplace")[:bytes_max].decode(errors="ignore")
 
 
-def describe(error: BaseException) -> str:
-    """The class and the text of an exception, whatever its `__str__` does. A group of exceptions also names its first one."""
+def text_of(error: BaseException) -> str:
+    """The text of an exception, whatever its `__str__` does."""
     try:
-        text = str.__str__(str(error))
+        return str.__str__(str(error))
     except BaseException:  # noqa: BLE001 - whatever a program raises
-        text = "(its __str__ fails)"
+        return "(its __str__ fails)"
+
+
+def describe(error: BaseException) -> str:
+    """The class and the text of an exception. A group of exceptions also names its first one."""
     first = _first_of_group(error)
-    return f"{type(error).__name__}: {text}" + (f": {describe(first)}" if first is not None else "")
+    return f"{type(error).__name__}: {text_of(error)}" + (f": {describe(first)}" if first is not None else "")
 
 
 def reason_of(error: BaseException) -> str:

@@ -232,7 +232,7 @@ class Attempt:
         if job.claim.limits and previous_timed_out and await job.claim.has_used_up(job.attempt - 1):
             self.verdict = Verdict(State.REJECTED, "WorkerLost: the worker of the last attempt has never reported")
             return True
-        if must_run_alone(outcomes, job.is_last_attempt):
+        if must_run_alone(outcomes, job.claim.is_last_attempt):
             return await self._pool.isolate(self)
         return True
 
@@ -304,7 +304,7 @@ class Attempt:
         elif execution.is_running:
             # The process belongs to the application, so all that the worker can do is wait.
             log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
-            if self.job.is_last_attempt:  # No attempt follows. The function still keeps its slot.
+            if self.job.claim.is_last_attempt:  # No attempt follows. The function still keeps its slot.
                 await self.report()
             await execution.ends_within(math.inf)
 
@@ -322,7 +322,7 @@ class Attempt:
         pool = self._pool
         log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
         pool.release(self)
-        would_be_retried = not self.job.is_last_attempt
+        would_be_retried = not self.job.claim.is_last_attempt
         report_at = time.monotonic() + (RETRY_WAIT_S if would_be_retried else 0)
         while pool.has_running_jobs and not pool.is_ending:
             if time.monotonic() >= report_at:

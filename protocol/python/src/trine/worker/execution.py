@@ -28,7 +28,6 @@ from ..guards import Guard
 from ..hold import Duration
 from ..jobs import Snooze, StepNotStored
 from ..jobs.claim import Claim
-from ..jobs.job import put_off
 from ..jobs.reasons import reason_of
 from .databases import close_broken_connections, close_old_connections
 from .journal import Journal, State
@@ -93,6 +92,7 @@ class Execution:
         if not is_first:
             return False
         self.is_interrupted = True
+        self._claim.is_interrupted = True
         if self._task:
             self._task.cancel()
         else:
@@ -149,7 +149,7 @@ class Execution:
         self._exit_if_forked(error)
         # For an awaitable, the middleware ends in the event loop, once the value is there.
         if self._layers and not _is_pending(value):
-            error = self._context.run(self._layers.leave, value, put_off(self._claim, error))
+            error = self._context.run(self._layers.leave, value, self._claim.ending(error, may_commit=True))
         close_old_connections()
 
         winner = self._first.setdefault("thread", "ended")
@@ -189,11 +189,11 @@ class Execution:
         self._exit_if_forked(error)
         self._claim.task = None  # This breaks a cycle: the context of the task has the guard, which refers to the claim.
 
-        if self._claim.running_steps:
+        if steps := self._claim.steps:
             with suppress(asyncio.CancelledError):
-                await self._claim.store_steps(error)
+                await steps.finish(error)
         if self._layers:
-            error = put_off(self._claim, error)
+            error = self._claim.ending(error, may_commit=True)
             if is_called_here:
                 error = self._layers.leave(value, error)
             else:
@@ -219,7 +219,7 @@ class Execution:
 
     def _conclude(self, value: object, error: BaseException | None) -> None:
         """Turns what the function has returned or raised into the verdict."""
-        error = put_off(self._claim, error)
+        error = self._claim.ending(error)
         if isinstance(error, Snooze):
             verdict = Verdict(State.UNFINISHED, snooze=error)
         elif isinstance(error, Declined):

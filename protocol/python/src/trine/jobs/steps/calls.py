@@ -1,0 +1,77 @@
+"""Sends the job of a call, and polls it where the cluster does not. Follows `operations::call` of the Rust crate."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+
+from ... import wire
+from ...errors import QueueDraining, QueueFull
+from ...placement import partition
+from ...within import within
+from ..joins import CALLER_HEADER, Prepared
+from ..partitions import Partitions
+from ..record import RESULT, Dead, Record
+from ..sending import send
+from ..state import UNFINISHED, NoResult, One, no_result
+from .history import FULL_MS, History
+
+# So long a send may wait for room in another queue.
+SEND_S = 1.0
+# The last worker's reason, in the words of a node or else in those of `record.dead`.
+_NOTE = re.compile(r"it is dead: [^,]*(?:, '(.*)')?$|' is dead: (.*)", re.DOTALL)
+
+
+def error_of_call(why: str) -> Exception:
+    if " is dead" not in why:
+        return NoResult(why)
+    # Version 0.3.0 has stored the name of the class too.
+    message = why.removesuffix(" (Dead)")
+    note = _NOTE.search(message)
+    return Dead(message, 0, (note[1] or note[2] or "") if note else "")
+
+
+async def take_call(history: History, name: str, called: Prepared) -> wire.StepLine:
+    if called.outgoing.job.unique or called.outgoing.options.get("dedup_id"):
+        raise ValueError("a called job has no unique key and no dedup_id, because the step sends it once: use options(unique='')")
+    caller = history.claim.caller
+    known = history.lines.get(("Call", name))
+    if not (known and known.job):
+        known = await history.take(name, "Calling")
+    if not known.job:
+        return await _send(history, known, called)
+    queue, shown = await One(caller, known.job.queue, known.job.id).show()
+    if shown.state == "Dead" and known.state == "Failed":
+        return known
+    if shown.state in UNFINISHED:
+        return await history.take(name, {"Call": wire.JobPlace(queue, shown.id)})
+    if shown.state == "Removed" and shown.moves and shown.moves.to:
+        return await history.take(name, {"Call": shown.moves.to})
+    record = Record(caller, queue, shown.id)
+    result = await record.read(RESULT)
+    if result is None:
+        why = no_result(queue, shown).args[0]
+        line = await history.take(name, {"CallFailed": why} if shown.state == "Dead" else {"CallLost": why})
+        return await _send(history, line, called) if line.unique else line
+    line = await history.take(name, {"Called": result.decode()})
+    caller.spawn(record.remove())
+    return line
+
+
+async def _send(history: History, step: wire.StepLine, called: Prepared) -> wire.StepLine:
+    job, options = called.outgoing
+    claim = history.claim
+    if history.blocks_key and options.get("key"):
+        raise ValueError("a job that blocks a key calls no job with a key, which could wait behind it: leave that key out")
+    # The unique key covers a job that is unfinished, and the id one that has just ended.
+    enqueue = job.enqueue._replace(options=(job.enqueue.options or wire.EnqueueOptions())._replace(dedup_id=step.unique))
+    headers = {**options.get("headers", {}), CALLER_HEADER: f"{claim.delivery.id}@{claim.queue}"}
+    sending = send(Partitions(claim.caller, enqueue.queue), job._replace(enqueue=enqueue, unique=wire.Unique(step.unique)), {"headers": headers})
+    if partition(enqueue.queue)[0] == partition(claim.queue)[0]:
+        sent = await sending  # Its own queue would wait for the callers in turn, so a lack of room is a failure.
+    else:
+        try:
+            sent = await within(sending, SEND_S)
+        except (QueueFull, QueueDraining, asyncio.TimeoutError):
+            return step._replace(left_ms=FULL_MS)
+    return await history.take(step.name, {"Call": wire.JobPlace(sent.queue, sent.id)})

@@ -1,0 +1,224 @@
+"""The exception of a step as JSON, and back, so that a replay takes the same `except` clause as the first run.
+
+    {"type": "Declined", "message": "no funds", "data": {"classes": ["shop:Declined"], "fields": {"args": {"tuple": ["no funds"]}}}}
+
+Any worker of the queue can store such a text. So reading it imports nothing, and calls no constructor of an exception.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import math
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from datetime import date, datetime
+from decimal import Decimal
+from enum import Enum
+from types import MemberDescriptorType, SimpleNamespace
+from typing import Any
+from uuid import UUID
+
+from ... import wire
+from ..reasons import cut, text_of
+
+DEPTH_MAX = 5
+ITEMS_MAX = 200
+# The types that `str` writes in full, each with the function that reads it.
+_FROM_TEXT: dict[type, Callable[[str], object]] = {
+    Decimal: Decimal, UUID: UUID, date: date.fromisoformat, datetime: datetime.fromisoformat, float: float,
+}
+_COLLECTIONS = (list, tuple, set, frozenset)
+
+
+class StepFailed(Exception):
+    """The stored failure of a step whose own class this worker lacks, for example because it comes from another language."""
+
+
+def write_failure(error: BaseException, *, is_fatal: bool = False) -> str:
+    """The largest parts are left out until it fits."""
+    stored = _write_error(error, 0)
+    if is_fatal:
+        stored["fatal"] = True
+    fields = stored["data"]["fields"]
+    while len(text := _dump(stored)) > wire.STEP_ERROR_BYTES_MAX:
+        message = stored["message"]
+        size, holder, name = max(_parts(fields), key=lambda part: part[0], default=(0, {}, ""))
+        if size >= len(_dump(message)):
+            del holder[name]
+        elif message:
+            stored["message"] = message[: len(message) * 3 // 4]
+        elif size:
+            del holder[name]
+        else:
+            del stored["data"]
+    return text
+
+
+def parse_failure(text: str) -> dict[str, Any]:
+    with suppress(ValueError, RecursionError):
+        stored = json.loads(text)
+        if isinstance(stored, dict) and isinstance(stored.get("message"), str):
+            return stored
+    return {"message": text}
+
+
+def read_failure(stored: dict[str, Any]) -> Exception:
+    """An exception of the stored class, or of the nearest base class that this process has."""
+    message = stored["message"]
+    with suppress(LookupError, TypeError, AttributeError):  # Another language has other data.
+        fields = _read_fields(stored["data"]["fields"])
+        for path in stored["data"]["classes"]:
+            with suppress(Exception):  # A class can refuse in any way to be made like this.
+                return _make(_find_class(path, Exception), message, fields)
+        return _make(StepFailed, message, fields)
+    return StepFailed(f"{stored['type']}: {message}" if stored.get("type") else message)
+
+
+def _dump(value: object) -> str:
+    return json.dumps(value, separators=(",", ":"))
+
+
+def _parts(fields: dict[str, Any]) -> Iterator[tuple[int, dict[str, Any], str]]:
+    """The size and place of each attribute. A long text in `error.response` must not cost its `status_code`."""
+    for name, value in fields.items():
+        if isinstance(value, dict) and value.get("object"):
+            yield from _parts(value["object"])
+        else:
+            yield len(_dump(value)), fields, name
+
+
+def _path(kind: type) -> str:
+    return f"{kind.__module__}:{kind.__qualname__}"
+
+
+def _write_error(error: BaseException, depth: int) -> dict[str, Any]:
+    kind = type(error)
+    classes = [kind, *(base for base in kind.__mro__[1:] if issubclass(base, Exception) and base is not Exception)]
+    attributes = {**_attributes(error), "args": error.args}
+    if error.__cause__:
+        attributes["__cause__"] = error.__cause__
+    data = {"classes": [_path(base) for base in classes], "fields": _write_fields(attributes, depth, with_objects=True)}
+    return {"type": cut(kind.__name__), "message": text_of(error)[: wire.STEP_ERROR_BYTES_MAX], "data": data}
+
+
+def _attributes(value: object) -> dict[str, object]:
+    """Also those in slots, such as the `errno` of an `OSError`."""
+    found = dict(getattr(value, "__dict__", {}))
+    for kind in type(value).__mro__:
+        for name, member in vars(kind).items():
+            is_slot = isinstance(member, MemberDescriptorType) and not name.startswith("__")
+            if is_slot and getattr(value, name, None) is not None:
+                found[name] = getattr(value, name)
+    return found
+
+
+def _write_fields(attributes: dict[str, object], depth: int, *, with_objects: bool) -> dict[str, Any]:
+    fields = {}
+    for name, value in list(attributes.items())[-ITEMS_MAX:]:
+        with suppress(Exception):  # An attribute that cannot be written is left out.
+            try:
+                fields[name] = _write(value, depth + 1)
+            except TypeError:
+                if with_objects and not isinstance(value, (dict, *_COLLECTIONS)):
+                    fields[name] = {"object": _write_fields(_public_scalars(value), depth, with_objects=False)}
+    return fields
+
+
+def _public_scalars(value: object) -> dict[str, object]:
+    """Collections are left out, because the headers of a request have its credentials."""
+    attributes = _attributes(value).items()
+    return {name: part for name, part in attributes if not name.startswith("_") and not isinstance(part, (dict, bytes, *_COLLECTIONS))}
+
+
+def _write(value: Any, depth: int) -> object:
+    kind = type(value)
+    if value is None or kind in (bool, int, str) or (kind is float and math.isfinite(value)):
+        return value
+    if kind in _FROM_TEXT:
+        return {kind.__name__: str(value)}
+    if kind is bytes:
+        return {"bytes": value.decode("latin-1")}
+    if isinstance(value, Enum):
+        return {"enum": [_path(kind), value.name]}
+    if depth <= DEPTH_MAX:
+        if isinstance(value, Exception):
+            return {"error": _write_error(value, depth)}
+        if kind in _COLLECTIONS and len(value) <= ITEMS_MAX:
+            return {kind.__name__: [_write(item, depth + 1) for item in value]}
+        if isinstance(value, dict) and len(value) <= ITEMS_MAX:
+            return {"dict": [[_write(key, depth + 1), _write(item, depth + 1)] for key, item in value.items()]}
+    raise TypeError(f"a {kind.__name__} is not stored")
+
+
+def _read_fields(fields: dict[str, Any]) -> dict[str, Any]:
+    attributes = {}
+    for name, plain in fields.items():
+        if not name.startswith("__") or name in ("__cause__", "__notes__"):
+            with suppress(Exception):  # A deploy may have removed the member of an enum, for example.
+                attributes[name] = _read(plain)
+    return attributes
+
+
+def _read(plain: Any) -> object:
+    if not isinstance(plain, dict):
+        return plain
+    [(tag, content)] = plain.items()
+    if tag == "bytes":
+        return content.encode("latin-1")
+    if tag == "enum":
+        return _find_class(content[0], Enum)[content[1]]
+    if tag == "error":
+        return read_failure(content)
+    if tag == "object":
+        return SimpleNamespace(**_read_fields(content))
+    if tag == "dict":
+        return {_read(key): _read(item) for key, item in content}
+    [kind] = [kind for kind in (*_FROM_TEXT, *_COLLECTIONS) if kind.__name__ == tag]
+    return _FROM_TEXT[kind](content) if kind in _FROM_TEXT else kind(map(_read, content))
+
+
+def _find_class(path: str, base: type) -> Any:
+    """Raises `LookupError` unless a loaded module has this subclass of `base`."""
+    module, _, name = path.partition(":")
+    found: object
+    try:
+        found = functools.reduce(lambda scope, part: vars(scope)[part], name.split("."), sys.modules[module])
+    except KeyError:
+        # A function has made it, as boto3 and the task itself may do. The newest one belongs to this run.
+        found = [kind for kind in _subclasses(base) if _path(kind) == path and _path(kind.__mro__[1]) != path][-1]
+    if isinstance(found, type) and issubclass(found, base):
+        return found
+    raise LookupError(path)
+
+
+def _subclasses(base: type) -> Iterator[type]:
+    kind: type
+    for kind in type.__subclasses__(base):
+        yield kind
+        yield from _subclasses(kind)
+
+
+def _make(kind: type[Exception], message: str, fields: dict[str, Any]) -> Exception:
+    error = _fill(kind, message, fields)
+    if text_of(error) != message:
+        # Its text comes from something that was not stored.
+        namespace = {"__str__": lambda _: message, "__module__": kind.__module__, "__qualname__": kind.__qualname__}
+        return _fill(type(kind.__name__, (kind,), namespace), message, fields)
+    return error
+
+
+def _fill(kind: type[Exception], message: str, fields: dict[str, Any]) -> Exception:
+    built_in: Any = next(base for base in kind.__mro__ if base.__module__ == "builtins")
+    is_group = built_in.__name__.endswith("ExceptionGroup")
+    arguments = (fields["message"], fields["exceptions"]) if is_group else ()
+    error: Exception
+    try:
+        error = built_in.__new__(kind, *arguments)
+    except TypeError:  # It has the layout of another base class, or of an extension module.
+        error = kind.__new__(kind)
+    for name, value in {"args": (message,), **fields}.items():
+        with suppress(AttributeError, TypeError):  # It is read-only.
+            BaseException.__setattr__(error, name, value)
+    return error

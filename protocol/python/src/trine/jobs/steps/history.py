@@ -1,0 +1,170 @@
+"""The stored steps of a job, and the requests by which its delivery changes them."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Collection
+from typing import TypeVar
+
+from ... import wire
+from ...connection import Request
+from ...errors import NotDone, NotInFlight, QueueFull, StaleReceipt, TooLarge, Unknown
+from ...guards import unguarded
+from ...routes import Backoff
+from ..claim import Claim
+from ..offers import unless_too_old
+
+A = TypeVar("A")
+
+Key = tuple[wire.StepKind, str]
+
+# A job that lacks room for its steps, or for a job that it calls, comes again after this time.
+FULL_MS = 5_000
+
+
+class StepNotStored(Exception):
+    """A step is too large, its result has no form in JSON, or its writes were rolled back. The job is dead at once, since no retry can help."""
+
+
+class History:
+    def __init__(self, claim: Claim) -> None:
+        self.claim = claim
+        # Empty until `begin` has read the steps.
+        self.key = ""
+        self.blocks_key = False
+        # False below feature level 5.
+        self.stores_failures = False
+        self.lines: dict[Key, wire.StepLine] = {}
+        # The steps from earlier deliveries, and those that have failed in this one.
+        self.entries: dict[Key, wire.StepEntry] = {}
+        # The outcomes from earlier deliveries, numbered from the oldest.
+        self.ranks: dict[Key, int] = {}
+        # The steps that this delivery waits for without a request.
+        self.awaited: set[Key] = set()
+        self.is_suspended = False
+        self._wait_ms = 0
+        self._beginning = asyncio.Lock()
+
+    async def begin(self) -> int:
+        """Reads the steps. Unless it returns 0, the job has to wait for so many milliseconds instead."""
+        async with self._beginning:
+            if self.key or self._wait_ms:
+                return self._wait_ms
+            history = await unless_too_old(self.claim.caller, "steps", lambda: self._update("", "Resume"))
+            self.stores_failures = history is not None
+            history = history or await self._begin_without_failures()
+            for entry in history.steps:
+                self._note(entry)
+            self.awaited = {key for key, entry in self.entries.items() if entry.awaited}
+            ended = [key for key, line in self.lines.items() if line.state != "Waiting"]
+            ended.sort(key=lambda key: -self.lines[key].age_ms)
+            self.ranks = {key: rank for rank, key in enumerate(ended)}
+            self.key, self.blocks_key, self._wait_ms = history.key, history.blocks_key, history.wait_ms
+            return self._wait_ms
+
+    async def _begin_without_failures(self) -> wire.StepHistory:
+        try:
+            begun = await self._ask("", wire.TakeStep(self.claim.queue, self.claim.receipt, "", "Begin"))
+        except QueueFull:
+            return wire.StepHistory("", False, [], FULL_MS)
+        entries = [wire.StepEntry(line, 0, line.state == "Failed", False, False) for line in begun.steps]
+        return wire.StepHistory(begun.key, begun.blocks_key, entries, 0)
+
+    def outcome(self, key: Key) -> wire.StepLine | None:
+        line = self.lines.get(key)
+        return line if line and line.state != "Waiting" else None
+
+    def is_handled(self, key: Key) -> bool:
+        return key in self.entries and self.entries[key].handled
+
+    def is_abandoned(self, key: Key, use: int) -> bool:
+        """Whether the job has gone on without this use of a step's name. The first use is 1."""
+        if use == 1:
+            return key in self.entries and self.entries[key].abandoned
+        return ("Run", _abandoned_again(key, use)) in self.lines
+
+    async def take(self, name: str, action: wire.StepAction) -> wire.StepLine:
+        taken = await self._ask(name, wire.TakeStep(self.claim.queue, self.claim.receipt, name, action))
+        line = taken.steps[0]
+        key = (line.kind, name)
+        if self.stores_failures and (line.state == "Done" or key not in self.lines):
+            self.claim.has_advanced = True
+        self.lines[key] = line
+        return line
+
+    async def fail(self, name: str, error: str, attempts: int) -> wire.StepLine:
+        """attempts: 0 for as many as the job has."""
+        limits = self.claim.limits
+        failure = wire.StepFailure(name, error, attempts, limits.deliveries_max if limits else 0, limits.back_off if limits else "None")
+        answer = await self._update(name, {"Fail": failure})
+        return self._note(answer.steps[0]).step
+
+    async def handle(self, key: Key) -> wire.StepEntry:
+        answer = await self._update(key[1], {"Handle": wire.StepName(*key)})
+        return self._note(answer.steps[0])
+
+    async def ignore(self, keys: Collection[Key]) -> None:
+        if keys and self.stores_failures:
+            self.awaited.difference_update(keys)
+            await self._update("", {"Ignore": [wire.StepName(*key) for key in keys]})
+
+    async def abandon(self, uses: Collection[tuple[Key, int]]) -> None:
+        new = [(key, use) for key, use in uses if not self.is_abandoned(key, use)]
+        if not new:
+            return
+        self.awaited.difference_update(key for key, _ in new)
+        await self._update("", {"Abandon": [wire.StepName(*key) for key, _ in new]})
+        for key, use in new:
+            self.entries[key] = wire.StepEntry(self.lines[key], 0, False, False, True)
+            # A step has one mark, but a loop can abandon the wait for the same signal in each round.
+            if use > 1:
+                await self.take(_abandoned_again(key, use), {"Run": "null"})
+
+    async def tell_late(self, name: str) -> None:
+        backoff = Backoff()
+        while True:
+            try:
+                with unguarded():
+                    await self.claim.caller.call(wire.TakeStep(self.claim.queue, self.claim.receipt, name, "Late"))
+                return
+            except (NotDone, Unknown):
+                await asyncio.sleep(backoff.next())
+
+    def _note(self, entry: wire.StepEntry) -> wire.StepEntry:
+        key = (entry.step.kind, entry.step.name)
+        self.entries[key] = entry
+        self.lines[key] = entry.step
+        return entry
+
+    async def _update(self, name: str, change: wire.StepChange) -> wire.StepHistory:
+        return await self._ask(name, wire.UpdateSteps(self.claim.queue, self.claim.receipt, change))
+
+    async def _ask(self, name: str, request: Request[A]) -> A:
+        """Repeats the request, and never the work, for as long as the job is this worker's."""
+        claim = self.claim
+        backoff = None
+        while True:
+            try:
+                with unguarded():  # The work is done, also if a lock is lost by now. The receipt fences the request.
+                    return await claim.caller.call(request)
+            except (StaleReceipt, NotInFlight) as refused:
+                if self.is_suspended and name:
+                    await self.tell_late(name)
+                claim.note(refused)
+                claim.hold.lose(str(refused))
+                raise claim.hold.lost() from refused
+            except TooLarge as error:
+                raise StepNotStored(f"step '{name}' is not stored: {error}") from error
+            except (NotDone, Unknown) as error:
+                if isinstance(error, QueueFull) and not self.key:
+                    raise
+                claim.hold.check()
+                backoff = backoff or Backoff()
+                await asyncio.sleep(max(backoff.next(), error.retry_after_ms / 1000))
+
+
+def _abandoned_again(key: Key, use: int) -> str:
+    kind, name = key
+    digest = hashlib.sha256(f"{kind.lower()} {name}".encode()).hexdigest()
+    return f"trine:abandoned:{use}:{digest[:16]}"

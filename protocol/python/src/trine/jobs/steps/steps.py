@@ -1,0 +1,387 @@
+"""Takes one step: replays its outcome, or begins it.
+
+Only a branch's own task may wait, because nothing tells when the other tasks of asyncio have taken their steps. A step of theirs that comes
+after the job is put off makes the job dead, which could otherwise wait for that step for ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import json
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+from ... import wire
+from ...errors import Lost, TrineError
+from ...values import Kind, encode, read, write_anyhow
+from ...values.hints import ANY
+from ..claim import Claim
+from ..joins import Prepared
+from ..limits import DEFAULTS
+from ..snooze import Snooze
+from .calls import error_of_call, take_call
+from .control import Branch, Control, Halt, Raised, Suspended, Why, is_suspension
+from .failures import parse_failure, read_failure, write_failure
+from .functions import Step, signature_of_step
+from .history import History, Key, StepNotStored
+from .order import Order
+
+Wait = Callable[[Awaitable[Any]], Any]
+
+# The step whose function runs.
+INSIDE: contextvars.ContextVar[Run | None] = contextvars.ContextVar("trine_inside", default=None)
+# A loop that retries a failed step until it succeeds would never end, and might never let the event loop run.
+REPEATS_MAX = 100
+
+
+class Run:
+    """A step with a function, from the call of `Job.step` to its return."""
+
+    __slots__ = ("attempts", "branch", "ended", "error", "has_begun", "key", "key_as", "kind", "name", "steps")
+
+    def __init__(self, steps: Steps, step: str | Step) -> None:
+        self.steps = steps
+        self.branch = steps.control.branch
+        self.name, self.attempts, self.key_as = (step.name, step.attempts or 0, step.key_as) if isinstance(step, Step) else (step, 0, "")
+        self.key: Key = ("Run", self.name)
+        self.kind = ANY
+        self.has_begun = False
+        self.error: Exception | None = None
+        # Only exists while something waits for this step.
+        self.ended: asyncio.Future[None] | None = None
+
+
+class Steps:
+    def __init__(self, claim: Claim) -> None:
+        self._claim = claim
+        self.history = History(claim)
+        self.control = Control(self.history)
+        self.order = Order()
+        self.used: set[Key] = set()
+        # How often a wait was abandoned in this run, and how often a failure was raised.
+        self.repeats: dict[Key, int] = {}
+        self._running: set[Run] = set()
+        self._handling = asyncio.Lock()
+        self._has_ended = False
+
+    async def run(self, step: str | Step, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        run = self._start(step)
+        try:
+            line = await self._enter_run(run, function)
+            if line is None:
+                marks = self.control.uncommitted.before(function, args, kwargs)
+                outside = INSIDE.set(run)
+                try:
+                    value = function(*args, **self._with_key(run, kwargs))
+                    while inspect.isawaitable(value):
+                        value = await value
+                except Exception as error:  # noqa: BLE001 - whatever a step raises
+                    run.error = error
+                finally:
+                    INSIDE.reset(outside)
+                if run.error is None:
+                    self.control.uncommitted.after(run.name, marks)
+                    line = await self._store(run, value)
+                else:
+                    line = await self._fail(run, run.error)
+                if self.order.releasing:
+                    await self.order.turn(wire.STEPS_MAX)
+            return self._result(run, line)
+        except BaseException as error:
+            self._note_exception(run, error)
+            raise
+        finally:
+            self._end(run)
+
+    def run_here(self, wait: Wait, step: str | Step, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """The same for a caller in a thread, whose function stays in that thread."""
+        run = self._start(step)
+        try:
+            line = wait(self._enter_run(run, function))
+            if line is None:
+                marks = self.control.uncommitted.before(function, args, kwargs)
+                outside = INSIDE.set(run)
+                try:
+                    value = function(*args, **self._with_key(run, kwargs))
+                    if inspect.isawaitable(value):
+                        value = wait(value)
+                except Exception as error:  # noqa: BLE001 - whatever a step raises
+                    run.error = error
+                finally:
+                    INSIDE.reset(outside)
+                if run.error is None:
+                    self.control.uncommitted.after(run.name, marks)
+                    line = wait(self._store(run, value))
+                else:
+                    line = wait(self._fail(run, run.error))
+            return self._result(run, line)
+        except BaseException as error:
+            self._note_exception(run, error)
+            raise
+        finally:
+            self._end(run)
+
+    async def wait(self, kind: wire.StepKind, name: str, action: wire.StepAction) -> Any:
+        """A sleep, or the wait for a signal."""
+        line, value = await self._await((kind, name), ANY, lambda: self.history.take(name, action))
+        if line.state == "TimedOut":
+            raise TimeoutError(f"job {self._claim.delivery.id} has got no signal '{name}' in time")
+        return value
+
+    async def call(self, name: str, called: Prepared, kind: Kind) -> Any:
+        line, value = await self._await(("Call", name), kind, lambda: take_call(self.history, name, called))
+        if line.state == "Failed":
+            self.control.branch.failures.append(("Call", name))
+            raise error_of_call(line.value)
+        return value
+
+    @property
+    def is_last_attempt(self) -> bool:
+        """Inside a step, this is about the attempts of that step."""
+        run = INSIDE.get()
+        if run and run.steps is self and self.history.stores_failures:
+            entry = self.history.entries.get(run.key)
+            attempt = entry.failures + 1 if entry else 1
+            return 0 < (run.attempts or self._claim.attempts_max) <= attempt
+        decided = self.control.next_attempt()
+        return decided[0] if decided else self._claim.is_last_attempt
+
+    async def finish(self, error: BaseException | None) -> None:
+        """Call this after the function. It waits for the steps that go on, because the report would void their results."""
+        self._has_ended = True
+        has_gone_on = error is None or is_suspension(error)
+        if self._claim.is_interrupted or not (has_gone_on or isinstance(error, Exception)):
+            return
+        await self.wait_for_steps(lambda _: True)
+        for halt in self.control.root.halts:
+            if halt.why is Why.CANCELLED and self.history.stores_failures:
+                with suppress(TrineError, StepNotStored):  # The attempt fails in any case.
+                    await self._fail_cancelled(halt, has_gone_on)
+
+    def check_outside(self, name: object) -> None:
+        outer = INSIDE.get()
+        if outer and outer.steps is self:
+            raise RuntimeError(f"step '{name}' is inside step '{outer.name}', which a later attempt would skip: put one after the other")
+
+    def check_may_wait(self, branch: Branch, what: str) -> None:
+        if branch.is_other_task():
+            raise RuntimeError(f"{what} may suspend the job, and is in another task of asyncio: use `job.gather`, or the timeout of `job.wait`")
+
+    async def enter(self, branch: Branch, key: Key) -> wire.StepLine | None:
+        """Takes the name of a step, and returns its outcome if it has one."""
+        history, control, name = self.history, self.control, key[1]
+        if not isinstance(name, str) or not 0 < len(name.encode()) <= wire.STEP_NAME_BYTES_MAX:
+            raise ValueError(f"the name of a step is a text of 1 to {wire.STEP_NAME_BYTES_MAX} bytes, not {name!r:.200}")
+        control.check_unwinding()
+        control.check_not_halted(branch)
+        if history.is_suspended and not history.outcome(key):
+            await history.tell_late(name)
+            raise Suspended(name)
+        if not history.key and (wait_ms := await history.begin()):
+            control.interruption = Snooze(wait_ms / 1000)
+            raise Suspended(name)
+        if key in self.used:
+            raise ValueError(f"this job has a step '{name}' already: give each its own name, as in f'{name}:{{number}}'")
+        self.used.add(key)
+        branch.used.append(key)
+        control.steps_taken += 1
+        branch.age_ms = history.lines[key].age_ms if key in history.ranks else 0
+        return history.outcome(key)
+
+    async def settle(self, branch: Branch, run: Run | None = None) -> None:
+        """Makes final what has led a branch here, before its next step begins."""
+        # The branch's own task also waits for the steps that wait here, so that it compensates after them.
+        if branch.task is not asyncio.current_task():
+            await self.wait_for_steps(lambda other: other.branch is branch and other.has_begun and bool(branch.failures))
+        elif branch.failures:
+            await self.wait_for_steps(lambda other: other.branch is branch and other is not run)
+        async with self._handling:
+            self.control.check_not_halted(branch)
+            if self._has_ended:  # The function has not caught the failure, so a redrive has to undo it.
+                raise Suspended
+            failures, abandoned = list(branch.failures), list(branch.abandoned)
+            if self.history.stores_failures:
+                # A called job may turn out to have been redriven. The task may then take another way, so nothing else is final yet.
+                for key in sorted(failures, key=lambda key: key[0] != "Call"):
+                    if key[0] != "Call":
+                        self.control.check_not_halted(branch)
+                    if not self.history.is_handled(key) and not (entry := await self.history.handle(key)).handled:
+                        self.control.halt(branch, Halt(Why.GIVING_UP, key, entry.step.left_ms))
+                self.control.check_not_halted(branch)
+                await self.history.abandon(abandoned)
+            del branch.failures[: len(failures)], branch.abandoned[: len(abandoned)]
+
+    async def wait_for_steps(self, is_awaited: Callable[[Run], bool]) -> None:
+        while run := next(filter(is_awaited, list(self._running)), None):
+            run.ended = run.ended or asyncio.get_running_loop().create_future()
+            if run in self._running:  # Its thread may have ended it just now.
+                await asyncio.wait([run.ended])
+
+    def check_may_begin(self, branch: Branch) -> None:
+        self.control.check_not_halted(branch)
+        if self._claim.outcome:
+            raise Lost(f"job {self._claim.delivery.id} is {self._claim.outcome}, so it cannot store a step: take the step before that")
+        self._claim.hold.check()
+
+    async def _await(self, key: Key, kind: Kind, take: Callable[[], Awaitable[wire.StepLine]]) -> tuple[wire.StepLine, Any]:
+        """Takes a step that may suspend the job. Returns its outcome and its value."""
+        history, control, branch = self.history, self.control, self.control.branch
+        self.check_outside(key[1])
+        try:
+            self.check_may_wait(branch, f"step '{key[1]}'")
+            line = await self.enter(branch, key)
+            is_parallel = branch is not control.root
+            if is_parallel and history.is_abandoned(key, self.repeats.get(key, 0) + 1):
+                control.halt(branch, Halt(Why.ABANDONED, key))
+                control.suspend(branch)
+            if line is None:
+                if branch.failures or branch.abandoned:
+                    await self.settle(branch)
+                self.check_may_begin(branch)
+                # The request of the root gives other tasks and threads the time to begin their steps, as it did in the first run.
+                line = history.lines[key] if is_parallel and key in history.awaited else await take()
+            elif line.state == "Failed" and not history.is_handled(key):
+                # The cluster does not notice the redrive of a job that was called below feature level 5.
+                line = await take()
+            if line.state == "Waiting":
+                await self.order.idle()
+                control.halt(branch, Halt(Why.CALL if key[0] == "Call" else Why.WAIT, key, line.left_ms))
+                control.suspend(branch)
+            return line, _value(line, kind) if line.state == "Done" else None
+        except BaseException as error:
+            control.halt_for(branch, key, error)
+            raise
+
+    def _start(self, step: str | Step) -> Run:
+        run = Run(self, step)
+        self.check_outside(run.name)
+        self._running.add(run)
+        return run
+
+    def _end(self, run: Run) -> None:
+        """Any thread may call this."""
+        self._running.discard(run)
+        if run.ended:
+            run.ended.get_loop().call_soon_threadsafe(run.ended.set_result, None)
+
+    async def _enter_run(self, run: Run, function: Callable[..., Any]) -> wire.StepLine | None:
+        """The step's outcome, or None if its function has to run."""
+        branch, lines = run.branch, self.history.lines
+        run.kind, key_as = signature_of_step(function)
+        run.key_as = run.key_as or key_as
+        if line := await self.enter(branch, run.key):
+            if branch.is_other_task():
+                await self.order.turn(self.history.ranks.get(run.key, wire.STEPS_MAX))
+            return line
+        if branch.failures or branch.abandoned:
+            await self.settle(branch, run)
+        self.check_may_begin(branch)
+        if len(lines) + len(self._running) > wire.STEPS_MAX:
+            begun = {other.key for other in list(self._running) if other.has_begun}
+            if len({run.key, *begun, *lines}) > wire.STEPS_MAX:
+                raise StepNotStored(f"step '{run.name}' has not run, because a job may have {wire.STEPS_MAX} steps: go on in a new job")
+        self.control.unstored.pop(run.name, None)
+        run.has_begun = True
+        return None
+
+    def _with_key(self, run: Run, kwargs: dict[str, Any]) -> dict[str, Any]:
+        return {run.key_as: f"{self.history.key}:{run.name}", **kwargs} if run.key_as else kwargs
+
+    async def _store(self, run: Run, value: object) -> wire.StepLine:
+        try:
+            text = encode(write_anyhow(value, run.kind, "its result")).decode()
+            read(json.loads(text), run.kind)  # An outcome is final, so one that cannot be read would fail every attempt.
+        except (TypeError, ValueError, RecursionError) as error:
+            raise await self._refuse_result(run, f"step '{run.name}' has run, but {error}") from error
+        try:
+            return await self.history.take(run.name, {"Run": text})
+        except StepNotStored as error:
+            raise await self._refuse_result(run, str(error)) from error
+
+    async def _refuse_result(self, run: Run, why: str) -> StepNotStored:
+        """The work is done, so neither a redrive may repeat it nor the task undo it."""
+        if not self.history.stores_failures:
+            return StepNotStored(why)
+        refusal = StepNotStored(f"{why}; rename the step to run it again")
+        self.control.interruption = refusal
+        await self.history.fail(run.name, write_failure(refusal, is_fatal=True), 1)
+        await self.history.handle(run.key)
+        return refusal
+
+    async def _fail(self, run: Run, error: Exception) -> wire.StepLine:
+        """Returns only if the task gets the failure."""
+        claim, control = self._claim, self.control
+        # A function may turn its interruption into an ordinary exception.
+        is_cancelled = not claim.limits and getattr(asyncio.current_task(), "cancelling", int)() > 0
+        if isinstance(error, Snooze) or claim.is_interrupted or claim.outcome or is_cancelled:
+            raise error
+        claim.hold.check()
+        if self.history.stores_failures:
+            line = await self.history.fail(run.name, write_failure(error), run.attempts)
+            if line.state != "Waiting":
+                return line
+            control.halt(run.branch, Halt(Why.RETRY, run.key, line.left_ms, error))
+        elif self._is_last_without_history():
+            control.unstored[run.name] = error
+            return wire.StepLine(run.name, "Run", "Failed", "", 0, 0, None, "")
+        else:
+            control.halt(run.branch, Halt(Why.ERROR, run.key, error=error))
+        control.suspend(run.branch)
+
+    def _is_last_without_history(self) -> bool:
+        claim = self._claim
+        return claim.is_last_attempt if claim.attempts_max else claim.delivery.deliveries >= DEFAULTS["max_deliveries"]
+
+    def _result(self, run: Run, line: wire.StepLine) -> Any:
+        if line.state == "Done":
+            return _value(line, run.kind)
+        stored = parse_failure(line.value)
+        if stored.get("fatal"):
+            raise StepNotStored(stored["message"])
+        error = read_failure(stored) if run.error is None else run.error
+        has_limit = self.history.stores_failures and bool(run.attempts or self._claim.attempts_max or stored.get("reject"))
+        self.control.raised[id(error)] = Raised(error, run.key, has_limit, self.control.steps_taken)
+        run.branch.failures.append(run.key)
+        self.used.discard(run.key)  # The task may try the step again.
+        self.repeats[run.key] = self.repeats.get(run.key, 0) + 1
+        if self.repeats[run.key] > REPEATS_MAX and self.history.stores_failures:
+            self.control.halt(run.branch, Halt(Why.ERROR, run.key, error=error))
+        raise error
+
+    def _note_exception(self, run: Run, error: BaseException) -> None:
+        branch = run.branch
+        if not isinstance(error, asyncio.CancelledError):
+            self.control.halt_for(branch, run.key, error)
+        elif line := self.history.outcome(run.key):
+            if line.state == "Failed":
+                branch.failures.append(run.key)
+        elif not run.has_begun:
+            self.control.halt_for(branch, run.key, error)
+        elif not self.history.stores_failures and self._is_last_without_history():
+            self.control.unstored[run.name] = error
+            self.used.discard(run.key)
+        elif all(halt.why is Why.CANCELLED for halt in branch.halts):
+            # If the outcome of another step has caused this, as in a `TaskGroup`, each retry would be cancelled too.
+            attempts = 1 if branch.failures or self.order.releasing else run.attempts
+            timeout = asyncio.TimeoutError(f"step '{run.name}' was cancelled by its task").with_traceback(error.__traceback__)
+            self.control.halt(branch, Halt(Why.CANCELLED, run.key, error=timeout, attempts=attempts))
+
+    async def _fail_cancelled(self, halt: Halt, has_gone_on: bool) -> None:
+        """After the step's last attempt, a replay follows at once, in which the step raises `TimeoutError`."""
+        assert halt.error
+        # Without a limit, the next delivery would undo the failure before the task has seen it.
+        attempts = halt.attempts or self._claim.attempts_max or (DEFAULTS["max_deliveries"] if has_gone_on else 0)
+        line = await self.history.fail(halt.key[1], write_failure(halt.error), attempts)
+        if line.state == "Waiting":
+            halt.why, halt.left_ms = Why.RETRY, line.left_ms
+        elif has_gone_on or self.control.root.failures:
+            halt.error = None
+        elif line.state == "Failed":
+            self.control.raised[id(halt.error)] = Raised(halt.error, halt.key, attempts > 0, self.control.steps_taken)
+
+
+def _value(line: wire.StepLine, kind: Kind) -> Any:
+    return read(json.loads(line.value), kind) if line.value else None

@@ -1,0 +1,167 @@
+"""Finds the writes of a stored step that are still in an open database transaction.
+
+A suspension rolls that transaction back, and the next run skips the step. This sees SQLite and psycopg, also behind Django and SQLAlchemy,
+if the connection is Django's or is within reach of the step's function. It queries a database only while a transaction is open.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from types import BuiltinMethodType, FunctionType, MethodType
+from typing import Any, NamedTuple
+
+# How many references lie between a step and its connection at most, as in function -> object -> connection.
+REACH = 3
+# The values of libpq's `PQtransactionStatus`.
+_IN_TRANSACTION, _IN_ERROR = 2, 3
+_WRITES = """SELECT id, (SELECT sum(n_tup_ins + n_tup_upd + n_tup_del) FROM pg_stat_xact_user_tables)
+FROM txid_current_if_assigned() AS id WHERE id IS NOT NULL"""
+_PLAIN = frozenset({str, int, float, bool, bytes, dict, list, tuple, type(None), type, type(sys)})
+
+
+class Mark(NamedTuple):
+    """The state of an open transaction."""
+
+    transaction: object
+    """None if the database does not tell one transaction from the next."""
+    writes: object
+    """Changes with each write."""
+
+
+Marks = list[tuple[object, Mark | None]]
+
+
+class Uncommitted:
+    def __init__(self) -> None:
+        # By the id of the connection: the connection, its transaction, and the first step that has written there.
+        self._written: dict[int, tuple[object, object, str]] = {}
+
+    def before(self, function: object, args: Iterable[object], kwargs: dict[str, object]) -> Marks:
+        """Call this and `after` in the thread of the step's function."""
+        if self._written:
+            self.step()
+        found = _of_django() if "django.db" in sys.modules else []
+        _collect((function, *args, *kwargs.values()), getattr(function, "__module__", None), REACH, found)
+        return [(connection, _mark(connection)) for connection in found] if found else []
+
+    def after(self, name: str, marks: Marks) -> None:
+        for connection, before in marks:
+            mark = _mark(connection)
+            if mark and mark != before:
+                self._written.setdefault(id(connection), (connection, mark.transaction, name))
+
+    def step(self) -> str:
+        """The name of a step whose writes are not committed; empty for none. Forgets the transactions that have ended."""
+        for key, (connection, transaction, _) in list(self._written.items()):
+            mark = _mark(connection)
+            if mark is None or mark.transaction not in (None, transaction):
+                self._written.pop(key, None)
+        return next((name for _, _, name in list(self._written.values())), "")
+
+
+def _of_django() -> list[object]:
+    with suppress(Exception):  # The settings may be missing.
+        return list(sys.modules["django.db"].connections.all(initialized_only=True))
+    return []
+
+
+def _collect(values: Iterable[Any], module: str | None, reach: int, found: list[object]) -> None:
+    for value in values:
+        kind: type = type(value)
+        if kind in _PLAIN:
+            continue
+        if _marker(kind):
+            if not any(value is known for known in found):
+                found.append(value)
+        elif reach and (referred := _referred(value, module)):
+            _collect(referred, module, reach - 1, found)
+
+
+def _referred(value: Any, module: str | None) -> list[object]:
+    """Runs no code of the program, whose lazy objects could do anything. The functions of other modules would take too long."""
+    kind = type(value)
+    if kind is FunctionType:
+        if value.__module__ != module:
+            return []
+        referred = list(map(value.__globals__.get, value.__code__.co_names))
+        for cell in value.__closure__ or ():
+            with suppress(ValueError):  # The variable has no value yet.
+                referred.append(cell.cell_contents)
+        return referred
+    if kind in (MethodType, BuiltinMethodType):
+        return [value.__self__, getattr(value, "__func__", None)]
+    if kind is functools.partial:
+        return [*_referred(value.func, getattr(value.func, "__module__", None)), *value.args, *value.keywords.values()]
+    try:
+        attributes = object.__getattribute__(value, "__dict__")
+    except (AttributeError, TypeError):
+        return []
+    return [part for part in list(attributes.values()) if _marker(type(part))]  # type: ignore[arg-type]
+
+
+def _mark(connection: object) -> Mark | None:
+    """None unless the connection is in a transaction that may have writes."""
+    kind: type = type(connection)
+    marker = _marker(kind)
+    with suppress(Exception):  # It is closed or busy. The program learns that from its own next query.
+        return marker(connection) if marker else None
+    return None
+
+
+def _of_postgres(connection: Any, ask: Callable[[Any], Mark | None]) -> Mark | None:
+    status = connection.info.transaction_status
+    if status == _IN_ERROR:
+        return Mark(None, None)
+    # Other databases speak this protocol too, and a query that fails would abort the transaction.
+    is_postgres = connection.info.parameter_status("in_hot_standby") and not connection.info.parameter_status("crdb_version")
+    return ask(connection) if status == _IN_TRANSACTION and is_postgres else None
+
+
+def _ask_by_cursor(connection: Any) -> Mark | None:
+    with connection.cursor() as cursor:
+        cursor.execute(_WRITES)
+        row = cursor.fetchone()
+    return Mark(*(row.values() if isinstance(row, dict) else row)) if row else None
+
+
+def _ask_by_libpq(connection: Any) -> Mark | None:
+    """Blocks the event loop for one round trip, so that no other task can use the connection meanwhile."""
+    result = connection.pgconn.exec_(_WRITES.encode())
+    return Mark(result.get_value(0, 0), result.get_value(0, 1)) if result.ntuples else None
+
+
+def _of_django_connection(connection: Any) -> Mark | None:
+    blocks = [block for block in connection.atomic_blocks if not getattr(block, "_from_testcase", False)]
+    is_only_in_test = connection.atomic_blocks and not blocks
+    return None if is_only_in_test else _mark(connection.connection)
+
+
+def _of_session(session: Any) -> Mark | None:
+    transaction = session.get_transaction()
+    # `Session.connection` would open a connection.
+    connections = {parts[0] for parts in getattr(transaction, "_connections", {}).values()}
+    writes = (len(session.new), len(session.dirty), len(session.deleted), *filter(None, map(_mark, connections)))
+    return Mark(transaction, writes) if any(writes) else None
+
+
+_MARKERS: dict[str, Callable[[Any], Mark | None]] = {
+    "sqlite3.Connection": lambda it: Mark(None, it.total_changes) if it.in_transaction and it.total_changes else None,
+    "sqlite3.Cursor": lambda it: _mark(it.connection),
+    "psycopg.Connection": lambda it: _of_postgres(it, _ask_by_cursor),
+    "psycopg.AsyncConnection": lambda it: _of_postgres(it, _ask_by_libpq),
+    "psycopg.BaseCursor": lambda it: _mark(it.connection),
+    "django.BaseDatabaseWrapper": _of_django_connection,
+    "sqlalchemy.Connection": lambda it: _mark(it.connection.driver_connection) if it.in_transaction() else None,
+    "sqlalchemy.AsyncConnection": lambda it: _mark(it.sync_connection),
+    "sqlalchemy.Session": _of_session,
+    "sqlalchemy.AsyncSession": lambda it: _mark(it.sync_session),
+}
+
+
+@functools.lru_cache(maxsize=1024)
+def _marker(kind: type) -> Callable[[Any], Mark | None] | None:
+    names = (f"{str(base.__module__).partition('.')[0]}.{base.__name__}" for base in kind.__mro__)
+    return next((_MARKERS[name] for name in names if name in _MARKERS), None)
