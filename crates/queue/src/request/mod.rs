@@ -18,6 +18,7 @@ mod moved_copy;
 pub(crate) mod past;
 mod receipts;
 mod send;
+pub(crate) mod step_details;
 pub(crate) mod transfer;
 
 pub(crate) use moved_copy::{CopyKind, MovedCopy, TASK_PREFIX, steps_header};

@@ -8,7 +8,7 @@ use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS
 use trine_protocol::queue::{BatchMessage, Header, JobPlace, JobSteps};
 
 use super::send::dedup_id_of;
-use crate::jobs::steps::StepDetails;
+use super::step_details::StepDetails;
 use crate::rules::Rules;
 
 /// Begins the deduplication id of a copy that a move task has made. A header could not say that, because a message may

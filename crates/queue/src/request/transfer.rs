@@ -10,7 +10,7 @@ use trine_base::ledger::{Identity, Payer};
 use trine_protocol::Error;
 use trine_protocol::queue::{EnqueueOptions, JobPlace, JobSteps, MoveTask, MovingMessage, WhichJob};
 
-use crate::jobs::steps::StepDetails;
+use super::step_details::StepDetails;
 
 /// Something that a group's leader has to do with the help of other groups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,5 +1,6 @@
 //! The steps and queries of `transfers::calls` at the queue of the called jobs.
 
+use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
 use trine_protocol::limits::STEPS_BYTES_MAX;
 use trine_protocol::queue::JobState;
@@ -64,7 +65,7 @@ pub(in crate::commands) fn give_up(engine: &mut Engine, call: &CallKey, id: Inde
         return CallState::Unknown;
     }
     let mut options = engine.store.job_options.remove(&id).unwrap_or_default();
-    options.flags.given_up = true;
+    options.flags.given_up = !bugs::has(Bug::GivenUpCallRetried);
     engine.store.job_options.insert(id, options);
     CallState::GivenUp
 }

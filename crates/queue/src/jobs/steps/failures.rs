@@ -11,6 +11,7 @@
 //! again, even if the worker crashes in the middle of the compensation. Only the worker can tell which step is the next
 //! one, because a parallel branch goes on without knowing of the failure.
 
+use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
 use trine_base::refusal::invalid;
 use trine_protocol::Error;
@@ -80,7 +81,8 @@ impl Steps {
         for position in self.positions(id, is_affected) {
             self.reopen_call(store, id, position);
             self.edit(id, position, |step| {
-                if step.kind == StepKind::Run && step.state != StepState::Done && !step.is_handled() {
+                let is_final = step.is_handled() && !bugs::has(Bug::HandledFailureReopened);
+                if step.kind == StepKind::Run && step.state != StepState::Done && !is_final {
                     let failures = if step.redriven { 0 } else { step.details.failures };
                     *step = Step::new(StepKind::Run, &step.name, now_ms, 0);
                     step.details.failures = failures;

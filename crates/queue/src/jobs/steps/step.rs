@@ -5,6 +5,8 @@ use trine_base::ledger::{Identity, Table};
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::queue::{JobPlace, StepEntry, StepKind, StepLine, StepState};
 
+pub(super) use crate::request::step_details::Failure;
+use crate::request::step_details::StepDetails;
 use crate::store::side_table::Row;
 
 /// What a job and each of its steps count beside names and values.
@@ -75,45 +77,6 @@ pub(super) struct Step {
     pub(super) redriven: bool,
     #[serde(default, skip_serializing_if = "StepDetails::is_default")]
     pub(super) details: StepDetails,
-}
-
-/// What a step has from feature level 5. It moves with its job.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StepDetails {
-    /// How often its function has failed, and the token of the last delivery in which it has.
-    pub(super) failures: u32,
-    pub(super) failed_by: u64,
-    pub(super) failure: Failure,
-    /// The job has gone on without this step, so its deliveries do not wait for it.
-    pub(super) is_ignored: bool,
-    /// See [`StepEntry::abandoned`].
-    pub(super) is_abandoned: bool,
-    /// The unique key of the called job, while the cluster watches that job.
-    pub(super) watched_key: String,
-}
-
-/// What becomes of a step's failure.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Failure {
-    /// There is none, or a redrive undoes it.
-    #[default]
-    Open,
-    /// The function has no limit on its attempts, so the next delivery undoes it.
-    Unlimited,
-    /// The called job is gone, so a redrive sends it again.
-    Lost,
-    /// The job wants to go on, and waits until the called job is marked as given up.
-    GivingUp,
-    /// The job has gone on, so nothing undoes it.
-    Handled,
-    /// The called job is done, but its result does not fit. The task must not take that for a failure of that job.
-    TooLarge,
-}
-
-impl StepDetails {
-    fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 impl Step {

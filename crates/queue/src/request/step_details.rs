@@ -1,0 +1,42 @@
+//! The part of a step that no client sees. Records store it, and it travels with a job that moves.
+
+use serde::{Deserialize, Serialize};
+
+/// What a step has from feature level 5.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StepDetails {
+    /// How often its function has failed, and the token of the last delivery in which it has.
+    pub(crate) failures: u32,
+    pub(crate) failed_by: u64,
+    pub(crate) failure: Failure,
+    /// The job has gone on without this step, so its deliveries do not wait for it.
+    pub(crate) is_ignored: bool,
+    /// See [`trine_protocol::queue::StepEntry::abandoned`].
+    pub(crate) is_abandoned: bool,
+    /// The unique key of the called job, while the cluster watches that job.
+    pub(crate) watched_key: String,
+}
+
+/// What becomes of a step's failure.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Failure {
+    /// There is none, or a redrive undoes it.
+    #[default]
+    Open,
+    /// The function has no limit on its attempts, so the next delivery undoes it.
+    Unlimited,
+    /// The called job is gone, so a redrive sends it again.
+    Lost,
+    /// The job wants to go on, and waits until the called job is marked as given up.
+    GivingUp,
+    /// The job has gone on, so nothing undoes it.
+    Handled,
+    /// The called job is done, but its result does not fit. The task must not take that for a failure of that job.
+    TooLarge,
+}
+
+impl StepDetails {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
