@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
+/// None for the failure of a step in an earlier attempt.
+type Place = Option<&'static Location<'static>>;
 
 /// The error of a handler. `?` makes one from any error or text, and the job is then retried after its back-off.
 ///
@@ -14,34 +16,50 @@ type Cause = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Debug)]
 pub struct Failure {
     kind: Kind,
-    place: &'static Location<'static>,
+    place: Place,
 }
 
 #[derive(Debug)]
 enum Kind {
     Retry(Cause),
     Reject(Cause),
+    /// The last failure of a step, which another attempt of the job would only repeat.
+    Exhausted(Cause),
     Snooze(Duration),
 }
 
 impl Failure {
-    /// Makes the job dead at once, because no further attempt would help.
+    /// Makes the job dead at once, because no further attempt would help. Inside a step, fails that step for good.
     #[track_caller]
     pub fn reject(cause: impl Into<Cause>) -> Self {
-        Self { kind: Kind::Reject(cause.into()), place: Location::caller() }
+        Self { kind: Kind::Reject(cause.into()), place: Some(Location::caller()) }
     }
 
     /// Puts the job off for this time, without using an attempt.
     #[track_caller]
     pub fn snooze(delay: Duration) -> Self {
-        Self { kind: Kind::Snooze(delay), place: Location::caller() }
+        Self { kind: Kind::Snooze(delay), place: Some(Location::caller()) }
+    }
+
+    /// Whether [`Failure::reject`] has made it. For the error of a step, false means that its attempts are used up.
+    pub fn is_rejection(&self) -> bool {
+        matches!(self.kind, Kind::Reject(_))
+    }
+
+    pub(crate) fn of_step(message: String, is_rejection: bool, place: Place) -> Self {
+        let kind = if is_rejection { Kind::Reject(message.into()) } else { Kind::Exhausted(message.into()) };
+        Self { kind, place }
+    }
+
+    pub(crate) fn place(&self) -> Place {
+        self.place
     }
 }
 
 impl<E: Into<Cause>> From<E> for Failure {
     #[track_caller]
     fn from(cause: E) -> Self {
-        Self { kind: Kind::Retry(cause.into()), place: Location::caller() }
+        Self { kind: Kind::Retry(cause.into()), place: Some(Location::caller()) }
     }
 }
 
@@ -49,7 +67,7 @@ impl fmt::Display for Failure {
     /// Writes the error with its sources.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cause = match &self.kind {
-            Kind::Retry(cause) | Kind::Reject(cause) => cause,
+            Kind::Retry(cause) | Kind::Reject(cause) | Kind::Exhausted(cause) => cause,
             Kind::Snooze(delay) => return write!(formatter, "snoozed for {delay:?}"),
         };
         write!(formatter, "{cause}")?;
@@ -65,6 +83,8 @@ pub(crate) enum Outcome {
     Done(Option<Bytes>),
     Failed(Fault),
     Rejected(Fault),
+    /// The function of a step has failed, and runs again after this time. That uses none of the job's own attempts.
+    RetriesStep(Fault, Duration),
     Snoozed(Duration),
     /// No handler has begun, for this reason.
     Declined(String),
@@ -72,7 +92,7 @@ pub(crate) enum Outcome {
     WaitsForSuspect,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Fault {
     pub(crate) reason: String,
     /// Where in the source it happened, if that is known.
@@ -96,10 +116,10 @@ impl Outcome {
 
 impl From<Failure> for Outcome {
     fn from(failure: Failure) -> Self {
-        let fault = Fault { reason: failure.to_string(), place: Some(failure.place.to_string()) };
+        let fault = Fault { reason: failure.to_string(), place: failure.place.map(Location::to_string) };
         match failure.kind {
             Kind::Retry(_) => Self::Failed(fault),
-            Kind::Reject(_) => Self::Rejected(fault),
+            Kind::Reject(_) | Kind::Exhausted(_) => Self::Rejected(fault),
             Kind::Snooze(delay) => Self::Snoozed(delay),
         }
     }

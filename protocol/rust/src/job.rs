@@ -8,11 +8,11 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 use trine_protocol::ErrorCode;
 use trine_protocol::client::Client;
-use trine_protocol::operations::{PROGRESS_MS_DEFAULT, PROGRESS_TYPE};
+use trine_protocol::operations::{PROGRESS_MS_DEFAULT, PROGRESS_TYPE, Retries};
 use trine_protocol::queue::{Header, QueueReceipt};
 
 use crate::error::{Error, from_json, to_json};
-use crate::steps::Steps;
+use crate::steps::{BranchState, Steps};
 use crate::task::JobRef;
 
 const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];
@@ -25,6 +25,7 @@ tokio::task_local! {
 /// One attempt of a job. A handler gets it beside its arguments.
 pub struct Job {
     pub(crate) attempt: Arc<Attempt>,
+    pub(crate) branch: Arc<BranchState>,
 }
 
 /// What a handler and its worker share.
@@ -35,6 +36,10 @@ pub(crate) struct Attempt {
     pub(crate) headers: Vec<Header>,
     pub(crate) number: u32,
     pub(crate) is_last: bool,
+    /// The attempts that the job has after each new step.
+    pub(crate) attempts_max: u32,
+    /// The limits of its task.
+    pub(crate) retries: Retries,
     pub(crate) stop: Stop,
     pub(crate) steps: Steps,
     /// Where the handler has panicked last.
@@ -53,6 +58,10 @@ impl Stop {
         let _ = self.reason.set(reason);
         self.requested.cancel();
     }
+
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        self.reason.get().map_or(Ok(()), |reason| Err(Error::Stopped(reason.clone())))
+    }
 }
 
 impl Job {
@@ -64,11 +73,6 @@ impl Job {
     /// The number of this attempt, from 1.
     pub fn attempt(&self) -> u32 {
         self.attempt.number
-    }
-
-    /// Whether the job is dead if this attempt fails.
-    pub fn is_last_attempt(&self) -> bool {
-        self.attempt.is_last
     }
 
     /// A fencing token, greater than that of all earlier attempts. Pass it to a resource that must refuse a late worker.
@@ -104,7 +108,7 @@ impl Job {
     /// # Errors
     /// [`Error::Stopped`] if the handler has been told to stop.
     pub fn check(&self) -> Result<(), Error> {
-        self.attempt.stop.reason.get().map_or(Ok(()), |reason| Err(Error::Stopped(reason.clone())))
+        self.attempt.stop.check()
     }
 
     /// Stores a value for [`Task::state`](crate::Task::state) and for later attempts.

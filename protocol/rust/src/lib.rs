@@ -45,6 +45,7 @@ pub use error::Error;
 pub use failure::Failure;
 pub use job::Job;
 pub use options::SendOptions;
+pub use steps::Branch;
 pub use task::{JobRef, Sent, Status, Task};
 pub use trine_protocol as protocol;
 pub use trine_protocol::client::{Client, ClientConfig};

@@ -124,8 +124,10 @@ impl Work<'_> {
         self.handler.map_or_else(Retries::default, |handler| handler.task.retries())
     }
 
+    /// With the attempts that belong to its steps, like [`Self::attempt_number`].
     fn attempts_max(&self) -> u32 {
-        if self.terms.max_deliveries == 0 { self.retries().max_deliveries } else { self.terms.max_deliveries }
+        let of_task = self.retries().max_deliveries.saturating_add(self.terms.excused);
+        if self.terms.max_deliveries == 0 { of_task } else { self.terms.max_deliveries }
     }
 
     fn is_last_attempt(&self) -> bool {
@@ -201,6 +203,8 @@ impl Work<'_> {
             headers: self.delivery.headers().to_vec(),
             number: self.attempt_number(),
             is_last: self.is_last_attempt(),
+            attempts_max: self.attempts_max().saturating_sub(self.terms.excused),
+            retries: self.retries(),
             stop: Default::default(),
             steps: Default::default(),
             panic_place: Default::default(),
@@ -284,6 +288,7 @@ impl Work<'_> {
             attempt: self.attempt_number(),
             retries: self.retries(),
             keep_ms: self.keep_ms(),
+            is_called: operations::is_called(&self.delivery),
         };
         Box::pin(report.send(outcome)).await;
     }
@@ -311,12 +316,13 @@ impl Interruption {
     fn outcome(&self, returned: Option<Outcome>) -> Outcome {
         let reason = self.reason();
         match (self, returned) {
-            // A reject, snooze or decline by the handler overrides the interruption.
+            // A reject, snooze or decline by the handler overrides the interruption, and so does the retry of a step.
             (
                 _,
                 Some(
                     decided @ (Outcome::Rejected(_)
                     | Outcome::Snoozed(_)
+                    | Outcome::RetriesStep(..)
                     | Outcome::Declined(_)
                     | Outcome::WaitsForSuspect),
                 ),

@@ -48,12 +48,9 @@ impl Handler {
     /// Runs until the function returns, or until a step ends the attempt.
     pub(super) async fn run(self: Arc<Self>, body: Body, attempt: Arc<Attempt>, keeps_result: bool) -> Outcome {
         let running = async {
-            let job = Job { attempt: attempt.clone() };
-            tokio::select! {
-                biased;
-                outcome = (self.start)(body, job, keeps_result) => outcome,
-                outcome = attempt.steps.outcome() => outcome,
-            }
+            let branch = Arc::default();
+            let job = Job { attempt: attempt.clone(), branch: Arc::clone(&branch) };
+            attempt.steps.run(&branch, (self.start)(body, job, keeps_result)).await
         };
         CURRENT.scope(attempt.clone(), running).await
     }

@@ -20,6 +20,8 @@ pub(super) struct Report<'a> {
     pub(super) attempt: u32,
     pub(super) retries: Retries,
     pub(super) keep_ms: u64,
+    /// A step of another job waits for its result.
+    pub(super) is_called: bool,
 }
 
 impl Report<'_> {
@@ -34,6 +36,10 @@ impl Report<'_> {
             Outcome::Done(Some(result)) => self.store_result(result).await,
             Outcome::Failed(fault) => self.fail(fault, false).await,
             Outcome::Rejected(fault) => self.fail(fault, true).await,
+            Outcome::RetriesStep(fault, delay) => {
+                let delay_ms = Some(ms(delay).try_into().unwrap_or(u32::MAX));
+                self.nack(fault, Nack { delay_ms, ..Nack::default() }, None).await
+            }
             Outcome::Snoozed(delay) => self.snooze(delay).await,
             Outcome::Declined(reason) => self.decline(Decline::new(queue, *receipt, reason)).await,
             Outcome::WaitsForSuspect => {
@@ -50,7 +56,14 @@ impl Report<'_> {
 
     async fn store_result(&self, result: Bytes) -> Result<(), Error> {
         let QueueReceipt { queue, receipt } = self.delivery;
-        match until_answered(|| self.client.ack_result(queue, *receipt, result.clone(), self.keep_ms)).await {
+        let stored = if self.is_called {
+            let json = String::from_utf8_lossy(&result).into_owned();
+            until_answered(|| operations::finish_call(self.client, self.client.ring(), self.delivery, json.clone()))
+                .await
+        } else {
+            until_answered(|| self.client.ack_result(queue, *receipt, result.clone(), self.keep_ms)).await
+        };
+        match stored {
             // Another attempt would repeat the work, and fail in the same way.
             Err(error) if !is_void(&error) => {
                 self.fail(Fault::new(format!("the result cannot be stored: {error}")), true).await
@@ -72,12 +85,17 @@ impl Report<'_> {
     }
 
     async fn fail(&self, fault: Fault, reject: bool) -> Result<(), Error> {
-        let Self { client, delivery: QueueReceipt { queue, receipt }, task, attempt, retries, .. } = *self;
+        self.nack(fault, Nack { reject, ..Nack::default() }, Some(self.retries)).await
+    }
+
+    /// `retries` are the limits of the task, if they apply.
+    async fn nack(&self, fault: Fault, nack: Nack, retries: Option<Retries>) -> Result<(), Error> {
+        let Self { client, delivery: QueueReceipt { queue, receipt }, task, attempt, .. } = *self;
         let traceback = fault.traceback();
         let Fault { reason, place } = fault;
         tracing::warn!(task, queue, job = receipt.id, attempt, reason, place, "a job has failed");
-        let nack = Nack { queue: queue.clone(), receipt: *receipt, reason, reject, ..Nack::default() };
-        let report = || operations::fail(client, client.ring(), nack.clone(), Some(retries), &traceback);
+        let nack = Nack { queue: queue.clone(), receipt: *receipt, reason, ..nack };
+        let report = || operations::fail(client, client.ring(), nack.clone(), retries, &traceback);
         until_answered(report).await.map(drop)
     }
 }

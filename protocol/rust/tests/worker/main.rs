@@ -1,6 +1,7 @@
 //! Tasks and workers against a real node. What all languages share is in `protocol/scenarios`.
 
 mod blocking;
+mod compensation;
 mod endings;
 mod page;
 mod sending;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
-use trine_worker::{Client, Error, Failure, Job, SendOptions, Task, Worker};
+use trine_worker::{Branch, Client, Error, Failure, Job, SendOptions, Task, Worker};
 
-use crate::{HOUR, Node, soon};
+use crate::{HOUR, Node, Running, soon};
 
 #[expect(dead_code, reason = "it connects to a cluster at the default address")]
 mod first {
@@ -72,6 +72,14 @@ async fn charge(_: &Order, idempotency_key: String) -> Result<String, Failure> {
     Ok("paid".into())
 }
 
+async fn ship(_: &Order, _idempotency_key: String) -> Result<String, Failure> {
+    Err(Failure::reject("no carrier"))
+}
+
+async fn refund(_payment: &str, _idempotency_key: String) -> Result<(), Failure> {
+    Ok(())
+}
+
 async fn audit(database: Database, line: String) -> Result<(), Failure> {
     Ok(database.send(line)?)
 }
@@ -104,6 +112,21 @@ async fn order(order: Order, mut job: Job) -> Result<String, Failure> {
     Ok(format!("{payment}, approved by {approver}: {url}"))
 }
 
+async fn deliver(order: Order, mut job: Job) -> Result<String, Failure> {
+    let confirmed = Branch::new("confirmed", async |mut job| Ok(job.wait::<()>("confirmed", None).await?));
+    let cancelled = Branch::new("cancelled", async |mut job| Ok(job.wait::<()>("cancelled", None).await?));
+    let (decision, _) = job.first("decision", vec![confirmed, cancelled]).await?;
+    if decision == "cancelled" {
+        return Ok(decision);
+    }
+    let payment = job.step("charge", |key| charge(&order, key)).await?;
+    let shipped = job.step_with_attempts("ship", 3, |key| ship(&order, key)).await;
+    if shipped.is_err() {
+        job.step("refund", |key| refund(&payment, key)).await?;
+    }
+    shipped
+}
+
 async fn work(client: &Client, database: Database, shutdown: impl Future) -> Result<(), Error> {
     let worker = Worker::new(client)
         .handle(&RENDER, render)
@@ -114,6 +137,19 @@ async fn work(client: &Client, database: Database, shutdown: impl Future) -> Res
         .grace(Duration::from_secs(10));
     worker.run_until(shutdown).await?;
     Ok(())
+}
+
+#[tokio::test]
+async fn a_delivery_ends_as_its_first_signal_says() {
+    let node = Node::start().await;
+    let _running = Running::start(node.worker().handle(&ORDER, deliver));
+    let decide = async |signal| {
+        let sent = ORDER.send(&node.client, &Order { month: 4 }).await.unwrap();
+        ORDER.signal(&node.client, &sent, signal, &()).await.unwrap();
+        sent
+    };
+    assert_eq!(node.result(&ORDER, &decide("cancelled").await).await, "cancelled");
+    assert_eq!(node.death(&ORDER, &decide("confirmed").await).await, "no carrier");
 }
 
 #[tokio::test]

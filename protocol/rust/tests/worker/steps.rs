@@ -40,9 +40,10 @@ async fn steps_run_side_by_side_and_once_and_a_sleep_does_not_return_early() {
 }
 
 #[tokio::test]
-async fn a_step_that_has_failed_or_was_dropped_may_be_tried_again() {
+async fn a_dropped_step_may_be_tried_again_and_a_failed_one_keeps_its_error() {
     let result = run(|(), mut job| async move {
-        assert!(job.step::<(), _>("fetch", async |_| Err("down".into())).await.is_err());
+        assert!(job.step::<(), _>("ping", async |_| Err("down".into())).await.is_err());
+        assert_eq!(job.step("ping", async |_| Ok(())).await.unwrap_err().to_string(), "down");
         let hanging = job.step::<(), _>("fetch", |_| std::future::pending());
         assert!(tokio::time::timeout(Duration::from_millis(1), hanging).await.is_err());
         let page = job.step("fetch", async |_| Ok("page".to_owned())).await?;
@@ -50,17 +51,6 @@ async fn a_step_that_has_failed_or_was_dropped_may_be_tried_again() {
         Ok(page)
     });
     assert_eq!(result.await.unwrap(), "page");
-}
-
-#[tokio::test]
-async fn a_wait_after_an_ignored_failure_is_refused() {
-    let result = run(|(), mut job| async move {
-        let _ignored = job.step::<(), _>("fetch", async |_| Err("down".into())).await;
-        job.sleep("night", HOUR).await?;
-        Ok(String::new())
-    });
-    let error = result.await.unwrap_err().to_string();
-    assert!(error.contains("step 'fetch' has failed"), "{error}");
 }
 
 #[tokio::test]
@@ -87,5 +77,5 @@ async fn a_wrong_name_is_refused_before_its_function_runs() {
         let refused = job.step::<(), _>("", async |_| unreachable!("the function has run")).await;
         Ok(refused.unwrap_err().to_string())
     });
-    assert!(result.await.unwrap().contains("the name of a step"));
+    assert!(result.await.unwrap_err().to_string().contains("the name of a step"));
 }

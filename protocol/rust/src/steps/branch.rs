@@ -1,0 +1,151 @@
+//! One line of a handler's steps: the handler itself, or a branch of [`Job::first`](crate::Job::first).
+//!
+//! A branch *halts* if a step cannot have its outcome in this attempt. That step never returns, and no other one begins.
+//! Once those that run beside it have ended, the branch is dropped. So no handler can mistake a wait for an error.
+
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::sync::{Mutex, MutexGuard};
+
+use tokio::sync::Notify;
+use trine_protocol::queue::{StepKind, StepName};
+
+use super::lock;
+use crate::failure::Fault;
+
+/// Why a branch has halted.
+#[derive(Debug)]
+pub(super) enum Halt {
+    Waits {
+        step: StepName,
+        left_ms: u64,
+    },
+    /// A function has failed, and has attempts left.
+    Retries {
+        fault: Fault,
+        left_ms: u64,
+    },
+    /// The whole attempt is over, with the outcome that its `Steps` have.
+    Ended,
+}
+
+#[derive(Default)]
+pub(crate) struct BranchState {
+    facts: Mutex<Facts>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+pub(super) struct Facts {
+    pub(super) halts: Vec<Halt>,
+    /// The steps whose functions or requests are under way.
+    pub(super) running: usize,
+    /// The failures that the branch has got. They become final before it begins another step.
+    pub(super) unhandled: Vec<StepName>,
+    /// The functions that the handler has dropped half-way, as a timeout around a step does.
+    pub(super) dropped: Vec<Function>,
+    /// The steps that have returned a value, and so keep their names.
+    pub(super) finished: Vec<StepName>,
+    /// How long ago its last step has got its outcome.
+    pub(super) last_age_ms: u64,
+    /// Its last step was a function that has failed for good.
+    pub(super) has_just_failed: bool,
+    /// The names of the failed steps that have yet to return their errors.
+    failing: BTreeSet<String>,
+}
+
+/// A step of the kind `Run`.
+#[derive(Clone)]
+pub(super) struct Function {
+    pub(super) name: String,
+    /// 0 for as many as the job has.
+    pub(super) attempts_max: u32,
+}
+
+impl Function {
+    pub(super) fn step(&self) -> StepName {
+        StepName { kind: StepKind::Run, name: self.name.clone() }
+    }
+}
+
+/// Changes the facts of a branch when it is dropped, which may happen at any await.
+pub(super) struct OnDrop<'a, F: FnMut(&mut Facts)>(pub(super) &'a BranchState, pub(super) F);
+
+impl<F: FnMut(&mut Facts)> Drop for OnDrop<'_, F> {
+    fn drop(&mut self) {
+        self.0.update(&mut self.1);
+    }
+}
+
+impl BranchState {
+    pub(super) fn facts(&self) -> MutexGuard<'_, Facts> {
+        lock(&self.facts)
+    }
+
+    /// For changes that somebody may wait for.
+    pub(super) fn update(&self, change: impl FnOnce(&mut Facts)) {
+        change(&mut self.facts());
+        self.changed.notify_waiters();
+    }
+
+    async fn until(&self, holds: impl Fn(&Facts) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if holds(&self.facts()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Never returns if the branch halts.
+    pub(super) async fn go_on_when(&self, holds: impl Fn(&Facts) -> bool) {
+        self.until(|facts| facts.halts.is_empty() && holds(facts)).await;
+    }
+
+    /// Runs the code of the branch. None if that has halted, even if it has dropped the halted step and returned.
+    pub(super) async fn run<T>(&self, code: impl Future<Output = T>) -> Option<T> {
+        let output = tokio::select! {
+            biased;
+            output = code => Some(output),
+            () = self.until(|facts| !facts.halts.is_empty() && facts.running == 0) => None,
+        };
+        output.filter(|_| self.facts().halts.is_empty())
+    }
+
+    /// Never returns an error.
+    pub(super) async fn or_halt<T>(&self, result: Result<T, Halt>) -> T {
+        match result {
+            Ok(value) => return value,
+            Err(halt) => self.update(|facts| facts.halts.push(halt)),
+        }
+        pending().await
+    }
+
+    /// Does the work of a step, which no halt and no failure beside it cuts short.
+    pub(super) async fn work<T>(&self, work: impl Future<Output = Result<T, Halt>>) -> T {
+        self.facts().running += 1;
+        let running = OnDrop(self, |facts| facts.running -= 1);
+        match work.await {
+            Ok(value) => return value,
+            Err(halt) => self.facts().halts.push(halt),
+        }
+        drop(running);
+        pending().await
+    }
+
+    /// Waits until a failed step may return its error, at which `try_join!` drops the steps beside it.
+    pub(super) async fn prepare_to_raise(&self, step: &StepName) {
+        self.facts().failing.insert(step.name.clone());
+        let _raised = OnDrop(self, |facts| {
+            facts.failing.remove(&step.name);
+            // Also if it is dropped for another's error, because the handler then compensates both.
+            facts.unhandled.push(step.clone());
+            facts.has_just_failed = step.kind == StepKind::Run;
+        });
+        // In a replay, the steps beside it may not have been polled yet.
+        tokio::task::yield_now().await;
+        // Several errors return in the order of their names, which is the same in every replay.
+        self.go_on_when(|facts| facts.running == 0 && facts.failing.first() == Some(&step.name)).await;
+    }
+}

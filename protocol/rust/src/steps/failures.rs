@@ -1,0 +1,145 @@
+//! Counts the failures of a step's function, stores the last one, and makes it final before a compensation begins.
+
+use serde::{Deserialize, Serialize};
+use trine_protocol::limits::STEP_ERROR_BYTES_MAX;
+use trine_protocol::queue::{StepChange, StepFailure, StepKind, StepLine, StepState};
+
+use super::branch::{Function, Halt};
+use crate::failure::{Failure, Fault, Outcome};
+use crate::job::{Attempt, Job};
+
+/// The value of a failed function, in the form that all languages read.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct StoredFailure {
+    #[serde(rename = "type", default)]
+    type_name: String,
+    pub(super) message: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) reject: bool,
+    /// The function has done its work, but its result cannot be stored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) fatal: bool,
+}
+
+impl StoredFailure {
+    fn new(message: &str) -> Self {
+        Self { type_name: "Failure".into(), message: message.to_owned(), ..Self::default() }
+    }
+
+    pub(super) fn read(value: &str) -> Self {
+        serde_json::from_str(value).unwrap_or_else(|_| Self::new(value))
+    }
+
+    /// Cuts the message to fit.
+    fn into_json(mut self) -> String {
+        loop {
+            let json = serde_json::to_string(&self).expect("it has only texts and flags");
+            if json.len() <= STEP_ERROR_BYTES_MAX {
+                return json;
+            }
+            let kept = self.message.chars().count() * STEP_ERROR_BYTES_MAX / json.len();
+            self.message = self.message.chars().take(kept).collect();
+        }
+    }
+}
+
+impl Attempt {
+    /// Reports the error of a function. Returns its step if that was its last attempt.
+    pub(super) async fn function_failed(&self, function: &Function, failure: Failure) -> Result<StepLine, Halt> {
+        // A function that was told to stop may return any error, which says nothing about its work.
+        self.stop.check().map_err(|stop| self.steps.fail(stop))?;
+        let (fault, reject) = match Outcome::from(failure) {
+            Outcome::Failed(fault) => (fault, false),
+            Outcome::Rejected(fault) => (fault, true),
+            snoozed => return Err(self.steps.end(snoozed)),
+        };
+        let stored = StoredFailure { reject, ..StoredFailure::new(&fault.reason) };
+        if !self.history().await?.stores_failures {
+            // No later attempt would know of a compensation.
+            if !self.is_last {
+                return Err(self.steps.end(if reject { Outcome::Rejected(fault) } else { Outcome::Failed(fault) }));
+            }
+            return Ok(StepLine { state: StepState::Failed, value: stored.into_json(), ..StepLine::default() });
+        }
+        match self.store_failure(function, stored).await? {
+            line if line.state == StepState::Failed => Ok(line),
+            line => Err(Halt::Retries { fault, left_ms: line.left_ms }),
+        }
+    }
+
+    /// Ends the job of a function whose result cannot be stored. Its work is done, so nothing may repeat or undo it.
+    pub(super) async fn result_refused(&self, function: &Function, why: String) -> Result<StepLine, Halt> {
+        let message = format!("step '{}' is not stored: {why}; to run it again, rename it", function.name);
+        let halt = self.steps.end(Outcome::Rejected(Fault::new(&message)));
+        if self.history().await?.stores_failures {
+            self.store_failure(function, StoredFailure { fatal: true, ..StoredFailure::new(&message) }).await?;
+            self.update_step(&function.step(), StepChange::Handle(function.step())).await?;
+        }
+        Err(halt)
+    }
+
+    async fn store_failure(&self, function: &Function, stored: StoredFailure) -> Result<StepLine, Halt> {
+        let attempts_max = if stored.reject || stored.fatal { 1 } else { function.attempts_max };
+        let mut failure = StepFailure::new(&function.name, stored.into_json());
+        failure.attempts_max = attempts_max;
+        failure.task_attempts_max = self.retries.max_deliveries;
+        failure.task_back_off = self.retries.back_off;
+        Ok(self.update_step(&function.step(), StepChange::Fail(failure)).await?.step)
+    }
+}
+
+impl Job {
+    /// Counts a failure for each function that the handler has dropped, since it goes on without their results.
+    pub(super) async fn fail_dropped_functions(&self) -> Result<(), Halt> {
+        let dropped = self.branch.facts().dropped.clone();
+        for function in dropped {
+            let failure = format!("step '{}' was dropped before its end, as by a timeout", function.name).into();
+            self.attempt.function_failed(&function, failure).await?;
+            self.branch.update(|facts| {
+                facts.dropped.retain(|other| other.name != function.name);
+                facts.unhandled.push(function.step());
+            });
+        }
+        Ok(())
+    }
+
+    /// Makes the failures final that this branch has got, before it begins a step of this kind.
+    pub(super) async fn handle_failures(&self, next: StepKind) -> Result<(), Halt> {
+        let history = self.attempt.history().await?;
+        let mut unhandled = self.branch.facts().unhandled.clone();
+        if !history.stores_failures {
+            let failed = unhandled.iter().find(|step| step.kind == StepKind::Run && next != StepKind::Run);
+            return failed.map_or(Ok(()), |step| {
+                let why = "and below feature level 5 would run again after the wait: handle its error inside the step";
+                Err(self.attempt.steps.fail(format!("step '{}' has failed, {why}", step.name)))
+            });
+        }
+        // Calls come first, because one may turn out to have been retried. The handler then takes another way.
+        unhandled.sort_by_key(|step| step.kind != StepKind::Call);
+        for step in unhandled {
+            if !history.get(&step).handled {
+                let entry = self.attempt.update_step(&step, StepChange::Handle(step.clone())).await?;
+                if !entry.handled {
+                    return Err(Halt::Waits { step, left_ms: entry.step.left_ms });
+                }
+            }
+            self.branch.update(|facts| facts.unhandled.retain(|other| *other != step));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_message_is_cut_to_fit_and_any_text_is_a_message() {
+        for letter in ["a", "😀", "\u{1}"] {
+            let json = StoredFailure::new(&letter.repeat(9_000)).into_json();
+            assert!((STEP_ERROR_BYTES_MAX - 100..=STEP_ERROR_BYTES_MAX).contains(&json.len()), "{}", json.len());
+            assert!(StoredFailure::read(&json).message.starts_with(letter));
+        }
+        assert_eq!(StoredFailure::read("no carrier").message, "no carrier");
+    }
+}

@@ -1,0 +1,106 @@
+//! The steps of one attempt as the cluster has them, and the requests that read and change them.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use trine_protocol::limits::STEPS_MAX;
+use trine_protocol::operations::{self, ask};
+use trine_protocol::queue::{
+    StepAction, StepChange, StepEntry, StepHistory, StepLine, StepName, StepState, TakeStep, UpdateSteps,
+};
+use trine_protocol::{Error, ErrorCode};
+
+use super::branch::Halt;
+use super::{StepKey, key_of, lock};
+use crate::failure::Outcome;
+use crate::job::Attempt;
+use crate::retry::until_answered;
+
+/// How long a job waits if a cluster below feature level 5 has no room for its steps.
+const WAIT_FOR_ROOM: Duration = Duration::from_secs(5);
+
+pub(super) struct History {
+    /// The first part of each idempotency key.
+    pub(super) key: String,
+    /// False below feature level 5.
+    pub(super) stores_failures: bool,
+    entries: Mutex<BTreeMap<StepKey, StepEntry>>,
+}
+
+impl History {
+    fn new(key: String, stores_failures: bool, entries: impl Iterator<Item = StepEntry>) -> Self {
+        let entries = entries.map(|entry| ((entry.step.kind.name(), entry.step.name.clone()), entry));
+        Self { key, stores_failures, entries: Mutex::new(entries.collect()) }
+    }
+
+    /// A step that is not stored counts as waiting.
+    pub(super) fn get(&self, step: &StepName) -> StepEntry {
+        lock(&self.entries).get(&key_of(step)).cloned().unwrap_or_default()
+    }
+
+    /// Counts a step that is about to begin. Returns false if the job has too many.
+    pub(super) fn reserve(&self, step: &StepName) -> bool {
+        let mut entries = lock(&self.entries);
+        entries.entry(key_of(step)).or_default();
+        entries.len() <= STEPS_MAX
+    }
+
+    pub(super) fn edit(&self, step: &StepName, change: impl FnOnce(&mut StepEntry)) {
+        change(lock(&self.entries).entry(key_of(step)).or_default());
+    }
+}
+
+impl Attempt {
+    /// The first step of an attempt reads the history.
+    pub(super) async fn history(&self) -> Result<&History, Halt> {
+        self.steps.history.get_or_try_init(|| Box::pin(self.resume())).await
+    }
+
+    async fn resume(&self) -> Result<History, Halt> {
+        match self.update(StepChange::Resume).await {
+            Ok(StepHistory { key, steps, wait_ms: 0, .. }) => Ok(History::new(key, true, steps.into_iter())),
+            Ok(StepHistory { wait_ms, .. }) => Err(self.steps.end(Outcome::Snoozed(Duration::from_millis(wait_ms)))),
+            // An older node does not know the command, and a cluster at a lower level refuses it as invalid.
+            Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => self.begin().await,
+            Err(error) => Err(self.steps.fail(error)),
+        }
+    }
+
+    async fn begin(&self) -> Result<History, Halt> {
+        let begin = TakeStep::new(&self.delivery.queue, self.delivery.receipt, "", StepAction::Begin);
+        let entry =
+            |step: StepLine| StepEntry { handled: step.state == StepState::Failed, step, ..StepEntry::default() };
+        match until_answered(|| unless_full(ask(&self.client, begin.clone()))).await {
+            Ok(Ok(stored)) => Ok(History::new(stored.key, false, stored.steps.into_iter().map(entry))),
+            Ok(Err(_full)) => Err(self.steps.end(Outcome::Snoozed(WAIT_FOR_ROOM))),
+            Err(error) => Err(self.steps.fail(error)),
+        }
+    }
+
+    pub(super) async fn update(&self, change: StepChange) -> Result<StepHistory, Error> {
+        let update = UpdateSteps::new(&self.delivery.queue, self.delivery.receipt, change);
+        until_answered(|| ask(&self.client, update.clone())).await
+    }
+
+    /// Sends a change whose answer is this step.
+    pub(super) async fn update_step(&self, step: &StepName, change: StepChange) -> Result<StepEntry, Halt> {
+        let mut answer = self.update(change).await.map_err(|error| self.steps.refused(&step.name, &error))?;
+        let entry = answer.steps.pop().ok_or_else(|| self.steps.fail("the node answered with no step"))?;
+        self.history().await?.edit(step, |known| known.clone_from(&entry));
+        Ok(entry)
+    }
+
+    /// Repeats the request, and never the work, until the cluster has the step.
+    pub(super) async fn store(&self, name: &str, action: StepAction) -> Result<StepLine, Error> {
+        until_answered(|| operations::step(&self.client, &self.delivery, name, action.clone())).await
+    }
+}
+
+/// Moves the error of a queue without room into the answer, so that [`until_answered`] does not repeat the request.
+pub(super) async fn unless_full<T>(request: impl Future<Output = Result<T, Error>>) -> Result<Result<T, Error>, Error> {
+    match request.await {
+        Err(error) if !matches!(error.code, ErrorCode::QueueFull | ErrorCode::QueueDraining) => Err(error),
+        answer => Ok(answer),
+    }
+}

@@ -1,0 +1,403 @@
+//! The durable steps of a job, by which a later attempt goes on where an earlier one has stopped.
+//!
+//! A step returns only what the cluster has stored, so every replay takes the same way. Anything else halts its
+//! `branch`. Steps that may wait borrow the job mutably, so only `first` runs them side by side.
+
+mod branch;
+mod failures;
+mod first;
+mod history;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::OnceCell;
+use trine_protocol::limits::{STEPS_MAX, TTL_MS_MAX};
+use trine_protocol::operations;
+use trine_protocol::queue::{JobState, StepAction, StepKind, StepLine, StepName, StepState, TakeStep};
+use trine_protocol::{ErrorCode, Request};
+
+use crate::clock::ms;
+use crate::error::{Error, from_json, to_json};
+use crate::failure::{Failure, Fault, Outcome};
+use crate::job::{Attempt, Job};
+use crate::options::SendOptions;
+use crate::retry::until_answered;
+use crate::task::Task;
+pub(crate) use branch::BranchState;
+use branch::{Function, Halt, OnDrop};
+use failures::StoredFailure;
+pub use first::Branch;
+use history::{History, unless_full};
+
+const VALUE: &str = "the value of a step";
+
+tokio::task_local! {
+    /// Set while the function of a step is being polled. True in the last attempt of that function.
+    static INSIDE_A_STEP: bool;
+}
+
+/// The kind and the name of a step, in a form that has an order.
+type StepKey = (&'static str, String);
+
+fn key_of(step: &StepName) -> StepKey {
+    (step.kind.name(), step.name.clone())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// What all branches of one attempt share.
+#[derive(Default)]
+pub(crate) struct Steps {
+    history: OnceCell<History>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The steps that are under way or have returned a value.
+    names: BTreeSet<StepKey>,
+    /// How a step has ended the attempt, whatever the handler does.
+    ending: Option<Outcome>,
+    /// A new outcome has made this attempt the job's first one.
+    has_renewed_attempts: bool,
+}
+
+impl Steps {
+    /// Runs a handler until it returns or halts. `branch` is that of its job.
+    pub(crate) async fn run(&self, branch: &BranchState, handler: impl Future<Output = Outcome>) -> Outcome {
+        let returned = branch.run(handler).await;
+        if let Some(ending) = lock(&self.state).ending.as_mut() {
+            // Something stays, so that no task which the handler has spawned begins a step.
+            return std::mem::replace(ending, Outcome::GIVEN_BACK);
+        }
+        let facts = branch.facts();
+        match returned {
+            // A replay would get the stored failure, and end in the same way.
+            Some(Outcome::Failed(fault)) if facts.has_just_failed => Outcome::Rejected(fault),
+            Some(Outcome::Snoozed(_)) if facts.has_just_failed => Outcome::Rejected(Fault::new(
+                "a step has failed for good, and would not run again after a snooze: snooze inside the step",
+            )),
+            Some(outcome) => outcome,
+            None => outcome_of_halts(&facts.halts),
+        }
+    }
+
+    fn end(&self, outcome: Outcome) -> Halt {
+        lock(&self.state).ending.get_or_insert(outcome);
+        Halt::Ended
+    }
+
+    /// Fails the attempt for an error that is not stored, and that a replay might therefore not meet.
+    fn fail(&self, why: impl ToString) -> Halt {
+        self.end(Outcome::Failed(Fault::new(why.to_string())))
+    }
+
+    fn refused(&self, name: &str, error: &trine_protocol::Error) -> Halt {
+        let fault = Fault::new(format!("step '{name}' is not stored: {error}"));
+        // A retry would only repeat that.
+        self.end(if error.code == ErrorCode::TooLarge { Outcome::Rejected(fault) } else { Outcome::Failed(fault) })
+    }
+}
+
+/// A retry outranks a wait.
+fn outcome_of_halts(halts: &[Halt]) -> Outcome {
+    let halts = halts.iter().filter_map(|halt| match halt {
+        Halt::Waits { left_ms, .. } => Some((None, *left_ms)),
+        Halt::Retries { fault, left_ms } => Some((Some(fault), *left_ms)),
+        Halt::Ended => None,
+    });
+    let (fault, left_ms) = halts.min_by_key(|(fault, left_ms)| (fault.is_none(), *left_ms)).unwrap_or_default();
+    let delay = Duration::from_millis(left_ms);
+    fault.map_or(Outcome::Snoozed(delay), |fault| Outcome::RetriesStep(fault.clone(), delay))
+}
+
+/// A step that holds its name. Unless it returns a value, the handler may take it again.
+struct Claim<'a> {
+    job: &'a Job,
+    step: &'a StepName,
+    has_value: bool,
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        if self.has_value {
+            self.job.branch.facts().finished.push(self.step.clone());
+        } else {
+            lock(&self.job.attempt.steps.state).names.remove(&key_of(self.step));
+        }
+    }
+}
+
+impl Job {
+    /// Whether a failure would be final now: inside a step that of its function, and otherwise that of the job.
+    pub fn is_last_attempt(&self) -> bool {
+        let Attempt { steps, is_last, attempts_max, .. } = &*self.attempt;
+        let of_job = if lock(&steps.state).has_renewed_attempts { *attempts_max == 1 } else { *is_last };
+        INSIDE_A_STEP.try_with(|of_step| *of_step).unwrap_or_else(|_| of_job || self.branch.facts().has_just_failed)
+    }
+
+    /// Runs a function, and stores its result with the job. Later attempts get that result, and skip the function.
+    ///
+    /// The function has as many attempts as the job. After each failure but the last, the handler is dropped, and the
+    /// job backs off. [`Failure::reject`] makes a failure the last one.
+    ///
+    /// The function runs again if the worker dies before the result is stored. So it gets an idempotency key for other
+    /// systems, which is the same in every attempt.
+    ///
+    /// # Errors
+    /// The last failure of the function, which is stored too. Also if this is inside a step.
+    pub async fn step<T, F>(&self, name: &str, function: impl FnOnce(String) -> F) -> Result<T, Failure>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, Failure>>,
+    {
+        self.step_with_attempts(name, 0, function).await
+    }
+
+    /// [`Job::step`] for a function with its own number of attempts; 0 for as many as the job has.
+    ///
+    /// # Errors
+    /// Those of [`Job::step`].
+    pub async fn step_with_attempts<T, F>(
+        &self,
+        name: &str,
+        attempts: u32,
+        function: impl FnOnce(String) -> F,
+    ) -> Result<T, Failure>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let of = Function { name: name.to_owned(), attempts_max: attempts };
+        let mut place = None;
+        let code = |key| async { function(key).await.inspect_err(|failure| place = failure.place()) };
+        let line = self.take(&of.step(), self.run_function(&of, code)).await?;
+        if line.state != StepState::Failed {
+            // The first stored value wins, so the handler gets that of the answer.
+            return Ok(self.decode(VALUE, &line).await);
+        }
+        let StoredFailure { message, reject, .. } = StoredFailure::read(&line.value);
+        Err(Failure::of_step(message, reject, place))
+    }
+
+    /// A step that lets time pass without a worker. The handler is dropped, and later runs again from its start.
+    ///
+    /// # Errors
+    /// If this is inside a step.
+    pub async fn sleep(&mut self, name: &str, time: Duration) -> Result<(), Error> {
+        self.take_wait(StepKind::Sleep, name, StepAction::Sleep(ms(time))).await.map(drop)
+    }
+
+    /// A step that waits, as [`Job::sleep`] does, for the value of [`Task::signal`]. Returns None after the timeout.
+    ///
+    /// # Errors
+    /// Those of [`Job::sleep`]; [`Error::Json`] if the value does not fit `T`.
+    pub async fn wait<T: DeserializeOwned>(
+        &mut self,
+        name: &str,
+        timeout: impl Into<Option<Duration>>,
+    ) -> Result<Option<T>, Error> {
+        let action = StepAction::Wait(timeout.into().map_or(TTL_MS_MAX, ms));
+        let line = self.take_wait(StepKind::Wait, name, action).await?;
+        (line.state != StepState::TimedOut).then(|| from_json("the signal", line.value.as_bytes())).transpose()
+    }
+
+    /// A step that sends a task once, and waits for its result as [`Job::sleep`] does.
+    ///
+    /// # Errors
+    /// Those of [`Job::sleep`]; [`Error::NoResult`] if the called job is dead or gone.
+    pub async fn call<A, O>(&mut self, name: &str, task: &Task<A, O>, args: &A) -> Result<O, Error>
+    where
+        A: Serialize + DeserializeOwned,
+        O: DeserializeOwned,
+    {
+        self.call_with(name, task, args, &SendOptions::new()).await
+    }
+
+    /// [`Job::call`] with options. The step sends its job once, so that takes no unique key and no deduplication id.
+    ///
+    /// # Errors
+    /// Those of [`Job::call`].
+    pub async fn call_with<A, O>(
+        &mut self,
+        name: &str,
+        task: &Task<A, O>,
+        args: &A,
+        options: &SendOptions,
+    ) -> Result<O, Error>
+    where
+        A: Serialize + DeserializeOwned,
+        O: DeserializeOwned,
+    {
+        let Attempt { client, delivery, steps, .. } = &*self.attempt;
+        let called = task.job(args, options);
+        let send = async {
+            let mut called = called.map_err(|error| steps.fail(error))?;
+            // The step stores the result, so the called job need not.
+            called.keep_ms = 0;
+            let call = || unless_full(operations::call(client, client.ring(), delivery, name, called.clone()));
+            // A full queue is an error, because it may be waiting for this very job.
+            until_answered(call).await.and_then(|answer| answer).map_err(|error| steps.refused(name, &error))
+        };
+        let line = self.take(&StepName { kind: StepKind::Call, name: name.to_owned() }, send).await?;
+        match line.state {
+            StepState::Failed => Err(Error::NoResult { state: JobState::Dead, reason: line.value }),
+            _ => Ok(self.decode("the result", &line).await),
+        }
+    }
+
+    async fn take_wait(&self, kind: StepKind, name: &str, action: StepAction) -> Result<StepLine, Error> {
+        let attempt = &self.attempt;
+        let store = async { attempt.store(name, action).await.map_err(|error| attempt.steps.refused(name, &error)) };
+        self.take(&StepName { kind, name: name.to_owned() }, store).await
+    }
+
+    async fn run_function<T, F>(&self, of: &Function, code: impl FnOnce(String) -> F) -> Result<StepLine, Halt>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let attempt = &self.attempt;
+        let history = attempt.history().await?;
+        let attempts_max = if of.attempts_max == 0 { attempt.attempts_max } else { of.attempts_max };
+        let is_last = if history.stores_failures {
+            history.get(&of.step()).failures + 1 >= attempts_max
+        } else {
+            attempt.is_last
+        };
+        let has_ended = AtomicBool::new(false);
+        let _unless_ended = OnDrop(&self.branch, |facts| {
+            facts.dropped.extend((!has_ended.load(Ordering::Relaxed)).then(|| of.clone()));
+        });
+
+        let key = format!("{}:{}", history.key, of.name);
+        let encoded = INSIDE_A_STEP.scope(is_last, code(key)).await.map(|value| {
+            // A value that cannot be read back would fail every later attempt.
+            to_json(VALUE, &value).and_then(|json| from_json::<T>(VALUE, json.as_bytes()).map(|_| json))
+        });
+        // The rare ways are boxed, because every step would otherwise carry the room for their requests.
+        let refuse = |why| Box::pin(attempt.result_refused(of, why));
+        let line = match encoded {
+            Ok(Ok(json)) => match attempt.store(&of.name, StepAction::Run(json)).await {
+                Err(error) if error.code == ErrorCode::TooLarge => refuse(error.to_string()).await,
+                stored => stored.map_err(|error| attempt.steps.refused(&of.name, &error)),
+            },
+            Ok(Err(error)) => refuse(error.to_string()).await,
+            Err(failure) => Box::pin(attempt.function_failed(of, failure)).await,
+        };
+        has_ended.store(true, Ordering::Relaxed);
+        line
+    }
+
+    /// Returns the outcome of a step, and does its `work` first if it has none.
+    async fn take(
+        &self,
+        step: &StepName,
+        work: impl Future<Output = Result<StepLine, Halt>>,
+    ) -> Result<StepLine, Error> {
+        let (steps, name) = (&self.attempt.steps, &step.name);
+        if INSIDE_A_STEP.try_with(|_| ()).is_ok() {
+            let why =
+                format!("step '{name}' is inside a step, which a later attempt would skip: put it after that one");
+            return Err(Error::invalid(why));
+        }
+        let mut claim = self.branch.or_halt(self.claim(step)).await;
+        // To take a dropped function again is not to go on without it.
+        self.branch.facts().dropped.retain(|function| function.step() != *step);
+        let history = self.prepare().await;
+        let entry = history.get(step);
+        let mut line = entry.step;
+        if line.state == StepState::Waiting && !entry.awaited {
+            line = self.begin(history, step, work).await;
+        }
+        self.branch.facts().last_age_ms = line.age_ms;
+        match line.state {
+            StepState::Waiting => {
+                self.branch.or_halt(Err(Halt::Waits { step: step.clone(), left_ms: line.left_ms })).await
+            }
+            StepState::Failed => match StoredFailure::read(&line.value) {
+                StoredFailure { fatal: true, message, .. } => {
+                    self.branch.or_halt(Err(steps.end(Outcome::Rejected(Fault::new(message))))).await
+                }
+                _ => self.branch.prepare_to_raise(step).await,
+            },
+            StepState::Done | StepState::TimedOut => {
+                claim.has_value = true;
+                self.branch.facts().has_just_failed = false;
+            }
+        }
+        Ok(line)
+    }
+
+    fn claim<'a>(&'a self, step: &'a StepName) -> Result<Claim<'a>, Halt> {
+        let (Attempt { steps, delivery, .. }, name) = (&*self.attempt, &step.name);
+        // A wrong name must be found before the function has run.
+        let sample = TakeStep::new(&delivery.queue, delivery.receipt, name, StepAction::Calling);
+        Request::from(sample).check().map_err(|error| steps.fail(error))?;
+        if !lock(&steps.state).names.insert(key_of(step)) {
+            return Err(steps.fail(format!("step '{name}' is used twice in one attempt: give each its own name")));
+        }
+        Ok(Claim { job: self, step, has_value: false })
+    }
+
+    /// Returns the history, with all that this branch has done so far.
+    async fn prepare(&self) -> &History {
+        self.branch.go_on_when(|_| true).await;
+        if !self.branch.facts().dropped.is_empty() {
+            self.branch.work(Box::pin(self.fail_dropped_functions())).await;
+        }
+        self.branch.work(self.attempt.history()).await
+    }
+
+    /// Does the work of a step that has no outcome, if the branch may begin one.
+    async fn begin(
+        &self,
+        history: &History,
+        step: &StepName,
+        work: impl Future<Output = Result<StepLine, Halt>>,
+    ) -> StepLine {
+        let (branch, steps) = (&self.branch, &self.attempt.steps);
+        // No compensation runs beside unfinished work.
+        branch.go_on_when(|facts| facts.running == 0 || facts.unhandled.is_empty()).await;
+        let check_not_ended = || {
+            self.check().map_err(|stop| steps.fail(stop))?;
+            if lock(&steps.state).ending.is_some() { Err(Halt::Ended) } else { Ok(()) }
+        };
+        let checked_work = async {
+            if !history.reserve(step) {
+                let why = format!("step '{}' is beyond the {STEPS_MAX} steps of a job: go on in a new job", step.name);
+                return Err(steps.end(Outcome::Rejected(Fault::new(why))));
+            }
+            if !branch.facts().unhandled.is_empty() {
+                check_not_ended()?;
+                Box::pin(self.handle_failures(step.kind)).await?;
+            }
+            check_not_ended()?;
+            work.await
+        };
+        // Boxed, because each await above would otherwise have its own room for the function.
+        let line = StepLine { age_ms: 0, ..branch.work(Box::pin(checked_work)).await };
+        // Below feature level 5 the handler may try a failed function again.
+        if history.stores_failures {
+            history.edit(step, |entry| entry.step.clone_from(&line));
+            lock(&steps.state).has_renewed_attempts |= step.kind == StepKind::Run;
+        }
+        line
+    }
+
+    /// The work is done, so the handler must not take a value of another type for a failure.
+    async fn decode<T: DeserializeOwned>(&self, what: &'static str, line: &StepLine) -> T {
+        let halt = match from_json(what, line.value.as_bytes()) {
+            Ok(value) => return value,
+            Err(error) => self.attempt.steps.fail(format!("step '{}': {error}", line.name)),
+        };
+        self.branch.or_halt(Err(halt)).await
+    }
+}
