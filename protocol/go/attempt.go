@@ -24,7 +24,8 @@ type attempt struct {
 	handler handler
 	lease   *lease
 	steps   steps
-	// interrupt ends the context of the handler.
+	// ctx is the context of the handler, which interrupt ends.
+	ctx       context.Context
 	interrupt context.CancelCauseFunc
 	// abandoned is set if the attempt has ended without its handler. It gets the outcome if the handler ever returns.
 	abandoned <-chan outcome
@@ -98,8 +99,13 @@ func (in *intake) newAttempt(d delivery, asked instant) *attempt {
 	}
 	extend := job.delivery().with(fields{"visibility_ms": d.VisibilityMs})
 	lease := in.client.keepLease(in.reporting, asked, fromMs(d.VisibilityMs), "queue/extend", extend)
-	return &attempt{delivery: d, in: in, job: job, lease: lease}
+	a := &attempt{delivery: d, in: in, job: job, lease: lease}
+	job.steps = &a.steps
+	return a
 }
+
+// ownAttempts is the limit of the job without the attempts that belong to its steps.
+func (a *attempt) ownAttempts() int { return a.job.MaxAttempts - a.Excused }
 
 // partitionOf returns the number after the # of a receipt, or nil for a queue without partitions.
 func partitionOf(receipt string) *int {
@@ -114,7 +120,7 @@ func partitionOf(receipt string) *int {
 // end follows the report. Until then the job is extended, so a report that a silent node holds up is not too late.
 func (a *attempt) end() {
 	a.lease.end(nil)
-	if a.isSuspected || a.job.IsLastAttempt() {
+	if a.isSuspected || a.job.beganAsLastAttempt() {
 		a.in.suspects.removeLastAttempt(a)
 	}
 	a.in.busy.Done()
@@ -128,7 +134,7 @@ func (a *attempt) run() outcome {
 	}
 	a.job.Task = body.Task
 	a.handler = a.in.handlers[body.Task]
-	a.job.MaxAttempts = cmp.Or(a.MaxAttempts, a.handler.maxAttempts, attemptsDefault)
+	a.job.MaxAttempts = cmp.Or(a.MaxAttempts, cmp.Or(a.handler.maxAttempts, attemptsDefault)+a.Excused)
 	if err := a.checkStart(); err != nil {
 		return outcome{err: err}
 	}
@@ -145,6 +151,7 @@ func (a *attempt) run() outcome {
 		defer cancel()
 	}
 
+	a.ctx = ctx
 	ended := a.awaitHandler(leaseContext{ctx, a.lease}, body)
 	ended.err = a.finalError(ctx, ended.err)
 	return ended
@@ -216,7 +223,14 @@ func (a *attempt) callHandler(ctx context.Context, body envelope) outcome {
 		return err
 	}
 	root := &branch{attempt: a, isRoot: true}
-	err := a.withMiddleware(ctx, func(ctx context.Context) error { return root.run(ctx, handle) })
+	err := a.withMiddleware(ctx, func(ctx context.Context) error {
+		err := root.run(ctx, handle)
+		// The handler has only got ErrSuspended, but to the middleware this is a failed attempt like any other.
+		if retries := haltsOf(root.halts, haltRetry); len(retries) > 0 {
+			return retries[0].err
+		}
+		return err
+	})
 	return outcome{result: result, err: err}
 }
 
@@ -237,11 +251,13 @@ func (a *attempt) withMiddleware(ctx context.Context, next func(context.Context)
 // finalError lets the steps and the end of the context override the error that the handler has returned.
 func (a *attempt) finalError(ctx context.Context, returned error) error {
 	cause := context.Cause(ctx)
-	if verdict := a.steps.currentVerdict(); verdict != nil {
+	if verdict := a.steps.currentVerdict(); errors.Is(verdict, ErrStopping) {
+		return Snooze(0)
+	} else if verdict != nil {
 		return verdict
 	}
 	if cause == nil {
-		return returned
+		return a.steps.rejectIfFinal(returned)
 	}
 	switch {
 	case isRejection(returned) || errors.As(returned, new(snooze)):

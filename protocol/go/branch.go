@@ -1,17 +1,22 @@
 package trine
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"maps"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"time"
+	"unicode/utf8"
 )
 
 type branchKey struct{}
 
-// A branch is one flow of a handler: the handler's own, or a function of All. Only its goroutine may take steps.
+// A branch is one flow of a handler: the handler's own, or a function of All or First. Only its goroutine may take steps.
 // Nothing tells when another goroutine has taken its steps, so a wait could put the job off for ever without them.
 // So such a step ends the attempt, or makes the job dead if the job is put off already.
 type branch struct {
@@ -23,11 +28,46 @@ type branch struct {
 	// interrupt ends the context of the branch.
 	interrupt context.CancelCauseFunc
 	isInStep  bool
-	// wake is when the wait of the branch ends. It is zero unless the branch waits.
-	wake time.Time
+	// halts is empty for as long as the branch may take steps.
+	halts []halt
+	// failures has the steps whose errors the branch has got.
+	failures map[stepID]bool
+	// abandonments has the waits that the branch has left behind, because All has failed.
+	abandonments map[abandonment]bool
+	// used has its steps, and agesMs the ages of their outcomes. Both include the branches that it has joined.
+	used   []stepID
+	agesMs []int64
+	// err is what the function of a child has returned. That counts only without a halt.
+	err error
 }
 
-func (b *branch) isWaiting() bool { return !b.wake.IsZero() }
+// A halt is why a branch takes no further step in this run.
+type halt struct {
+	why  haltKind
+	id   stepID
+	wait time.Duration
+	// err is the failure of a retry.
+	err error
+}
+
+type haltKind int
+
+const (
+	haltIdle      haltKind = iota // It sleeps or waits for a signal, so the job may go on without it.
+	haltAbandoned                 // The same, and an earlier run has gone on without it.
+	haltBusy                      // It waits for a called job, or for the cluster.
+	haltRetry                     // A function has failed, and has attempts left.
+)
+
+// A stepRetry fails an attempt that counts for a step, and not for the job.
+type stepRetry struct {
+	cause error
+	delay time.Duration
+}
+
+func (r stepRetry) Error() string { return fmt.Sprint(r.cause) }
+
+func (b *branch) isHalted() bool { return len(b.halts) > 0 }
 
 // run calls a function as this branch in the calling goroutine, and turns its panic into an error.
 func (b *branch) run(ctx context.Context, fn func(context.Context) error) (err error) {
@@ -63,7 +103,7 @@ func currentBranch(ctx context.Context, what string) (*branch, error) {
 	if b.isInStep {
 		return nil, invalid("%s is inside a step, which a later attempt would skip; put one after the other", what)
 	}
-	if b.isWaiting() {
+	if b.isHalted() {
 		return nil, ErrSuspended
 	}
 	return b, b.attempt.steps.currentVerdict()
@@ -71,8 +111,7 @@ func currentBranch(ctx context.Context, what string) (*branch, error) {
 
 // refuseForeignStep fails the attempt for a step that comes from the wrong goroutine.
 func (a *attempt) refuseForeignStep(what string, err error) {
-	verdict := a.steps.decide(err)
-	if verdict == err {
+	if a.steps.decide(err) {
 		return
 	}
 	// An earlier verdict holds, and may have put the job off. Only the cluster can end the job then.
@@ -81,66 +120,220 @@ func (a *attempt) refuseForeignStep(what string, err error) {
 	_ = a.in.client.do(a.in.reporting, late, nil)
 }
 
-// suspend makes the branch wait. It ends the context too, in case the function ignores the error. Only the root puts
-// the job off: All collects the waits of the other branches.
-func (b *branch) suspend(until time.Time) error {
+// halt stops the branch. It ends the context too, in case the function ignores the error. Only the root ends the
+// attempt: All and First collect the halts of the other branches.
+func (b *branch) halt(halts ...halt) error {
+	b.halts = halts
 	if b.isRoot {
-		if err := b.attempt.steps.checkWait(); err != nil {
-			return b.failAttempt(err)
-		}
-		_ = b.attempt.steps.decide(Snooze(time.Until(until)))
+		b.attempt.steps.decide(b.verdictOfHalts())
 		b.attempt.interrupt(ErrSuspended)
 	}
-	b.wake = until
 	b.interrupt(ErrSuspended)
 	return ErrSuspended
 }
 
-// failAttempt ends the attempt whatever the handler returns, and returns the error.
+// haltsOf returns the halts of these kinds.
+func haltsOf(halts []halt, kinds ...haltKind) []halt {
+	return slices.DeleteFunc(slices.Clone(halts), func(h halt) bool { return !slices.Contains(kinds, h.why) })
+}
+
+func shortestWait(halts []halt) time.Duration {
+	return slices.MinFunc(halts, func(one, other halt) int { return cmp.Compare(one.wait, other.wait) }).wait
+}
+
+// verdictOfHalts lets a retry outrank a suspension.
+func (b *branch) verdictOfHalts() error {
+	s := &b.attempt.steps
+	if retries := haltsOf(b.halts, haltRetry); len(retries) > 0 {
+		if !s.history.storesFailures {
+			return retries[0].err
+		}
+		return stepRetry{cause: retries[0].err, delay: shortestWait(retries)}
+	}
+	waits := haltsOf(b.halts, haltIdle, haltBusy)
+	if len(waits) == 0 {
+		// Nothing would wake the job.
+		return invalid("an earlier run has left step %q for an error that has not come again: return it from a step", b.halts[0].id.name)
+	}
+	return cmp.Or(s.checkWait(), Snooze(shortestWait(waits)))
+}
+
+// failAttempt halts all branches for an error that is not stored, and returns it. Such an error must not decide which
+// steps run, because the next run may not meet it. The functions of other branches still finish.
 func (b *branch) failAttempt(err error) error {
-	_ = b.attempt.steps.decide(err)
-	b.attempt.interrupt(err)
+	verdict := err
+	if errors.Is(err, ErrTooLarge) {
+		verdict = Reject(err)
+	}
+	b.attempt.steps.decide(verdict)
+	if b.isRoot {
+		b.attempt.interrupt(err)
+	}
+	b.interrupt(err)
 	return err
 }
 
-// All runs functions with steps side by side, each with a context of its own, until each has returned. It returns their
-// errors. Without any, it returns [ErrSuspended] if a function waits, and the job resumes when one of the waits ends.
-func All(ctx context.Context, functions ...func(context.Context) error) error {
-	outer, err := currentBranch(ctx, "All")
-	if err != nil {
-		return err
-	}
-	branches := make([]branch, len(functions))
-	errs := make([]error, len(functions))
+// fork runs each function as a branch until it has returned. It also returns the halts of all.
+func (b *branch) fork(ctx context.Context, functions []func(context.Context) error) (children []*branch, halts []halt, err error) {
 	var running sync.WaitGroup
-	for i, fn := range functions {
-		branches[i].attempt = outer.attempt
+	for _, fn := range functions {
+		child := &branch{attempt: b.attempt, failures: maps.Clone(b.failures), abandonments: maps.Clone(b.abandonments)}
 		// This error stays if the function ends its goroutine and never returns.
-		errs[i] = errGoexit
+		child.err = errGoexit
+		children = append(children, child)
 		running.Add(1)
 		go func() {
 			defer running.Done()
-			errs[i] = branches[i].run(ctx, fn)
+			child.err = child.run(ctx, fn)
 		}()
 	}
 	running.Wait()
-
-	var earliestWake time.Time
-	for i, b := range branches {
-		if !b.isWaiting() {
-			continue
-		}
-		// Whatever a branch returns after its suspension is no failure.
-		errs[i] = nil
-		if earliestWake.IsZero() || b.wake.Before(earliestWake) {
-			earliestWake = b.wake
-		}
+	if err := cmp.Or(b.attempt.steps.currentVerdict(), b.interruption(ctx)); err != nil {
+		return nil, nil, b.failAttempt(err)
 	}
-	if err := errors.Join(errs...); err != nil {
+	for _, child := range children {
+		halts = append(halts, child.halts...)
+	}
+	return children, halts, nil
+}
+
+// join takes over what children have seen, apart from their halts.
+func (b *branch) join(children ...*branch) {
+	for _, child := range children {
+		b.failures = addAll(b.failures, child.failures)
+		b.abandonments = addAll(b.abandonments, child.abandonments)
+		b.used = append(b.used, child.used...)
+		b.agesMs = append(b.agesMs, child.agesMs...)
+	}
+}
+
+// addAll adds to a set that may be nil.
+func addAll[K comparable](set, more map[K]bool) map[K]bool {
+	if set == nil {
+		return maps.Clone(more)
+	}
+	maps.Copy(set, more)
+	return set
+}
+
+// ageMs is the age of the newest outcome among the steps of the branch.
+func (b *branch) ageMs() int64 {
+	if len(b.agesMs) == 0 {
+		return 0
+	}
+	return slices.Min(b.agesMs)
+}
+
+// All runs functions with steps side by side, each with a context of its own, until each has returned. It returns
+// [ErrSuspended] while one retries a step or waits for a call, so that no compensation runs beside unfinished work.
+// Otherwise it returns their errors, and without any, ErrSuspended while one sleeps or waits for a signal.
+func All(ctx context.Context, functions ...func(context.Context) error) error {
+	parent, err := currentBranch(ctx, "All")
+	if err != nil {
 		return err
 	}
-	if earliestWake.IsZero() {
-		return nil
+	children, halts, err := parent.fork(ctx, functions)
+	if err != nil {
+		return err
 	}
-	return outer.suspend(earliestWake)
+	parent.join(children...)
+	var errs []error
+	for _, child := range children {
+		// Whatever a branch returns after its halt is no failure.
+		if !child.isHalted() {
+			errs = append(errs, child.err)
+		}
+	}
+	err = errors.Join(errs...)
+	hasUnfinishedWork := len(haltsOf(halts, haltBusy, haltRetry)) > 0
+	if hasUnfinishedWork || (err == nil && len(halts) > 0) {
+		return parent.halt(halts...)
+	}
+	for _, left := range halts {
+		parent.abandonments = addAll(parent.abandonments, map[abandonment]bool{parent.attempt.steps.abandon(left.id): true})
+	}
+	return err
+}
+
+// A Branch is one of the functions of [First].
+type Branch[T any] struct {
+	Label string
+	Run   func(context.Context) (T, error)
+}
+
+// First is a step that runs functions like [All], but waits only for the one that ends first. It returns that one's
+// label, with its value or its error, and until then [ErrSuspended]. Later runs of the job call only that function.
+func First[T any](ctx context.Context, name string, branches ...Branch[T]) (label string, value T, err error) {
+	if err := checkBranches(name, branches); err != nil {
+		return "", value, err
+	}
+	id := stepID{"run", name}
+	parent, err := enter(ctx, id)
+	if err != nil {
+		return "", value, err
+	}
+	if stored := parent.attempt.steps.history.find(id); stored.hasOutcome() {
+		decided, _ := decode[string](stored.Value, "the label")
+		branches = slices.DeleteFunc(slices.Clone(branches), func(branch Branch[T]) bool { return branch.Label != decided })
+		if len(branches) == 0 {
+			return "", value, parent.failAttempt(invalid("%q has won step %q in an earlier run; keep a branch with that label", decided, name))
+		}
+	}
+	values := make([]T, len(branches))
+	var functions []func(context.Context) error
+	for i, branch := range branches {
+		functions = append(functions, func(ctx context.Context) (err error) {
+			values[i], err = branch.Run(ctx)
+			return err
+		})
+	}
+	children, halts, err := parent.fork(ctx, functions)
+	if err != nil {
+		return "", value, err
+	}
+	ended := slices.DeleteFunc(slices.Clone(children), (*branch).isHalted)
+	if len(ended) == 0 {
+		parent.join(children...)
+		return "", value, parent.halt(halts...)
+	}
+	winner := slices.MaxFunc(ended, func(one, other *branch) int { return cmp.Compare(one.ageMs(), other.ageMs()) })
+	position := slices.Index(children, winner)
+	losers := slices.Delete(children, position, position+1)
+	label = branches[position].Label
+	// The label is stored before the join, so a failure of the winner does not count as handled by it.
+	if err := parent.storeWinner(ctx, id, label, losers); err != nil {
+		return "", value, err
+	}
+	parent.join(winner)
+	return label, values[position], winner.err
+}
+
+func checkBranches[T any](name string, branches []Branch[T]) error {
+	labels := map[string]bool{}
+	for _, branch := range branches {
+		if branch.Label != "" && utf8.ValidString(branch.Label) && branch.Run != nil {
+			labels[branch.Label] = true
+		}
+	}
+	if len(labels) == 0 || len(labels) < len(branches) {
+		return invalid("step %.200q needs at least one branch, and each needs Run and a Label of its own in UTF-8", name)
+	}
+	return nil
+}
+
+// storeWinner lets the losers no longer wake the job, and frees the names of their steps.
+func (b *branch) storeWinner(ctx context.Context, id stepID, label string, losers []*branch) error {
+	var waits []stepID
+	for _, loser := range losers {
+		b.attempt.steps.release(loser.used...)
+		for _, halted := range loser.halts {
+			waits = append(waits, halted.id)
+		}
+	}
+	if err := b.attempt.steps.history.ignore(ctx, waits, false); err != nil {
+		return b.failAttempt(err)
+	}
+	text, _ := marshal(label)
+	_, err := b.take(ctx, id, action{request: fields{"result": data(text)}})
+	return err
 }

@@ -114,7 +114,7 @@ var (
 	ErrTimeout = errors.New("trine: the task took too long")
 	// ErrStopping means that the worker stops, and its grace period is over.
 	ErrStopping = errors.New("trine: the worker stops")
-	// ErrSuspended means that a step has to wait. Return the error: the handler runs again when the wait is over.
+	// ErrSuspended means that a step has to wait, or will be retried. Return the error: the handler runs again later.
 	ErrSuspended = errors.New("trine: the job is suspended")
 	// ErrNoSignal means that the timeout of [Wait] has passed.
 	ErrNoSignal = errors.New("trine: no signal came in time")

@@ -22,6 +22,7 @@ type delivery struct {
 	Body         data
 	Headers      map[string]string
 	Attempt      int
+	Excused      int
 	MaxAttempts  int   `json:"max_attempts"`
 	VisibilityMs int64 `json:"visibility_ms"`
 	KeepMs       int64 `json:"keep_ms"`

@@ -129,10 +129,18 @@ type JobInfo struct {
 
 	client  *Client
 	receipt string
+	steps   *steps
 }
 
 // IsLastAttempt tells whether the job is dead if this attempt fails.
 func (j *JobInfo) IsLastAttempt() bool {
+	if j != nil && j.steps != nil {
+		return j.steps.isLastAttempt(j.beganAsLastAttempt())
+	}
+	return j.beganAsLastAttempt()
+}
+
+func (j *JobInfo) beganAsLastAttempt() bool {
 	return j != nil && j.MaxAttempts > 0 && j.Attempt >= j.MaxAttempts
 }
 

@@ -8,6 +8,8 @@ import (
 )
 
 const (
+	// callerHeader marks a job that a step has called.
+	callerHeader = "trine-caller"
 	// textBytesMax keeps the report of a failure below the size of a request. The node cuts the texts further.
 	textBytesMax = 64 << 10
 	// shortTextBytesMax is for a proxy that refuses even that.
@@ -24,8 +26,7 @@ func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
 	defer catch(&err)
 	text, err := encode(result)
 	if err == nil {
-		stored := fields{"value": data(text), "keep_ms": ms(keep)}
-		err = a.report("queue/ack", fields{"result": stored})
+		err = a.reportResult(text, keep)
 	}
 	if err != nil {
 		return Reject(fmt.Errorf("the result cannot be stored: %w", err))
@@ -33,11 +34,25 @@ func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
 	return nil
 }
 
+// reportResult keeps the result of a called job out of the cache, unless the node is too old for that.
+func (a *attempt) reportResult(result data, keep time.Duration) error {
+	if _, isCalled := a.Headers[callerHeader]; isCalled {
+		if err := a.report("queue/finish-call", fields{"result": result}); !isNoSuchRoute(err) {
+			return err
+		}
+	}
+	return a.report("queue/ack", fields{"result": fields{"value": result, "keep_ms": ms(keep)}})
+}
+
 // suspectSnooze delays a job that waits for a suspect if the node cannot decline. It is the delay of a first decline.
 const suspectSnooze = time.Second
 
 // fail reports an error, as a decline or a snooze if it is one, and otherwise as a nack.
 func (a *attempt) fail(err error) {
+	if retry, ok := err.(stepRetry); ok {
+		a.nack(retry.cause, fields{"delay_ms": ms(retry.delay)})
+		return
+	}
 	var reason declined
 	if errors.As(err, &reason) && a.decline(reason) {
 		return
@@ -55,8 +70,12 @@ func (a *attempt) fail(err error) {
 		// For example, the delay is too long. The attempt fails with that reason.
 		err = refusal
 	}
-	a.log("trine: a job has failed", err)
-	a.nack(err)
+	a.nack(err, fields{"reject": isRejection(err), "defaults": a.retryDefaults()})
+}
+
+// retryDefaults returns the settings of the task, which count unless the job or its queue has its own.
+func (a *attempt) retryDefaults() fields {
+	return fields{}.with(fields{"max_deliveries": a.handler.maxAttempts, "back_off": a.handler.backOff.fields()})
 }
 
 // decline gives the job back without using an attempt. It returns false if the node refuses that, as an older one does.
@@ -71,20 +90,13 @@ func (a *attempt) decline(reason declined) bool {
 	return true
 }
 
-// nack fails the attempt.
-func (a *attempt) nack(err error) {
+// nack fails the attempt. The fields say what becomes of the job.
+func (a *attempt) nack(err error, nack fields) {
+	a.log("trine: a job has failed", err)
 	// Unlike Error, fmt survives a nil pointer.
 	reason := fmt.Sprint(err)
-	defaults := fields{}.with(fields{
-		"max_deliveries": a.handler.maxAttempts,
-		"back_off":       a.handler.backOff.fields(),
-	})
-	nack := fields{
-		"reason":    truncate(reason, textBytesMax),
-		"traceback": truncate(a.traceback(err), textBytesMax),
-		"reject":    isRejection(err),
-		"defaults":  defaults,
-	}
+	nack["reason"] = truncate(reason, textBytesMax)
+	nack["traceback"] = truncate(a.traceback(err), textBytesMax)
 	refusal := a.report("queue/nack", nack)
 	if errors.Is(refusal, ErrTooLarge) {
 		nack["reason"] = truncate(reason, shortTextBytesMax)
@@ -100,6 +112,9 @@ func (a *attempt) nack(err error) {
 
 // traceback returns an error with the stack of its panic, or else with the source location of the handler.
 func (a *attempt) traceback(err error) string {
+	if rejected, ok := err.(rejection); ok {
+		err = rejected.cause
+	}
 	// Some libraries print the stack of an error with %+v.
 	text := fmt.Sprintf("%+v", err)
 	var p *panicked

@@ -3,6 +3,7 @@ package trine
 // newRoutes are those that nodes of version 0.3 lack, so that their 404 is a refusal and no outage.
 var newRoutes = []string{
 	"queue/decline", "queue/suspicion", "queue/ended",
+	"queue/resume-steps", "queue/fail-step", "queue/handle-step", "queue/ignore-steps", "queue/finish-call",
 	"topic/declare", "topic/publish-batch", "topic/subscribe", "topic/unsubscribe", "topic/show", "topic/list", "topic/delete",
 }
 
@@ -32,6 +33,11 @@ var routes = map[string]struct {
 	"queue/cancel":          {"id", true},
 	"queue/steps":           {"steps", true},
 	"queue/step":            {"state", true},
+	"queue/resume-steps":    {"steps", true},
+	"queue/fail-step":       {"state", true},
+	"queue/handle-step":     {"handled", true},
+	"queue/ignore-steps":    {"id", false},
+	"queue/finish-call":     {"id", true},
 	"queue/signal":          {"late", true},
 	"queue/show":            {"ready", true},
 	"queue/set-flow":        {"before", false},

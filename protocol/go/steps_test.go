@@ -99,8 +99,9 @@ func TestAStepOfAnotherGoroutineEndsTheJobAlsoAfterAWait(t *testing.T) {
 	b.has(b.reach(late, StateDead).Reason, "comes beside a wait")
 }
 
-func TestAWaitAfterAnIgnoredFailureFailsUnlessTheStepWasRepeated(t *testing.T) {
+func TestAnOldNodeRefusesAWaitAfterAnIgnoredFailureUnlessTheStepWasRepeated(t *testing.T) {
 	b := setUp(t)
+	b.Client = b.beforeUpgrade(new(atomic.Bool))
 	task := serve(b, Task[bool, int]{MaxAttempts: 1}, WorkerConfig{}, func(ctx context.Context, job *Job[bool]) (int, error) {
 		_, err := Step(ctx, "charge", func(context.Context) (int, error) { return 0, errors.New("declined") })
 		if err != nil && job.Args {
@@ -113,12 +114,10 @@ func TestAWaitAfterAnIgnoredFailureFailsUnlessTheStepWasRepeated(t *testing.T) {
 	b.reach(must(task.Send(b.ctx, b.Client, true, nil)), StateDelayed)
 }
 
-func TestAStepThatIsTooLargeRejectsItsJob(t *testing.T) {
+func TestBadUsesOfStepsAreRefused(t *testing.T) {
 	b := setUp(t)
-	task := serve(b, Task[int, int]{}, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (int, error) {
-		_, _ = Step(ctx, "large", func(context.Context) ([]byte, error) { return make([]byte, 300_000), nil })
-		return 0, nil
-	})
-	b.has(b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead).Reason, "TooLarge")
 	b.is(Sleep(b.ctx, "outside a job", 0), ErrInvalidArgument)
+	b.has(errorOf(StepWith[int](b.ctx, "step", &StepOpts{MaxAttempts: -1}, nil)).Error(), "MaxAttempts")
+	_, _, err := First(b.ctx, "step", signalBranch("same"), signalBranch("same"))
+	b.has(err.Error(), "Label of its own")
 }

@@ -1,0 +1,210 @@
+package trine
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+)
+
+// fullTime is how long a job waits below feature level 5 if the cluster has no room for its steps.
+const fullTime = 5 * time.Second
+
+const stepsMax = 1000
+
+// A stepID tells the steps of one job apart. The kind is "run", "sleep", "wait" or "call".
+type stepID struct{ kind, name string }
+
+func (id stepID) fields() fields { return fields{"kind": id.kind, "name": id.name} }
+
+// A step is as a node shows it. One that is not stored has no State.
+type step struct {
+	Name, Kind, State, Reason   string
+	Value                       data
+	LeftMs                      int64 `json:"left_ms"`
+	AgeMs                       int64 `json:"age_ms"`
+	Failures                    int
+	Handled, Awaited, Abandoned bool
+}
+
+func (s step) hasOutcome() bool { return s.State != "" && s.State != "waiting" }
+
+// An abandonment is a wait that a job has gone on without. That may happen more than once, so count starts at 1.
+type abandonment struct {
+	id    stepID
+	count int
+}
+
+// marker names the step that stores a repeated abandonment, because the cluster marks a step only once.
+func (a abandonment) marker() stepID {
+	digest := sha256.Sum256([]byte(a.id.kind + " " + a.id.name))
+	return stepID{"run", fmt.Sprintf("trine:abandoned:%d:%x", a.count, digest[:8])}
+}
+
+// A history has the stored steps of a job as one delivery knows them, and makes the requests that change them.
+type history struct {
+	job   *JobInfo
+	lease *lease
+	// key is the start of the job's idempotency keys.
+	key string
+	// roomTime is how long the job has to wait before it may begin its steps.
+	roomTime time.Duration
+	// storesFailures is false below feature level 5.
+	storesFailures bool
+
+	// handling lets parallel branches share the request that handles a failure.
+	handling sync.Mutex
+	mutex    sync.Mutex
+	// steps also has those that are about to be stored.
+	steps map[stepID]step
+}
+
+// loadHistory always tries the newer route first, because the cluster may be upgraded at any time.
+func loadHistory(ctx context.Context, job *JobInfo, lease *lease) (*history, error) {
+	h := &history{job: job, lease: lease, storesFailures: true, steps: map[stepID]step{}}
+	var answer struct {
+		Key    string
+		Steps  []step
+		WaitMs int64 `json:"wait_ms"`
+	}
+	err := h.ask(ctx, "queue/resume-steps", fields{}, &answer)
+	if isNoSuchRoute(err) || errors.Is(err, ErrInvalidArgument) {
+		h.storesFailures = false
+		err = h.ask(ctx, "queue/steps", fields{}, &answer)
+	}
+	if errors.Is(err, ErrQueueFull) {
+		answer.WaitMs, err = ms(fullTime), nil
+	}
+	h.key, h.roomTime = answer.Key, fromMs(answer.WaitMs)
+	for _, stored := range answer.Steps {
+		h.steps[stepID{stored.Kind, stored.Name}] = stored
+	}
+	return h, err
+}
+
+// ask repeats a request, and never the work, for as long as the job is this worker's, even if the context has ended.
+func (h *history) ask(ctx context.Context, route string, request fields, answer any) error {
+	storing, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	stopWatchingLease := context.AfterFunc(h.lease.ctx, cancel)
+	defer stopWatchingLease()
+	// A call does not outlast a queue that is draining, since that queue may be waiting for the caller.
+	_, sendsJob := request["call"]
+	return h.job.client.do(storing, call{route: route, request: request.with(h.job.delivery()), retryForever: !sendsJob}, answer)
+}
+
+func (h *history) find(id stepID) step {
+	h.mutex.Lock()
+	defer h.mutex.Unlock()
+	return h.steps[id]
+}
+
+func (h *history) edit(id stepID, change func(*step)) {
+	h.mutex.Lock()
+	defer h.mutex.Unlock()
+	edited := h.steps[id]
+	change(&edited)
+	h.steps[id] = edited
+}
+
+// reserve refuses a step that is one too many, whose function then need not run in vain.
+func (h *history) reserve(id stepID) error {
+	h.mutex.Lock()
+	defer h.mutex.Unlock()
+	if _, isCounted := h.steps[id]; isCounted {
+		return nil
+	}
+	if len(h.steps) >= stepsMax {
+		return tooLarge("a job may have %d steps, and %q is one more: go on in a new job", stepsMax, id.name)
+	}
+	h.steps[id] = step{}
+	return nil
+}
+
+// update makes a request whose answer is the step.
+func (h *history) update(ctx context.Context, route string, id stepID, request fields) (stored step, err error) {
+	if err := h.ask(ctx, route, request.with(fields{"name": id.name}), &stored); err != nil {
+		return step{}, err
+	}
+	h.edit(id, func(known *step) {
+		stored.AgeMs, stored.Abandoned = 0, known.Abandoned
+		*known = stored
+	})
+	return stored, nil
+}
+
+func (h *history) store(ctx context.Context, id stepID, request fields) (step, error) {
+	for {
+		stored, err := h.update(ctx, "queue/step", id, request)
+		// Below feature level 5, a step may lack room. For a call, it is a queue that is full.
+		if id.kind == "call" || !errors.Is(err, ErrQueueFull) || h.lease.ctx.Err() != nil {
+			return stored, err
+		}
+		sleep(h.lease.ctx, time.Second)
+	}
+}
+
+// handle makes a failure final. It returns a halt if the job has to wait for that.
+func (h *history) handle(ctx context.Context, id stepID) (*halt, error) {
+	h.handling.Lock()
+	defer h.handling.Unlock()
+	if !h.storesFailures || h.find(id).Handled {
+		return nil, nil
+	}
+	var answer step
+	if err := h.ask(ctx, "queue/handle-step", id.fields(), &answer); err != nil {
+		return nil, err
+	}
+	if !answer.Handled {
+		return &halt{why: haltBusy, id: id, wait: fromMs(answer.LeftMs)}, nil
+	}
+	h.edit(id, func(known *step) { known.Handled = true })
+	return nil, nil
+}
+
+// ignore lets these steps no longer wake the job.
+func (h *history) ignore(ctx context.Context, ids []stepID, abandon bool) error {
+	if !h.storesFailures {
+		return nil
+	}
+	var names []fields
+	for _, id := range ids {
+		names = append(names, id.fields())
+	}
+	for batch := range slices.Chunk(names, batchMax) {
+		if err := h.ask(ctx, "queue/ignore-steps", fields{"steps": batch, "abandon": abandon}, nil); err != nil {
+			return err
+		}
+	}
+	for _, id := range ids {
+		h.edit(id, func(known *step) { known.Awaited, known.Abandoned = false, known.Abandoned || abandon })
+	}
+	return nil
+}
+
+func (h *history) hasAbandoned(a abandonment) bool {
+	return h.find(a.id).Abandoned && (a.count == 1 || h.find(a.marker()).hasOutcome())
+}
+
+// abandon stores that the job has gone on without these waits, unless that is stored already.
+func (h *history) abandon(ctx context.Context, all []abandonment) error {
+	var ids, markers []stepID
+	for _, missing := range slices.DeleteFunc(all, h.hasAbandoned) {
+		ids = append(ids, missing.id)
+		if missing.count > 1 && h.storesFailures {
+			markers = append(markers, missing.marker())
+		}
+	}
+	if err := h.ignore(ctx, ids, true); err != nil {
+		return err
+	}
+	for _, marker := range markers {
+		if _, err := h.store(ctx, marker, fields{"result": data("null")}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,249 @@
+package trine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+)
+
+// An action is what a step does unless it has an outcome: it runs a function, or else sends a request.
+type action struct {
+	// run returns the JSON of the result.
+	run         func(context.Context) ([]byte, error)
+	maxAttempts int
+	request     fields
+}
+
+// notStored is the fault of a result, which a retry would only repeat.
+type notStored struct{ error }
+
+// enter takes the name of a step for the caller's branch, and makes sure that the history is there.
+func enter(ctx context.Context, id stepID) (*branch, error) {
+	// truncate also changes a name that is not UTF-8.
+	if id.name == "" || truncate(id.name, stepNameBytesMax) != id.name {
+		return nil, invalid("the name of a step is %.200q; give 1 to 128 bytes of UTF-8", id.name)
+	}
+	b, err := currentBranch(ctx, fmt.Sprintf("step %q", id.name))
+	if err != nil {
+		return nil, err
+	}
+	s := &b.attempt.steps
+	if err := s.claim(id); err != nil {
+		return nil, err
+	}
+	b.used = append(b.used, id)
+	s.load.Do(func() { s.history, s.loadErr = loadHistory(ctx, b.attempt.job, b.attempt.lease) })
+	if s.loadErr != nil {
+		return nil, b.failAttempt(s.loadErr)
+	}
+	if s.history.roomTime > 0 {
+		return nil, b.halt(halt{why: haltBusy, id: id, wait: s.history.roomTime})
+	}
+	return b, nil
+}
+
+// doStep returns the outcome of a step, and begins the step if it has none.
+func doStep[T any](ctx context.Context, id stepID, act action) (value T, err error) {
+	b, err := enter(ctx, id)
+	if err != nil {
+		return value, err
+	}
+	text, err := b.take(ctx, id, act)
+	if err != nil {
+		return value, err
+	}
+	value, err = decode[T](text, fmt.Sprintf("the value of step %q", id.name))
+	if err != nil && id.kind != "wait" {
+		// The work is done, so the handler must not compensate for it.
+		return value, b.failAttempt(err)
+	}
+	return value, err
+}
+
+// take returns the JSON of an outcome, or the error for the handler.
+func (b *branch) take(ctx context.Context, id stepID, act action) (_ []byte, err error) {
+	s := &b.attempt.steps
+	if !b.isRoot && s.history.hasAbandoned(s.nextAbandonment(id)) {
+		return nil, b.halt(halt{why: haltAbandoned, id: id})
+	}
+	taken := s.history.find(id)
+	if !taken.hasOutcome() {
+		var halted *halt
+		if taken, halted, err = b.begin(ctx, id, act); err != nil {
+			return nil, b.failAttempt(err)
+		} else if halted != nil {
+			return nil, b.halt(*halted)
+		}
+	}
+	b.agesMs = append(b.agesMs, taken.AgeMs)
+	switch taken.State {
+	case "timed_out":
+		return nil, ErrNoSignal
+	case "failed":
+		return nil, b.failureOf(id, taken.Reason)
+	default:
+		return taken.Value, nil
+	}
+}
+
+// failureOf returns the error of a failed step, and notes that this branch has seen it.
+func (b *branch) failureOf(id stepID, reason string) error {
+	b.failures = addAll(b.failures, map[stepID]bool{id: true})
+	if id.kind == "call" {
+		return &JobError{Status{State: StateDead, Reason: reason}}
+	}
+	stored := decodeError(reason)
+	if stored.Fatal {
+		return b.failAttempt(Reject(stored))
+	}
+	// The handler may have a retry loop of its own.
+	b.attempt.steps.release(id)
+	returned := b.attempt.steps.noteReturn(id, stored)
+	if returned.times > returnsMax {
+		return b.failAttempt(Reject(fmt.Errorf("step %q has no attempt left, but a loop keeps taking it: %w", id.name, returned.err)))
+	}
+	return returned.err
+}
+
+// begin returns a new outcome of a step, or a halt, or an error that is not stored.
+func (b *branch) begin(ctx context.Context, id stepID, act action) (taken step, halted *halt, err error) {
+	history := b.attempt.steps.history
+	if err := b.checkMayBegin(ctx); err != nil {
+		return taken, nil, err
+	}
+	if halted, err = b.storeDecisions(ctx); halted != nil || err != nil {
+		return taken, halted, err
+	}
+	if err := cmp.Or(b.checkMayBegin(ctx), history.reserve(id)); err != nil {
+		return taken, nil, err
+	}
+	if act.run != nil {
+		return b.runFunction(ctx, id, act)
+	}
+	if taken = history.find(id); !taken.Awaited {
+		taken, err = b.store(ctx, id, act.request)
+	}
+	if taken.State == "waiting" {
+		halted = &halt{why: haltIdle, id: id, wait: fromMs(taken.LeftMs)}
+		if id.kind == "call" {
+			halted.why = haltBusy
+		}
+	}
+	return taken, halted, err
+}
+
+func (b *branch) checkMayBegin(ctx context.Context) error {
+	return cmp.Or(b.attempt.steps.currentVerdict(), b.interruption(ctx), context.Cause(ctx))
+}
+
+// interruption returns why the worker has stopped the work under a context. Detaching the context does not hide that.
+func (b *branch) interruption(ctx context.Context) error {
+	for _, cause := range []error{b.attempt.lease.check(), context.Cause(b.attempt.ctx), context.Cause(ctx)} {
+		if errors.Is(cause, ErrStopping) || errors.Is(cause, ErrTimeout) || errors.Is(cause, ErrLost) {
+			return cause
+		}
+	}
+	return nil
+}
+
+// storeDecisions makes the failures that the branch has seen final before their compensation begins.
+func (b *branch) storeDecisions(ctx context.Context) (halted *halt, err error) {
+	history := b.attempt.steps.history
+	// Calls go first, because one may turn out to have been redriven.
+	for _, kind := range []string{"call", "run"} {
+		for id := range b.failures {
+			if id.kind != kind {
+				continue
+			}
+			open, err := history.handle(ctx, id)
+			if err != nil {
+				return nil, err
+			}
+			halted = cmp.Or(halted, open)
+		}
+		if halted != nil {
+			return halted, nil
+		}
+	}
+	return nil, history.abandon(ctx, slices.Collect(maps.Keys(b.abandonments)))
+}
+
+func (b *branch) store(ctx context.Context, id stepID, request fields) (step, error) {
+	s := &b.attempt.steps
+	isProgress := id.kind == "run" || s.history.find(id).State == ""
+	stored, err := s.history.store(ctx, id, request)
+	if err == nil && isProgress && s.history.storesFailures {
+		s.locked(func() { s.renewedAttempts = b.attempt.ownAttempts() })
+	}
+	return stored, err
+}
+
+func (b *branch) runFunction(ctx context.Context, id stepID, act action) (step, *halt, error) {
+	s := &b.attempt.steps
+	if act.maxAttempts == 0 && s.history.find(id).Failures+1 >= b.attempt.ownAttempts() {
+		s.locked(func() { s.inLastAttempt[id] = true })
+	}
+	b.isInStep = true
+	text, err := act.run(context.WithValue(ctx, stepKey{}, s.history.key+":"+id.name))
+	b.isInStep = false
+	if cause := b.interruption(ctx); cause != nil {
+		// Whatever the function has returned, it has perhaps only given up.
+		return step{}, nil, cause
+	}
+	if fault, ok := err.(notStored); ok {
+		return step{}, nil, b.refuseResult(ctx, id, fault.error)
+	}
+	if err != nil {
+		return b.failFunction(ctx, id, act.maxAttempts, err)
+	}
+	s.locked(func() {
+		delete(s.inLastAttempt, id)
+		delete(s.returned, id)
+	})
+	stored, err := b.store(ctx, id, fields{"result": data(text)})
+	if errors.Is(err, ErrTooLarge) {
+		err = b.refuseResult(ctx, id, err)
+	}
+	return stored, nil, err
+}
+
+func (b *branch) failFunction(ctx context.Context, id stepID, maxAttempts int, failure error) (step, *halt, error) {
+	s := &b.attempt.steps
+	if errors.As(failure, new(snooze)) {
+		return step{}, nil, failure
+	}
+	if isRejection(failure) {
+		maxAttempts = 1
+	}
+	if s.history.storesFailures {
+		request := fields{"reason": encodeError(failure, false), "defaults": b.attempt.retryDefaults()}
+		stored, err := s.history.update(ctx, "queue/fail-step", id, request.with(fields{"attempts": maxAttempts}))
+		if err != nil {
+			return step{}, nil, fmt.Errorf("the failure of step %q is not stored: %w; it was: %v", id.name, err, failure)
+		}
+		if stored.State == "waiting" {
+			return step{}, &halt{why: haltRetry, id: id, wait: fromMs(stored.LeftMs), err: failure}, nil
+		}
+	} else if !isRejection(failure) && !b.attempt.job.beganAsLastAttempt() {
+		return step{}, &halt{why: haltRetry, id: id, err: failure}, nil
+	}
+	s.locked(func() { s.returned[id] = returnedError{err: failure} })
+	return step{State: "failed"}, nil, nil
+}
+
+// refuseResult returns the rejection of a job whose work is done, and must be neither repeated nor compensated for.
+func (b *branch) refuseResult(ctx context.Context, id stepID, cause error) error {
+	history := b.attempt.steps.history
+	refusal := fmt.Errorf("the result of %q cannot be stored (rename the step to run it again): %w", id.name, cause)
+	if !history.storesFailures {
+		return Reject(refusal)
+	}
+	_, err := history.update(ctx, "queue/fail-step", id, fields{"reason": encodeError(refusal, true), "attempts": 1})
+	if err == nil {
+		_, err = history.handle(ctx, id)
+	}
+	return Reject(errors.Join(refusal, err))
+}

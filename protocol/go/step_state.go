@@ -1,0 +1,158 @@
+package trine
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+)
+
+// returnsMax is how often a loop may take a failed step before it counts as endless.
+const returnsMax = 100
+
+// steps has what the branches of one attempt share.
+type steps struct {
+	// load guards history and loadErr: the first step reads what earlier attempts have stored.
+	load    sync.Once
+	history *history
+	loadErr error
+
+	mutex sync.Mutex
+	// used has the steps that have begun and not failed.
+	used map[stepID]bool
+	// returned has the errors of functions that the handler has got.
+	returned map[stepID]returnedError
+	// abandoned counts how often this run has gone on without a wait.
+	abandoned map[stepID]int
+	// inLastAttempt has the functions that have begun the last of the job's attempts, and have not worked.
+	inLastAttempt map[stepID]bool
+	// renewedAttempts is the job's limit once this delivery has stored a new step, which makes it the first attempt.
+	renewedAttempts int
+	// verdict halts all branches and ends the attempt, whatever the handler returns.
+	verdict error
+}
+
+type returnedError struct {
+	err   error
+	times int
+}
+
+func (s *steps) locked(change func()) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	change()
+}
+
+// claim refuses a second use of a name, which would get the result of the first.
+func (s *steps) claim(id stepID) error {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if s.used[id] {
+		return invalid("step %q is used twice in one attempt; give each step a name of its own", id.name)
+	}
+	// Most jobs have no steps, so the first one makes the maps.
+	if s.used == nil {
+		s.used = map[stepID]bool{}
+		s.returned = map[stepID]returnedError{}
+		s.abandoned = map[stepID]int{}
+		s.inLastAttempt = map[stepID]bool{}
+	}
+	s.used[id] = true
+	return nil
+}
+
+// release lets the handler take these steps again.
+func (s *steps) release(ids ...stepID) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	for _, id := range ids {
+		delete(s.used, id)
+	}
+}
+
+func (s *steps) nextAbandonment(id stepID) abandonment {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	return abandonment{id, s.abandoned[id] + 1}
+}
+
+// abandon notes that this run goes on without a wait, whose name is then free.
+func (s *steps) abandon(id stepID) abandonment {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	delete(s.used, id)
+	s.abandoned[id]++
+	return abandonment{id, s.abandoned[id]}
+}
+
+// noteReturn counts that the handler gets the failure of a function. One of this run takes the place of the stored one.
+func (s *steps) noteReturn(id stepID, stored error) returnedError {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	returned, isKnown := s.returned[id]
+	if !isKnown {
+		returned.err = stored
+	}
+	returned.times++
+	s.returned[id] = returned
+	return returned
+}
+
+// rejectIfFinal rejects an error of the handler that comes from a stored failure, which every later run would repeat.
+func (s *steps) rejectIfFinal(err error) error {
+	if err == nil || isRejection(err) {
+		return err
+	}
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	for id, returned := range s.returned {
+		isSame := errors.Is(err, returned.err) || fmt.Sprint(err) == fmt.Sprint(returned.err)
+		isHandled := s.history.find(id).Handled
+		switch {
+		case !s.history.storesFailures:
+			return err
+		case !isHandled && errors.As(err, new(snooze)):
+			return Reject(fmt.Errorf("step %q has no attempt left; return Snooze inside the step: %w", id.name, returned.err))
+		case isSame || (!isHandled && quotes(err, returned.err)):
+			return Reject(err)
+		}
+	}
+	return err
+}
+
+// isLastAttempt corrects what was true when the delivery began.
+func (s *steps) isLastAttempt(wasLast bool) bool {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	isStillLast := wasLast && s.renewedAttempts <= 1
+	return isStillLast || len(s.inLastAttempt) > 0
+}
+
+// checkWait refuses a wait after a failure that is not stored. The next run might take another way from there.
+func (s *steps) checkWait() error {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	for id, returned := range s.returned {
+		if !s.history.storesFailures {
+			return invalid("step %q has failed, and would run again after the wait: handle its error inside the step: %v", id.name, returned.err)
+		}
+	}
+	return nil
+}
+
+// decide sets the verdict unless there is one, and tells whether it did.
+func (s *steps) decide(verdict error) bool {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if s.verdict != nil {
+		return false
+	}
+	s.verdict = verdict
+	return true
+}
+
+// currentVerdict is nil until a step has decided how the attempt ends.
+func (s *steps) currentVerdict() error {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	return s.verdict
+}
