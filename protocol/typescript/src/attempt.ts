@@ -12,6 +12,8 @@ import { ACK, type EventOf, GIVE_BACK, type Report, type ThreadEvent, WAITS_FOR_
 import { attemptsOf, retries } from "./options.js";
 import { describe } from "./reasons.js";
 import { claim, type StartCells } from "./starts.js";
+import { StepHistory } from "./step-history.js";
+import { StepRunner } from "./step-runner.js";
 import { Steps } from "./steps.js";
 import { admit, admitAtOnce, beginReport, type Candidate, dismiss, findSuspect, restSlot } from "./suspects.js";
 import type { Task } from "./task.js";
@@ -19,6 +21,8 @@ import { clearTimeout, setTimeout } from "./timers.js";
 import type { Delivery } from "./wire.js";
 
 const ATTEMPTS_DEFAULT = 10;
+/** Marks a job that a step has called. */
+const CALLER_HEADER = "trine-caller";
 /** The time for a handler to end after its signal. Nothing can stop it later, but the cluster refuses its guarded writes. */
 export const NOTICE_MS = 5_000;
 /** After that time too, the background thread takes the event loop for blocked. */
@@ -91,7 +95,7 @@ export class Attempt {
     this.#cell = cell;
     this.#scope = { id, threadId: thread.id, headers: delivery.headers, abandoned: { listeners: new Set() }, locks: [] };
     this.lease = new Lease(thread, `job ${delivery.id} of '${queue}'`, until);
-    this.job = new Job(context, queue, delivery, this.lease, () => this.#getSteps());
+    this.job = new Job(context, queue, delivery, this.lease, () => this.#makeSteps());
   }
 
   /** The usual path makes no promise of its own. Each one runs the async hooks, which cost more than the rest of a short job. */
@@ -173,7 +177,7 @@ export class Attempt {
     this.#task = task;
     this.job.name = envelope.task;
 
-    this.job.maxAttempts = this.#delivery.max_attempts ?? attemptsOfTask(task);
+    this.job.maxAttempts = this.#delivery.max_attempts ?? attemptsOfTask(task) + (this.#delivery.excused ?? 0);
 
     // Unless the job or its queue has a limit, the node learns the task's limit only from the report of a failure. A job that kills its
     // worker never gets such a report, so the limit is applied here.
@@ -250,7 +254,10 @@ export class Attempt {
     noteActiveJob();
     if (options.timeout) this.#startTimeout(options.timeout);
     const onReturn = (result: unknown) => this.#onHandlerEnd(this.#success(result), { hasReturned: true });
-    const onThrow = (error: unknown) => this.#onHandlerEnd(this.#failure(error), { hasReturned: false });
+    const onThrow = (error: unknown) => {
+      const refusal = error instanceof Snooze ? this.#steps?.runner.refusalOfSnooze() : undefined;
+      this.#onHandlerEnd(this.#failure(refusal ?? error), { hasReturned: false });
+    };
     try {
       const returned = handler?.(this.job);
       const mayBePromise = returned === Object(returned);
@@ -288,15 +295,20 @@ export class Attempt {
     this.thread.sendNow({ type: "watchTimeout", id: this.#scope.id, report: verdict.report, ...limits });
   }
 
-  /** Most jobs have no steps, so the first one makes this object. */
-  #getSteps(): Steps {
-    const { id, queue, receipt } = this.job;
-    this.#steps ??= new Steps(this.context.nodes, { queue, receipt }, this.lease, this.#scope, {
+  #makeSteps(): Steps {
+    const { id, queue, receipt, maxAttempts, isLastAttempt } = this.job;
+    const history = new StepHistory(this.context.nodes, { queue, receipt }, this.lease);
+    const limits = { attempts: maxAttempts - (this.#delivery.excused ?? 0), isLastAttempt, defaults: retries(this.#task?.options ?? {}) };
+    this.#steps = new Steps(new StepRunner(history, this.lease, limits), this.lease, this.#scope, {
       suspend: (delayMs) => {
         const report: Report = { route: "snooze", delay_ms: delayMs };
         this.#abandon({ report }, new Snooze(delayMs));
       },
-      fail: (error, reject) => this.#abandon(this.#failure(error, reject), error as Error),
+      fail: (error, reject) => {
+        const isInterrupted = this.lease.reason !== undefined && !reject;
+        this.#abandon(isInterrupted ? (this.#interruptVerdict ?? GIVEN_BACK) : this.#failure(error, reject), error as Error);
+      },
+      retry: (error, delayMs) => this.#abandon({ error, report: { route: "nack", ...describe(error), delay_ms: delayMs } }, error as Error),
       emitError: (error) => this.emitError(new TypeError(`job ${id} of '${queue}': ${error.message}`)),
     });
     return this.#steps;
@@ -308,13 +320,15 @@ export class Attempt {
     if (!keepMs) return { result, report: ACK };
     try {
       const stored = { value: encode(result), keep_ms: keepMs };
-      return { result, report: { route: "ack", result: stored } };
+      const ack: Report = { route: "ack", result: stored };
+      const isCalled = CALLER_HEADER in this.#delivery.headers;
+      return { result, report: isCalled ? { route: "finish-call", result: stored.value, fallback: ack } : ack };
     } catch (error) {
       return this.#rejection(`the result cannot be stored: ${error}`);
     }
   }
 
-  #failure(error: unknown, reject = error instanceof UnrecoverableError): Verdict {
+  #failure(error: unknown, reject = error instanceof UnrecoverableError || this.#steps?.runner.isFinal(error)): Verdict {
     if (error instanceof Snooze) {
       return { report: { route: "snooze", delay_ms: Math.ceil(error.delay), hold: error.options.hold } };
     }

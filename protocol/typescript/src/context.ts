@@ -2,6 +2,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { BackgroundThread } from "./background.js";
+import type { Branch } from "./branch.js";
 import type { DedupIds } from "./dedup.js";
 import type { Nodes, Request } from "./http.js";
 import type { Job } from "./job.js";
@@ -38,8 +39,8 @@ export interface Scope {
   abandoned: { reason?: Error; listeners: Set<(reason: Error) => void> };
   /** Release the locks around the calling code, within its branch. */
   locks: ((reason: Error) => void)[];
-  /** Ends the branch of `job.all` with a wait. The handler's own flow has none. */
-  branch?: (waitMs: number) => void;
+  /** The branch of `job.all` or `job.first`. The handler's own flow has none. */
+  branch?: Branch;
   /** The step whose function runs. */
   step?: string;
 }

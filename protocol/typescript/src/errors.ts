@@ -40,6 +40,11 @@ export class JobError extends Error {
   }
 }
 
+/** Thrown by a step that ends this run of its job, such as one that will be retried. To catch it changes nothing. */
+export class SuspendedError extends Error {
+  override name = "SuspendedError";
+}
+
 /** Thrown by a handler, it makes the job dead at once. */
 export class UnrecoverableError extends Error {
   override name = "UnrecoverableError";

@@ -1,7 +1,7 @@
 export type { AddOptions, Cache, Conditions, DeleteOptions, FillOptions, Keeping, SetOptions, UpdateOptions, WriteMode } from "./cache.js";
 export type { Guards, Tracing } from "./context.js";
 export { type DateText, type Stored, toDate } from "./dates.js";
-export { JobError, LostError, type Outcome, Snooze, TimeoutError, TrineError, UnrecoverableError } from "./errors.js";
+export { JobError, LostError, type Outcome, Snooze, SuspendedError, TimeoutError, TrineError, UnrecoverableError } from "./errors.js";
 export type { Abortable } from "./http.js";
 export type { Job } from "./job.js";
 export type { Gap, Listener, TopicMessage } from "./listener.js";
@@ -11,6 +11,7 @@ export type { SqlConnection } from "./outbox.js";
 export type { FailedJob, FailedOptions, JobCounts, Queue } from "./queue.js";
 export type { JobRef } from "./refs.js";
 export type { SendOptions, Sent } from "./send.js";
+export type { StepOptions } from "./step-runner.js";
 export type { FieldOptions, Handler, JobStatus, OutboxOptions, ScheduleOptions, Task, TaskOptions } from "./task.js";
 export type { ListenOptions, PublishOptions, SubscribeOptions, Topic, TopicSubscription, TopicSummary } from "./topic.js";
 export { Trine, type TrineOptions } from "./trine.js";

@@ -129,7 +129,7 @@ export class Intake {
     const delayMs = await useFreeRestart(this.nodes, { queue: this.config.queue, receipt: job.delivery.receipt });
     this.#reportsInFlight--;
     const why = "other code blocks the event loop";
-    const defaults = { max_deliveries: this.#maxAttempts(job.delivery) };
+    const defaults = { max_deliveries: this.#attemptsOfTask(job.delivery) };
     const failure: Report = { route: "nack", reason: `WorkerLost: ${why}`, defaults };
     this.#report(job, delayMs === undefined ? failure : { route: "snooze", delay_ms: delayMs }, why);
     this.pump();
@@ -322,9 +322,13 @@ export class Intake {
     if (isDeclined) this.#report(job, WAITS_FOR_SUSPECT);
   }
 
-  #maxAttempts({ max_attempts, body }: Delivery): number | undefined {
+  #maxAttempts(delivery: Delivery): number {
+    return delivery.max_attempts ?? (this.#attemptsOfTask(delivery) ?? Infinity) + (delivery.excused ?? 0);
+  }
+
+  #attemptsOfTask({ body }: Delivery): number | undefined {
     try {
-      return max_attempts ?? this.config.attempts.get(decode<{ task: string }>(body).task);
+      return this.config.attempts.get(decode<{ task: string }>(body).task);
     } catch {
       // The main thread rejects a body that is no task.
       return undefined;
@@ -372,19 +376,19 @@ export class Intake {
   }
 
   #onReportRefused(job: HeldJob, report: Report, error: TrineError, mayBeDone: boolean): void {
-    const { outcome, detail, message } = error;
+    const { code, outcome, detail, message } = error;
     if (hasCode(error, "StaleReceipt", "NotInFlight")) {
       // The receipt is void because the job is lost, or because an earlier try of this report has worked.
       const mayHaveWorked = mayBeDone || outcome === "unknown";
       this.#settle(job, mayHaveWorked ? undefined : detail);
       return;
     }
-    if (report.route === "decline") {
+    if (report.route === "decline" || (report.route === "finish-call" && code === "UnknownCommand")) {
       job.hasFallenBack = true;
       void this.#sendReport(job, report.fallback, { mayBeDone: outcome === "unknown" });
       return;
     }
-    const hasResult = report.route === "ack" && "result" in report;
+    const hasResult = "result" in report;
     if (!hasResult && report.route !== "snooze") {
       this.#settle(job, message);
       return;

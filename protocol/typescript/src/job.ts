@@ -1,12 +1,13 @@
 // A job as its handler sees it.
 
-import { checkOptions, ms } from "./check.js";
+import { checkInteger, checkOptions, ms } from "./check.js";
 import { type Context, traced } from "./context.js";
 import { JobError, TimeoutError } from "./errors.js";
 import type { Abortable } from "./http.js";
 import { decode, encode } from "./json.js";
 import type { Lease } from "./lease.js";
 import { type JobOptions, MESSAGE_OPTIONS } from "./options.js";
+import type { StepOptions } from "./step-runner.js";
 import type { Steps } from "./steps.js";
 import type { Task } from "./task.js";
 import type { Delivery } from "./wire.js";
@@ -17,6 +18,9 @@ function jobId({ id, receipt }: Delivery): string {
   if (suffixStart < 0) return `${id}`;
   return `${id}${receipt.slice(suffixStart)}`;
 }
+
+/** The label of one of these functions, with its value. */
+type Winner<T extends Record<string, () => unknown>> = { [L in keyof T]: [`${L & (string | number)}`, Awaited<ReturnType<T[L]>>] }[keyof T];
 
 export class Job<Data = unknown> {
   /** The same as `send` has returned. */
@@ -36,7 +40,8 @@ export class Job<Data = unknown> {
   readonly tenant?: string;
   readonly #context: Context;
   readonly #lease: Lease;
-  readonly #steps: () => Steps;
+  readonly #makeSteps: () => Steps;
+  #begunSteps?: Steps;
 
   /** @internal */
   constructor(
@@ -48,7 +53,7 @@ export class Job<Data = unknown> {
   ) {
     this.#context = context;
     this.#lease = lease;
-    this.#steps = steps;
+    this.#makeSteps = steps;
     this.id = jobId(delivery);
     this.attempt = delivery.attempt ?? delivery.deliveries;
     this.token = BigInt(delivery.token);
@@ -60,7 +65,7 @@ export class Job<Data = unknown> {
 
   /** Whether a failure of this attempt makes the job dead. */
   get isLastAttempt(): boolean {
-    return this.attempt >= this.maxAttempts;
+    return this.#begunSteps?.runner.isLastAttempt ?? this.attempt >= this.maxAttempts;
   }
 
   /** Aborts if the job is cancelled or lost, at its timeout, and when the grace period of a stopping worker ends. */
@@ -76,12 +81,16 @@ export class Job<Data = unknown> {
     await this.#context.nodes.call("queue/progress", request, { signal: options?.signal });
   }
 
-  /** Runs a function unless an earlier attempt has stored its result, and returns that result as JSON gives it back. */
-  async step<T>(name: string, run: (idempotencyKey: string) => T | Promise<T>): Promise<T> {
-    const step = await this.#steps().take("run", name, async (key) => {
-      const result = await run(key);
-      return { result };
-    });
+  /**
+   * Runs a function unless an earlier attempt has stored its result, and returns that result as JSON gives it back. If the function fails,
+   * this throws a `SuspendedError` while the step has attempts left, and the function's last error from then on.
+   */
+  async step<T>(name: string, run: (idempotencyKey: string) => T | Promise<T>, options: StepOptions = {}): Promise<T> {
+    checkOptions(options, "step", ["attempts", "errors"]);
+    const { attempts, errors = [] } = options;
+    checkInteger("attempts", attempts, 1, 2 ** 32 - 1);
+    if (!Array.isArray(errors) || errors.some((item) => !item?.prototype)) throw new TypeError("errors is a list of classes");
+    const step = await this.#steps().take({ kind: "run", name }, { run, attempts, errors });
     return decode(step.value);
   }
 
@@ -92,10 +101,15 @@ export class Job<Data = unknown> {
     return steps.forbidRace("job.all", values) as never;
   }
 
+  /** Runs functions like `all`, but waits only for the one that ends first. Returns its label and its value, or throws its error. */
+  first<T extends Record<string, () => unknown>>(name: string, functions: T): Promise<Winner<T>> {
+    return this.#waitingStep(name, (steps) => steps.first(name, functions)) as never;
+  }
+
   /** Sleeps without a worker. The handler then runs again from its start. */
   sleep(name: string, time: number): Promise<void> {
     return this.#waitingStep(name, async (steps) => {
-      await steps.take("sleep", name, () => ({ sleep_ms: ms(Math.max(time, 0)) }));
+      await steps.take({ kind: "sleep", name }, { sleep_ms: ms(Math.max(time, 0)) });
     });
   }
 
@@ -103,7 +117,7 @@ export class Job<Data = unknown> {
   wait<T = unknown>(name: string, options: { timeout?: number } = {}): Promise<T> {
     return this.#waitingStep(name, async (steps) => {
       checkOptions(options, "wait", ["timeout"]);
-      const step = await steps.take("wait", name, () => ({ wait: { timeout_ms: ms(options.timeout) } }));
+      const step = await steps.take({ kind: "wait", name }, { wait: { timeout_ms: ms(options.timeout) } });
       if (step.state === "timed_out") throw new TimeoutError(`the signal '${name}' has not come in time`);
       return decode<T>(step.value);
     });
@@ -116,10 +130,16 @@ export class Job<Data = unknown> {
       const message = task.pack(data, options);
       const headers = traced(this.#context, options.headers);
       const call = { queue: task.queue, ...message, headers };
-      const step = await steps.take("call", name, () => ({ call }));
+      const step = await steps.take({ kind: "call", name }, { call });
       if (step.state === "failed") throw new JobError("failed", `the job of '${task.name}' has failed: ${step.reason}`);
       return decode<R>(step.value);
     });
+  }
+
+  /** Most jobs have no steps, so the first one makes this object. */
+  #steps(): Steps {
+    this.#begunSteps ??= this.#makeSteps();
+    return this.#begunSteps;
   }
 
   /** Takes a step that may put the job off. */

@@ -6,10 +6,13 @@ import type { StartCells } from "./starts.js";
 import { setImmediate } from "./timers.js";
 import type { Delivery } from "./wire.js";
 
-type ReportTo<R extends "ack" | "nack" | "snooze"> = { route: R } & Omit<Request<`queue/${R}`>, "queue" | "receipt">;
+type ReportTo<R extends "ack" | "nack" | "snooze" | "finish-call"> = { route: R } & Omit<Request<`queue/${R}`>, "queue" | "receipt">;
 
 /** The request that ends an attempt, without its queue and receipt. */
-export type Report = ReportTo<"ack"> | ReportTo<"nack"> | ReportTo<"snooze"> | Decline;
+export type Report = ReportTo<"ack"> | ReportTo<"nack"> | ReportTo<"snooze"> | Decline | FinishCall;
+
+/** Acknowledges a job that a step has called. An older node lacks the route, and gets `fallback`. */
+type FinishCall = ReportTo<"finish-call"> & { fallback: Report };
 
 /** No handler has begun, so the job loses no attempt. An older cluster cannot do that, and gets `fallback`. */
 type Decline = { route: "decline"; reason: string; waits_for_suspect?: boolean; fallback: Report };

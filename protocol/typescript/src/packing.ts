@@ -18,16 +18,16 @@ export function unpackCommands(packed: PackedCommands): Command[] {
 
 /** A list spares the names of the fields. It leaves out what only the background thread needs. */
 function packJob({ id, cell, worker, queue, until, isDeclined, delivery }: EventOf<"job">) {
-  const { id: jobId, receipt, token, deliveries, attempt, max_attempts, keep_ms, priority, key, tenant } = delivery;
+  const { id: jobId, receipt, token, deliveries, attempt, max_attempts, excused, keep_ms, priority, key, tenant } = delivery;
   const headers = Object.keys(delivery.headers).length > 0 ? delivery.headers : undefined;
-  const fields = [jobId, receipt, token, deliveries, attempt, max_attempts, keep_ms, priority, key, tenant] as const;
+  const fields = [jobId, receipt, token, deliveries, attempt, max_attempts, excused, keep_ms, priority, key, tenant] as const;
   return [id, cell, worker, queue, until, isDeclined, delivery.body.text, headers, fields] as const;
 }
 
 function unpackJob([id, cell, worker, queue, until, isDeclined, text, headers = {}, fields]: PackedJob): EventOf<"job"> {
-  const [jobId, receipt, token, deliveries, attempt, max_attempts, keep_ms, priority, key, tenant] = fields;
+  const [jobId, receipt, token, deliveries, attempt, max_attempts, excused, keep_ms, priority, key, tenant] = fields;
   const body = { text };
-  const delivery = { id: jobId, receipt, token, deliveries, attempt, max_attempts, keep_ms, priority, key, tenant, body, headers };
+  const delivery = { id: jobId, receipt, token, deliveries, attempt, max_attempts, excused, keep_ms, priority, key, tenant, body, headers };
   return { type: "job", id, cell, worker, queue, until, isDeclined, delivery };
 }
 

@@ -3,6 +3,7 @@
 // A node does not count a delivery that is given back, and the process is about to end. So each restart is stored as a step of the job.
 
 import type { Nodes } from "./http.js";
+import { beginSteps } from "./step-history.js";
 import type { QueueReceipt } from "./wire.js";
 
 /**
@@ -13,14 +14,14 @@ const FREE_RESTARTS_MAX = 20;
 /** The delay of a restart doubles up to this, so that a job outlasts a burst of blocking jobs: its free restarts take nine hours. */
 const DELAY_MS_MAX = 3_600_000;
 const STEP_PREFIX = "trine:restart:";
-/** The deadline of each of the two requests. */
+/** The deadline of each request. */
 export const COUNT_MS = 10_000;
 
 /** Uses one of a job's free restarts. Resolves to its delay, or to `undefined` if none is left. */
 export async function useFreeRestart(nodes: Nodes, delivery: QueueReceipt): Promise<number | undefined> {
   let used = 0;
   try {
-    const { steps } = await nodes.call("queue/steps", delivery, { deadline: COUNT_MS });
+    const { steps } = await beginSteps(nodes, delivery, { deadline: COUNT_MS });
     used = steps.filter(({ name }) => name.startsWith(STEP_PREFIX)).length;
     if (used >= FREE_RESTARTS_MAX) return undefined;
     await nodes.call("queue/step", { ...delivery, name: `${STEP_PREFIX}${used + 1}`, result: { text: "null" } }, { deadline: COUNT_MS });

@@ -3,36 +3,33 @@
 // A step that has to wait ends its branch from outside, and its promise never settles. An exception would run the handler's `catch`,
 // which might swallow it, or undo the earlier steps.
 //
-// Only `all` makes further branches that may wait. Nothing tells when any other flow has taken its steps, so a wait beside one could put
+// A step that will be retried throws a `SuspendedError` instead. Any step may fail, so `finally` has to free what the handler holds
+// around it. Its branch is halted, so a `catch` can neither take a step nor change how the attempt ends.
+//
+// Only `all` and `first` make branches that may wait. Nothing tells when any other flow has taken its steps, so a wait beside one could put
 // the job off for ever without them. If such a flow shows only afterwards, the cluster makes the job dead.
 
+import { Branch, type Halt, shortestWaitMs } from "./branch.js";
 import { type Scope, scope } from "./context.js";
-import { hasCode, LostError, TrineError } from "./errors.js";
-import type { Answer, Nodes, Request } from "./http.js";
-import { encode } from "./json.js";
+import { LostError, SuspendedError } from "./errors.js";
+import { decode, encode } from "./json.js";
 import type { Lease } from "./lease.js";
-import { setImmediate, sleep } from "./timers.js";
-import type { QueueReceipt, Step } from "./wire.js";
+import { stepId } from "./step-history.js";
+import type { Action, StepRunner, Taken } from "./step-runner.js";
+import { setImmediate } from "./timers.js";
+import type { Step, StepName } from "./wire.js";
 
-/** A job that lacks room for its steps comes again after this time. */
-const FULL_MS = 5_000;
-/** A step that has run, and lacks room, asks again after this time. */
-const ROOM_MS = 1_000;
-/** So long the report of a late step outlasts an outage. It keeps the process alive meanwhile. */
-const LATE_MS = 600_000;
+/** A halted flow that asks for more steps than this is taken for a loop. */
+const REFUSALS_MAX = 1_000;
 const NAME_BYTES_MAX = 128;
-const USE_ALL = "use job.all for branches, or the timeout of job.wait";
+const USE_ALL = "use job.all or job.first for branches, or the timeout of job.wait";
 
-type Fields = Pick<Request<"queue/step">, "sleep_ms" | "wait" | "call"> & { result?: unknown };
-/** Returns the fields of the request that stores a step. For `job.step`, that runs the program's function. */
-type Describe = (idempotencyKey: string) => Fields | Promise<Fields>;
-/** How a function of `all` has ended. Exactly one member is present, although its value may be undefined. */
-type BranchEnd = { value?: unknown; error?: unknown; waitMs?: number };
-
-/** What the steps need of their attempt. The first two end it although its handler has not returned. */
+/** What the steps need of their attempt. The first three end it although its handler has not returned. */
 export interface AttemptControl {
   suspend(delayMs: number): void;
   fail(error: unknown, reject: boolean): void;
+  /** Fails an attempt that counts for a step, and not for the job. */
+  retry(error: unknown, delayMs: number): void;
   /** A late step could not be told to the cluster. */
   emitError(error: Error): void;
 }
@@ -53,24 +50,22 @@ function callers(): string[] {
   }
 }
 
-/** Steps of different kinds may share a name. */
-function stepId(kind: Step["kind"], name: string): string {
-  return `${kind} ${name}`;
+function checkName(name: string): void {
+  const isValid = typeof name === "string" && name !== "" && Buffer.byteLength(name) <= NAME_BYTES_MAX;
+  if (!isValid) throw new TypeError(`the name of a step has 1 to ${NAME_BYTES_MAX} bytes`);
 }
 
 export class Steps {
   /** The ids of the steps that have begun and not failed. */
   readonly #used = new Set<string>();
-  /** The errors of functions that have not worked since, by the names of their steps. */
-  readonly #failed = new Map<string, unknown>();
-  /** Each step that runs, with its branch. */
-  readonly #running = new Map<Promise<unknown>, Scope["branch"]>();
-  /** What earlier attempts have stored. The first step asks for it. */
-  #stored?: Promise<Answer<"queue/steps">>;
-  /** Fails the attempt in place of a suspension. */
-  #fault?: { error: unknown; reject: boolean };
-  /** The shortest wait of the handler's own flow. */
-  #waitMs = Infinity;
+  /** The ids of the steps that have thrown a `SuspendedError`. */
+  readonly #refused = new Set<string>();
+  /** The steps that run, in any branch. */
+  readonly #running = new Set<Promise<unknown>>();
+  /** The handler's own flow. */
+  readonly #main = new Branch();
+  /** A mistake of the handler, which fails the attempt in place of a suspension. */
+  #mistake?: Error;
   /** The handler has had a turn of the event loop to react to the abort of its signal. */
   #hasHeardSignal = false;
   /**
@@ -82,53 +77,102 @@ export class Steps {
   #state: "open" | "waiting" | "suspended" | "closed" = "open";
 
   constructor(
-    private readonly nodes: Nodes,
-    private readonly delivery: QueueReceipt,
+    readonly runner: StepRunner,
     private readonly lease: Lease,
     private readonly root: Scope,
     private readonly attempt: AttemptControl,
   ) {}
 
-  /** Returns the outcome of a step, or never settles if it has to wait. `describe` is called only if the step has no outcome yet. */
-  async take(kind: Step["kind"], name: string, describe: Describe): Promise<Step> {
-    const what = `the step '${name}'`;
+  /** Returns the outcome of a step, or never settles if it has to wait. */
+  async take(step: StepName, action: Action): Promise<Step> {
+    const what = `the step '${step.name}'`;
     const caller = this.#callerScope(what);
-    const isNameValid = typeof name === "string" && name !== "" && Buffer.byteLength(name) <= NAME_BYTES_MAX;
-    if (!isNameValid) throw new TypeError(`the name of a step has 1 to ${NAME_BYTES_MAX} bytes`);
-    const id = stepId(kind, name);
-    if (this.#used.has(id)) throw new TypeError(`${what} is used twice: in a loop, add the index to its name`);
-    if (this.#state !== "open") return this.#refuseLate(caller, name);
-    this.#used.add(id);
+    const branch = caller.branch ?? this.#main;
+    const refusal = this.#claim(caller, step);
+    if (refusal) return refusal;
 
-    const describeInStep: Describe = (key) => scope.run({ ...caller, step: name, locks: [] }, describe, key);
-    const running = this.#run(kind, name, describeInStep);
-    this.#running.set(running, caller.branch);
-    const stepOrWaitMs = await running.finally(() => this.#running.delete(running));
-    if (typeof stepOrWaitMs !== "number") return stepOrWaitMs;
+    const inStep = { ...caller, step: step.name, locks: [] };
+    const running = scope.run(inStep, () => this.#run(branch, step, action));
+    this.#running.add(running);
+    branch.running.set(running, branch.failures.size);
+    const taken = await running;
+    this.#running.delete(running);
+    branch.running.delete(running);
+    if (taken && "stored" in taken) return taken.stored;
+    if (taken && "error" in taken) throw taken.error;
+    if (this.#isHalted(branch)) return this.#unwind(caller, step);
 
-    // A plain step waits only for room, or after a fault. That is no mistake of its caller.
-    if (kind !== "run") this.#refuseCombinator(what);
-    return this.#wait(caller, stepOrWaitMs);
+    // A plain step waits only for the cluster. That is no mistake of its caller.
+    if (step.kind !== "run") this.#refuseCombinator(what);
+    return this.#wait(caller);
   }
 
-  /** Runs each function until it ends or waits. */
+  /** Runs each function until it ends or halts. */
   async all(functions: readonly (() => unknown)[]): Promise<unknown[]> {
     const caller = this.#callerScope("job.all");
     if (!Array.isArray(functions) || functions.some((run) => typeof run !== "function")) {
       throw new TypeError('job.all takes a list of functions, as in job.all([() => job.wait("a"), () => job.wait("b")])');
     }
-    const branches: Promise<BranchEnd>[] = [];
-    for (const run of functions) branches.push(this.#runBranch(caller, run));
-    const ends = await Promise.all(branches);
+    const parent = caller.branch ?? this.#main;
+    const branches = await this.#runBranches(caller, functions);
+    for (const branch of branches) parent.join(branch);
+    const halts = branches.flatMap((branch) => branch.halts);
 
-    const failed = ends.find((end) => "error" in end);
-    if (failed) throw failed.error;
-    const haveAllReturned = ends.every((end) => "value" in end);
-    if (haveAllReturned) return ends.map((end) => end.value);
+    // Compensation must not run beside work that is unfinished.
+    const isWorkOver = !this.#isHalted(parent) && halts.every(({ why }) => why === "idle" || why === "abandoned");
+    const failed = branches.find((branch) => branch.hasFailed);
+    if (isWorkOver && failed) {
+      for (const { step } of halts) {
+        this.runner.abandon(parent, step);
+        this.#used.delete(stepId(step));
+      }
+      failed.result();
+    }
+    if (isWorkOver && branches.every((branch) => branch.hasEnded)) return branches.map((branch) => branch.result());
+    return this.#haltParent("job.all", caller, halts);
+  }
 
-    this.#refuseCombinator("job.all");
-    const shortestWaitMs = Math.min(...ends.map((end) => end.waitMs ?? Infinity));
-    return this.#wait(caller, shortestWaitMs);
+  /** Runs the functions like `all`, and stores the label of the one that has ended first. A replay runs only that one. */
+  async first(name: string, functions: Record<string, () => unknown>): Promise<[string, unknown]> {
+    const caller = this.#callerScope("job.first");
+    const parent = caller.branch ?? this.#main;
+    const entries = Object.entries(functions ?? {});
+    if (Array.isArray(functions) || entries.length === 0 || entries.some(([, run]) => typeof run !== "function")) {
+      throw new TypeError('job.first takes a name and labelled functions, as in job.first("reply", { paid: () => job.wait("paid") })');
+    }
+    const step: StepName = { kind: "run", name };
+    const refusal = this.#claim(caller, step);
+    if (refusal) return refusal;
+    const { history } = this.runner;
+    const roomMs = await history.load().catch((error) => this.runner.noteFault(error));
+    if (roomMs !== 0) return this.#haltParent("job.first", caller, [{ why: "busy", step, waitMs: roomMs ?? 0 }]);
+
+    const decided = decode<string | undefined>(history.find(step)?.value);
+    const candidates = entries.filter(([label]) => decided === undefined || label === decided);
+    if (candidates.length === 0) {
+      this.runner.noteFault(new TypeError(`'${decided}' has won the step '${name}' in an earlier run: keep a function with that label`));
+    }
+    const runs = candidates.map(([, run]) => run);
+    const branches = await this.#runBranches(caller, runs);
+    const halts = branches.flatMap((branch) => branch.halts);
+    const [winner] = branches.filter((branch) => branch.hasEnded).sort((one, other) => (other.ageMs ?? 0) - (one.ageMs ?? 0));
+    if (!winner || this.#isHalted(parent)) {
+      for (const branch of branches) parent.join(branch);
+      return this.#haltParent("job.first", caller, halts);
+    }
+
+    const [label] = candidates[branches.indexOf(winner)] as [string, unknown];
+    const losers = branches.filter((branch) => branch !== winner);
+    for (const id of losers.flatMap((loser) => [...loser.used])) {
+      this.#used.delete(id);
+      this.#refused.delete(id);
+    }
+    await history.ignore(halts.map((halt) => halt.step)).catch((error) => this.runner.noteFault(error));
+    // The label is stored before the join, so a failure of the winner does not count as handled by it.
+    this.#used.delete(stepId(step));
+    await this.take(step, { result: encode(label) });
+    parent.join(winner);
+    return [label, winner.result()];
   }
 
   /** Refuses the promise of a wait in `Promise.race`, which leaves no frame in the stack of those who await it. */
@@ -149,8 +193,8 @@ export class Steps {
     const isLateReturn = this.#state === "suspended" && hasReturned && this.#hasHeardSignal;
     if (isLateReturn) this.#reportLate("return");
     this.#state = "closed";
-    await Promise.allSettled(this.#running.keys());
-    if (this.#fault?.reject) this.attempt.fail(this.#fault.error, true);
+    await Promise.all(this.#running);
+    this.#failIfHalted();
   }
 
   /** The scope of the calling code, which must not be inside a step: a later attempt would skip it. */
@@ -160,17 +204,78 @@ export class Steps {
     return caller;
   }
 
-  /** Resolves when the function returns, throws or waits. */
-  #runBranch(parent: Scope, run: () => unknown): Promise<BranchEnd> {
-    return new Promise((resolve) => {
-      const branch = (waitMs: number) => resolve({ waitMs });
+  /** Takes the name of a step. Returns what the caller gets in place of an outcome if its flow may take no step. */
+  #claim(caller: Scope, step: StepName): Promise<never> | undefined {
+    checkName(step.name);
+    const branch = caller.branch ?? this.#main;
+    if (this.#state === "open" && this.#isHalted(branch)) return this.#unwind(caller, step);
+    if (this.#state !== "open") return this.#refuseLate(caller, step.name);
+    const id = stepId(step);
+    if (this.#used.has(id)) throw new TypeError(`the step '${step.name}' is used twice: in a loop, add the index to its name`);
+    this.#used.add(id);
+    branch.used.add(id);
+    return undefined;
+  }
+
+  /** Takes a step, and notes in its branch what has become of it. Never rejects. */
+  async #run(branch: Branch, step: StepName, action: Action): Promise<Taken | undefined> {
+    const taken = await this.runner.take(branch, step, action);
+    if (!taken) return undefined;
+    if ("halt" in taken) {
+      branch.halts.push(taken.halt);
+      return taken;
+    }
+    branch.noteOutcome(this.runner.history.find(step)?.age_ms ?? 0);
+    if ("error" in taken || taken.stored.state === "failed") branch.failures.set(stepId(step), step);
+    // The handler may have a retry loop of its own.
+    if ("error" in taken) this.#used.delete(stepId(step));
+    return taken;
+  }
+
+  /** Whether the attempt will fail for this flow, as opposed to a wait. */
+  #isHalted(branch: Branch): boolean {
+    return this.runner.fault !== undefined || branch.retry !== undefined;
+  }
+
+  /** Throws into a halted flow. One that catches that in a loop is ended from outside. */
+  async #unwind(caller: Scope, step?: StepName): Promise<never> {
+    const id = step ? stepId(step) : `join ${this.#refused.size}`;
+    if (this.#refused.has(id) || this.#refused.size >= REFUSALS_MAX) return this.#wait(caller);
+    this.#refused.add(id);
+    this.lease.check();
+    const cause = (this.runner.fault ?? (caller.branch ?? this.#main).retry)?.error;
+    throw new SuspendedError("this run of the job takes no further step", { cause });
+  }
+
+  /** Passes the halts of branches on to the flow that has started them. */
+  #haltParent(what: string, caller: Scope, halts: Halt[]): Promise<never> {
+    const parent = caller.branch ?? this.#main;
+    parent.halts.push(...halts);
+    if (this.#isHalted(parent)) return this.#unwind(caller);
+    this.#refuseCombinator(what);
+    return this.#wait(caller);
+  }
+
+  /** Resolves when each function has returned, thrown or begun to wait, and its running steps are stored. */
+  #runBranches(caller: Scope, functions: readonly (() => unknown)[]): Promise<Branch[]> {
+    const start = (run: () => unknown, resolve: (branch: Branch) => void) => {
+      const branch: Branch = new Branch(caller.branch ?? this.#main, () => resolve(branch));
+      const finish = async (end: Branch["end"]) => {
+        while (branch.running.size > 0) {
+          await Promise.all(branch.running.keys());
+          await new Promise(setImmediate);
+        }
+        branch.end = end;
+        resolve(branch);
+      };
       // `async` turns an exception of a synchronous function into a rejection.
-      const flow = scope.run({ ...parent, locks: [], branch }, async () => run());
+      const flow = scope.run({ ...caller, locks: [], branch }, async () => run());
       flow.then(
-        (value) => resolve({ value }),
-        (error) => resolve({ error }),
+        (value) => finish({ value }),
+        (error) => finish({ error }),
       );
-    });
+    };
+    return Promise.all(functions.map((run) => new Promise<Branch>((resolve) => start(run, resolve))));
   }
 
   /** Refuses a wait inside `Promise.all`, `allSettled` or `any`, whose frames read like `async Promise.all (index 0)`. */
@@ -183,146 +288,73 @@ export class Steps {
 
   /** Stops a flow whose step begins after the handler has waited or ended. */
   #refuseLate(caller: Scope, name: string): Promise<never> {
-    if (this.#state === "waiting" && !this.#fault) {
+    if (this.#state === "waiting") {
       this.#refuse(`the step '${name}' begins beside a wait, so it would not run before that wait ends`);
     } else if (this.#state === "suspended") {
       this.#reportLate(name);
     }
-    return this.#wait(caller, Infinity);
+    return this.#wait(caller);
   }
 
-  /** The job is put off already, so only the cluster can end it. */
   #reportLate(name: string): void {
-    const request = { ...this.delivery, name };
-    this.nodes.call("queue/late-step", request, { deadline: LATE_MS }).catch(this.attempt.emitError);
+    this.runner.history.reportLate(name).catch(this.attempt.emitError);
   }
 
-  /** Fails the attempt for a mistake of the handler, unless it has a fault already. */
+  /** Fails the attempt for a mistake of the handler. A wait of its own flow stores the running steps, and then finds the mistake. */
   #refuse(mistake: string): void {
-    this.#fault ??= { error: new TypeError(`${mistake}: ${USE_ALL}`), reject: false };
-    this.#endWithFault();
-  }
-
-  /** A wait of the handler's own flow stores the running steps, and then finds the fault. */
-  #endWithFault(): void {
-    void this.#wait(this.root, Infinity);
+    this.#mistake ??= new TypeError(`${mistake}: ${USE_ALL}`);
+    void this.#wait(this.root);
   }
 
   /** Ends a branch, or the attempt if the scope has no branch, once its running steps are stored. */
-  async #wait({ branch, locks }: Scope, waitMs: number): Promise<never> {
-    if (!branch) {
-      this.#waitMs = Math.min(this.#waitMs, waitMs);
-      if (this.#state === "open") this.#state = "waiting";
-    }
-    await Promise.allSettled(this.#runningIn(branch));
+  async #wait({ branch, locks }: Scope): Promise<never> {
+    if (!branch && this.#state === "open") this.#state = "waiting";
+    await Promise.all((branch?.running ?? this.#running).keys());
     // A step that has ended meanwhile reaches the handler first, so that its failure counts, and so does the handler's return.
     await new Promise(setImmediate);
 
     // The flow never resumes, so it cannot leave `withLock` by itself.
     for (const release of locks) release(new LostError("the lock is released: its job waits, or its attempt has ended"));
     if (branch) {
-      branch(waitMs);
+      branch.onWait?.();
     } else if (this.#state === "waiting") {
       this.#suspend();
     }
     return never();
   }
 
-  /** The running steps of a branch, or all of them for the handler's own flow. */
-  #runningIn(branch: Scope["branch"]): Promise<unknown>[] {
-    const steps: Promise<unknown>[] = [];
-    for (const [running, owner] of this.#running) {
-      if (!branch || owner === branch) steps.push(running);
-    }
-    return steps;
+  /** Ends the attempt if it has a fault or a step to retry, and returns whether it did. */
+  #failIfHalted(): boolean {
+    const { fault } = this.runner;
+    const retries = this.#main.halts.filter(({ why }) => why === "retry");
+    const [retry] = retries;
+    if (fault && (fault.reject || !retry)) this.attempt.fail(fault.error, fault.reject);
+    else if (retry?.waitMs !== undefined) this.attempt.retry(retry.error, shortestWaitMs(retries));
+    else if (retry) this.attempt.fail(retry.error, false);
+    return this.#isHalted(this.#main);
   }
 
-  /** Puts the job off, or fails the attempt if there is a fault. */
+  /** Nothing would wake a job that is halted only at waits which an earlier run has left behind. */
+  #refusalOfAbandoned(): Error | undefined {
+    const { halts } = this.#main;
+    if (halts.some(({ why }) => why !== "abandoned")) return undefined;
+    const name = halts[0]?.step.name;
+    return new TypeError(`an earlier run has left the step '${name}' for an error that has not come again: throw it inside a step`);
+  }
+
+  /** Puts the job off, unless the attempt has to fail. */
   #suspend(): void {
-    // After a failure that the handler has caught, the next run might take another way.
-    const [firstFailed] = this.#failed;
-    if (firstFailed && !this.#fault) {
-      const [name, cause] = firstFailed;
-      const error = new TypeError(`the step '${name}' would run again after the wait: catch its error inside the step`, { cause });
-      this.#fault = { error, reject: false };
+    this.#state = "closed";
+    if (this.#failIfHalted()) return;
+    const mistake = this.#mistake ?? this.runner.refusalOfWait() ?? this.#refusalOfAbandoned();
+    if (mistake) {
+      this.attempt.fail(mistake, false);
+      return;
     }
-    if (this.#fault) {
-      this.#state = "closed";
-      this.attempt.fail(this.#fault.error, this.#fault.reject);
-    } else {
-      this.#state = "suspended";
-      this.attempt.suspend(this.#waitMs);
-    }
+    this.#state = "suspended";
+    this.attempt.suspend(shortestWaitMs(this.#main.halts));
     setImmediate(() => {
       this.#hasHeardSignal = true;
     });
-  }
-
-  /** The outcome of a step, or the time for which its branch waits. */
-  async #run(kind: Step["kind"], name: string, describe: Describe): Promise<Step | number> {
-    this.#stored ??= this.#call("queue/steps", this.delivery);
-    const earlier = await this.#stored.catch((error) => {
-      if (hasCode(error, "QueueFull")) return undefined;
-      throw error;
-    });
-    // The job waits for room as if it slept, which uses no attempt.
-    if (!earlier) return FULL_MS;
-    const stored = earlier.steps.find((step) => step.kind === kind && step.name === name);
-    if (stored?.state === "done" || stored?.state === "timed_out") return stored;
-
-    // Start no new work for a job that is lost or interrupted.
-    this.lease.check();
-    let fields: Fields;
-    try {
-      fields = await describe(`${earlier.key}:${name}`);
-    } catch (error) {
-      // The handler may try the step again.
-      this.#used.delete(stepId(kind, name));
-      if (kind === "run") this.#failed.set(name, error);
-      throw error;
-    }
-    this.#failed.delete(name);
-    return this.#store(kind, name, fields);
-  }
-
-  async #store(kind: Step["kind"], name: string, { result, ...fields }: Fields): Promise<Step | number> {
-    // A call does not outlast a queue that is full, since that queue may be waiting for the caller.
-    const mayWaitForRoom = kind !== "call";
-    for (;;) {
-      try {
-        const encoded = kind === "run" ? encode(result) : undefined;
-        const step = await this.#call("queue/step", { ...this.delivery, name, ...fields, result: encoded });
-        if (step.state === "waiting") return step.left_ms ?? 0;
-        return step;
-      } catch (error) {
-        if (mayWaitForRoom && hasCode(error, "QueueFull") && !this.lease.isStopped()) {
-          await sleep(ROOM_MS);
-          continue;
-        }
-        if (!this.#isUnstorable(error)) throw error;
-        // A retry would only repeat the work, so the job is rejected.
-        this.#fault = { error, reject: true };
-        this.#endWithFault();
-        return Infinity;
-      }
-    }
-  }
-
-  /** Whether an error of `#store` means that the step is too large, or that its result has no JSON. */
-  #isUnstorable(error: unknown): boolean {
-    if (error instanceof TrineError) return error.code === "TooLarge";
-    // Apart from the cluster, only the lease and the encoder throw.
-    return error !== this.lease.reason;
-  }
-
-  /** Repeats a request, and never the work, for as long as the job is this worker's. */
-  #call<R extends "queue/steps" | "queue/step">(route: R, request: Request<R>): Promise<Answer<R>> {
-    const onTry = (lastError?: TrineError) => {
-      if (!lastError) return;
-      // A call ends at a queue that is draining, as at a full one.
-      if (lastError.code === "QueueDraining") throw new TrineError(lastError.code, "refused", lastError.detail, lastError.hint);
-      this.lease.check();
-    };
-    return this.nodes.call(route, request, { deadline: Infinity, onTry });
   }
 }

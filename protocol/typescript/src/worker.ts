@@ -225,7 +225,7 @@ export class Worker {
   #announce({ job, verdict, lease }: Attempt, { refusal, hasFallenBack }: EventOf<"reported">): void {
     const isAccepted = refusal === undefined;
     const report = hasFallenBack && verdict?.report.route === "decline" ? verdict.report.fallback : verdict?.report;
-    if (isAccepted && report?.route === "ack") {
+    if (isAccepted && (report?.route === "ack" || report?.route === "finish-call")) {
       this.#emit("completed", job, verdict?.result);
     } else if (isAccepted && report?.route === "nack") {
       this.#emitFailure(job, verdict?.error);

@@ -8,6 +8,7 @@ import "./deploys.mjs";
 import "./failover.mjs";
 import "./guest.mjs";
 import "./jobs.mjs";
+import "./step-failures.mjs";
 import "./steps.mjs";
 import "./topics.mjs";
 import "./worker.mjs";

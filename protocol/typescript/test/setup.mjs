@@ -110,7 +110,7 @@ export async function standIn(fault) {
 
 /**
  * A proxy that notes each request, and lets it run on when its client has left, as HAProxy does. `fault` may resolve to a status of the
- * proxy's own, which comes with the body of a node's answer to an unknown path.
+ * proxy's own, which comes with the body of a node's answer to an unknown path, or to an object as the answer.
  */
 export async function recorder(fault = () => undefined) {
   const seen = [];
@@ -122,6 +122,7 @@ export async function recorder(fault = () => undefined) {
     const noted = { route: asked.url.slice("/v1/".length), bytes: bytes.length, body: JSON.parse(bytes) };
     seen.push(noted);
     const status = await fault(noted);
+    if (status instanceof Object) return answer.end(JSON.stringify(status));
     if (status) return answer.writeHead(status).end('{"detail":"Not Found"}');
     proxy.open.add(noted);
     proxy.mostOpen = Math.max(proxy.mostOpen, proxy.open.size);
@@ -137,7 +138,8 @@ export async function recorder(fault = () => undefined) {
 }
 
 /** The fault by which a `recorder` lacks the routes that version 0.3 lacks. */
-export const OLD_NODE = ({ route }) => ["queue/decline", "queue/suspicion", "queue/ended"].includes(route) && 404;
+export const OLD_NODE = ({ route }) =>
+  /^queue\/(decline|suspicion|ended|(resume|fail|handle|ignore)-steps?|finish-call)$/.test(route) && 404;
 
 /** A client, a queue of its own, and workers that end with the test. */
 export function fixture(test, options = {}) {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fixture, PATIENCE_MS, standIn, until, WAIT } from "./setup.mjs";
+import { fixture, OLD_NODE, PATIENCE_MS, recorder, standIn, until, WAIT } from "./setup.mjs";
 
 const DAY_MS = 86_400_000;
 const ONCE = { attempts: 1 };
@@ -117,12 +117,12 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     for (const job of await flow.sendMany(Object.keys(bad), ONCE)) {
       await assert.rejects(flow.result(job, WAIT), /down|TooLarge/);
       const { steps } = await trine.request("queue/state", { queue, job: { id: Number(job.id) } });
-      assert.equal(steps?.[0]?.name, "slow");
+      assert.equal(steps.find(({ name }) => name === "slow")?.state, "done");
     }
   });
 
-  test("refuses a wait after a caught failure, unless the step has worked since", async (t) => {
-    const { task, work } = fixture(t);
+  test("refuses a wait after a caught failure on an old node, unless the step has worked since", async (t) => {
+    const { task, work } = fixture(t, { urls: (await recorder(OLD_NODE)).url });
     const flow = task("flow", async (job) => {
       await job.step("charge", () => assert.fail("declined")).catch(() => job.data && job.step("charge", () => {}));
       await job.sleep("nap", 300);
@@ -136,7 +136,8 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
   test("repeats a request and not the work while the cluster is full or away, and uses no attempt", async (t) => {
     const full = { code: "QueueFull", outcome: "not_done", detail: "no room" };
     const away = { code: "NoLeader", outcome: "not_done", detail: "no leader", retry_after_ms: 1_100 };
-    const faults = { "/v1/queue/steps": [full], "/v1/queue/step": [away, full] };
+    const old = { code: "UnknownCommand", outcome: "refused", detail: "below level 5" };
+    const faults = { "/v1/queue/resume-steps": [old], "/v1/queue/steps": [full], "/v1/queue/step": [away, full] };
     const { queue, task } = fixture(t);
     const { trine, work } = fixture(t, { urls: await standIn((path) => faults[path]?.shift()), deadline: 1_000 });
     let runs = 0;

@@ -1,0 +1,86 @@
+// One flow of a handler: its own, or a function of `job.all` or `job.first`.
+
+import type { Abandonment } from "./step-history.js";
+import type { StepName } from "./wire.js";
+
+/** Why a branch takes no further step in this run. */
+export interface Halt {
+  /**
+   * - `idle`: it sleeps or waits for a signal, so the job may go on without it.
+   * - `abandoned`: the same, and an earlier run has gone on without it.
+   * - `busy`: it waits for a called job, or for the cluster.
+   * - `retry`: a function has failed, and has attempts left.
+   */
+  why: "idle" | "abandoned" | "busy" | "retry";
+  step: StepName;
+  /** A retry has none below feature level 5, where the job's own attempts and back-off apply. */
+  waitMs?: number;
+  error?: unknown;
+}
+
+export function shortestWaitMs(halts: Halt[]): number {
+  return Math.min(...halts.map(({ waitMs }) => waitMs ?? Infinity));
+}
+
+export class Branch {
+  readonly halts: Halt[] = [];
+  /** The steps whose failures were thrown into this flow, by their ids. */
+  readonly failures: Map<string, StepName>;
+  /** The waits that this flow has left behind, because `job.all` has thrown. */
+  readonly abandonments: Set<Abandonment>;
+  /** The ids of its steps, and those of the branches that it has joined. */
+  readonly used = new Set<string>();
+  /** Each step that runs, with the number of failures that the flow had seen at its start. */
+  readonly running = new Map<Promise<unknown>, number>();
+  /** The age of the newest outcome among its steps. */
+  ageMs?: number;
+  /** How its function has ended. That counts only without a halt. */
+  end?: { value: unknown } | { error: unknown };
+
+  constructor(
+    readonly parent?: Branch,
+    /** Tells the parent that the function will never return. */
+    readonly onWait?: () => void,
+  ) {
+    this.failures = new Map(parent?.failures);
+    this.abandonments = new Set(parent?.abandonments);
+  }
+
+  get hasEnded(): boolean {
+    return this.end !== undefined && this.halts.length === 0;
+  }
+
+  get hasFailed(): boolean {
+    return this.hasEnded && "error" in (this.end ?? {});
+  }
+
+  /** The retry that has halted this flow, or one around it. */
+  get retry(): Halt | undefined {
+    return this.halts.find(({ why }) => why === "retry") ?? this.parent?.retry;
+  }
+
+  /** Returns or throws as its function has. */
+  result(): unknown {
+    if (this.end && "error" in this.end) throw this.end.error;
+    return this.end?.value;
+  }
+
+  /** The steps that began before this flow's last failure and still run, as the other members of a `Promise.all` do. */
+  runningBesideFailure(failures = this.failures.size): Promise<unknown>[] {
+    if (failures === 0) return [];
+    const own = [...this.running].filter(([, seen]) => seen < failures).map(([running]) => running);
+    return [...own, ...(this.parent?.runningBesideFailure(failures) ?? [])];
+  }
+
+  noteOutcome(ageMs: number): void {
+    this.ageMs = Math.min(this.ageMs ?? Infinity, ageMs);
+  }
+
+  /** Takes over what a child has seen, apart from its halts. */
+  join(child: Branch): void {
+    for (const [id, step] of child.failures) this.failures.set(id, step);
+    for (const abandonment of child.abandonments) this.abandonments.add(abandonment);
+    for (const id of child.used) this.used.add(id);
+    if (child.ageMs !== undefined) this.noteOutcome(child.ageMs);
+  }
+}

@@ -1,0 +1,182 @@
+// The stored steps of a job as one delivery knows them, and the requests that change them.
+
+import { createHash } from "node:crypto";
+import { hasCode, TrineError } from "./errors.js";
+import type { Answer, CallOptions, Nodes, Request } from "./http.js";
+import { encode } from "./json.js";
+import type { Lease } from "./lease.js";
+import { sleep } from "./timers.js";
+import type { QueueReceipt, Step, StepEntry, StepName } from "./wire.js";
+
+/** Below feature level 5, a job that lacks room for its steps comes again after this time. */
+const FULL_MS = 5_000;
+/** Below feature level 5, a step that has run, and lacks room, asks again after this time. */
+const ROOM_MS = 1_000;
+/** So long the report of a late step outlasts an outage. It keeps the process alive meanwhile. */
+const LATE_MS = 600_000;
+const STEPS_MAX = 1_000;
+/** The steps that one request may name. */
+const BATCH_MAX = 256;
+
+export type StoredStep = Step & Partial<StepEntry>;
+export type StepFields = Pick<Request<"queue/step">, "sleep_ms" | "wait" | "call" | "result">;
+type Patience = Pick<CallOptions<unknown>, "deadline" | "onTry">;
+type Begun = { key: string; steps: StoredStep[]; wait_ms?: number; storesFailures: boolean };
+
+/** A job may go on without the same wait more than once, as in a loop. `count` starts at 1. */
+export interface Abandonment {
+  step: StepName;
+  count: number;
+}
+
+/** Steps of different kinds may share a name. */
+export function stepId({ kind, name }: Pick<Step, "kind" | "name">): string {
+  return `${kind} ${name}`;
+}
+
+/** The cluster marks a step only once, so each further time is stored as a step of its own. */
+function markerOf({ step, count }: Abandonment): StepName {
+  const digest = createHash("sha256").update(stepId(step)).digest("hex");
+  return { kind: "run", name: `trine:abandoned:${count}:${digest.slice(0, 16)}` };
+}
+
+/** Each delivery tries the newer route first, because the cluster may be upgraded at any time. */
+export async function beginSteps(nodes: Nodes, delivery: QueueReceipt, patience: Patience): Promise<Begun> {
+  try {
+    return { ...(await nodes.call("queue/resume-steps", delivery, patience)), storesFailures: true };
+  } catch (error) {
+    if (!hasCode(error, "UnknownCommand", "InvalidArgument")) throw error;
+  }
+  try {
+    return { ...(await nodes.call("queue/steps", delivery, patience)), storesFailures: false };
+  } catch (error) {
+    if (!hasCode(error, "QueueFull")) throw error;
+    return { key: "", steps: [], wait_ms: FULL_MS, storesFailures: false };
+  }
+}
+
+export class StepHistory {
+  /** The start of the job's idempotency keys. */
+  key = "";
+  /** False below feature level 5. */
+  storesFailures = false;
+  /** This delivery has stored a new step, which makes it the job's first attempt. */
+  hasRenewedAttempts = false;
+  readonly #steps = new Map<string, StoredStep>();
+  /** The ids of the steps that are stored, or about to be. */
+  readonly #counted = new Set<string>();
+  /** Parallel branches share the request that handles a failure. */
+  readonly #handling = new Map<string, Promise<Answer<"queue/handle-step">>>();
+  #loading?: Promise<number>;
+
+  /** Repeats a request, and never the work, for as long as the job is this worker's. */
+  readonly #patience: Patience = {
+    deadline: Infinity,
+    onTry: (lastError) => {
+      if (!lastError) return;
+      // A call ends at a queue that is draining, as at a full one.
+      if (lastError.code === "QueueDraining") throw new TrineError(lastError.code, "refused", lastError.detail, lastError.hint);
+      this.lease.check();
+    },
+  };
+
+  constructor(
+    private readonly nodes: Nodes,
+    private readonly delivery: QueueReceipt,
+    private readonly lease: Lease,
+  ) {}
+
+  /** Reads the steps at its first call. Resolves to the time for which the job has to wait for room, or to 0. */
+  load(): Promise<number> {
+    this.#loading ??= beginSteps(this.nodes, this.delivery, this.#patience).then(({ key, steps, wait_ms, storesFailures }) => {
+      this.key = key;
+      this.storesFailures = storesFailures;
+      for (const step of steps) this.#note(step);
+      return wait_ms ?? 0;
+    });
+    return this.#loading;
+  }
+
+  find(step: StepName): StoredStep | undefined {
+    return this.#steps.get(stepId(step));
+  }
+
+  /** Throws if the job has too many steps for this one, whose function then need not run in vain. */
+  reserve(step: StepName): void {
+    this.#counted.add(stepId(step));
+    if (this.find(step) || this.#counted.size <= STEPS_MAX) return;
+    throw new TrineError("TooLarge", "refused", `a job may have ${STEPS_MAX} steps, and '${step.name}' is one more: go on in a new job`);
+  }
+
+  async store(step: StepName, fields: StepFields): Promise<StoredStep> {
+    // A call does not outlast a queue that is full, since that queue may be waiting for the caller.
+    const mayWaitForRoom = step.kind !== "call";
+    const isProgress = step.kind === "run" || !this.find(step);
+    for (;;) {
+      try {
+        const stored = await this.nodes.call("queue/step", { ...this.delivery, name: step.name, ...fields }, this.#patience);
+        this.hasRenewedAttempts ||= isProgress && this.storesFailures;
+        return this.#note({ ...stored, age_ms: 0, abandoned: this.find(step)?.abandoned });
+      } catch (error) {
+        if (!mayWaitForRoom || !hasCode(error, "QueueFull") || this.lease.isStopped()) throw error;
+        await sleep(ROOM_MS);
+      }
+    }
+  }
+
+  /** Counts a failure of a function. The step still waits if it has attempts left. */
+  async fail(failure: Omit<Request<"queue/fail-step">, keyof QueueReceipt>): Promise<StoredStep> {
+    const stored = await this.nodes.call("queue/fail-step", { ...this.delivery, ...failure }, this.#patience);
+    return this.#note({ ...stored, age_ms: 0 });
+  }
+
+  /** Makes a failure final. Resolves to a time if the job has to wait for that. */
+  async handle(step: StepName): Promise<number | undefined> {
+    const stored = this.find(step);
+    if (!this.storesFailures || !stored || stored.handled) return undefined;
+    const id = stepId(step);
+    const handling = this.#handling.get(id) ?? this.nodes.call("queue/handle-step", { ...this.delivery, ...step }, this.#patience);
+    this.#handling.set(id, handling);
+    const { handled, left_ms } = await handling;
+    stored.handled = handled;
+    return handled ? undefined : left_ms;
+  }
+
+  /** Lets these steps no longer wake the job. */
+  async ignore(steps: StepName[], abandon = false): Promise<void> {
+    if (!this.storesFailures) return;
+    for (let start = 0; start < steps.length; start += BATCH_MAX) {
+      const batch = steps.slice(start, start + BATCH_MAX);
+      await this.nodes.call("queue/ignore-steps", { ...this.delivery, steps: batch, abandon }, this.#patience);
+    }
+    for (const stored of steps.flatMap((step) => this.find(step) ?? [])) {
+      stored.awaited = false;
+      stored.abandoned ||= abandon;
+    }
+  }
+
+  hasAbandoned(abandonment: Abandonment): boolean {
+    if (!this.find(abandonment.step)?.abandoned) return false;
+    return abandonment.count === 1 || this.find(markerOf(abandonment)) !== undefined;
+  }
+
+  /** Stores that the job has gone on without these waits, unless that is stored already. */
+  async abandon(abandonments: Abandonment[]): Promise<void> {
+    if (!this.storesFailures) return;
+    const missing = abandonments.filter((abandonment) => !this.hasAbandoned(abandonment));
+    const steps = missing.map(({ step }) => step);
+    await this.ignore(steps, true);
+    for (const repeated of missing.filter(({ count }) => count > 1)) await this.store(markerOf(repeated), { result: encode(null) });
+  }
+
+  /** Tells of a step that comes after the job was put off. Only the cluster can end the job then. */
+  async reportLate(name: string): Promise<void> {
+    await this.nodes.call("queue/late-step", { ...this.delivery, name }, { deadline: LATE_MS });
+  }
+
+  #note(step: StoredStep): StoredStep {
+    this.#steps.set(stepId(step), step);
+    this.#counted.add(stepId(step));
+    return step;
+  }
+}

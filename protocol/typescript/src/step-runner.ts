@@ -1,0 +1,211 @@
+// Takes single steps: replays an outcome, or begins the step and stores what becomes of it. `steps.ts` steers the flows around them.
+
+import type { Branch, Halt } from "./branch.js";
+import { hasCode, Snooze, UnrecoverableError } from "./errors.js";
+import { encode } from "./json.js";
+import type { Lease } from "./lease.js";
+import { decodeError, type ErrorClass, encodeError, quotes, restoreError, wraps } from "./step-errors.js";
+import { type StepFields, type StepHistory, type StoredStep, stepId } from "./step-history.js";
+import type { RetryDefaults, StepName } from "./wire.js";
+
+/** A loop that takes a failed step this often would never end. */
+const RETHROWS_MAX = 100;
+
+export interface StepOptions {
+  /** How often the function is tried before the handler gets its error. By default as often as the job. */
+  attempts?: number;
+  /** The program's own classes for which `instanceof` has to work when a later run gets the stored error. */
+  errors?: readonly ErrorClass[];
+}
+
+type StepFunction = StepOptions & { run: (idempotencyKey: string) => unknown };
+/** What a step does unless it has an outcome. */
+export type Action = StepFunction | StepFields;
+/** An outcome, an error for the handler, or a halt. */
+export type Taken = { stored: StoredStep } | { error: unknown } | { halt: Halt };
+
+/** What applies to a job when its delivery begins. */
+export interface JobLimits {
+  /** Without those that belong to its steps. */
+  attempts: number;
+  isLastAttempt: boolean;
+  defaults: RetryDefaults;
+}
+
+export class StepRunner {
+  /** Halts all branches, and ends the attempt whatever the handler does. */
+  fault?: { error: unknown; reject: boolean };
+  /** The errors of functions that the handler has got, by the names of their steps. */
+  readonly #thrown = new Map<string, { error: unknown; times: number }>();
+  /** How often this run has gone on without a wait, by its id. */
+  readonly #abandoned = new Map<string, number>();
+  /** The functions that have begun the last of the job's attempts, and have not worked. */
+  readonly #inLastAttempt = new Set<string>();
+
+  constructor(
+    readonly history: StepHistory,
+    private readonly lease: Lease,
+    private readonly limits: JobLimits,
+  ) {}
+
+  get isLastAttempt(): boolean {
+    if (this.#inLastAttempt.size > 0) return true;
+    return this.history.hasRenewedAttempts ? this.limits.attempts === 1 : this.limits.isLastAttempt;
+  }
+
+  /** Whether an error of the handler comes from a stored failure, so that another attempt would only repeat it. */
+  isFinal(error: unknown): boolean {
+    if (!this.history.storesFailures) return false;
+    return [...this.#thrown].some(([name, thrown]) => {
+      const isHandled = this.history.find({ kind: "run", name })?.handled;
+      return wraps(error, thrown.error) || (!isHandled && quotes(error, thrown.error));
+    });
+  }
+
+  /** A handler that snoozes because of a stored failure would meet it again after each snooze, for ever. */
+  refusalOfSnooze(): Error | undefined {
+    for (const [name, { error: cause }] of this.#thrown) {
+      if (this.history.find({ kind: "run", name })?.handled !== false) continue;
+      return new UnrecoverableError(`the step '${name}' has no attempt left: throw Snooze inside the step`, { cause });
+    }
+    return undefined;
+  }
+
+  /** Below feature level 5, the next run might take another way after a failure that the handler has caught. */
+  refusalOfWait(): Error | undefined {
+    const [caught] = this.#thrown;
+    if (!caught || this.history.storesFailures) return undefined;
+    const [name, { error: cause }] = caught;
+    return new TypeError(`the step '${name}' would run again after the wait: catch its error inside the step`, { cause });
+  }
+
+  /** Notes that a branch goes on without a wait. That is stored before its next step begins. */
+  abandon(branch: Branch, step: StepName): void {
+    const count = this.#nextAbandonment(step);
+    this.#abandoned.set(stepId(step), count);
+    branch.abandonments.add({ step, count });
+  }
+
+  /** An error that is not stored must not decide which steps run, because the next run may not meet it. */
+  noteFault(error: unknown): void {
+    const reject = hasCode(error, "TooLarge") || error instanceof UnrecoverableError;
+    if (!this.fault || reject) this.fault = { error, reject };
+  }
+
+  /** Resolves to nothing if the step ends at a fault, or if its branch was halted before it could begin. */
+  async take(branch: Branch, step: StepName, action: Action): Promise<Taken | undefined> {
+    try {
+      return await this.#take(branch, step, action);
+    } catch (error) {
+      this.noteFault(error);
+      return undefined;
+    }
+  }
+
+  async #take(branch: Branch, step: StepName, action: Action): Promise<Taken | undefined> {
+    // A failure that comes after this moment cannot be the handler's reason for the step.
+    const failures = [...branch.failures.values()];
+    const unfinished = branch.runningBesideFailure();
+    const roomMs = await this.history.load();
+    if (roomMs) return { halt: { why: "busy", step, waitMs: roomMs } };
+    const isAbandoned = branch.parent && this.history.hasAbandoned({ step, count: this.#nextAbandonment(step) });
+    if (isAbandoned) return { halt: { why: "abandoned", step } };
+    const stored = this.history.find(step);
+    if (stored && stored.state !== "waiting") return this.#read(step, stored, action);
+
+    if (failures.length > 0 || branch.abandonments.size > 0) {
+      await Promise.all(unfinished);
+      if (!this.#mayBegin(branch)) return undefined;
+      const halt = await this.#handle(failures);
+      if (halt) return { halt };
+      await this.history.abandon([...branch.abandonments]);
+    }
+    if (!this.#mayBegin(branch)) return undefined;
+    this.history.reserve(step);
+    if ("run" in action) return this.#runFunction(step, action);
+    return this.#read(step, stored?.awaited ? stored : await this.history.store(step, action), action);
+  }
+
+  #nextAbandonment(step: StepName): number {
+    return (this.#abandoned.get(stepId(step)) ?? 0) + 1;
+  }
+
+  #mayBegin(branch: Branch): boolean {
+    this.lease.check();
+    return !this.fault && !branch.retry;
+  }
+
+  /** Makes failures final before their compensation begins. Calls go first, because one may turn out to have been redriven. */
+  async #handle(failures: StepName[]): Promise<Halt | undefined> {
+    for (const kind of ["call", "run"]) {
+      const steps = failures.filter((step) => step.kind === kind);
+      const answers = await Promise.all(steps.map(async (step) => ({ step, waitMs: await this.history.handle(step) })));
+      const open = answers.find(({ waitMs }) => waitMs !== undefined);
+      if (open) return { why: "busy", ...open };
+    }
+    return undefined;
+  }
+
+  #read(step: StepName, stored: StoredStep, action: Action): Taken {
+    if (stored.state === "waiting") return { halt: { why: step.kind === "call" ? "busy" : "idle", step, waitMs: stored.left_ms ?? 0 } };
+    if (stored.state !== "failed" || !("run" in action)) return { stored };
+
+    const failure = decodeError(stored.reason ?? "");
+    if (failure.fatal) throw new UnrecoverableError(failure.message);
+    const thrown = this.#thrown.get(step.name) ?? { error: restoreError(failure, action.errors ?? []), times: 0 };
+    this.#thrown.set(step.name, thrown);
+    if (++thrown.times <= RETHROWS_MAX) return { error: thrown.error };
+    throw new UnrecoverableError(`the step '${step.name}' has no attempt left, but a loop keeps taking it`, { cause: thrown.error });
+  }
+
+  async #runFunction(step: StepName, action: StepFunction): Promise<Taken> {
+    const attempt = (this.history.find(step)?.failures ?? 0) + 1;
+    if (action.attempts === undefined && attempt >= this.limits.attempts) this.#inLastAttempt.add(step.name);
+    let value: unknown;
+    try {
+      value = await action.run(`${this.history.key}:${step.name}`);
+    } catch (error) {
+      return this.#fail(step, action, error);
+    }
+    this.#inLastAttempt.delete(step.name);
+    this.#thrown.delete(step.name);
+
+    let result: StepFields["result"];
+    try {
+      result = encode(value);
+      return this.#read(step, await this.history.store(step, { result }), action);
+    } catch (error) {
+      const isUnstorable = !result || hasCode(error, "TooLarge");
+      if (!isUnstorable) throw error;
+      return this.#refuseResult(step, error);
+    }
+  }
+
+  async #fail(step: StepName, action: StepFunction, error: unknown): Promise<Taken> {
+    // The function may have turned an interruption into any error.
+    this.lease.check();
+    if (error instanceof Snooze) throw error;
+    const reject = error instanceof UnrecoverableError;
+    if (this.history.storesFailures) {
+      const reason = encodeError(error, reject ? { reject } : {});
+      const attempts = reject ? 1 : action.attempts;
+      const stored = await this.history.fail({ name: step.name, reason, attempts, defaults: this.limits.defaults });
+      if (stored.state === "waiting") return { halt: { why: "retry", step, error, waitMs: stored.left_ms ?? 0 } };
+    } else if (!reject && !this.limits.isLastAttempt) {
+      return { halt: { why: "retry", step, error } };
+    }
+    this.#thrown.set(step.name, { error, times: 1 });
+    return { error };
+  }
+
+  /** The work is done, so the job must neither repeat it nor compensate for it. */
+  async #refuseResult(step: StepName, cause: unknown): Promise<never> {
+    const error = new UnrecoverableError(`the result of '${step.name}' cannot be stored (rename the step to run it again): ${cause}`);
+    this.noteFault(error);
+    if (this.history.storesFailures) {
+      await this.history.fail({ name: step.name, reason: encodeError(error, { fatal: true }), attempts: 1 });
+      await this.history.handle(step);
+    }
+    throw error;
+  }
+}
