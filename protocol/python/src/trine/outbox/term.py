@@ -32,7 +32,7 @@ POOLED_POLL_S_MAX = 0.05
 # From so many rows in one poll on, commits are too frequent for notices.
 CROWD = 3
 # Deletions wait for each other this long, to share a commit.
-DELETE_S = 0.05
+DELETE_S = 0.1
 # A queue that takes nothing for now is left alone this long.
 REST_S = 1.0
 # The search for signals in the backlog of such a queue takes at most this share of the time.
