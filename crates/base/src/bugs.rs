@@ -118,6 +118,10 @@ bugs! {
         RepeatedBatchStored,
         /// A subscribed queue stores a message again that it has stored before.
         RepeatedPublishStored,
+        /// A redrive runs a step again although its failure was handled.
+        HandledFailureReopened,
+        /// A bulk retry or a move runs a called job that its caller has given up.
+        GivenUpCallRetried,
         /// A deleted queue keeps its deduplication ids.
         DedupOutlivesDeletion,
         /// A scheduled message is delivered before its time.

@@ -35,7 +35,7 @@ enum Question {
     Drain { queue: String },
     /// Takes once from a queue that schedules may keep filling. Its checker judges the answer.
     Sample { queue: String },
-    /// Opens closed partitions and other targets, and runs rounds until no move is due.
+    /// Opens closed partitions and other targets, and runs rounds until no move is due and no workflow is left.
     EndMoves,
     /// Opens a queue that may be paused, then revives its dead messages.
     Open { queue: String },
@@ -114,7 +114,7 @@ impl Audit {
             group,
             questions: vec![Question::Sample { queue: queue.to_owned() }],
         });
-        let movers = if swarm.transfers { TRANSFER_TASKS } else { swarm.progress.into() };
+        let movers = if swarm.transfers || swarm.workflows { TRANSFER_TASKS } else { swarm.progress.into() };
         let background_tasks =
             (0..movers).map(|_| Task { node_index: up[0], group: GroupId(0), questions: vec![Question::EndMoves] });
         let tasks = reads

@@ -102,6 +102,8 @@ bank! {
     RemovedWithoutCopy 5 10 old_moves "dead letters that are sent without a confirmation";
     RepeatedBatchStored 2 10 transfers "Trine itself: a retry beside a move doubles a batch of jobs";
     RepeatedPublishStored 3 10 transfers "transactional outbox: a relay that restarts sends its last messages again";
+    HandledFailureReopened 0 10 workflows "Trine itself: an order is charged, refunded, and then shipped";
+    GivenUpCallRetried 0 10 workflows "Trine itself: a routine redrive ships an order that was refunded";
     DedupOutlivesDeletion 2 10 moves "a queue that is made again confirms a message and drops it";
     DeliveredEarly 0 10 busy_queues "pulsar 22716: delays that are lost with the broker";
     KeyOrderIgnored 1 10 busy_queues "nats-server 2043: no order per key";
@@ -292,6 +294,11 @@ fn old_moves(swarm: &mut Swarm) {
 fn transfers(swarm: &mut Swarm) {
     swarm.use_transfers();
     swarm.hazards.hang_up_per_mille = 30;
+}
+
+/// Jobs with steps call each other, die, and are retried.
+fn workflows(swarm: &mut Swarm) {
+    swarm.use_workflows();
 }
 
 /// As [`moves`] without any fault, so that receives that wait must be served in time.

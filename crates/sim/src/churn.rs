@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use trine_protocol::Request;
-use trine_protocol::cache::{ListOwnersAway, ReleaseKeys};
+use trine_protocol::cache::{Evacuate, ListOwnersAway, ReleaseKeys};
 use trine_protocol::cluster::{NewNode, NodeStanding, Reshape, Reshaping};
 
 use super::checker::Check;
@@ -228,6 +228,10 @@ impl Cluster {
             let mut machines = self.nodes.iter().filter_map(|node| node.replicas.get(&group)?.machine());
             if !machines.any(|machine| machine.memory().owners().any(|(_, owner)| is_former(owner))) {
                 self.ask_any_node(group, ReleaseKeys::new(group.0, node.as_str(), roster.version).into())?;
+                // Unlike the command above, this one would take the keys of a member that is away.
+                if !is_member {
+                    self.ask_any_node(group, Evacuate { group: group.0, node: node.to_string() }.into())?;
+                }
             }
             self.ask_any_node(group, ListOwnersAway::new(group.0, true).into())?;
         }

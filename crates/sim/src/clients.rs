@@ -141,7 +141,8 @@ impl Cluster {
     /// knows that the cluster has the feature level. [`Self::answer_client`] unwraps the answer, so the checkers see a
     /// `Submit`.
     fn uses_send_job(&self, operation: &Operation) -> bool {
-        if operation.request.command() != Command::Submit || !operation.number.is_multiple_of(2) {
+        let is_of_audit = operation.client >= self.workload.clients();
+        if is_of_audit || operation.request.command() != Command::Submit || !operation.number.is_multiple_of(2) {
             return false;
         }
         let node = &self.nodes[self.workload.node_index(operation.client)];
@@ -257,6 +258,7 @@ impl Cluster {
                 if let Some(runners) = &mut self.workload.runners {
                     runners.ended(now_us, &operation, &verdict, &self.services.jobs);
                 }
+                self.workload.shop.iter_mut().for_each(|shop| shop.ended(&operation, &verdict));
                 if auditing {
                     return self.audited(client, &operation, &verdict);
                 }

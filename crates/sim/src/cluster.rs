@@ -197,6 +197,8 @@ impl Cluster {
                 swarm.choose_mistakes(seed);
                 if options.transfers {
                     swarm.use_transfers();
+                } else if options.workflows {
+                    swarm.use_workflows();
                 } else {
                     swarm.choose_outage(seed, options.outage);
                 }

@@ -50,7 +50,8 @@ impl Cluster {
     /// Decides whether the client hangs up during this operation.
     pub(crate) fn plans_hang_up(&mut self, planned: &mut PlannedRequest) -> bool {
         let hangs_up = self.strikes(HANG_UP, self.swarm.hazards.hang_up_per_mille);
-        if let Request::Acquire(acquire) = &mut planned.request
+        if !crate::workload::rare::is_named(&planned.request)
+            && let Request::Acquire(acquire) = &mut planned.request
             && hangs_up
             && self.swarm.hazards.steady
             && planned.session.is_none()

@@ -44,6 +44,8 @@
 //!   dead-letter queues with moves back (`workload::progress`).
 //! - One seed in six has dead letters, move tasks and topics, with targets that are full or deleted, and with purges,
 //!   cancels, redrives and signals beside them (`workload::transfers`).
+//! - One seed in twelve has jobs with steps, signals and calls, which are sent under a fence, and retried, moved and
+//!   removed in bulk (`workload::workflows`). It also has the commands that no other workload sends (`workload::rare`).
 //!
 //! Only the worlds of the bank check receives against a model (`workload::moves`).
 //!
@@ -86,6 +88,8 @@
 //!   moves stays the same job, no partition strands a message, and every move ends after the faults.
 //! - For transfers, likewise: each job is in exactly one place, each subscribed queue gets each matching message once
 //!   and in order, and everything arrives after the faults.
+//! - For steps, likewise: no outcome changes, no signal or result is lost, no call is sent twice, no bulk retry runs a
+//!   call that was given up, and every job that waits is woken.
 //! - For load: no step is busy with the state for an election timeout, no command is proposed while it is under way,
 //!   and no wait holds back the results of short commands.
 //! - For availability, in the seeds with a single fault: while a majority is healthy, each client is served within 3 s.
@@ -95,7 +99,7 @@
 //! # What the seeds must reach
 //! Rare branches of the code carry marks ([`trine_core::marks`]). `trine-sim` prints how often each branch ran, each
 //! kind of message arrived and each fault struck, and names those that no seed reached. `tests/seeds.rs` fails if its
-//! seeds miss more than a few.
+//! seeds miss more than a few, or never send some command that changes state.
 //!
 //! # The bugs that the seeds must find
 //! Each [`Bug`](trine_core::bugs::Bug) can be planted. The [`BANK`] lists each with a precedent from the field and a
@@ -158,7 +162,7 @@ mod versions;
 mod workload;
 mod write_modes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use availability::Outage;
@@ -173,6 +177,7 @@ pub use redis::RedisFaults;
 pub use swarm::{DiskFaults, Every, NetworkFaults, Options, ProcessFaults, RATE_PPM_MAX, Swarm};
 
 use trine_core::marks::counting;
+use trine_protocol::Command;
 
 /// The result of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -195,9 +200,11 @@ pub struct Report {
     pub faults: BTreeMap<&'static str, u64>,
     /// Messages that arrived, by kind.
     pub delivered: BTreeMap<&'static str, u64>,
+    /// The commands that replicas were sent.
+    pub commands: BTreeSet<Command>,
     /// Rare branches that ran, and how often.
     pub marks: BTreeMap<&'static str, u64>,
-    /// How often each rule of receives, moves, progress and transfers was put to the test, if the run has them.
+    /// How often each rule of receives, moves, progress, transfers and steps was put to the test, if the run has them.
     pub rules: BTreeMap<&'static str, u64>,
     /// Virtual time that passed, in microseconds.
     pub virtual_us: u64,

@@ -5,6 +5,7 @@
 //!   trine-sim --seeds 50000 --keep-going   goes on past failing seeds, and lists them
 //!   trine-sim --seeds 10000 --outages      gives each seed one lasting fault, and checks availability too
 //!   trine-sim --seeds 10000 --transfers    gives each seed moves and topics
+//!   trine-sim --seeds 10000 --workflows    gives each seed jobs with steps, signals and calls
 //!   trine-sim --seed 4711 --trace          runs one seed, one line per event
 //!   trine-sim --bugs                       plants each known bug and counts the seeds until one finds it
 //! ```
@@ -71,6 +72,9 @@ struct Arguments {
     /// Give every seed moves and topics, and check that each job is in one place. Otherwise one seed in six has them.
     #[arg(long, conflicts_with_all = ["bugs", "bug", "world_of", "outages"])]
     transfers: bool,
+    /// Give every seed jobs with steps, signals and calls. Otherwise one seed in twelve has them.
+    #[arg(long, conflicts_with_all = ["bugs", "bug", "world_of", "outages", "transfers"])]
+    workflows: bool,
     /// Go on past failing seeds: print a line for each, and list them at the end.
     #[arg(long, conflicts_with_all = ["seed", "bugs", "bug"])]
     keep_going: bool,
@@ -96,7 +100,7 @@ struct Totals {
     virtual_us: u64,
     /// How often each kind of message arrived, each fault struck and each rare branch ran.
     reached: BTreeMap<&'static str, u64>,
-    /// The rules of moves and transfers among those.
+    /// The rules of moves, transfers and steps among those.
     rules: BTreeSet<&'static str>,
 }
 
@@ -249,13 +253,14 @@ fn check(arguments: &Arguments, options: &Options) -> ExitCode {
         let world = arguments.world_of.as_ref().map(|name| format!(" --world-of {name}"));
         let world = world.or(arguments.outages.then(|| " --outages".to_owned()));
         let world = world.or(arguments.transfers.then(|| " --transfers".to_owned()));
+        let world = world.or(arguments.workflows.then(|| " --workflows".to_owned()));
         explain(&again, &what, &world.unwrap_or_default());
         println!("{}, then this one failed", sum.line(took));
         return ExitCode::FAILURE;
     }
     sum.print("messages", KINDS.iter().copied());
     sum.print("faults", fault_names());
-    sum.print("rules of moves and transfers", sum.rules.iter().copied());
+    sum.print("rules of moves, transfers and steps", sum.rules.iter().copied());
     sum.print("rare branches", Rare::ALL.iter().map(|branch| branch.text()));
     if !sum.failing.is_empty() {
         println!("{}; {} failed: {:?}", sum.line(took), sum.failing.len(), sum.failing);
@@ -326,7 +331,12 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let options = name.map_or_else(
-        || Options { outage: arguments.outages, transfers: arguments.transfers, ..Options::default() },
+        || Options {
+            outage: arguments.outages,
+            transfers: arguments.transfers,
+            workflows: arguments.workflows,
+            ..Options::default()
+        },
         |_| bugs[0].options(),
     );
     match arguments.seed {

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use trine_protocol::cache::{
-    CopiesGone, CopyGot, CopyLease, DropCopies, GetCopy, Got, KeepCopies, LineState, Source, Version,
+    CopiesGone, CopyGot, CopyLease, DropCopies, GetCopy, Got, KeepCopies, LineState, ReportCopies, Source, Version,
 };
 use trine_protocol::client::near::{Kept, Ticket};
 use trine_protocol::limits::COPY_LEASE_MS;
@@ -241,6 +241,16 @@ impl Cluster {
             for (group, number) in holder.cache.to_keep() {
                 let Some(copies) = self.near.clients.get(&client).map(|holder| holder.number) else { return };
                 self.send_copy_request(client, group, number, KeepCopies { group, copies, number }.into());
+                // A report only decides what is evicted. The seeds of the bank were found without it.
+                if self.swarm.full_memory && self.options.adjust.is_none() {
+                    let keys = vec![crate::workload::name('k', GroupId(group), 0)];
+                    self.send_copy_request(
+                        client,
+                        group,
+                        0,
+                        ReportCopies { group, copies, keys, found: 1, missing: 0 }.into(),
+                    );
+                }
             }
             if self.random.chance(20) {
                 let until_us = now_us + self.random.below(1_500_000);

@@ -118,6 +118,7 @@ impl Cluster {
         if let Some(audit) = &self.audit {
             open.extend(audit.open());
         }
+        open.extend(self.services.jobs.workflows.iter().flat_map(|model| model.orders()).map(|it| format!("{it:?}")));
         for (node_index, node) in self.nodes.iter().enumerate() {
             let now = node.clock.at(self.now_us());
             open.extend(node.replicas.values().map(|replica| format!("n{node_index}: {:?}", replica.status(now))));

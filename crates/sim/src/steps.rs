@@ -21,6 +21,9 @@ impl Cluster {
     /// Gives an input to a replica, at once or at its task's next turn. If the process is paused or the task gets no
     /// CPU, the input waits.
     pub(crate) fn handle(&mut self, node_index: NodeIndex, group: GroupId, input: Input) -> Check {
+        if let Input::Request { request, .. } = &input {
+            self.counts.commands.insert(request.command());
+        }
         let now_us = self.schedule.now_us();
         let node = &mut self.nodes[node_index];
         if let Some(halt) = &mut node.paused {

@@ -47,6 +47,8 @@ pub struct Options {
     pub outage: bool,
     /// Whether the seed gets the workload of [transfers](Swarm::transfers) in any case, and so no outage.
     pub transfers: bool,
+    /// The same for [workflows](Swarm::workflows).
+    pub workflows: bool,
 }
 
 impl Default for Options {
@@ -58,6 +60,7 @@ impl Default for Options {
             adjust: None,
             outage: false,
             transfers: false,
+            workflows: false,
         }
     }
 }
@@ -127,6 +130,8 @@ pub struct Swarm {
     pub progress: bool,
     /// Whether clients use moves and topics, with a check that each job is in one place: see [`Swarm::use_transfers`].
     pub transfers: bool,
+    /// Whether jobs take steps, get signals and call each other: see [`Swarm::use_workflows`].
+    pub workflows: bool,
     /// Whether clients write keys in batches.
     pub key_batches: bool,
     /// Whether clients write more evictable values than main memory holds. Needs batches of keys, and no Redis.
@@ -265,6 +270,9 @@ impl Swarm {
         if drawn(JOBS_STREAM) % 6 == 2 {
             self.use_transfers();
         }
+        if drawn(JOBS_STREAM) % 12 == 4 {
+            self.use_workflows();
+        }
         if self.jobs || self.progress {
             // Only a busy queue reaches its rate.
             self.clients = self.clients.max(4);
@@ -278,10 +286,16 @@ impl Swarm {
     /// Makes transfers between two groups the main work of busy clients.
     pub fn use_transfers(&mut self) {
         (self.transfers, self.batches) = (true, true);
-        (self.jobs, self.progress) = (false, false);
+        (self.jobs, self.progress, self.workflows) = (false, false, false);
         self.groups = 2;
         self.clients = self.clients.max(5);
         self.think_us_max = self.think_us_max.min(40_000);
+    }
+
+    /// The same for jobs with steps.
+    pub fn use_workflows(&mut self) {
+        self.use_transfers();
+        (self.transfers, self.workflows) = (false, true);
     }
 
     /// Gives some seeds an operator, and then no flipped bits: both may remove nodes for good, which is too much for

@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 use trine_base::testing::short_or_full;
 use trine_core::bugs::Bug;
 use trine_core::marks::Rare;
+use trine_protocol::Command;
+use trine_protocol::command::AnsweredBy;
 use trine_sim::{BANK, Case, MODELLED, Options, Report, Swarm, fault_names};
 
 /// How many rare branches a run of hundreds of seeds may miss.
@@ -259,6 +261,42 @@ fn each_job_is_in_one_place_and_every_transfer_arrives() {
     check_worlds(&[(Bug::RepeatedBatchStored, 10)], 14);
 }
 
+#[test]
+#[ignore = "simulation: runs until it has tested every rule"]
+fn steps_keep_their_outcomes_and_every_workflow_ends() {
+    check_worlds(&[(Bug::GivenUpCallRetried, 10)], 9);
+}
+
+/// Whether the simulator has to send a command. A new row of the command table counts, unless it is among the reads.
+fn changes_a_replica(command: Command) -> bool {
+    macro_rules! commands {
+        ($($name:ident -> $answer:ident;)*) => { [$(Command::$name),*] };
+    }
+    let reads = trine_protocol::rows!(Read, commands);
+    let other_reads = [Command::Explain, Command::GetTtl, Command::ListOwnersAway];
+    // The server splits these into other commands, so no replica gets them.
+    let split = [Command::MultiGet, Command::MultiPut, Command::DeletePrefix];
+    let is_of_server = matches!(command.answered_by(), AnsweredBy::Node | AnsweredBy::Connection);
+    !is_of_server && !reads.contains(&command) && !other_reads.contains(&command) && !split.contains(&command)
+}
+
+#[test]
+#[ignore = "simulation: runs until it has sent every command"]
+fn every_command_that_changes_state_is_sent() {
+    let mut unsent = Vec::from_iter(Command::ALL.iter().copied().filter(|command| changes_a_replica(*command)));
+    let worlds = [Bug::GivenUpCallRetried, Bug::RepeatedBatchStored, Bug::RemovedWithoutCopy];
+    let of_worlds = (0..3).flat_map(|seed| worlds.map(|bug| run_in_world_of(bug, seed)));
+    let as_drawn = (0..1_000).map(|seed| trine_sim::run(seed, &Options::default()));
+    for report in of_worlds.chain(as_drawn) {
+        unsent.retain(|command| !report.commands.contains(command));
+        if unsent.is_empty() {
+            return;
+        }
+        println!("unsent after seed {}: {unsent:?}", report.seed);
+    }
+    panic!("no workload sends {unsent:?}: see 'Add it to the simulator' in CONTRIBUTING.md");
+}
+
 /// These two bugs are in the streams and in the mover of feature level 4. The bank has one world for each.
 #[test]
 #[ignore = "simulation: searches for seeds"]
@@ -277,10 +315,10 @@ fn the_bugs_of_moves_are_found_with_and_without_streams() {
     }
 }
 
-/// The short form of the tests of moves and of progress.
+/// The short form of the tests of moves, of progress and of steps.
 #[test]
-fn a_seed_with_moves_and_one_with_tenants_keep_every_promise() {
-    for bug in [Bug::RemovedWithoutCopy, Bug::MoveDropsLimits] {
+fn a_seed_each_with_moves_tenants_and_steps_keeps_every_promise() {
+    for bug in [Bug::RemovedWithoutCopy, Bug::MoveDropsLimits, Bug::GivenUpCallRetried] {
         assert!(!run_in_world_of(bug, 0).rules.is_empty(), "no rule was tested in the world of {bug:?}");
     }
 }

@@ -141,6 +141,7 @@ impl Swarm {
         (self.spares, self.redis, self.mistakes) = (0, None, None);
         // Their checkers expect to know every queue and key.
         (self.jobs, self.progress, self.transfers, self.full_memory) = (false, false, false, false);
+        self.workflows = false;
         self.bounds = Timing::default();
         if outage == Outage::SlowCatchUp {
             (self.bounds.checkpoint_entries, self.bounds.retain_bytes) = (50, 2_000);

@@ -35,7 +35,7 @@ use trine_protocol::lock::{Granted, Released};
 use trine_protocol::queue::{HandOff, LockStep};
 
 use crate::swarm::Swarm;
-use crate::workload::{moves, progress, transfers};
+use crate::workload::{moves, progress, rare, transfers, workflows};
 use received::Fate;
 
 /// The result of a check; an error says what is wrong.
@@ -162,6 +162,8 @@ impl Services {
             || moves::queue_of(request).is_some()
             || progress::is_named(request)
             || transfers::is_named(request)
+            || workflows::is_named(request)
+            || rare::is_named(request)
         {
             return;
         }
@@ -209,6 +211,9 @@ impl Services {
         if let Some(checker) = self.jobs.transfers.as_ref().filter(|_| transfers::is_named(&operation.request)) {
             let Verdict::Answered(response) = verdict else { return Ok(()) };
             return checker.answered(operation.group, response);
+        }
+        if workflows::is_named(&operation.request) || rare::is_named(&operation.request) {
+            return Ok(());
         }
         if let Some((put, verdict)) = cache::watches::as_put(operation, verdict) {
             return self.ended(now_us, &put, &verdict);

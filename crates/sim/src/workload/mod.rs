@@ -5,7 +5,7 @@
 //! hot keys.
 //!
 //! This file has the plain queues and the cache. The submodules have locks, holders, work queues, managed queues,
-//! batches, moves, jobs and their progress, transfers, and the runners that do those.
+//! batches, moves, jobs and their progress, transfers, workflows, and the runners that those need.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +23,10 @@ mod lock;
 pub(crate) mod managed;
 pub(crate) mod moves;
 pub(crate) mod progress;
+pub(crate) mod rare;
 pub(crate) mod runners;
 pub(crate) mod transfers;
+pub(crate) mod workflows;
 
 use super::checker::jobs::JobsChecker;
 use super::checker::{Operation, Verdict};
@@ -73,6 +75,9 @@ pub(crate) struct Workload {
     pub(crate) team: Option<progress::Team>,
     /// The users of the queues whose transfers are checked, if the seed has any.
     transfers: Option<transfers::Users>,
+    /// The users of the queues whose jobs have steps, if the seed has any.
+    pub(crate) shop: Option<workflows::Shop>,
+    rare: rare::Known,
     pub(crate) runners: Option<runners::Runners>,
     /// The clients from this number on are holders.
     first_holder: usize,
@@ -164,6 +169,8 @@ impl Workload {
             moves: swarm.moves.then(moves::Known::default),
             team: swarm.progress.then(|| progress::Team::new(random, swarm.groups)),
             transfers: swarm.transfers.then(transfers::Users::default),
+            shop: swarm.workflows.then(workflows::Shop::default),
+            rare: rare::Known::default(),
             runners: runners::Runners::new(swarm),
             first_holder: swarm.clients - swarm.hazards.long_fault.map_or(0, |_| HOLDERS),
             holds: 0,
@@ -249,6 +256,12 @@ impl Workload {
         if random.chance(40) {
             return None;
         }
+        if let Some(shop) = &mut self.shop {
+            if random.chance(30) {
+                return Some(self.rare.next(random, &self.swarm));
+            }
+            return shop.next(random, now_us, client, seen);
+        }
         match &mut self.transfers {
             Some(users) => Some(users.next(random, seen)),
             None => Some(self.team.as_mut()?.next(random, now_us, client, seen.progress.as_ref()?)),
@@ -267,6 +280,11 @@ impl Workload {
         if seen.awaits_level() {
             // Any question keeps the audit's task alive.
             return Some((GroupId(0), ShowQueue { queue: transfers::SHARDS.into() }.into()));
+        }
+        if let Some((shop, runners)) = self.shop.as_mut().zip(self.runners.as_mut()) {
+            // The runner of an open call always has a request, so the workers need their turns.
+            let of_runner = random.chance(500).then(|| runners.finish(now_us, client, seen)).flatten();
+            return of_runner.or_else(|| shop.finish(random, now_us, client, seen));
         }
         let repair = match self.team.as_mut().zip(seen.progress.as_ref()) {
             Some((team, progress)) => team.finish(now_us, client, progress),
@@ -372,7 +390,9 @@ impl Workload {
     /// Updates what a client knows after one of its operations has ended.
     pub(crate) fn ended(&mut self, operation: &Operation, verdict: &Verdict, session: Option<SessionRef>) {
         let client = &mut self.clients[operation.client];
-        let wants_number = operation.client < self.first_holder && client.lock_ended(operation, verdict, session);
+        let is_rare = rare::is_named(&operation.request);
+        let wants_number =
+            operation.client < self.first_holder && !is_rare && client.lock_ended(operation, verdict, session);
         if let (Some(sessions), Some(used)) = (&mut client.sessions, session) {
             let unknown = *verdict == Verdict::Unknown && !wants_number;
             let expired = *verdict == Verdict::NotExecuted(ErrorCode::SessionExpired) || unknown;
@@ -391,6 +411,12 @@ impl Workload {
         }
         if let Some(users) = self.transfers.as_mut().filter(|_| transfers::is_named(&operation.request)) {
             return users.ended(operation, verdict);
+        }
+        if is_rare {
+            return self.rare.ended(operation, verdict);
+        }
+        if workflows::is_named(&operation.request) {
+            return;
         }
         self.moves.iter_mut().for_each(|known| known.ended(operation, verdict));
         let Verdict::Answered(response) = verdict else { return };

@@ -1,4 +1,4 @@
-//! Clients do the work of a group's leader: they move jobs, and copy the messages of topics.
+//! Clients do the work of a group's leader: they move jobs, poll calls, and copy the messages of topics.
 //!
 //! They run the real code, a request at a time: a [`Stepper`] from feature level 5, and a [`Mover`] below it. Any client
 //! sends the next request of any runner. Several runners may have the same work, as an old leader and a new one do, and
@@ -15,7 +15,7 @@ use trine_core::random::Random;
 use trine_protocol::queue::Header;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use super::{Drawn, moves, progress, queue_of, transfers};
+use super::{Drawn, moves, progress, queue_of, transfers, workflows};
 use crate::checker::jobs::JobsChecker;
 use crate::checker::{Operation, Verdict};
 use crate::swarm::Swarm;
@@ -138,6 +138,8 @@ impl Runners {
     pub(super) fn new(swarm: &Swarm) -> Option<Self> {
         let group_of = if swarm.transfers {
             transfers::group_of
+        } else if swarm.workflows {
+            workflows::group_of
         } else if swarm.progress {
             progress::placement(swarm.groups)
         } else if swarm.moves && !swarm.before_streams {
@@ -205,7 +207,9 @@ impl Runners {
         let is_node_behind = *verdict == Verdict::NotExecuted(ErrorCode::InvalidArgument);
         // The checkers have to see a copy before its original is removed.
         let stores = matches!(operation.request, Request::ApplyTransfer(_) | Request::EnqueueBatch(_));
-        if is_node_behind || (stores && seen.is_behind(operation.group)) {
+        // Likewise the end of a called job before its caller learns of it.
+        let polls = matches!(runner.due.work, Work::Calls { .. });
+        if is_node_behind || ((stores || polls) && seen.is_behind(operation.group)) {
             return;
         }
         let mut result = verdict.result();

@@ -75,7 +75,7 @@ pub(crate) fn is_named(request: &Request) -> bool {
     name_in(request).is_some_and(|name| QUEUES.contains(&name) || TOPICS.contains(&name))
 }
 
-fn name_in(request: &Request) -> Option<&str> {
+pub(super) fn name_in(request: &Request) -> Option<&str> {
     Some(match request {
         Request::Purge(it) => &it.queue,
         Request::Redrive(it) => &it.queue,

@@ -12,7 +12,7 @@
 //! - In a world without faults, a client that waits for a message or for the end of a job is served in time.
 //!
 //! `moves` judges receives, conditions and moves between queues by the same witness, `progress` that each job gets its
-//! turn, and `transfers` that each job is in exactly one place.
+//! turn, `transfers` that each job is in exactly one place, and `workflows` the steps of jobs.
 //!
 //! # Caveats
 //! - The model has no budget. If an entry comes near its budget, the model gives that group up.
@@ -26,6 +26,7 @@ mod progress;
 mod schedules;
 mod transfers;
 mod witness;
+mod workflows;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -50,6 +51,7 @@ use moves::MovesChecker;
 pub(crate) use progress::ProgressChecker;
 pub(crate) use transfers::TransfersChecker;
 use witness::{Applied, Event, Witness};
+pub(crate) use workflows::WorkflowsChecker;
 
 /// The groups that have such queues.
 #[derive(Debug, Default)]
@@ -58,6 +60,7 @@ pub(crate) struct JobsChecker {
     pub(crate) moves: Option<MovesChecker>,
     pub(crate) progress: Option<ProgressChecker>,
     pub(crate) transfers: Option<TransfersChecker>,
+    pub(crate) workflows: Option<WorkflowsChecker>,
 }
 
 /// How often each rule was put to the test.
@@ -103,7 +106,7 @@ fn arrivals<'a>(applied: &'a Applied, state: &State) -> Vec<(&'a str, u64, &'a B
 }
 
 /// The messages that peeks at a queue show, by id. Those in transit are not among them.
-fn usable(state: &State, queue: &str) -> BTreeMap<u64, Pick> {
+pub(crate) fn usable(state: &State, queue: &str) -> BTreeMap<u64, Pick> {
     let mut picks = BTreeMap::new();
     for wanted in [MessageState::Ready, MessageState::Delayed, MessageState::InFlight, MessageState::Dead] {
         let peek = Peek { queue: queue.to_owned(), state: wanted, after: 0, count_max: BATCH_MAX };
@@ -152,11 +155,13 @@ impl JobsChecker {
         };
         let of_moves = QUEUES.into_iter().filter(|_| swarm.moves).map(|(_, group)| group);
         let moves = swarm.moves.then(|| MovesChecker::new(patience_us(swarm)));
-        let of_transfers = crate::workload::transfers::GROUPS.into_iter().filter(|_| swarm.transfers);
+        let of_transfers =
+            crate::workload::transfers::GROUPS.into_iter().filter(|_| swarm.transfers || swarm.workflows);
         let transfers = swarm.transfers.then(TransfersChecker::default);
         let groups =
             jobs::groups(swarm).chain(of_moves).chain(of_transfers).chain(homes.values().copied()).map(group).collect();
-        Self { groups, moves, transfers, progress: swarm.progress.then(|| ProgressChecker::new(homes)) }
+        let workflows = swarm.workflows.then(WorkflowsChecker::default);
+        Self { groups, moves, transfers, workflows, progress: swarm.progress.then(|| ProgressChecker::new(homes)) }
     }
 
     /// The committed state of each group that has a witness.
@@ -192,10 +197,11 @@ impl JobsChecker {
         self.states().try_for_each(|(group, state)| transfers.check_arrived(group, state))
     }
 
-    /// How often each rule of moves, progress and transfers was put to the test.
+    /// How often each rule of moves, progress, transfers and steps was put to the test.
     pub(crate) fn reached(&self) -> BTreeMap<&'static str, u64> {
         let all = self.moves.iter().map(|it| &it.reached).chain(self.progress.iter().map(|it| &it.reached));
         let all = all.chain(self.transfers.iter().map(|it| &it.reached));
+        let all = all.chain(self.workflows.iter().map(|it| &it.reached));
         all.flat_map(|reached| reached.0.clone()).collect()
     }
 
@@ -215,7 +221,12 @@ impl JobsChecker {
             unjudged.extend(group.unjudged.take().into_iter().flatten());
             let entry = group.written.remove(&(index, term));
             let entry = entry.ok_or_else(|| format!("{id}: entry {index} is committed, and no node has written it"))?;
-            group.apply(now_us, id, &entry, self.moves.as_mut(), self.progress.as_mut(), self.transfers.as_mut())?;
+            group.apply(
+                now_us,
+                id,
+                &entry,
+                (&mut self.moves, &mut self.progress, &mut self.transfers, &mut self.workflows),
+            )?;
             group.witness.compare(consensus)?;
         }
         unjudged.iter().try_for_each(|(operation, queue, verdict)| self.ended(now_us, operation, queue, verdict))
@@ -233,7 +244,12 @@ impl JobsChecker {
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
         let through = group.witness.index();
         entries.iter().filter(|entry| entry.index > through).try_for_each(|entry| {
-            group.apply(now_us, id, entry, self.moves.as_mut(), self.progress.as_mut(), self.transfers.as_mut())
+            group.apply(
+                now_us,
+                id,
+                entry,
+                (&mut self.moves, &mut self.progress, &mut self.transfers, &mut self.workflows),
+            )
         })
     }
 
@@ -258,24 +274,30 @@ impl JobsChecker {
     }
 }
 
+/// The checkers that span groups.
+type Models<'a> = (
+    &'a mut Option<MovesChecker>,
+    &'a mut Option<ProgressChecker>,
+    &'a mut Option<TransfersChecker>,
+    &'a mut Option<WorkflowsChecker>,
+);
+
 impl Group {
-    fn apply(
-        &mut self,
-        now_us: u64,
-        id: GroupId,
-        entry: &Entry,
-        moves: Option<&mut MovesChecker>,
-        progress: Option<&mut ProgressChecker>,
-        transfers: Option<&mut TransfersChecker>,
-    ) -> Check {
+    fn apply(&mut self, now_us: u64, id: GroupId, entry: &Entry, models: Models<'_>) -> Check {
+        let (moves, progress, transfers, workflows) = models;
         let at = |what| format!("{id}, entry {} at {} ms: {what}", entry.index, entry.log_ms);
         let applied = self.witness.apply(entry).map_err(at)?;
         self.ledger.take_if(|_| applied.is_near_budget());
         self.ledger.as_mut().map_or(Ok(()), |ledger| ledger.apply(now_us, entry, &applied)).map_err(at)?;
         let woken = self.witness.check(&applied).map_err(at)?;
-        transfers.map_or(Ok(()), |it| it.apply(id, entry, &applied, self.witness.queues())).map_err(at)?;
-        progress.map_or(Ok(()), |it| it.apply(id, entry.log_ms, &applied, self.witness.queues())).map_err(at)?;
+        workflows.as_mut().map_or(Ok(()), |it| it.apply(id, entry, &applied, &self.witness)).map_err(at)?;
+        transfers.as_mut().map_or(Ok(()), |it| it.apply(id, entry, &applied, self.witness.queues())).map_err(at)?;
+        progress
+            .as_mut()
+            .map_or(Ok(()), |it| it.apply(id, entry.log_ms, &applied, self.witness.queues()))
+            .map_err(at)?;
         moves
+            .as_mut()
             .map_or(Ok(()), |moves| moves.apply(now_us, (id, entry), &applied, self.witness.queues(), &woken))
             .map_err(at)
     }

@@ -99,6 +99,10 @@ impl Witness {
         self.machine.queue()
     }
 
+    pub(super) fn locks(&self) -> &trine_core::lock::State {
+        self.machine.lock()
+    }
+
     pub(super) fn apply(&mut self, entry: &Entry) -> Result<Applied, String> {
         let command = Command::read(entry, u32::MAX).map_err(|bad| bad.to_string())?;
         let timed_out = |machine: &Machine| machine.queue().totals().counts.timed_out;
