@@ -18,7 +18,7 @@ use crate::jobs::event::JobRef;
 use crate::lifecycle::Engine;
 use crate::request::{CopyKind, MovedCopy, NewMessage, Via, dedup_id_of};
 use crate::store::Store;
-use crate::store::job_options::{DeadFlags, JobOptions};
+use crate::store::job_options::{DeadFlags, GIVEN_UP, JobOptions};
 use crate::store::queues::Queue;
 
 /// Refuses the copies of a former leader that does not know of feature level 5 yet. A stream may have brought their jobs.
@@ -100,12 +100,9 @@ pub(super) fn store_copy(
 
     // Asked again, because `DropOldest` may have dropped the holder.
     let conflict = key_conflict(engine, queue, &copy, is_outdated);
-    let flags = DeadFlags {
-        outdated: is_outdated,
-        cannot_move: conflict.is_some() || copy.is_last_move,
-        given_up: copy.is_given_up,
-    };
-    if copy.unique_key.is_some() || copy.keep_ms > 0 || flags.cannot_move || flags.given_up {
+    let flags =
+        DeadFlags { outdated: is_outdated, cannot_move: conflict.is_some() || copy.is_last_move, given_up: false };
+    if copy.unique_key.is_some() || copy.keep_ms > 0 || flags.cannot_move {
         let options = JobOptions { first_ms: at.log_ms, keep_ms: copy.keep_ms, flags, ..JobOptions::default() };
         engine.store.job_options.insert(id, options);
     }
@@ -116,6 +113,9 @@ pub(super) fn store_copy(
     if let Some(steps) = copy.steps {
         engine.jobs.steps.adopt(&engine.store, id, steps, copy.step_details);
     }
+    if copy.is_given_up {
+        engine.give_up(id);
+    }
     Ok(stored)
 }
 
@@ -123,7 +123,7 @@ pub(super) fn store_copy(
 fn key_conflict(engine: &Engine, queue: &str, copy: &MovedCopy<'_>, is_outdated: bool) -> Option<String> {
     match engine.jobs.unique_keys.holder(&engine.store, queue, copy.unique_key?) {
         Some(holder) => Some(format!("job {holder} holds its unique key")),
-        None if copy.is_given_up => Some("its caller has gone on without it".to_owned()),
+        None if copy.is_given_up => Some(GIVEN_UP.to_owned()),
         None if is_outdated => Some("a newer job with its unique key has replaced it".to_owned()),
         None => None,
     }

@@ -101,7 +101,7 @@ fn settle_locally(engine: &mut Engine, id: Index, name: &str, ask: fn(&mut Engin
 
 fn finish_called_job(engine: &mut Engine, queue: &str, receipt: Receipt, result: &str) -> Result<(), Error> {
     engine.check_receipt(queue, receipt)?;
-    if !engine.jobs.steps.results.keep(&engine.store, receipt.id, result.as_bytes(), false) {
+    if !engine.jobs.keep_result(&engine.store, receipt.id, result.as_bytes(), false) {
         return Err(invalid(format!(
             "no step waits for job {} in this way: store the result in its record",
             receipt.id

@@ -161,6 +161,11 @@ impl Jobs {
         }
     }
 
+    /// Keeps the result of a job for its caller, even if a worker of a dead-letter queue has done it. False if it has none.
+    pub(crate) fn keep_result(&mut self, store: &Store, id: Index, value: &[u8], is_cached: bool) -> bool {
+        self.steps.results.keep(store, id, self.moves.shown_unique_key(store, id), value, is_cached)
+    }
+
     /// Whether a job stays in its queue when it dies, even if the queue has a dead-letter queue.
     pub(crate) fn stays_when_dead(&self, store: &Store, id: Index) -> bool {
         moves::stays_when_dead(store, id, self.joins.involves(store, id))

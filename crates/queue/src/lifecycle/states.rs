@@ -10,6 +10,7 @@ use crate::jobs::keys::HeldSlotKey;
 use crate::scheduling::Origin;
 use crate::store::attributes::Attributes;
 use crate::store::delivery::Marks;
+use crate::store::job_options::GIVEN_UP;
 use crate::store::losses::LossKind;
 use crate::store::table::Slot;
 use crate::time::{Deadline, Instants};
@@ -166,6 +167,19 @@ impl Engine {
     pub(crate) fn reject(&mut self, id: Index, note: String, elapsed_ms: u64) {
         self.leave_state(self.store.slot_of(id), id);
         self.bury(id, DeadReason::Rejected, note, elapsed_ms);
+    }
+
+    /// Marks a called job that no consumer has now, so that no bulk retry runs it. A dead letter becomes dead where it is,
+    /// because its queue may have workers too.
+    pub(crate) fn give_up(&mut self, id: Index) {
+        let is_alive = self.store.state_of(id) != Some(JobState::Dead);
+        let mut options = self.store.job_options.remove(&id).unwrap_or_default();
+        options.flags.given_up = true;
+        options.flags.cannot_move |= is_alive;
+        self.store.job_options.insert(id, options);
+        if is_alive {
+            self.reject(id, GIVEN_UP.to_owned(), self.store.time.now.elapsed_ms);
+        }
     }
 
     /// Blocks a ready job while an earlier job with its unique key holds that key, or was cancelled and may still run.

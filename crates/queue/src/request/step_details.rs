@@ -13,6 +13,8 @@ pub(crate) struct StepDetails {
     pub(crate) is_ignored: bool,
     /// See [`trine_protocol::queue::StepEntry::abandoned`].
     pub(crate) is_abandoned: bool,
+    /// The called job has failed after a worker last took this step.
+    pub(crate) is_failure_unseen: bool,
     /// The unique key of the called job, while the cluster watches that job.
     pub(crate) watched_key: String,
 }

@@ -5,6 +5,9 @@ use trine_base::ids::Index;
 
 use super::side_table::Row;
 
+/// [`DeadFlags::given_up`] in words.
+pub(crate) const GIVEN_UP: &str = "its caller has gone on without it";
+
 /// A record stores the fields by their positions, so a new one goes last, with a default that is left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobOptions {

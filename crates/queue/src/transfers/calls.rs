@@ -105,6 +105,14 @@ impl CallRunner {
             }
         }
 
+        // A backup copies one group after the other. It must not have a caller that has gone on beside a job without its mark,
+        // or a caller that still waits beside a released result.
+        if link.cluster.awaits_backup(link.group) {
+            to_give_up.clear();
+        }
+        if link.cluster.awaits_backup(link.group) || link.cluster.awaits_backup(there.group) {
+            to_release.clear();
+        }
         if !to_give_up.is_empty() {
             let step = Step::GiveUpCalls { queue: queue.clone(), calls: to_give_up.clone() };
             let states: Vec<CallState> = there.apply(step, None, Payer::default()).await?;
@@ -115,8 +123,7 @@ impl CallRunner {
             link.tell(Step::UpdateCalls { queue: self.queue.clone(), states: changes }).await?;
             self.hurry();
         }
-        // A backup may have copied the callers before they got these results.
-        if !to_release.is_empty() && !link.cluster.awaits_backup(there.group) {
+        if !to_release.is_empty() {
             link.cluster.delete_records(&queue, &cached).await;
             there.tell(Step::ReleaseResults { queue, keys: to_release }).await?;
             self.hurry();

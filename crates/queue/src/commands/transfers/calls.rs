@@ -64,8 +64,8 @@ pub(in crate::commands) fn give_up(engine: &mut Engine, call: &CallKey, id: Inde
     if engine.store.state_of(id) == Some(JobState::Running) {
         return CallState::Unknown;
     }
-    let mut options = engine.store.job_options.remove(&id).unwrap_or_default();
-    options.flags.given_up = !bugs::has(Bug::GivenUpCallRetried);
-    engine.store.job_options.insert(id, options);
+    if !bugs::has(Bug::GivenUpCallRetried) {
+        engine.give_up(id);
+    }
     CallState::GivenUp
 }

@@ -8,6 +8,7 @@ use trine_protocol::words::{counted, span};
 use super::{Explainer, cause};
 use crate::lifecycle::overflow;
 use crate::scheduling::choice;
+use crate::store::job_options::GIVEN_UP;
 
 /// A move that is under way, with its last error if it has one.
 fn moving(what: String, last_error: &str) -> FurtherCause {
@@ -61,8 +62,7 @@ impl Explainer<'_> {
         match about {
             About::Queue => self.queue_remarks(),
             About::Message(id) if self.store.is_given_up(*id) && self.store.slot_of(*id) == self.slot => {
-                let why = "its caller has gone on without it, so it runs again only if a retry names its id";
-                vec![cause("Steps", why)]
+                vec![cause("Steps", format!("{GIVEN_UP}, so it runs again only if a retry names its id"))]
             }
             About::Message(id) if self.queue.dead.contains(id) => self.dead_remarks(*id),
             About::Message(_) | About::Consumer(_) => Vec::new(),

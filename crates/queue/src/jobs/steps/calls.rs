@@ -102,6 +102,7 @@ impl Step {
         }
         self.due_ms = now_ms;
         self.since_ms = now_ms;
+        self.details.is_failure_unseen = true;
     }
 }
 
@@ -202,6 +203,7 @@ impl Steps {
     pub(super) fn take_watched(&mut self, store: &Store, take: &TakeStep, position: usize) {
         let Receipt { id, token } = take.receipt;
         let now_ms = store.time.now.log_ms;
+        let is_older_worker = self.by_job.get(&id).is_some_and(|list| list.resumed_by != Some(token));
         match (&take.action, self.step(id, position).watched_call()) {
             (StepAction::Called(value), Some((call, called))) => {
                 let done = CallState::Done { value: Some(value.clone()), cached_as: Some(called) };
@@ -212,11 +214,17 @@ impl Steps {
                 let why = why.split_once("has no result: ").map_or(why.as_str(), |(_, why)| why);
                 self.tell_caller(store, id, &call, &CallState::Dead(why.to_owned()));
             }
+            // An older worker compensates without asking, so it must not get a failure that a redrive has undone since the
+            // last poll. It looks at the job itself, and reports the failure again.
+            (_, Some((call, _))) if is_older_worker && self.step(id, position).interest() == Interest::Redrive => {
+                self.call_changed(store, &call, &CallState::Unfinished);
+            }
             // `CallLost` is among these, because the worker has only looked into the cache.
             _ => {}
         }
         self.edit(id, position, |step| {
             step.details.is_ignored = false;
+            step.details.is_failure_unseen = false;
             step.awaited_by = if step.due_ms > now_ms || step.has_failed() { token } else { 0 };
         });
     }
@@ -255,9 +263,12 @@ impl Steps {
     pub(crate) fn tell_running_caller(&mut self, store: &Store, caller: Index, call: &CallKey, state: &CallState) {
         let Some(position) = self.position_of_call(caller, call) else { return };
         self.tell_caller(store, caller, call, state);
-        if self.step(caller, position).state != StepState::Waiting {
-            self.edit(caller, position, |step| step.awaited_by = 0);
-        }
+        self.edit(caller, position, |step| {
+            step.details.is_failure_unseen = false;
+            if step.state != StepState::Waiting {
+                step.awaited_by = 0;
+            }
+        });
     }
 
     /// Changes the step that waits for a call.
@@ -290,7 +301,7 @@ impl Steps {
         let state = match event {
             JobEvent::Left { end: JobState::Done, .. } => {
                 // It may have been acknowledged without a result.
-                self.results.keep(store, id, b"", false);
+                self.results.keep(store, id, &call.1, b"", false);
                 self.results.state_of(call).expect("it was kept")
             }
             JobEvent::Left { end, .. } => CallState::Lost(crate::jobs::tombstones::describe_end(end).to_owned()),

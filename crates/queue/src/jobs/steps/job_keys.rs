@@ -21,13 +21,20 @@ const HASH_DIGITS: usize = 32;
 
 /// Whether a step of another job has sent this one.
 pub(super) fn was_called(store: &Store, id: Index) -> bool {
-    store.unique_key_of(id).is_some_and(|key| key.starts_with(CALL_PREFIX))
+    store
+        .unique_key_of(id)
+        .is_some_and(|key| key.starts_with(CALL_PREFIX) && (!store.rules.watches_calls || ends_with_hash(key)))
+}
+
+/// Tells the keys of calls from those that a program has chosen, such as `step:7`.
+fn ends_with_hash(key: &str) -> bool {
+    key.rsplit([':', '/']).next().is_some_and(|hash| hash.len() == HASH_DIGITS)
 }
 
 /// Whether this is the unique key of a job whose result the cluster takes to its caller.
 pub(crate) fn is_watched(store: &Store, key: &str) -> bool {
     let rest = key.strip_prefix(CALL_UNDER_KEY_PREFIX).or_else(|| key.strip_prefix(CALL_PREFIX));
-    store.rules.watches_calls && rest.is_some_and(|rest| rest.starts_with(WATCHED))
+    store.rules.watches_calls && rest.is_some_and(|rest| rest.starts_with(WATCHED)) && ends_with_hash(key)
 }
 
 /// Whether a job holds an ordering key while it waits, or one of its callers does.
@@ -53,9 +60,12 @@ pub(super) fn idempotency_key(store: &Store, id: Index) -> String {
 pub(super) fn call_key(store: &Store, caller: Index, caller_key: &str, step: &Step) -> String {
     let prefix = if blocks_ordering_key(store, caller) { CALL_UNDER_KEY_PREFIX } else { CALL_PREFIX };
     // A job that is sent instead of a lost one needs another key, or it could be taken for a duplicate.
-    let replaced = match &step.job {
-        Some(job) => format!("{:x}/", xxh3_128(&record::encode(job))),
-        None => String::new(),
+    // So do the jobs that it calls in turn.
+    let own_key = store.unique_key_of(caller).filter(|key| is_watched(store, key) && key.contains('/'));
+    let replaced = match (&step.job, own_key) {
+        (Some(job), _) => format!("{:x}/", xxh3_128(&record::encode(job))),
+        (None, Some(own_key)) => format!("{:x}/", xxh3_128(own_key.as_bytes())),
+        (None, None) => String::new(),
     };
     let hash = xxh3_128(&record::encode(&(caller_key, &step.name)));
     let watched = if store.rules.watches_calls { WATCHED } else { "" };

@@ -346,8 +346,10 @@ impl Steps {
     /// Notes that a delivery in flight is snoozed. None if it does not wait for a step.
     pub(crate) fn suspend(&mut self, store: &Store, Receipt { id, token }: Receipt) -> Option<Suspension> {
         let StepList { advanced_by, resumed_by, .. } = *self.by_job.get(&id)?;
-        let was_raised =
-            |step: &Step| step.has_failed() && step.awaited_by == token && step.details.failure != Failure::GivingUp;
+        let was_raised = |step: &Step| {
+            let still_waits = step.details.is_failure_unseen || step.details.failure == Failure::GivingUp;
+            step.has_failed() && step.awaited_by == token && !still_waits
+        };
         for position in self.positions(id, was_raised) {
             self.edit(id, position, |step| step.awaited_by = 0);
             // A newer worker says so itself if the job has caught the failure, which its later attempts then have to meet too.

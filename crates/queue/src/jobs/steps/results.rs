@@ -65,9 +65,12 @@ pub(super) fn call_of(store: &Store, id: Index) -> Option<CallKey> {
 }
 
 impl Results {
-    /// Keeps the result of a job that is about to be acknowledged. Returns false if no caller would collect it.
-    pub(crate) fn keep(&mut self, store: &Store, id: Index, value: &[u8], is_cached: bool) -> bool {
-        let Some(call) = call_of(store, id) else { return false };
+    /// Keeps the result of a job with this unique key that is about to be acknowledged. Returns false if no caller would collect it.
+    pub(crate) fn keep(&mut self, store: &Store, id: Index, key: &str, value: &[u8], is_cached: bool) -> bool {
+        if !job_keys::is_watched(store, key) {
+            return false;
+        }
+        let call = (store.queue_of(id).name.to_string(), key.to_owned());
         if !self.rows.contains(&call) {
             let result = CallResult {
                 id,

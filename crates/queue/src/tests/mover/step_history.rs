@@ -177,7 +177,7 @@ fn no_bulk_retry_runs_a_call_that_was_given_up() {
                 assert!(group.resume().1.handled);
             }
             group.retry_all("shipping");
-            assert_eq!(group.state.deliverable("shipping"), 0);
+            assert_eq!(["shipping", "shipping-dead"].map(|queue| group.state.deliverable(queue)), [0, 0]);
         }
     }
 }
@@ -193,6 +193,25 @@ fn a_call_that_is_redriven_first_cannot_be_given_up() {
         group.finish_ship("7");
         group.settle();
         assert_eq!(group.resume().1.step.value, "7");
+    }
+}
+
+#[test]
+fn a_call_that_fails_just_before_the_snooze_wakes_its_caller() {
+    for is_purged in [false, true] {
+        // The last one has an older worker.
+        for (mut group, receipt) in orders().into_iter().chain([running()]) {
+            group.call_ship(receipt);
+            if is_purged {
+                group.call(Purge { queue: "shipping".into(), state: None }).unwrap();
+            } else {
+                group.nack("shipping", true);
+            }
+            group.suspend(receipt);
+            assert_eq!(group.job("q", receipt.id).state, JobState::Waiting);
+            let (_, entry) = group.resume();
+            assert_eq!((entry.step.state, entry.handled), (StepState::Failed, false));
+        }
     }
 }
 
@@ -261,4 +280,38 @@ fn to_end_a_back_off_ends_no_sleep() {
     group.call(Nack { queue: "q".into(), receipt, ..Nack::default() }).unwrap();
     group.call(RunJob { queue: "q".into(), job: receipt.id.into() }).unwrap();
     assert_eq!(group.resume().1.step.state, StepState::Waiting);
+}
+
+#[test]
+fn a_worker_of_the_dead_letter_queue_can_finish_a_call() {
+    let [_, mut group] = callers();
+    group.nack("shipping", true);
+    group.settle();
+    let receipt = group.take("shipping-dead");
+    group.call(UpdateSteps::new("shipping-dead", receipt, StepChange::Finish("7".into()))).unwrap();
+    group.settle();
+    assert_eq!(group.resume().1.step.value, "7");
+}
+
+#[test]
+fn an_older_worker_gets_no_failure_from_the_last_poll() {
+    let [_, mut group] = callers();
+    group.nack("shipping", true);
+    group.settle();
+    let receipt = group.take("q");
+    assert_eq!(group.step(receipt, "ship", StepAction::Calling).0, StepState::Waiting);
+    assert_eq!(group.step(receipt, "ship", StepAction::CallFailed("it is dead".into())).0, StepState::Failed);
+}
+
+#[test]
+fn a_job_that_is_called_anew_does_not_meet_the_calls_of_the_lost_one() {
+    let hash = "a".repeat(32);
+    let [first, second] = ["", "1/"].map(|replaced| {
+        let mut group = Group::default();
+        group.submit("q", "b", unique(&format!("step:watched:{replaced}{hash}")));
+        let receipt = group.take("q");
+        group.try_step(receipt, "ship", StepAction::Calling).unwrap()
+    });
+    assert_eq!(first.key, second.key, "the idempotency key");
+    assert_ne!(first.steps[0].unique, second.steps[0].unique);
 }
