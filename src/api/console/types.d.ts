@@ -81,9 +81,10 @@ type Course = {
 type Content = { body: Data; headers: Record<string, string>; priority: number; key?: string; tenant?: string };
 type Message = Course & Content & { id: number };
 type Failure = { reason: string; at_ms?: number };
+type StepWait = { what: string; since_ms: number };
 /** The console adds `as_of` of the answer that had the message. */
-type Found = Message & { state: State; partition?: number; task?: string; failure?: Failure; as_of?: string };
-type Criteria = { queue: string; state?: State; ids?: number[]; cause?: string };
+type Found = Message & { state: State; partition?: number; task?: string; failure?: Failure; wait?: StepWait; as_of?: string };
+type Criteria = { queue: string; state?: State; ids?: number[]; cause?: string; steps?: "begun" | "waiting" };
 type Selected = Criteria & { as_of: string };
 type Extent = { examined: number; total: number; next?: string };
 /** The console adds the flags. */
@@ -206,6 +207,7 @@ type Answers = {
   "queue/state": Job;
   "queue/send": Sent;
   "queue/run": unknown;
+  "queue/signal": { duplicate: boolean; late: boolean };
   "queue/cancel": unknown;
   "queue/set-flow": unknown;
   "queue/amend": unknown;

@@ -90,6 +90,8 @@ def main() -> None:
             page.set_default_timeout(PATIENCE_MS)
             page.goto(nodes[0].url)
             page.get_by_text("Held by").first.wait_for()
+            # On a slow machine the cluster is older than five minutes by now, and the charts would show an hour.
+            page.get_by_role("link", name="5 min", exact=True).click()
             page.wait_for_timeout(3_000)
             if arguments.all:
                 take_all(page, nodes[0], arguments.all, views(nodes[0]))

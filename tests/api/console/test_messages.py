@@ -287,6 +287,75 @@ class Messages(Browsing):
         rows.get_by_role("link", name=f"Message {called['id']} of parcels/#?").click()
         expect(self.main.locator("pre")).to_have_text("a parcel")
 
+    def suspend(self, queue: str, name: str, **wait: object) -> int:
+        """Sends a job that has a failed step, and then waits in another one."""
+        job = self.node("queue/send", queue=queue, body={"text": "an order"})["id"]
+        ask = partial(self.node, queue=queue, receipt=self.node.take(queue, visibility_ms=600_000)["receipt"])
+        ask("queue/fail-step", name="charge", attempts=1, reason=json.dumps({"type": "Declined", "message": MARKUP, "data": {"code": 51}}))
+        ask("queue/snooze", delay_ms=ask("queue/step", name=name, **wait)["left_ms"])
+        return int(job)
+
+    def test_waiting_jobs_are_grouped_by_their_wait_and_get_a_signal(self) -> None:
+        job, _ = (self.suspend("approvals", "approved", wait={}) for _ in range(2))
+        self.suspend("approvals", MARKUP, sleep_ms=90_000_000)
+        self.node("queue/send", queue="approvals", body={"text": "a reminder"}, delay_ms=600_000)
+        self.open("queues/approvals")
+        self.main.get_by_role("link", name="3 in steps").click()
+        expect(self.rows("Scheduled messages")).to_have_count(4)
+        self.assert_sound()
+        self.main.get_by_role("link", name=re.compile("^2 waits for the signal 'approved' the longest since")).click()
+        expect(self.rows("Scheduled messages")).to_have_text([re.compile(r"waits for the signal 'approved' since .*\)\d\u2013")] * 2)
+        self.main.get_by_role("link", name=f"Message {job}", exact=True).click()
+        expect(self.main.get_by_role("list", name="Steps").locator("code")).to_have_text(f"Declined: {MARKUP}")
+        self.button("Run now").click()
+        self.confirm("does not end its wait in 'approved'", "Go back")
+        self.button("Send signal").click()
+        self.dialog.get_by_label("Value").fill("Ann")
+        self.dialog.get_by_role("button", name="Send").click()
+        expect(self.dialog).to_contain_text("The value is not JSON")
+        self.dialog.get_by_label("Value").fill('"Ann"')
+        self.confirm("Only the first signal", "Send")
+        shown = self.node("queue/state", queue="approvals", job={"id": job})
+        self.assertEqual((shown["state"], shown["steps"][-1]["value"]), ("waiting", {"text": '"Ann"'}))
+        self.button("Send signal").click()
+        self.dialog.get_by_label("Name").fill("approved")
+        self.dialog.get_by_role("button", name="Send").click()
+        expect(self.dialog).to_contain_text("The signal has no effect")
+
+    def test_questions_warn_of_half_done_jobs_and_of_a_sleep_that_ends(self) -> None:
+        job = self.suspend("trials", "month", sleep_ms=90_000_000)
+        self.node("queue/send", queue="trials", body={"text": "a reminder"}, delay_ms=600_000)
+        self.open("queues/trials?state=scheduled")
+        self.button("Purge").click()
+        expect(self.dialog.locator("option:checked")).to_have_text("Scheduled messages (2, 1 of them half done)")
+        self.confirm("1 job of this queue is half done", "Go back")
+        self.main.get_by_label("Choose all on this page").check()
+        for action in ["Delete 2 chosen", f"Cancel: message {job}"]:
+            self.button(action).click()
+            self.confirm("1 job is half done", "Go back")
+        self.button(f"Run now: message {job}").click()
+        self.confirm("ends its sleep 'month' early", "End the sleep")
+        self.node("queue/nack", queue="trials", receipt=self.node.take("trials")["receipt"], reason="no card", reject=True)
+        self.open("queues/trials?state=dead")
+        self.button("Delete 1 message: no card").click()
+        self.confirm("1 job is half done", "Delete")
+
+    def test_below_level_5_scheduled_jobs_are_listed_and_purged(self) -> None:
+        def refuse_steps(route: Route) -> None:
+            if '"steps"' in (route.request.post_data or ""):
+                route.fulfill(status=409, json={"code": "InvalidArgument", "detail": "SearchMessages needs feature level 5, and the cluster has 4"})
+            else:
+                route.fallback()
+
+        self.suspend("older", "approved", wait={})
+        self.page.route(re.compile("/v1/queue/(search|causes|count)$"), refuse_steps)
+        self.open("queues/older?state=scheduled")
+        expect(self.rows("Scheduled messages")).to_have_count(1)
+        expect(self.main).not_to_contain_text("feature level")
+        self.button("Purge").click()
+        self.confirm("may be half done", "Purge")
+        self.expect_toast("Removed 1 message")
+
     def test_of_a_thousand_steps_the_waiting_one_comes_first_and_each_is_found(self) -> None:
         job = self.node("queue/send", queue="imports", body={"text": "a long one"})["id"]
         step = partial(self.node, "queue/step", queue="imports", receipt=self.node.take("imports", visibility_ms=600_000)["receipt"])

@@ -63,21 +63,33 @@ export function listing(criteria, after, isHeld) {
   return live("queue/search", { ...criteria, after }, { slot: `${criteria.state} ${criteria.queue}`, everyMs, isHeld, load });
 }
 
+/** @param {number | undefined} one @param {number | undefined} other */
+const earlier = (one, other) => (one && other ? Math.min(one, other) : (one ?? other));
+
 /**
- * The causes of the failures in a state, the most frequent first.
+ * The messages of a state that have a cause. That of a scheduled job is what it waits for in its steps.
+ * @param {string} queue
+ * @param {State | undefined} state
+ * @param {string} [cause] Without it, any.
+ * @returns {Criteria}
+ */
+export const withCause = (queue, state, cause) => ({ queue, state, cause, steps: state === "scheduled" ? "waiting" : undefined });
+
+/**
+ * The causes in a state, the most frequent first.
  * @param {string} queue
  * @param {State} state
  * @param {number} stepsMax
  */
 export function causes(queue, state, stepsMax = CAUSE_STEPS_MAX) {
   async function load() {
-    const all = { ...(await call("queue/causes", { queue, state })), steps: 1 };
+    const all = { ...(await call("queue/causes", withCause(queue, state))), steps: 1 };
     for (; all.next && all.steps < stepsMax; all.steps++) {
-      const { groups, examined, next } = await call("queue/causes", { queue, state, after: all.next });
+      const { groups, examined, next } = await call("queue/causes", { ...withCause(queue, state), after: all.next });
       Object.assign(all, { next, examined: all.examined + examined });
       for (const older of groups) {
         const known = all.groups.find(({ cause }) => cause === older.cause);
-        if (known) Object.assign(known, { count: known.count + older.count, first_ms: older.first_ms ?? known.first_ms });
+        if (known) Object.assign(known, { count: known.count + older.count, first_ms: earlier(older.first_ms, known.first_ms) });
         else all.groups.push(older);
       }
     }
@@ -100,6 +112,21 @@ export async function countAll(criteria, isWanted) {
     messages += answer.messages;
     after = answer.next;
     if (!after || !isWanted()) return { messages, selection: { ...criteria, as_of: answer.as_of } };
+  }
+}
+
+/**
+ * Counts the jobs among some messages that have a step or a signal. Undefined if the cluster cannot tell before its upgrade.
+ * @param {Criteria[]} parts
+ * @param {() => boolean} isWanted
+ */
+export async function countHalfDone(parts, isWanted) {
+  try {
+    const begun = parts.map(({ queue, state, ids, cause }) => countAll({ queue, state, ids, cause, steps: "begun" }, isWanted));
+    return (await Promise.all(begun)).reduce((sum, { messages }) => sum + messages, 0);
+  } catch (error) {
+    if (needsUpgrade(error)) return undefined;
+    throw error;
   }
 }
 

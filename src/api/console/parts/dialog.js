@@ -29,12 +29,12 @@ function toast(tone, text) {
 
 /**
  * Does what destroys nothing, and shows the result.
- * @param {() => Promise<string>} action
+ * @param {() => Promise<string>} action Returns what it has done: nothing if it asks first.
  */
 export function act(action) {
   action()
     .then(
-      (text) => toast("good", text),
+      (text) => text && toast("good", text),
       (error) => toast("bad", sentence(error.message)),
     )
     .finally(refresh);

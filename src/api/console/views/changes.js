@@ -3,7 +3,8 @@
 import { h } from "../lib/dom.js";
 import { count, counted } from "../lib/format.js";
 import { STATE_NAMES, STATES } from "../lib/queues.js";
-import { changeAll, countAll, selectionsOf } from "../lib/search.js";
+import { changeAll, countAll, countHalfDone, selectionsOf } from "../lib/search.js";
+import { notice } from "../parts/basics.js";
 import { ask, askAfter, field } from "../parts/dialog.js";
 
 const ONLY_THESE = "A message that comes or changes its state from now on stays.";
@@ -14,6 +15,22 @@ const messagesIn = (number, state) => counted(number, `${STATES[state].toLowerCa
 
 /** @param {string | undefined} cause */
 export const ofCause = (cause) => cause !== undefined && h("code.quoted", cause);
+
+/**
+ * @param {number | undefined} jobs Undefined if the cluster cannot count them.
+ * @param {string} [where]
+ */
+export function halfDoneWarning(jobs, where = "") {
+  if (jobs === 0) return null;
+  const title = jobs ? `${counted(jobs, "job")}${where} ${jobs === 1 ? "is" : "are"} half done. ` : "Jobs with steps may be half done. ";
+  return notice("warning", title, h("span.muted", "A job that is removed neither finishes its steps nor undoes them."));
+}
+
+/** @param {Criteria} criteria @param {() => boolean} isWanted */
+async function countToRemove(criteria, isWanted) {
+  const all = await countAll(criteria, isWanted);
+  return { ...all, halfDone: all.messages > 0 ? await countHalfDone([criteria], isWanted) : 0 };
+}
 
 /** @param {string} placeholder */
 export const rateField = (placeholder) =>
@@ -51,16 +68,18 @@ export function purge(queue, shown) {
   const states = [...STATE_NAMES, undefined];
   askAfter(
     `Purge ${queue}?`,
-    (isWanted) => Promise.all(states.map((state) => countAll({ queue, state }, isWanted))),
+    (isWanted) => Promise.all(states.map((state) => countToRemove({ queue, state }, isWanted))),
     (counts) => {
-      const options = states.map((state, at) =>
-        h("option", { value: at, selected: state === shown }, `${state ? STATES[state] : "All"} messages (${count(counts[at].messages)})`),
-      );
+      const options = states.map((state, at) => {
+        const { messages, halfDone } = counts[at];
+        const numbers = count(messages) + (halfDone ? `, ${count(halfDone)} of them half done` : "");
+        return h("option", { value: at, selected: state === shown }, `${state ? STATES[state] : "All"} messages (${numbers})`);
+      });
       ask(
         {
           title: `Purge ${queue}?`,
           text: `This removes the messages for good. ${ONLY_THESE} So do the queue and its policy.`,
-          fields: field("Remove", h("select", { name: "state" }, options)),
+          fields: [field("Remove", h("select", { name: "state" }, options)), halfDoneWarning(counts.at(-1)?.halfDone, " of this queue")],
           verb: "Purge",
           destroys: true,
         },
@@ -74,13 +93,13 @@ export function purge(queue, shown) {
 export function deleteGroup(queue, state, cause) {
   askAfter(
     `Delete messages of ${queue}?`,
-    (isWanted) => countAll({ queue, state, cause }, isWanted),
-    ({ messages, selection }) =>
+    (isWanted) => countToRemove({ queue, state, cause }, isWanted),
+    ({ messages, halfDone, selection }) =>
       ask(
         {
           title: `Delete ${messagesIn(messages, state)} of ${queue}?`,
           text: `This removes those with this cause for good. ${ONLY_THESE}`,
-          fields: ofCause(cause),
+          fields: [ofCause(cause), halfDoneWarning(halfDone)],
           verb: "Delete",
           destroys: true,
         },
@@ -125,15 +144,16 @@ const ids = (rows) =>
 
 /** @param {string} queue @param {Found[]} rows @param {() => void} done */
 export function deleteChosen(queue, rows, done) {
-  ask(
-    {
-      title: `Delete ${counted(rows.length, "message")} of ${queue}?`,
-      text: "This removes those with these ids for good. One that has changed its state since the list showed it stays.",
-      fields: ids(rows),
-      verb: "Delete",
-      destroys: true,
+  const title = `Delete ${counted(rows.length, "message")} of ${queue}?`;
+  const text = "This removes those with these ids for good. One that has changed its state since the list showed it stays.";
+  const selections = selectionsOf(queue, rows);
+  askAfter(
+    title,
+    (isWanted) => countHalfDone(selections, isWanted),
+    (halfDone) => {
+      const fields = [ids(rows), halfDoneWarning(halfDone)];
+      ask({ title, text, fields, verb: "Delete", destroys: true }, () => remove(queue, rows.length, selections).finally(done));
     },
-    () => remove(queue, rows.length, selectionsOf(queue, rows)).finally(done),
   );
 }
 

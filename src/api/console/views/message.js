@@ -8,17 +8,23 @@ import { REASONS, STATES } from "../lib/queues.js";
 import { href } from "../lib/route.js";
 import { find } from "../lib/search.js";
 import { may } from "../lib/session.js";
-import { badge, card, facts, forbidden, heading, loaded, moment, notice } from "../parts/basics.js";
+import { badge, card, facts, forbidden, heading, loaded, moment, notice, sinceWhen } from "../parts/basics.js";
 import { block, show } from "../parts/data.js";
 import { finishedJobs, outcome } from "./finished.js";
-import { jobButtons } from "./queue-actions.js";
-import { steps } from "./steps.js";
+import { jobButtons, signalButton } from "./queue-actions.js";
+import { dueIn, openWaits, steps } from "./steps.js";
 
 /**
  * The state of the message of a job that is in its queue.
  * @type {Record<string, State | undefined>}
  */
 const STATE_OF_JOB = { waiting: "ready", delayed: "scheduled", running: "in_flight", dead: "dead" };
+
+/**
+ * A job may go from one wait to the next without a new attempt.
+ * @param {Job} job
+ */
+const stageOf = (job) => JSON.stringify([job.state, job.message?.deliveries, openWaits(job).map(({ name }) => name)]);
 
 /**
  * A job's state has no body and no last failure, so a search brings those whenever it has changed. They stay when the job leaves.
@@ -30,7 +36,7 @@ async function load(queue, id, before) {
   const mayTake = may("queue:take", queue);
   const job = await call("queue/state", { queue, job: { id } });
   const state = STATE_OF_JOB[job.state];
-  const isKnown = before?.content && before.state === job.state && before.message?.deliveries === job.message?.deliveries;
+  const isKnown = before?.content && stageOf(before) === stageOf(job);
   if (isKnown || !state || !mayTake) return Object.assign(job, { content: before?.content });
   const { messages } = await find({ queue, ids: [id] }, undefined, 1, state);
   return Object.assign(job, { content: messages.find((message) => message.id === id) ?? before?.content });
@@ -50,7 +56,7 @@ export function messageView(queue, id) {
         [queue, href(["queues", queue], { state })],
       ],
       badges: word && (state ? badge(STATES[state], state) : outcome(word === "gone" && ended ? ended.outcome : word)),
-      actions: state && !shown.data?.moved_to && jobButtons(queue, id, state, ""),
+      actions: state && shown.data && !shown.data.moved_to && [signalButton(queue, id, shown.data), jobButtons(queue, id, state, "")],
     }),
     loaded(
       shown,
@@ -121,15 +127,17 @@ function lastFailure({ reason, at_ms }, headers) {
 
 /** @param {string} queue @param {Job} job @param {FinishedJob | undefined} ended @param {number} passedMs */
 function details(queue, { state, message, content, unique, join }, ended, passedMs) {
+  const wait = state === "delayed" ? content?.wait : undefined;
   return facts([
     ["Queue", h("a", { href: href(["queues", queue]) }, queue)],
     ["Task", content?.task ?? ended?.task],
-    ["Age", message && age(message.age_ms + passedMs)],
+    // The age of a job starts over whenever it wakes.
+    wait ? ["Waiting", sinceWhen(wait.since_ms)] : ["Age", message && age(message.age_ms + passedMs)],
     ["Died", message?.dead && moment(message.dead.since_ms)],
     ["Ended", ended && moment(ended.ended_ms)],
     ["Time in the queue", ended && duration(ended.age_ms)],
     ["Last attempt ran for", ended?.duration_ms !== undefined && duration(ended.duration_ms)],
-    [state === "running" ? "Times out in" : "Due in", message?.due_in_ms && age(message.due_in_ms - passedMs)],
+    [state === "running" ? "Times out in" : "Due in", message && dueIn({ ...message, wait }, passedMs)],
     ["Attempts", message?.deliveries ?? ended?.attempts],
     ["Consumer", message?.consumer],
     ["Priority", content?.priority],

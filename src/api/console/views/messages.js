@@ -5,19 +5,20 @@ import { age, count, counted, visible } from "../lib/format.js";
 import { redraw, since } from "../lib/live.js";
 import { canRetry, partitionName, STATES } from "../lib/queues.js";
 import { here, href, replace, withQuery } from "../lib/route.js";
-import { listing } from "../lib/search.js";
+import { listing, withCause } from "../lib/search.js";
 import { may } from "../lib/session.js";
-import { badge, button, card, empty, forbidden, loaded, moment, progress } from "../parts/basics.js";
+import { badge, button, card, empty, forbidden, loaded, moment, progress, sinceWhen } from "../parts/basics.js";
 import { preview } from "../parts/data.js";
 import { filter, pager, table } from "../parts/table.js";
 import { buryChosen, deleteChosen, retryChosen } from "./changes.js";
 import { jobButtons } from "./queue-actions.js";
+import { dueIn } from "./steps.js";
 
 /** @type {Record<State, string>} */
 const NONE = {
   ready: "Messages wait here until a consumer takes them.",
   in_flight: "A message is in flight from its delivery to its acknowledgement.",
-  scheduled: "Messages wait here for their time.",
+  scheduled: "Messages wait here for their time, and jobs for their steps.",
   retrying: "Messages wait here after a failed attempt.",
   dead: "A message dies when it runs out of attempts or is rejected.",
 };
@@ -60,7 +61,8 @@ export function messages(queue, state, shown, narrower) {
   const by = chosenField();
   const [, id] = find?.match(/^\s*([1-9]\d{0,14})(?:#\d+)?\s*$/) ?? [];
   if (find && by === "id" && !id) return card(title, null, empty("search", "That is no id", "An id is a number, such as 41."));
-  const criteria = { queue, state, cause, ...(find && (by === "id" ? { ids: [Number(id)] } : { [by]: find })) };
+  const group = cause ? withCause(queue, state, cause) : { queue, state };
+  const criteria = { ...group, ...(find && (by === "id" ? { ids: [Number(id)] } : { [by]: find })) };
   const list = JSON.stringify([criteria, after]);
   if (choice.list !== list) choice = { list, keys: new Set() };
   const found = listing(criteria, after, choice.keys.size > 0);
@@ -161,7 +163,7 @@ function columns(queue, state, passedMs) {
       ? ["Died", ({ dead }) => dead && moment(dead.since_ms)]
       : state === "ready"
         ? ["Age", (message) => age(message.age_ms + passedMs)]
-        : [state === "in_flight" ? "Times out in" : "Due in", ({ due_in_ms }) => (due_in_ms ? age(due_in_ms - passedMs) : "–")];
+        : [state === "in_flight" ? "Times out in" : "Due in", (message) => dueIn(message, passedMs) ?? "–"];
   return [
     {
       title: "Id",
@@ -175,7 +177,10 @@ function columns(queue, state, passedMs) {
     {
       title: "Body",
       class: "main fills",
-      cell: ({ body, failure }) => [h("code", preview(body)), failure && h("small.failure", failure.reason)],
+      cell: ({ body, failure, wait }) => {
+        const remark = wait ? [wait.what, " ", sinceWhen(wait.since_ms)] : failure?.reason;
+        return [h("code", preview(body)), remark && h("small.failure", remark)];
+      },
     },
     { title: "Attempts", class: "number wide", cell: (message) => count(message.deliveries) },
     { title, class: "number", cell },

@@ -5,7 +5,10 @@ import { h } from "../lib/dom.js";
 import { partitionName } from "../lib/queues.js";
 import { may } from "../lib/session.js";
 import { button } from "../parts/basics.js";
-import { act, ask, field } from "../parts/dialog.js";
+import { parsed } from "../parts/data.js";
+import { act, ask, askAfter, field } from "../parts/dialog.js";
+import { halfDoneWarning } from "./changes.js";
+import { openWaits } from "./steps.js";
 
 /** @param {string} [queue] Without it, the user names one. */
 export function sendTest(queue) {
@@ -50,19 +53,76 @@ export function setFlow(queue, flow) {
     );
 }
 
+/** @param {string} queue @param {number} id @param {Job} job */
+export function signalButton(queue, id, job) {
+  if (!may("queue:send", queue) || !(job.steps?.length || job.content?.task)) return null;
+  const awaited = openWaits(job).filter(({ kind }) => kind === "wait");
+  const nameProps = { name: "name", required: true, list: "signals", spellcheck: "false", autocapitalize: "off" };
+  const question = {
+    title: `Send a signal to message ${id}`,
+    text: "The job gets the value at its wait with this name, now or later. Only the first signal of a name counts.",
+    fields: [
+      field("Name", h("input", { ...nameProps, value: awaited.at(-1)?.name })),
+      h(
+        "datalist",
+        { id: "signals" },
+        awaited.map(({ name }) => h("option", { value: name })),
+      ),
+      field("Value as JSON", h("textarea", { name: "value", rows: 3, spellcheck: "false", placeholder: "null" })),
+    ],
+    verb: "Send",
+  };
+  const send = async (/** @type {Record<string, string>} */ { name, value }) => {
+    const text = value.trim() || "null";
+    if (parsed(text) === undefined) throw new Error('the value is not JSON: put a text in double quotes, as in "Ann"');
+    const { duplicate, late } = await call("queue/signal", { queue, job: { id }, name, value: { text } });
+    if (duplicate || late) throw new Error(`the signal has no effect: ${late ? "its wait has timed out" : "the job has one of this name"}`);
+    return `Sent the signal '${name}' to message ${id}.`;
+  };
+  return button("Send signal", "send", () => ask(question, send));
+}
+
+/**
+ * Names the first of some steps.
+ * @param {Step[]} steps
+ */
+const named = ([first, ...others]) => `'${first.name}'${others.length > 0 ? ` and ${others.length} more` : ""}`;
+
+/**
+ * Asks first if the job waits in its steps, because this ends its sleeps for good, and none of its other waits.
+ * @param {string} queue
+ * @param {number} id
+ * @param {State} state
+ */
+async function runNow(queue, id, state) {
+  const request = { queue, job: { id } };
+  const run = (/** @type {string} */ outcome) => call("queue/run", request).then(() => `Message ${id} ${outcome}.`);
+  const waits = state === "scheduled" ? openWaits(await call("queue/state", request)) : [];
+  if (waits.length === 0) return run("is ready");
+  const sleeps = waits.filter(({ kind }) => kind === "sleep");
+  const others = waits.filter(({ kind }) => kind !== "sleep");
+  const endsSleep = sleeps.length > 0;
+  const text = [
+    endsSleep ? `This ends its sleep ${named(sleeps)} early, so the steps after it run now.` : "The job will run and then wait again.",
+    others.length > 0 && ` This does not end its wait in ${named(others)}, which needs a signal or the end of a called job.`,
+  ];
+  const question = { title: `Run message ${id} now?`, text, verb: endsSleep ? "End the sleep" : "Run it anyway", destroys: endsSleep };
+  ask(question, () => run(endsSleep ? "no longer sleeps" : "will run and then wait again"));
+  return "";
+}
+
 /** @param {string} queue @param {number} id @param {State} state @param {string} kind `bare` shows only the icons. */
 export function jobButtons(queue, id, state, kind) {
   if (!may("queue:manage", queue)) return null;
   const [run, remove] = state === "dead" ? ["Retry", "Delete"] : ["Run now", "Cancel"];
-  const ready = () =>
-    act(async () => {
-      await call("queue/run", { queue, job: { id } });
-      return `Message ${id} is ready.`;
-    });
-  const cancel = () =>
+  const ready = () => act(() => runNow(queue, id, state));
+  const title = `${remove} message ${id} of ${queue}?`;
+  const cancel = () => askAfter(title, () => call("queue/state", { queue, job: { id } }), askToCancel);
+  const askToCancel = (/** @type {Job} */ { steps }) =>
     ask(
       {
-        title: `${remove} message ${id} of ${queue}?`,
+        title,
+        fields: halfDoneWarning(steps?.length ? 1 : 0),
         text: `This removes the message for good.${state === "in_flight" ? " Its consumer can no longer acknowledge it." : ""}`,
         verb: `${remove} the message`,
         destroys: true,

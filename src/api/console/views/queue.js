@@ -11,7 +11,7 @@ import { may } from "../lib/session.js";
 import { badge, button, card, facts, figure, forbidden, heading, loaded, notice, sinceWhen } from "../parts/basics.js";
 import { chart, spans } from "../parts/chart.js";
 import { table } from "../parts/table.js";
-import { causesCard } from "./causes.js";
+import { causesCard, waitingInSteps, waitsCard } from "./causes.js";
 import { purge } from "./changes.js";
 import { lastMove, sourcesNotice, sourcesOf } from "./dead-letters.js";
 import { finished } from "./finished.js";
@@ -70,6 +70,7 @@ export function queueView(queue) {
         "div.stack",
         isCurrent && may("queue:take", queue) && searchField(),
         isCurrent && !isSearch && hasFailed && data && countOf(data, state) > 0 && causesCard(queue, state, countOf(data, state)),
+        isCurrent && !isSearch && state === "scheduled" && waitsCard(queue),
         isSearch || state ? messages(queue, isSearch && !query.only ? undefined : state, data, state) : finished(queue),
       ),
       h(
@@ -119,12 +120,16 @@ function tiles(queue, data, past, current) {
       h("strong", number === undefined ? "–" : count(number)),
       remark && h("small", remark),
     );
-  const oldest = !!data?.ready && `oldest ${age(data.oldest_ready_ms)}`;
+  /** @type {Partial<Record<State, Child>>} */
+  const remarks = {
+    ready: !!data?.ready && `oldest ${age(data.oldest_ready_ms)}`,
+    scheduled: past && data && countOf(data, "scheduled") > 0 && waitingInSteps(queue),
+  };
   const done = past ? past.data?.samples.reduce((sum, sample) => sum + sample.acknowledged, 0) : undefined;
   return h(
     "nav.tiles.six",
     { "aria-label": "Messages by state" },
-    STATE_NAMES.map((name) => tile(name, STATES[name], data && countOf(data, name), name === "ready" && oldest)),
+    STATE_NAMES.map((name) => tile(name, STATES[name], data && countOf(data, name), remarks[name])),
     past && tile("finished", "Finished", done, "done, last hour"),
   );
 }

@@ -5,7 +5,7 @@ import { age, count, counted, visible } from "../lib/format.js";
 import { redraw } from "../lib/live.js";
 import { here, href } from "../lib/route.js";
 import { badge, card } from "../parts/basics.js";
-import { preview, show } from "../parts/data.js";
+import { parsed, preview, show } from "../parts/data.js";
 import { filter, pager } from "../parts/table.js";
 
 const PAGE = 25;
@@ -16,12 +16,31 @@ const LINE_MAX = 200;
 const ENDLESS_MS = 3_650 * 86_400_000;
 /** @type {Record<string, string | undefined>} */
 const TONES = { done: "good", waiting: "scheduled", timed_out: "retrying", failed: "dead" };
+/** @type {Record<string, string | undefined>} */
+const ENDINGS = { run: "runs again", sleep: "ends", wait: "times out" };
 
 /**
  * The values that are unfolded. The others are not drawn, because one may have 100,000 elements.
  * @type {Set<string>}
  */
 const unfolded = new Set();
+
+/**
+ * The steps that a job waits in. A function that will be retried has the same state.
+ * @param {Job} job
+ */
+export const openWaits = ({ steps = [] }) => steps.filter(({ state, kind }) => state === "waiting" && kind !== "run");
+
+/**
+ * Undefined if nothing but a signal or a called job makes it due.
+ * @param {Course & { wait?: StepWait }} message
+ * @param {number} passedMs
+ */
+export function dueIn({ due_in_ms, wait }, passedMs) {
+  // What is left of the ten years shrinks as the job waits.
+  const isEndless = wait && !wait.what.startsWith("sleeps") && (due_in_ms ?? 0) > ENDLESS_MS / 2;
+  return due_in_ms && !isEndless ? age(due_in_ms - passedMs) : undefined;
+}
 
 /** @param {Step[]} all @param {number} passedMs */
 export function steps(all, passedMs) {
@@ -61,17 +80,26 @@ function row({ name, kind, state, value, left_ms, age_ms, job, reason }, passedM
       "div",
       h("strong", visible(name)),
       h("span.muted", kind),
-      badge(state.replace("_", " "), TONES[state]),
+      kind === "run" && state === "waiting" ? badge("retrying", "retrying") : badge(state.replace("_", " "), TONES[state]),
       h("span.muted.when", time, hasEnd && [", ", left(kind, left_ms - passedMs)]),
     ),
     job && h("p", h("a", { href: href(["queues", job.queue, job.id]) }, `Message ${job.id} of ${visible(job.queue)}`)),
-    reason && h("p", h("code", reason)),
+    reason && h("p", h("code", failureText(reason))),
     value && stored(value, `${here().path} ${key}`),
   );
 }
 
+/**
+ * Workers store an error as JSON, with details that only a replay needs.
+ * @param {string} reason
+ */
+function failureText(reason) {
+  const { type, message } = parsed(reason) ?? {};
+  return typeof type === "string" && typeof message === "string" ? `${type}: ${message}` : reason;
+}
+
 /** @param {string} kind @param {number} ms */
-const left = (kind, ms) => (ms <= 0 ? "due" : `${kind === "wait" ? "times out" : "ends"} in ${age(ms)}`);
+const left = (kind, ms) => (ms <= 0 ? "due" : `${ENDINGS[kind]} in ${age(ms)}`);
 
 /** @param {Data} value @param {string} id */
 function stored(value, id) {
