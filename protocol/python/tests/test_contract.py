@@ -22,7 +22,8 @@ def as_sent(value: Any) -> Any:
     growing = (wire.Attributes, wire.QueueLine, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView, wire.PeekedMessage)
     requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue, wire.ChangeMessages)
     others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery, wire.MovingMessage)
-    if isinstance(value, (*growing, *others, *requests)):
+    with_steps = (wire.MessageFilter, wire.FoundMessage, wire.DeliveryTerms)
+    if isinstance(value, (*growing, *others, *requests, *with_steps)):
         counts = {wire.QueueLine: 2, wire.QueueShown: 2, wire.DeleteQueue: 2, wire.JobShown: 3, wire.ScheduleLine: 2}
         for _ in range(counts.get(type(value), 1)):
             value = value if value[-1] else value[:-1]

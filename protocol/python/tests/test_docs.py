@@ -29,10 +29,10 @@ PRINTED = {
     "docs/concepts/transactions.md": r"^b'1'\n$",
     "docs/start/from-celery.md": r"^5\n\d+ no such customer\n$",
 }
-# The first runs below and in frameworks/with_sentry.py, the second in fixture/test_projects.py.
-ALL_BLOCKS_RUN = {"docs/clients/python-worker.md", "docs/clients/testing.md", *PRINTED}
-# In outbox/on_command.py and fixture/test_steps.py.
-FIRST_BLOCK_RUNS = {"docs/clients/outbox.md", "docs/concepts/steps.md"}
+# The first runs below and in frameworks/with_sentry.py, the second in fixture/test_projects.py, the third in fixture/test_steps.py.
+ALL_BLOCKS_RUN = {"docs/clients/python-worker.md", "docs/clients/testing.md", "docs/concepts/steps.md", *PRINTED}
+# In outbox/on_command.py.
+FIRST_BLOCK_RUNS = {"docs/clients/outbox.md"}
 
 
 def examples(page: str) -> list[str]:
@@ -86,7 +86,7 @@ class Examples(unittest.IsolatedAsyncioTestCase):
         file, skip = "<!-- file: a.py -->\n" + block, "<!-- not run: needs Redis -->\n"
         for page in (block, block + command, file, file + skip + command, "<!-- not run: -->\n" + block):
             self.assertEqual(untested("docs/new.md", page), ["pass\n"], page)
-        self.assertEqual(untested("docs/concepts/steps.md", block + block), ["pass\n"])
+        self.assertEqual(untested("docs/clients/outbox.md", block + block), ["pass\n"])
         self.assertEqual(untested("docs/new.md", skip + block + file + command), [])
 
     def test_the_reference_is_that_of_the_docstrings(self) -> None:

@@ -8,6 +8,7 @@
 """
 
 from .claim import give_back
+from .endings import Reject, Snooze
 from .job import Job
 from .joins import Member, OnCancelled, OnDead, Prepared
 from .manage import Message
@@ -15,13 +16,12 @@ from .options import JobOptions, Options, checked, options_to_wire
 from .partitions import Sent
 from .queue import POLL_S, VISIBILITY, Queue
 from .record import Dead
-from .snooze import Snooze
 from .state import Cancelled, JobStatus, NoResult, Replaced, UnknownJob, Which
 from .steps import Step, StepFailed, StepNotStored, Suspended
 from .table import Settings
 
 __all__ = [
     "POLL_S", "VISIBILITY", "Cancelled", "Dead", "Job", "JobOptions", "JobStatus", "Member", "Message", "NoResult", "OnCancelled", "OnDead",
-    "Options", "Prepared", "Queue", "Replaced", "Sent", "Settings", "Snooze", "Step", "StepFailed", "StepNotStored", "Suspended",
+    "Options", "Prepared", "Queue", "Reject", "Replaced", "Sent", "Settings", "Snooze", "Step", "StepFailed", "StepNotStored", "Suspended",
     "UnknownJob", "Which", "checked", "give_back", "options_to_wire",
 ]

@@ -25,13 +25,13 @@ from ..values import Kind, read
 from ..values.untagged import dump
 from ..writes import Set, Write, write_to_wire
 from .claim import Claim, give_back
+from .endings import Reject, Snooze
 from .joins import CALLER_HEADER, Member, Prepared, keep_of_result, members_of
 from .options import Options, options_to_wire, with_headers
 from .partitions import Partitions, sent_to
 from .reasons import cut, reason_of
 from .record import BOOKMARK, RESULT, Record, previous_ids
 from .sending import partition_key, together
-from .snooze import Snooze
 from .state import NoResult
 from .steps import Parallel, Step, StepNotStored, Steps
 from .steps.control import handled_exception
@@ -394,7 +394,7 @@ class Job:
             except Refused as refused:
                 self.claim.note(refused)
                 raise Lost(f"job {self.id} of '{self.queue}' was lost before it was acknowledged: {refused}") from refused
-        elif isinstance(error, StepNotStored):
+        elif isinstance(error, (Reject, StepNotStored)):
             await self.reject(_failure(error))
         else:
             failure = _failure(error)

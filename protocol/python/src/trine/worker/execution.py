@@ -26,7 +26,7 @@ from typing import Any
 from ..clock import lease_time
 from ..guards import Guard
 from ..hold import Duration
-from ..jobs import Snooze, StepNotStored
+from ..jobs import Reject, Snooze, StepNotStored
 from ..jobs.claim import Claim
 from ..jobs.reasons import reason_of
 from .databases import close_broken_connections, close_old_connections
@@ -224,7 +224,7 @@ class Execution:
             verdict = Verdict(State.UNFINISHED, snooze=error)
         elif isinstance(error, Declined):
             verdict = Verdict(State.DECLINED, str(error), error)
-        elif isinstance(error, StepNotStored):
+        elif isinstance(error, (Reject, StepNotStored)):
             verdict = Verdict(State.REJECTED, reason_of(error), error)
         elif error is not None:
             verdict = Verdict(State.FAILED, reason_of(error), error)

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, NoReturn
 
 from ...errors import Lost
 from ...hold import HANDLING, THREAD, Exiting
-from ..snooze import Snooze
+from ..endings import Snooze
 from .history import History, Key, StepNotStored
 from .uncommitted import Uncommitted
 

@@ -21,6 +21,7 @@ from typing import Any
 from uuid import UUID
 
 from ... import wire
+from ..endings import Reject
 from ..reasons import cut, text_of
 
 DEPTH_MAX = 5
@@ -39,6 +40,8 @@ class StepFailed(Exception):
 def write_failure(error: BaseException, *, is_fatal: bool = False) -> str:
     """The largest parts are left out until it fits."""
     stored = _write_error(error, 0)
+    if isinstance(error, Reject):
+        stored["reject"] = True
     if is_fatal:
         stored["fatal"] = True
     fields = stored["data"]["fields"]
@@ -73,6 +76,8 @@ def read_failure(stored: dict[str, Any]) -> Exception:
             with suppress(Exception):  # A class can refuse in any way to be made like this.
                 return _make(_find_class(path, Exception), message, fields)
         return _make(StepFailed, message, fields)
+    if stored.get("reject"):
+        return Reject(message)
     return StepFailed(f"{stored['type']}: {message}" if stored.get("type") else message)
 
 

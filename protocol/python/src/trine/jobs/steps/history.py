@@ -105,16 +105,12 @@ class History:
         return self._note(answer.steps[0])
 
     async def ignore(self, keys: Collection[Key]) -> None:
-        if keys and self.stores_failures:
-            self.awaited.difference_update(keys)
-            await self._update("", {"Ignore": [wire.StepName(*key) for key in keys]})
+        if self.stores_failures:
+            await self._stop_waiting("Ignore", keys)
 
     async def abandon(self, uses: Collection[tuple[Key, int]]) -> None:
         new = [(key, use) for key, use in uses if not self.is_abandoned(key, use)]
-        if not new:
-            return
-        self.awaited.difference_update(key for key, _ in new)
-        await self._update("", {"Abandon": [wire.StepName(*key) for key, _ in new]})
+        await self._stop_waiting("Abandon", [key for key, _ in new])
         for key, use in new:
             self.entries[key] = wire.StepEntry(self.lines[key], 0, False, False, True)
             # A step has one mark, but a loop can abandon the wait for the same signal in each round.
@@ -130,6 +126,12 @@ class History:
                 return
             except (NotDone, Unknown):
                 await asyncio.sleep(backoff.next())
+
+    async def _stop_waiting(self, change: str, keys: Collection[Key]) -> None:
+        self.awaited.difference_update(keys)
+        names = [wire.StepName(*key) for key in keys]
+        for start in range(0, len(names), wire.LIST_MAX):
+            await self._update("", {change: names[start : start + wire.LIST_MAX]})
 
     def _note(self, entry: wire.StepEntry) -> wire.StepEntry:
         key = (entry.step.kind, entry.step.name)

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
-from ..snooze import Snooze
+from ..endings import Snooze
 from .control import BRANCH, Branch, Why, is_suspension
 from .history import Key
 from .steps import Steps, Wait

@@ -19,9 +19,9 @@ from ...errors import Lost, TrineError
 from ...values import Kind, encode, read, write_anyhow
 from ...values.hints import ANY
 from ..claim import Claim
+from ..endings import Reject, Snooze
 from ..joins import Prepared
 from ..limits import DEFAULTS
-from ..snooze import Snooze
 from .calls import error_of_call, take_call
 from .control import Branch, Control, Halt, Raised, Suspended, Why, is_suspension
 from .failures import parse_failure, read_failure, write_failure
@@ -320,7 +320,8 @@ class Steps:
             raise error
         claim.hold.check()
         if self.history.stores_failures:
-            line = await self.history.fail(run.name, write_failure(error), run.attempts)
+            attempts = 1 if isinstance(error, Reject) else run.attempts
+            line = await self.history.fail(run.name, write_failure(error), attempts)
             if line.state != "Waiting":
                 return line
             control.halt(run.branch, Halt(Why.RETRY, run.key, line.left_ms, error))

@@ -1,7 +1,11 @@
-"""The exception that puts a job off."""
+"""The exceptions by which a program chooses how its job ends."""
 
 from .. import wire
 from ..hold import Duration, ms
+
+
+class Reject(Exception):
+    """Raise it in a task or in `async with job` to mark the job dead at once. In a step, it fails that step without further attempts."""
 
 
 class Snooze(Exception):
