@@ -202,6 +202,18 @@ fn two_thousand_orders_end_and_no_stored_step_runs_again() {
 }
 
 #[test]
+#[ignore = "long: 1,000 orders through killed workers, a killed leader and a failover of Postgres"]
+fn each_order_of_the_recipe_is_shipped_or_refunded() {
+    with_postgres(&["tests.trial_compensation", "--orders", "1000"]);
+}
+
+#[test]
+#[ignore = "upgrades: needs the released binaries"]
+fn steps_that_the_released_package_has_begun_finish_after_an_upgrade() {
+    with_own_nodes(&python::with(&["msgpack"]), &["tests.upgrade_steps", "../../target/released/df4bc02/trine"]);
+}
+
+#[test]
 #[ignore = "needs Python with msgpack"]
 fn a_python_worker_puts_the_schedule_of_a_removed_identity_again() {
     let (python, sandbox) = (python::with(&["msgpack"]), Sandbox::busy(trine()));
