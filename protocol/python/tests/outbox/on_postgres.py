@@ -126,6 +126,7 @@ class Failover(WithQuickChecks):
         super().setUp()
         self.enterContext(patch.object(term, "GENERATION_ROWS", 40))
         self.enterContext(patch.object(history, "SUMMARY_ROWS_MIN", 40))
+        self.enterContext(patch.object(table, "PAGE_ROWS", 30))
         self.db.execute("CREATE TABLE backup (LIKE trine_outbox)")
 
     async def send_with_backup(self, count: int) -> None:

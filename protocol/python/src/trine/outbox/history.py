@@ -73,12 +73,12 @@ class History:
             self._known.add(digest)
             self._generations[generation].digests.append(digest)
 
-    async def load(self, waiting: Iterable[RowKey]) -> list[RowKey]:
+    async def load(self, waiting: AsyncIterator[list[RowKey]]) -> list[RowKey]:
         """Returns the rows to delete: all with a fence of their own, and the `waiting` ones that are in a summary.
 
         An upgrade or a restore of Postgres gives a table another name, so the fences of all tables count for that.
         """
-        by_digest = {_digest(row): row for row in waiting}
+        by_digest = {_digest(row): row async for page in waiting for row in page}
         sent: list[RowKey] = []
         own_fences = []
         async for group, name in self._fences():

@@ -20,6 +20,7 @@ from .rows import COLUMNS, Receiver, Row, RowKey
 
 # What one poll takes of each queue, of a queue that has just refused rows for now, and of all bodies.
 ROWS_OF_QUEUE_MAX, ROWS_OF_SLOW_QUEUE_MAX, BYTES_MAX = 256, 16, 16 * wire.VALUE_BYTES_MAX
+PAGE_ROWS = 2000
 # How often a second connection finds out whether the address still leads to the same server.
 REDIAL_S = 60.0
 # What one row can do to a statement that reads it, for example with a byte that has no form in UTF-8.
@@ -169,8 +170,14 @@ class Table:
         middle = len(rows) // 2
         return await self._read(rows[:middle]) + await self._read(rows[middle:])
 
-    async def oldest(self, count: int) -> list[RowKey]:
-        return await self._run(f"SELECT id, uuid::text FROM {TABLE} ORDER BY id LIMIT %(count)s", {"count": count})
+    async def oldest(self, count: int) -> AsyncIterator[list[RowKey]]:
+        """In pages, because the work on all of them at once would keep the event loop from renewing leases."""
+        sql = f"SELECT id, uuid::text FROM {TABLE} WHERE id > %(after)s ORDER BY id LIMIT {PAGE_ROWS}"
+        after = 0
+        while count > 0 and (page := await self._run(sql, {"after": after})):
+            yield page
+            after, _ = page[-1]
+            count -= len(page)
 
     async def delete(self, rows: Collection[RowKey]) -> int:
         sql = f"WITH deleted AS (DELETE FROM {TABLE} WHERE {HAS_KEY} RETURNING id) SELECT count(*) FROM deleted"

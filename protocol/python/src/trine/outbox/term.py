@@ -112,7 +112,7 @@ class Term:
         self._generation, self._generation_rows = new_generation(), 0
 
     async def run(self) -> NoReturn:
-        sent_before = await self._passage.history.load(await self._reader.oldest(REMEMBERED_ROWS))
+        sent_before = await self._passage.history.load(self._reader.oldest(REMEMBERED_ROWS))
         deleted = 0
         for start in range(0, len(sent_before), ROWS_MAX):
             deleted += await self._writer.delete(sent_before[start : start + ROWS_MAX])
