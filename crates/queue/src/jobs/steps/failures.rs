@@ -98,6 +98,14 @@ impl Steps {
         let now_ms = store.time.now.log_ms;
         let stored = self.find(id, StepKind::Run, &failure.name).cloned();
         let mut step = stored.unwrap_or_else(|| Step::new(StepKind::Run, &failure.name, now_ms, 0));
+        // A task that snoozes because of the failure wants another attempt, so its worker reports it with a higher limit.
+        if step.is_failed_function() && !step.is_handled() && failure.attempts_max > step.details.failures {
+            step.state = StepState::Waiting;
+            step.value.clear();
+            step.details.failure = Failure::Open;
+            step.details.failed_by = token;
+            self.put(store, id, Some(step.clone()))?;
+        }
         if step.state != StepState::Waiting || step.details.failed_by == token {
             return Ok(step.to_entry(now_ms, token));
         }

@@ -315,3 +315,17 @@ fn a_job_that_is_called_anew_does_not_meet_the_calls_of_the_lost_one() {
     assert_eq!(first.key, second.key, "the idempotency key");
     assert_ne!(first.steps[0].unique, second.steps[0].unique);
 }
+
+#[test]
+fn a_higher_limit_reopens_a_failure_unless_it_was_handled() {
+    let (mut group, receipt) = running();
+    assert_eq!(
+        [1, 1, 2].map(|max| group.fail_ship(receipt, max)),
+        [StepState::Failed, StepState::Failed, StepState::Waiting]
+    );
+    group.end_attempt(receipt, false);
+    let (receipt, _) = group.resume();
+    assert_eq!(group.fail_ship(receipt, 1), StepState::Failed);
+    group.handle_ship(receipt, StepKind::Run);
+    assert_eq!(group.fail_ship(receipt, 9), StepState::Failed);
+}
