@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -369,6 +370,22 @@ func TestAJobWithoutRoomSnoozesAndAStepTooManyDoesNotRun(t *testing.T) {
 	b.runNow(job)
 	b.has(b.reach(job, StateDead).Reason, "go on in a new job")
 	b.equal(e.String(), "")
+}
+
+func TestTheQuotaOfStepsHoldsUpOnlyNewJobs(t *testing.T) {
+	b := setUp(t)
+	address, folder := b.guardedNode(`mode = "enforce"
+		identity.admin = {may = ["queue:* *", "cache:* *"], shares = {step_bytes = 2000}}`)
+	b.Client = b.connect(Config{URLs: []string{address}, TLS: must(LoadTLS(filepath.Join(folder, "admin.pem")))})
+	b.until("the new cluster has its feature level", func() bool { return b.Do(b.ctx, "topic/list", fields{}, nil) == nil })
+	large := func(context.Context) (string, error) { return strings.Repeat("x", 3000), nil }
+	task := serve(b, Task[int, int]{MaxAttempts: 1}, WorkerConfig{Concurrency: 1}, func(ctx context.Context, _ *Job[int]) (int, error) {
+		return 0, errors.Join(errorOf(Step(ctx, "load", large)), errorOf(Wait[int](ctx, "go", 0)), errorOf(Step(ctx, "render", large)))
+	})
+	jobs := must(task.SendMany(b.ctx, b.Client, []int{0, 1}, nil))
+	b.has(b.reach(jobs[1], StateDelayed).Summary, "step_bytes")
+	must(b.Signal(b.ctx, jobs[0], "go", 1))
+	b.reach(jobs[0], StateDone)
 }
 
 func TestARefusedRequestStartsNoCompensation(t *testing.T) {

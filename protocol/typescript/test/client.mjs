@@ -194,7 +194,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(note.send("x", { at: new Date("soon") }), /at is Invalid Date/);
   });
 
-  test("works with a CA and the permission to take alone, and refuses a node that it cannot trust", async (t) => {
+  test("works with a CA and the permission to take alone, within its quota of steps, and refuses a node that it cannot trust", async (t) => {
     const cwd = join(project, "secure");
     mkdirSync(cwd);
     // On a loopback address of its own, the node finds its ports free.
@@ -204,7 +204,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     }
     const digest = createHash("sha256").update("taker").digest("hex");
     const identities = `[identity.admin]\nmay = ["queue:* *", "cache:* *"]\n[identity.taker]\ntokens = ["sha256:${digest}"]\nmay = ["queue:take *"]`;
-    writeFileSync(join(cwd, "access.toml"), `mode = "enforce"\n${identities}\n`);
+    writeFileSync(join(cwd, "access.toml"), `mode = "enforce"\n${identities}\nshares = { step_bytes = 2000 }\n`);
     const [client, peer, http] = [3111, 3211, 3311].map((port) => `${host}:${port}`);
     const flags = `--node node1 --cluster-id 7 --groups 1 --member node1,${client},${peer},${http} --until-stdin-closes --tls-http demand`;
     start(program, `serve ${flags} --data-dir secure/data --tls-dir secure/node1.pem --access secure/access.toml`.split(" "));
@@ -221,9 +221,21 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     trine.task("fine", { queue: admin.queue }, (job) => job.step("one", () => 1));
     trine.task("broken", { queue: admin.queue }, () => assert.fail("no such customer"));
     trine.task("kept", { queue: admin.queue, keep: 1_000 }, () => 1);
-    work();
+    trine.task("grows", { queue: admin.queue }, async (job) => {
+      await job.step("load", () => "x".repeat(3_000));
+      await job.wait("go");
+      await job.step("render", () => "x".repeat(3_000));
+    });
+    work({ concurrency: 1 });
     await until(async () => (await fine.state(jobs[0])).state === "done");
     await assert.rejects(broken.result(jobs[1], WAIT), /no such customer \[at client.mjs:\d+/);
     await assert.rejects(kept.result(jobs[2], WAIT), /the result is refused: Forbidden/);
+
+    // The first job fills the quota, and still finishes. The second waits for room without the only slot.
+    const grows = admin.task("grows");
+    const [begun, refused] = [await grows.send(), await fine.send()];
+    await until(async () => /step_bytes/.test((await fine.state(refused)).summary));
+    await grows.signal(begun, "go");
+    await until(async () => (await grows.state(begun)).state === "done");
   });
 });
