@@ -35,9 +35,9 @@ function groupLink({ cause, count: number, example }, times) {
  * @param {string} queue
  */
 export function waitingInSteps(queue) {
-  const { groups = [], next } = causes(queue, "scheduled").data ?? {};
-  const jobs = groups.reduce((sum, group) => sum + group.count, 0);
-  return jobs > 0 ? `${count(jobs)}${next ? "+" : ""} in steps` : "";
+  const waits = causes(queue, "scheduled").data;
+  const jobs = waits?.groups.reduce((sum, group) => sum + group.count, 0) ?? 0;
+  return jobs > 0 ? `${count(jobs)}${waits?.next ? "+" : ""} in steps` : "";
 }
 
 /**
