@@ -72,11 +72,8 @@ impl Steps {
 
     /// Undoes the failures that a new delivery has to try again. Until then, a dead letter still shows them.
     pub(super) fn reopen_failures(&mut self, store: &Store, id: Index) {
-        let is_affected = |step: &Step| {
-            let is_polled_by_worker =
-                step.kind == StepKind::Call && step.watched_call().is_none() && step.details.failure != Failure::Lost;
-            (step.redriven && !is_polled_by_worker) || step.details.failure == Failure::Unlimited
-        };
+        let is_affected =
+            |step: &Step| (step.redriven && !step.is_polled_by_worker()) || step.details.failure == Failure::Unlimited;
         let now_ms = store.time.now.log_ms;
         for position in self.positions(id, is_affected) {
             self.reopen_call(store, id, position);

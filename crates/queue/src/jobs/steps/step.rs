@@ -123,7 +123,8 @@ impl Step {
 
     /// The same with its history, for the delivery with this token.
     pub(super) fn to_entry(&self, now_ms: u64, token: u64) -> StepEntry {
-        let step = self.to_outcome(now_ms);
+        // Only the worker would notice that the called job was redriven, so it has to look again.
+        let step = if self.is_polled_by_worker() { self.to_line(now_ms) } else { self.to_outcome(now_ms) };
         StepEntry {
             failures: self.details.failures,
             handled: self.is_handled(),
@@ -131,6 +132,11 @@ impl Step {
             abandoned: self.details.is_abandoned,
             step,
         }
+    }
+
+    /// Whether it is a call that the cluster does not watch, such as one from below feature level 5.
+    pub(super) fn is_polled_by_worker(&self) -> bool {
+        self.kind == StepKind::Call && self.details.watched_key.is_empty() && self.details.failure != Failure::Lost
     }
 
     /// Whether it has failed for good. A call stays in the state `Waiting` until then.

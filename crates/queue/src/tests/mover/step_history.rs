@@ -329,3 +329,15 @@ fn a_higher_limit_reopens_a_failure_unless_it_was_handled() {
     group.handle_ship(receipt, StepKind::Run);
     assert_eq!(group.fail_ship(receipt, 9), StepState::Failed);
 }
+
+#[test]
+fn the_worker_looks_again_at_a_failed_call_from_level_4() {
+    let (mut group, receipt) = running();
+    group.has_mover = true;
+    group.call_ship(receipt);
+    group.step(receipt, "ship", StepAction::CallFailed("it is dead".into()));
+    group.end_attempt(receipt, false);
+    group.has_mover = false;
+    let (_, entry) = group.resume();
+    assert_eq!((entry.step.state, entry.awaited), (StepState::Waiting, false));
+}
