@@ -103,7 +103,7 @@ bank! {
     RepeatedBatchStored 2 10 transfers "Trine itself: a retry beside a move doubles a batch of jobs";
     RepeatedPublishStored 3 10 transfers "transactional outbox: a relay that restarts sends its last messages again";
     HandledFailureReopened 0 10 workflows "Trine itself: an order is charged, refunded, and then shipped";
-    GivenUpCallRetried 0 10 workflows "Trine itself: a routine redrive ships an order that was refunded";
+    GivenUpCallRetried 7 10 workflows "Trine itself: a routine redrive ships an order that was refunded";
     DedupOutlivesDeletion 2 10 moves "a queue that is made again confirms a message and drops it";
     DeliveredEarly 0 10 busy_queues "pulsar 22716: delays that are lost with the broker";
     KeyOrderIgnored 1 10 busy_queues "nats-server 2043: no order per key";

@@ -39,8 +39,8 @@ impl Known {
         let may_change_leader = !swarm.hazards.steady && swarm.hazards.outage.is_none();
         let request = match random.below(100) {
             0..10 => FenceFor { resource, token, ttl_ms: FAR_MS }.into(),
-            10..20 => Unfence { resource, token }.into(),
-            20..25 => UnfencePrefix { group: GROUP.0, prefix: resource }.into(),
+            10..17 => Unfence { resource, token }.into(),
+            17..25 => UnfencePrefix { group: GROUP.0, prefix: resource }.into(),
             25..35 if self.token > 0 => {
                 let (lock, client) = (NAME.to_owned(), self.holder.clone());
                 HoldAtLeast { lock, client, token: self.token, at_least_ms: 1_500, also: Vec::new() }.into()
@@ -49,7 +49,7 @@ impl Known {
             45..65 => KeepPlace::new(&acquire, 300).into(),
             65..68 => put_schedule(random).into(),
             68..73 => WriteBackAll { group: GROUP.0 }.into(),
-            73..75 if may_change_leader => {
+            73..78 if may_change_leader => {
                 let node = NodeId::numbered(random.below(swarm.nodes as u64) as usize);
                 Transfer { group: GROUP.0, node: node.as_str().to_owned() }.into()
             }

@@ -2,6 +2,9 @@
 //!
 //! A step returns only what the cluster has stored, so every replay takes the same way. Anything else halts its
 //! `branch`. Steps that may wait borrow the job mutably, so only `first` runs them side by side.
+//!
+//! # Caveats
+//! - There is no wait for all of several branches, so no step is marked as abandoned, and that mark is not read.
 
 mod branch;
 mod failures;

@@ -218,6 +218,7 @@ fn operate(random: &mut Random, seen: &JobsChecker, model: &WorkflowsChecker) ->
             move_dead_letters(&queue, random.pick::<&str>(&CALLED), random.pick::<&str>(&CALLED))
         }
         _ if is_dead_letter => return None,
+        40..70 if job.is_order() && job.state == JobState::Dead => redrive.into(),
         10..18 => redrive.into(),
         18..24 => RedriveNoted { redrive, note: REASON.into() }.into(),
         24..32 => ChangeMessages::new(queue, all_jobs(), Some(RetryPace::default())).into(),

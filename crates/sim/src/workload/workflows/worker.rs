@@ -42,6 +42,7 @@ enum Branch {
     /// A call has to name this job.
     Sent(JobPlace),
     Failed,
+    Compensated,
     Retries,
     Waits,
     Ended,
@@ -50,7 +51,8 @@ enum Branch {
 impl Branch {
     fn of(entry: &StepEntry) -> Self {
         match entry.step.state {
-            _ if entry.handled || entry.abandoned => Self::Ended,
+            _ if entry.handled => Self::Compensated,
+            _ if entry.abandoned => Self::Ended,
             StepState::Done | StepState::TimedOut => Self::Ended,
             StepState::Failed => Self::Failed,
             StepState::Waiting if entry.awaited => Self::Waits,
@@ -108,6 +110,8 @@ impl Run {
         let has = |wanted: Branch| branches.values().any(|branch| *branch == wanted);
         match pick(random, requests.into_iter()) {
             Some(request) => request,
+            // As a task does that raises its error again after the compensation.
+            None if has(Branch::Compensated) && !is_audit && random.chance(400) => self.nack(true),
             None if has(Branch::Retries) => self.nack(false),
             // Only the cluster can end this snooze within the run.
             None if has(Branch::Waits) => {
@@ -124,7 +128,7 @@ impl Run {
             (Branch::Waits, StepKind::Wait) if strikes(20) => {
                 return Some(self.update(StepChange::Abandon(vec![step])));
             }
-            (Branch::Waits | Branch::Retries | Branch::Ended, _) => return None,
+            (Branch::Waits | Branch::Retries | Branch::Compensated | Branch::Ended, _) => return None,
             (Branch::New, _) if is_audit => return None,
             (Branch::Failed, _) if strikes(250) => return Some(self.nack(true)),
             (Branch::Failed, _) => return Some(self.update(StepChange::Handle(step))),
