@@ -256,11 +256,14 @@ func (a *attempt) finalError(ctx context.Context, returned error) error {
 	} else if verdict != nil {
 		return verdict
 	}
+	if cause == nil && isSnooze(returned) {
+		return cmp.Or(a.steps.prepareSnooze(ctx, a.steps.returnedIDs()), returned)
+	}
 	if cause == nil {
 		return a.steps.rejectIfFinal(returned)
 	}
 	switch {
-	case isRejection(returned) || errors.As(returned, new(snooze)):
+	case isRejection(returned) || isSnooze(returned):
 		// The handler has said what is to become of the job.
 		return returned
 	case errors.Is(cause, ErrStopping):
@@ -276,6 +279,8 @@ func (a *attempt) finalError(ctx context.Context, returned error) error {
 }
 
 func isRejection(err error) bool { return errors.As(err, new(rejection)) }
+
+func isSnooze(err error) bool { return errors.As(err, new(snooze)) }
 
 var errGoexit = errors.New("the handler has called runtime.Goexit")
 

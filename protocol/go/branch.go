@@ -14,6 +14,9 @@ import (
 	"unicode/utf8"
 )
 
+// refusalsMax is how often a halted branch may ask for the same step before it counts as an endless loop.
+const refusalsMax = 10
+
 type branchKey struct{}
 
 // A branch is one flow of a handler: the handler's own, or a function of All or First. Only its goroutine may take steps.
@@ -30,6 +33,8 @@ type branch struct {
 	isInStep  bool
 	// halts is empty for as long as the branch may take steps.
 	halts []halt
+	// refusals counts how often it has asked for each step in vain.
+	refusals map[string]int
 	// failures has the steps whose errors the branch has got.
 	failures map[stepID]bool
 	// abandonments has the waits that the branch has left behind, because All has failed.
@@ -104,9 +109,25 @@ func currentBranch(ctx context.Context, what string) (*branch, error) {
 		return nil, invalid("%s is inside a step, which a later attempt would skip; put one after the other", what)
 	}
 	if b.isHalted() {
-		return nil, ErrSuspended
+		return nil, b.refuse(what, ErrSuspended)
 	}
-	return b, b.attempt.steps.currentVerdict()
+	if verdict := b.attempt.steps.currentVerdict(); verdict != nil {
+		return nil, b.refuse(what, verdict)
+	}
+	return b, nil
+}
+
+// refuse returns why the branch takes no step. A loop that retries after any error would keep its slot for ever, so it
+// is ended by a panic, which run catches.
+func (b *branch) refuse(what string, err error) error {
+	if b.refusals == nil {
+		b.refusals = map[string]int{}
+	}
+	b.refusals[what]++
+	if b.refusals[what] > refusalsMax {
+		panic(fmt.Errorf("a loop keeps taking %s: %w", what, err))
+	}
+	return err
 }
 
 // refuseForeignStep fails the attempt for a step that comes from the wrong goroutine.
@@ -197,6 +218,22 @@ func (b *branch) fork(ctx context.Context, functions []func(context.Context) err
 	return children, halts, nil
 }
 
+func (b *branch) hasSnoozed() bool { return !b.isHalted() && isSnooze(b.err) }
+
+// haltIfSnoozed ends the attempt if a child has snoozed. That is no outcome, so the handler must not compensate for it.
+func (b *branch) haltIfSnoozed(ctx context.Context, children []*branch) (err error) {
+	for _, child := range children {
+		if child.hasSnoozed() {
+			refusal := b.attempt.steps.prepareSnooze(ctx, slices.Collect(maps.Keys(child.failures)))
+			err = cmp.Or(refusal, err, child.err)
+		}
+	}
+	if err == nil {
+		return nil
+	}
+	return b.failAttempt(err)
+}
+
 // join takes over what children have seen, apart from their halts.
 func (b *branch) join(children ...*branch) {
 	for _, child := range children {
@@ -234,6 +271,9 @@ func All(ctx context.Context, functions ...func(context.Context) error) error {
 	}
 	children, halts, err := parent.fork(ctx, functions)
 	if err != nil {
+		return err
+	}
+	if err := parent.haltIfSnoozed(ctx, children); err != nil {
 		return err
 	}
 	parent.join(children...)
@@ -291,8 +331,11 @@ func First[T any](ctx context.Context, name string, branches ...Branch[T]) (labe
 	if err != nil {
 		return "", value, err
 	}
-	ended := slices.DeleteFunc(slices.Clone(children), (*branch).isHalted)
+	ended := slices.DeleteFunc(slices.Clone(children), func(child *branch) bool { return child.isHalted() || child.hasSnoozed() })
 	if len(ended) == 0 {
+		if err := parent.haltIfSnoozed(ctx, children); err != nil {
+			return "", value, err
+		}
 		parent.join(children...)
 		return "", value, parent.halt(halts...)
 	}

@@ -142,13 +142,43 @@ func TestARedriveRunsAnUnhandledStepAndFindsTheSignalOfTheDeadJob(t *testing.T) 
 	b.equal(e.String(), "mail mail")
 }
 
-func TestAHandlerDoesNotSnoozeForEverAfterAStoredFailure(t *testing.T) {
+func TestAFailedStepRunsAgainIfTheHandlerOrABranchSnoozes(t *testing.T) {
+	b, e := setUp(t), new(effects)
+	insist := func(ctx context.Context, name string) error {
+		if e.step(ctx, name, Reject(errDown), Reject(errDown)) != nil {
+			return Snooze(0)
+		}
+		return nil
+	}
+	snoozes := Branch[int]{"snoozes", func(ctx context.Context) (int, error) { return 0, insist(ctx, "poll") }}
+	ends := Branch[int]{"ends", func(context.Context) (int, error) { return 0, nil }}
+	b.reach(b.flow(func(ctx context.Context) error {
+		if err := insist(ctx, "ask"); err != nil {
+			return err
+		}
+		if All(ctx, func(ctx context.Context) error { return insist(ctx, "ship") }) != nil {
+			return e.step(context.WithoutCancel(ctx), "refund")
+		}
+		label, _, err := First(ctx, "race", snoozes, ends)
+		e.note(label)
+		return err
+	}), StateDone)
+	b.equal(e.String(), "ask ask ask ship ship ship poll ends")
+}
+
+func TestAStepGetsAnAttemptForEachRoundOfALoopUntilItIsCompensated(t *testing.T) {
 	b, e := setUp(t), new(effects)
 	job := b.flow(func(ctx context.Context) error {
-		_ = e.step(ctx, "ship", Reject(errDown))
-		return Snooze(0)
+		defer e.note("left")
+		for round := 1; e.step(ctx, "ship", errDown, errDown, errDown, errDown) != nil; round++ {
+			if round == 4 {
+				_ = e.step(ctx, "refund")
+			}
+		}
+		return nil
 	})
-	b.has(b.reach(job, StateDead).Reason, "return Snooze inside the step")
+	b.has(b.reach(job, StateDead).Reason, "a loop keeps taking it")
+	b.equal(e.String(), "ship left ship left ship left ship refund left")
 }
 
 func TestScatteredFailuresDoNotAddUp(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -145,6 +146,15 @@ func (h *history) store(ctx context.Context, id stepID, request fields) (step, e
 		}
 		sleep(h.lease.ctx, time.Second)
 	}
+}
+
+// reopen gives a failed function one more attempt, unless its failure is final.
+func (h *history) reopen(ctx context.Context, id stepID) (step, error) {
+	known := h.find(id)
+	if id.kind != "run" || known.State != "failed" || known.Handled {
+		return known, nil
+	}
+	return h.update(ctx, "queue/fail-step", id, fields{"reason": known.Reason, "attempts": int64(math.MaxUint32)})
 }
 
 // handle makes a failure final. It returns a halt if the job has to wait for that.

@@ -83,14 +83,14 @@ func (b *branch) take(ctx context.Context, id stepID, act action) (_ []byte, err
 	case "timed_out":
 		return nil, ErrNoSignal
 	case "failed":
-		return nil, b.failureOf(id, taken.Reason)
+		return nil, b.failureOf(ctx, id, taken.Reason)
 	default:
 		return taken.Value, nil
 	}
 }
 
 // failureOf returns the error of a failed step, and notes that this branch has seen it.
-func (b *branch) failureOf(id stepID, reason string) error {
+func (b *branch) failureOf(ctx context.Context, id stepID, reason string) error {
 	b.failures = addAll(b.failures, map[stepID]bool{id: true})
 	if id.kind == "call" {
 		return &JobError{Status{State: StateDead, Reason: reason}}
@@ -102,7 +102,17 @@ func (b *branch) failureOf(id stepID, reason string) error {
 	// The handler may have a retry loop of its own.
 	b.attempt.steps.release(id)
 	returned := b.attempt.steps.noteReturn(id, stored)
-	if returned.times > returnsMax {
+	// Such a loop gets the failure once for each attempt so far. A further round is a further attempt.
+	history := b.attempt.steps.history
+	extraRounds := returned.times - max(history.find(id).Failures, 1)
+	if extraRounds > 0 {
+		if reopened, err := history.reopen(ctx, id); err != nil {
+			return b.failAttempt(err)
+		} else if reopened.State == "waiting" {
+			return b.halt(halt{why: haltRetry, id: id, wait: fromMs(reopened.LeftMs), err: returned.err})
+		}
+	}
+	if extraRounds > returnsMax {
 		return b.failAttempt(Reject(fmt.Errorf("step %q has no attempt left, but a loop keeps taking it: %w", id.name, returned.err)))
 	}
 	return returned.err
@@ -212,7 +222,7 @@ func (b *branch) runFunction(ctx context.Context, id stepID, act action) (step, 
 
 func (b *branch) failFunction(ctx context.Context, id stepID, maxAttempts int, failure error) (step, *halt, error) {
 	s := &b.attempt.steps
-	if errors.As(failure, new(snooze)) {
+	if isSnooze(failure) {
 		return step{}, nil, failure
 	}
 	if isRejection(failure) {

@@ -1,12 +1,15 @@
 package trine
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 )
 
-// returnsMax is how often a loop may take a failed step before it counts as endless.
+// returnsMax is how often a loop may take a final failure, beyond the attempts of its step, before it counts as endless.
 const returnsMax = 100
 
 // steps has what the branches of one attempt share.
@@ -97,6 +100,23 @@ func (s *steps) noteReturn(id stepID, stored error) returnedError {
 	return returned
 }
 
+// returnedIDs returns the functions whose errors the handler has got.
+func (s *steps) returnedIDs() []stepID {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	return slices.Collect(maps.Keys(s.returned))
+}
+
+// prepareSnooze lets the functions run again whose failures the handler answers with a snooze.
+func (s *steps) prepareSnooze(ctx context.Context, failures []stepID) error {
+	for _, id := range failures {
+		if _, err := s.history.reopen(ctx, id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // rejectIfFinal rejects an error of the handler that comes from a stored failure, which every later run would repeat.
 func (s *steps) rejectIfFinal(err error) error {
 	if err == nil || isRejection(err) {
@@ -106,13 +126,8 @@ func (s *steps) rejectIfFinal(err error) error {
 	defer s.mutex.Unlock()
 	for id, returned := range s.returned {
 		isSame := errors.Is(err, returned.err) || fmt.Sprint(err) == fmt.Sprint(returned.err)
-		isHandled := s.history.find(id).Handled
-		switch {
-		case !s.history.storesFailures:
-			return err
-		case !isHandled && errors.As(err, new(snooze)):
-			return Reject(fmt.Errorf("step %q has no attempt left; return Snooze inside the step: %w", id.name, returned.err))
-		case isSame || (!isHandled && quotes(err, returned.err)):
+		isQuoted := !s.history.find(id).Handled && quotes(err, returned.err)
+		if s.history.storesFailures && (isSame || isQuoted) {
 			return Reject(err)
 		}
 	}

@@ -51,6 +51,10 @@ impl Failure {
         Self { kind, place }
     }
 
+    pub(crate) fn snooze_delay(&self) -> Option<Duration> {
+        if let Kind::Snooze(delay) = self.kind { Some(delay) } else { None }
+    }
+
     pub(crate) fn place(&self) -> Place {
         self.place
     }

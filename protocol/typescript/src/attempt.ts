@@ -254,10 +254,7 @@ export class Attempt {
     noteActiveJob();
     if (options.timeout) this.#startTimeout(options.timeout);
     const onReturn = (result: unknown) => this.#onHandlerEnd(this.#success(result), { hasReturned: true });
-    const onThrow = (error: unknown) => {
-      const refusal = error instanceof Snooze ? this.#steps?.runner.refusalOfSnooze() : undefined;
-      this.#onHandlerEnd(this.#failure(refusal ?? error), { hasReturned: false });
-    };
+    const onThrow = (error: unknown) => this.#onHandlerEnd(this.#failure(error), { hasReturned: false });
     try {
       const returned = handler?.(this.job);
       const mayBePromise = returned === Object(returned);
@@ -277,7 +274,8 @@ export class Attempt {
     const hasFinishedInDrain = hasReturned && this.lease.reason === this.#drainReason && !this.lease.hasSignal && !this.#steps;
     const isInterrupted = this.lease.reason !== undefined && !hasFinishedInDrain;
     const verdict = isInterrupted ? (this.#interruptVerdict ?? GIVEN_BACK) : ownVerdict;
-    if (this.#steps) void this.#steps.close(hasReturned).then(() => this.#end(verdict));
+    const hasSnoozed = !isInterrupted && verdict.report.route === "snooze";
+    if (this.#steps) void this.#steps.close({ hasReturned, hasSnoozed }).then(() => this.#end(verdict));
     else this.#end(verdict);
   }
 

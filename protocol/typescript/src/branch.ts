@@ -1,5 +1,6 @@
 // One flow of a handler: its own, or a function of `job.all` or `job.first`.
 
+import { Snooze } from "./errors.js";
 import type { Abandonment } from "./step-history.js";
 import type { StepName } from "./wire.js";
 
@@ -52,6 +53,12 @@ export class Branch {
 
   get hasFailed(): boolean {
     return this.hasEnded && "error" in (this.end ?? {});
+  }
+
+  /** The snooze that its function has thrown outside any step. */
+  get snooze(): Snooze | undefined {
+    const { end } = this;
+    return this.hasEnded && end && "error" in end && end.error instanceof Snooze ? end.error : undefined;
   }
 
   /** The retry that has halted this flow, or one around it. */

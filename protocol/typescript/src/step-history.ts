@@ -15,6 +15,7 @@ const ROOM_MS = 1_000;
 /** So long the report of a late step outlasts an outage. It keeps the process alive meanwhile. */
 const LATE_MS = 600_000;
 const STEPS_MAX = 1_000;
+const ATTEMPTS_MAX = 2 ** 32 - 1;
 /** The steps that one request may name. */
 const BATCH_MAX = 256;
 
@@ -128,6 +129,14 @@ export class StepHistory {
   async fail(failure: Omit<Request<"queue/fail-step">, keyof QueueReceipt>): Promise<StoredStep> {
     const stored = await this.nodes.call("queue/fail-step", { ...this.delivery, ...failure }, this.#patience);
     return this.#note({ ...stored, age_ms: 0 });
+  }
+
+  /** Gives a failed function one more attempt, and resolves to its back-off. Resolves to nothing if the failure is final. */
+  async reopen(step: StepName): Promise<number | undefined> {
+    const failed = this.find(step);
+    if (step.kind !== "run" || failed?.state !== "failed" || failed.handled) return undefined;
+    const { state, left_ms } = await this.fail({ name: step.name, reason: failed.reason ?? "", attempts: ATTEMPTS_MAX });
+    return state === "waiting" ? (left_ms ?? 0) : undefined;
   }
 
   /** Makes a failure final. Resolves to a time if the job has to wait for that. */

@@ -8,7 +8,7 @@ import { decodeError, type ErrorClass, encodeError, quotes, restoreError, wraps 
 import { type StepFields, type StepHistory, type StoredStep, stepId } from "./step-history.js";
 import type { RetryDefaults, StepName } from "./wire.js";
 
-/** A loop that takes a failed step this often would never end. */
+/** A loop that retries a final failure would never end. It is stopped so many rounds after the attempts that the step has had. */
 const RETHROWS_MAX = 100;
 
 export interface StepOptions {
@@ -62,13 +62,10 @@ export class StepRunner {
     });
   }
 
-  /** A handler that snoozes because of a stored failure would meet it again after each snooze, for ever. */
-  refusalOfSnooze(): Error | undefined {
-    for (const [name, { error: cause }] of this.#thrown) {
-      if (this.history.find({ kind: "run", name })?.handled !== false) continue;
-      return new UnrecoverableError(`the step '${name}' has no attempt left: throw Snooze inside the step`, { cause });
-    }
-    return undefined;
+  /** Lets the functions run again whose failures a branch answers with a snooze. */
+  async prepareSnooze(branch: Branch): Promise<void> {
+    const reopening = [...branch.failures.values()].map((step) => this.history.reopen(step));
+    await Promise.all(reopening).catch((error) => this.noteFault(error));
   }
 
   /** Below feature level 5, the next run might take another way after a failure that the handler has caught. */
@@ -111,6 +108,8 @@ export class StepRunner {
     const isAbandoned = branch.parent && this.history.hasAbandoned({ step, count: this.#nextAbandonment(step) });
     if (isAbandoned) return { halt: { why: "abandoned", step } };
     const stored = this.history.find(step);
+    const retry = stored?.state === "failed" && step.kind === "run" && this.#thrown.has(step.name) && (await this.#retryForLoop(step));
+    if (retry) return { halt: retry };
     if (stored && stored.state !== "waiting") return this.#read(step, stored, action);
 
     if (failures.length > 0 || branch.abandonments.size > 0) {
@@ -124,6 +123,16 @@ export class StepRunner {
     this.history.reserve(step);
     if ("run" in action) return this.#runFunction(step, action);
     return this.#read(step, stored?.awaited ? stored : await this.history.store(step, action), action);
+  }
+
+  /** The handler's own loop gets the failure once for each attempt so far. A further round is a further attempt. */
+  async #retryForLoop(step: StepName): Promise<Halt | undefined> {
+    const { error, times = 0 } = this.#thrown.get(step.name) ?? {};
+    const extraRounds = times - (this.history.find(step)?.failures ?? 0);
+    const waitMs = extraRounds < 0 ? undefined : await this.history.reopen(step);
+    if (waitMs !== undefined) return { why: "retry", step, error, waitMs };
+    if (extraRounds < RETHROWS_MAX) return undefined;
+    throw new UnrecoverableError(`the step '${step.name}' has no attempt left, but a loop keeps taking it`, { cause: error });
   }
 
   #nextAbandonment(step: StepName): number {
@@ -154,8 +163,8 @@ export class StepRunner {
     if (failure.fatal) throw new UnrecoverableError(failure.message);
     const thrown = this.#thrown.get(step.name) ?? { error: restoreError(failure, action.errors ?? []), times: 0 };
     this.#thrown.set(step.name, thrown);
-    if (++thrown.times <= RETHROWS_MAX) return { error: thrown.error };
-    throw new UnrecoverableError(`the step '${step.name}' has no attempt left, but a loop keeps taking it`, { cause: thrown.error });
+    thrown.times++;
+    return { error: thrown.error };
   }
 
   async #runFunction(step: StepName, action: StepFunction): Promise<Taken> {

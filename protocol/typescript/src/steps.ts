@@ -115,6 +115,7 @@ export class Steps {
     }
     const parent = caller.branch ?? this.#main;
     const branches = await this.#runBranches(caller, functions);
+    await this.#haltSnoozed(branches);
     for (const branch of branches) parent.join(branch);
     const halts = branches.flatMap((branch) => branch.halts);
 
@@ -155,8 +156,10 @@ export class Steps {
     const runs = candidates.map(([, run]) => run);
     const branches = await this.#runBranches(caller, runs);
     const halts = branches.flatMap((branch) => branch.halts);
-    const [winner] = branches.filter((branch) => branch.hasEnded).sort((one, other) => (other.ageMs ?? 0) - (one.ageMs ?? 0));
+    const ended = branches.filter((branch) => branch.hasEnded && !branch.snooze);
+    const [winner] = ended.sort((one, other) => (other.ageMs ?? 0) - (one.ageMs ?? 0));
     if (!winner || this.#isHalted(parent)) {
+      await this.#haltSnoozed(branches);
       for (const branch of branches) parent.join(branch);
       return this.#haltParent("job.first", caller, halts);
     }
@@ -188,12 +191,13 @@ export class Steps {
   }
 
   /** The handler has ended. Starts no further step, and resolves when those that run are stored. */
-  async close(hasReturned: boolean): Promise<void> {
+  async close({ hasReturned, hasSnoozed }: { hasReturned: boolean; hasSnoozed: boolean }): Promise<void> {
     // A return after the suspension shows a flow beside the wait. One that comes at once may only follow the abort of the signal.
     const isLateReturn = this.#state === "suspended" && hasReturned && this.#hasHeardSignal;
     if (isLateReturn) this.#reportLate("return");
     this.#state = "closed";
     await Promise.all(this.#running);
+    if (hasSnoozed && !this.#isHalted(this.#main)) await this.runner.prepareSnooze(this.#main);
     this.#failIfHalted();
   }
 
@@ -245,6 +249,14 @@ export class Steps {
     this.lease.check();
     const cause = (this.runner.fault ?? (caller.branch ?? this.#main).retry)?.error;
     throw new SuspendedError("this run of the job takes no further step", { cause });
+  }
+
+  /** A snooze is no outcome of its branch, so the flow around it must not compensate for it. */
+  async #haltSnoozed(branches: Branch[]): Promise<void> {
+    for (const branch of branches.filter(({ snooze }) => snooze)) {
+      await this.runner.prepareSnooze(branch);
+      this.runner.noteFault(branch.snooze);
+    }
   }
 
   /** Passes the halts of branches on to the flow that has started them. */

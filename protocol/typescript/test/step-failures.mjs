@@ -76,12 +76,12 @@ describe("a step that fails", { concurrency: true, timeout: 3 * PATIENCE_MS }, (
     assert.equal(job.effects(), "ship SuspendedError/false ship SuspendedError/false ship Error/true");
   });
 
-  test("ends a handler that takes it in an endless loop", async (t) => {
+  test("gets an attempt for each round of a loop, until it is compensated", async (t) => {
     const job = await start(fixture(t), async (_, step) => {
-      for (;;) await step("ship", DOWN, DOWN, DOWN).catch(() => {});
+      for (let round = 1; ; round++) await step("ship", ...Array(5).fill(DOWN)).catch(() => round === 5 && step("refund"));
     });
     await assert.rejects(job.result(), /a loop keeps taking it/);
-    assert.equal(job.effects(), "ship ship ship");
+    assert.equal(job.effects(), "ship ship ship ship ship refund");
   });
 
   test("runs again after a redrive unless it was handled, and the dead job keeps a signal", async (t) => {
@@ -96,9 +96,15 @@ describe("a step that fails", { concurrency: true, timeout: 3 * PATIENCE_MS }, (
     assert.equal(job.effects(), "mail one two mail");
   });
 
-  test("ends a handler that would snooze for it for ever", async (t) => {
-    const job = await start(fixture(t), (_, step) => step("ship", REFUSED).catch(() => Promise.reject(new api.Snooze(0))));
-    await assert.rejects(job.result(), /throw Snooze inside the step/);
+  test("runs again if the handler or a branch snoozes for it", async (t) => {
+    const job = await start(fixture(t), async (job, step) => {
+      const insist = (name) => step(name, REFUSED, REFUSED).catch(() => Promise.reject(new api.Snooze(0)));
+      await insist("ask");
+      await job.all([() => insist("ship")]).catch(() => step("refund"));
+      return job.first("race", { snoozes: () => insist("poll"), ends: () => 7 });
+    });
+    assert.deepEqual(await job.result(), ["ends", 7]);
+    assert.equal(job.effects(), "ask ask ask ship ship ship poll");
   });
 
   test("uses only attempts of its own", async (t) => {

@@ -2,11 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::STEP_ERROR_BYTES_MAX;
-use trine_protocol::queue::{StepChange, StepFailure, StepKind, StepLine, StepState};
+use trine_protocol::queue::{StepChange, StepFailure, StepKind, StepLine, StepName, StepState};
 
 use super::branch::{Function, Halt};
+use super::lock;
 use crate::failure::{Failure, Fault, Outcome};
 use crate::job::{Attempt, Job};
+
+/// How often a loop may take a final failure, beyond the attempts of its step, before it counts as endless.
+const EXTRA_ROUNDS_MAX: u32 = 100;
 
 /// The value of a failed function, in the form that all languages read.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -76,6 +80,49 @@ impl Attempt {
             self.update_step(&function.step(), StepChange::Handle(function.step())).await?;
         }
         Err(halt)
+    }
+
+    /// Lets the functions run again whose failures the handler answers with a snooze. A refusal ends the attempt.
+    pub(super) async fn prepare_snooze(&self, failures: Vec<StepName>) {
+        for step in failures {
+            if self.stop.check().is_err() || self.reopen(&step).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// The handler's own loop gets a failure once for each attempt so far. A further round is a further attempt.
+    pub(super) async fn retry_for_loop(&self, step: &StepName, message: String) -> Result<(), Halt> {
+        let failures = self.history().await?.get(step).failures.max(1);
+        let extra_rounds = {
+            let mut state = lock(&self.steps.state);
+            let rounds = state.raised.entry(step.name.clone()).or_default();
+            *rounds += 1;
+            rounds.saturating_sub(failures)
+        };
+        if extra_rounds == 0 {
+            return Ok(());
+        }
+        match self.reopen(step).await? {
+            Some(left_ms) => Err(Halt::Retries { fault: Fault::new(message), left_ms }),
+            None if extra_rounds <= EXTRA_ROUNDS_MAX => Ok(()),
+            None => {
+                let why = format!("step '{}' has no attempt left, but a loop keeps taking it: {message}", step.name);
+                Err(self.steps.end(Outcome::Rejected(Fault::new(why))))
+            }
+        }
+    }
+
+    /// Gives a failed function one more attempt, and returns its back-off. None if the failure is final.
+    async fn reopen(&self, step: &StepName) -> Result<Option<u64>, Halt> {
+        let known = self.history().await?.get(step);
+        if step.kind != StepKind::Run || known.step.state != StepState::Failed || known.handled {
+            return Ok(None);
+        }
+        let mut failure = StepFailure::new(&step.name, known.step.value);
+        failure.attempts_max = u32::MAX;
+        let line = self.update_step(step, StepChange::Fail(failure)).await?.step;
+        Ok((line.state == StepState::Waiting).then_some(line.left_ms))
     }
 
     async fn store_failure(&self, function: &Function, stored: StoredFailure) -> Result<StepLine, Halt> {

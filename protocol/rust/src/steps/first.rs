@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::future::{pending, ready};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use trine_protocol::limits::LIST_MAX;
 use trine_protocol::queue::{StepChange, StepKind, StepName, StepState};
 
 use super::branch::{BranchState, Facts, Halt};
 use super::{key_of, lock};
-use crate::failure::Failure;
+use crate::failure::{Failure, Outcome};
 use crate::job::Job;
 
 type Start<'a, T> = Box<dyn FnOnce(Job) -> BoxFuture<'a, Result<T, Failure>> + Send + 'a>;
@@ -42,8 +44,9 @@ impl<T> fmt::Debug for Branch<'_, T> {
 /// A branch that has gone as far as it can.
 struct Ran<T> {
     label: String,
-    /// None if it has halted.
+    /// None if it has halted or snoozed.
     output: Option<Result<T, Failure>>,
+    snooze: Option<Duration>,
     facts: Facts,
 }
 
@@ -84,16 +87,24 @@ impl Job {
             let code = start(Job { attempt: self.attempt.clone(), branch: state.clone() });
             running.push(async move {
                 let output = state.run(code).await;
-                Ran { label, output, facts: std::mem::take(&mut *state.facts()) }
+                let snooze = output.as_ref().and_then(|result| result.as_ref().err()?.snooze_delay());
+                let output = output.filter(|_| snooze.is_none());
+                Ran { label, output, snooze, facts: std::mem::take(&mut *state.facts()) }
             });
         }
         let mut ran = join_all(running).await;
         let ended = (0..ran.len()).filter(|position| ran[*position].output.is_some());
         let Some(position) = ended.min_by_key(|position| Reverse(ran[*position].facts.last_age_ms)) else {
+            for branch in &mut ran {
+                if let Some(delay) = branch.snooze {
+                    self.attempt.prepare_snooze(branch.facts.unhandled.clone()).await;
+                    branch.facts.halts.push(steps.end(Outcome::Snoozed(delay)));
+                }
+            }
             self.branch.update(|facts| facts.halts.extend(ran.into_iter().flat_map(|branch| branch.facts.halts)));
             return pending().await;
         };
-        let Ran { label, output, facts: winner } = ran.remove(position);
+        let Ran { label, output, facts: winner, .. } = ran.remove(position);
         let losers = Vec::from_iter(ran.into_iter().map(|branch| branch.facts));
         self.branch.work(self.leave_behind(losers)).await;
         // Before this branch gets the winner's failure, which the choice would otherwise make final.
@@ -125,9 +136,11 @@ impl Job {
                 }
             }
         }
-        if history.stores_failures && !waits.is_empty() {
+        if history.stores_failures {
             waits.iter().for_each(|step| history.edit(step, |entry| entry.awaited = false));
-            self.attempt.update(StepChange::Ignore(waits)).await.map_err(|error| steps.fail(error))?;
+            for batch in waits.chunks(LIST_MAX) {
+                self.attempt.update(StepChange::Ignore(batch.to_vec())).await.map_err(|error| steps.fail(error))?;
+            }
         }
         Ok(())
     }

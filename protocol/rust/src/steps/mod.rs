@@ -11,7 +11,7 @@ mod failures;
 mod first;
 mod history;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -66,17 +66,23 @@ pub(crate) struct Steps {
 struct State {
     /// The steps that are under way or have returned a value.
     names: BTreeSet<StepKey>,
+    /// How often the handler has got the failure of each function.
+    raised: BTreeMap<String, u32>,
     /// How a step has ended the attempt, whatever the handler does.
     ending: Option<Outcome>,
     /// A new outcome has made this attempt the job's first one.
     has_renewed_attempts: bool,
 }
 
-impl Steps {
+impl Attempt {
     /// Runs a handler until it returns or halts. `branch` is that of its job.
-    pub(crate) async fn run(&self, branch: &BranchState, handler: impl Future<Output = Outcome>) -> Outcome {
+    pub(crate) async fn run_handler(&self, branch: &BranchState, handler: impl Future<Output = Outcome>) -> Outcome {
         let returned = branch.run(handler).await;
-        if let Some(ending) = lock(&self.state).ending.as_mut() {
+        if matches!(returned, Some(Outcome::Snoozed(_))) {
+            let failures = branch.facts().unhandled.clone();
+            Box::pin(self.prepare_snooze(failures)).await;
+        }
+        if let Some(ending) = lock(&self.steps.state).ending.as_mut() {
             // Something stays, so that no task which the handler has spawned begins a step.
             return std::mem::replace(ending, Outcome::GIVEN_BACK);
         }
@@ -84,14 +90,13 @@ impl Steps {
         match returned {
             // A replay would get the stored failure, and end in the same way.
             Some(Outcome::Failed(fault)) if facts.has_just_failed => Outcome::Rejected(fault),
-            Some(Outcome::Snoozed(_)) if facts.has_just_failed => Outcome::Rejected(Fault::new(
-                "a step has failed for good, and would not run again after a snooze: snooze inside the step",
-            )),
             Some(outcome) => outcome,
             None => outcome_of_halts(&facts.halts),
         }
     }
+}
 
+impl Steps {
     fn end(&self, outcome: Outcome) -> Halt {
         lock(&self.state).ending.get_or_insert(outcome);
         Halt::Ended
@@ -329,7 +334,12 @@ impl Job {
                 StoredFailure { fatal: true, message, .. } => {
                     self.branch.or_halt(Err(steps.end(Outcome::Rejected(Fault::new(message))))).await
                 }
-                _ => self.branch.prepare_to_raise(step).await,
+                StoredFailure { message, .. } => {
+                    if step.kind == StepKind::Run && history.stores_failures {
+                        self.branch.work(Box::pin(self.attempt.retry_for_loop(step, message))).await;
+                    }
+                    self.branch.prepare_to_raise(step).await;
+                }
             },
             StepState::Done | StepState::TimedOut => {
                 claim.has_value = true;

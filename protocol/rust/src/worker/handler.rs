@@ -50,7 +50,7 @@ impl Handler {
         let running = async {
             let branch = Arc::default();
             let job = Job { attempt: attempt.clone(), branch: Arc::clone(&branch) };
-            attempt.steps.run(&branch, (self.start)(body, job, keeps_result)).await
+            attempt.run_handler(&branch, (self.start)(body, job, keeps_result)).await
         };
         CURRENT.scope(attempt.clone(), running).await
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use trine_testkit::wait::{self, PATIENCE};
-use trine_worker::protocol::limits::{STEPS_BYTES_MAX, STEPS_MAX};
+use trine_worker::protocol::limits::{LIST_MAX, STEPS_BYTES_MAX, STEPS_MAX};
 use trine_worker::protocol::operations::ask;
 use trine_worker::protocol::queue::Redrive;
 use trine_worker::{BackOff, Branch, Failure, Job, JobState, Sent, Task};
@@ -153,6 +153,53 @@ async fn a_timeout_of_the_task_and_a_snooze_start_no_compensation() {
     });
     let shop = shop.await;
     assert_eq!((shop.result().await, shop.log.text()), ("ship".into(), "snooze stop ship".into()));
+}
+
+#[tokio::test]
+async fn a_failed_step_runs_again_if_the_handler_or_a_branch_snoozes() {
+    async fn insist(log: &Log, job: &Job, name: &'static str) -> Result<String, Failure> {
+        let is_first_try = !log.text().contains(name);
+        let function = |_| async move { if is_first_try { log.fail(name).await } else { log.succeed(name).await } };
+        job.step_with_attempts(name, 1, function).await.map_err(|_| Failure::snooze(Duration::ZERO))
+    }
+    let shop = Shop::open(ORDER, |log, mut job| async move {
+        insist(&log, &job, "ask").await?;
+        let shared = log.clone();
+        let ship = Branch::new("ship", |job| async move { insist(&shared, &job, "ship").await });
+        let shipped = job.first("race", vec![ship]).await;
+        log.refund_if_failed(&job, shipped.map(|(label, _)| label)).await
+    });
+    let shop = shop.await;
+    assert_eq!((shop.result().await, shop.log.text()), ("ship".into(), "ask ask ship ship".into()));
+}
+
+#[tokio::test]
+async fn a_step_gets_an_attempt_for_each_round_of_a_loop_until_it_is_compensated() {
+    let shop = Shop::open(ORDER, |log, job| async move {
+        for round in 1..1_000 {
+            if job.step("ship", |_| log.fail("ship")).await.is_err() && round == 5 {
+                job.step("refund", |_| log.succeed("refund")).await?;
+            }
+        }
+        Ok(String::new())
+    });
+    let shop = shop.await;
+    assert!(shop.death().await.contains("a loop keeps taking it"));
+    assert_eq!(shop.log.text(), "ship ship ship ship ship refund");
+}
+
+#[tokio::test]
+async fn first_may_have_more_losers_than_one_request_takes() {
+    let shop = Shop::open(ORDER, |_, mut job| async move {
+        let mut bidders = Vec::new();
+        for number in 0..LIST_MAX + 2 {
+            bidders.push(signal(number.to_string().leak()));
+        }
+        Ok(job.first("bid", bidders).await?.0)
+    });
+    let shop = shop.await;
+    shop.signal_when_waiting("7").await;
+    assert_eq!(shop.result().await, "7");
 }
 
 #[tokio::test]

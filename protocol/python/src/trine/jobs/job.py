@@ -275,7 +275,7 @@ class Job:
             of its tenant in a fair queue, else all.
         """
         if self.claim.steps:
-            self.claim.steps.control.check_may_snooze(handled_exception())
+            await self.claim.steps.prepare_snooze(self.claim.steps.control.branch, handled_exception())
         await self.claim.caller.call(wire.Snooze(self.queue, self.claim.receipt, ms(delay), hold))
         self.claim.end("snoozed")
 

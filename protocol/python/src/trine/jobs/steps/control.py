@@ -183,7 +183,7 @@ class Control:
             # It may be that of another task, which this one has awaited. Python 3.10 cannot tell.
             if getattr(asyncio.current_task(), "cancelling", lambda: True)():
                 raise error
-        elif isinstance(error, Snooze) and not self.is_final(error):
+        elif isinstance(error, Snooze):
             raise error
         elif isinstance(error, (KeyboardInterrupt, SystemExit)):
             self.interruption = self.interruption or error
@@ -205,9 +205,15 @@ class Control:
                 return True
         return False
 
-    def check_may_snooze(self, error: BaseException | None) -> None:
-        if not self.root.halts and self.is_final(error):
-            raise RuntimeError("a step has used up its attempts, and no snooze runs it again: raise Snooze inside the step") from error
+    def refusal_of_snooze(self, error: BaseException | None) -> Exception | None:
+        """A snooze in the `except` block of a final failure would meet that failure again, for ever."""
+        for inner, _ in _chain(error, set()):
+            raised = self.raised.get(id(inner))
+            if raised and self._history.is_handled(raised.key):
+                refusal = RuntimeError(f"no snooze runs step '{raised.key[1]}' again, since a step has followed its failure: raise Snooze inside a step")
+                refusal.__cause__ = inner
+                return refusal
+        return None
 
     def next_attempt(self) -> tuple[bool, int | None] | None:
         """If the steps decide it: whether a failure of this attempt is the last, and the wait until the next one."""
@@ -230,11 +236,8 @@ class Control:
         if not is_of_middleware:
             error = self._ending_of_halts(error, may_commit)
         self._has_ending = error is not None
-        if isinstance(error, Snooze):
-            try:
-                self.check_may_snooze(error)
-            except RuntimeError as refusal:
-                error = refusal
+        if isinstance(error, Snooze) and not self.root.halts:
+            error = self.refusal_of_snooze(error) or error
         self._is_hopeless = self.is_final(error)
         return error
 

@@ -21,6 +21,7 @@ Key = tuple[wire.StepKind, str]
 
 # A job that lacks room for its steps, or for a job that it calls, comes again after this time.
 FULL_MS = 5_000
+ATTEMPTS_MAX = 2**32 - 1
 
 
 class StepNotStored(Exception):
@@ -99,6 +100,14 @@ class History:
         failure = wire.StepFailure(name, error, attempts, limits.deliveries_max if limits else 0, limits.back_off if limits else "None")
         answer = await self._update(name, {"Fail": failure})
         return self._note(answer.steps[0]).step
+
+    async def reopen(self, key: Key) -> wire.StepLine | None:
+        """Gives a failed function one more attempt. Returns None if its failure is final."""
+        failed = self.outcome(key)
+        if key[0] != "Run" or not failed or not self.stores_failures or self.is_handled(key):
+            return None
+        line = await self.fail(key[1], failed.value, ATTEMPTS_MAX)
+        return line if line.state == "Waiting" else None
 
     async def handle(self, key: Key) -> wire.StepEntry:
         answer = await self._update(key[1], {"Handle": wire.StepName(*key)})

@@ -24,6 +24,10 @@ class End:
     value: Any = None
     error: Exception | None = None
 
+    @property
+    def snooze(self) -> Snooze | None:
+        return self.error if isinstance(self.error, Snooze) and not self.branch.halts else None
+
 
 class Parallel:
     """One call of `gather` or `first`."""
@@ -110,8 +114,6 @@ class Parallel:
             yield end
         except Exception as error:  # noqa: BLE001 - `_join` raises it
             end.error = error
-            if isinstance(error, Snooze) and not self._control.is_final(error):
-                self._control.halt_for(end.branch, self._key, error)
         except BaseException as error:
             if not is_suspension(error) and (isinstance(error, (asyncio.CancelledError, KeyboardInterrupt, SystemExit)) or not end.branch.halts):
                 raise
@@ -143,8 +145,9 @@ class Parallel:
         if steps.history.outcome(self._key):
             return labels[0]
         halts = [halt for end in self._ends for halt in end.branch.halts]
-        ended = [(label, end) for label, end in zip(labels, self._ends) if not end.branch.halts]
+        ended = [(label, end) for label, end in zip(labels, self._ends) if not end.branch.halts and not end.snooze]
         if not ended or any(halt.why is Why.ERROR for halt in halts):
+            await self._halt_snoozed()
             self._suspend()
         label, winner = max(ended, key=lambda candidate: candidate[1].branch.age_ms)
         if outer.failures or outer.abandoned:
@@ -159,7 +162,16 @@ class Parallel:
         self._ends = [winner]
         return label
 
+    async def _halt_snoozed(self) -> None:
+        """A snooze is no outcome of its branch. It takes effect only after the other branches, because it may be waiting for their work."""
+        for end in self._ends:
+            if snooze := end.snooze:
+                with self._halting(()):
+                    await self._steps.prepare_snooze(end.branch, snooze)
+                self._control.halt_for(end.branch, self._key, snooze)
+
     async def _join(self, return_exceptions: bool) -> list[Any]:
+        await self._halt_snoozed()
         steps, outer, ends = self._steps, self._outer, self._ends
         halts = [halt for end in ends for halt in end.branch.halts]
         errors = [end.error for end in ends if end.error is not None and not return_exceptions]

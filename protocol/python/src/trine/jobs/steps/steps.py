@@ -24,16 +24,17 @@ from ..joins import Prepared
 from ..limits import DEFAULTS
 from .calls import error_of_call, take_call
 from .control import Branch, Control, Halt, Raised, Suspended, Why, is_suspension
-from .failures import parse_failure, read_failure, write_failure
+from .failures import StepFailed, parse_failure, read_failure, write_failure
 from .functions import Step, signature_of_step
 from .history import History, Key, StepNotStored
 from .order import Order
+from .uncommitted import writes_of_asyncpg
 
 Wait = Callable[[Awaitable[Any]], Any]
 
 # The step whose function runs.
 INSIDE: contextvars.ContextVar[Run | None] = contextvars.ContextVar("trine_inside", default=None)
-# A loop that retries a failed step until it succeeds would never end, and might never let the event loop run.
+# A loop that retries a final failure would never end. It is stopped so many rounds after the attempts that the step has had.
 REPEATS_MAX = 100
 
 
@@ -73,6 +74,7 @@ class Steps:
             line = await self._enter_run(run, function)
             if line is None:
                 marks = self.control.uncommitted.before(function, args, kwargs)
+                writes = await writes_of_asyncpg(marks) if marks and self._is_alone() else None
                 outside = INSIDE.set(run)
                 try:
                     value = function(*args, **self._with_key(run, kwargs))
@@ -85,6 +87,8 @@ class Steps:
                 if run.error is None:
                     self.control.uncommitted.after(run.name, marks)
                     line = await self._store(run, value)
+                    if writes is not None and self._is_alone():
+                        self.control.uncommitted.after_asyncpg(run.name, writes, await writes_of_asyncpg(marks))
                 else:
                     line = await self._fail(run, run.error)
                 if self.order.releasing:
@@ -160,6 +164,15 @@ class Steps:
             if halt.why is Why.CANCELLED and self.history.stores_failures:
                 with suppress(TrineError, StepNotStored):  # The attempt fails in any case.
                     await self._fail_cancelled(halt, has_gone_on)
+
+    async def prepare_snooze(self, branch: Branch, error: BaseException | None) -> None:
+        """Lets the functions run again whose failures a branch answers with a snooze. The snooze of a step is no such answer."""
+        if branch.halts or INSIDE.get():
+            return
+        if refusal := self.control.refusal_of_snooze(error):
+            raise refusal
+        for key in list(branch.failures):
+            await self.history.reopen(key)
 
     def check_outside(self, name: object) -> None:
         outer = INSIDE.get()
@@ -255,6 +268,10 @@ class Steps:
             control.halt_for(branch, key, error)
             raise
 
+    def _is_alone(self) -> bool:
+        """Whether the job's own task takes this step, with no other beside it."""
+        return len(self._running) == 1 and self.control.root.task is asyncio.current_task()
+
     def _start(self, step: str | Step) -> Run:
         run = Run(self, step)
         self.check_outside(run.name)
@@ -275,6 +292,8 @@ class Steps:
         if line := await self.enter(branch, run.key):
             if branch.is_other_task():
                 await self.order.turn(self.history.ranks.get(run.key, wire.STEPS_MAX))
+            if line.state == "Failed" and run.key in self.repeats:
+                await self._retry_for_loop(run, line)
             return line
         if branch.failures or branch.abandoned:
             await self.settle(branch, run)
@@ -286,6 +305,19 @@ class Steps:
         self.control.unstored.pop(run.name, None)
         run.has_begun = True
         return None
+
+    async def _retry_for_loop(self, run: Run, failed: wire.StepLine) -> None:
+        """The task's own loop gets the failure once for each attempt so far. A further round is a further attempt."""
+        extra_rounds = self.repeats[run.key] - self.history.entries[run.key].failures
+        if extra_rounds < 0:
+            return
+        error = read_failure(parse_failure(failed.value))
+        if reopened := await self.history.reopen(run.key):
+            reported = StepFailed(str(error)) if isinstance(error, Reject) else error
+            self.control.halt(run.branch, Halt(Why.RETRY, run.key, reopened.left_ms, reported))
+            self.control.suspend(run.branch)
+        if extra_rounds >= REPEATS_MAX:
+            raise Reject(f"step '{run.name}' has no attempt left, but a loop keeps taking it") from error
 
     def _with_key(self, run: Run, kwargs: dict[str, Any]) -> dict[str, Any]:
         return {run.key_as: f"{self.history.key}:{run.name}", **kwargs} if run.key_as else kwargs
@@ -348,8 +380,6 @@ class Steps:
         run.branch.failures.append(run.key)
         self.used.discard(run.key)  # The task may try the step again.
         self.repeats[run.key] = self.repeats.get(run.key, 0) + 1
-        if self.repeats[run.key] > REPEATS_MAX and self.history.stores_failures:
-            self.control.halt(run.branch, Halt(Why.ERROR, run.key, error=error))
         raise error
 
     def _note_exception(self, run: Run, error: BaseException) -> None:

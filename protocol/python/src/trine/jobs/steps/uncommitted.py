@@ -1,6 +1,6 @@
 """Finds the writes of a stored step that are still in an open database transaction.
 
-A suspension rolls that transaction back, and the next run skips the step. This sees SQLite and psycopg, also behind Django and SQLAlchemy,
+A suspension rolls that transaction back, and the next run skips the step. This sees SQLite and Postgres, also behind Django and SQLAlchemy,
 if the connection is Django's or is within reach of the step's function. It queries a database only while a transaction is open.
 """
 
@@ -36,8 +36,8 @@ Marks = list[tuple[object, Mark | None]]
 
 class Uncommitted:
     def __init__(self) -> None:
-        # By the id of the connection: the connection, its transaction, and the first step that has written there.
-        self._written: dict[int, tuple[object, object, str]] = {}
+        # By the id of the connection: a function that tells whether the transaction is still open, and the first step that has written there.
+        self._written: dict[int, tuple[Callable[[], bool], str]] = {}
 
     def before(self, function: object, args: Iterable[object], kwargs: dict[str, object]) -> Marks:
         """Call this and `after` in the thread of the step's function."""
@@ -51,15 +51,52 @@ class Uncommitted:
         for connection, before in marks:
             mark = _mark(connection)
             if mark and mark != before:
-                self._written.setdefault(id(connection), (connection, mark.transaction, name))
+                self._written.setdefault(id(connection), (functools.partial(_is_open, connection, mark.transaction), name))
+
+    def after_asyncpg(self, name: str, before: dict[Any, Mark], after: dict[Any, Mark]) -> None:
+        for connection, mark in after.items():
+            if mark != before.get(connection):
+                is_open = functools.partial(_is_open_in_asyncpg, connection, getattr(connection, "_top_xact", None))
+                self._written.setdefault(id(connection), (is_open, name))
 
     def step(self) -> str:
         """The name of a step whose writes are not committed; empty for none. Forgets the transactions that have ended."""
-        for key, (connection, transaction, _) in list(self._written.items()):
-            mark = _mark(connection)
-            if mark is None or mark.transaction not in (None, transaction):
+        for key, (is_open, _) in list(self._written.items()):
+            if not is_open():
                 self._written.pop(key, None)
-        return next((name for _, _, name in list(self._written.values())), "")
+        return next((name for _, name in list(self._written.values())), "")
+
+
+async def writes_of_asyncpg(marks: Marks) -> dict[Any, Mark]:
+    """asyncpg refuses a query during another one, so no other step may run meanwhile."""
+    writes = {}
+    for found, _ in marks:
+        with suppress(Exception):  # It is closed or busy, or its transaction has failed.
+            for connection in _asyncpg_behind(found):
+                settings = connection.get_settings()
+                may_ask = connection.is_in_transaction() and _is_postgres(functools.partial(hasattr, settings))
+                if may_ask and (row := await connection.fetchrow(_WRITES)):
+                    writes[connection] = Mark(*row)
+    return writes
+
+
+def _asyncpg_behind(found: Any) -> list[Any]:
+    names = _class_names(type(found))
+    if "asyncpg.Connection" in names or "asyncpg.PoolConnectionProxy" in names:
+        return [getattr(found, "_con", found)]
+    connections = _connections_of(found.sync_session) if "sqlalchemy.AsyncSession" in names else set()
+    if "sqlalchemy.AsyncConnection" in names and found.in_transaction():
+        connections.add(found.sync_connection)
+    return [driver for connection in connections for driver in _asyncpg_behind(connection.connection.driver_connection)]
+
+
+def _is_open_in_asyncpg(connection: Any, transaction: object) -> bool:
+    return not connection.is_closed() and connection.is_in_transaction() and getattr(connection, "_top_xact", None) is transaction
+
+
+def _is_open(connection: object, transaction: object) -> bool:
+    mark = _mark(connection)
+    return mark is not None and mark.transaction in (None, transaction)
 
 
 def _of_django() -> list[object]:
@@ -115,9 +152,12 @@ def _of_postgres(connection: Any, ask: Callable[[Any], Mark | None]) -> Mark | N
     status = connection.info.transaction_status
     if status == _IN_ERROR:
         return Mark(None, None)
-    # Other databases speak this protocol too, and a query that fails would abort the transaction.
-    is_postgres = connection.info.parameter_status("in_hot_standby") and not connection.info.parameter_status("crdb_version")
-    return ask(connection) if status == _IN_TRANSACTION and is_postgres else None
+    return ask(connection) if status == _IN_TRANSACTION and _is_postgres(connection.info.parameter_status) else None
+
+
+def _is_postgres(has_parameter: Callable[[str], object]) -> bool:
+    """Other databases speak this protocol too, and a query that fails would abort the transaction."""
+    return bool(has_parameter("in_hot_standby")) and not has_parameter("crdb_version")
 
 
 def _ask_by_cursor(connection: Any) -> Mark | None:
@@ -139,10 +179,13 @@ def _of_django_connection(connection: Any) -> Mark | None:
     return None if is_only_in_test else _mark(connection.connection)
 
 
+def _connections_of(session: Any) -> set[Any]:
+    """`Session.connection` would open a connection."""
+    return {parts[0] for parts in getattr(session.get_transaction(), "_connections", {}).values()}
+
+
 def _of_session(session: Any) -> Mark | None:
-    transaction = session.get_transaction()
-    # `Session.connection` would open a connection.
-    connections = {parts[0] for parts in getattr(transaction, "_connections", {}).values()}
+    transaction, connections = session.get_transaction(), _connections_of(session)
     writes = (len(session.new), len(session.dirty), len(session.deleted), *filter(None, map(_mark, connections)))
     return Mark(transaction, writes) if any(writes) else None
 
@@ -153,6 +196,11 @@ _MARKERS: dict[str, Callable[[Any], Mark | None]] = {
     "psycopg.Connection": lambda it: _of_postgres(it, _ask_by_cursor),
     "psycopg.AsyncConnection": lambda it: _of_postgres(it, _ask_by_libpq),
     "psycopg.BaseCursor": lambda it: _mark(it.connection),
+    "psycopg2.connection": lambda it: None if it.async_ else _of_postgres(it, _ask_by_cursor),
+    "psycopg2.cursor": lambda it: _mark(it.connection),
+    # These two are only collected, for `writes_of_asyncpg`.
+    "asyncpg.Connection": lambda _: None,
+    "asyncpg.PoolConnectionProxy": lambda _: None,
     "django.BaseDatabaseWrapper": _of_django_connection,
     "sqlalchemy.Connection": lambda it: _mark(it.connection.driver_connection) if it.in_transaction() else None,
     "sqlalchemy.AsyncConnection": lambda it: _mark(it.sync_connection),
@@ -163,5 +211,8 @@ _MARKERS: dict[str, Callable[[Any], Mark | None]] = {
 
 @functools.lru_cache(maxsize=1024)
 def _marker(kind: type) -> Callable[[Any], Mark | None] | None:
-    names = (f"{str(base.__module__).partition('.')[0]}.{base.__name__}" for base in kind.__mro__)
-    return next((_MARKERS[name] for name in names if name in _MARKERS), None)
+    return next((_MARKERS[name] for name in _class_names(kind) if name in _MARKERS), None)
+
+
+def _class_names(kind: type) -> list[str]:
+    return [f"{str(base.__module__).partition('.')[0]}.{base.__name__}" for base in kind.__mro__]
