@@ -309,12 +309,13 @@ func TestFirstWorksInALoopAndTheEarliestOutcomeWins(t *testing.T) {
 
 func TestRunNowEndsABackOffAndNotTheSleepBesideIt(t *testing.T) {
 	b, e := setUp(t), new(effects)
-	b.declare(fields{"back_off": fields{"fixed_ms": 600_000}})
-	job := b.flow(func(ctx context.Context) error {
-		return All(ctx, e.branch("warn", errDown), func(ctx context.Context) error {
+	slow := Task[int, string]{BackOff: BackOff{First: 10 * time.Minute}}
+	task := serve(b, slow, WorkerConfig{}, func(ctx context.Context, _ *Job[int]) (string, error) {
+		return "", All(ctx, e.branch("warn", errDown), func(ctx context.Context) error {
 			return errors.Join(Sleep(ctx, "month", time.Hour), e.step(ctx, "delete"))
 		})
 	})
+	job := must(task.Send(b.ctx, b.Client, 0, nil))
 	b.reach(job, StateDelayed)
 	b.runNow(job)
 	b.reach(job, StateDelayed)
