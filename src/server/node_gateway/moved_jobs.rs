@@ -11,7 +11,7 @@ use std::time::Duration;
 use trine_core::ids::Index;
 use trine_core::queue::transfers::{Located, locate, located};
 use trine_protocol::operations::{answer, partition_names};
-use trine_protocol::placement::partition;
+use trine_protocol::placement::{partition, partition_name};
 use trine_protocol::queue::{JobPlace, JobState, ReadTransfer, ShowJob, WhichJob};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
@@ -65,9 +65,15 @@ impl Router {
         let options = CallOptions { session: None, ..options };
         for _ in 0..TRIES_MAX {
             let (Err(error), Some((queue, job))) = (&result, job_of(&mut request)) else { break };
-            if may_have_moved(error) {
+            let is_unknown_key = error.code == ErrorCode::NoSuchJob && matches!(job, WhichJob::Unique(_));
+            if may_have_moved(error) || is_unknown_key {
+                let found = if may_have_moved(error) {
+                    self.find_moved(queue, job, &options).await?
+                } else {
+                    self.find_in_former_partitions(queue, job, &options).await?
+                };
                 // A job that has ended gets the command too, so that a second cancel succeeds.
-                let Some(Found { place, .. }) = self.find_moved(queue, job, &options).await? else { break };
+                let Some(Found { place, .. }) = found else { break };
                 *queue = place.queue;
                 *job = place.id.into();
                 may_repeat = true;
@@ -102,6 +108,10 @@ impl Router {
         if self.has_holder_in_other_partition(queue, job, options).await? {
             return Ok(None);
         }
+        self.follow_traces(queue, job, options).await
+    }
+
+    async fn follow_traces(&self, queue: &str, job: &WhichJob, options: &CallOptions) -> Result<Option<Found>, Error> {
         let mut newest = None;
         for (first_id, place) in self.locate(queue, job, options).await?.next {
             let mut found = Found { first_id, place, exists: false };
@@ -116,6 +126,27 @@ impl Router {
             newest.get_or_insert(found);
         }
         Ok(newest)
+    }
+
+    /// A client asks only the partitions that a queue has now, but a dead letter may have left an earlier one.
+    async fn find_in_former_partitions(
+        &self,
+        queue: &str,
+        job: &WhichJob,
+        options: &CallOptions,
+    ) -> Result<Option<Found>, Error> {
+        let whole = partition(queue).map_or(queue, |(whole, _)| whole);
+        let Located { partitions, widest, .. } = self.locate(whole, job, options).await?;
+        let is_current = |number: u32| partitions > 1 && number < partitions;
+        let removed = (0..widest).filter(|number| widest > 1 && !is_current(*number));
+        let unpartitioned = (partitions > 1).then(|| whole.to_owned());
+        let former = Vec::from_iter(removed.map(|number| partition_name(whole, number)).chain(unpartitioned));
+        for name in former {
+            if let Some(found) = self.follow_traces(&name, job, options).await?.filter(|found| found.exists) {
+                return Ok((!self.has_holder_in_other_partition(queue, job, options).await?).then_some(found));
+            }
+        }
+        Ok(None)
     }
 
     /// A client asks one partition after the other for a unique key, and stops at the first job. After a change of

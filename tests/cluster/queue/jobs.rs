@@ -383,3 +383,18 @@ async fn a_dead_job_does_not_hide_the_holder_of_its_key_in_another_partition() {
         client.cancel_job("q", key.as_str()).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn a_unique_key_finds_the_dead_letter_of_a_removed_partition() {
+    let Doomed { cluster: _cluster, client, .. } = Doomed::start().await;
+    let declare = async |partitions| client.declare_partitioned("q", Policy { partitions, ..Policy::default() }).await;
+    let key = (0..1_000).map(|number| format!("n{number}")).find(|name| partition_of(name, 3) == 2).unwrap();
+    declare(3).await.unwrap();
+    for (queue, to) in [("dead", ""), ("q#2", "dead")] {
+        client.call(Amend::new(queue, vec![Setting::DeadTo(to.into())])).await.unwrap();
+    }
+    client.submit(unique(&key, false, job("q", "a"))).await.unwrap();
+    client.reject("q#2", &take(&client, "q#2").await, "fails").await.unwrap();
+    wait::until("the letter to leave", wait::PATIENCE, async || declare(2).await.ok()).await;
+    client.cancel_job("q", key.as_str()).await.expect("the letter is found");
+}

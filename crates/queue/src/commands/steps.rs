@@ -37,6 +37,7 @@ impl Handle for TakeStep {
         };
         engine.jobs.steps.take(&engine.store, self, local_callee)?;
         if matches!(self.action, StepAction::Call(_)) {
+            engine.jobs.steps.note_seen(id, &self.name, at.generation);
             // A job of this group may have ended since it was sent.
             settle_locally(engine, id, &self.name, |engine, call, called| calls::state_of(engine, call, called));
         }

@@ -17,6 +17,8 @@ pub(crate) struct StepDetails {
     pub(crate) is_failure_unseen: bool,
     /// The unique key of the called job, while the cluster watches that job.
     pub(crate) watched_key: String,
+    /// The last generation of the cluster in which that job is known to have existed. A restore begins a new one.
+    pub(crate) seen_in: u16,
 }
 
 /// What becomes of a step's failure.
@@ -33,7 +35,7 @@ pub(crate) enum Failure {
     GivingUp,
     /// The job has gone on, so nothing undoes it.
     Handled,
-    /// The called job is done, but its result does not fit. The task must not take that for a failure of that job.
+    /// The called job is done, but its result cannot be stored. The task must not take that for a failure of that job.
     TooLarge,
 }
 

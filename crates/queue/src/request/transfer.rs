@@ -235,6 +235,8 @@ pub struct Located {
     pub next: Vec<(Index, JobPlace)>,
     /// The number of the queue's partitions.
     pub partitions: u32,
+    /// The most that it has had.
+    pub widest: u32,
 }
 
 /// The state of a move, and the next jobs that it could take.

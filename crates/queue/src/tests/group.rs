@@ -27,6 +27,7 @@ pub(super) struct Group {
     /// Whether it is at feature level 4, unless it `is_old`.
     pub has_mover: bool,
     pub token_floor: u64,
+    pub generation: u16,
     /// Who sends the next commands.
     pub payer: Option<Payer>,
 }
@@ -113,7 +114,7 @@ impl Group {
         let Instants { log_ms, elapsed_ms } = self.now();
         self.index += 1;
         self.state.expire(log_ms, elapsed_ms);
-        At { index: self.index, log_ms, elapsed_ms, generation: 0, token_floor: self.token_floor }
+        At { index: self.index, log_ms, elapsed_ms, generation: self.generation, token_floor: self.token_floor }
     }
 
     pub(super) fn in_state(&self, queue: &str, state: MessageState) -> Vec<PeekedMessage> {

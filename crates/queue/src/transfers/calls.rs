@@ -37,11 +37,13 @@ pub(super) struct CallRunner {
     after: String,
     /// The passes since the last change.
     idle_passes: u32,
+    /// The cluster may have been restored, so this pass also reports the jobs that are as expected.
+    is_first_pass: bool,
 }
 
 impl CallRunner {
     pub(super) fn new(queue: String) -> Self {
-        Self { queue, after: String::new(), idle_passes: 0 }
+        Self { queue, after: String::new(), idle_passes: 0, is_first_pass: true }
     }
 
     /// There are new calls, whose jobs may end soon.
@@ -68,6 +70,7 @@ impl CallRunner {
         if is_full {
             return Ok(Next::Pause(PAGE_PAUSE_MS));
         }
+        self.is_first_pass = false;
         self.idle_passes = self.idle_passes.saturating_add(1);
         Ok(Next::Retry(self.idle_passes.div_ceil(PASSES_PER_DOUBLING)))
     }
@@ -96,6 +99,9 @@ impl CallRunner {
                     cached.extend(cached_as);
                 }
                 (CallState::Dead(_), Interest::GivingUp | Interest::CleanUp) => to_give_up.push(call),
+                (CallState::Unfinished, Interest::End) if self.is_first_pass => {
+                    changes.push((call.key, CallState::Unfinished))
+                }
                 (CallState::Unknown, _)
                 | (CallState::Unfinished, Interest::End | Interest::CleanUp)
                 | (CallState::Dead(_), Interest::Redrive) => {}

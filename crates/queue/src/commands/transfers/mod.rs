@@ -51,7 +51,8 @@ impl Handle for ApplyTransfer {
             }
             Step::UpdateCalls { queue, states } => {
                 for (key, state) in states {
-                    let effects = engine.jobs.steps.call_changed(&engine.store, &(queue.clone(), key), &state);
+                    let effects =
+                        engine.jobs.steps.take_poll(&engine.store, at.generation, &(queue.clone(), key), &state);
                     engine.perform(effects);
                 }
             }

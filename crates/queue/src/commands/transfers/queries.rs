@@ -69,7 +69,8 @@ const LOCATED_MAX: usize = 16;
 fn locate(engine: &Engine, queue: &str, job: &WhichJob, payer: &Payer) -> Located {
     let Engine { store, jobs, .. } = engine;
     let follow = |id| Some((id, jobs.moves.traces.place_for(payer, queue, id)?));
-    let mut located = Located { partitions: store.partitions_of(queue), ..Located::default() };
+    let widest = store.marks.get(queue).and_then(|mark| mark.queue).map_or(1, |mark| mark.widest);
+    let mut located = Located { partitions: store.partitions_of(queue), widest, ..Located::default() };
     match job {
         WhichJob::Id(id) => {
             located.is_here = store.is_live(*id) && *store.queue_of(*id).name == *queue;

@@ -22,9 +22,13 @@ use super::results::call_of;
 use super::step::{Failure, Step};
 use super::{Caller, Steps};
 use crate::jobs::event::{Effect, Effects, JobEvent};
+use crate::jobs::tombstones::describe_end;
 use crate::request::transfer::{CallState, Interest, OpenCall, Work};
 use crate::store::Store;
 use crate::store::side_table::Row;
+
+/// With these words, workers make a job dead that has done its work.
+const UNSTORED_RESULT: [&str; 2] = ["ResultNotStored: ", "the result cannot be stored: "];
 
 /// The queue that a called job was sent to, and its unique key.
 pub(crate) type CallKey = (String, String);
@@ -53,7 +57,7 @@ impl Step {
     fn interest(&self) -> Interest {
         if self.details.failure == Failure::GivingUp {
             Interest::GivingUp
-        } else if self.has_failed() {
+        } else if self.has_failed() || self.details.failure == Failure::TooLarge {
             Interest::Redrive
         } else {
             Interest::End
@@ -73,12 +77,19 @@ impl Step {
                 self.due_ms = now_ms;
                 self.details.failure = Failure::TooLarge;
             }
+            CallState::Dead(why) if !self.has_failed() && UNSTORED_RESULT.iter().any(|words| why.contains(words)) => {
+                self.due_ms = now_ms;
+                self.details.failure = Failure::TooLarge;
+                return false;
+            }
+            CallState::Lost(_) if self.details.failure == Failure::TooLarge => {}
             CallState::Lost(_) | CallState::GivenUp if is_giving_up => self.fail_for_good(now_ms),
             CallState::Lost(why) => {
                 self.note_failure(why, room, now_ms);
                 self.details.failure = Failure::Lost;
             }
             CallState::Dead(why) if !self.has_failed() => {
+                self.details.failure = Failure::Open;
                 self.note_failure(why, room, now_ms);
                 return false;
             }
@@ -137,8 +148,42 @@ impl Steps {
         std::mem::take(&mut self.woken).into_iter().map(|queue| Work::Calls { queue })
     }
 
-    /// Takes what a poll has found.
-    pub(crate) fn call_changed(&mut self, store: &Store, call: &CallKey, state: &CallState) -> Effects {
+    /// Takes what a poll has found, in this generation of the cluster.
+    ///
+    /// A backup may have copied the called job's group before the send, and the caller's after it. So if the first poll
+    /// after a restore finds no job, the step sends it again. A failure would make it compensate work that may be done.
+    pub(crate) fn take_poll(&mut self, store: &Store, generation: u16, call: &CallKey, state: &CallState) -> Effects {
+        let caller = self.watches.get(call).and_then(|watch| watch.caller).filter(|id| !store.in_transit.contains(id));
+        let Some((caller, position)) = caller.and_then(|id| Some((id, self.position_of_call(id, call)?))) else {
+            return self.call_changed(store, call, state);
+        };
+        let step = self.step(caller, position);
+        let is_first_after_restore = step.details.seen_in < generation;
+        let never_was = matches!(state, CallState::Lost(why) if why == describe_end(JobState::Gone));
+        if is_first_after_restore && never_was && step.interest() == Interest::End {
+            self.stop_watching(store, caller, position, false);
+            self.edit(caller, position, |step| {
+                step.job = None;
+                step.unique.clone_from(&call.1);
+                step.due_ms = store.time.now.log_ms;
+            });
+            return vec![Effect::WakeIfDue(caller)];
+        }
+        let is_news = *state != CallState::Unfinished || step.interest() != Interest::End;
+        if is_first_after_restore {
+            self.edit(caller, position, |step| step.details.seen_in = generation);
+        }
+        if is_news { self.call_changed(store, call, state) } else { Effects::new() }
+    }
+
+    /// Notes that the job of a watched call exists in this generation of the cluster.
+    pub(crate) fn note_seen(&mut self, id: Index, name: &str, generation: u16) {
+        if let Some(position) = self.watched_call(id, name).and_then(|_| self.position(id, StepKind::Call, name)) {
+            self.edit(id, position, |step| step.details.seen_in = generation);
+        }
+    }
+
+    fn call_changed(&mut self, store: &Store, call: &CallKey, state: &CallState) -> Effects {
         match self.watches.get(call).map(|watch| watch.caller) {
             Some(Some(caller)) => return self.tell_caller(store, caller, call, state),
             Some(None) if matches!(state, CallState::Lost(_) | CallState::GivenUp) => drop(self.watches.remove(call)),
@@ -304,7 +349,7 @@ impl Steps {
                 self.results.keep(store, id, &call.1, b"", false);
                 self.results.state_of(call).expect("it was kept")
             }
-            JobEvent::Left { end, .. } => CallState::Lost(crate::jobs::tombstones::describe_end(end).to_owned()),
+            JobEvent::Left { end, .. } => CallState::Lost(describe_end(end).to_owned()),
             JobEvent::Died { .. } => dead_call(store, id),
             JobEvent::Revived => CallState::Unfinished,
             JobEvent::Delivered | JobEvent::DeliveryUnused { .. } | JobEvent::Requeued | JobEvent::RunNow { .. } => {

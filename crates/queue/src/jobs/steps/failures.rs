@@ -34,7 +34,9 @@ impl Step {
         let is_pending = match self.kind {
             StepKind::Run => false,
             StepKind::Sleep | StepKind::Wait => self.due_ms > now_ms,
-            StepKind::Call => self.watched_call().is_some() && !self.has_failed(),
+            StepKind::Call => {
+                self.watched_call().is_some() && !self.has_failed() && self.details.failure == Failure::Open
+            }
         };
         self.state == StepState::Waiting && is_pending
     }

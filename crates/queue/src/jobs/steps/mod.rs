@@ -229,8 +229,8 @@ impl Steps {
         let step = self.find(id, kind_of(&take.action)?.0, &take.name).expect("it was taken");
         if step.details.failure == Failure::TooLarge {
             let why = format!(
-                "the called job is done, but with its result the steps of job {id} would have over {STEPS_BYTES_MAX} \
-                bytes: store large results elsewhere"
+                "the called job has run, but its result is not JSON or would give job {id} over {STEPS_BYTES_MAX} \
+                bytes of steps: store such results elsewhere"
             );
             return Err(Error::new(ErrorCode::TooLarge, why));
         }
@@ -372,7 +372,7 @@ impl Steps {
             ..StepList::default()
         };
         for (step, details) in list.steps.iter_mut().zip(details) {
-            step.redriven |= details.failures > 0;
+            step.redriven |= details.failures > 0 || details.failure == Failure::TooLarge;
             step.details = details;
         }
         list.bytes = list.count_bytes();

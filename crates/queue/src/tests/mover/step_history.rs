@@ -341,3 +341,34 @@ fn the_worker_looks_again_at_a_failed_call_from_level_4() {
     let (_, entry) = group.resume();
     assert_eq!((entry.step.state, entry.awaited), (StepState::Waiting, false));
 }
+
+#[test]
+fn a_job_that_a_restore_has_lost_is_sent_again() {
+    for (generation, state) in [(1, StepState::Failed), (2, StepState::Waiting)] {
+        let (mut group, receipt) = running();
+        group.generation = 1;
+        let key = group.try_step(receipt, "ship", StepAction::Calling).unwrap().steps.remove(0).unique;
+        group.step(receipt, "ship", StepAction::Call(JobPlace { queue: "shipping".into(), id: 999 }));
+        group.suspend(receipt);
+        group.generation = generation;
+        group.settle();
+        let step = group.resume().1.step;
+        assert_eq!((step.state, step.unique == key), (state, generation == 2));
+    }
+}
+
+#[test]
+fn a_job_that_is_dead_only_of_its_result_is_not_compensated() {
+    for mut group in callers() {
+        let (receipt, reason) = (group.take("shipping"), "the result cannot be stored: NaN".into());
+        group.call(Nack { queue: "shipping".into(), receipt, reason, reject: true, ..Nack::default() }).unwrap();
+        let (receipt, entry) = group.resume();
+        assert_eq!((entry.step.state, entry.awaited), (StepState::Waiting, false));
+        assert_eq!(group.try_step(receipt, "ship", StepAction::Calling), Err(ErrorCode::TooLarge));
+        group.end_attempt(receipt, true);
+        group.retry_all("shipping");
+        group.finish_ship("7");
+        group.retry_all("q");
+        assert_eq!(group.resume().1.step.value, "7");
+    }
+}
