@@ -168,6 +168,12 @@ class Calls(unittest.IsolatedAsyncioTestCase):
             await self.client([node]).call(ENQUEUE)
         self.assertEqual(([asked.header.sequence for asked in node.of(wire.Enqueue)], raised.exception.hint), ([1, 1, 2], ""))
 
+    async def test_a_refused_command_is_not_repeated_without_time_for_an_answer(self) -> None:
+        for hint in ("stored", ""):
+            node = await self.node(errors.QueueFull("full", 9000, hint), errors.DeadlineExceeded("too little time"))
+            with self.assertRaises(errors.QueueFull):
+                await self.client([node], deadline_s=10).call(ENQUEUE)
+
     async def test_a_refusal_is_final(self) -> None:
         node = await self.node(errors.StaleReceipt("late"))
         with self.assertRaises(errors.StaleReceipt):

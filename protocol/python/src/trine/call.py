@@ -72,6 +72,8 @@ CANCEL_S = 20.0
 WAIT_S_MAX = 5.0
 # The hint of a `NotDone` that a session keeps as the answer to its sequence.
 STORED = "stored"
+# A write that was refused for now is not repeated in this last part of its time. A late answer would turn a sure error into an unknown outcome.
+RESERVE_SHARE, RESERVE_S_MAX = 0.25, 2.0
 
 Verdict = Literal["give up", "again", "in a new session"]
 
@@ -133,7 +135,8 @@ class Call:
         if self.is_poll:
             self.repeat = "Freely"
         self.group: int | None = None
-        self.until = 0.0
+        self.until = self.within_s = 0.0
+        self.was_refused = False
         self.session: Session | None = None
         self.sequence = self.hops = 0
         self.maybe_done = False
@@ -141,7 +144,7 @@ class Call:
         self.ticket: Ticket | None = None
 
     async def run(self, within_s: float, anywhere: bool) -> Any:
-        self.until = time.monotonic() + within_s
+        self.until, self.within_s = time.monotonic() + within_s, within_s
         ring = self.client.ring or await self.client.start()
         if anywhere:
             self.cache = None
@@ -164,7 +167,7 @@ class Call:
         try:
             while True:
                 if ticket and ticket.must_wait:
-                    await ticket.turn(self.until)
+                    await ticket.turn(self.until - self.reserve_s())
                 target = self.target()
                 try:
                     return await self.attempt(target)
@@ -188,6 +191,14 @@ class Call:
     def remaining_s(self) -> float:
         return max(self.until - time.monotonic(), 0.001)
 
+    def reserve_s(self) -> float:
+        return min(RESERVE_SHARE * self.within_s, RESERVE_S_MAX)
+
+    def time_to_retry_s(self) -> float:
+        """For how long another attempt may still begin."""
+        has_sure_error = self.was_refused and not self.maybe_done and self.repeat != "Freely"
+        return self.until - time.monotonic() - (self.reserve_s() if has_sure_error else 0)
+
     async def prepare(self, verdict: Verdict, target: Endpoint, failure: Failure) -> None:
         """Waits until the next attempt, or raises the error for the caller."""
         error = failure.error
@@ -206,10 +217,14 @@ class Call:
         if verdict == "in a new session" and self.session and self.group is not None:
             self.client.leave(self.group, self.waits, self.session, ended=True)
             self.free()
-        if time.monotonic() + wait_s >= self.until:
+        if failure.how == "answered" and isinstance(error, NotDone) and not is_of_endpoint(failure):
+            self.was_refused = True
+        if wait_s >= self.time_to_retry_s():
             raise self.last_word(failure) from None
         if wait_s:
             await asyncio.sleep(wait_s)
+            if self.was_refused and self.time_to_retry_s() <= 0:  # A busy event loop oversleeps.
+                raise self.last_word(failure) from None
 
     def target(self) -> Endpoint:
         known = self.cache or self.client.routes.leader(self.group)
@@ -274,7 +289,7 @@ class Call:
                 continue
             while not session.has_room():
                 try:
-                    await within(session.room(), self.remaining_s())
+                    await within(session.room(), max(self.time_to_retry_s(), 0.001))
                 except asyncio.TimeoutError:
                     raise Failure("not sent", TooManyInFlight("the session's window is full")) from None
             self.sequence, self.session = session.take(), session

@@ -14,8 +14,6 @@ from .within import within
 
 # For this long after a stored error, the line sends one message at a time. Several at once would overtake each other, and fail.
 CROWDED_S = 2.0
-# The time that is left at least for an attempt after a wait. Less would turn a sure error into an unknown outcome.
-ATTEMPT_S_MIN = 0.1
 
 
 class Line:
@@ -65,7 +63,7 @@ class Ticket:
         while not self._may_go(is_late):
             wake.clear()
             try:
-                await within(wake.wait(), max(until - ATTEMPT_S_MIN - time.monotonic(), 0.001))
+                await within(wake.wait(), max(until - time.monotonic(), 0.001))
             except asyncio.TimeoutError:
                 is_late = True
         self.must_wait, self.may_be_in = False, True
