@@ -112,6 +112,54 @@ class Hooks(WithOrders):
             sender.signal(sender.send("x"), "paid", 5)
         self.assertFalse(await self.task.signal("u", "paid"))
 
+    async def test_a_signal_fails_with_its_job(self) -> None:
+        await self.task.options(unique="u").send("dead")
+        job = await self.t.queue("q").get()
+        assert job
+        await job.reject()
+        await self.t.queue("q").drain()
+        with self.assertRaisesRegex(trine.NotSent, "2 of its") as raised, self.assertLogs("trine"), Session(self.engine) as session:
+            sender = self.synchronous.options(on_commit=session, unique="u")
+            sender.signal(sender.send("x"), "paid", 5)
+            session.commit()
+        await self.t.queue("q").resume()
+        raised.exception.retry()
+        self.assertEqual((await self.task.signal("u", "paid"), await self.finish()), (False, ["x"]))
+
+    async def test_a_signal_that_no_job_would_see_is_not_sent(self) -> None:
+        @self.t.task(queue="q", name="order")
+        async def order(job: trine.Job) -> None:
+            await job.wait("paid", 3600)
+
+        await order.options(unique="late", max_deliveries=1).send()
+        await self.node.arun(self.t, advance=7200, check=False)
+        for key, expected in (("late", "had timed out"), ("unknown", "NoSuchJob")):
+            with self.assertRaisesRegex(trine.NotSent, expected), self.assertLogs("trine"), Session(self.engine) as session, session.begin():
+                self.synchronous.options(on_commit=session).signal(key, "paid")
+
+    async def test_a_listener_swallows_an_error_of_the_database(self) -> None:
+        def swallow(session: Session, *_: object) -> None:
+            with suppress(sqlalchemy.exc.DBAPIError):
+                session.execute(sqlalchemy.text("SELECT 1 / 0"))
+
+        def commit(connection: sqlalchemy.Connection) -> None:
+            for name in ("before_commit", "after_flush"):
+                with Session(connection) as session:
+                    event.listen(session, name, swallow)
+                    session.add(Order())
+                    self.send(session, name)
+                    if name == "before_commit":
+                        session.flush()
+                    self.assertRaises(sqlalchemy.exc.DBAPIError, session.commit)
+                    session.rollback()
+                    self.assertIsNone(session.scalar(sqlalchemy.select(Order)))
+
+        with self.engine.connect() as connection:
+            commit(connection)
+        async with self.async_engine("asyncpg").connect() as async_connection:
+            await async_connection.run_sync(commit)
+        self.assertEqual(await self.finish(), [])
+
 
 class Interruptions(WithOrders):
     async def request(self, driver: str = "asyncpg", priority: int = 0) -> None:

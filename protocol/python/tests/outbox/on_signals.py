@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 import trine
 import trine.sync
-from trine.errors import InvalidArgument, TooLarge
-from trine.outbox import signals, term
+from trine.errors import Forbidden, InvalidArgument, TooLarge
+from trine.outbox import signals, table, term
 
 from .base import PATIENCE_S, note, until
 from .on_relay import WithRelay
@@ -88,6 +88,67 @@ class Signals(WithRelay):
         self.db.execute("DELETE FROM trine_outbox WHERE id <= 300")
         await self.t.queue("q").resume()
         self.assertEqual(await self.paid(), {1: 10, 2: 20})
+
+    async def test_a_duplicate_and_its_signal_pass_other_jobs_and_their_signals(self) -> None:
+        self.enterContext(patch.object(term, "REST_S", 0.05))
+        await self.t.queue("q").declare(messages_max=2)
+        ordered = self.order.options(via=self.db, key="customer")
+        others = range(1000, 1000 + table.ROWS_OF_QUEUE_MAX // 2 + 1)
+        for number in others:
+            await ordered.signal(await ordered.send(number), "paid")
+        for sender, number in ((self.via, 8), (ordered, 9)):
+            await self.order.send(number)
+            await sender.signal(await sender.send(number), "paid", number)
+        self.start()
+        await until(lambda: self.errors() == 2 * len(others) * [None])
+        await self.stop()
+        await self.node.arun(self.t)
+        self.assertEqual(self.payments, {8: 8, 9: 9})
+
+    async def test_a_signalled_job_does_not_pass_a_row_with_its_ordering_key(self) -> None:
+        await self.t.queue("q").declare(bytes_max=3000)
+        await self.task.send("x" * 2000)
+        await self.task.options(via=self.db, key="customer").send_many(table.ROWS_OF_QUEUE_MAX * [("x" * 2000,)])
+        for number, key in ((1, "customer"), (2, "another")):
+            await self.via.signal(await self.order.options(via=self.db, key=key).send(number), "paid")
+        self.start()
+        await until(lambda: 2 not in self.rows())
+        self.assertEqual((1 in self.rows(), (await self.order.state("order:1")).state), (True, "Gone"))
+
+    async def test_a_signal_is_parked_with_its_job_unless_that_is_a_duplicate(self) -> None:
+        await self.order.send(1)
+        job = await self.t.queue("q").get()
+        assert job
+        await job.reject()
+        await self.order.send_many([(2,), (3,)])
+        for number in (1, 2, 3):
+            refused = await self.order.options(via=self.db, priority=99, replace=number == 2).send(number)
+            await self.via.signal(refused, "paid", number)
+        self.start()
+        await self.emptied()
+        self.assertEqual(["which is parked" in error for error in self.errors()], [False, True, False, True, False])
+        self.db.execute("UPDATE trine_outbox SET error = NULL, options = options - 'priority'")
+        self.assertEqual(await self.paid(), {1: 1, 2: 2, 3: 3})
+
+    async def test_a_late_signal_is_parked_again_after_its_job_has_gone(self) -> None:
+        await self.order.options(max_deliveries=1).send(1)
+        await self.node.arun(self.t, advance=7200, check=False)
+        await self.via.signal("order:1", "paid", 5)
+        self.start()
+        await self.emptied()
+        await self.t.call(trine.wire.Purge("q"))
+        self.db.execute("UPDATE trine_outbox SET error = NULL")
+        await self.emptied()
+        self.assertRegex("".join(self.errors()), "no job of 'q' has the unique key")
+
+    async def test_a_relay_without_a_grant_names_the_permissions_of_the_manual(self) -> None:
+        await self.via.signal("order:1", "paid")
+        refusal = Forbidden("'relay' may not queue:take 'q'")
+        with patch("trine.jobs.state.show", side_effect=refusal), self.assertLogs("trine.worker", "WARNING") as logged:
+            self.start()
+            await until(lambda: logged.records)
+        self.assertIn("queue:send,look", str(vars(logged.records[0])))
+        self.assertEqual(self.errors(), [None])
 
     async def test_a_signal_that_no_job_would_see_is_parked(self) -> None:
         await self.order.options(max_deliveries=1).send(2)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]
@@ -178,6 +178,25 @@ class OnCommit(WithDrivers):
     async def test_sqlalchemy_async(self) -> None:
         async with AsyncSession(self.async_engine("asyncpg")) as session:
             await async_story(self.task.options(on_commit=session).send, session.begin, session.begin_nested)
+        self.assertEqual(await self.finish(), ["a", "b", "c"])
+
+    async def test_low_level_savepoints_of_django(self) -> None:
+        @contextmanager
+        def savepoint() -> Iterator[None]:
+            name = django.db.connection.savepoint()
+            try:
+                yield
+            except Undo:
+                transaction.savepoint_rollback(name)
+                raise
+            transaction.savepoint_commit(name)
+
+        await sync_to_async(story)(self.synchronous.options(on_commit=django.db.connection).send, transaction.atomic, savepoint)
+        self.assertEqual(await self.finish(), ["a", "b", "c"])
+
+    async def test_low_level_savepoints_of_sqlalchemy(self) -> None:
+        with Session(self.engine) as session:
+            story(self.synchronous.options(on_commit=session).send, session.begin, lambda: session.connection().begin_nested())
         self.assertEqual(await self.finish(), ["a", "b", "c"])
 
     async def test_only_a_commit_that_succeeds_sends(self) -> None:

@@ -10,7 +10,7 @@ an earlier relay has sent can arrive any more, and the fences are final.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from .. import wire
 from ..app import Trine
@@ -29,12 +29,14 @@ from ..errors import (
 from ..jobs.offers import is_too_old
 from ..jobs.partitions import Partitions
 from ..jobs.sending import partition_key
+from ..jobs.state import UNFINISHED
 from ..locks import Held, if_token_of
 from ..placement import Ring
+from ..requests import AGAIN_HEADER
 from . import signals
 from .history import History, new_generation
 from .rows import Message, Row, Signal
-from .table import Table
+from .table import ParkedJob, Table
 
 LEASE_S = 5.0
 # For so many queues, the number of partitions is remembered.
@@ -82,8 +84,24 @@ class Passage:
     async def leave(self) -> None:
         await asyncio.gather(*(held.release() for held in self._locks), return_exceptions=True)
 
-    async def signal(self, row: Row, signal: Signal, generation: str, table: Table) -> None:
-        await signals.deliver(self._caller, table, row, signal, self.check)
+    async def signal(self, row: Row, signal: Signal, generation: str, table: Table, parked: Sequence[ParkedJob]) -> None:
+        await signals.deliver(self._caller, table, row, signal, parked, self.check)
+        await self._mark_sent(row, generation)
+
+    async def drop_duplicate(self, row: Row, job: wire.Submit, generation: str) -> None:
+        """Does what `send` does with a duplicate, but never makes a job. Raises `NotDone` for any other row."""
+        unique, partitions = job.unique, self._partitions_of(row.queue)
+        if unique and not unique.replace and AGAIN_HEADER not in dict(job.headers):
+
+            async def show(count: int) -> wire.JobShown:
+                return await self._caller.call(wire.ShowJob(partitions.address(partition_key(job), count), {"Unique": unique.key}))
+
+            if (await partitions.follow(show)).state in UNFINISHED:
+                await self._mark_sent(row, generation)
+                return
+        raise NotDone("the row waits for an earlier one with its ordering key")
+
+    async def _mark_sent(self, row: Row, generation: str) -> None:
         group = self._ring.group("queue", row.queue)
         await self._caller.call(self._fence(row, generation, group))
         self.history.note(row.key, generation, group)
@@ -91,11 +109,14 @@ class Passage:
     def _fence(self, row: Row, generation: str, group: int) -> wire.Fence:
         return wire.Fence(self.history.fence_of(row.key, generation, group), self._locks[group].token)
 
-    async def send(self, row: Row, job: wire.Submit, generation: str) -> None:
-        queue = job.enqueue.queue
+    def _partitions_of(self, queue: str) -> Partitions:
         if queue not in self._partitions and len(self._partitions) >= QUEUES_MAX:
             self._partitions.clear()
-        partitions = self._partitions.get(queue) or self._partitions.setdefault(queue, Partitions(self._caller, queue))
+        return self._partitions.get(queue) or self._partitions.setdefault(queue, Partitions(self._caller, queue))
+
+    async def send(self, row: Row, job: wire.Submit, generation: str) -> None:
+        queue = job.enqueue.queue
+        partitions = self._partitions_of(queue)
 
         async def attempt(count: int) -> None:
             name = partitions.address(partition_key(job), count)
@@ -113,7 +134,7 @@ class Passage:
             raise
 
 
-def waves(jobs: Sequence[tuple[Row, Message]]) -> list[list[tuple[Row, Message]]]:
+def waves(jobs: Sequence[tuple[Row, Message]], keys_of: Callable[[Message], list[tuple[str, str]]]) -> list[list[tuple[Row, Message]]]:
     """Rows that may be sent together. A retry can reorder those, so a row comes in a later wave than the last one with any of its keys."""
     found: list[list[tuple[Row, Message]]] = []
     after: dict[tuple[str, str], int] = {}

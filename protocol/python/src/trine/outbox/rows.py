@@ -6,7 +6,7 @@ import json
 from typing import Any, NamedTuple
 
 from .. import wire
-from ..errors import InvalidArgument, TooLarge
+from ..errors import InvalidArgument, NoSuchJob, TooLarge
 from ..jobs.options import headers_to_wire
 from ..requests import AGAIN_HEADER
 
@@ -63,6 +63,13 @@ class Signal(NamedTuple):
                 raise InvalidArgument(f"the {what} of a signal is a text that is not empty and has no zero byte, not {text!r:.100}")
             if (size := len(text.encode())) > bytes_max:
                 raise TooLarge(f"the {what} of a signal has {size} bytes, {bytes_max} are allowed")
+
+    def check_in_time(self, answer: wire.Signalled) -> None:
+        if answer.late:
+            raise InvalidArgument(f"the wait '{self.name}' of job {answer.id} had timed out before this signal came")
+
+    def without_job(self, queue: str) -> NoSuchJob:
+        return NoSuchJob(f"no job of '{queue}' has the unique key '{self.unique}': it has ended, or was not sent before this signal")
 
 
 Message = wire.Submit | Signal

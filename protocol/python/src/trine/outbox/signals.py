@@ -7,18 +7,18 @@ to a later job. So the relay first writes into the row which job it has found, a
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from .. import wire
 from ..client import Caller
-from ..errors import InvalidArgument, NoSuchJob, NotDone, Refused
-from ..jobs.state import One
+from ..errors import Forbidden, NoSuchJob, NotDone, Refused
+from ..jobs.state import UNFINISHED, One
 from ..worker.logs import log_event
 from .rows import Receiver, Row, Signal
-from .table import Table
+from .table import ParkedJob, Table
 
 
-async def deliver(caller: Caller, table: Table, row: Row, signal: Signal, check_leads: Callable[[], None]) -> None:
+async def deliver(caller: Caller, table: Table, row: Row, signal: Signal, parked: Sequence[ParkedJob], check_leads: Callable[[], None]) -> None:
     """Raises `NoSuchJob` or `InvalidArgument` if no job will see the signal."""
     if signal.receiver:
         try:
@@ -27,18 +27,26 @@ async def deliver(caller: Caller, table: Table, row: Row, signal: Signal, check_
             log_event("the job of a repeated signal has ended", logging.WARNING, queue=row.queue, unique=signal.unique, signal=signal.name)
             return
     else:
-        answer = await _send_first(caller, table, row, signal, check_leads)
-    if answer.late:
-        raise InvalidArgument(f"the wait '{signal.name}' of job {answer.id} had timed out before this signal came")
+        answer = await _send_first(caller, table, row, signal, parked, check_leads)
+    signal.check_in_time(answer)
 
 
-async def _send_first(caller: Caller, table: Table, row: Row, signal: Signal, check_leads: Callable[[], None]) -> wire.Signalled:
+async def _send_first(
+    caller: Caller, table: Table, row: Row, signal: Signal, parked: Sequence[ParkedJob], check_leads: Callable[[], None]
+) -> wire.Signalled:
     refused_by = None
     while True:
-        queue, shown = await One(caller, row.queue, signal.unique).show()
+        try:
+            queue, shown = await One(caller, row.queue, signal.unique).show()
+        except Forbidden as refusal:  # It names `queue:take`, which `show` tries last.
+            raise Forbidden(f"the relay may not look up the job of a signal: grant it queue:send,look '{row.queue}'") from refusal
+        for job in parked:
+            is_duplicate = job.is_plain and shown.state in UNFINISHED
+            if job.unique == signal.unique and job.id < row.id and not is_duplicate:
+                raise NoSuchJob(f"the job of this signal is row {job.id}, which is parked: fix that row, and retry both")
         receiver = Receiver(queue, shown.id)
         if not shown.id or receiver == refused_by:
-            raise NoSuchJob(f"no job of '{row.queue}' has the unique key '{signal.unique}': it has ended, or was not sent before this signal")
+            raise signal.without_job(row.queue)
         if not await table.set_receiver(row.key, receiver):
             raise NotDone("the row of a signal has changed since it was read")
         try:

@@ -41,19 +41,41 @@ SELECT id, uuid, queue, body, options FROM (
         LIMIT CASE WHEN name = ANY (%(slow)s::text[]) THEN {ROWS_OF_SLOW_QUEUE_MAX} ELSE {ROWS_OF_QUEUE_MAX} END
     ) AS first WHERE name <> ALL (%(busy)s::text[])
 ) AS taken WHERE coalesce(bytes, 0) <= {BYTES_MAX} ORDER BY row_index, id LIMIT %(count)s"""
-# The signals of a queue that have no earlier row of a job with their unique key. EXISTS saves the sort if there are none.
+UNIQUE_KEY = "coalesce(options -> 'signal' ->> 'unique', options -> 'unique' ->> 'key')"
+# This condition saves sorting a backlog without signals.
+HAS_SIGNALS = f"EXISTS (SELECT FROM {TABLE} WHERE error IS NULL AND queue = %(queue)s AND options ? 'signal')"
+# The signals of a queue that have no earlier row of a job with their unique key.
 TAKE_SIGNALS = f"""
 SELECT id, uuid::text FROM (
-    SELECT id, uuid, bool_and(options ? 'signal') OVER (
-        PARTITION BY coalesce(options -> 'signal' ->> 'unique', options -> 'unique' ->> 'key') ORDER BY id
-    ) AS is_free
+    SELECT id, uuid, bool_and(options ? 'signal') OVER (PARTITION BY {UNIQUE_KEY} ORDER BY id) AS is_free
     FROM {TABLE} WHERE error IS NULL AND queue = %(queue)s AND options ?| ARRAY['signal', 'unique']
 ) AS keyed
-WHERE is_free AND id NOT IN (SELECT unnest(%(sent)s::bigint[]))
-    AND EXISTS (SELECT FROM {TABLE} WHERE error IS NULL AND queue = %(queue)s AND options ? 'signal')
+WHERE is_free AND id NOT IN (SELECT unnest(%(sent)s::bigint[])) AND {HAS_SIGNALS}
 ORDER BY id LIMIT {ROWS_OF_QUEUE_MAX}"""
+# Whether a job's row is dropped if another job holds its unique key.
+IS_PLAIN = """NOT (options @> '{"unique": {"replace": true}}' OR options @> '{"unique": {"again": true}}')"""
+# One page of the other signals, with the earlier rows of their unique keys. Each key's rows begin with its first one.
+TAKE_SIGNALLED = f"""
+WITH waiting AS (
+    SELECT id, uuid, octet_length(body) AS size, {UNIQUE_KEY} AS unique_key, options ? 'signal' AS is_signal,
+        options ->> 'key' <> '' AND row_number() OVER (PARTITION BY options ->> 'key' ORDER BY id) > 1 AS is_behind
+    FROM {TABLE} WHERE error IS NULL AND queue = %(queue)s AND id NOT IN (SELECT unnest(%(sent)s::bigint[]))
+), keyed AS (
+    SELECT *, max(id) FILTER (WHERE is_signal) OVER same_key AS last_signal, min(id) FILTER (WHERE NOT is_signal) OVER same_key AS first_job
+    FROM waiting WHERE hashtext(unique_key) > %(after)s::bigint WINDOW same_key AS (PARTITION BY unique_key)
+)
+SELECT id, uuid::text, is_behind, place, remaining FROM (
+    SELECT *, hashtext(unique_key) AS place, count(*) OVER () AS remaining, sum(size) OVER (ORDER BY hashtext(unique_key), id) - size AS bytes_before
+    FROM keyed WHERE first_job < last_signal AND id <= last_signal
+) AS signalled WHERE bytes_before < {BYTES_MAX} AND {HAS_SIGNALS} ORDER BY place, id LIMIT {ROWS_OF_QUEUE_MAX}"""
+# The pages go by the hashes of the keys, since a key itself may be unreadable. This is less than any hash.
+FIRST_PAGE = -(2**32)
+PARKED_JOBS = f"""
+SELECT min(id), {UNIQUE_KEY}, {IS_PLAIN} FROM {TABLE}
+WHERE error IS NOT NULL AND queue = %(queue)s AND NOT options ? 'signal' AND {UNIQUE_KEY} = ANY (%(keys)s::text[]) GROUP BY 2, 3"""
 # The ids use the index. The UUIDs are hashed, because the planner would join them in a nested loop if it takes the table for empty.
 HAS_KEY = "id = ANY (%(ids)s::bigint[]) AND (uuid::text IN (SELECT unnest(%(uuids)s::text[]))) IS TRUE"
+CLEAR_RECEIVER = "options = options #- ARRAY['signal', 'receiver']"
 CHECK = f"""
 SELECT left(encode(sha256(convert_to(concat_ws('/', system_identifier, current_database(), relnamespace::regnamespace), 'UTF8')), 'hex'), 16),
     pg_postmaster_start_time(),
@@ -80,6 +102,22 @@ class Identity(NamedTuple):
 
     name: str
     started: datetime
+
+
+class ParkedJob(NamedTuple):
+    """`is_plain`: it has neither `replace` nor `again`."""
+
+    id: int
+    unique: str
+    is_plain: bool
+
+
+class SignalledPage(NamedTuple):
+    """`behind` has the ids of the rows that follow a waiting row with their ordering key. After the last page, `next` is the first."""
+
+    rows: list[Row]
+    behind: set[int]
+    next: int
 
 
 def explain(error: Error) -> str:
@@ -157,6 +195,19 @@ class Table:
         """The first signals that need not wait for a job. This reads the queue's whole backlog."""
         return await self._read(await self._run(TAKE_SIGNALS, {"queue": queue, "sent": _array(sent)}))
 
+    async def take_signalled(self, queue: str, sent: Iterable[int], page: int) -> SignalledPage:
+        """Signals that wait for the row of a job, and those rows. This reads the queue's whole backlog."""
+        found = await self._run(TAKE_SIGNALLED, {"queue": queue, "sent": _array(sent), "after": page})
+        if not found:
+            return SignalledPage([], set(), FIRST_PAGE)
+        rows = await self._read(sorted((number, uuid) for number, uuid, *_ in found))
+        behind = {number for number, _, is_behind, *_ in found if is_behind}
+        *_, last_place, remaining = found[-1]
+        return SignalledPage(rows, behind, last_place if remaining > len(found) else FIRST_PAGE)
+
+    async def parked_jobs(self, queue: str, unique_keys: list[str]) -> list[ParkedJob]:
+        return list(map(ParkedJob._make, await self._run(PARKED_JOBS, {"queue": queue, "keys": unique_keys})))
+
     async def _read(self, rows: Sequence[RowKey]) -> list[Row]:
         """Parks the rows that cannot be read. Postgres does not say which they are, so this bisects."""
         if not rows:
@@ -184,10 +235,13 @@ class Table:
         ((count,),) = await self._run(sql, _keys(rows))
         return int(count)
 
-    async def park(self, errors: Mapping[RowKey, str], queue: str = "") -> None:
+    async def park(self, errors: Mapping[RowKey, str], queue: str = "", *, has_signals: bool = False) -> None:
+        """A signal loses its receiver, or a retry would count as the repetition of a delivery."""
+        # A relay that sends only jobs may lack the privilege for that column.
+        also = f", {CLEAR_RECEIVER}" if has_signals else ""
         encoding = "utf-8" if self._connection.is_utf8 else "ascii"
         storable = [error.replace("\0", "").encode(encoding, "backslashreplace").decode() for error in errors.values()]
-        sql = f"UPDATE {TABLE} SET error = (%(errors)s::text[])[array_position(%(ids)s::bigint[], id)] WHERE {HAS_KEY}"
+        sql = f"UPDATE {TABLE} SET error = (%(errors)s::text[])[array_position(%(ids)s::bigint[], id)]{also} WHERE {HAS_KEY}"
         await self._run(sql, {**_keys(errors), "errors": storable})
         for (number, _), error in errors.items():
             log_event("parked a row of the outbox", logging.ERROR, row=number, queue=queue, error=error)
@@ -203,7 +257,7 @@ class Table:
         return bool(await self._run(sql, {**_keys([row]), "receiver": json.dumps(receiver._asdict(), ensure_ascii=False)}))
 
     async def clear_receiver(self, row: RowKey) -> None:
-        await self._run(f"UPDATE {TABLE} SET options = options #- ARRAY['signal', 'receiver'] WHERE {HAS_KEY}", _keys([row]))
+        await self._run(f"UPDATE {TABLE} SET {CLEAR_RECEIVER} WHERE {HAS_KEY}", _keys([row]))
 
     async def measure(self) -> tuple[float, int]:
         """The age of the oldest row that waits, and the number of parked ones."""

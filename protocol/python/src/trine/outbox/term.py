@@ -11,7 +11,7 @@ import asyncio
 import logging
 import time
 from collections import Counter, defaultdict
-from collections.abc import Coroutine, MutableMapping, Sequence
+from collections.abc import Collection, Coroutine, MutableMapping, Sequence
 from typing import Any, NoReturn
 
 from ..errors import TrineError
@@ -19,7 +19,7 @@ from ..worker.logs import log_event
 from .history import REMEMBERED_ROWS, new_generation
 from .passage import Passage, is_of_queue, is_of_row, keys_of, waves
 from .rows import Message, Row, RowKey, Signal, message_of
-from .table import Table
+from .table import FIRST_PAGE, ParkedJob, Table
 
 # Rows that are taken and not deleted yet.
 ROWS_MAX = 4096
@@ -42,19 +42,23 @@ CHECK_S = 2.0
 
 
 class Batch:
-    """Rows of one queue on their way."""
+    """Rows of one queue on their way.
 
-    def __init__(self, passage: Passage, writer: Table, generation: str) -> None:
+    Rows from the middle of a backlog come with `behind`: the ids of those that must not become jobs yet, because of their ordering key.
+    """
+
+    def __init__(self, passage: Passage, writer: Table, generation: str, queue: str, behind: Collection[int]) -> None:
         self._passage, self._writer, self.generation = passage, writer, generation
+        self._queue, self._behind = queue, behind
         self.sent: list[RowKey] = []
         # Rows that were sent and deleted before. Behind a proxy, a failover need not end the term.
         self.returned: list[RowKey] = []
-        self.refused: dict[RowKey, str] = {}
         self.obstacle: TrineError | None = None
         self._stuck: set[tuple[str, str]] = set()
 
     async def run(self, rows: Sequence[Row]) -> None:
         jobs = []
+        malformed: dict[RowKey, str] = {}
         for row in rows:
             if row.key in self._passage.history:
                 self.returned.append(row.key)
@@ -62,33 +66,47 @@ class Batch:
             try:
                 jobs.append((row, message_of(row)))
             except TrineError as error:
-                self.refused[row.key] = str(error)
-        for wave in waves(jobs):
+                malformed[row.key] = str(error)
+        if malformed:
+            await self._writer.park(malformed, self._queue)
+        for wave in waves(jobs, self._keys_of):
             free = []
             for row, job in wave:
-                if self._stuck.isdisjoint(keys_of(job)):
+                if self._stuck.isdisjoint(self._keys_of(job)):
                     free.append((row, job))
                 else:
-                    self._stuck.update(keys_of(job))
+                    self._stuck.update(self._keys_of(job))
             await self._send(free)
 
-    def _send_one(self, row: Row, message: Message) -> Coroutine[Any, Any, None]:
+    def _keys_of(self, message: Message) -> list[tuple[str, str]]:
+        """With `behind`, at most one row of each ordering key is sent, so those keys need not hold back a duplicate."""
+        return [(kind, key) for kind, key in keys_of(message) if kind == "unique" or not self._behind]
+
+    def _send_one(self, row: Row, message: Message, parked: Sequence[ParkedJob]) -> Coroutine[Any, Any, None]:
         if isinstance(message, Signal):
-            return self._passage.signal(row, message, self.generation, self._writer)
+            return self._passage.signal(row, message, self.generation, self._writer, parked)
+        if row.id in self._behind:
+            return self._passage.drop_duplicate(row, message, self.generation)
         return self._passage.send(row, message, self.generation)
 
     async def _send(self, wave: Sequence[tuple[Row, Message]]) -> None:
-        ends = await asyncio.gather(*(self._send_one(row, job) for row, job in wave), return_exceptions=True)
+        signalled_keys = [message.unique for _, message in wave if isinstance(message, Signal)]
+        parked = await self._writer.parked_jobs(self._queue, signalled_keys) if signalled_keys else []
+        refused: dict[RowKey, str] = {}
+        ends = await asyncio.gather(*(self._send_one(row, job, parked) for row, job in wave), return_exceptions=True)
         for (row, job), end in zip(wave, ends):
             if end is None:
                 self.sent.append(row.key)
             elif not isinstance(end, TrineError) or not is_of_queue(end):
                 raise end
             elif is_of_row(end):
-                self.refused[row.key] = str(end)
+                refused[row.key] = str(end)
             else:
                 self.obstacle = end
-                self._stuck.update(keys_of(job))
+                self._stuck.update(self._keys_of(job))
+        # The signals of the next wave have to find these rows parked.
+        if refused:
+            await self._writer.park(refused, self._queue, has_signals=bool(signalled_keys))
 
 
 class Term:
@@ -105,6 +123,7 @@ class Term:
         self._slow: dict[str, float] = {}
         # When the backlog of such a queue may be searched for signals again.
         self._search_at: dict[str, float] = {}
+        self._search_page: dict[str, int] = {}
         # The generation of each row that is sent and not deleted.
         self._sent: dict[RowKey, str] = {}
         # By generation, the rows that are taken and not deleted.
@@ -178,12 +197,12 @@ class Term:
             await self._news.wait()
             timer.cancel()
 
-    def _new_batch(self, rows: Sequence[Row]) -> Batch:
+    def _new_batch(self, rows: Sequence[Row], behind: Collection[int] = ()) -> Batch:
         if self._generation_rows >= GENERATION_ROWS:
             self._generation, self._generation_rows = new_generation(), 0
         self._generation_rows += len(rows)
         self._open[self._generation] += len(rows)
-        return Batch(self._passage, self._writer, self._generation)
+        return Batch(self._passage, self._writer, self._generation, rows[0].queue, behind)
 
     def _start_batches(self, rows: Sequence[Row]) -> None:
         queues = defaultdict(list)
@@ -202,8 +221,6 @@ class Term:
         self._has_sent.set()
         if batch.returned:
             log_event("deleted rows of the outbox have come back, and are not sent again", logging.WARNING, queue=queue, rows=len(batch.returned))
-        if batch.refused:
-            await self._writer.park(batch.refused, queue)
 
     async def _send_signals(self, queue: str) -> None:
         """Lets signals pass the jobs that wait for a full or draining queue, since only a signal may be able to make room there."""
@@ -211,9 +228,16 @@ class Term:
         if begun < self._search_at.get(queue, 0):
             return
         rows = await self._writer.take_signals(queue, self._sent_ids())
-        self._search_at[queue] = begun + (time.monotonic() - begun) / SEARCH_SHARE
+        search_s = time.monotonic() - begun
         if rows:
             await self._send(queue, rows, self._new_batch(rows))
+        # The queue still accepts duplicates. Most jobs are refused, so the pages take turns.
+        resumed = time.monotonic()
+        page = await self._writer.take_signalled(queue, self._sent_ids(), self._search_page.get(queue, FIRST_PAGE))
+        search_s += time.monotonic() - resumed
+        self._search_at[queue], self._search_page[queue] = begun + search_s / SEARCH_SHARE, page.next
+        if page.rows:
+            await self._send(queue, page.rows, self._new_batch(page.rows, page.behind))
 
     async def _run_batch(self, queue: str, rows: Sequence[Row], batch: Batch) -> None:
         await self._send(queue, rows, batch)
@@ -226,6 +250,7 @@ class Term:
         else:
             self._slow.pop(queue, None)
             self._search_at.pop(queue, None)
+            self._search_page.pop(queue, None)
         self._busy.remove(queue)
         # A needless poll would compete with the start of the job that was just sent.
         if not self._is_notified or batch.obstacle or queue in self._passed_over:

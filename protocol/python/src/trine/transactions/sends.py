@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from .. import wire
 from ..client import Caller
-from ..errors import NoLeader, NotReady, OutcomeUnknown, Unknown, Unreachable
+from ..errors import NoLeader, NotDone, NotReady, OutcomeUnknown, Unknown, Unreachable
 from ..guards import unguarded
 from ..portal import PORTAL
 
@@ -65,6 +65,7 @@ class Work:
     caller: Caller
     queue: str
     send: Callable[[], Awaitable[object]]
+    signalled_key: str = ""
 
     async def __call__(self) -> list[Unsent]:
         try:
@@ -105,6 +106,8 @@ class Sends:
         self._task: asyncio.Task[None] | None = None
         # The clusters (with None) and the queues that have let a send wait for its deadline. Further sends do not wait again.
         self._outages: dict[tuple[Caller, str | None], Exception] = {}
+        # The queue and unique key of each job that has failed. Its signal could reach an older job with that key.
+        self._failed_jobs: set[tuple[str, str]] = set()
 
     def run(self) -> None:
         if not self.waiting:
@@ -154,6 +157,9 @@ class Sends:
             if outage := self._outages.get(cluster) or self._outages.get(queue):
                 self.unsent.append(work.failed(Unreachable(f"not tried, because an earlier send of the commit has failed: {outage}")))
                 continue
+            if (work.queue, work.signalled_key) in self._failed_jobs:
+                self.unsent.append(work.failed(NotDone(f"not tried, because the job '{work.signalled_key}' of this signal was not sent")))
+                continue
             try:
                 failures = await work()
             except asyncio.CancelledError:
@@ -161,6 +167,7 @@ class Sends:
                 raise
             self.unsent += failures
             for failure in failures:
+                self._failed_jobs.update((work.queue, job.unique.key) for job in work.jobs if job.unique and job.unique.key)
                 if isinstance(failure.error, Unreachable):
                     self._outages[cluster] = failure.error
                 elif isinstance(failure.error, (NoLeader, NotReady, Unknown)):

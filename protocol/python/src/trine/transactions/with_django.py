@@ -24,6 +24,7 @@ class _SendHook:
     def __init__(self, hooks: _Hooks, work: Work) -> None:
         self._hooks, self.work = hooks, work
         self.has_run = False
+        self.number = hooks.savepoints.count_send()
 
     def __call__(self) -> None:
         self.has_run = True
@@ -34,12 +35,48 @@ class _SendHook:
             Sends([self.work]).finish()
 
 
+class _Savepoints:
+    """Discards sends at the rollback of any savepoint. Django does that only for the savepoints of `atomic`."""
+
+    def __init__(self, owner: Any) -> None:
+        self._owner = owner
+        self._sends = 0
+        # The number of sends before each savepoint. One that is missing here is older than all sends that wait.
+        self._sends_before: dict[str | None, int] = {}
+        self._create, owner.savepoint = owner.savepoint, self.create
+        self._roll_back, owner.savepoint_rollback = owner.savepoint_rollback, self.roll_back
+
+    def count_send(self) -> int:
+        self._forget_if_idle()
+        self._sends += 1
+        return self._sends
+
+    def create(self) -> str | None:
+        sid: str | None = self._create()
+        self._sends_before[sid] = self._sends
+        self._forget_if_idle()
+        return sid
+
+    def roll_back(self, sid: str | None) -> None:
+        self._roll_back(sid)
+        if sid is None:  # The database has no savepoints, so nothing was undone.
+            return
+        last_kept = self._sends_before.get(sid, 0)
+        entries = self._owner.run_on_commit
+        self._owner.run_on_commit = [entry for entry in entries if not isinstance(entry[1], _SendHook) or entry[1].number <= last_kept]
+
+    def _forget_if_idle(self) -> None:
+        if not self._owner.run_on_commit:
+            self._sends_before.clear()
+
+
 class _Hooks:
     """Runs the hooks of a connection. Django skips the rest after an exception, so this makes up for skipped sends, and raises `NotSent` last."""
 
     def __init__(self, owner: Any, run: Callable[[], None]) -> None:
         self._owner, self._run = owner, run
         self.sends: Sends | None = None
+        self.savepoints = _Savepoints(owner)
 
     def __call__(self) -> None:
         self._owner.validate_no_atomic_block()

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..outbox.drivers import sqlalchemy_write
 from .sends import Sends, Work, log, outlast_cancellation
@@ -20,6 +20,16 @@ from .sends import Sends, Work, log, outlast_cancellation
 
 # A cancelled request waits this long for the answer to its COMMIT.
 COMMIT_GRACE_S = 10.0
+
+# A connection, and the name of one of its savepoints.
+_Savepoint = tuple[Any, str]
+
+
+class _Held(NamedTuple):
+    """A send and the savepoints around it. A session does not know of those that were begun on its connection."""
+
+    work: Work
+    savepoints: set[_Savepoint]
 
 
 def add(owner: Any, work: Work) -> None:
@@ -41,7 +51,7 @@ def _hold(owner: Any, work: Work) -> bool:
     if is_autocommit and not (has_earlier_sends or _needs_flush(session)):
         return False
     waiting = _waiting_of(transaction or session.begin(), is_async=session is not owner)
-    waiting.work.append(work)
+    waiting.work.append(_Held(work, set(_open_savepoints(session))))
     if is_autocommit:
         waiting.follow_flushes()
     return True
@@ -53,6 +63,21 @@ def _needs_flush(session: Any) -> bool:
 
 def _connections(transaction: Any) -> set[Any]:
     return {entry[0] for entry in transaction._connections.values()} if transaction else set()
+
+
+def _open_savepoints(session: Any) -> Iterator[_Savepoint]:
+    for connection in _connections(session.get_transaction()):
+        nested = connection.get_nested_transaction()
+        while nested:
+            yield connection, nested._savepoint
+            nested = nested._previous_nested
+
+
+def _probe(connections: Iterable[Any]) -> None:
+    """Raises if a transaction is aborted. Not every driver tells that state."""
+    for connection in connections:
+        if connection.dialect.name == "postgresql" and connection.in_transaction():
+            connection.exec_driver_sql("SELECT 1")
 
 
 def _is_autocommit(session: Any) -> bool:
@@ -90,7 +115,9 @@ class _Waiting:
     """The sends that depend on one transaction or savepoint."""
 
     def __init__(self, transaction: Any, outer: _Waiting | None, is_async: bool) -> None:
-        self.work: list[Work] = []
+        self.work: list[_Held] = []
+        self._protected: set[Any] = set()
+        self._rolled_back: set[_Savepoint] = set()
         self._transaction, self._outer, self._is_async = transaction, outer, is_async
         self._sqlalchemy = sys.modules["sqlalchemy"]
         # In autocommit mode: so many of the sends have their data stored, however the transaction ends.
@@ -100,7 +127,7 @@ class _Waiting:
         # The first send may come from a listener, when it is too late to wrap the commit.
         is_committing = transaction._next_state.name != "ANY"
         if is_committing:
-            self._probe()
+            self._probe_joined()
         self._wrap(transaction, "commit", self._commit)
         self._wrap(transaction, "close", self._close)
         if outer is None:
@@ -112,33 +139,50 @@ class _Waiting:
         setattr(owner, method, partial(wrapper, getattr(owner, method)))
         self._undo.callback(delattr, owner, method)
 
+    def _listen(self, target: object, name: str, listener: Callable[..., object]) -> None:
+        self._sqlalchemy.event.listen(target, name, listener)
+        self._undo.callback(self._sqlalchemy.event.remove, target, name, listener)
+
     def follow_flushes(self) -> None:
-        session, event = self._transaction.session, self._sqlalchemy.event
+        session = self._transaction.session
 
         def note_flush(*_: object) -> None:
             self._stored = len(self.work)
 
         if self._stored is None:
             self._stored = 0
-            event.listen(session, "after_flush_postexec", note_flush)
-            self._undo.callback(event.remove, session, "after_flush_postexec", note_flush)
+            self._listen(session, "after_flush_postexec", note_flush)
         if not _needs_flush(session):
             note_flush()
 
     def _is_in(self, state: str) -> bool:
         return bool(self._transaction._state.name == state)
 
-    def _probe(self) -> None:
-        """Makes the commit of an aborted transaction fail. Not every driver tells that state."""
+    def _probe_joined(self) -> None:
+        """Probes the connections with an outer transaction, to which the session sends no COMMIT."""
         if self._outer is None and self._is_in("ACTIVE"):
-            for connection in _connections(self._transaction):
-                if connection.dialect.name == "postgresql":
-                    connection.exec_driver_sql("SELECT 1")
+            _probe({connection for connection, _, should_commit, _ in self._transaction._connections.values() if not should_commit})
 
     def _protect(self, connection: Any) -> Any:
-        if connection.dialect.is_async and "_commit_impl" not in vars(connection):
-            self._wrap(connection, "_commit_impl", self._commit_despite_cancellation)
+        if connection not in self._protected:
+            self._protected.add(connection)
+            self._listen(connection, "rollback_savepoint", lambda _connection, name, _context: self._rolled_back.add((connection, name)))
+        if "_commit_impl" not in vars(connection):
+            self._wrap(connection, "_commit_impl", partial(self._commit_connection, connection))
         return connection
+
+    def _commit_connection(self, connection: Any, commit: Callable[[], None]) -> None:
+        """Probes only now, since the session's listeners and its last flush can still abort the transaction."""
+        try:
+            if self.work:
+                _probe(self._protected)
+        except BaseException:
+            connection._rollback_impl()  # SQLAlchemy assumes that a failed COMMIT has ended the transaction.
+            raise
+        if connection.dialect.is_async:
+            self._commit_despite_cancellation(commit)
+        else:
+            commit()
 
     def _commit_despite_cancellation(self, commit: Callable[[], None]) -> None:
         """A COMMIT that is on its way may take effect, so the cancellation has to wait for its answer and for the sends."""
@@ -146,7 +190,7 @@ class _Waiting:
         committing = asyncio.ensure_future(util.greenlet_spawn(commit))
         cancellation = util.await_only(outlast_cancellation(committing, COMMIT_GRACE_S))
         if committing.cancelled():
-            log.error("a cancelled COMMIT got no answer and may have taken effect, but these are not sent: %s", [work.task for work in self.work])
+            log.error("a cancelled COMMIT got no answer and may have taken effect, but these are not sent: %s", [work.task for work, _ in self.work])
         if cancellation and (committing.cancelled() or committing.exception()):
             raise cancellation
         self._cancellation = self._cancellation or cancellation
@@ -154,7 +198,7 @@ class _Waiting:
 
     def _commit(self, commit: Callable[..., None], *args: Any, **kwargs: Any) -> None:
         if self.work:
-            self._probe()
+            self._probe_joined()
         try:
             commit(*args, **kwargs)
         finally:
@@ -175,10 +219,11 @@ class _Waiting:
             self._release()
 
     def _release(self) -> None:
-        work, self.work = self.work, []
+        held, self.work = self.work, []
+        work = [send.work for send in held if send.savepoints.isdisjoint(self._rolled_back)]
         cancellation, self._cancellation = self._cancellation, None
         if self._outer:
-            self._outer.work += work
+            self._outer.work += held
         elif work and self._is_async:
             # The session commits in a greenlet, which can await in the caller's event loop.
             self._sqlalchemy.util.await_only(Sends(work).afinish())
