@@ -35,6 +35,20 @@ groups:
         annotations:
           summary: "{{ $labels.node }} starts again and again"
           description: "The process has started more than twice in 15 minutes. Its log says why it ended."
+      - alert: TrineCopiesMissing
+        expr: 'max by (group) (trine_placement_missing_copies) > 0'
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Group {{ $labels.group }} lacks a copy"
+          description: "The copy is on a dead node, or has no node. `trine cluster plan` shows whether a repair is planned."
+      - alert: TrineZoneCritical
+        expr: 'max by (zone) (trine_placement_zone_critical_groups) > 0'
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The loss of zone {{ $labels.zone }} would stop a group"
+          description: "The other zones do not have a majority of that group. `trine cluster plan` names it."
       - alert: TrineVersionsDiffer
         expr: 'count(count by (version) (trine_build_info)) > 1'
         for: 30m

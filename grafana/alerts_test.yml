@@ -69,6 +69,50 @@ tests:
       - eval_time: 20m
         alertname: TrineRestarting
         exp_alerts: []
+  - name: TrineCopiesMissing fires
+    interval: 15s
+    input_series:
+      - series: 'trine_placement_missing_copies{node="node1",group="1"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineCopiesMissing
+        exp_alerts:
+          - exp_labels: { group: "1", severity: "warning" }
+            exp_annotations:
+              summary: "Group 1 lacks a copy"
+              description: "The copy is on a dead node, or has no node. `trine cluster plan` shows whether a repair is planned."
+  - name: TrineCopiesMissing is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_placement_missing_copies{node="node1",group="1"}'
+        values: "0x22 1x58"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineCopiesMissing
+        exp_alerts: []
+  - name: TrineZoneCritical fires
+    interval: 15s
+    input_series:
+      - series: 'trine_placement_zone_critical_groups{node="node1",zone="a"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineZoneCritical
+        exp_alerts:
+          - exp_labels: { zone: "a", severity: "warning" }
+            exp_annotations:
+              summary: "The loss of zone a would stop a group"
+              description: "The other zones do not have a majority of that group. `trine cluster plan` names it."
+  - name: TrineZoneCritical is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_placement_zone_critical_groups{node="node1",zone="a"}'
+        values: "0x22 1x58"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineZoneCritical
+        exp_alerts: []
   - name: TrineVersionsDiffer fires
     interval: 15s
     input_series:

@@ -28,13 +28,20 @@ pub(super) struct StatusArgs {
 
 /// Prints the state of the cluster. The exit code is 5 unless every node answers and is ready.
 pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
-    let Asked { first, answers, expiries, through, .. } = ask_each(&args.client.connect().await?, &args.client).await?;
+    let client = args.client.connect().await?;
+    let Asked { first, answers, expiries, through, .. } = ask_each(&client, &args.client).await?;
+    let placement = findings::placement::show(&client).await;
     if args.client.json {
-        print_json(&object(&first, &answers, &expiries, &through))?;
+        let mut object = object(&first, &answers, &expiries, &through);
+        object["placement"] = json!(placement);
+        print_json(&object)?;
     } else {
         let near: String = limits::lines(&answers).iter().map(|line| format!("{line}\n")).collect();
         let near = if near.is_empty() { near } else { format!("\n{near}") };
-        let notes = near + &relayed(&through) + &expiring(&expiries, clock::wall_seconds());
+        let notes = super::placement::notes(&placement)
+            + &near
+            + &relayed(&through)
+            + &expiring(&expiries, clock::wall_seconds());
         print_prose(&(text(&first, &answers, !expiries.is_empty()) + &notes))?;
     }
     let well = answers.values().all(|answer| answer.as_ref().is_ok_and(|status| why_not_ready(status).is_none()));

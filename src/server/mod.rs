@@ -33,6 +33,7 @@ mod movers;
 mod node_gateway;
 mod others;
 mod peers;
+mod placement;
 mod ports;
 mod process;
 mod queue_sample;

@@ -229,7 +229,8 @@ impl Node {
         start.roster.nodes.keys().for_each(|node| arrivals.note(*node, start.known.get(node).copied()));
         let others = Others::new(arrivals.clone(), shared.outbox.clone());
         let examiner = Examiner::new(config, tls, &arrivals, &shared.outbox);
-        let standing = Arc::new(Standing::new(start, stored_roster.subscribe(), groups.clone()));
+        let zone = config.flags.zone.clone().unwrap_or_default();
+        let standing = Arc::new(Standing::new(start, stored_roster.subscribe(), groups.clone(), zone));
         let (own, stands) = (Arc::clone(&identity), Arc::clone(&standing));
         let info = NodeInfo { identity: own, standing: stands, protection, others, examiner, redis };
         let ring = Ring::new(config.flags.groups).expect("the number of groups was checked");

@@ -12,6 +12,7 @@ use crate::clock;
 use crate::gateway::inquiry::PodState;
 use crate::mutex::Mutex;
 
+use super::placement::ShownPlacement;
 use super::replicas::GroupHandle;
 
 /// How long a peer's objection stays in this node's status. A running peer repeats it twice a second.
@@ -25,6 +26,9 @@ pub(super) struct Standing {
     /// Why this node and a peer do not work together, and when that was last reported.
     line: Mutex<(String, u64)>,
     pub(super) pod: Mutex<PodFacts>,
+    /// `--zone`; empty without it.
+    pub(super) zone: String,
+    pub(super) shown_placement: ShownPlacement,
 }
 
 /// What a node adds to its standing as a pod of a StatefulSet.
@@ -37,8 +41,16 @@ pub(super) struct PodFacts {
 }
 
 impl Standing {
-    pub(super) fn new(start: Start, roster: watch::Receiver<Roster>, groups: Vec<GroupHandle>) -> Self {
-        Self { roster, groups, peers: Mutex::new(Peers::new(start)), line: Mutex::default(), pod: Mutex::default() }
+    pub(super) fn new(start: Start, roster: watch::Receiver<Roster>, groups: Vec<GroupHandle>, zone: String) -> Self {
+        Self {
+            roster,
+            groups,
+            peers: Mutex::new(Peers::new(start)),
+            line: Mutex::default(),
+            pod: Mutex::default(),
+            zone,
+            shown_placement: ShownPlacement::default(),
+        }
     }
 
     /// Asks the rules with the newest roster and this node's progress. `question` runs under two locks: it must be
@@ -130,6 +142,6 @@ impl Standing {
         let flags = Flags { node: NodeId::numbered(1), roster: roster.clone(), groups: 3, join: false };
         let (incarnation, known, logs) = Default::default();
         let disk = Disk { incarnation, joins: false, bootstrap: None, roster: None, known, logs: &logs };
-        Self::new(plan(flags, disk, None, 0).unwrap(), watch::channel(roster).1, Vec::new())
+        Self::new(plan(flags, disk, None, 0).unwrap(), watch::channel(roster).1, Vec::new(), String::new())
     }
 }

@@ -97,6 +97,8 @@ pub const COMBINED_WRITES: u32 = 5;
 /// From here on, a put can keep a key's time to live, a batch under the grant of an ephemeral key keeps it ephemeral,
 /// and Redis knows which values are ephemeral.
 pub const KEPT_LIFETIMES: u32 = 5;
+/// From here on, the list of nodes has a table of the replicas, and nodes report to its planner.
+pub const PLACEMENT: u32 = Command::HoldPlacement.level();
 /// From here on, the keys of a former member can be released without touching those of its successor.
 pub const FORMER_OWNERS: u32 = Command::ReleaseKeys.level();
 /// From here on, a queue keeps suspects apart, forgets the deduplication ids of finished sends early, and transfers

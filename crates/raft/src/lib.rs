@@ -384,6 +384,11 @@ impl Raft {
         self.core.log.needs_outgoing(self.core.id, self.core.commit)
     }
 
+    /// The index of the entry with the newest membership.
+    pub fn membership_index(&self) -> Index {
+        self.core.log.membership_index()
+    }
+
     /// Whether the newest membership in the log is joint or not yet committed.
     pub fn change_in_progress(&self) -> bool {
         let index = self.core.log.membership_index();

@@ -245,7 +245,7 @@ impl Cluster {
     }
 
     /// Sends a request to a random node. Nobody waits for the answer.
-    fn ask_any_node(&mut self, group: GroupId, request: Request) -> Check {
+    pub(super) fn ask_any_node(&mut self, group: GroupId, request: Request) -> Check {
         let up: Vec<NodeIndex> = (0..self.nodes.len()).filter(|node_index| self.nodes[*node_index].is_up()).collect();
         if up.is_empty() {
             return Ok(());
@@ -258,7 +258,10 @@ impl Cluster {
     }
 
     /// Whether the members of every group match the roster, as the group's leader sees it.
-    fn is_settled(&self, roster: &Roster) -> bool {
+    pub(super) fn is_settled(&self, roster: &Roster) -> bool {
+        if roster.table.as_ref().is_some_and(|table| table.is_outdated) {
+            return false;
+        }
         (0..self.swarm.groups).map(GroupId).all(|group| {
             let voters: BTreeSet<ReplicaId> = roster.placement(group, false).into_iter().collect();
             let members: BTreeSet<ReplicaId> = roster.placement(group, true).into_iter().collect();

@@ -35,6 +35,7 @@ use super::turns::Turns;
 use super::versions::Versions;
 use super::workload::Workload;
 use super::write_modes::{Wrapped, WriteMode};
+use super::zones::{Resting, ZoneFault};
 use trine_core::cache::Found;
 use trine_core::ids::{GroupId, Incarnation, NodeId};
 use trine_core::node::effect::{Effects, Input, RequestId};
@@ -91,6 +92,8 @@ pub(crate) enum Event {
     Fault(Fault),
     /// The long fault of the seed strikes.
     LongFault(LongFault),
+    /// A fault of a seed with zones strikes.
+    ZoneFault(ZoneFault),
     /// The outage of the seed begins.
     Outage(Outage),
     /// A client that measures availability takes a step.
@@ -181,6 +184,7 @@ pub(crate) struct Cluster {
     pub(crate) outsider: Outsider,
     pub(crate) load: LoadChecker,
     pub(crate) availability: Availability,
+    pub(crate) resting: Resting,
     pub(crate) seed: u64,
 }
 
@@ -199,9 +203,10 @@ impl Cluster {
                     swarm.use_transfers();
                 } else if options.workflows {
                     swarm.use_workflows();
-                } else {
+                } else if !options.zones {
                     swarm.choose_outage(seed, options.outage);
                 }
+                swarm.choose_zones(seed, options.zones);
             }
         }
         let may_restart_nodes = !swarm.hazards.steady && swarm.hazards.outage.is_none();
@@ -245,6 +250,7 @@ impl Cluster {
             wrapped_writes: Wrapped::default(),
             outsider: Outsider::default(),
             availability: Availability::default(),
+            resting: None,
             seed,
         }
     }
@@ -337,6 +343,7 @@ impl Cluster {
             Event::Redis(event) => self.redis(event),
             Event::Fault(fault) => self.inject_fault(fault)?,
             Event::LongFault(fault) => self.inject_long_fault(fault),
+            Event::ZoneFault(fault) => self.inject_zone_fault(fault)?,
             Event::Outage(outage) => self.begin_outage(outage)?,
             Event::Caller(event) => self.caller(event)?,
             Event::CheckAvailability(outage) => self.check_availability(outage)?,
@@ -409,7 +416,8 @@ impl Cluster {
         let mut state = self.seed ^ (node_index as u64) << 32 ^ u64::from(group.0) << 40 ^ boot << 48;
         let setup =
             Setup::of(start, group, self.versions.build(node.next_version), split_mix(&mut state), self.timing());
-        let setup = Setup { redis: self.swarm.redis.is_some(), generation: GENERATION, ..setup };
+        let planning = self.planning(node_index);
+        let setup = Setup { redis: self.swarm.redis.is_some(), planning, generation: GENERATION, ..setup };
         match self.swarm.mistakes {
             Some(_) => setup,
             // Without handshakes no node learns that the other founders are there, so the cluster begins as 0.1.1 began
@@ -470,6 +478,7 @@ impl Cluster {
             let rests = node.replicas.get(&group).is_some_and(|replica| replica.rests_until_us(now).is_some());
             if !rests && !node.starved.contains_key(&group) {
                 self.handle(node_index, group, Input::Tick)?;
+                self.pass_report(node_index, group);
             }
         }
         Ok(())

@@ -57,6 +57,7 @@
 //! - A machine reboots, and its monotonic clock is reset. Groups shrink to one voter, who restarts at that moment.
 //! - Another program writes to Redis (`outsider`). Redis is full or fails reads, and its connection drops notices.
 //! - In one seed of thirteen a process or a machine pauses, or links are cut, for up to 90 s (`long_faults`).
+//! - In one seed of twelve the nodes have zones, die for good and flap, and the planner must come to rest (`zones`).
 //! - A few seeds have nodes that are 170 ms of round trip apart, and a few have no fault of a node, link or disk.
 //!
 //! One seed in ten has a single lasting fault instead, such as a slow disk or narrow links (`availability`).
@@ -161,6 +162,7 @@ mod turns;
 mod versions;
 mod workload;
 mod write_modes;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -49,6 +49,8 @@ pub struct Options {
     pub transfers: bool,
     /// The same for [workflows](Swarm::workflows).
     pub workflows: bool,
+    /// Whether the seed gets [zones](Hazards::zones) in any case, and so no outage.
+    pub zones: bool,
 }
 
 impl Default for Options {
@@ -61,6 +63,7 @@ impl Default for Options {
             outage: false,
             transfers: false,
             workflows: false,
+            zones: false,
         }
     }
 }

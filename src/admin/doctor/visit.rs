@@ -52,7 +52,8 @@ impl Visit {
         let now = clock::wall_seconds();
         more.extend(expiries.iter().filter_map(|(owner, ends)| machines::certificate(owner, *ends, now)));
 
-        let evidence = Evidence { answers: &answers, vitals: &vitals, now, backup_age_ms: args.backup_age };
+        let placement = &findings::placement::show(&client).await;
+        let evidence = Evidence { placement, answers: &answers, vitals: &vitals, now, backup_age_ms: args.backup_age };
         let mut findings = findings::judge(&evidence, more);
         findings.retain(|finding| !args.skip.contains(&finding.check));
         if args.skip.contains(&Check::Losses) {

@@ -206,6 +206,7 @@ impl NodeGateway {
         metrics::node().export_reads();
         self.router.quotas.update(&self.levels());
         self.router.node.examiner.update_metrics();
+        self.router.node.standing.update_placement_metrics();
         disk::update_metrics(&self.router.storage);
         if let Some(backups) = &self.router.backups {
             backups.sweep();
@@ -236,6 +237,10 @@ impl NodeGateway {
             }
         }
         report
+    }
+
+    fn show_placement(&self) -> Response {
+        Response::ShowPlacement(Arc::unwrap_or_clone(self.router.node.standing.placement()))
     }
 
     fn activity(&self) -> Activity {
@@ -444,12 +449,12 @@ impl Gateway for NodeGateway {
             Request::Backup(backup) => {
                 Call::Backup(GroupId(backup.group), self.router.submit(backup.into(), &options), Response::Backup)
             }
-            Request::BackupReplica(backup) => Call::Backup(
-                GroupId(backup.group),
-                self.router.submit(backup.into(), &options),
-                Response::BackupReplica,
-            ),
+            Request::BackupReplica(backup) => {
+                let group = GroupId(backup.group);
+                Call::Backup(group, self.router.submit(backup.into(), &options), Response::BackupReplica)
+            }
             Request::BackupRead(read) => Call::BackupRead(read),
+            Request::ShowPlacement(_) => Call::answered(self.show_placement()),
             Request::Survey(_) => Call::AllNodes(Box::pin(self.clone().survey())),
             Request::Examine(_) => Call::AllNodes(Box::pin(self.clone().examine())),
             Request::ShowTimeline(show) => Call::AllNodes(Box::pin(self.clone().timeline(show.since_ms))),

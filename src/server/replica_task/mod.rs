@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use trine_core::ids::{GroupId, Index, Now, ReplicaId};
 use trine_core::ledger::Usage;
 use trine_core::node::effect::{Checkpoint, Effects, Fetch, Input, SnapshotIo, Write};
+use trine_core::node::placement::GroupReport;
 use trine_core::node::redis::MainMemory;
 use trine_core::node::{Replica, Roster};
 use trine_core::raft::{self, Raft};
@@ -100,6 +101,7 @@ impl Replicated for Replica {
             released: self.agent().is_released(),
             lost_entries: self.lost_entries(),
             lacks_space: self.lacks_space(),
+            report: self.group_report(),
             is_cut_off: self.is_cut_off(),
             advances: self.advances(),
             ..GroupHealth::of(self.status(now))
@@ -159,6 +161,8 @@ pub(super) struct GroupHealth {
     /// Whether the group's state does not fit on this node's disk. The replica then helps no majority, and never learns
     /// of its removal.
     pub(super) lacks_space: bool,
+    /// [`Replica::group_report`].
+    pub(super) report: Option<GroupReport>,
     /// [`Replica::is_cut_off`].
     pub(super) is_cut_off: bool,
     /// [`Replica::advances`].
@@ -180,6 +184,7 @@ impl GroupHealth {
             released: false,
             lost_entries: Vec::new(),
             lacks_space: false,
+            report: None,
             is_cut_off: false,
             advances: 0,
             usage: Arc::default(),

@@ -22,6 +22,10 @@ use crate::TRINE;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Metrics that stay at zero in a few seconds of a healthy cluster.
 const QUIET: &[&str] = &[
+    "trine_placement_missing_copies",
+    "trine_placement_zone_critical_groups",
+    "trine_placement_moves",
+    "trine_placement_paused",
     "trine_clock_pauses_total",
     "trine_disk_wait_seconds",
     "trine_exposed",

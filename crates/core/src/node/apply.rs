@@ -416,6 +416,7 @@ impl Replica {
             }
             Answer::Lock(answer) => answer.into_response().ok_or_else(internal)?,
             Answer::Reshaped(version) => Response::Reshape(trine_protocol::cluster::Reshaped { version }),
+            Answer::PlacementHeld(version) => Response::HoldPlacement(trine_protocol::cluster::Reshaped { version }),
             Answer::Kept => Response::KeepAlive(trine_protocol::cluster::Kept {}),
             Answer::Written(done) => Response::WriteKeys(done.into()),
             Answer::Own(_) => return Err(internal()),

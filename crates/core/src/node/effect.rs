@@ -14,6 +14,7 @@ use crate::record::Change;
 
 use crate::node::bus::redis::{MainMemory, MainMemoryEvent};
 use crate::node::message::{GroupMessage, Roster};
+use crate::node::placement::GroupReport;
 use crate::node::requests::claim::Won;
 use crate::node::requests::free_space::Shortages;
 use crate::node::snapshot::recovered::Records;
@@ -59,6 +60,8 @@ pub enum Input {
     Fetched { ticket: u64, records: Vec<(Vec<u8>, Option<Bytes>)> },
     /// The newest list of nodes that the node knows.
     Roster(Box<Roster>),
+    /// For group 0: the [report](crate::node::Replica::group_report) of a replica on this node has changed.
+    GroupReport { group: GroupId, report: Option<GroupReport> },
     /// Another node has connected, and reports its build.
     PeerBuild { node: NodeId, build: Build },
     /// Another node already has a cluster, so this node must not bootstrap one. If `lasts` is set, the objection stays

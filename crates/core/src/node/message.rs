@@ -9,6 +9,7 @@ use crate::ids::GroupId;
 use crate::ledger::Payer;
 use crate::raft;
 
+use crate::node::membership::placement::NodeReport;
 use crate::node::membership::roster::Addresses;
 pub use crate::node::membership::roster::Roster;
 pub use crate::node::requests::stream::Position;
@@ -39,6 +40,8 @@ pub enum GroupMessage {
     Room(Room),
     /// From the leader: how often keys of the cache are read.
     Uses(UsesNews),
+    /// To the leader of group 0, from feature level 5: the zone of the sender, and the state of its groups.
+    NodeReport(Box<NodeReport>),
 }
 
 /// A forwarded request. A command with the same (session, sequence) may be sent again: it is executed once, and gets

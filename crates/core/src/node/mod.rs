@@ -82,7 +82,7 @@ pub use membership::bootstrap::{TOKEN_FLOOR_BITS, position_of};
 use membership::reconcile::Upkeep;
 pub use membership::roster::Roster;
 use membership::upgrade::Builds;
-pub use membership::{history, roster, start};
+pub use membership::{history, placement, roster, start};
 use message::GroupMessage;
 use requests::ClientRequests;
 use requests::free_space::Shortages;
@@ -141,6 +141,8 @@ pub struct Replica {
     roster: Roster,
     /// The leader's retry timers, and the reason why a membership change waits.
     upkeep: Upkeep,
+    /// What this node reports to the planner. Empty in all groups but the first.
+    reporter: placement::reports::Reporter,
     /// The builds of the other nodes. Empty in all groups but the first.
     builds: Builds,
     /// The conditions for bootstrapping the cluster.
@@ -282,6 +284,7 @@ impl Replica {
             spare_queues: None,
             draining_since_us: None,
             upkeep: Upkeep::default(),
+            reporter: Default::default(),
             builds: Builds::default(),
             gathering: Gathering::default(),
             shortages: Shortages::default(),
@@ -347,6 +350,7 @@ impl Replica {
             Input::Roster(roster) => {
                 self.adopt_roster(&roster);
             }
+            Input::GroupReport { group, report } => self.reporter.note(group, report),
             Input::PeerBuild { node, build } => self.hear_build(node, build),
             Input::Objection { lasts } => self.hear_objection(step.now, lasts),
             Input::Shortages(shortages) => self.shortages = shortages,
@@ -384,6 +388,7 @@ impl Replica {
         self.spread_roster(step);
         self.tick_moves(step);
         self.tick_upgrade(step);
+        self.tick_placement(step);
         self.tick_rehearsal(step);
         self.tick_wall_clock(step);
         self.tick_schedules(step);
@@ -417,6 +422,7 @@ impl Replica {
                 self.receive_roster(step, *roster);
                 step.send(from, GroupMessage::RosterSeen(self.roster.version));
             }
+            GroupMessage::NodeReport(report) => self.hear_report(from, *report),
             GroupMessage::RosterSeen(version) => self.roster_seen(from, version),
             GroupMessage::Moved(addresses) => self.hear_of_move(step, from, *addresses),
         }

@@ -41,6 +41,7 @@ pub(super) fn setup(node: NodeId, founders: Vec<NodeId>) -> Setup {
         lived_before: false,
         bootstraps: false,
         addresses: None,
+        planning: None,
         roster: roster::testing::of(&founders),
         founders,
         generation: 0,
