@@ -14,6 +14,20 @@ groups:
           description: "The node acknowledges nothing while its disk hangs, so the cluster may not survive the loss of another node."
   - name: trine-node
     rules:
+      - alert: TrineDamageNotRepaired
+        expr: 'sum by (node) (trine_damaged_bodies) > 0'
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.node }} has damaged data that it cannot repair"
+          description: "No replica that answers has an intact copy of a message or a cache value. Start the nodes that are down, and run `trine doctor`."
+      - alert: TrineDiskDamagesData
+        expr: 'sum by (node) (increase(trine_repaired_bodies_total[1h])) > 0 or max by (node) (max_over_time(trine_rebuilding[1h])) > 0'
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node }} has found damaged data"
+          description: "The node repairs itself from the other replicas, but its disk may be failing. Check it, and replace it if this repeats."
       - alert: TrineNodeDown
         expr: 'up{job="trine"} == 0'
         for: 1m

@@ -241,6 +241,50 @@ tests:
       - eval_time: 20m
         alertname: TrineNearALimit
         exp_alerts: []
+  - name: TrineDamageNotRepaired fires
+    interval: 15s
+    input_series:
+      - series: 'trine_damaged_bodies{node="node1",group="0"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineDamageNotRepaired
+        exp_alerts:
+          - exp_labels: { node: "node1", severity: "critical" }
+            exp_annotations:
+              summary: "node1 has damaged data that it cannot repair"
+              description: "No replica that answers has an intact copy of a message or a cache value. Start the nodes that are down, and run `trine doctor`."
+  - name: TrineDamageNotRepaired is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_damaged_bodies{node="node1",group="0"}'
+        values: "0x70 1x10"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineDamageNotRepaired
+        exp_alerts: []
+  - name: TrineDiskDamagesData fires
+    interval: 15s
+    input_series:
+      - series: 'trine_repaired_bodies_total{node="node1",group="0"}'
+        values: "0x60 1x20"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineDiskDamagesData
+        exp_alerts:
+          - exp_labels: { node: "node1", severity: "warning" }
+            exp_annotations:
+              summary: "node1 has found damaged data"
+              description: "The node repairs itself from the other replicas, but its disk may be failing. Check it, and replace it if this repeats."
+  - name: TrineDiskDamagesData is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_repaired_bodies_total{node="node1",group="0"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineDiskDamagesData
+        exp_alerts: []
   - name: TrineDiskHangs fires
     interval: 5s
     input_series:

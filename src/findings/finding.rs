@@ -51,6 +51,7 @@ pub(crate) enum Check {
     Failures,
     Losses,
     CacheOwners,
+    Repairs,
     Measurements,
     Queues,
 }

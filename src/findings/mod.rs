@@ -28,6 +28,7 @@ pub(crate) mod majority;
 pub(crate) mod owners;
 pub(crate) mod placement;
 pub(crate) mod queues;
+pub(crate) mod repairs;
 pub(crate) mod security;
 
 /// Each node's answer, by the node's name.
@@ -66,6 +67,7 @@ pub(crate) fn judge(evidence: &Evidence<'_>, more: Vec<Finding>) -> Vec<Finding>
     all.extend(security::findings(&protection(evidence.answers)));
     all.extend(links::findings(evidence));
     all.extend(machines::findings(evidence));
+    all.extend(repairs::findings(evidence.vitals));
     all.extend(more);
     all.sort_by_key(|finding| finding.severity);
     all

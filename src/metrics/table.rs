@@ -128,6 +128,11 @@ table! {
     "trine_state_fsync_seconds" Histogram "seconds" [] in SYNC "Time to make the state store durable.";
     "trine_state_checkpoints_total" Counter "checkpoints" [] "Checkpoints written to the state store.";
     "trine_snapshots_installed_total" Counter "snapshots" [] "Snapshots from a leader that replaced a group's state on this node.";
+    "trine_snapshot_left_bytes" Gauge "bytes" ["group"] "About how many bytes are left of the snapshot that this leader is sending.";
+    "trine_damaged_bodies" Gauge "bodies" ["group"] "Stored bodies and cache values that are damaged on this node, and not repaired yet.";
+    "trine_repaired_bodies_total" Counter "bodies" ["group"] "Damaged bodies that were replaced, or that left with their message or value.";
+    "trine_scrubbed_bytes_total" Counter "bytes" ["group"] "Bytes of stored bodies that the scrub has read and found intact.";
+    "trine_rebuilding" Gauge "boolean" [] "1 while this node rebuilds itself from the others, because its data was damaged.";
     // Queues, as this node has applied them.
     "trine_queues" Gauge "queues" ["group"] "Queues of the group that have messages or were declared.";
     "trine_queue_ready" Gauge "messages" ["group"] "Messages of the group's queues that wait for a consumer.";

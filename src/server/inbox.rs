@@ -93,7 +93,7 @@ impl Inbox {
             Input::Checkpointed { index } => inputs.checkpointed = inputs.checkpointed.max(Some(index)),
             Input::StateRead { .. } => inputs.states_read.push(input),
             Input::SnapshotIoDone(_) => inputs.snapshot_io.push(input),
-            Input::Fetched { .. } => inputs.fetched.push(input),
+            Input::Fetched { .. } | Input::Damaged { .. } => inputs.fetched.push(input),
             Input::Roster(_) => inputs.roster = Some(input),
             Input::PeerBuild { node, .. } => drop(inputs.builds.insert(node, input)),
             Input::GroupReport { group, .. } => drop(inputs.group_reports.insert(group, input)),
@@ -226,8 +226,8 @@ mod tests {
         inbox.put(Input::Persisted { sequence: 9 });
         inbox.put(Input::Persisted { sequence: 7 });
         inbox.put(Input::Checkpointed { index: 5 });
-        inbox.put(Input::Fetched { ticket: 1, records: Vec::new() });
-        inbox.put(Input::Fetched { ticket: 2, records: Vec::new() });
+        inbox.put(Input::Fetched { ticket: 1, records: Vec::new(), damaged: Vec::new() });
+        inbox.put(Input::Fetched { ticket: 2, records: Vec::new(), damaged: Vec::new() });
         inbox.put(Input::Drain);
         let mut inputs = Vec::new();
         assert!(inbox.take(4, &mut inputs), "more wait");

@@ -38,6 +38,8 @@ mod ports;
 mod process;
 mod queue_sample;
 mod quotas;
+mod rebuild;
+mod repair_sample;
 mod replica_task;
 mod replicas;
 mod reply_table;

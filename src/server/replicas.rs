@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use trine_core::ids::GroupId;
 use trine_core::level;
 use trine_core::node::placement::Planning;
+use trine_core::node::repair::ScrubTiming;
 use trine_core::node::start::Start;
 use trine_core::node::{Replica, Roster, Setup, Timing};
 use trine_storage::{Recovered, StateDisk, read_records, redis};
@@ -138,7 +139,8 @@ pub(super) fn create(
 
 /// The times and limits of a replica.
 fn timing(config: &ServeConfig) -> Timing {
-    let mut timing = Timing { dead_after_us: config.flags.dead_after * 1_000, ..Timing::default() };
+    let scrub = (!config.is_ephemeral).then(|| ScrubTiming::for_groups(config.flags.groups));
+    let mut timing = Timing { scrub, dead_after_us: config.flags.dead_after * 1_000, ..Timing::default() };
     replace_times(&mut timing, config.flags.timing);
     if config.flags.no_auto_upgrade {
         timing.auto_upgrade_us = None;

@@ -3,8 +3,10 @@
 //! The rules are those of [`trine_core::node::start`]. This module gives them the newest roster and the progress of the
 //! replicas, and never waits for the disk.
 
+use std::sync::atomic::AtomicBool;
+
 use tokio::sync::watch;
-use trine_core::ids::NodeId;
+use trine_core::ids::{GroupId, NodeId};
 use trine_core::node::Roster;
 use trine_core::node::start::{Peers, Progress, Start};
 
@@ -29,6 +31,8 @@ pub(super) struct Standing {
     /// `--zone`; empty without it.
     pub(super) zone: String,
     pub(super) shown_placement: ShownPlacement,
+    /// The node has set damaged data aside, and does not vote in all its groups again yet.
+    pub(super) is_rebuilding: AtomicBool,
 }
 
 /// What a node adds to its standing as a pod of a StatefulSet.
@@ -50,6 +54,7 @@ impl Standing {
             pod: Mutex::default(),
             zone,
             shown_placement: ShownPlacement::default(),
+            is_rebuilding: AtomicBool::new(false),
         }
     }
 
@@ -94,6 +99,17 @@ impl Standing {
             let wants_replicas = roster.wants_replicas() || (!joins && bootstrap.roster.wants_replicas());
             if wants_replicas { roster.replicas } else { 1 }
         })
+    }
+
+    /// In how many groups this node votes, and in how many it should. None until it is admitted.
+    pub(super) fn voting(&self) -> Option<(u32, u32)> {
+        let (node, roster) =
+            self.ask(|peers, roster, _| (!peers.waits(roster)).then(|| (peers.start().flags.node, roster.clone())))?;
+        let own = roster.replica(node)?;
+        let placed =
+            (0..).zip(&self.groups).filter(|(group, _)| roster.placement(GroupId(*group), false).contains(&own));
+        let voting = placed.clone().filter(|(_, group)| group.health.borrow().status.voters.contains(&own.to_string()));
+        Some((voting.count() as u32, placed.count() as u32))
     }
 
     pub(super) fn level(&self) -> u32 {

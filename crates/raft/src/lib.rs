@@ -70,7 +70,7 @@
 //! | `replication`, `progress`, `ack_times`, `congestion` | what a leader sends, and what it knows of each follower |
 //! | `membership`, `change` | who takes part, and how that changes |
 //! | `reads` | linearizable reads without a log entry |
-//! | `sending`, `receiving` | snapshots in pieces |
+//! | `sending`, `pace`, `receiving` | snapshots in pieces |
 //! | `log`, `writes`, `snapshot`, `log_clock`, `wall_clock`, `quorum` | building blocks that can be read on their own |
 //!
 //! Each file in `scripts/` shows one scenario.
@@ -102,6 +102,7 @@ mod log;
 mod log_clock;
 mod membership;
 mod message;
+mod pace;
 mod progress;
 mod quorum;
 mod random;
@@ -284,6 +285,12 @@ impl Raft {
     /// store.
     pub fn sends_pieces(&self) -> bool {
         matches!(&self.core.role, RoleState::Leader(leader) if leader.sending.is_some())
+    }
+
+    /// The node that is receiving a snapshot from this leader, and the bytes that it has confirmed.
+    pub fn snapshot_progress(&self) -> Option<(NodeId, u64)> {
+        let RoleState::Leader(leader) = &self.core.role else { return None };
+        leader.sending.as_ref().map(sending::Sending::progress)
     }
 
     /// Supplies the piece that [`Ready::piece_wanted`] asked for. None if the state store has lost its position, so

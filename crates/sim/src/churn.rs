@@ -25,6 +25,7 @@ use trine_core::ids::{GroupId, NodeId, ReplicaId};
 use trine_core::node::Roster;
 use trine_core::node::effect::{Input, RequestId};
 use trine_core::node::roster::Addresses;
+use trine_core::node::start::Flags;
 
 /// The shortest and longest time between two steps of a task.
 const POLL_INTERVAL_US: (u64, u64) = (100_000, 400_000);
@@ -161,6 +162,10 @@ impl Cluster {
     /// Starts a node with an empty disk. All that it knows of the cluster is in its flags.
     pub(super) fn start_with_empty_disk(&mut self, node_index: NodeIndex) -> Check {
         let flags = self.flags_for_empty_disk(node_index);
+        self.start_empty_with(node_index, flags)
+    }
+
+    pub(super) fn start_empty_with(&mut self, node_index: NodeIndex, flags: Flags) -> Check {
         let node = &mut self.nodes[node_index];
         node.reincarnate(flags, &mut self.random);
         node.disk = NodeDisk::new(self.swarm.disk.clone());

@@ -15,6 +15,7 @@ use super::availability::{Availability, CallerEvent, Outage};
 use super::checker::load::LoadChecker;
 use super::checker::raft::{COMPARED_EVERY, RaftChecker, hash_of};
 use super::checker::{Check, Services};
+use super::damage::Damage;
 use super::disk::{Finished, NodeDisk, StateWork, Thread};
 use super::faults::Fault;
 use super::flights::{Flights, Sending};
@@ -90,6 +91,8 @@ pub(crate) enum Event {
     Redis(RedisEvent),
     /// A fault strikes.
     Fault(Fault),
+    /// A body may be damaged, and the rebuilds of damaged nodes go on.
+    Damage,
     /// The long fault of the seed strikes.
     LongFault(LongFault),
     /// A fault of a seed with zones strikes.
@@ -177,6 +180,7 @@ pub(crate) struct Cluster {
     pub(crate) turns: Turns,
     pub(crate) versions: Versions,
     pub(crate) old_copies: OldCopies,
+    pub(crate) damage: Damage,
     /// Decides when hazards strike.
     pub(crate) hazard_random: Random,
     pub(crate) hang_ups: HangUps,
@@ -198,12 +202,15 @@ impl Cluster {
             None => {
                 swarm.choose_features(seed);
                 swarm.choose_hazards(seed);
+                if options.damage {
+                    swarm.use_damage();
+                }
                 swarm.choose_mistakes(seed);
                 if options.transfers {
                     swarm.use_transfers();
                 } else if options.workflows {
                     swarm.use_workflows();
-                } else if !options.zones {
+                } else if !options.zones && !options.damage {
                     swarm.choose_outage(seed, options.outage);
                 }
                 swarm.choose_zones(seed, options.zones);
@@ -225,6 +232,7 @@ impl Cluster {
         Self {
             network: Network::new(node_count, swarm.network.clone()),
             workload: Workload::new(&swarm, &mut random),
+            damage: Damage::new(seed, &swarm, options.adjust.is_none() && may_restart_nodes),
             load: LoadChecker::new(swarm.sessions),
             services: Services::new(&swarm),
             options: Options { faulty_us: options.faulty_us + swarm.long_fault_us(), ..options.clone() },
@@ -267,6 +275,7 @@ impl Cluster {
             }
         }
         self.schedule_faults();
+        self.schedule_damage();
         self.schedule_redis();
         self.schedule_near();
         self.schedule_operator();
@@ -342,6 +351,7 @@ impl Cluster {
             Event::Near(event) => self.near(event)?,
             Event::Redis(event) => self.redis(event),
             Event::Fault(fault) => self.inject_fault(fault)?,
+            Event::Damage => self.damage_and_rebuild()?,
             Event::LongFault(fault) => self.inject_long_fault(fault),
             Event::ZoneFault(fault) => self.inject_zone_fault(fault)?,
             Event::Outage(outage) => self.begin_outage(outage)?,
@@ -433,6 +443,7 @@ impl Cluster {
         let silent_us = if self.options.adjust.is_some() { u64::MAX } else { Timing::default().silent_us };
         let mut timing = Timing { commit_notice_delay_us, auto_upgrade_us, silent_us, ..self.swarm.bounds.clone() };
         timing.first_leads = false;
+        timing.scrub = self.damage.scrub;
         timing.slabs_slack_bytes = timing.retain_bytes;
         // Where chunks are small, a restore takes several ticks as well.
         timing.restore_bytes_max = 32 * timing.snapshot_chunk_bytes;

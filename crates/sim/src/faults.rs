@@ -75,6 +75,7 @@ pub fn fault_names() -> Vec<&'static str> {
         &[NEW_LEADER_DIES],
         &churn::TASKS,
         &mistakes::NAMES,
+        &super::damage::NAMES,
         &hazards::NAMES,
         &long_faults::NAMES,
         &zones::NAMES,

@@ -45,9 +45,14 @@ impl Cluster {
             audit.ends = jobs::groups(&self.swarm).map(|group| (group, self.consensus.committed(group))).collect();
         }
         let is_placed = self.is_planner_at_rest()?;
+        let is_repaired = self.phase == Phase::Healing && self.is_damage_repaired()?;
         match self.phase {
             Phase::Healing
-                if is_placed && self.flights.is_empty() && self.operator.is_idle() && self.is_roster_right() =>
+                if is_placed
+                    && is_repaired
+                    && self.flights.is_empty()
+                    && self.operator.is_idle()
+                    && self.is_roster_right() =>
             {
                 self.restore_if_due()?;
                 self.begin_audit()
@@ -121,6 +126,7 @@ impl Cluster {
 
     fn describe_open_work(&self) -> String {
         let mut open: Vec<String> = self.flights.open().map(debug_short).collect();
+        open.extend(self.damage.open());
         if let Some(audit) = &self.audit {
             open.extend(audit.open());
         }

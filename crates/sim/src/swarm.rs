@@ -51,6 +51,8 @@ pub struct Options {
     pub workflows: bool,
     /// Whether the seed gets [zones](Hazards::zones) in any case, and so no outage.
     pub zones: bool,
+    /// Whether the seed gets damaged data in any case, and so no outage.
+    pub damage: bool,
 }
 
 impl Default for Options {
@@ -64,6 +66,7 @@ impl Default for Options {
             transfers: false,
             workflows: false,
             zones: false,
+            damage: false,
         }
     }
 }

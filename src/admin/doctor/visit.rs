@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use trine_protocol::client::Client;
-use trine_protocol::cluster::{Examine, NodeStatus};
-use trine_protocol::operations::ask;
+use trine_protocol::cluster::NodeStatus;
 use trine_protocol::{Error, ErrorCode};
 
-use crate::admin::nodes::{Asked, ask_each};
+use crate::admin::nodes::{Asked, ask_each, examine};
 use crate::clock;
 use crate::findings::{self, Answers, Check, Evidence, Finding, Measured, Severity, machines, owners, queues};
 use crate::terminal::Failure;
@@ -115,9 +114,4 @@ async fn measure(answers: &Answers, clients: &BTreeMap<String, Client>) -> (Meas
         Check::Measurements.finds(Severity::Unchecked, text, advice)
     });
     (vitals, findings.collect())
-}
-
-async fn examine(client: &Client) -> Result<Measured, Error> {
-    serde_json::from_str(&ask(client, Examine {}).await?.vitals)
-        .map_err(|error| Error::new(ErrorCode::MalformedBody, format!("this version cannot read the answer: {error}")))
 }

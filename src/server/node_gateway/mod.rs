@@ -64,6 +64,7 @@ mod losses;
 mod moved_jobs;
 mod multi;
 mod readiness;
+mod repairs;
 mod transfer_targets;
 mod writes;
 
@@ -218,6 +219,8 @@ impl NodeGateway {
         let mut report = Report { pod: self.router.node.standing.pod_state(), ..Report::from(self.status()) };
         match question {
             Question::Status => {}
+            Question::Rebuild => report.rebuild = self.rebuild_evidence(),
+            Question::Readmit(readmit) => self.readmit(readmit).await,
             Question::Activity => report.activity = Some(self.activity()),
             Question::Timeline(since_ms) => {
                 report.timeline = Some(self.router.node.examiner.recorder.lock().since(since_ms));
@@ -246,7 +249,7 @@ impl NodeGateway {
     fn activity(&self) -> Activity {
         let groups = self.router.groups.iter().map(|group| group.health.borrow().counts).collect();
         let NodeInfo { examiner, standing, .. } = &self.router.node;
-        let vitals = examiner.vitals(&self.router.storage, standing.copies_meant());
+        let vitals = examiner.vitals(&self.router.storage, standing.copies_meant(), self.repairs());
         Activity { requests: metrics::node().answers(), groups, vitals, reads: Some(metrics::node().reads()) }
     }
 
@@ -430,6 +433,10 @@ impl BackupSource for BackedUpNode {
     fn members(&self, group: GroupId) -> (Vec<String>, Vec<String>) {
         let health = self.0.groups[group.0 as usize].health.borrow();
         (health.status.voters.clone(), health.status.learners.clone())
+    }
+
+    fn report_damage(&self, group: GroupId, id: Index) {
+        self.0.groups[group.0 as usize].inbox.put(Input::Damaged { id });
     }
 
     fn last_move(&self, group: GroupId) -> Index {

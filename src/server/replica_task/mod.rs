@@ -46,6 +46,7 @@ use super::lines::SharedLines;
 use super::meter::{Meter, Sample};
 use super::movers::Due;
 use super::queue_sample::QueueSample;
+use super::repair_sample::RepairSample;
 use super::reply_table::ReplyTable;
 use super::transfers::WorkList;
 
@@ -173,6 +174,8 @@ pub(super) struct GroupHealth {
     pub(super) queues: Arc<QueueSample>,
     /// The counts of that measurement.
     pub(super) counts: GroupCounts,
+    /// The repairs at that measurement.
+    pub(super) repair: Arc<RepairSample>,
 }
 
 impl GroupHealth {
@@ -190,6 +193,7 @@ impl GroupHealth {
             usage: Arc::default(),
             queues: Arc::default(),
             counts: GroupCounts::default(),
+            repair: Arc::default(),
         }
     }
 }
@@ -338,7 +342,8 @@ impl<D: Disk> Shell<D> {
             roster,
             fatal: _,
         } = effects;
-        if !persist.is_empty() || !reply.is_empty() || !snapshot_io.is_empty() {
+        let has_snapshot_work = snapshot_io.iter().any(|(_, work)| !matches!(work, SnapshotIo::Scrub { .. }));
+        if !persist.is_empty() || !reply.is_empty() || has_snapshot_work {
             self.inbox.note_work();
         }
         self.lines.apply(self.group, retract);
@@ -387,7 +392,13 @@ impl<D: Disk> Shell<D> {
         let sample = measure.then(|| replica.sample(now, &self.queue_metrics));
         let usage = sample.as_ref().map(|sample| sample.usage.as_slice().into());
         let queues = sample.as_ref().and_then(|sample| sample.queues.clone());
+        let mut repair = Arc::clone(&self.health.borrow().repair);
+        if let Some(sample) = &sample {
+            sample.repair.log_changes(self.group, &repair);
+            repair = Arc::clone(&sample.repair);
+        }
         let health = GroupHealth {
+            repair,
             counts: sample.as_ref().map_or_else(|| self.health.borrow().counts, |sample| sample.counts(now)),
             usage: usage.unwrap_or_else(|| Arc::clone(&self.health.borrow().usage)),
             queues: queues.unwrap_or_else(|| Arc::clone(&self.health.borrow().queues)),

@@ -17,6 +17,7 @@
 //! | `machine` | the replicated state, and the commands that change it |
 //! | `bus` | the cache's snoop bus, the copies of clients, and Redis |
 //! | `snapshot` | checkpoints, compaction, snapshots, and the state found on disk |
+//! | `repair` | finds damaged bodies and replaces them, and decides whether a damaged node is rebuilt |
 //! | `membership` | the list of nodes, a node's start, and the feature level |
 //!
 //! To follow a request, start in `requests`; to follow a committed entry, in `apply`.
@@ -48,6 +49,7 @@ mod leader;
 pub mod machine;
 mod membership;
 pub mod message;
+pub mod repair;
 mod requests;
 mod rest;
 mod settle;
@@ -183,6 +185,8 @@ struct LogState {
     fetches: BTreeMap<u64, FetchFor>,
     /// Those of them that are for the cache.
     reading: bus::files::Reading,
+    /// The damaged bodies in the state store, and the search for more.
+    repairs: repair::Repairs,
     /// Numbers the fetches, and the reads that wait until a majority has confirmed the leader.
     next_ticket: u64,
     /// A follower needs a snapshot, and no checkpoint has asked for one yet.
@@ -231,6 +235,7 @@ impl LogState {
             restoring: None,
             fetches: BTreeMap::new(),
             reading: bus::files::Reading::default(),
+            repairs: repair::Repairs::default(),
             next_ticket: 0,
             wants_snapshot: false,
             first_piece: None,
@@ -346,7 +351,9 @@ impl Replica {
             Input::Checkpointed { index } => self.checkpointed(step, index),
             Input::StateRead { snapshot } => self.state_read(step, snapshot),
             Input::SnapshotIoDone(done) => self.snapshot_io_done(step, done),
-            Input::Fetched { ticket, records } => self.fetched(step, ticket, &records),
+            Input::Fetched { ticket, records, damaged } if damaged.is_empty() => self.fetched(step, ticket, &records),
+            Input::Fetched { ticket, records, damaged } => self.fetched_with_damage(step, ticket, records, damaged),
+            Input::Damaged { id } => self.note_damage(step, id),
             Input::Roster(roster) => {
                 self.adopt_roster(&roster);
             }
@@ -395,6 +402,8 @@ impl Replica {
         self.tick_job_waits(step);
         self.reconcile(step);
         self.tick_handover(step);
+        self.tick_scrub(step);
+        self.continue_repairs(step);
         self.tick_drain(step);
     }
 
@@ -417,6 +426,8 @@ impl Replica {
             GroupMessage::Probe(id) => self.probed(step, id),
             GroupMessage::Room(room) => self.hear_room(step, from, room),
             GroupMessage::Uses(news) => self.hear_uses(&news),
+            GroupMessage::BodyWanted(id) => self.send_copy(step, from, id),
+            GroupMessage::BodyCopy(copy) => self.receive_copy(step, from, copy),
             GroupMessage::OutOfOrder(stream) => self.out_of_order(step, stream),
             GroupMessage::Roster(roster) => {
                 self.receive_roster(step, *roster);

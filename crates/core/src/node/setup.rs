@@ -8,6 +8,7 @@ use crate::{cache, raft};
 use crate::node::membership::placement::Planning;
 use crate::node::membership::roster::{Addresses, Roster};
 use crate::node::membership::start::Start;
+use crate::node::repair::ScrubTiming;
 
 /// The configuration of a replica.
 #[derive(Clone, Debug)]
@@ -107,6 +108,8 @@ pub struct Timing {
     pub auto_upgrade_us: Option<u64>,
     /// A majority of the founders waits this long for the others, before it bootstraps the cluster without them.
     pub gather_us: u64,
+    /// How fast the stored bodies are checked for damage. None if only their readers check them.
+    pub scrub: Option<ScrubTiming>,
     /// Settings of the cache.
     pub cache: cache::Config,
 }
@@ -141,6 +144,7 @@ impl Default for Timing {
             drift_ppm: 10_000,
             auto_upgrade_us: Some(24 * 60 * 60 * 1_000_000),
             gather_us: 3_000_000,
+            scrub: None,
             cache: cache::Config::default(),
         }
     }

@@ -26,6 +26,7 @@ mod lock_waits;
 mod membership;
 mod polls;
 mod quotas;
+mod repair;
 mod rest;
 mod snapshots;
 mod stored;
@@ -346,7 +347,7 @@ impl Alone {
     fn answer_fetches(&mut self) {
         for Fetch { ticket, keys, .. } in std::mem::take(&mut self.fetches) {
             let records = keys.into_iter().map(|key| (key.clone(), self.store.get(&key).cloned())).collect();
-            self.handle(Input::Fetched { ticket, records });
+            self.handle(Input::Fetched { ticket, records, damaged: Vec::new() });
         }
     }
 }
