@@ -17,7 +17,6 @@ mod health;
 mod help;
 mod hints;
 mod lock;
-mod placement;
 mod queue;
 mod schedule;
 mod status;

@@ -30,9 +30,6 @@ pub(crate) enum Check {
     Nodes,
     Groups,
     Copies,
-    Zones,
-    IdleNodes,
-    Placement,
     Links,
     Clocks,
     Syncs,
@@ -51,7 +48,6 @@ pub(crate) enum Check {
     Failures,
     Losses,
     CacheOwners,
-    Repairs,
     Measurements,
     Queues,
 }

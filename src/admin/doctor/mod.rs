@@ -20,8 +20,7 @@ use crate::findings::{Check, Finding, Severity};
 use crate::text::printable::escaped;
 
 use crate::terminal::client::ClientArgs;
-use crate::terminal::{Exit, Failure, print};
-use crate::text::duration;
+use crate::terminal::{Exit, Failure, duration, print};
 
 use visit::Visit;
 

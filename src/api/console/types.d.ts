@@ -18,7 +18,6 @@ type Granted = { action: string; name?: string; prefix?: string };
 type ClusterNode = {
   node: string;
   standing: string;
-  zone?: string;
   http: string;
   answers: boolean;
   version?: string;

@@ -70,7 +70,7 @@ pub(super) const LAYERS: &[Layers] = &[
             ("metrics", &[]),
             ("clock", &[]),
             ("mutex", &[]),
-            ("config", &["text"]),
+            ("config", &[]),
             ("paging", &[]),
             ("log_lines", &["text"]),
             ("findings", &["gateway", "text", "paging"]),
