@@ -491,7 +491,7 @@ impl Gateway for NodeGateway {
                 let queue = undeclare.queue.clone();
                 Call::Declare(Box::new(Declaration { queue, partitions: 1, request: undeclare.into() }))
             }
-            request if transfer_targets::needs_check(&request) => Call::CheckTarget(Box::new(request)),
+            requests!(Queue) if transfer_targets::needs_check(&request) => Call::CheckTarget(Box::new(request)),
             requests!(Queue, Lock, Log, Read, Leader, Cache, Connection) => {
                 Call::One(self.router.submit(request, &options))
             }

@@ -244,7 +244,6 @@ impl Steps {
     }
 
     /// Takes the report of a worker that has polled a watched call itself.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other actions only wait for the call")]
     pub(super) fn take_watched(&mut self, store: &Store, take: &TakeStep, position: usize) {
         let Receipt { id, token } = take.receipt;
         let now_ms = store.time.now.log_ms;
