@@ -17,7 +17,7 @@
 //! | `queries` | [`show`], [`list`], [`peek`], [`explain`] |
 //! | `figures` | [`dead_groups`], [`peek_dead`], [`consumers`], [`traceback`] |
 //! | `search` | [`search()`], [`change`], [`bury`], [`history`] |
-//! | `topics` | [`publish`], [`subscribe_queue`], [`unsubscribe_queue`], [`topics()`], [`delete_topic`] |
+//! | `topics` | [`publish`], [`unsubscribe_queue`], [`topics()`], [`delete_topic`] |
 //! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
 //! | `workers` | [`step`], [`call`], [`signal`], [`fail`], [`decline`], [`suspicion`] |
 //! | `cache` | [`write_key`], [`await_keys`] |
