@@ -109,7 +109,7 @@ pub(crate) fn options(options: &EnqueueOptions) -> Result<(), Error> {
     options.back_off.as_ref().map_or(Ok(()), back_off)
 }
 
-fn back_off(back_off: &BackOff) -> Result<(), Error> {
+pub(crate) fn back_off(back_off: &BackOff) -> Result<(), Error> {
     match *back_off {
         BackOff::None => Ok(()),
         BackOff::Fixed { ms } => in_range("ms", ms, 0, BACK_OFF_MS_MAX),

@@ -120,7 +120,8 @@ impl StepChange {
     fn check(&self) -> Result<(), Error> {
         match self {
             Self::Resume => Ok(()),
-            Self::Fail(StepFailure { name, error, .. }) => {
+            Self::Fail(StepFailure { name, error, task_back_off, .. }) => {
+                validate::back_off(task_back_off)?;
                 check_step(name, "")?;
                 validate::not_empty("the error of a step", error)?;
                 validate::at_most("the error of a step", error.len(), STEP_ERROR_BYTES_MAX)
