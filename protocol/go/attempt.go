@@ -260,7 +260,11 @@ func (a *attempt) finalError(ctx context.Context, returned error) error {
 		return cmp.Or(a.steps.prepareSnooze(ctx, a.steps.returnedIDs()), returned)
 	}
 	if cause == nil {
-		return a.steps.rejectIfFinal(returned)
+		final := a.steps.rejectIfFinal(returned)
+		if final == nil || isRejection(final) {
+			return cmp.Or(a.steps.checkEnd(), final)
+		}
+		return final
 	}
 	switch {
 	case isRejection(returned) || isSnooze(returned):

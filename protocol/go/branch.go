@@ -37,6 +37,8 @@ type branch struct {
 	refusals map[string]int
 	// failures has the steps whose errors the branch has got.
 	failures map[stepID]bool
+	// unanswered has the failed functions that no other step has followed yet.
+	unanswered map[stepID]bool
 	// abandonments has the waits that the branch has left behind, because All has failed.
 	abandonments map[abandonment]bool
 	// used has its steps, and agesMs the ages of their outcomes. Both include the branches that it has joined.
@@ -238,6 +240,7 @@ func (b *branch) haltIfSnoozed(ctx context.Context, children []*branch) (err err
 func (b *branch) join(children ...*branch) {
 	for _, child := range children {
 		b.failures = addAll(b.failures, child.failures)
+		b.unanswered = addAll(b.unanswered, child.unanswered)
 		b.abandonments = addAll(b.abandonments, child.abandonments)
 		b.used = append(b.used, child.used...)
 		b.agesMs = append(b.agesMs, child.agesMs...)
@@ -267,6 +270,9 @@ func (b *branch) ageMs() int64 {
 func All(ctx context.Context, functions ...func(context.Context) error) error {
 	parent, err := currentBranch(ctx, "All")
 	if err != nil {
+		return err
+	}
+	if err := parent.follow(ctx, stepID{kind: "All"}); err != nil {
 		return err
 	}
 	children, halts, err := parent.fork(ctx, functions)

@@ -6,18 +6,23 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"reflect"
 	"slices"
 	"strings"
+	"sync/atomic"
 )
 
 const (
 	stepErrorBytesMax = 4096
-	// detailsBytesMax is the part of those that a long message leaves to the rest.
-	detailsBytesMax = 3000
+	// Once the failures of a job have fullFailuresBytes, further ones are cut short, which leaves room for their compensation.
+	fullFailuresBytes = 32 << 10
+	shortFailureBytes = 400
 	// linkBytesMax bounds each text and field of a wrapped error, so that a large one does not push out the others.
 	linkBytesMax = 400
+	// codeBytesMax takes its place for an error that does not fit otherwise.
+	codeBytesMax = 40
 	// linksMax also ends a chain that has a cycle.
 	linksMax = 32
 )
@@ -39,6 +44,8 @@ type storedError struct {
 		// Chain has the error and those that it wraps, in the order of errors.As.
 		Chain []errorLink `json:"chain"`
 	} `json:"data"`
+	// isRecognized is set once errors.Is has found a sentinel in it.
+	isRecognized atomic.Bool
 }
 
 // An errorLink is one error of a chain.
@@ -51,8 +58,8 @@ type errorLink struct {
 }
 
 // encodeError returns the text to store for the failure of a step.
-func encodeError(err error, isFatal bool) string {
-	stored := storedError{
+func encodeError(err error, isFatal bool, bytesMax int) string {
+	stored := &storedError{
 		Type: truncate(fmt.Sprintf("%T", err), linkBytesMax),
 		// Unlike Error, fmt survives a nil pointer.
 		Message: truncate(fmt.Sprint(err), stepErrorBytesMax),
@@ -60,17 +67,17 @@ func encodeError(err error, isFatal bool) string {
 		Fatal:   isFatal,
 	}
 	// If a method of the error panics, the message is all that a replay gets.
-	stored.Data.Chain, _ = chainOf(err)
+	stored.Data.Chain, _ = chainOf(err, bytesMax*3/4)
 	for {
 		text, _ := marshal(stored)
-		if len(text) <= stepErrorBytesMax {
+		if len(text) <= bytesMax || stored.Message == "" {
 			return string(text)
 		}
 		stored.Message = truncate(stored.Message, len(stored.Message)*9/10)
 	}
 }
 
-func chainOf(err error) (chain []errorLink, panicked error) {
+func chainOf(err error, room int) (chain []errorLink, panicked error) {
 	defer catch(&panicked)
 	all := appendWrapped(nil, err)
 	for _, implied := range impliedErrors {
@@ -79,9 +86,13 @@ func chainOf(err error) (chain []errorLink, panicked error) {
 		}
 	}
 	// The innermost errors are those that programs look for, so they get the room first.
-	room := detailsBytesMax
 	for _, member := range slices.Backward(all) {
 		link := linkOf(member)
+		if text, _ := marshal(link); len(text) >= room {
+			// errors.As needs only the type, and codes are short.
+			link.Message = ""
+			maps.DeleteFunc(link.Fields, func(_ string, field json.RawMessage) bool { return len(field) > codeBytesMax })
+		}
 		if text, _ := marshal(link); len(text) < room {
 			room -= len(text) + len(",")
 			chain = slices.Insert(chain, 0, link)
@@ -158,7 +169,9 @@ func (e *storedError) Error() string { return e.Message }
 // Is recognizes a sentinel by its type and its message.
 func (e *storedError) Is(target error) bool {
 	name, message := fmt.Sprintf("%T", target), truncate(fmt.Sprint(target), linkBytesMax)
-	return slices.ContainsFunc(e.Data.Chain, func(link errorLink) bool { return link.Type == name && link.Message == message })
+	isFound := slices.ContainsFunc(e.Data.Chain, func(link errorLink) bool { return link.Type == name && link.Message == message })
+	e.isRecognized.CompareAndSwap(false, isFound)
+	return isFound
 }
 
 // As makes an error of the target's type from the stored fields.

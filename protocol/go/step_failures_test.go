@@ -227,7 +227,7 @@ func TestAReplayGetsAnErrorWithTheSameMessageSentinelsAndFields(t *testing.T) {
 
 func TestAnyErrorFitsItsStep(t *testing.T) {
 	b := setUp(t)
-	text := encodeError(fmt.Errorf("%s: %w", strings.Repeat("\x01é\xff", 9000), io.EOF), false)
+	text := encodeError(fmt.Errorf("%s: %w", strings.Repeat("\x01é\xff", 9000), io.EOF), false, stepErrorBytesMax)
 	b.equal(len(text) <= stepErrorBytesMax && json.Valid([]byte(text)), true)
 	b.is(decodeError(text), io.EOF)
 	b.equal(decodeError("no JSON").Error(), "no JSON")
@@ -450,4 +450,60 @@ func TestAnOldNodeGetsCompensationOnlyInTheLastAttempt(t *testing.T) {
 	b.runNow(job)
 	b.reach(job, StateDone)
 	b.equal(e.String(), "charge ship ship ship refund stored")
+}
+
+func TestSnoozesAfterAFinalFailureEndUntilARedrive(t *testing.T) {
+	b, e := setUp(t), new(effects)
+	var polls atomic.Int64
+	job := b.flow(func(ctx context.Context) error {
+		if e.saga(Reject(errDown))(ctx) != nil && polls.Add(1) < 105 {
+			return Snooze(0)
+		}
+		return nil
+	})
+	b.has(b.reach(job, StateDead).Reason, "snooze inside a step")
+	b.runNow(job)
+	b.reach(job, StateDone)
+	b.equal(e.String(), "charge ship refund")
+}
+
+func TestAReplayMayNotSkipACompensationThatHasBegun(t *testing.T) {
+	for _, otherWay := range []string{"ends", "mails"} {
+		t.Run(otherWay, func(t *testing.T) {
+			b, e := setUp(t), new(effects)
+			var isCorrected atomic.Bool
+			job := b.flow(func(ctx context.Context) error {
+				err := e.step(ctx, "ship", errDown, errDown, errDown)
+				if err == errDown || (isCorrected.Load() && errors.Is(err, errDown)) {
+					return e.step(ctx, "refund", Snooze(0))
+				}
+				if otherWay == "mails" {
+					return e.step(ctx, "mail")
+				}
+				return nil
+			})
+			b.has(b.reach(job, StateDead).Reason, "not with ==")
+			isCorrected.Store(true)
+			b.runNow(job)
+			b.reach(job, StateDone)
+			b.equal(e.String(), "ship ship ship refund refund")
+		})
+	}
+}
+
+func TestManyLargeFailuresLeaveRoomForTheirCompensation(t *testing.T) {
+	b, e := setUp(t), new(effects)
+	large := Reject(&fs.PathError{Op: "ship", Path: strings.Repeat("x", 9000), Err: io.EOF})
+	lastErrs := make(chan error, 2)
+	b.reach(b.flow(func(ctx context.Context) (err error) {
+		for parcel := range 80 {
+			err = e.step(ctx, fmt.Sprint(parcel), large)
+		}
+		lastErrs <- err
+		return e.step(ctx, "refund", Snooze(0))
+	}), StateDone)
+	first, replayed := next(b, lastErrs), next(b, lastErrs)
+	var path *fs.PathError
+	b.equal([]any{replayed.Error(), errors.As(replayed, &path) && path.Op == "ship"}, []any{first.Error(), true})
+	b.is(replayed, io.EOF)
 }

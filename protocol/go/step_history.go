@@ -61,6 +61,8 @@ type history struct {
 	mutex    sync.Mutex
 	// steps also has those that are about to be stored.
 	steps map[stepID]step
+	// failureBytes is the size of the failures, with those that are about to be stored.
+	failureBytes int
 }
 
 // loadHistory always tries the newer route first, because the cluster may be upgraded at any time.
@@ -82,6 +84,7 @@ func loadHistory(ctx context.Context, job *JobInfo, lease *lease) (*history, err
 	h.key, h.roomTime = answer.Key, fromMs(answer.WaitMs)
 	for _, stored := range answer.Steps {
 		h.steps[stepID{stored.Kind, stored.Name}] = stored
+		h.failureBytes += len(stored.Reason)
 	}
 	return h, err
 }
@@ -109,6 +112,30 @@ func (h *history) edit(id stepID, change func(*step)) {
 	edited := h.steps[id]
 	change(&edited)
 	h.steps[id] = edited
+}
+
+func (h *history) count(matches func(step) bool) (count int) {
+	h.mutex.Lock()
+	defer h.mutex.Unlock()
+	for _, known := range h.steps {
+		if matches(known) {
+			count++
+		}
+	}
+	return count
+}
+
+// encodeFailure returns the text to store for an error, and whether earlier failures have made it shorter.
+func (h *history) encodeFailure(failure error) (reason string, isShortened bool) {
+	reason = encodeError(failure, false, stepErrorBytesMax)
+	h.mutex.Lock()
+	defer h.mutex.Unlock()
+	isShortened = h.failureBytes >= fullFailuresBytes && len(reason) > shortFailureBytes
+	if isShortened {
+		reason = encodeError(failure, false, shortFailureBytes)
+	}
+	h.failureBytes += len(reason)
+	return reason, isShortened
 }
 
 // reserve refuses a step that is one too many, whose function then need not run in vain.

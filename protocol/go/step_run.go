@@ -42,7 +42,7 @@ func enter(ctx context.Context, id stepID) (*branch, error) {
 	if s.history.roomTime > 0 {
 		return nil, b.halt(halt{why: haltBusy, id: id, wait: s.history.roomTime})
 	}
-	return b, nil
+	return b, b.follow(ctx, id)
 }
 
 // doStep returns the outcome of a step, and begins the step if it has none.
@@ -92,6 +92,7 @@ func (b *branch) take(ctx context.Context, id stepID, act action) (_ []byte, err
 // failureOf returns the error of a failed step, and notes that this branch has seen it.
 func (b *branch) failureOf(ctx context.Context, id stepID, reason string) error {
 	b.failures = addAll(b.failures, map[stepID]bool{id: true})
+	b.attempt.steps.locked(func() { b.attempt.steps.lastFailed = id })
 	if id.kind == "call" {
 		return &JobError{Status{State: StateDead, Reason: reason}}
 	}
@@ -99,6 +100,7 @@ func (b *branch) failureOf(ctx context.Context, id stepID, reason string) error 
 	if stored.Fatal {
 		return b.failAttempt(Reject(stored))
 	}
+	b.unanswered = addAll(b.unanswered, map[stepID]bool{id: true})
 	// The handler may have a retry loop of its own.
 	b.attempt.steps.release(id)
 	returned := b.attempt.steps.noteReturn(id, stored)
@@ -229,13 +231,18 @@ func (b *branch) failFunction(ctx context.Context, id stepID, maxAttempts int, f
 		maxAttempts = 1
 	}
 	if s.history.storesFailures {
-		request := fields{"reason": encodeError(failure, false), "defaults": b.attempt.retryDefaults()}
+		reason, isShortened := s.history.encodeFailure(failure)
+		request := fields{"reason": reason, "defaults": b.attempt.retryDefaults()}
 		stored, err := s.history.update(ctx, "queue/fail-step", id, request.with(fields{"attempts": maxAttempts}))
 		if err != nil {
 			return step{}, nil, fmt.Errorf("the failure of step %q is not stored: %w; it was: %v", id.name, err, failure)
 		}
 		if stored.State == "waiting" {
 			return step{}, &halt{why: haltRetry, id: id, wait: fromMs(stored.LeftMs), err: failure}, nil
+		}
+		if isShortened {
+			// This run must not decide by what a replay lacks.
+			failure = decodeError(reason)
 		}
 	} else if !isRejection(failure) && !b.attempt.job.beganAsLastAttempt() {
 		return step{}, &halt{why: haltRetry, id: id, err: failure}, nil
@@ -251,7 +258,8 @@ func (b *branch) refuseResult(ctx context.Context, id stepID, cause error) error
 	if !history.storesFailures {
 		return Reject(refusal)
 	}
-	_, err := history.update(ctx, "queue/fail-step", id, fields{"reason": encodeError(refusal, true), "attempts": 1})
+	reason := encodeError(refusal, true, stepErrorBytesMax)
+	_, err := history.update(ctx, "queue/fail-step", id, fields{"reason": reason, "attempts": 1})
 	if err == nil {
 		_, err = history.handle(ctx, id)
 	}

@@ -12,6 +12,9 @@ import (
 // returnsMax is how often a loop may take a final failure, beyond the attempts of its step, before it counts as endless.
 const returnsMax = 100
 
+// snoozesMax is how often a handler may snooze after a final failure, without finishing a step, before that counts as endless.
+const snoozesMax = 100
+
 // steps has what the branches of one attempt share.
 type steps struct {
 	// load guards history and loadErr: the first step reads what earlier attempts have stored.
@@ -24,6 +27,8 @@ type steps struct {
 	used map[stepID]bool
 	// returned has the errors of functions that the handler has got.
 	returned map[stepID]returnedError
+	// lastFailed is the last function or call whose failure the handler has got.
+	lastFailed stepID
 	// abandoned counts how often this run has gone on without a wait.
 	abandoned map[stepID]int
 	// inLastAttempt has the functions that have begun the last of the job's attempts, and have not worked.
@@ -37,6 +42,8 @@ type steps struct {
 type returnedError struct {
 	err   error
 	times int
+	// isAnswered is set once another step has followed.
+	isAnswered bool
 }
 
 func (s *steps) locked(change func()) {
@@ -114,7 +121,26 @@ func (s *steps) prepareSnooze(ctx context.Context, failures []stepID) error {
 			return err
 		}
 	}
-	return nil
+	return s.countSnooze(ctx)
+}
+
+// countSnooze ends a job that keeps snoozing after a final failure. Such a snooze may poll for something else, or wait in
+// vain for that step to run again, and only their number tells. They count as the failures of a step, which a redrive resets.
+func (s *steps) countSnooze(ctx context.Context) error {
+	var failed stepID
+	var hasAdvanced bool
+	s.locked(func() { failed, hasAdvanced = s.lastFailed, s.renewedAttempts > 0 })
+	if failed.name == "" || hasAdvanced || !s.history.find(failed).Handled {
+		return nil
+	}
+	done := s.history.count(func(known step) bool { return known.State == "done" })
+	refusal := fmt.Errorf("no snooze runs step %q again, since a step has followed its failure: snooze inside a step", failed.name)
+	request := fields{"reason": refusal.Error(), "attempts": snoozesMax}
+	counter, err := s.history.update(ctx, "queue/fail-step", stepID{"run", fmt.Sprint("trine:snoozes:", done)}, request)
+	if counter.State == "failed" {
+		return Reject(refusal)
+	}
+	return err
 }
 
 // rejectIfFinal rejects an error of the handler that comes from a stored failure, which every later run would repeat.

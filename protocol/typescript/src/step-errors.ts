@@ -1,9 +1,9 @@
 // The stored form of a step's failure, from which every replay makes the same error.
 
 import { inspect, types } from "node:util";
-import { warnOnce } from "./check.js";
 import { JobError, LostError, TimeoutError, TrineError, UnrecoverableError } from "./errors.js";
 import { parse, stringify } from "./json.js";
+import { canRegainClass, classNames, regainClassOnDemand } from "./step-classes.js";
 
 export type ErrorClass = abstract new (...values: never[]) => Error;
 
@@ -12,7 +12,7 @@ declare const DOMException: new (message: string, name: string) => Error;
 
 const STORED_BYTES_MAX = 4_096;
 /** The part of the stored bytes that a long message leaves to the rest. */
-const DETAILS_BYTES_MAX = 3_000;
+const DETAILS_SHARE = 0.73;
 const NAME_CHARS_MAX = 100;
 const CAUSES_MAX = 3;
 const FRAMES_MAX = 5;
@@ -55,14 +55,6 @@ function cut(text: string, length: number): string {
   return Buffer.from(text.slice(0, length)).toString();
 }
 
-function classNames(error: Error): string[] {
-  const names: string[] = [];
-  for (let prototype = Object.getPrototypeOf(error); prototype; prototype = Object.getPrototypeOf(prototype)) {
-    names.push(prototype.constructor.name);
-  }
-  return names.filter((name) => name !== "Object");
-}
-
 /** The smallest come first, so that a large response does not push out a code. */
 function propertiesThatFit(error: Error, bytesMax: number): Record<string, unknown> {
   const isPlain = ([name, value]: [string, unknown]) => !["name", "message", "stack", "cause"].includes(name) && value !== undefined;
@@ -77,29 +69,29 @@ function propertiesThatFit(error: Error, bytesMax: number): Record<string, unkno
   return Object.fromEntries(kept);
 }
 
-function toStored(thrown: unknown, depth = 0): StoredError {
+function toStored(thrown: unknown, bytesMax: number, depth = 0): StoredError {
   if (!isError(thrown)) {
     const message = typeof thrown === "string" ? thrown : inspect(thrown);
-    return { type: "Error", message, data: jsonBytes(thrown) <= DETAILS_BYTES_MAX ? { thrown } : undefined };
+    return { type: "Error", message, data: jsonBytes(thrown) <= bytesMax ? { thrown } : undefined };
   }
-  const data: Details = { classes: classNames(thrown), properties: propertiesThatFit(thrown, DETAILS_BYTES_MAX / 2) };
-  const addIfItFits = (more: Details) => jsonBytes({ ...data, ...more }) <= DETAILS_BYTES_MAX && Object.assign(data, more);
-  if (thrown.cause !== undefined && depth < CAUSES_MAX) addIfItFits({ cause: toStored(thrown.cause, depth + 1) });
+  const data: Details = { classes: classNames(Object.getPrototypeOf(thrown)), properties: propertiesThatFit(thrown, bytesMax / 2) };
+  const addIfItFits = (more: Details) => jsonBytes({ ...data, ...more }) <= bytesMax && Object.assign(data, more);
+  if (thrown.cause !== undefined && depth < CAUSES_MAX) addIfItFits({ cause: toStored(thrown.cause, bytesMax, depth + 1) });
   // Dead jobs are grouped by the place of their error, which has to be the same after a replay.
   const frames = String(thrown.stack).match(/^ +at .*$/gm) ?? [];
   if (depth === 0) addIfItFits({ frames: frames.slice(0, FRAMES_MAX).join("\n") });
   return { type: cut(String(thrown.name), NAME_CHARS_MAX), message: String(thrown.message), data };
 }
 
-export function encodeError(thrown: unknown, flags: Pick<StoredError, "reject" | "fatal">): string {
+export function encodeError(thrown: unknown, flags: Pick<StoredError, "reject" | "fatal">, bytesMax = STORED_BYTES_MAX): string {
   let stored: StoredError;
   try {
-    stored = { ...toStored(thrown), ...flags };
+    stored = { ...toStored(thrown, bytesMax * DETAILS_SHARE), ...flags };
   } catch {
     stored = { type: "Error", message: "the step has thrown a value that cannot be shown", ...flags };
   }
-  stored.message = cut(stored.message, STORED_BYTES_MAX);
-  while (stored.message && jsonBytes(stored) > STORED_BYTES_MAX) {
+  stored.message = cut(stored.message, bytesMax);
+  while (stored.message && jsonBytes(stored) > bytesMax) {
     stored.message = cut(stored.message, Math.floor(stored.message.length * 0.9));
   }
   return stringify(stored);
@@ -121,10 +113,6 @@ export function restoreError({ type, message, reject, data }: StoredError, ownCl
   const names = Array.isArray(data?.classes) ? data.classes : [];
   const candidates = [...ownClasses, ...KNOWN];
   const classes = names.map((name) => candidates.find((candidate) => candidate.name === name));
-  if (names.length > 0 && !classes[0]) {
-    const advice = "add the class to the step's option errors if the handler uses instanceof";
-    warnOnce("TRINE_STEP_ERROR_CLASS", `the stored failure of a step is no longer an instance of ${names[0]}: ${advice}`);
-  }
   const nearest = classes.find(Boolean) ?? (reject ? UnrecoverableError : Error);
   if (nearest === DOMException) return new DOMException(message, type);
 
@@ -133,7 +121,15 @@ export function restoreError({ type, message, reject, data }: StoredError, ownCl
   Object.defineProperties(error, Object.getOwnPropertyDescriptors(data?.properties ?? {}));
   Object.defineProperty(error, "name", { value: type, writable: true, configurable: true });
   error.stack = `${type}: ${message}\n${data?.frames ?? ""}`;
+  if (names.length > 0 && !classes[0]) regainClassOnDemand(error, names);
   return error;
+}
+
+/** The name of the error's class if `instanceof` would not recognize its copy. */
+export function lostClass(thrown: unknown, ownClasses: readonly ErrorClass[]): string | undefined {
+  if (!isError(thrown) || canRegainClass(thrown)) return undefined;
+  const name = thrown.constructor?.name;
+  return [...ownClasses, ...KNOWN].some((candidate) => candidate.name === name) ? undefined : name;
 }
 
 /** Whether an error is another one, or has it among its causes. */

@@ -35,10 +35,13 @@ export function stepId({ kind, name }: Pick<Step, "kind" | "name">): string {
   return `${kind} ${name}`;
 }
 
+function digestOf(step: StepName): string {
+  return createHash("sha256").update(stepId(step)).digest("hex").slice(0, 16);
+}
+
 /** The cluster marks a step only once, so each further time is stored as a step of its own. */
 function markerOf({ step, count }: Abandonment): StepName {
-  const digest = createHash("sha256").update(stepId(step)).digest("hex");
-  return { kind: "run", name: `trine:abandoned:${count}:${digest.slice(0, 16)}` };
+  return { kind: "run", name: `trine:abandoned:${count}:${digestOf(step)}` };
 }
 
 /** Each delivery tries the newer route first, because the cluster may be upgraded at any time. */
@@ -100,6 +103,15 @@ export class StepHistory {
 
   find(step: StepName): StoredStep | undefined {
     return this.#steps.get(stepId(step));
+  }
+
+  all(): StoredStep[] {
+    return [...this.#steps.values()];
+  }
+
+  /** Names the step that stores which one has followed a failure. */
+  followerMarker(failed: StepName): StepName {
+    return { kind: "run", name: `trine:after:${digestOf(failed)}` };
   }
 
   /** Throws if the job has too many steps for this one, whose function then need not run in vain. */

@@ -2,19 +2,32 @@
 
 import type { Branch, Halt } from "./branch.js";
 import { hasCode, Snooze, UnrecoverableError } from "./errors.js";
-import { encode } from "./json.js";
+import { decode, encode } from "./json.js";
 import type { Lease } from "./lease.js";
-import { decodeError, type ErrorClass, encodeError, quotes, restoreError, wraps } from "./step-errors.js";
+import { decodeError, type ErrorClass, encodeError, lostClass, quotes, restoreError, wraps } from "./step-errors.js";
 import { type StepFields, type StepHistory, type StoredStep, stepId } from "./step-history.js";
 import type { RetryDefaults, StepName } from "./wire.js";
 
 /** A loop that retries a final failure would never end. It is stopped so many rounds after the attempts that the step has had. */
 const RETHROWS_MAX = 100;
+/** How often a handler may snooze after a final failure, without finishing a step, before that counts as endless. */
+const SNOOZES_MAX = 100;
+/** Once the failures of a job have this size, further ones are cut short, which leaves room for their compensation. */
+const FULL_FAILURES_BYTES = 32 * 1_024;
+const SHORT_FAILURE_BYTES = 400;
+/** Keeps a job with many failures from using up its steps for their followers. */
+const FOLLOWERS_MAX = 50;
+
+/** The step that has followed an error whose copy fails `instanceof`. A replay that does not take it has gone another way. */
+interface Follower {
+  id: string;
+  className: string;
+}
 
 export interface StepOptions {
   /** How often the function is tried before the handler gets its error. By default as often as the job. */
   attempts?: number;
-  /** The program's own classes for which `instanceof` has to work when a later run gets the stored error. */
+  /** The classes that the stored error gets at once in a later run. `instanceof` needs that for one that was made without `extends`. */
   errors?: readonly ErrorClass[];
 }
 
@@ -41,6 +54,14 @@ export class StepRunner {
   readonly #abandoned = new Map<string, number>();
   /** The functions that have begun the last of the job's attempts, and have not worked. */
   readonly #inLastAttempt = new Set<string>();
+  /** The classes that a replay will lack, by the ids of the failed steps. */
+  readonly #lostClasses = new Map<string, string>();
+  /** What this replay has to take next, by the ids of the failed steps. */
+  readonly #followers = new Map<string, Follower>();
+  /** The ids of the steps that the handler has asked for. */
+  readonly #asked = new Set<string>();
+  /** The size of the job's failures, with those that are on their way. */
+  #failureBytes?: number;
 
   constructor(
     readonly history: StepHistory,
@@ -64,8 +85,45 @@ export class StepRunner {
 
   /** Lets the functions run again whose failures a branch answers with a snooze. */
   async prepareSnooze(branch: Branch): Promise<void> {
-    const reopening = [...branch.failures.values()].map((step) => this.history.reopen(step));
-    await Promise.all(reopening).catch((error) => this.noteFault(error));
+    const failures = [...branch.failures.values()];
+    try {
+      await Promise.all(failures.map((step) => this.history.reopen(step)));
+      await this.#countSnooze(failures.at(-1));
+    } catch (error) {
+      this.noteFault(error);
+    }
+  }
+
+  /**
+   * A snooze after a final failure may poll for something else, or wait in vain for that step to run again. Only their number tells them
+   * apart. The cluster counts them as the failures of a step, which a redrive resets.
+   */
+  async #countSnooze(failed?: StepName): Promise<void> {
+    if (!failed || !this.history.find(failed)?.handled || this.history.hasRenewedAttempts) return;
+    const done = this.history.all().filter(({ state }) => state === "done");
+    const reason = `no snooze runs the step '${failed.name}' again, since a step has followed its failure: snooze inside a step`;
+    const counter = await this.history.fail({ name: `trine:snoozes:${done.length}`, reason, attempts: SNOOZES_MAX });
+    if (counter.state === "failed") throw new UnrecoverableError(reason);
+  }
+
+  /** Ends a replay that goes on after these failures without the steps that have followed them in the first run. */
+  checkFollowers(failures: StepName[]): void {
+    for (const failed of failures) {
+      const follower = this.#followers.get(stepId(failed));
+      if (!follower || this.#asked.has(follower.id)) continue;
+      const what = `an earlier run has gone on with '${follower.id}' after the step '${failed.name}' failed, and this one does not`;
+      this.noteFault(new UnrecoverableError(`${what}: add ${follower.className} to that step's option errors, and redrive the job`));
+    }
+  }
+
+  async #storeFollower(failures: StepName[], next: StepName): Promise<void> {
+    for (const failed of failures.slice(0, FOLLOWERS_MAX)) {
+      const className = this.#lostClasses.get(stepId(failed));
+      if (!className) continue;
+      this.#lostClasses.delete(stepId(failed));
+      const follower: Follower = { id: stepId(next), className };
+      await this.history.store(this.history.followerMarker(failed), { result: encode(follower) });
+    }
   }
 
   /** Below feature level 5, the next run might take another way after a failure that the handler has caught. */
@@ -100,6 +158,7 @@ export class StepRunner {
   }
 
   async #take(branch: Branch, step: StepName, action: Action): Promise<Taken | undefined> {
+    this.#asked.add(stepId(step));
     // A failure that comes after this moment cannot be the handler's reason for the step.
     const failures = [...branch.failures.values()];
     const unfinished = branch.runningBesideFailure();
@@ -114,9 +173,11 @@ export class StepRunner {
 
     if (failures.length > 0 || branch.abandonments.size > 0) {
       await Promise.all(unfinished);
+      this.checkFollowers(failures);
       if (!this.#mayBegin(branch)) return undefined;
       const halt = await this.#handle(failures);
       if (halt) return { halt };
+      await this.#storeFollower(failures, step);
       await this.history.abandon([...branch.abandonments]);
     }
     if (!this.#mayBegin(branch)) return undefined;
@@ -161,6 +222,8 @@ export class StepRunner {
 
     const failure = decodeError(stored.reason ?? "");
     if (failure.fatal) throw new UnrecoverableError(failure.message);
+    const follower = decode<Follower | undefined>(this.history.find(this.history.followerMarker(step))?.value);
+    if (follower && !action.errors?.some(({ name }) => name === follower.className)) this.#followers.set(stepId(step), follower);
     const thrown = this.#thrown.get(step.name) ?? { error: restoreError(failure, action.errors ?? []), times: 0 };
     this.#thrown.set(step.name, thrown);
     thrown.times++;
@@ -195,16 +258,31 @@ export class StepRunner {
     this.lease.check();
     if (error instanceof Snooze) throw error;
     const reject = error instanceof UnrecoverableError;
+    let thrown = error;
     if (this.history.storesFailures) {
-      const reason = encodeError(error, reject ? { reject } : {});
+      const { reason, isShortened } = this.#encodeFailure(error, reject);
       const attempts = reject ? 1 : action.attempts;
       const stored = await this.history.fail({ name: step.name, reason, attempts, defaults: this.limits.defaults });
       if (stored.state === "waiting") return { halt: { why: "retry", step, error, waitMs: stored.left_ms ?? 0 } };
+      const classes = action.errors ?? [];
+      const className = lostClass(error, classes);
+      if (className) this.#lostClasses.set(stepId(step), className);
+      // This run must not decide by a text or a property that a replay lacks.
+      const ownClass = error instanceof Error ? [error.constructor as ErrorClass] : [];
+      if (isShortened) thrown = restoreError(decodeError(reason), [...classes, ...ownClass]);
     } else if (!reject && !this.limits.isLastAttempt) {
       return { halt: { why: "retry", step, error } };
     }
-    this.#thrown.set(step.name, { error, times: 1 });
-    return { error };
+    this.#thrown.set(step.name, { error: thrown, times: 1 });
+    return { error: thrown };
+  }
+
+  #encodeFailure(error: unknown, reject: boolean): { reason: string; isShortened: boolean } {
+    this.#failureBytes ??= this.history.all().reduce((sum, { reason }) => sum + Buffer.byteLength(reason ?? ""), 0);
+    const isShortened = this.#failureBytes >= FULL_FAILURES_BYTES;
+    const reason = encodeError(error, reject ? { reject } : {}, isShortened ? SHORT_FAILURE_BYTES : undefined);
+    this.#failureBytes += Buffer.byteLength(reason);
+    return { reason, isShortened };
   }
 
   /** The work is done, so the job must neither repeat it nor compensate for it. */

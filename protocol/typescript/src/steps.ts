@@ -198,6 +198,8 @@ export class Steps {
     this.#state = "closed";
     await Promise.all(this.#running);
     if (hasSnoozed && !this.#isHalted(this.#main)) await this.runner.prepareSnooze(this.#main);
+    if (!hasSnoozed && !this.#isHalted(this.#main) && !this.lease.isStopped())
+      this.runner.checkFollowers([...this.#main.failures.values()]);
     this.#failIfHalted();
   }
 

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { inherits } from "node:util";
 import { api, fixture, OLD_NODE, PATIENCE_MS, recorder, until, WAIT } from "./setup.mjs";
 
 const DAY_MS = 86_400_000;
@@ -135,6 +136,62 @@ describe("a step that fails", { concurrency: true, timeout: 3 * PATIENCE_MS }, (
     assert.notEqual(caught[0], declined);
     assert.deepEqual([caught[0].cause, ...caught.slice(0, 3)], [cause, ...thrown.slice(0, 3)]);
     assert.deepEqual([caught[3].code, caught[4].code, caught[4].message.slice(0, 3)], [DOMException.TIMEOUT_ERR, "LONG", "😀\0"]);
+  });
+
+  test("keeps a class that is not listed, so that a replay finishes the compensation", async (t) => {
+    const job = await start(fixture(t), (_, step) => {
+      class Refusal extends api.UnrecoverableError {}
+      class Other extends Refusal {}
+      class Declined extends Refusal {
+        remedy() {
+          return "refund";
+        }
+      }
+      const isDeclined = (error) => !(error instanceof Other) && error instanceof Refusal && error instanceof Declined;
+      return step("ship", new Declined("no")).catch((error) => isDeclined(error) && step(error.remedy(), DOWN));
+    });
+    await job.result();
+    assert.equal(job.effects(), "ship refund refund");
+    assert(![null, 7, {}, DOWN].some((value) => value instanceof TypeError));
+  });
+
+  for (const otherWay of ["ends", "mails"]) {
+    test(`stops a replay that ${otherWay} because its copy lacks the class`, async (t) => {
+      function OldStyle() {}
+      inherits(OldStyle, Error);
+      const errors = [];
+      const job = await start(fixture(t), (job, step) => {
+        const shipping = job.step("ship", () => Promise.reject(new OldStyle()), { attempts: 1, errors });
+        return shipping.catch((error) => (error instanceof OldStyle ? step("refund", DOWN) : otherWay === "mails" && step("mail")));
+      });
+      await assert.rejects(job.result(), /add OldStyle/);
+      errors.push(OldStyle);
+      await job.runNow();
+      await job.result();
+      assert.equal(job.effects(), "refund refund");
+    });
+  }
+
+  test("ends the snoozes that follow its compensation, until a redrive", async (t) => {
+    let polls = 0;
+    const poll = () => ++polls < 105 && Promise.reject(new api.Snooze(0));
+    const job = await start(fixture(t), (job, step) => saga(REFUSED)(job, step).catch(poll));
+    await assert.rejects(job.result(), /snooze inside a step/);
+    await job.runNow();
+    await job.result();
+    assert.equal(job.effects(), "charge ship refund");
+  });
+
+  test("leaves room for a compensation, among many large ones", async (t) => {
+    const large = Object.assign(new RangeError("x".repeat(9_000)), { code: 51 });
+    const seen = [];
+    const job = await start(fixture(t), async (job, step) => {
+      const ship = (_, parcel) => job.step(`${parcel}`, () => Promise.reject(large), { attempts: 1 });
+      seen.push((await Promise.allSettled(Array.from({ length: 80 }, ship))).at(-1).reason);
+      await step("refund", DOWN);
+    });
+    await job.result();
+    assert.deepEqual([seen[0], seen[0].code, seen[0].constructor], [seen[1], 51, RangeError]);
   });
 
   test("starts no clean-up step if a deploy has interrupted it", async (t) => {

@@ -462,7 +462,7 @@ class Job(Twin):
 
         A function that fails is retried in later runs of the job. The task gets only its last exception, and gets that in each replay too.
         """
-        answer: Any = self._it._steps.run_here(self._portal.wait, name, function, args, kwargs)  # noqa: SLF001
+        answer: Any = self._it._steps.run_here(self, self._portal.wait, name, function, args, kwargs)  # noqa: SLF001
         return answer
 
     def sleep(self, name: str, time: Duration) -> None:

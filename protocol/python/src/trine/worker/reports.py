@@ -19,7 +19,7 @@ from ..client import Caller
 from ..errors import Forbidden, InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..guards import unguarded
 from ..hold import Duration
-from ..jobs import Job, Snooze
+from ..jobs import Job, Reject, Snooze
 from ..jobs.acks import Unexplained, acknowledge
 from ..jobs.job import give_back_all
 from ..jobs.queue import Taker
@@ -132,6 +132,8 @@ class Reporter:
                 if isinstance(error, Unknown):
                     may_have_arrived = True
                 await asyncio.sleep(max(backoff.next(), error.retry_after_ms / 1000))
+            except Reject as refusal:  # The job's steps allow no further snooze.
+                verdict = Verdict(State.REJECTED, str(refusal), refusal)
             except (TrineError, TypeError, ValueError, RecursionError) as error:
                 if verdict.result and isinstance(error, InvalidArgument) and time.monotonic() < begun + LEVEL_S:
                     backoff = backoff or Backoff()

@@ -94,6 +94,10 @@ class Raised(NamedTuple):
     steps_before: int
 
 
+def futile_snooze(failed: Key) -> str:
+    return f"no snooze runs step '{failed[1]}' again, since a step has followed its failure: raise Snooze inside a step"
+
+
 def flow() -> object:
     """The task or thread that takes a step."""
     return THREAD.get() or asyncio.current_task()
@@ -210,7 +214,7 @@ class Control:
         for inner, _ in _chain(error, set()):
             raised = self.raised.get(id(inner))
             if raised and self._history.is_handled(raised.key):
-                refusal = RuntimeError(f"no snooze runs step '{raised.key[1]}' again, since a step has followed its failure: raise Snooze inside a step")
+                refusal = RuntimeError(futile_snooze(raised.key))
                 refusal.__cause__ = inner
                 return refusal
         return None

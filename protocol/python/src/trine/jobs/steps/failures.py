@@ -37,15 +37,16 @@ class StepFailed(Exception):
     """The stored failure of a step whose own class this worker lacks, for example because it comes from another language."""
 
 
-def write_failure(error: BaseException, *, is_fatal: bool = False) -> str:
-    """The largest parts are left out until it fits."""
+def write_failure(error: BaseException, *, is_fatal: bool = False, bytes_max: int = wire.STEP_ERROR_BYTES_MAX) -> str:
+    """The largest parts are left out until it fits. Its classes may exceed `bytes_max`."""
     stored = _write_error(error, 0)
     if isinstance(error, Reject):
         stored["reject"] = True
     if is_fatal:
         stored["fatal"] = True
     fields = stored["data"]["fields"]
-    while len(text := _dump(stored)) > wire.STEP_ERROR_BYTES_MAX:
+    room = min(bytes_max + len(_dump(stored["data"]["classes"])), wire.STEP_ERROR_BYTES_MAX)
+    while len(text := _dump(stored)) > room:
         message = stored["message"]
         size, holder, name = max(_parts(fields), key=lambda part: part[0], default=(0, {}, ""))
         if size >= len(_dump(message)):
@@ -54,6 +55,8 @@ def write_failure(error: BaseException, *, is_fatal: bool = False) -> str:
             stored["message"] = message[: len(message) * 3 // 4]
         elif size:
             del holder[name]
+        elif len(text) <= wire.STEP_ERROR_BYTES_MAX:
+            break
         else:
             del stored["data"]
     return text

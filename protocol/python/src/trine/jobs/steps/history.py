@@ -44,6 +44,8 @@ class History:
         # The steps that this delivery waits for without a request.
         self.awaited: set[Key] = set()
         self.is_suspended = False
+        # The size of the job's failures, with those that are on their way.
+        self.failure_bytes = 0
         self._wait_ms = 0
         self._beginning = asyncio.Lock()
 
@@ -57,6 +59,7 @@ class History:
             history = history or await self._begin_without_failures()
             for entry in history.steps:
                 self._note(entry)
+            self.failure_bytes = sum(len(line.value) for line in self.lines.values() if line.state == "Failed")
             self.awaited = {key for key, entry in self.entries.items() if entry.awaited}
             ended = [key for key, line in self.lines.items() if line.state != "Waiting"]
             ended.sort(key=lambda key: -self.lines[key].age_ms)

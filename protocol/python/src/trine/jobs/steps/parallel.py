@@ -99,6 +99,7 @@ class Parallel:
         line = await self._steps.enter(self._outer, self._key)
         if line is None:
             return list(branches)
+        self._steps.thread_order.skip_until(self._key)
         winners = [label for label in branches if line.state == "Done" and label == json.loads(line.value or "null")]
         if not winners:
             raise ValueError(f"step '{self._name}' has chosen {line.value:.100}, which is no branch any more: keep that label, or rename the step")

@@ -23,11 +23,12 @@ from ..endings import Reject, Snooze
 from ..joins import Prepared
 from ..limits import DEFAULTS
 from .calls import error_of_call, take_call
-from .control import Branch, Control, Halt, Raised, Suspended, Why, is_suspension
+from .control import Branch, Control, Halt, Raised, Suspended, Why, futile_snooze, is_suspension
 from .failures import StepFailed, parse_failure, read_failure, write_failure
 from .functions import Step, signature_of_step
 from .history import History, Key, StepNotStored
 from .order import Order
+from .thread_order import ThreadOrder
 from .uncommitted import writes_of_asyncpg
 
 Wait = Callable[[Awaitable[Any]], Any]
@@ -36,6 +37,11 @@ Wait = Callable[[Awaitable[Any]], Any]
 INSIDE: contextvars.ContextVar[Run | None] = contextvars.ContextVar("trine_inside", default=None)
 # A loop that retries a final failure would never end. It is stopped so many rounds after the attempts that the step has had.
 REPEATS_MAX = 100
+# How often a task may snooze after a final failure, without finishing a step, before that counts as endless.
+SNOOZES_MAX = 100
+# Once the failures of a job have this size, further ones are cut short, which leaves room for their compensation.
+FULL_FAILURES_BYTES = 32 * 1024
+SHORT_FAILURE_BYTES = 400
 
 
 class Run:
@@ -61,6 +67,8 @@ class Steps:
         self.history = History(claim)
         self.control = Control(self.history)
         self.order = Order()
+        self.thread_order = ThreadOrder(self.history)
+        self._last_failed: Key | None = None
         self.used: set[Key] = set()
         # How often a wait was abandoned in this run, and how often a failure was raised.
         self.repeats: dict[Key, int] = {}
@@ -100,10 +108,11 @@ class Steps:
         finally:
             self._end(run)
 
-    def run_here(self, wait: Wait, step: str | Step, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def run_here(self, job: object, wait: Wait, step: str | Step, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """The same for a caller in a thread, whose function stays in that thread."""
         run = self._start(step)
         try:
+            self.thread_order.enter()
             line = wait(self._enter_run(run, function))
             if line is None:
                 marks = self.control.uncommitted.before(function, args, kwargs)
@@ -118,9 +127,9 @@ class Steps:
                     INSIDE.reset(outside)
                 if run.error is None:
                     self.control.uncommitted.after(run.name, marks)
-                    line = wait(self._store(run, value))
-                else:
-                    line = wait(self._fail(run, run.error))
+            with self.thread_order.turn(job, run.key):
+                if line is None:
+                    line = wait(self._store(run, value) if run.error is None else self._fail(run, run.error))
             return self._result(run, line)
         except BaseException as error:
             self._note_exception(run, error)
@@ -139,6 +148,7 @@ class Steps:
         line, value = await self._await(("Call", name), kind, lambda: take_call(self.history, name, called))
         if line.state == "Failed":
             self.control.branch.failures.append(("Call", name))
+            self._last_failed = ("Call", name)
             raise error_of_call(line.value)
         return value
 
@@ -160,6 +170,9 @@ class Steps:
         if self._claim.is_interrupted or not (has_gone_on or isinstance(error, Exception)):
             return
         await self.wait_for_steps(lambda _: True)
+        if isinstance(error, Snooze) and not self.control.root.halts and not self.control.refusal_of_snooze(error):
+            with suppress(TrineError):  # The report finds out if the job is lost.
+                self.control.interruption = self.control.interruption or await self._count_snooze()
         for halt in self.control.root.halts:
             if halt.why is Why.CANCELLED and self.history.stores_failures:
                 with suppress(TrineError, StepNotStored):  # The attempt fails in any case.
@@ -173,6 +186,24 @@ class Steps:
             raise refusal
         for key in list(branch.failures):
             await self.history.reopen(key)
+        if not self._has_ended and (refusal := await self._count_snooze()):
+            raise refusal
+
+    async def _count_snooze(self) -> Reject | None:
+        """Outside its `except` block, a snooze after a final failure may poll for something else, or wait in vain for that step to run again.
+
+        Only their number tells them apart. The cluster counts them as the failures of a step, which a redrive resets.
+        """
+        history, failed = self.history, self._last_failed
+        if not failed or not history.stores_failures or not history.is_handled(failed) or self._claim.has_advanced:
+            return None
+        done = sum(line.state == "Done" for line in history.lines.values())
+        why = futile_snooze(failed)
+        try:
+            counter = await history.fail(f"trine:snoozes:{done}", why, SNOOZES_MAX)
+        except StepNotStored:
+            return Reject(why)
+        return Reject(why) if counter.state == "Failed" else None
 
     def check_outside(self, name: object) -> None:
         outer = INSIDE.get()
@@ -353,7 +384,7 @@ class Steps:
         claim.hold.check()
         if self.history.stores_failures:
             attempts = 1 if isinstance(error, Reject) else run.attempts
-            line = await self.history.fail(run.name, write_failure(error), attempts)
+            line = await self.history.fail(run.name, self._write_failure(run, error), attempts)
             if line.state != "Waiting":
                 return line
             control.halt(run.branch, Halt(Why.RETRY, run.key, line.left_ms, error))
@@ -363,6 +394,15 @@ class Steps:
         else:
             control.halt(run.branch, Halt(Why.ERROR, run.key, error=error))
         control.suspend(run.branch)
+
+    def _write_failure(self, run: Run, error: Exception) -> str:
+        text = write_failure(error)
+        if self.history.failure_bytes >= FULL_FAILURES_BYTES and (short := write_failure(error, bytes_max=SHORT_FAILURE_BYTES)) != text:
+            text = short
+            # This run must not decide by what a replay lacks.
+            run.error = read_failure(parse_failure(text)).with_traceback(error.__traceback__)
+        self.history.failure_bytes += len(text)
+        return text
 
     def _is_last_without_history(self) -> bool:
         claim = self._claim
@@ -378,6 +418,7 @@ class Steps:
         has_limit = self.history.stores_failures and bool(run.attempts or self._claim.attempts_max or stored.get("reject"))
         self.control.raised[id(error)] = Raised(error, run.key, has_limit, self.control.steps_taken)
         run.branch.failures.append(run.key)
+        self._last_failed = run.key
         self.used.discard(run.key)  # The task may try the step again.
         self.repeats[run.key] = self.repeats.get(run.key, 0) + 1
         raise error

@@ -1,6 +1,6 @@
 """Finds the writes of a stored step that are still in an open database transaction.
 
-A suspension rolls that transaction back, and the next run skips the step. This sees SQLite and Postgres, also behind Django and SQLAlchemy,
+A suspension rolls that transaction back, and the next run skips the step. This sees SQLite, Postgres and MySQL, also behind Django and SQLAlchemy,
 if the connection is Django's or is within reach of the step's function. It queries a database only while a transaction is open.
 """
 
@@ -13,12 +13,18 @@ from contextlib import suppress
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, NamedTuple
 
+from . import mysql_writes
+
 # How many references lie between a step and its connection at most, as in function -> object -> connection.
 REACH = 3
 # The values of libpq's `PQtransactionStatus`.
 _IN_TRANSACTION, _IN_ERROR = 2, 3
 _WRITES = """SELECT id, (SELECT sum(n_tup_ins + n_tup_upd + n_tup_del) FROM pg_stat_xact_user_tables)
 FROM txid_current_if_assigned() AS id WHERE id IS NOT NULL"""
+# The bit of MySQL's server status.
+_MYSQL_IN_TRANSACTION = 1
+# In place of the writes, if only the last statement is known and that was none.
+_LAST_WAS_READ = object()
 _PLAIN = frozenset({str, int, float, bool, bytes, dict, list, tuple, type(None), type, type(sys)})
 
 
@@ -50,7 +56,7 @@ class Uncommitted:
     def after(self, name: str, marks: Marks) -> None:
         for connection, before in marks:
             mark = _mark(connection)
-            if mark and mark != before:
+            if mark and mark != before and not (before and mark.writes is _LAST_WAS_READ):
                 self._written.setdefault(id(connection), (functools.partial(_is_open, connection, mark.transaction), name))
 
     def after_asyncpg(self, name: str, before: dict[Any, Mark], after: dict[Any, Mark]) -> None:
@@ -176,7 +182,28 @@ def _ask_by_libpq(connection: Any) -> Mark | None:
 def _of_django_connection(connection: Any) -> Mark | None:
     blocks = [block for block in connection.atomic_blocks if not getattr(block, "_from_testcase", False)]
     is_only_in_test = connection.atomic_blocks and not blocks
-    return None if is_only_in_test else _mark(connection.connection)
+    if is_only_in_test:
+        return None
+    return _if_written(*mysql_writes.of_django(connection)) if connection.vendor == "mysql" else _mark(connection.connection)
+
+
+def _of_sqlalchemy_connection(connection: Any) -> Mark | None:
+    if connection.dialect.name in mysql_writes.DIALECTS:
+        return _if_written(*mysql_writes.of_sqlalchemy(connection))
+    return _mark(connection.connection.driver_connection) if connection.in_transaction() else None
+
+
+def _if_written(transaction: object, writes: int) -> Mark | None:
+    return Mark(transaction, writes) if writes else None
+
+
+def _of_pymysql(connection: Any) -> Mark | None:
+    """Sends no query, which would discard an unread result. A `SELECT` does not update the driver's copy of the status."""
+    is_open = connection.open if hasattr(connection, "open") else not connection.closed
+    if not is_open or not connection.server_status & _MYSQL_IN_TRANSACTION:
+        return None
+    last = getattr(connection, "_result", None)
+    return Mark(None, last if last and last.affected_rows and not last.description else _LAST_WAS_READ)
 
 
 def _connections_of(session: Any) -> set[Any]:
@@ -185,6 +212,8 @@ def _connections_of(session: Any) -> set[Any]:
 
 
 def _of_session(session: Any) -> Mark | None:
+    for bind in filter(None, (session.bind, *getattr(session, "binds", {}).values())):
+        mysql_writes.watch_engine(bind)
     transaction, connections = session.get_transaction(), _connections_of(session)
     writes = (len(session.new), len(session.dirty), len(session.deleted), *filter(None, map(_mark, connections)))
     return Mark(transaction, writes) if any(writes) else None
@@ -198,11 +227,15 @@ _MARKERS: dict[str, Callable[[Any], Mark | None]] = {
     "psycopg.BaseCursor": lambda it: _mark(it.connection),
     "psycopg2.connection": lambda it: None if it.async_ else _of_postgres(it, _ask_by_cursor),
     "psycopg2.cursor": lambda it: _mark(it.connection),
+    "pymysql.Connection": _of_pymysql,
+    "pymysql.Cursor": lambda it: _mark(it.connection),
+    "aiomysql.Connection": _of_pymysql,
+    "aiomysql.Cursor": lambda it: _mark(it.connection),
     # These two are only collected, for `writes_of_asyncpg`.
     "asyncpg.Connection": lambda _: None,
     "asyncpg.PoolConnectionProxy": lambda _: None,
     "django.BaseDatabaseWrapper": _of_django_connection,
-    "sqlalchemy.Connection": lambda it: _mark(it.connection.driver_connection) if it.in_transaction() else None,
+    "sqlalchemy.Connection": _of_sqlalchemy_connection,
     "sqlalchemy.AsyncConnection": lambda it: _mark(it.sync_connection),
     "sqlalchemy.Session": _of_session,
     "sqlalchemy.AsyncSession": lambda it: _mark(it.sync_session),
