@@ -9,18 +9,17 @@ Either way the message is complete at the call, with its arguments and its trace
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Generic, NamedTuple, ParamSpec
 
 from . import tracing, wire
-from .errors import NoSuchJob, TooLarge
+from .errors import TooLarge
 from .guards import before_write
 from .jobs.batches import Outgoing, send_many
 from .jobs.options import headers_to_wire, own_headers
 from .jobs.partitions import Partitions
 from .jobs.sending import send
-from .jobs.state import One
 from .outbox import TABLE
 from .outbox.drivers import driver_of
 from .outbox.rows import Signal, values_of, values_of_signal
@@ -125,23 +124,8 @@ class Binding:
 
     def _signalling(self, queue: str, signal: Signal) -> Work:
         caller = self._partitions.caller
-        deliver = partial(_SignalledJob(caller, queue, signal.unique).deliver, signal)
+        deliver = partial(signal.send_directly, caller, queue)
         return Work(self._task, [], caller, queue, deliver, signalled_key=signal.unique)
-
-
-class _SignalledJob(One):
-    async def deliver(self, signal: Signal) -> None:
-        """Unlike `signal`, this raises if the signal is late, because nobody sees a result after the commit."""
-
-        async def ask(queue: str, which: wire.WhichJob) -> wire.Signalled | None:
-            with suppress(NoSuchJob):
-                return await self._caller.call(wire.Signal(queue, which, signal.name, signal.value))
-            return None
-
-        _, answer = await self._find(ask, bool)
-        if answer is None:
-            raise signal.without_job(self._queue)
-        signal.check_in_time(answer)
 
 
 def _complete(message: Outgoing, of_trace: Mapping[str, str]) -> Outgoing:

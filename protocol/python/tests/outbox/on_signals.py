@@ -10,6 +10,7 @@ import trine
 import trine.sync
 from trine.errors import Forbidden, InvalidArgument, TooLarge
 from trine.outbox import signals, table, term
+from trine.outbox.passage import Passage
 
 from .base import PATIENCE_S, note, until
 from .on_relay import WithRelay
@@ -115,6 +116,63 @@ class Signals(WithRelay):
         await until(lambda: 2 not in self.rows())
         self.assertEqual((1 in self.rows(), (await self.order.state("order:1")).state), (True, "Gone"))
 
+    async def fill_queue(self, *numbers: int, reruns: tuple[int, ...] = ()) -> None:
+        """Fills the queue with orders that wait for their payments, so that a row with the ordering key "customer" has to wait."""
+        self.enterContext(patch.object(term, "REST_S", 0.05))
+        await self.t.queue("q").declare(messages_max=len(numbers) + len(reruns))
+        await self.order.send_many([(number,) for number in numbers])
+        await self.node.arun(self.t)
+        for number in reruns:
+            await self.order.options(again=True).send(number)
+        await self.task.options(via=self.db, key="customer").send("waits")
+
+    async def test_a_replacement_is_dropped_for_its_signal_unless_it_would_replace_a_rerun(self) -> None:
+        await self.fill_queue(1, 2, reruns=(2,))
+        replacing = self.order.options(via=self.db, key="customer", replace=True)
+        for number in (1, 2):
+            await self.via.signal(await replacing.send(number), "paid", number)
+        self.start()
+        await until(lambda: self.rows() == ["waits", 2])
+        await self.stop()
+        await self.node.arun(self.t)
+        self.assertEqual(self.payments, {1: 1, 2: 2})
+
+    async def test_a_signal_passes_the_reruns_of_its_job(self) -> None:
+        await self.fill_queue(1, 2, 3)
+        more_than_a_page = table.ROWS_OF_QUEUE_MAX + 1
+        await self.order.options(via=self.db, again=True, key="customer").send(1)
+        await self.order.options(via=self.db, again=True, key="customer", replace=True).send(2)
+        await self.order.options(via=self.db, again=True).send_many(more_than_a_page * [(3,)])
+        jobs = self.rows()
+        for number in (1, 2, 3):
+            await self.via.signal(f"order:{number}", "paid", number)
+        self.start()
+        await until(lambda: self.rows() == jobs)
+        await self.stop()
+        await self.node.arun(self.t)
+        self.assertEqual(self.payments, {1: 1, 2: 2, 3: 3})
+
+    async def test_a_signal_waits_for_a_row_that_would_replace_its_job(self) -> None:
+        await self.order.options(delay=600).send(1)
+        await self.fill_queue(1, 2)
+        replacing = self.order.options(via=self.db, key="customer", replace=True, again=True)
+        for number in (1, 2):
+            await self.via.signal(await replacing.send(number), "paid", number)
+        self.start()
+        await until(lambda: self.rows() == ["waits", 1, None, 2])
+        self.assertTrue(await self.order.signal("order:1", "paid"))
+
+    async def test_a_signal_waits_for_the_rerun_if_its_job_ends_as_it_passes(self) -> None:
+        await self.fill_queue(1)
+        await self.via.signal(await self.order.options(via=self.db, again=True).send(1), "paid", 5)
+        with self.stall(Passage, "signal") as (reached, go):
+            self.start()
+            await asyncio.wait_for(reached.wait(), PATIENCE_S)
+            await self.order.cancel("order:1")
+            await self.t.queue("q").amend(messages_max=2)
+            go.set()
+            self.assertEqual((await self.paid(), self.errors()), ({1: 5}, []))
+
     async def test_a_signal_is_parked_with_its_job_unless_that_is_a_duplicate(self) -> None:
         await self.order.send(1)
         job = await self.t.queue("q").get()
@@ -192,6 +250,13 @@ class Signals(WithRelay):
         trine.sync.connect().task(queue="q")(note).options(via=self.db).signal(pending, "paid")
         await self.node.arelay(self.db)
         self.assertEqual(await self.paid(), {1: None})
+
+    async def test_the_fixture_raises_for_a_late_signal(self) -> None:
+        await self.order.options(max_deliveries=1).send(1)
+        await self.node.arun(self.t, advance=7200, check=False)
+        await self.via.signal("order:1", "paid")
+        with self.assertRaisesRegex(InvalidArgument, "had timed out"):
+            await self.node.arelay(self.db)
 
     async def test_a_wrong_signal_is_refused_or_parked(self) -> None:
         calls: list[tuple[Any, str]] = [(7, "paid"), (trine.Pending("q", ""), "paid"), ("u", ""), ("u", "\0")]

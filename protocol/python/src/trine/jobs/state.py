@@ -198,6 +198,10 @@ class One:
         return (await self._find(ask, bool))[1]
 
     async def signal(self, name: str, value: str) -> bool:
+        answer = await self.deliver(name, value)
+        return not (answer.duplicate or answer.late)
+
+    async def deliver(self, name: str, value: str) -> wire.Signalled:
         async def ask(queue: str, which: wire.WhichJob) -> wire.Signalled | NoSuchJob:
             try:
                 return await self._caller.call(wire.Signal(queue, which, name, value))
@@ -207,7 +211,7 @@ class One:
         _, answer = await self._find(ask, lambda answer: isinstance(answer, wire.Signalled))
         if isinstance(answer, NoSuchJob):
             raise answer
-        return not (answer.duplicate or answer.late)
+        return answer
 
     async def progress(self) -> Any:
         try:

@@ -3,7 +3,7 @@
     commit.CommitSender --> drivers --> INSERT      rows: a job as a row, and back
     relay --> term --> table --> connection         elects one relay; takes rows and deletes them
                    --> passage --> history          sends a row so that a successor can tell whether it was sent
-                               --> signals
+                               --> signals, conflicts
 
 Only `table` and `connection` need psycopg, and only a relay imports them.
 """

@@ -29,11 +29,10 @@ from ..errors import (
 from ..jobs.offers import is_too_old
 from ..jobs.partitions import Partitions
 from ..jobs.sending import partition_key
-from ..jobs.state import UNFINISHED
 from ..locks import Held, if_token_of
 from ..placement import Ring
-from ..requests import AGAIN_HEADER
 from . import signals
+from .conflicts import Conflict, conflict_of, is_plain
 from .history import History, new_generation
 from .rows import Message, Row, Signal
 from .table import ParkedJob, Table
@@ -90,16 +89,12 @@ class Passage:
 
     async def drop_duplicate(self, row: Row, job: wire.Submit, generation: str) -> None:
         """Does what `send` does with a duplicate, but never makes a job. Raises `NotDone` for any other row."""
-        unique, partitions = job.unique, self._partitions_of(row.queue)
-        if unique and not unique.replace and AGAIN_HEADER not in dict(job.headers):
+        if await conflict_of(self._partitions_of(row.queue), job) is not Conflict.DUPLICATE:
+            raise NotDone("the row waits for an earlier one with its ordering key")
+        await self._mark_sent(row, generation)
 
-            async def show(count: int) -> wire.JobShown:
-                return await self._caller.call(wire.ShowJob(partitions.address(partition_key(job), count), {"Unique": unique.key}))
-
-            if (await partitions.follow(show)).state in UNFINISHED:
-                await self._mark_sent(row, generation)
-                return
-        raise NotDone("the row waits for an earlier one with its ordering key")
+    async def is_rerun(self, job: wire.Submit) -> bool:
+        return not is_plain(job) and await conflict_of(self._partitions_of(job.enqueue.queue), job) is Conflict.RERUN
 
     async def _mark_sent(self, row: Row, generation: str) -> None:
         group = self._ring.group("queue", row.queue)

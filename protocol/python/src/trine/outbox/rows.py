@@ -6,8 +6,10 @@ import json
 from typing import Any, NamedTuple
 
 from .. import wire
+from ..client import Caller
 from ..errors import InvalidArgument, NoSuchJob, TooLarge
 from ..jobs.options import headers_to_wire
+from ..jobs.state import One
 from ..requests import AGAIN_HEADER
 
 # Far more than the options that a cluster accepts.
@@ -46,12 +48,13 @@ class Receiver(NamedTuple):
 
 
 class Signal(NamedTuple):
-    """A signal for the job with a unique key. `value` is JSON."""
+    """A signal for the job with a unique key. `value` is JSON. `passes_rerun`: it goes ahead of a row with that key."""
 
     unique: str
     name: str
     value: str
     receiver: Receiver | None = None
+    passes_rerun: bool = False
 
     def check(self) -> None:
         for what, text, bytes_max in (
@@ -63,6 +66,14 @@ class Signal(NamedTuple):
                 raise InvalidArgument(f"the {what} of a signal is a text that is not empty and has no zero byte, not {text!r:.100}")
             if (size := len(text.encode())) > bytes_max:
                 raise TooLarge(f"the {what} of a signal has {size} bytes, {bytes_max} are allowed")
+
+    async def send_directly(self, caller: Caller, queue: str) -> None:
+        """Raises the error with which a relay would park the signal."""
+        try:
+            answer = await One(caller, queue, self.unique).deliver(self.name, self.value)
+        except NoSuchJob as refusal:
+            raise self.without_job(queue) from refusal
+        self.check_in_time(answer)
 
     def check_in_time(self, answer: wire.Signalled) -> None:
         if answer.late:

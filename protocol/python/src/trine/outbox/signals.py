@@ -14,6 +14,7 @@ from ..client import Caller
 from ..errors import Forbidden, NoSuchJob, NotDone, Refused
 from ..jobs.state import UNFINISHED, One
 from ..worker.logs import log_event
+from .conflicts import is_taking_steps
 from .rows import Receiver, Row, Signal
 from .table import ParkedJob, Table
 
@@ -40,6 +41,8 @@ async def _send_first(
             queue, shown = await One(caller, row.queue, signal.unique).show()
         except Forbidden as refusal:  # It names `queue:take`, which `show` tries last.
             raise Forbidden(f"the relay may not look up the job of a signal: grant it queue:send,look '{row.queue}'") from refusal
+        if signal.passes_rerun and not is_taking_steps(shown):
+            raise NotDone("the holder of the unique key has just ended, so the signal waits for the rerun")
         for job in parked:
             is_duplicate = job.is_plain and shown.state in UNFINISHED
             if job.unique == signal.unique and job.id < row.id and not is_duplicate:

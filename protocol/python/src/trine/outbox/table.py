@@ -52,6 +52,10 @@ SELECT id, uuid::text FROM (
 ) AS keyed
 WHERE is_free AND id NOT IN (SELECT unnest(%(sent)s::bigint[])) AND {HAS_SIGNALS}
 ORDER BY id LIMIT {ROWS_OF_QUEUE_MAX}"""
+TAKE_SIGNALS_OF_KEYS = f"""
+SELECT id, uuid::text FROM {TABLE}
+WHERE error IS NULL AND queue = %(queue)s AND options -> 'signal' ->> 'unique' = ANY (%(keys)s::text[]) AND id NOT IN (SELECT unnest(%(sent)s::bigint[]))
+ORDER BY id LIMIT {ROWS_OF_QUEUE_MAX}"""
 # Whether a job's row is dropped if another job holds its unique key.
 IS_PLAIN = """NOT (options @> '{"unique": {"replace": true}}' OR options @> '{"unique": {"again": true}}')"""
 # One page of the other signals, with the earlier rows of their unique keys. Each key's rows begin with its first one.
@@ -194,6 +198,10 @@ class Table:
     async def take_signals(self, queue: str, sent: Iterable[int]) -> list[Row]:
         """The first signals that need not wait for a job. This reads the queue's whole backlog."""
         return await self._read(await self._run(TAKE_SIGNALS, {"queue": queue, "sent": _array(sent)}))
+
+    async def take_signals_of(self, queue: str, sent: Iterable[int], unique_keys: list[str]) -> list[Row]:
+        """The first signals with these keys, whatever rows precede them. This reads the queue's whole backlog."""
+        return await self._read(await self._run(TAKE_SIGNALS_OF_KEYS, {"queue": queue, "sent": _array(sent), "keys": unique_keys}))
 
     async def take_signalled(self, queue: str, sent: Iterable[int], page: int) -> SignalledPage:
         """Signals that wait for the row of a job, and those rows. This reads the queue's whole backlog."""

@@ -14,6 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Coroutine, MutableMapping, Sequence
 from typing import Any, NoReturn
 
+from .. import wire
 from ..errors import TrineError
 from ..worker.logs import log_event
 from .history import REMEMBERED_ROWS, new_generation
@@ -44,7 +45,8 @@ CHECK_S = 2.0
 class Batch:
     """Rows of one queue on their way.
 
-    Rows from the middle of a backlog come with `behind`: the ids of those that must not become jobs yet, because of their ordering key.
+    Rows from the middle of a backlog come with `behind`: the ids of those that must not become jobs yet, because of their ordering key,
+    or of signals that follow the waiting row of a rerun.
     """
 
     def __init__(self, passage: Passage, writer: Table, generation: str, queue: str, behind: Collection[int]) -> None:
@@ -54,6 +56,8 @@ class Batch:
         # Rows that were sent and deleted before. Behind a proxy, a failover need not end the term.
         self.returned: list[RowKey] = []
         self.obstacle: TrineError | None = None
+        # By unique key, the first job that has to wait.
+        self._waiting: dict[str, wire.Submit] = {}
         self._stuck: set[tuple[str, str]] = set()
 
     async def run(self, rows: Sequence[Row]) -> None:
@@ -78,13 +82,23 @@ class Batch:
                     self._stuck.update(self._keys_of(job))
             await self._send(free)
 
+    async def keys_of_reruns(self) -> list[str]:
+        """After `run`: the unique keys whose first waiting row would become a rerun."""
+        ends = await asyncio.gather(*map(self._passage.is_rerun, self._waiting.values()), return_exceptions=True)
+        for end in ends:
+            can_wait = isinstance(end, TrineError) and is_of_queue(end)
+            if isinstance(end, BaseException) and not can_wait:
+                raise end
+        return [key for key, end in zip(self._waiting, ends) if end is True]
+
     def _keys_of(self, message: Message) -> list[tuple[str, str]]:
         """With `behind`, at most one row of each ordering key is sent, so those keys need not hold back a duplicate."""
         return [(kind, key) for kind, key in keys_of(message) if kind == "unique" or not self._behind]
 
     def _send_one(self, row: Row, message: Message, parked: Sequence[ParkedJob]) -> Coroutine[Any, Any, None]:
         if isinstance(message, Signal):
-            return self._passage.signal(row, message, self.generation, self._writer, parked)
+            signal = message._replace(passes_rerun=row.id in self._behind)
+            return self._passage.signal(row, signal, self.generation, self._writer, parked)
         if row.id in self._behind:
             return self._passage.drop_duplicate(row, message, self.generation)
         return self._passage.send(row, message, self.generation)
@@ -104,6 +118,8 @@ class Batch:
             else:
                 self.obstacle = end
                 self._stuck.update(self._keys_of(job))
+                if isinstance(job, wire.Submit) and job.unique:
+                    self._waiting[job.unique.key] = job
         # The signals of the next wave have to find these rows parked.
         if refused:
             await self._writer.park(refused, self._queue, has_signals=bool(signalled_keys))
@@ -237,7 +253,14 @@ class Term:
         search_s += time.monotonic() - resumed
         self._search_at[queue], self._search_page[queue] = begun + search_s / SEARCH_SHARE, page.next
         if page.rows:
-            await self._send(queue, page.rows, self._new_batch(page.rows, page.behind))
+            batch = self._new_batch(page.rows, page.behind)
+            await self._send(queue, page.rows, batch)
+            await self._pass_reruns(queue, await batch.keys_of_reruns())
+
+    async def _pass_reruns(self, queue: str, unique_keys: list[str]) -> None:
+        """A rerun needs room, but the signals behind it are for the job that has its key now."""
+        if unique_keys and (rows := await self._writer.take_signals_of(queue, self._sent_ids(), unique_keys)):
+            await self._send(queue, rows, self._new_batch(rows, behind={row.id for row in rows}))
 
     async def _run_batch(self, queue: str, rows: Sequence[Row], batch: Batch) -> None:
         await self._send(queue, rows, batch)
