@@ -356,7 +356,8 @@ class Steps:
     async def _store(self, run: Run, value: object) -> wire.StepLine:
         try:
             text = encode(write_anyhow(value, run.kind, "its result")).decode()
-            read(json.loads(text), run.kind)  # An outcome is final, so one that cannot be read would fail every attempt.
+            if type(value) not in run.kind.as_is:
+                read(json.loads(text), run.kind)  # An outcome is final, so one that cannot be read would fail every attempt.
         except (TypeError, ValueError, RecursionError) as error:
             raise await self._refuse_result(run, f"step '{run.name}' has run, but {error}") from error
         try:
