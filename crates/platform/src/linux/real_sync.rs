@@ -32,6 +32,8 @@ extern "C" fn sync_file_range(descriptor: c_int, _offset: i64, _bytes: i64, _fla
             exit_after(&error);
         }
     }
+    // This is our only code on sled's seven threads. Each would keep 4 MiB of freed memory for as long as it is idle.
+    crate::release_free_memory();
     0
 }
 

@@ -21,9 +21,11 @@ use crate::store::side_table::{Row, SideTable};
 
 /// The memory for the traces of one group. Above it, the identity that has the most loses its oldest.
 const TRACE_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// What a row and a unique key take with their indexes, beside their texts.
+/// What the parts of a row take with their indexes, beside their texts.
 const ROW_BYTES: usize = 512;
 const KEY_BYTES: usize = 80;
+const TRACE_BYTES: usize = 32;
+const DETAILS_BYTES: usize = 48;
 /// The rows that one check asks about.
 const CHECKED_ROWS_MAX: usize = 64;
 /// Stands for the time of the next check while a row waits for the leader to do that check.
@@ -48,6 +50,12 @@ struct Trace {
     is_back: bool,
     /// A job that replaces it was sent after its death.
     is_outdated: bool,
+    /// None for a job that has come back, and for one that has left alive without a unique key. That halves its trace.
+    details: Option<Box<Details>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Details {
     unique: Option<Box<str>>,
     // These are shown of a dead letter.
     deliveries: u32,
@@ -85,15 +93,20 @@ impl TraceRow {
     fn bytes(&self) -> usize {
         let Shared { queue, to, death, consumer, .. } = &self.shared;
         let texts = queue.len() + to.len() + consumer.len() + death.as_ref().map_or(0, |(_, note)| note.len());
-        let of_trace = |trace: &Trace| 64 + trace.unique.as_ref().map_or(0, |key| KEY_BYTES + key.len());
-        ROW_BYTES + texts + self.traces.iter().map(of_trace).sum::<usize>()
+
+        ROW_BYTES + texts + self.traces.iter().map(Trace::bytes).sum::<usize>()
     }
 }
 
 impl Trace {
+    fn bytes(&self) -> usize {
+        let Some(details) = &self.details else { return TRACE_BYTES };
+        TRACE_BYTES + DETAILS_BYTES + details.unique.as_ref().map_or(0, |key| KEY_BYTES + key.len())
+    }
+
     /// Its entry in [`Indexes::by_key`].
     fn key_entry(&self, queue: &str) -> Option<(u128, Index)> {
-        let key = self.unique.as_ref().filter(|_| !self.is_back && !self.is_outdated)?;
+        let key = self.details.as_ref()?.unique.as_ref().filter(|_| !self.is_outdated)?;
         Some((key_hash(queue, key), self.id))
     }
 }
@@ -168,15 +181,15 @@ impl Traces {
 
     pub(super) fn forwarding(&self, queue: &str, id: Index) -> Option<Forwarding> {
         let (shared, trace) = self.find(queue, id)?;
-        let dead = shared.death.clone().filter(|_| !trace.is_back).map(|(reason, note)| {
+        let dead = shared.death.clone().zip(trace.details.as_ref()).map(|((reason, note), details)| {
             Box::new(PeekedMessage {
                 id,
                 state: MessageState::Dead,
-                age_ms: trace.age_ms,
-                deliveries: trace.deliveries,
-                token: trace.token,
+                age_ms: details.age_ms,
+                deliveries: details.deliveries,
+                token: details.token,
                 consumer: shared.consumer.clone(),
-                dead: Some(DeadLetter { reason, note, since_ms: trace.died_ms }),
+                dead: Some(DeadLetter { reason, note, since_ms: details.died_ms }),
                 ..PeekedMessage::default()
             })
         });
@@ -251,7 +264,9 @@ impl Traces {
             let died_ms = dead.as_ref().map_or(0, |dead| dead.since_ms);
             let unique = store.unique_key_of(id).map(Box::from);
             let is_outdated = store.is_outdated(id);
-            let trace = Trace { id, new_id, is_back: false, is_outdated, unique, deliveries, token, age_ms, died_ms };
+            let has_details = dead.is_some() || unique.is_some();
+            let details = has_details.then(|| Box::new(Details { unique, deliveries, token, age_ms, died_ms }));
+            let trace = Trace { id, new_id, is_back: false, is_outdated, details };
             let shared = Shared {
                 queue: store.queue_of(id).name.to_string(),
                 to: to.to_owned(),
@@ -309,6 +324,7 @@ impl Traces {
         self.take_key_from(queue, id, |trace| {
             trace.is_back = true;
             trace.new_id = new_id;
+            trace.details = None;
         });
     }
 
@@ -323,10 +339,13 @@ impl Traces {
     fn take_key_from(&mut self, queue: &str, id: Index, change: impl FnOnce(&mut Trace)) {
         let Some((key, position)) = self.position(queue, id) else { return };
         self.rows.update(&key, |row| {
-            if let Some(entry) = row.traces[position].key_entry(queue) {
+            let trace = &mut row.traces[position];
+            if let Some(entry) = trace.key_entry(queue) {
                 self.indexes.by_key.remove(&entry);
             }
-            change(&mut row.traces[position]);
+            self.indexes.bytes -= trace.bytes();
+            change(trace);
+            self.indexes.bytes += trace.bytes();
         });
     }
 
