@@ -116,7 +116,7 @@ pub use jobs::joins::JOIN_MEMBERS_PER_GROUP_MAX;
 pub use jobs::moves::DueMoves;
 pub use jobs::rate_limiter::LIMITERS_MAX;
 pub use jobs::schedules::{Calendar, Firing, Permissions, SCHEDULE_BYTES_MAX, SCHEDULES_MAX, ScheduleKey};
-pub use jobs::steps::STEP_BYTES_MAX;
+pub use jobs::steps::{STEP_BYTES_MAX, sends_watched_call};
 pub use jobs::tombstones::TOMBSTONES_MAX;
 pub use jobs::topics::TOPIC_SUBSCRIPTIONS_PER_GROUP_MAX;
 pub use legacy::mover::{MoveStep, Mover};

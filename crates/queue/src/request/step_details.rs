@@ -19,6 +19,8 @@ pub(crate) struct StepDetails {
     pub(crate) watched_key: String,
     /// The last generation of the cluster in which that job is known to have existed. A restore begins a new one.
     pub(crate) seen_in: u16,
+    /// Several deliveries have set out to send that job. One whose worker has stalled may still do so, at any time.
+    pub(crate) may_be_resent: bool,
 }
 
 /// What becomes of a step's failure.

@@ -141,6 +141,8 @@ pub(crate) enum Step {
     GiveUpCalls { queue: String, calls: Vec<OpenCall> },
     /// At called jobs: their callers have the results with these unique keys.
     ReleaseResults { queue: String, keys: Vec<String> },
+    /// At called jobs: these calls are over, so any later job with one of their keys is a duplicate.
+    RetireCalls { queue: String, calls: Vec<OpenCall> },
 }
 
 /// The result of [`Step::Copy`].
@@ -188,6 +190,8 @@ pub(crate) struct OpenCall {
     pub(crate) key: String,
     pub(crate) id: Index,
     pub(crate) interest: Interest,
+    /// Its key has to be retired when it has ended, because a stalled worker may send it again.
+    pub(crate) may_be_resent: bool,
 }
 
 /// What the caller's group waits for.

@@ -89,7 +89,11 @@ impl CallRunner {
 
         let (mut changes, mut to_give_up, mut to_release, mut cached) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut to_retire = Vec::new();
         for ((call, why_moved), state) in calls.into_iter().zip(states) {
+            if call.may_be_resent && matches!(state, CallState::Done { .. } | CallState::Dead(_) | CallState::Lost(_)) {
+                to_retire.push(call.clone());
+            }
             match (state, call.interest) {
                 (CallState::Moved { to, why }, _) => {
                     moved.entry(to.queue).or_default().push((OpenCall { id: to.id, ..call }, why));
@@ -118,6 +122,10 @@ impl CallRunner {
         }
         if link.cluster.awaits_backup(link.group) || link.cluster.awaits_backup(there.group) {
             to_release.clear();
+        }
+        if !to_retire.is_empty() {
+            let step = Step::RetireCalls { queue: self.queue.clone(), calls: to_retire };
+            link.to(&self.queue).tell(step).await?;
         }
         if !to_give_up.is_empty() {
             let step = Step::GiveUpCalls { queue: queue.clone(), calls: to_give_up.clone() };

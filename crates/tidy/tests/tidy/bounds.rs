@@ -68,6 +68,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
             "SCHEDULE_BYTES_MAX",
             "HELD_SLOTS_MAX",
             "FORWARDINGS_MAX",
+            "RETIRED_CALLS_MAX",
         ],
     ),
     ("crates/base/src/sequence.rs", &["WINDOW_MAX"]),

@@ -40,7 +40,7 @@ pub(in crate::commands) fn state_of(engine: &Engine, call: &CallKey, id: Index) 
 /// The same for several calls, with as many results as fit into a frame.
 pub(super) fn states_of(engine: &Engine, queue: &str, calls: Vec<OpenCall>) -> Vec<CallState> {
     let mut bytes = 0;
-    let state = |OpenCall { key, id, interest }| {
+    let state = |OpenCall { key, id, interest, .. }| {
         if bytes > STEPS_BYTES_MAX {
             return CallState::Unknown;
         }

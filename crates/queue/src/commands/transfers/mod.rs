@@ -63,6 +63,11 @@ impl Handle for ApplyTransfer {
             Step::ReleaseResults { queue, keys } => {
                 keys.into_iter().for_each(|key| engine.jobs.steps.results.release(&(queue.clone(), key)));
             }
+            Step::RetireCalls { queue, calls } => {
+                for call in calls {
+                    engine.jobs.steps.results.retire(&engine.store, (queue.clone(), call.key), call.id);
+                }
+            }
             Step::Forget { subscription } => engine.jobs.topics.forget(subscription),
             Step::RenewTraces { rows, gone } => source::renew_traces(engine, &rows, gone),
             Step::SetExcess { identity, group, version, excess, further_groups } => {

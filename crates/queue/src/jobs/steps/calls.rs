@@ -41,6 +41,8 @@ pub(super) struct Watch {
     /// None if no job waits for it any more.
     caller: Option<Index>,
     interest: Interest,
+    /// See [`OpenCall::may_be_resent`]. Only set without a caller.
+    may_be_resent: bool,
 }
 
 impl Row for Watch {
@@ -136,7 +138,7 @@ impl Steps {
         following.take_while(move |((name, _), _)| name == queue).map(|((_, key), watch)| {
             let is_in_transit = watch.caller.is_some_and(|caller| store.in_transit.contains(&caller));
             let interest = if is_in_transit { Interest::Later } else { watch.interest };
-            OpenCall { key: key.clone(), id: watch.id, interest }
+            OpenCall { key: key.clone(), id: watch.id, interest, may_be_resent: watch.may_be_resent }
         })
     }
 
@@ -204,7 +206,7 @@ impl Steps {
     pub(super) fn watch(&mut self, caller: Index, position: usize) {
         let step = self.step(caller, position);
         let Some((call, id)) = step.watched_call() else { return };
-        self.insert_watch(call, Watch { id, caller: Some(caller), interest: step.interest() });
+        self.insert_watch(call, Watch { id, caller: Some(caller), interest: step.interest(), may_be_resent: false });
     }
 
     fn insert_watch(&mut self, call: CallKey, watch: Watch) {
@@ -231,7 +233,8 @@ impl Steps {
         if self.watches.get(&call).is_none_or(|watch| watch.caller == Some(caller)) {
             self.watches.remove(&call);
             if cleans_up {
-                self.insert_watch(call, Watch { id, caller: None, interest: Interest::CleanUp });
+                let may_be_resent = self.step(caller, position).details.may_be_resent;
+                self.insert_watch(call, Watch { id, caller: None, interest: Interest::CleanUp, may_be_resent });
             }
         }
     }
@@ -326,11 +329,14 @@ impl Steps {
         }
         let room = STEPS_BYTES_MAX.saturating_sub(self.bytes_of(caller));
         if self.edit(caller, position, |step| step.learn(state, room, store.time.now.log_ms)) {
-            let is_released = matches!(self.results.state_of(call), Some(CallState::Done { cached_as: None, .. }));
+            let may_be_resent = self.step(caller, position).details.may_be_resent;
+            let is_released =
+                !may_be_resent && matches!(self.results.state_of(call), Some(CallState::Done { cached_as: None, .. }));
             if is_released {
                 self.results.release(call);
             }
-            self.stop_watching(store, caller, position, matches!(state, CallState::Done { .. }) && !is_released);
+            let leaves_result = matches!(state, CallState::Done { .. }) && !is_released;
+            self.stop_watching(store, caller, position, leaves_result || may_be_resent);
         } else {
             self.update_watch(caller, position);
         }

@@ -33,6 +33,7 @@ use std::collections::BTreeSet;
 
 use calls::{CallKey, Watch};
 pub(crate) use job_keys::is_watched;
+pub use job_keys::sends_watched_call;
 use results::Results;
 use serde::{Deserialize, Serialize};
 use step::{Failure, Step, StepList};
@@ -305,7 +306,10 @@ impl Steps {
             StepAction::Sleep(_) | StepAction::Wait(_) => step.awaited_by = token,
             StepAction::Calling if is_new => step.unique = self.call_key(store, id, step),
             // A new attempt polls the called job again, so the last failure no longer counts.
-            StepAction::Calling => step.value.clear(),
+            StepAction::Calling => {
+                step.value.clear();
+                step.details.may_be_resent |= is_watched(store, &step.unique);
+            }
             // After a redrive of the caller, a job that is gone is sent again.
             StepAction::CallLost(_) if step.redriven => {
                 let unique = self.call_key(store, id, step);
@@ -494,13 +498,11 @@ impl Part for Steps {
     }
 
     fn next_due_ms(&self) -> Option<u64> {
-        self.results.rows.next_due_ms()
+        self.results.next_due_ms()
     }
 
     fn expire_next(&mut self, store: &Store) -> Effects {
-        if let Some(call) = self.results.rows.first_due(store.time.now.log_ms) {
-            self.results.release(&call);
-        }
+        self.results.expire_next(store.time.now.log_ms);
         Effects::new()
     }
 
@@ -509,15 +511,23 @@ impl Part for Steps {
             || !self.callers.is_empty()
             || !self.watches.is_empty()
             || !self.results.rows.is_empty()
+            || !self.results.retired.is_empty()
             || !self.refusals.is_empty()
     }
 
     fn tables(&self) -> Vec<&dyn Records> {
-        vec![&self.by_job, &self.callers, &self.watches, &self.results.rows, &self.refusals]
+        vec![&self.by_job, &self.callers, &self.watches, &self.results.rows, &self.results.retired, &self.refusals]
     }
 
     fn tables_mut(&mut self) -> Vec<&mut dyn Records> {
-        vec![&mut self.by_job, &mut self.callers, &mut self.watches, &mut self.results.rows, &mut self.refusals]
+        vec![
+            &mut self.by_job,
+            &mut self.callers,
+            &mut self.watches,
+            &mut self.results.rows,
+            &mut self.results.retired,
+            &mut self.refusals,
+        ]
     }
 
     fn rebuild(&mut self, _: &Store) {

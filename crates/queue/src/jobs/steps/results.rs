@@ -16,6 +16,9 @@ use crate::store::side_table::{Row, SideTable};
 /// A result is usually collected within a second. It stays for a year if no caller knows of its job, because the worker
 /// has crashed right after the send, and the caller has not run since.
 const UNCOLLECTED_MS: u64 = 365 * 86_400_000;
+/// Retired calls of one group. One more evicts the oldest.
+const RETIRED_CALLS_MAX: usize = 100_000;
+const RETIRED_MS: u64 = 30 * 86_400_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CallResult {
@@ -52,10 +55,26 @@ impl CallResult {
     }
 }
 
+/// A call that is over, and that a stalled worker may still send. The deduplication window is too short to stop that.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RetiredCall {
+    id: Index,
+    until_ms: u64,
+}
+
+impl Row for RetiredCall {
+    const LETTER: u8 = b'D';
+
+    fn due_ms(&self) -> Option<u64> {
+        Some(self.until_ms)
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Results {
     pub(super) rows: SideTable<CallKey, CallResult>,
     pub(super) bytes: usize,
+    pub(super) retired: SideTable<CallKey, RetiredCall>,
 }
 
 /// The queue and the unique key of a job, if the cluster takes its result to its caller.
@@ -85,9 +104,30 @@ impl Results {
         true
     }
 
-    /// The id of the job that has ended with a result for this call.
+    /// The id of the job that has ended for this call, if its result or its key is still kept.
     pub(crate) fn job_of(&self, call: &CallKey) -> Option<Index> {
-        self.rows.get(call).map(|result| result.id)
+        self.rows.get(call).map(|result| result.id).or_else(|| Some(self.retired.get(call)?.id))
+    }
+
+    pub(crate) fn retire(&mut self, store: &Store, call: CallKey, id: Index) {
+        self.retired.insert(call, RetiredCall { id, until_ms: store.time.now.log_ms + RETIRED_MS });
+        if self.retired.len() > RETIRED_CALLS_MAX
+            && let Some(oldest) = self.retired.first_due(u64::MAX)
+        {
+            self.retired.remove(&oldest);
+        }
+    }
+
+    pub(super) fn next_due_ms(&self) -> Option<u64> {
+        self.rows.next_due_ms().into_iter().chain(self.retired.next_due_ms()).min()
+    }
+
+    pub(super) fn expire_next(&mut self, now_ms: u64) {
+        if let Some(call) = self.rows.first_due(now_ms) {
+            self.release(&call);
+        } else if let Some(call) = self.retired.first_due(now_ms) {
+            self.retired.remove(&call);
+        }
     }
 
     pub(crate) fn state_of(&self, call: &CallKey) -> Option<CallState> {

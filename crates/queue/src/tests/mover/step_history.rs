@@ -372,3 +372,25 @@ fn a_job_that_is_dead_only_of_its_result_is_not_compensated() {
         assert_eq!(group.resume().1.step.value, "7");
     }
 }
+
+#[test]
+fn a_stalled_worker_cannot_send_a_call_that_is_over() {
+    for is_purged in [false, true] {
+        let (mut group, stalled) = running();
+        let key = group.try_step(stalled, "ship", StepAction::Calling).unwrap().steps.remove(0).unique;
+        group.end_attempt(stalled, false);
+        let (receipt, _) = group.resume();
+        group.call_ship(receipt);
+        group.suspend(receipt);
+        if is_purged {
+            group.call(Purge { queue: "shipping".into(), state: None }).unwrap();
+        } else {
+            group.finish_ship("7");
+        }
+        group.ack("q");
+        group.settle();
+        group.state_at(86_400_000, receipt.id);
+        group.submit("shipping", "s", unique(&key));
+        assert_eq!(group.state.deliverable("shipping"), 0);
+    }
+}

@@ -107,7 +107,8 @@ impl Replica {
     /// # Errors
     /// Those of [`Self::check_level_of`], and `NotReady` if this node is behind that one.
     pub(crate) fn check_level_of_forwarded(&self, request: &mut Request) -> Result<(), Error> {
-        if request.level() > self.roster.level() {
+        let is_early_call = self.roster.level() < level::QUEUE_RULES_V5 && crate::queue::sends_watched_call(request);
+        if request.level() > self.roster.level() || is_early_call {
             return Err(self.level_unknown());
         }
         self.check_level_of(request)

@@ -142,4 +142,10 @@ fn only_a_node_that_is_up_to_date_refuses_a_command_of_a_higher_level_for_good()
     commit(&mut replica, b"\xa4Tick");
     assert_eq!(refusal(&mut replica), ErrorCode::InvalidArgument);
     assert_eq!(replica.check_level_of_forwarded(&mut transact()).unwrap_err().code, ErrorCode::NotReady);
+
+    // The caller's group has level 5 already, and expects this one to keep the result.
+    replica.roster.raised = roster::Raised::to(4);
+    let mut call = trine_protocol::queue::Submit::default();
+    call.unique.get_or_insert_default().key = format!("step:watched:{:032x}", 7);
+    assert_eq!(replica.check_level_of_forwarded(&mut call.into()).unwrap_err().code, ErrorCode::NotReady);
 }
