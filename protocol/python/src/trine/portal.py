@@ -6,12 +6,13 @@ One thread runs the event loop for all clients of the process. Locks and jobs ar
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import contextvars
 import os
 import sys
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from concurrent.futures import Future
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import suppress
 from types import FunctionType
 from typing import Any
 
@@ -53,17 +54,37 @@ class Portal:
             why = f", as is every thread that {green.name} has patched" if green else ""
             raise RuntimeError(f"this is the thread of the event loop{why}: use the names of `trine`, with `await`")
         try:
-            return green.wait(run(), loop) if green else _result(asyncio.run_coroutine_threadsafe(run(), loop))
+            return green.wait(run(), loop) if green else _run_in(loop, run())
         except Exiting as exiting:
             raise exiting.args[0] from None
 
 
-def _result(future: Future[Any]) -> Any:
+def _run_in(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> Any:
+    """Every synchronous call comes here, and one lock costs much less than the future of `run_coroutine_threadsafe`."""
+    task: asyncio.Task[Any] | None = None
+    running = threading.Lock()
+    running.acquire()
+
+    def start() -> None:
+        nonlocal task
+        task = loop.create_task(work)
+        task.add_done_callback(lambda _: running.release())
+
+    def cancel() -> None:
+        if task:
+            task.cancel()
+
     try:
-        return future.result()
+        loop.call_soon_threadsafe(start)
+        running.acquire()
     except BaseException:
-        future.cancel()
+        with suppress(RuntimeError):  # The loop has ended.
+            loop.call_soon_threadsafe(cancel)
         raise
+    assert task
+    if task.cancelled():
+        raise concurrent.futures.CancelledError
+    return task.result()
 
 
 def _after_fork() -> None:

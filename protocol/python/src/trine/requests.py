@@ -38,6 +38,9 @@ def group_of(ring: Ring, request: Any) -> int | None:
     if type(request) is wire.WriteKeys:
         request = request._replace(writes=list(islice(_at(request, ("writes", "*")), 1)))
     for kind, path in spec.names:
+        # Most requests have the name as a field, and a generator would take longer than all the rest.
+        if len(path) == 1 and (name := getattr(request, path[0], None)) is not None:
+            return ring.group(kind, name)
         for name in _at(request, path):
             return ring.group(kind, name)
     if spec.group == "group":

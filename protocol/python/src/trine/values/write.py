@@ -20,6 +20,11 @@ _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan
 
 def encode(plain: object) -> bytes:
     """The bytes of what `write` has returned. NaN, infinity and text that is not Unicode raise `ValueError`."""
+    # These are common results, and the encoder takes long to set itself up for anything but a text.
+    if plain is None:
+        return b"null"
+    if type(plain) is int:
+        return b"%d" % plain
     return _ENCODER.encode(plain).encode()
 
 
