@@ -11,6 +11,11 @@ use crate::job::{Attempt, Job};
 
 /// How often a loop may take a final failure, beyond the attempts of its step, before it counts as endless.
 const EXTRA_ROUNDS_MAX: u32 = 100;
+/// How often a handler may snooze after a final failure, without finishing a step, before that counts as endless.
+const SNOOZES_MAX: u32 = 100;
+/// Once the failures of a job have this size, further ones are cut short, which leaves room for their compensation.
+const FULL_FAILURES_BYTES: usize = 32 * 1024;
+const SHORT_FAILURE_BYTES: usize = 400;
 
 /// The value of a failed function, in the form that all languages read.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -35,13 +40,13 @@ impl StoredFailure {
     }
 
     /// Cuts the message to fit.
-    fn into_json(mut self) -> String {
+    fn into_json(mut self, bytes_max: usize) -> String {
         loop {
             let json = serde_json::to_string(&self).expect("it has only texts and flags");
-            if json.len() <= STEP_ERROR_BYTES_MAX {
+            if json.len() <= bytes_max {
                 return json;
             }
-            let kept = self.message.chars().count() * STEP_ERROR_BYTES_MAX / json.len();
+            let kept = self.message.chars().count() * bytes_max / json.len();
             self.message = self.message.chars().take(kept).collect();
         }
     }
@@ -63,7 +68,8 @@ impl Attempt {
             if !self.is_last {
                 return Err(self.steps.end(if reject { Outcome::Rejected(fault) } else { Outcome::Failed(fault) }));
             }
-            return Ok(StepLine { state: StepState::Failed, value: stored.into_json(), ..StepLine::default() });
+            let value = stored.into_json(STEP_ERROR_BYTES_MAX);
+            return Ok(StepLine { state: StepState::Failed, value, ..StepLine::default() });
         }
         match self.store_failure(function, stored).await? {
             line if line.state == StepState::Failed => Ok(line),
@@ -88,6 +94,27 @@ impl Attempt {
             if self.stop.check().is_err() || self.reopen(&step).await.is_err() {
                 return;
             }
+        }
+        let last_failed = lock(&self.steps.state).last_failed.clone();
+        if let Some(failed) = last_failed.filter(|_| self.stop.check().is_ok()) {
+            let _ends_the_attempt = self.count_snooze(&failed).await;
+        }
+    }
+
+    /// A snooze after a final failure may poll for something else, or wait in vain for that step to run again. Only
+    /// their number tells them apart. The cluster counts them as the failures of a step, which a redrive resets.
+    async fn count_snooze(&self, failed: &StepName) -> Result<(), Halt> {
+        let history = self.history().await?;
+        if !history.stores_failures || !history.get(failed).handled || lock(&self.steps.state).has_renewed_attempts {
+            return Ok(());
+        }
+        let name = format!("trine:snoozes:{}", history.sum(StepState::Done, |_| 1));
+        let advice = "since a step has followed its failure: snooze inside a step";
+        let why = format!("no snooze runs step '{}' again, {advice}", failed.name);
+        let counter = Function { name, attempts_max: SNOOZES_MAX };
+        match self.store_failure(&counter, StoredFailure::new(&why)).await?.state {
+            StepState::Failed => Err(self.steps.end(Outcome::Rejected(Fault::new(why)))),
+            _ => Ok(()),
         }
     }
 
@@ -127,7 +154,16 @@ impl Attempt {
 
     async fn store_failure(&self, function: &Function, stored: StoredFailure) -> Result<StepLine, Halt> {
         let attempts_max = if stored.reject || stored.fatal { 1 } else { function.attempts_max };
-        let mut failure = StepFailure::new(&function.name, stored.into_json());
+        let stored_bytes = self.history().await?.sum(StepState::Failed, |step| step.value.len());
+        let json = {
+            let mut state = lock(&self.steps.state);
+            let used_bytes = state.failure_bytes.get_or_insert(stored_bytes);
+            let has_room = *used_bytes < FULL_FAILURES_BYTES || stored.fatal;
+            let json = stored.into_json(if has_room { STEP_ERROR_BYTES_MAX } else { SHORT_FAILURE_BYTES });
+            *used_bytes += json.len();
+            json
+        };
+        let mut failure = StepFailure::new(&function.name, json);
         failure.attempts_max = attempts_max;
         failure.task_attempts_max = self.retries.max_deliveries;
         failure.task_back_off = self.retries.back_off;
@@ -183,7 +219,7 @@ mod tests {
     #[test]
     fn a_long_message_is_cut_to_fit_and_any_text_is_a_message() {
         for letter in ["a", "😀", "\u{1}"] {
-            let json = StoredFailure::new(&letter.repeat(9_000)).into_json();
+            let json = StoredFailure::new(&letter.repeat(9_000)).into_json(STEP_ERROR_BYTES_MAX);
             assert!((STEP_ERROR_BYTES_MAX - 100..=STEP_ERROR_BYTES_MAX).contains(&json.len()), "{}", json.len());
             assert!(StoredFailure::read(&json).message.starts_with(letter));
         }

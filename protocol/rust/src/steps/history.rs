@@ -46,6 +46,11 @@ impl History {
         entries.len() <= STEPS_MAX
     }
 
+    /// Adds up a measure of the steps that are in this state.
+    pub(super) fn sum(&self, state: StepState, measure: impl Fn(&StepLine) -> usize) -> usize {
+        lock(&self.entries).values().map(|entry| &entry.step).filter(|step| step.state == state).map(measure).sum()
+    }
+
     pub(super) fn edit(&self, step: &StepName, change: impl FnOnce(&mut StepEntry)) {
         change(lock(&self.entries).entry(key_of(step)).or_default());
     }

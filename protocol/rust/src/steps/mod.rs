@@ -68,6 +68,10 @@ struct State {
     names: BTreeSet<StepKey>,
     /// How often the handler has got the failure of each function.
     raised: BTreeMap<String, u32>,
+    /// The last step whose failure the handler has got, be it a function or a call.
+    last_failed: Option<StepName>,
+    /// The size of the job's failures, with those that are on their way. None until this attempt has one.
+    failure_bytes: Option<usize>,
     /// How a step has ended the attempt, whatever the handler does.
     ending: Option<Outcome>,
     /// A new outcome has made this attempt the job's first one.
@@ -338,6 +342,7 @@ impl Job {
                     if step.kind == StepKind::Run && history.stores_failures {
                         self.branch.work(Box::pin(self.attempt.retry_for_loop(step, message))).await;
                     }
+                    lock(&steps.state).last_failed = Some(step.clone());
                     self.branch.prepare_to_raise(step).await;
                 }
             },

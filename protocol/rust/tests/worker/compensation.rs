@@ -288,3 +288,26 @@ async fn the_oldest_outcome_wins_and_a_failure_can_win_without_becoming_final() 
     assert_eq!(shop.dies_twice().await, "cannot notify");
     assert_eq!(shop.log.text(), ["notify"; 6].join(" "));
 }
+
+#[tokio::test]
+async fn snoozes_after_a_final_failure_come_to_an_end() {
+    let shop = Shop::open(ORDER, |log, job| async move {
+        let shipped = job.step_with_attempts("ship", 1, |_| log.fail("ship")).await;
+        log.refund_if_failed(&job, shipped).await.map_err(|_| Failure::snooze(Duration::ZERO))
+    });
+    let shop = shop.await;
+    assert!(shop.death().await.contains("snooze inside a step"));
+    assert_eq!(shop.log.text(), "ship refund");
+}
+
+#[tokio::test]
+async fn many_large_failures_leave_room_for_their_compensation() {
+    let shop = Shop::open(ORDER, |log, job| async move {
+        for parcel in 0..80 {
+            let refuse = async |_| Err(Failure::reject("x".repeat(9_000)));
+            assert!(job.step::<(), _>(&format!("ship {parcel}"), refuse).await.unwrap_err().is_rejection());
+        }
+        job.step("refund", |_| log.succeed("refund")).await
+    });
+    assert_eq!(shop.await.result().await, "refund");
+}
