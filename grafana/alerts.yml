@@ -14,6 +14,20 @@ groups:
           description: "The node acknowledges nothing while its disk hangs, so the cluster may not survive the loss of another node."
   - name: trine-node
     rules:
+      - alert: TrineDamageNotRepaired
+        expr: 'sum by (node) (trine_damaged_bodies) > 0'
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.node }} has damaged data that it cannot repair"
+          description: "No replica that answers has an intact copy of a message or a cache value. Start the nodes that are down, and run `trine doctor`."
+      - alert: TrineDiskDamagesData
+        expr: 'sum by (node) (increase(trine_repaired_bodies_total[1h])) > 0 or max by (node) (max_over_time(trine_rebuilding[1h])) > 0'
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node }} has found damaged data"
+          description: "The node repairs itself from the other replicas, but its disk may be failing. Check it, and replace it if this repeats."
       - alert: TrineNodeDown
         expr: 'up{job="trine"} == 0'
         for: 1m
@@ -35,6 +49,20 @@ groups:
         annotations:
           summary: "{{ $labels.node }} starts again and again"
           description: "The process has started more than twice in 15 minutes. Its log says why it ended."
+      - alert: TrineCopiesMissing
+        expr: 'max by (group) (trine_placement_missing_copies) > 0'
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Group {{ $labels.group }} lacks a copy"
+          description: "The copy is on a dead node, or has no node. `trine cluster plan` shows whether a repair is planned."
+      - alert: TrineZoneCritical
+        expr: 'max by (zone) (trine_placement_zone_critical_groups) > 0'
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The loss of zone {{ $labels.zone }} would stop a group"
+          description: "The other zones do not have a majority of that group. `trine cluster plan` names it."
       - alert: TrineVersionsDiffer
         expr: 'count(count by (version) (trine_build_info)) > 1'
         for: 30m

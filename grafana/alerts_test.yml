@@ -69,6 +69,50 @@ tests:
       - eval_time: 20m
         alertname: TrineRestarting
         exp_alerts: []
+  - name: TrineCopiesMissing fires
+    interval: 15s
+    input_series:
+      - series: 'trine_placement_missing_copies{node="node1",group="1"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineCopiesMissing
+        exp_alerts:
+          - exp_labels: { group: "1", severity: "warning" }
+            exp_annotations:
+              summary: "Group 1 lacks a copy"
+              description: "The copy is on a dead node, or has no node. `trine cluster plan` shows whether a repair is planned."
+  - name: TrineCopiesMissing is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_placement_missing_copies{node="node1",group="1"}'
+        values: "0x22 1x58"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineCopiesMissing
+        exp_alerts: []
+  - name: TrineZoneCritical fires
+    interval: 15s
+    input_series:
+      - series: 'trine_placement_zone_critical_groups{node="node1",zone="a"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineZoneCritical
+        exp_alerts:
+          - exp_labels: { zone: "a", severity: "warning" }
+            exp_annotations:
+              summary: "The loss of zone a would stop a group"
+              description: "The other zones do not have a majority of that group. `trine cluster plan` names it."
+  - name: TrineZoneCritical is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_placement_zone_critical_groups{node="node1",zone="a"}'
+        values: "0x22 1x58"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineZoneCritical
+        exp_alerts: []
   - name: TrineVersionsDiffer fires
     interval: 15s
     input_series:
@@ -196,6 +240,50 @@ tests:
     alert_rule_test:
       - eval_time: 20m
         alertname: TrineNearALimit
+        exp_alerts: []
+  - name: TrineDamageNotRepaired fires
+    interval: 15s
+    input_series:
+      - series: 'trine_damaged_bodies{node="node1",group="0"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineDamageNotRepaired
+        exp_alerts:
+          - exp_labels: { node: "node1", severity: "critical" }
+            exp_annotations:
+              summary: "node1 has damaged data that it cannot repair"
+              description: "No replica that answers has an intact copy of a message or a cache value. Start the nodes that are down, and run `trine doctor`."
+  - name: TrineDamageNotRepaired is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_damaged_bodies{node="node1",group="0"}'
+        values: "0x70 1x10"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineDamageNotRepaired
+        exp_alerts: []
+  - name: TrineDiskDamagesData fires
+    interval: 15s
+    input_series:
+      - series: 'trine_repaired_bodies_total{node="node1",group="0"}'
+        values: "0x60 1x20"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineDiskDamagesData
+        exp_alerts:
+          - exp_labels: { node: "node1", severity: "warning" }
+            exp_annotations:
+              summary: "node1 has found damaged data"
+              description: "The node repairs itself from the other replicas, but its disk may be failing. Check it, and replace it if this repeats."
+  - name: TrineDiskDamagesData is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_repaired_bodies_total{node="node1",group="0"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineDiskDamagesData
         exp_alerts: []
   - name: TrineDiskHangs fires
     interval: 5s

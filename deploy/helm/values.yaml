@@ -121,6 +121,9 @@ recover:
 
 # `required` never puts two nodes on one machine. `preferred` also runs on fewer machines than nodes.
 spread: preferred
+# The label of a pod that has its zone. Set it with more than three pods, so that each group is spread over the zones.
+# From Kubernetes 1.35, pods have topology.kubernetes.io/zone.
+zoneLabel: ""
 # These two replace the chart's spread over machines (with podAntiAffinity) and over zones.
 # A constraint without a labelSelector gets that of the nodes.
 affinity: {}

@@ -378,6 +378,7 @@ commands! {
         0x0102 OpenSession: cluster -> SessionOpened, Freely, level 1;
         0x0103 KeepAlive: cluster -> Kept, Freely, level 1;
         0x0104 Reshape: cluster -> Reshaped, InSession, level 1;
+        0x0110 HoldPlacement: cluster -> Reshaped, InSession, level 5;
         0x0201 Enqueue: queue -> Enqueued, InSession, level 1;
         0x0202 Dequeue: queue -> Dequeued, InSession, level 1;
         0x0210 HandOff: queue -> HandedOff, InSession, level 1;
@@ -462,6 +463,7 @@ commands! {
         0x010c NoteBackup: cluster -> BackupNoted, Freely, level 1;
         0x010d HoldMoves: cluster -> MovesHeld, Freely, level 1;
         0x010e ShowTimeline: cluster -> Timeline, Freely, level 1;
+        0x010f ShowPlacement: cluster -> PlacementShown, Freely, level 1;
     }
     Connection by Connection {
         0x0211 Subscribe: queue -> Subscribed, Never, level 1;

@@ -243,7 +243,7 @@ impl Wait {
         let departure = self.until_released(client, node, version, &has_exited, false).await?;
         if matches!(departure.reached, Reached::End) {
             let version = self.reshape(client, Reshaping::Forget(node.into())).await?;
-            self.let_followers_learn(client, version).await;
+            let_followers_learn(client, &self.client, version).await;
         }
         Ok(departure)
     }
@@ -278,17 +278,6 @@ impl Wait {
         Ok(Departure { reached, released_keys })
     }
 
-    /// Waits briefly until every node that answers has this version of the list, so that the next command sees the
-    /// change on any of them.
-    async fn let_followers_learn(&self, client: &Client, version: u64) {
-        let learnt = poll(FOLLOWERS_WITHIN, async || {
-            let (_, answers) = nodes::ask(client, &self.client).await.map_err(|failure| failure.line)?;
-            behind(&answers, version).map_or(Ok(()), |node| Err(node.to_owned()))
-        });
-        // The change is committed whether or not they have learnt of it.
-        drop(learnt.await);
-    }
-
     /// Waits until every group matches this version of the list, and `done` returns Ok. An error from `done` names the
     /// missing step. With `--wait 0`, checks only once. A finished change then waits briefly for the followers.
     async fn until(
@@ -306,7 +295,7 @@ impl Wait {
         match polled.await {
             Ok(()) => {
                 if !all_know {
-                    self.let_followers_learn(client, version).await;
+                    let_followers_learn(client, &self.client, version).await;
                 }
                 Ok(Reached::End)
             }
@@ -375,6 +364,17 @@ fn as_new_node(first: &NodeStatus, address: &str, answer: Result<NodeStatus, Err
     Ok(NewNode { node, incarnation, client: own.client, peer: own.peer, http: own.http })
 }
 
+/// Waits briefly until every node that answers has this version of the list, so that the next command sees the
+/// change on any of them.
+pub(crate) async fn let_followers_learn(client: &Client, args: &ClientArgs, version: u64) {
+    let learnt = poll(FOLLOWERS_WITHIN, async || {
+        let (_, answers) = nodes::ask(client, args).await.map_err(|failure| failure.line)?;
+        behind(&answers, version).map_or(Ok(()), |node| Err(node.to_owned()))
+    });
+    // The change is committed whether or not they have learnt of it.
+    drop(learnt.await);
+}
+
 fn continues(what: &str) -> String {
     format!("not finished yet, but the change continues by itself; it waits for {what}")
 }
@@ -407,6 +407,9 @@ fn behind(answers: &Answers, version: u64) -> Option<&str> {
 fn settled(answers: &Answers, version: u64) -> Result<(), String> {
     let up: Vec<&NodeStatus> = answers.values().filter_map(|answer| answer.as_ref().ok()).collect();
     let groups = up.iter().map(|status| status.groups.len()).max().unwrap_or(0);
+    // The planner makes further versions, and a leader that lacks the newest does not know of its next move.
+    let leaders = up.iter().filter(|status| status.groups.iter().any(|view| view.role == Role::Leader));
+    let version = leaders.map(|status| status.nodes_version).fold(version, u64::max);
     for group in 0..groups {
         let views = up.iter().filter_map(|status| Some((*status, status.groups.get(group)?)));
         let leads = views.filter(|(_, view)| view.role == Role::Leader).max_by_key(|(_, view)| view.term);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use trine_protocol::client::Client;
-use trine_protocol::cluster::{NodeAddresses, NodeStatus, Survey};
+use trine_protocol::cluster::{Examine, NodeAddresses, NodeStatus, Survey};
 use trine_protocol::{Error, ErrorCode, Response};
 
 use crate::findings::{self, Answers};
@@ -73,6 +73,12 @@ pub(crate) async fn ask_each(client: &Client, args: &ClientArgs) -> Result<Asked
         }
     }
     Ok(Asked { first, answers, clients, expiries, through })
+}
+
+/// The vitals of a node, and of all others that it reaches.
+pub(crate) async fn examine(client: &Client) -> Result<findings::Measured, Error> {
+    serde_json::from_str(&trine_protocol::operations::ask(client, Examine {}).await?.vitals)
+        .map_err(|error| Error::new(ErrorCode::MalformedBody, format!("this version cannot read the answer: {error}")))
 }
 
 /// Connects to each node that `first` lists.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
+use super::placement;
 use super::status::{self, StatusArgs};
 use crate::admin::cluster::Wait;
 use crate::terminal::client::ClientArgs;
@@ -15,6 +16,22 @@ pub(super) enum ClusterCommand {
     Status(StatusArgs),
     /// Shows the traffic of the last hour by the minute, and the last elections and restarts.
     Timeline(ClientArgs),
+    /// Shows the zone and the replicas of each node, and the moves that the cluster plans.
+    Plan(ClientArgs),
+    /// Stops the automatic moves of replicas. The move that is under way still ends.
+    Pause(ClientArgs),
+    /// Resumes the automatic moves of replicas, or begins them after an upgrade.
+    Resume(ClientArgs),
+    /// Lets a node keep its replicas however long it is away. It gets no further ones meanwhile.
+    Maintenance {
+        /// Name of the node.
+        node: String,
+        /// End the maintenance.
+        #[arg(long)]
+        end: bool,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
     /// Adds a node that runs with --join. It gets a copy of the data but does not vote yet.
     Add {
         /// Client address of the new node, as HOST:PORT.
@@ -80,6 +97,10 @@ impl ClusterCommand {
         match self {
             Self::Status(args) => status::run(args).await,
             Self::Timeline(client) => super::timeline::run(&client).await,
+            Self::Plan(client) => placement::plan(&client).await,
+            Self::Pause(client) => placement::hold(&client, None, true).await,
+            Self::Resume(client) => placement::hold(&client, None, false).await,
+            Self::Maintenance { node, end, client } => placement::hold(&client, Some(node), !end).await,
             Self::Add { address, promote, wait } => wait.add(&address, promote).await,
             Self::Promote { node, wait } => wait.promote(&node).await,
             Self::Remove { node, force, wait } => wait.remove(&node, force).await,

@@ -17,6 +17,7 @@ mod health;
 mod help;
 mod hints;
 mod lock;
+mod placement;
 mod queue;
 mod schedule;
 mod status;

@@ -22,7 +22,8 @@ use super::delivery::{self, headers_json};
 use super::queue::{PushOptions, sent_id, sent_json};
 use crate::terminal::client::{ClientArgs, merged, one_of, value_or_input, with_text};
 use crate::terminal::output::is_for_people;
-use crate::terminal::{Exit, Failure, duration, layout, print, print_error};
+use crate::terminal::{Exit, Failure, layout, print, print_error};
+use crate::text::duration;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ScheduleCommand {

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::tls::date;
 
-use crate::admin::nodes::{Asked, Expiries, ask_each};
+use crate::admin::nodes::{Asked, Expiries, ask_each, examine};
 use crate::clock;
 use crate::findings::machines::CERTIFICATE_DAYS_MIN;
-use crate::findings::{self, Answers, limits, majority, role, security, standing, upgrade, why_not_ready};
+use crate::findings::{self, Answers, Measured, limits, majority, role, security, standing, upgrade, why_not_ready};
 use crate::text::printable::escaped;
 
 use crate::terminal::client::ClientArgs;
@@ -28,13 +28,26 @@ pub(super) struct StatusArgs {
 
 /// Prints the state of the cluster. The exit code is 5 unless every node answers and is ready.
 pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
-    let Asked { first, answers, expiries, through, .. } = ask_each(&args.client.connect().await?, &args.client).await?;
+    let client = args.client.connect().await?;
+    let (asked, vitals) = tokio::join!(ask_each(&client, &args.client), examine(&client));
+    let Asked { first, answers, expiries, through, .. } = asked?;
+    // A status needs no permission, so it leaves the repairs out for a client that may not read the vitals.
+    let vitals = vitals.unwrap_or_default();
+    let placement = findings::placement::show(&client).await;
     if args.client.json {
-        print_json(&object(&first, &answers, &expiries, &through))?;
+        let mut object = object(&first, &answers, &expiries, &through, &vitals);
+        object["placement"] = json!(placement);
+        print_json(&object)?;
     } else {
         let near: String = limits::lines(&answers).iter().map(|line| format!("{line}\n")).collect();
         let near = if near.is_empty() { near } else { format!("\n{near}") };
-        let notes = near + &relayed(&through) + &expiring(&expiries, clock::wall_seconds());
+        let repairs = findings::repairs::findings(&vitals);
+        let repairs: String = repairs.iter().map(|repair| format!("\n{}\n", escaped(&repair.text))).collect();
+        let notes = super::placement::notes(&placement)
+            + &repairs
+            + &near
+            + &relayed(&through)
+            + &expiring(&expiries, clock::wall_seconds());
         print_prose(&(text(&first, &answers, !expiries.is_empty()) + &notes))?;
     }
     let well = answers.values().all(|answer| answer.as_ref().is_ok_and(|status| why_not_ready(status).is_none()));
@@ -115,7 +128,13 @@ pub(super) fn duration(ms: u64) -> String {
     }
 }
 
-fn object(first: &NodeStatus, answers: &Answers, expiries: &Expiries, through: &BTreeMap<String, String>) -> Value {
+fn object(
+    first: &NodeStatus,
+    answers: &Answers,
+    expiries: &Expiries,
+    through: &BTreeMap<String, String>,
+    vitals: &Measured,
+) -> Value {
     let nodes = first.nodes.iter().map(|node| {
         let part = standing(node.standing);
         let mut object =
@@ -140,6 +159,9 @@ fn object(first: &NodeStatus, answers: &Answers, expiries: &Expiries, through: &
                 object["ready"] = false.into();
                 object["error"] = error.to_string().into();
             }
+        }
+        if let Some(vitals) = vitals.get(&node.node) {
+            object["repairs"] = json!(vitals.repairs);
         }
         if let Some(asker) = through.get(&node.node) {
             object["asked_through"] = asker.as_str().into();

@@ -19,9 +19,8 @@ use crate::terminal::client::{ClientArgs, value_or_input, with_text};
 use crate::terminal::human::span;
 use crate::terminal::output::print_json;
 use crate::terminal::signals::StopSignals;
-use crate::terminal::{
-    Exit, Failure, duration, has_reader, layout, print, print_data, print_error, prompt, shown_body,
-};
+use crate::terminal::{Exit, Failure, has_reader, layout, print, print_data, print_error, prompt, shown_body};
+use crate::text::duration;
 use crate::text::printable::escaped;
 
 /// How long `listen` waits for messages before it checks its reader and its subscription again.

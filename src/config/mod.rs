@@ -22,10 +22,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use trine_core::ids::NodeId;
 use trine_core::node::Roster;
+use trine_core::node::placement::check_zone;
 use trine_core::node::roster::{Listed, NODES_MAX};
 use trine_protocol::cluster::NodeStanding;
 use trine_protocol::limits::{CREDENTIALS_BYTES_MAX, GROUPS_MAX};
 use trine_protocol::saved;
+
+use crate::text::duration;
 
 mod file;
 pub(crate) mod prefix;
@@ -55,6 +58,8 @@ pub const MEMORY_MB_MIN: u32 = 64;
 /// Most members of a cluster. Every node connects to every other one and takes part in the bus of every group, so the
 /// cost grows with their number.
 pub const MEMBERS_MAX: usize = NODES_MAX;
+/// The values of `--dead-after`. The shortest outlasts a failover.
+const DEAD_AFTER_MS: std::ops::RangeInclusive<u64> = 5_000..=365 * 86_400_000;
 
 /// The arguments of `trine serve`.
 #[derive(Clone, Debug, clap::Args)]
@@ -122,6 +127,12 @@ pub struct ServeArgs {
     /// Nodes that hold a copy of each group; in a smaller cluster, all nodes do.
     #[arg(long, env = "TRINE_REPLICAS", default_value_t = REPLICAS_DEFAULT)]
     pub replicas: u32,
+    /// Zone of this node, such as eu-west-1a. The copies of each group are spread over the zones.
+    #[arg(long, env = "TRINE_ZONE", value_name = "NAME", value_parser = parse_zone)]
+    pub zone: Option<String>,
+    /// Time after which the replicas of a silent node go to other nodes, from 5s to 365d. The same on every node.
+    #[arg(long, env = "TRINE_DEAD_AFTER", value_name = "DURATION", default_value = "10m", value_parser = duration::within::<u64>(DEAD_AFTER_MS))]
+    pub dead_after: u64,
     /// Redirect lock requests over HTTP to the leader (status 307) instead of forwarding them.
     #[arg(long, env = "TRINE_REDIRECT_LOCKS")]
     pub redirect_locks: bool,
@@ -594,6 +605,10 @@ pub(crate) fn parse_flags<P: clap::Parser>(
 ) -> Result<P, clap::Error> {
     let command = P::command().mut_args(|flag| flag.env(None));
     P::from_arg_matches(&command.try_get_matches_from(words)?)
+}
+
+fn parse_zone(text: &str) -> Result<String, String> {
+    check_zone(text).map(|()| text.to_owned())
 }
 
 #[cfg(test)]

@@ -30,6 +30,9 @@ pub(crate) enum Check {
     Nodes,
     Groups,
     Copies,
+    Zones,
+    IdleNodes,
+    Placement,
     Links,
     Clocks,
     Syncs,
@@ -48,6 +51,7 @@ pub(crate) enum Check {
     Failures,
     Losses,
     CacheOwners,
+    Repairs,
     Measurements,
     Queues,
 }

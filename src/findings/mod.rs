@@ -3,14 +3,15 @@
 //! A node knows only its own view of each group, so a finding takes the answers of all nodes. [`judge`] applies every
 //! rule to the [`Evidence`]: [`cluster`] has the rules on statuses, [`links`] and [`machines`] those on vitals, and
 //! [`queues`] those on messages, [`owners`] that on cache keys. [`majority`] has the remedy for a group without a majority, [`limits`] the tables that
-//! are nearly full, and [`security`] the state of TLS and of the access files.
+//! are nearly full, and [`security`] the state of TLS and of the access files. [`placement`] judges where the
+//! replicas are.
 //!
 //! # Caveats
 //! - The nodes answer at slightly different times, so their indexes may differ although no replica lags.
 
 use std::collections::BTreeMap;
 
-use trine_protocol::cluster::{GroupStatus, NodeStanding, NodeStatus, Role, Security};
+use trine_protocol::cluster::{GroupStatus, NodeStanding, NodeStatus, PlacementShown, Role, Security};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::gateway::vitals::Vitals;
@@ -25,7 +26,9 @@ pub(crate) mod losses;
 pub(crate) mod machines;
 pub(crate) mod majority;
 pub(crate) mod owners;
+pub(crate) mod placement;
 pub(crate) mod queues;
+pub(crate) mod repairs;
 pub(crate) mod security;
 
 /// Each node's answer, by the node's name.
@@ -49,6 +52,7 @@ pub(crate) fn too_old(node: &str, version: &str) -> Error {
 pub(crate) struct Evidence<'a> {
     pub(crate) answers: &'a Answers,
     pub(crate) vitals: &'a Measured,
+    pub(crate) placement: &'a PlacementShown,
     /// Seconds since 1970.
     pub(crate) now: u64,
     /// The age at which a backup is overdue, in place of the nodes' own limit.
@@ -59,9 +63,11 @@ pub(crate) struct Evidence<'a> {
 pub(crate) fn judge(evidence: &Evidence<'_>, more: Vec<Finding>) -> Vec<Finding> {
     let mut all = cluster::findings(evidence.answers);
     all.extend(cluster::copies(evidence));
+    all.extend(placement::findings(evidence.placement));
     all.extend(security::findings(&protection(evidence.answers)));
     all.extend(links::findings(evidence));
     all.extend(machines::findings(evidence));
+    all.extend(repairs::findings(evidence.vitals));
     all.extend(more);
     all.sort_by_key(|finding| finding.severity);
     all

@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use trine_core::node::Roster;
+use trine_core::node::repair::rebuild::{Readmit, ReplicaReport};
 use trine_protocol::cache::Explained;
 use trine_protocol::cluster::{ClusterEvent, HoldMoves, NodeStatus, NoteBackup};
 use trine_protocol::needs::{Action, Need};
@@ -26,6 +28,10 @@ pub enum Question {
     Hold(HoldMoves),
     /// The status, and the node's samples from this time on. From version 0.3.0.
     Timeline(u64),
+    /// The status, and what a damaged node needs to know before it rebuilds itself. From version 0.4.0.
+    Rebuild,
+    /// The status, after the node has tried to let a rebuilding node in. From version 0.4.0.
+    Readmit(Readmit),
 }
 
 impl Question {
@@ -34,6 +40,7 @@ impl Question {
         match self {
             Self::Status => Vec::new(),
             Self::Activity | Self::Timeline(_) => vec![Need::Somewhere(Action::NodeMetrics)],
+            Self::Rebuild | Self::Readmit(_) => vec![Need::Somewhere(Action::ClusterChange)],
             Self::Line(key) => vec![Need::On(Action::CacheLook, key)],
             Self::Note(_) | Self::Hold(_) => vec![Need::Somewhere(Action::ClusterBackup)],
         }
@@ -64,6 +71,20 @@ pub struct Report {
     /// Present for [`Question::Timeline`].
     #[serde(default)]
     pub timeline: Option<NodeTimeline>,
+    /// Present for [`Question::Rebuild`], if the node belongs to a cluster.
+    #[serde(default)]
+    pub rebuild: Option<RebuildEvidence>,
+}
+
+/// One node's part of the evidence for a rebuild.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RebuildEvidence {
+    /// Its list of nodes.
+    pub roster: Roster,
+    /// By the number of the group.
+    pub groups: Vec<ReplicaReport>,
+    /// The age of the oldest of those reports.
+    pub age_us: u64,
 }
 
 /// The stages in the life of a pod of a StatefulSet.
@@ -82,7 +103,7 @@ pub enum PodState {
 
 impl From<NodeStatus> for Report {
     fn from(status: NodeStatus) -> Self {
-        Self { status, activity: None, line: None, pod: PodState::Running, timeline: None }
+        Self { status, activity: None, line: None, pod: PodState::Running, timeline: None, rebuild: None }
     }
 }
 

@@ -34,6 +34,55 @@ pub struct Vitals {
     pub backup: Option<BackupAge>,
     /// The copies that each group is meant to have; 0 from a version before 0.3.0.
     pub copies_meant: u32,
+    /// What the node is repairing. From version 0.4.0.
+    pub repairs: Repairs,
+}
+
+/// The repairs that are under way on one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Repairs {
+    /// The groups with damaged bodies.
+    pub damage: Vec<Damage>,
+    /// The snapshots that the node is sending.
+    pub snapshots: Vec<SnapshotProgress>,
+    /// Present while the node rebuilds itself.
+    pub rebuild: Option<RebuildProgress>,
+}
+
+/// The damaged bodies of one replica.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Damage {
+    /// The group.
+    pub group: u32,
+    /// Bodies that are damaged now.
+    pub damaged: u64,
+    /// Those of them for which the other replicas were asked in vain.
+    pub without_copy: u64,
+    /// Bodies that were repaired since the node started.
+    pub repaired: u64,
+}
+
+/// A snapshot on its way.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SnapshotProgress {
+    /// The group.
+    pub group: u32,
+    /// The node that receives it.
+    pub to: String,
+    /// The bytes that have arrived.
+    pub sent_bytes: u64,
+    /// An estimate of all bytes.
+    pub total_bytes: u64,
+}
+
+/// How far a rebuilding node is. Both counts are 0 until it is readmitted.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct RebuildProgress {
+    /// The groups in which it votes again.
+    pub groups_done: u32,
+    /// All its groups.
+    pub groups: u32,
 }
 
 /// The figures of the operating system. One that the system does not give is 0.

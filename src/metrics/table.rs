@@ -71,6 +71,11 @@ table! {
     "trine_sqs_certificate_left_seconds" Gauge "seconds" [] "Seconds until the public certificate of the SQS port ends; infinite if the node has none.";
     "trine_backup_age_seconds" Gauge "seconds" [] "Seconds since the last verified backup that this node has heard of; infinite if there is none. The lowest of all nodes counts.";
     "trine_backup_age_limit_seconds" Gauge "seconds" [] "The age at which that backup is overdue: two of its intervals and 10 minutes, or 26 hours without an interval.";
+    "trine_placement_replicas" Gauge "replicas" [] "Groups in which this node is meant to vote. With 0, the node has no work.";
+    "trine_placement_missing_copies" Gauge "replicas" ["group"] "Copies of the group that are on dead nodes, or have no node.";
+    "trine_placement_zone_critical_groups" Gauge "groups" ["zone"] "Groups that would stop without this node's zone.";
+    "trine_placement_moves" Gauge "moves" [] "Moves of replicas that are under way or planned.";
+    "trine_placement_paused" Gauge "boolean" [] "1 if an operator has paused the moves of replicas.";
     "trine_exposed" Gauge "boolean" [] "1 if a port off loopback does not require TLS, unless the node has --insecure.";
     "trine_file_unusable" Gauge "boolean" ["file"] "1 while the node cannot use a changed file and keeps the one before it, by file: certificates, sqs_certificate, access.";
     "trine_clock_pauses_total" Counter "pauses" [] "How often this node's wall clock went forward by itself: the machine was paused, or somebody set the clock.";
@@ -123,6 +128,11 @@ table! {
     "trine_state_fsync_seconds" Histogram "seconds" [] in SYNC "Time to make the state store durable.";
     "trine_state_checkpoints_total" Counter "checkpoints" [] "Checkpoints written to the state store.";
     "trine_snapshots_installed_total" Counter "snapshots" [] "Snapshots from a leader that replaced a group's state on this node.";
+    "trine_snapshot_left_bytes" Gauge "bytes" ["group"] "About how many bytes are left of the snapshot that this leader is sending.";
+    "trine_damaged_bodies" Gauge "bodies" ["group"] "Stored bodies and cache values that are damaged on this node, and not repaired yet.";
+    "trine_repaired_bodies_total" Counter "bodies" ["group"] "Damaged bodies that were replaced, or that left with their message or value.";
+    "trine_scrubbed_bytes_total" Counter "bytes" ["group"] "Bytes of stored bodies that the scrub has read and found intact.";
+    "trine_rebuilding" Gauge "boolean" [] "1 while this node rebuilds itself from the others, because its data was damaged.";
     // Queues, as this node has applied them.
     "trine_queues" Gauge "queues" ["group"] "Queues of the group that have messages or were declared.";
     "trine_queue_ready" Gauge "messages" ["group"] "Messages of the group's queues that wait for a consumer.";

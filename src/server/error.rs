@@ -29,6 +29,14 @@ pub enum ServeError {
         /// The error in the record.
         source: BadRecord,
     },
+    /// The data is damaged, and the node may not replace it with that of the others.
+    #[error("{damage}. The node does not rebuild itself, because {why}")]
+    NotRebuilt {
+        /// The damage.
+        damage: Box<ServeError>,
+        /// The reason.
+        why: String,
+    },
     /// The node's certificates are missing, or other nodes would refuse them.
     #[error("--tls-dir {0}")]
     Tls(String),
@@ -50,14 +58,24 @@ pub enum ServeError {
 }
 
 impl ServeError {
+    /// Whether the data is damaged although the disk works, so that a rebuild on the same disk can help.
+    pub(super) fn is_corruption(&self) -> bool {
+        self.is_damage()
+            && !matches!(self, Self::Storage(StorageError::Io { source, .. }) if source.raw_os_error().is_some())
+    }
+
     /// The line with which a node ends: the error and, if the disk has failed or its data is damaged, this advice.
     pub fn with_way_out(&self, if_damaged: &str) -> String {
-        let is_damage = match self {
+        if self.is_damage() { format!("{self}. {if_damaged}") } else { self.to_string() }
+    }
+
+    fn is_damage(&self) -> bool {
+        match self {
+            Self::NotRebuilt { .. } => true,
             Self::Storage(error) => error.is_damage(),
             // An error without a key is about the feature level, and already names the version to install.
             Self::State { source, .. } => !source.key.is_empty(),
             _ => false,
-        };
-        if is_damage { format!("{self}. {if_damaged}") } else { self.to_string() }
+        }
     }
 }

@@ -18,7 +18,7 @@ use trine_storage::{LastBackup, StorageStats};
 use crate::api::native::Outbox;
 use crate::api::native::peer::Arrivals;
 use crate::config::ServeConfig;
-use crate::gateway::vitals::{BACKUP_AGE_MS_DEFAULT, BackupAge, Machine, Recent, Vitals};
+use crate::gateway::vitals::{BACKUP_AGE_MS_DEFAULT, BackupAge, Machine, Recent, Repairs, Vitals};
 use crate::mutex::Mutex;
 use crate::tls::Tls;
 use crate::{clock, metrics};
@@ -88,7 +88,7 @@ impl Examiner {
         *self.machine.lock() = machine;
     }
 
-    pub(super) fn vitals(&self, storage: &StorageStats, copies_meant: u32) -> Vitals {
+    pub(super) fn vitals(&self, storage: &StorageStats, copies_meant: u32, repairs: Repairs) -> Vitals {
         let sync_us = SYNCS.lock().median();
         Vitals {
             machine: self.machine.lock().clone(),
@@ -101,6 +101,7 @@ impl Examiner {
             sqs_certificate_ends: self.tls.public().map(|public| public.ends()),
             backup: self.backup(),
             copies_meant,
+            repairs,
         }
     }
 

@@ -8,6 +8,7 @@
 //! | `Roster` | one: the newest | replaced |
 //! | `Objection`, `Shortages`, `LinesBytesMax`, `CacheBounds` | one each: the newest | replaced |
 //! | `PeerBuild` | one per node: the newest | replaced |
+//! | `GroupReport` | one per group: the newest | replaced |
 //! | `Fetched` | one per ticket that the replica issued | cannot happen |
 //! | `MainMemory` | one per call of the home, and the pushes that the connection to Redis holds | cannot happen |
 //! | `Peer` | [`PEER_MESSAGES_MAX`] and [`PEER_BYTES_MAX`] | dropped and counted; a loss is allowed |
@@ -24,7 +25,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
-use trine_core::ids::{Index, NodeId};
+use trine_core::ids::{GroupId, Index, NodeId};
 use trine_core::node::effect::Input;
 use trine_core::node::message::GroupMessage;
 
@@ -50,6 +51,7 @@ struct Inputs {
     fetched: Vec<Input>,
     roster: Option<Input>,
     builds: BTreeMap<NodeId, Input>,
+    group_reports: BTreeMap<GroupId, Input>,
     objection: Option<bool>,
     shortages: Option<Input>,
     lines_bytes_max: Option<Input>,
@@ -91,9 +93,10 @@ impl Inbox {
             Input::Checkpointed { index } => inputs.checkpointed = inputs.checkpointed.max(Some(index)),
             Input::StateRead { .. } => inputs.states_read.push(input),
             Input::SnapshotIoDone(_) => inputs.snapshot_io.push(input),
-            Input::Fetched { .. } => inputs.fetched.push(input),
+            Input::Fetched { .. } | Input::Damaged { .. } => inputs.fetched.push(input),
             Input::Roster(_) => inputs.roster = Some(input),
             Input::PeerBuild { node, .. } => drop(inputs.builds.insert(node, input)),
+            Input::GroupReport { group, .. } => drop(inputs.group_reports.insert(group, input)),
             Input::Objection { lasts } => inputs.objection = inputs.objection.max(Some(lasts)),
             Input::Shortages(_) => inputs.shortages = Some(input),
             Input::LinesBytesMax(_) => inputs.lines_bytes_max = Some(input),
@@ -148,6 +151,7 @@ impl Inbox {
         taken.append(&mut inputs.snapshot_io);
         taken.extend(inputs.checkpointed.take().map(|index| Input::Checkpointed { index }));
         taken.append(&mut inputs.fetched);
+        taken.extend(std::mem::take(&mut inputs.group_reports).into_values());
         taken.extend(inputs.roster.take());
         taken.extend(std::mem::take(&mut inputs.builds).into_values());
         taken.extend(inputs.objection.take().map(|lasts| Input::Objection { lasts }));
@@ -222,8 +226,8 @@ mod tests {
         inbox.put(Input::Persisted { sequence: 9 });
         inbox.put(Input::Persisted { sequence: 7 });
         inbox.put(Input::Checkpointed { index: 5 });
-        inbox.put(Input::Fetched { ticket: 1, records: Vec::new() });
-        inbox.put(Input::Fetched { ticket: 2, records: Vec::new() });
+        inbox.put(Input::Fetched { ticket: 1, records: Vec::new(), damaged: Vec::new() });
+        inbox.put(Input::Fetched { ticket: 2, records: Vec::new(), damaged: Vec::new() });
         inbox.put(Input::Drain);
         let mut inputs = Vec::new();
         assert!(inbox.take(4, &mut inputs), "more wait");

@@ -29,6 +29,7 @@ use crate::gateway::inquiry::GroupCounts;
 use crate::metrics::{self, MirroredTotal};
 
 use super::queue_sample::QueueSample;
+use super::repair_sample::RepairSample;
 
 /// A replica's counts and sizes at one instant.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -53,6 +54,7 @@ pub(super) struct Sample {
     client_copies: usize,
     copy_notices: u64,
     pub(super) usage: Vec<Usage>,
+    pub(super) repair: Arc<RepairSample>,
 }
 
 impl Sample {
@@ -64,6 +66,7 @@ impl Sample {
             client_copies,
             copy_notices,
             usage: replica.usage(),
+            repair: Arc::new(RepairSample::of(replica, now)),
             queues: Some(Arc::default()),
             ..Self::default()
         };
@@ -133,6 +136,10 @@ const GAUGES: &[Series<f64>] = &[
     ("trine_cache_dirty_lines", &[], |sample| sample.cache.dirty_lines as f64),
     ("trine_cache_dirty_bytes", &[], |sample| sample.cache.dirty_bytes as f64),
     ("trine_cache_client_copies", &[], |sample| sample.client_copies as f64),
+    ("trine_damaged_bodies", &[], |sample| sample.repair.status.damaged as f64),
+    ("trine_snapshot_left_bytes", &[], |sample| {
+        sample.repair.status.snapshot.map_or(0, |(_, sent, total)| total - sent) as f64
+    }),
 ];
 
 const TOTALS: &[Series<u64>] = &[
@@ -183,6 +190,8 @@ const TOTALS: &[Series<u64>] = &[
     ("trine_cache_coherence_checks_total", &[], |sample| sample.cache.counts.audits),
     ("trine_cache_coherence_violations_total", &[], |sample| sample.cache.counts.violations),
     ("trine_bus_lease_lapses_total", &[], |sample| sample.cache.counts.lapses),
+    ("trine_repaired_bodies_total", &[], |sample| sample.repair.status.repaired),
+    ("trine_scrubbed_bytes_total", &[], |sample| sample.repair.status.scrubbed_bytes),
 ];
 
 /// The metrics of one group.

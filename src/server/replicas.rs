@@ -9,6 +9,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use trine_core::ids::GroupId;
 use trine_core::level;
+use trine_core::node::placement::Planning;
+use trine_core::node::repair::ScrubTiming;
 use trine_core::node::start::Start;
 use trine_core::node::{Replica, Roster, Setup, Timing};
 use trine_storage::{Recovered, StateDisk, read_records, redis};
@@ -125,7 +127,9 @@ pub(super) fn create(
         let seed = getrandom::u64().map_err(ServeError::Random)?;
         let build = level::this_build(config.flags.rehearse_next_level);
         let setup = Setup::of(start, group, build, seed, timing.clone());
-        let setup = Setup { redis: config.main_memory.is_some(), ..setup };
+        let planning =
+            Some(Planning { groups: config.flags.groups, zone: config.flags.zone.clone().unwrap_or_default() });
+        let setup = Setup { redis: config.main_memory.is_some(), planning, ..setup };
         let found = recovered.remove(&group).unwrap_or_default();
         let replica = read_records(state, group, |records| Replica::with_records(setup, found, records, now))?;
         replicas.push(replica.map_err(|source| ServeError::State { group, source })?);
@@ -135,7 +139,8 @@ pub(super) fn create(
 
 /// The times and limits of a replica.
 fn timing(config: &ServeConfig) -> Timing {
-    let mut timing = Timing::default();
+    let scrub = (!config.is_ephemeral).then(|| ScrubTiming::for_groups(config.flags.groups));
+    let mut timing = Timing { scrub, dead_after_us: config.flags.dead_after * 1_000, ..Timing::default() };
     replace_times(&mut timing, config.flags.timing);
     if config.flags.no_auto_upgrade {
         timing.auto_upgrade_us = None;

@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use trine_core::ids::{NodeId, ReplicaId};
+use trine_core::ids::{GroupId, NodeId, ReplicaId};
 use trine_core::node::Roster;
 use trine_core::node::effect::Input;
 use trine_protocol::cluster::{NodeAddresses, Role};
@@ -49,6 +49,8 @@ impl RosterTask {
     pub(super) async fn run(self, mut received: watch::Receiver<Roster>, stored: watch::Sender<Roster>) {
         let leaving = self.leave(stored.subscribe());
         let noticing = join_all(self.groups.iter().map(|group| self.notice_losses(group)));
+        let reporting =
+            join_all((0..).zip(&self.groups).map(|(group, handle)| self.pass_reports(GroupId(group), handle)));
         let applying = async {
             while received.changed().await.is_ok() {
                 let roster = received.borrow_and_update().clone();
@@ -57,7 +59,7 @@ impl RosterTask {
         };
         tokio::select! {
             () = self.close.cancelled() => {}
-            _ = async { tokio::join!(leaving, applying, noticing) } => {}
+            _ = async { tokio::join!(leaving, applying, noticing, reporting) } => {}
         }
     }
 
@@ -68,7 +70,7 @@ impl RosterTask {
         if let Ok(Err(error)) = written {
             return (self.fatal)(&format!("cannot store the list of nodes: {error}"));
         }
-        tracing::info!(version = roster.version, nodes = %names(&roster), "the list of nodes has changed");
+        log_change(&stored.borrow(), &roster);
         stored.send_replace(roster.clone());
         self.connect(&roster);
         for group in &self.groups {
@@ -90,6 +92,18 @@ impl RosterTask {
                 let _ = tokio::task::spawn_blocking(move || peers.lost_entries(replica)).await;
             }
             known = lost;
+        }
+    }
+
+    /// Passes each change of a replica's report to the replica of group 0, for the planner.
+    async fn pass_reports(&self, group: GroupId, handle: &GroupHandle) {
+        let mut health = handle.health.clone();
+        let mut passed = None;
+        loop {
+            let changed = health.wait_for(|health| health.report != passed).await.map(|health| health.report.clone());
+            let Ok(report) = changed else { return };
+            passed.clone_from(&report);
+            self.groups[0].inbox.put(Input::GroupReport { group, report });
         }
     }
 
@@ -127,6 +141,19 @@ impl RosterTask {
         }
         tracing::info!("no group has a replica on this node any more: it leaves the cluster");
         self.left.cancel();
+    }
+}
+
+fn log_change(before: &Roster, after: &Roster) {
+    if before.version == 0 || (&before.nodes, before.level()) != (&after.nodes, after.level()) {
+        tracing::info!(version = after.version, nodes = %names(after), "the list of nodes has changed");
+    }
+    let (Some(before), Some(after)) = (&before.table, &after.table) else { return };
+    for node in after.dead.difference(&before.dead) {
+        tracing::warn!("{node} counts as dead: its replicas go to spare nodes, if there are any");
+    }
+    if let Some(moving) = after.moving.filter(|_| after.moving != before.moving) {
+        tracing::info!(reason = ?moving.reason, "{} moves from {} to {}", moving.group, moving.from, moving.to);
     }
 }
 

@@ -58,7 +58,7 @@ use super::standing::Standing;
 use super::start::Started;
 use super::timeline::SAMPLE_MS;
 use super::transfers::Transfers;
-use super::{hangs, movers, process, start, systemd};
+use super::{hangs, movers, process, rebuild, start, systemd};
 
 /// Longest shutdown. Every supervisor waits longer before it kills a node: `trine up`, `docker-compose.yml`,
 /// `trine.service`.
@@ -83,8 +83,18 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     let ports = Ports::bind(&config).await?;
     let [client, peer, http, sqs] = ports.addresses();
     let task_config = config.clone();
-    let mut started =
-        tokio::task::spawn_blocking(move || start::open(&task_config)).await.expect("opening does not panic")?;
+    let opened = tokio::task::spawn_blocking(move || start::open(&task_config)).await.expect("opening does not panic");
+    let mut started = match opened {
+        Err(damage) if damage.is_corruption() => {
+            // Clients and peers go elsewhere sooner if their connections are refused.
+            drop(ports);
+            let Some(outcome) = shutdown.run_until_cancelled(rebuild::set_aside(&config, &tls, &damage)).await else {
+                return Err(damage);
+            };
+            return outcome.map(|()| restart("")).map_err(|why| ServeError::NotRebuilt { damage: damage.into(), why });
+        }
+        opened => opened?,
+    };
     let cluster_id = started.cluster_id;
     let access = Arc::new(access);
     started.replicas.iter_mut().for_each(|replica| replica.set_permissions(Arc::<Access>::clone(&access)));
@@ -145,7 +155,7 @@ fn restart(heard: &str) {
 }
 
 /// The node's identity in a handshake.
-fn identity(config: &ServeConfig, cluster_id: u64, incarnation: Incarnation) -> NodeIdentity {
+pub(super) fn identity(config: &ServeConfig, cluster_id: u64, incarnation: Incarnation) -> NodeIdentity {
     NodeIdentity {
         node: config.flags.node,
         incarnation,
@@ -229,7 +239,8 @@ impl Node {
         start.roster.nodes.keys().for_each(|node| arrivals.note(*node, start.known.get(node).copied()));
         let others = Others::new(arrivals.clone(), shared.outbox.clone());
         let examiner = Examiner::new(config, tls, &arrivals, &shared.outbox);
-        let standing = Arc::new(Standing::new(start, stored_roster.subscribe(), groups.clone()));
+        let zone = config.flags.zone.clone().unwrap_or_default();
+        let standing = Arc::new(Standing::new(start, stored_roster.subscribe(), groups.clone(), zone));
         let (own, stands) = (Arc::clone(&identity), Arc::clone(&standing));
         let info = NodeInfo { identity: own, standing: stands, protection, others, examiner, redis };
         let ring = Ring::new(config.flags.groups).expect("the number of groups was checked");
@@ -260,6 +271,7 @@ impl Node {
         node.accept_peers(ports.peer, Acceptor::new(tls, config.tls_peer, Port::Peer), peers.clone(), arrivals);
         let replica = ReplicaId::of(config.flags.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);
+        node.peer_tasks.spawn(rebuild::rejoin(config, Arc::clone(&standing), &roster_task));
         node.pod = config.set.clone().map(|set| Pod::new(set, node.gateway.clone(), standing, &roster_task));
         roster_task.connect(&stored_roster.borrow());
         node.peer_tasks.spawn(roster_task.run(received_roster, stored_roster));

@@ -3,8 +3,10 @@
 //! The rules are those of [`trine_core::node::start`]. This module gives them the newest roster and the progress of the
 //! replicas, and never waits for the disk.
 
+use std::sync::atomic::AtomicBool;
+
 use tokio::sync::watch;
-use trine_core::ids::NodeId;
+use trine_core::ids::{GroupId, NodeId};
 use trine_core::node::Roster;
 use trine_core::node::start::{Peers, Progress, Start};
 
@@ -12,6 +14,7 @@ use crate::clock;
 use crate::gateway::inquiry::PodState;
 use crate::mutex::Mutex;
 
+use super::placement::ShownPlacement;
 use super::replicas::GroupHandle;
 
 /// How long a peer's objection stays in this node's status. A running peer repeats it twice a second.
@@ -25,6 +28,11 @@ pub(super) struct Standing {
     /// Why this node and a peer do not work together, and when that was last reported.
     line: Mutex<(String, u64)>,
     pub(super) pod: Mutex<PodFacts>,
+    /// `--zone`; empty without it.
+    pub(super) zone: String,
+    pub(super) shown_placement: ShownPlacement,
+    /// The node has set damaged data aside, and does not vote in all its groups again yet.
+    pub(super) is_rebuilding: AtomicBool,
 }
 
 /// What a node adds to its standing as a pod of a StatefulSet.
@@ -37,8 +45,17 @@ pub(super) struct PodFacts {
 }
 
 impl Standing {
-    pub(super) fn new(start: Start, roster: watch::Receiver<Roster>, groups: Vec<GroupHandle>) -> Self {
-        Self { roster, groups, peers: Mutex::new(Peers::new(start)), line: Mutex::default(), pod: Mutex::default() }
+    pub(super) fn new(start: Start, roster: watch::Receiver<Roster>, groups: Vec<GroupHandle>, zone: String) -> Self {
+        Self {
+            roster,
+            groups,
+            peers: Mutex::new(Peers::new(start)),
+            line: Mutex::default(),
+            pod: Mutex::default(),
+            zone,
+            shown_placement: ShownPlacement::default(),
+            is_rebuilding: AtomicBool::new(false),
+        }
     }
 
     /// Asks the rules with the newest roster and this node's progress. `question` runs under two locks: it must be
@@ -82,6 +99,17 @@ impl Standing {
             let wants_replicas = roster.wants_replicas() || (!joins && bootstrap.roster.wants_replicas());
             if wants_replicas { roster.replicas } else { 1 }
         })
+    }
+
+    /// In how many groups this node votes, and in how many it should. None until it is admitted.
+    pub(super) fn voting(&self) -> Option<(u32, u32)> {
+        let (node, roster) =
+            self.ask(|peers, roster, _| (!peers.waits(roster)).then(|| (peers.start().flags.node, roster.clone())))?;
+        let own = roster.replica(node)?;
+        let placed =
+            (0..).zip(&self.groups).filter(|(group, _)| roster.placement(GroupId(*group), false).contains(&own));
+        let voting = placed.clone().filter(|(_, group)| group.health.borrow().status.voters.contains(&own.to_string()));
+        Some((voting.count() as u32, placed.count() as u32))
     }
 
     pub(super) fn level(&self) -> u32 {
@@ -130,6 +158,6 @@ impl Standing {
         let flags = Flags { node: NodeId::numbered(1), roster: roster.clone(), groups: 3, join: false };
         let (incarnation, known, logs) = Default::default();
         let disk = Disk { incarnation, joins: false, bootstrap: None, roster: None, known, logs: &logs };
-        Self::new(plan(flags, disk, None, 0).unwrap(), watch::channel(roster).1, Vec::new())
+        Self::new(plan(flags, disk, None, 0).unwrap(), watch::channel(roster).1, Vec::new(), String::new())
     }
 }

@@ -68,14 +68,13 @@ pub(super) fn open(config: &ServeConfig) -> Result<Started, ServeError> {
     Ok(Started { opened, start, cluster_id, replicas, redis })
 }
 
+pub(super) fn claim(config: &ServeConfig) -> Claim {
+    Claim { node: config.flags.node, cluster: config.flags.cluster_id, groups: config.flags.groups, joins: config.join }
+}
+
 /// Locks and checks the data directory. Also returns the id of the cluster.
 fn examine(config: &ServeConfig) -> Result<(Examined, u64), StorageError> {
-    let claim = Claim {
-        node: config.flags.node,
-        cluster: config.flags.cluster_id,
-        groups: config.flags.groups,
-        joins: config.join,
-    };
+    let claim = claim(config);
     if config.flags.accept_old_copy {
         DataDirectory::accept_old_copy(&config.flags.data_dir, &claim)?;
     }

@@ -21,7 +21,8 @@ use crate::config::Secret;
 use crate::text::printable::escaped;
 
 use super::prompt::is_typed;
-use super::{Exit, Failure, duration, print_answer, print_data};
+use super::{Exit, Failure, print_answer, print_data};
+use crate::text::duration;
 
 /// The addresses that `trine up` uses, so that no argument is needed with it.
 const ENDPOINTS_DEFAULT: &str = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103";

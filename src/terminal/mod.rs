@@ -7,7 +7,6 @@
 //! - The process table shows a secret that is given on the command line; a file or the environment variable hides it.
 
 pub(crate) mod client;
-pub(crate) mod duration;
 pub(crate) mod human;
 pub(crate) mod layout;
 pub(crate) mod output;

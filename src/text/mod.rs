@@ -4,8 +4,10 @@
 //! | --- | --- |
 //! | `printable` | escapes what a terminal would obey |
 //! | `units` | durations and sizes |
+//! | `duration` | reads the durations in flags |
 //! | `missing` | says that a name does not exist, and which one is nearest |
 
+pub(crate) mod duration;
 pub(crate) mod missing;
 pub mod printable;
 pub(crate) mod units;

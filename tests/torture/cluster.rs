@@ -105,6 +105,9 @@ impl<M: Machine> Cluster<M> {
                     replicas::agree(&nodes, group).await?;
                 }
             }
+            for machine in &self.machines {
+                assert!(!machine.data().join("old-copy-1").exists(), "a rebuild hides the damage of a power cut");
+            }
             import::check(&client, &self.ledger).await?;
             check::queues(&client, &self.ledger).await
         };

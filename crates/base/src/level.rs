@@ -97,6 +97,8 @@ pub const COMBINED_WRITES: u32 = 5;
 /// From here on, a put can keep a key's time to live, a batch under the grant of an ephemeral key keeps it ephemeral,
 /// and Redis knows which values are ephemeral.
 pub const KEPT_LIFETIMES: u32 = 5;
+/// From here on, the list of nodes has a table of the replicas, and nodes report to its planner.
+pub const PLACEMENT: u32 = Command::HoldPlacement.level();
 /// From here on, the keys of a former member can be released without touching those of its successor.
 pub const FORMER_OWNERS: u32 = Command::ReleaseKeys.level();
 /// From here on, a queue keeps suspects apart, forgets the deduplication ids of finished sends early, and transfers
@@ -104,6 +106,8 @@ pub const FORMER_OWNERS: u32 = Command::ReleaseKeys.level();
 pub const QUEUE_RULES_V5: u32 = 5;
 /// From here on, the least holding time of a lock also passes during an outage, and in a backup.
 pub const ELAPSED_LEAST_TIMES: u32 = 5;
+/// From here on, replicas ask each other for damaged bodies, and a damaged node is rebuilt from the others.
+pub const REPAIRS: u32 = 5;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

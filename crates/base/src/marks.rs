@@ -111,6 +111,9 @@ rare! {
     CopiesRecalled "cache: a home takes copies back to make room in its directory";
     ValueFetched "cache: a large value is read from the state store";
     SlabCleaned "cache: the current cells of an old slab are written again";
+    SlabsRewritten "repair: all cells are written again, because a slab is damaged";
+    BodyCopied "repair: another replica sends a copy of a damaged body";
+    ReadWaitsForCopy "repair: a read waits for a copy of a damaged body";
     BatchMeetsLine "cache: a batch of writes waits for a key that has copies, an owner or requests";
     CommandsBatched "cache: several commands of a home share an entry";
     WritesCombined "cache: several writes of one key share an entry";

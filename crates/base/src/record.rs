@@ -41,6 +41,11 @@ pub fn body_key(id: u64) -> Vec<u8> {
     [&[prefix::BODY], id.to_be_bytes().as_slice()].concat()
 }
 
+/// The id of the body that has this key, if one has.
+pub fn body_of(key: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(key.strip_prefix(&[prefix::BODY])?.try_into().ok()?))
+}
+
 /// The key of a slab of the cache's cells.
 pub fn slab_key(number: u64) -> Vec<u8> {
     body_key(SLAB_FIRST | number)
@@ -48,7 +53,7 @@ pub fn slab_key(number: u64) -> Vec<u8> {
 
 /// The number of the slab that has this key, if one has.
 pub fn slab_of(key: &[u8]) -> Option<u64> {
-    u64::from_be_bytes(key.strip_prefix(&[prefix::BODY])?.try_into().ok()?).checked_sub(SLAB_FIRST)
+    body_of(key)?.checked_sub(SLAB_FIRST)
 }
 
 /// Whether a machine is restored from this record. The other bodies stay on disk until they are needed.

@@ -73,6 +73,7 @@ impl Node {
             lived_before: false,
             bootstraps: true,
             addresses: None,
+            planning: None,
             roster: Roster { replicas: NODES as u32, nodes, ..Roster::default() },
             founders,
             generation: 0,

@@ -70,7 +70,7 @@
 //! | `replication`, `progress`, `ack_times`, `congestion` | what a leader sends, and what it knows of each follower |
 //! | `membership`, `change` | who takes part, and how that changes |
 //! | `reads` | linearizable reads without a log entry |
-//! | `sending`, `receiving` | snapshots in pieces |
+//! | `sending`, `pace`, `receiving` | snapshots in pieces |
 //! | `log`, `writes`, `snapshot`, `log_clock`, `wall_clock`, `quorum` | building blocks that can be read on their own |
 //!
 //! Each file in `scripts/` shows one scenario.
@@ -102,6 +102,7 @@ mod log;
 mod log_clock;
 mod membership;
 mod message;
+mod pace;
 mod progress;
 mod quorum;
 mod random;
@@ -286,6 +287,12 @@ impl Raft {
         matches!(&self.core.role, RoleState::Leader(leader) if leader.sending.is_some())
     }
 
+    /// The node that is receiving a snapshot from this leader, and the bytes that it has confirmed.
+    pub fn snapshot_progress(&self) -> Option<(NodeId, u64)> {
+        let RoleState::Leader(leader) = &self.core.role else { return None };
+        leader.sending.as_ref().map(sending::Sending::progress)
+    }
+
     /// Supplies the piece that [`Ready::piece_wanted`] asked for. None if the state store has lost its position, so
     /// that the snapshot has to begin again.
     pub fn provide_piece(&mut self, now: Now, number: u64, piece: Option<Piece>) {
@@ -382,6 +389,11 @@ impl Raft {
     /// Whether this replica is being removed, and the others may still need its vote.
     pub fn is_still_needed(&self) -> bool {
         self.core.log.needs_outgoing(self.core.id, self.core.commit)
+    }
+
+    /// The index of the entry with the newest membership.
+    pub fn membership_index(&self) -> Index {
+        self.core.log.membership_index()
     }
 
     /// Whether the newest membership in the log is joint or not yet committed.

@@ -8,8 +8,9 @@
 //! only the last piece knows which entry the state ends with. The log is compacted as if no follower needed it until
 //! then, and afterwards keeps the entries after that one.
 //!
-//! One follower at a time gets a snapshot; the others wait for their turn. If the follower falls silent, everything
-//! begins again under another number.
+//! One follower at a time gets a snapshot; the others wait for their turn. A follower that falls silent keeps its
+//! offset for [`SILENCE_US_MAX`], unless another one is waiting. After that, everything begins again under another
+//! number.
 //!
 //! No follower keeps the turn without taking bytes. One that gives a snapshot up, because its disk is full or it does
 //! not have what came before, or that confirms nothing for [`STALL_US`], has a [`Setback`]: the others go first, and it
@@ -18,11 +19,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trine_base::ids::{Index, Now, ReplicaId};
+use trine_base::ids::{Index, NodeId, Now, ReplicaId};
 use trine_base::marks::{Rare, mark};
 
 use super::common::{RaftCore, RoleState};
 use super::message::{Body, Message, SnapshotMeta};
+use super::pace::Pace;
 use super::progress::{Progress, SendState};
 use super::ready::PieceWanted;
 
@@ -34,6 +36,8 @@ const ROUNDS_UNTIL_LOST: u64 = 4;
 /// How long bytes may stay unconfirmed by a follower that answers heartbeats. It doubles with each setback, so that a
 /// slow disk or link gets its snapshot in the end.
 const STALL_US: u64 = 10_000_000;
+/// How long a snapshot waits for a silent follower. Meanwhile each checkpoint writes all new bodies.
+const SILENCE_US_MAX: u64 = 60_000_000;
 /// The pause after the first setback, the second, and so on. Each attempt may fill the follower's disk for a moment.
 const PAUSES_US: [u64; 4] = [1_000_000, 5_000_000, 20_000_000, 60_000_000];
 
@@ -85,6 +89,9 @@ pub(super) struct Sending {
     sent: Option<u64>,
     /// When they were sent for the first time.
     unconfirmed_since_us: Option<u64>,
+    pace: Pace,
+    /// The follower has been silent since it last confirmed bytes.
+    was_silent: bool,
     /// The state store was asked for a piece.
     asked: bool,
     /// Whether the state store has been asked at all.
@@ -106,6 +113,8 @@ impl Sending {
             offset: 0,
             sent,
             unconfirmed_since_us: None,
+            pace: Pace::new(),
+            was_silent: false,
             asked: false,
             begun: false,
             end,
@@ -116,6 +125,21 @@ impl Sending {
     /// The entry after which the follower will go on, once that is known.
     pub(super) fn end_index(&self) -> Option<Index> {
         self.end.as_ref().map(|end| end.index.max(self.follows_from))
+    }
+
+    pub(super) fn progress(&self) -> (NodeId, u64) {
+        (self.to.node, self.offset)
+    }
+
+    /// Pauses for a follower that has been silent for this long. Returns whether the snapshot is still worth keeping.
+    fn outlasts_silence(&mut self, silent_us: u64) -> bool {
+        self.was_silent = true;
+        self.unconfirmed_since_us = None;
+        // A message that was too large for the link may be the cause.
+        self.pace = Pace::new();
+        // Once the end is known the log cannot be compacted, and it is in memory.
+        let patience_us = if self.end.is_some() { STALL_US } else { SILENCE_US_MAX };
+        self.offset > 0 && silent_us < patience_us
     }
 
     /// Whether the follower still needs the entries after the snapshot, which the log must not discard.
@@ -142,7 +166,7 @@ impl Sending {
             return Some(Body::Piece { number, offset, data: Bytes::new(), end });
         };
         let from = (offset - start) as usize;
-        let to = piece.data.len().min(from + bytes_max);
+        let to = piece.data.len().min(from + bytes_max.min(self.pace.bytes()));
         let end = piece.end.clone().filter(|_| to == piece.data.len());
         Some(Body::Piece { number, offset, data: piece.data.slice(from..to), end })
     }
@@ -186,6 +210,14 @@ impl RaftCore {
         if !leader.sending.as_ref().is_some_and(|sending| is_behind(&sending.to)) {
             let due = |id: &ReplicaId| is_behind(id) && setback(setbacks, *id).is_over(now_us, self.state_bytes);
             let next = leader.followers.keys().copied().filter(due).min_by_key(|id| setback(setbacks, *id).until_us);
+            if next.is_none()
+                && let Some(sending) = &mut leader.sending
+                && let Some(progress) = leader.followers.get(&sending.to)
+                && needs_snapshot(progress)
+                && sending.outlasts_silence(now_us.saturating_sub(progress.heard_us))
+            {
+                return None;
+            }
             leader.sending = next.map(|id| {
                 leader.snapshots_sent += 1;
                 Sending::new(id, leader.snapshots_sent)
@@ -235,14 +267,22 @@ impl RaftCore {
         let Some(sending) = leader.sending.as_mut().filter(ours) else { return };
         let Some(next_offset) = next_offset else {
             mark(Rare::PiecesBegunAgain);
+            // After a silence, the follower has probably restarted. That is no reason to let it wait.
+            if !sending.was_silent {
+                leader.setbacks.entry(from).or_default().add(self.now.mono_us, self.state_bytes);
+            }
             leader.sending = None;
-            leader.setbacks.entry(from).or_default().add(self.now.mono_us, self.state_bytes);
             return;
         };
         let read = sending.pieces.last().map_or(sending.offset, |(start, piece)| start + piece.data.len() as u64);
         if next_offset > sending.offset && next_offset <= read {
+            // An answer after a silence may be for any of several messages, so its time says nothing.
+            if let Some(since_us) = sending.unconfirmed_since_us.take().filter(|_| !sending.was_silent) {
+                let bytes = (next_offset - sending.offset) as usize;
+                sending.pace.on_confirmed(bytes, self.now.mono_us.saturating_sub(since_us), self.config.heartbeat_us);
+            }
             sending.offset = next_offset;
-            sending.unconfirmed_since_us = None;
+            sending.was_silent = false;
             sending.pieces.retain(|(start, piece)| start + piece.data.len() as u64 > next_offset);
             // After the last bytes the follower needs time to install the snapshot, so it is asked a little later.
             sending.sent = (sending.pieces.is_empty() && sending.end.is_some()).then_some(leader.round);

@@ -25,6 +25,7 @@ use trine_core::ids::{GroupId, NodeId, ReplicaId};
 use trine_core::node::Roster;
 use trine_core::node::effect::{Input, RequestId};
 use trine_core::node::roster::Addresses;
+use trine_core::node::start::Flags;
 
 /// The shortest and longest time between two steps of a task.
 const POLL_INTERVAL_US: (u64, u64) = (100_000, 400_000);
@@ -161,6 +162,10 @@ impl Cluster {
     /// Starts a node with an empty disk. All that it knows of the cluster is in its flags.
     pub(super) fn start_with_empty_disk(&mut self, node_index: NodeIndex) -> Check {
         let flags = self.flags_for_empty_disk(node_index);
+        self.start_empty_with(node_index, flags)
+    }
+
+    pub(super) fn start_empty_with(&mut self, node_index: NodeIndex, flags: Flags) -> Check {
         let node = &mut self.nodes[node_index];
         node.reincarnate(flags, &mut self.random);
         node.disk = NodeDisk::new(self.swarm.disk.clone());
@@ -245,7 +250,7 @@ impl Cluster {
     }
 
     /// Sends a request to a random node. Nobody waits for the answer.
-    fn ask_any_node(&mut self, group: GroupId, request: Request) -> Check {
+    pub(super) fn ask_any_node(&mut self, group: GroupId, request: Request) -> Check {
         let up: Vec<NodeIndex> = (0..self.nodes.len()).filter(|node_index| self.nodes[*node_index].is_up()).collect();
         if up.is_empty() {
             return Ok(());
@@ -258,7 +263,10 @@ impl Cluster {
     }
 
     /// Whether the members of every group match the roster, as the group's leader sees it.
-    fn is_settled(&self, roster: &Roster) -> bool {
+    pub(super) fn is_settled(&self, roster: &Roster) -> bool {
+        if roster.table.as_ref().is_some_and(|table| table.is_outdated) {
+            return false;
+        }
         (0..self.swarm.groups).map(GroupId).all(|group| {
             let voters: BTreeSet<ReplicaId> = roster.placement(group, false).into_iter().collect();
             let members: BTreeSet<ReplicaId> = roster.placement(group, true).into_iter().collect();

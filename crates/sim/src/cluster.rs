@@ -15,6 +15,7 @@ use super::availability::{Availability, CallerEvent, Outage};
 use super::checker::load::LoadChecker;
 use super::checker::raft::{COMPARED_EVERY, RaftChecker, hash_of};
 use super::checker::{Check, Services};
+use super::damage::Damage;
 use super::disk::{Finished, NodeDisk, StateWork, Thread};
 use super::faults::Fault;
 use super::flights::{Flights, Sending};
@@ -35,6 +36,7 @@ use super::turns::Turns;
 use super::versions::Versions;
 use super::workload::Workload;
 use super::write_modes::{Wrapped, WriteMode};
+use super::zones::{Resting, ZoneFault};
 use trine_core::cache::Found;
 use trine_core::ids::{GroupId, Incarnation, NodeId};
 use trine_core::node::effect::{Effects, Input, RequestId};
@@ -89,8 +91,12 @@ pub(crate) enum Event {
     Redis(RedisEvent),
     /// A fault strikes.
     Fault(Fault),
+    /// A body may be damaged, and the rebuilds of damaged nodes go on.
+    Damage,
     /// The long fault of the seed strikes.
     LongFault(LongFault),
+    /// A fault of a seed with zones strikes.
+    ZoneFault(ZoneFault),
     /// The outage of the seed begins.
     Outage(Outage),
     /// A client that measures availability takes a step.
@@ -174,6 +180,7 @@ pub(crate) struct Cluster {
     pub(crate) turns: Turns,
     pub(crate) versions: Versions,
     pub(crate) old_copies: OldCopies,
+    pub(crate) damage: Damage,
     /// Decides when hazards strike.
     pub(crate) hazard_random: Random,
     pub(crate) hang_ups: HangUps,
@@ -181,6 +188,7 @@ pub(crate) struct Cluster {
     pub(crate) outsider: Outsider,
     pub(crate) load: LoadChecker,
     pub(crate) availability: Availability,
+    pub(crate) resting: Resting,
     pub(crate) seed: u64,
 }
 
@@ -194,14 +202,18 @@ impl Cluster {
             None => {
                 swarm.choose_features(seed);
                 swarm.choose_hazards(seed);
+                if options.damage {
+                    swarm.use_damage();
+                }
                 swarm.choose_mistakes(seed);
                 if options.transfers {
                     swarm.use_transfers();
                 } else if options.workflows {
                     swarm.use_workflows();
-                } else {
+                } else if !options.zones && !options.damage {
                     swarm.choose_outage(seed, options.outage);
                 }
+                swarm.choose_zones(seed, options.zones);
             }
         }
         let may_restart_nodes = !swarm.hazards.steady && swarm.hazards.outage.is_none();
@@ -220,6 +232,7 @@ impl Cluster {
         Self {
             network: Network::new(node_count, swarm.network.clone()),
             workload: Workload::new(&swarm, &mut random),
+            damage: Damage::new(seed, &swarm, options.adjust.is_none() && may_restart_nodes),
             load: LoadChecker::new(swarm.sessions),
             services: Services::new(&swarm),
             options: Options { faulty_us: options.faulty_us + swarm.long_fault_us(), ..options.clone() },
@@ -245,6 +258,7 @@ impl Cluster {
             wrapped_writes: Wrapped::default(),
             outsider: Outsider::default(),
             availability: Availability::default(),
+            resting: None,
             seed,
         }
     }
@@ -261,6 +275,7 @@ impl Cluster {
             }
         }
         self.schedule_faults();
+        self.schedule_damage();
         self.schedule_redis();
         self.schedule_near();
         self.schedule_operator();
@@ -336,7 +351,9 @@ impl Cluster {
             Event::Near(event) => self.near(event)?,
             Event::Redis(event) => self.redis(event),
             Event::Fault(fault) => self.inject_fault(fault)?,
+            Event::Damage => self.damage_and_rebuild()?,
             Event::LongFault(fault) => self.inject_long_fault(fault),
+            Event::ZoneFault(fault) => self.inject_zone_fault(fault)?,
             Event::Outage(outage) => self.begin_outage(outage)?,
             Event::Caller(event) => self.caller(event)?,
             Event::CheckAvailability(outage) => self.check_availability(outage)?,
@@ -409,7 +426,8 @@ impl Cluster {
         let mut state = self.seed ^ (node_index as u64) << 32 ^ u64::from(group.0) << 40 ^ boot << 48;
         let setup =
             Setup::of(start, group, self.versions.build(node.next_version), split_mix(&mut state), self.timing());
-        let setup = Setup { redis: self.swarm.redis.is_some(), generation: GENERATION, ..setup };
+        let planning = self.planning(node_index);
+        let setup = Setup { redis: self.swarm.redis.is_some(), planning, generation: GENERATION, ..setup };
         match self.swarm.mistakes {
             Some(_) => setup,
             // Without handshakes no node learns that the other founders are there, so the cluster begins as 0.1.1 began
@@ -425,6 +443,7 @@ impl Cluster {
         let silent_us = if self.options.adjust.is_some() { u64::MAX } else { Timing::default().silent_us };
         let mut timing = Timing { commit_notice_delay_us, auto_upgrade_us, silent_us, ..self.swarm.bounds.clone() };
         timing.first_leads = false;
+        timing.scrub = self.damage.scrub;
         timing.slabs_slack_bytes = timing.retain_bytes;
         // Where chunks are small, a restore takes several ticks as well.
         timing.restore_bytes_max = 32 * timing.snapshot_chunk_bytes;
@@ -470,6 +489,7 @@ impl Cluster {
             let rests = node.replicas.get(&group).is_some_and(|replica| replica.rests_until_us(now).is_some());
             if !rests && !node.starved.contains_key(&group) {
                 self.handle(node_index, group, Input::Tick)?;
+                self.pass_report(node_index, group);
             }
         }
         Ok(())

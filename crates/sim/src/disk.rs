@@ -14,12 +14,12 @@ use bytes::Bytes;
 
 use super::swarm::DiskFaults;
 use trine_core::bugs::{self, Bug};
-use trine_core::ids::GroupId;
+use trine_core::ids::{GroupId, Index};
 use trine_core::node::effect::{Checkpoint, Fetch, Input, SnapshotIo, Write};
 use trine_core::raft::{HardState, Snapshot};
 use trine_core::random::Random;
 use trine_storage::simulated::{ByteDisk, Failing, SimDisk, SimulatedDisk};
-use trine_storage::{Pieces, Recovered, StorageError};
+use trine_storage::{Pieces, Recovered, StorageError, answer_fetch_from};
 
 /// The two storage threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,6 +151,16 @@ impl NodeDisk {
         rotten
     }
 
+    /// Flips a bit in a stored body; returns false if no file has it.
+    pub(crate) fn rot_body(&mut self, group: GroupId, id: Index, random: &mut Random) -> bool {
+        self.disk.rot_body(group, id, &mut |bound| random.below(bound))
+    }
+
+    /// Like [`NodeDisk::read`], but tells a damaged body from a missing one.
+    pub(crate) fn read_body(&mut self, group: GroupId, id: Index) -> Result<Option<Bytes>, StorageError> {
+        self.disk.state().read(group, &trine_core::node::body_key(id))
+    }
+
     /// The disk finishes nothing before that time.
     pub(crate) fn stall(&mut self, until_us: u64) {
         self.stalled_until_us = self.stalled_until_us.max(until_us);
@@ -251,7 +261,12 @@ impl NodeDisk {
             StateWork::Checkpoint(checkpoint) => {
                 unless_swallowed(self.disk.state().sync())?;
                 // One piece at a time, so that a crash can strike in between.
-                unless_swallowed(self.disk.state().reclaim().map(drop))?;
+                match self.disk.state().reclaim() {
+                    Err(StorageError::DamagedBody { group, id, .. }) => {
+                        finished.inputs.push((group, Input::Damaged { id }))
+                    }
+                    reclaimed => unless_swallowed(reclaimed.map(drop))?,
+                }
                 if let Some(bytes_max) = checkpoint.snapshot_bytes_max {
                     let snapshot = self.disk.state().snapshot(checkpoint.group, bytes_max)?;
                     finished.inputs.push((checkpoint.group, Input::StateRead { snapshot }));
@@ -266,10 +281,8 @@ impl NodeDisk {
                 let done = self.threads.pieces.work(self.disk.state(), group, &work)?;
                 finished.inputs.extend(done.map(|done| (group, Input::SnapshotIoDone(done))));
             }
-            StateWork::Fetch(Fetch { group, ticket, keys }) => {
-                let read = |key: Vec<u8>| self.disk.state().read(group, &key).map(|value: Option<Bytes>| (key, value));
-                let records = keys.into_iter().map(read).collect::<Result<_, _>>()?;
-                finished.inputs.push((group, Input::Fetched { ticket, records }));
+            StateWork::Fetch(fetch) => {
+                finished.inputs.push((fetch.group, answer_fetch_from(self.disk.state(), &fetch)?))
             }
         }
         Ok(finished)
@@ -316,7 +329,6 @@ fn unless_swallowed(result: Result<(), StorageError>) -> Result<(), StorageError
 #[cfg(test)]
 mod tests {
     use super::*;
-    use trine_core::ids::Index;
     use trine_core::raft::{Entry, Persist};
 
     fn entry_write(sequence: u64, index: Index) -> Write {

@@ -7,7 +7,7 @@ use super::cluster::{Cluster, Event, Phase, Repair};
 use super::network::NodeIndex;
 use super::node::{Halted, leader};
 use super::partitions::{SHAPES, Shape};
-use super::{availability, churn, hazards, long_faults, mistakes};
+use super::{availability, churn, hazards, long_faults, mistakes, zones};
 use trine_core::cache::LineChange;
 use trine_core::ids::{GroupId, NodeId};
 use trine_core::node::Replica;
@@ -75,8 +75,10 @@ pub fn fault_names() -> Vec<&'static str> {
         &[NEW_LEADER_DIES],
         &churn::TASKS,
         &mistakes::NAMES,
+        &super::damage::NAMES,
         &hazards::NAMES,
         &long_faults::NAMES,
+        &zones::NAMES,
     ]
     .concat()
 }
@@ -117,6 +119,7 @@ impl Cluster {
         FAULTS.into_iter().for_each(|(fault, _)| self.schedule_fault(fault));
         self.schedule_long_fault();
         self.schedule_outage();
+        self.schedule_zone_faults();
     }
 
     fn schedule_fault(&mut self, fault: Fault) {

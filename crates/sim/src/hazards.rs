@@ -69,6 +69,8 @@ pub struct Hazards {
     pub long_fault: Option<LongFault>,
     /// The only fault of a seed in which availability is checked.
     pub outage: Option<Outage>,
+    /// The number of zones, in a seed in which nodes die for good and the planner is checked.
+    pub zones: Option<usize>,
 }
 
 impl Swarm {

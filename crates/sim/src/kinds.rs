@@ -38,7 +38,7 @@ kinds! {
     to_home: Register Renew BusRd BusRdX WriteBack Release SnoopAck Leave FillLease FillReturn Audit Report;
     to_node: NotHome Registered Renewed Lapsed Filled Owned ReadFailed WriteFailed WrittenBack Released SnoopRd SnoopInv
         FillAnswered Audited;
-    others: Forward Answer OutOfOrder Roster Probe Room Uses;
+    others: Forward Answer OutOfOrder Roster Probe Room Uses NodeReport BodyWanted BodyCopy;
 }
 
 /// Distinguishes a message from others of its kind, for the hash of the trace.
@@ -46,7 +46,10 @@ pub(crate) fn detail(message: &GroupMessage) -> u64 {
     match message {
         GroupMessage::Raft(raft) => raft.term,
         GroupMessage::Bus(_) | GroupMessage::Moved(_) | GroupMessage::Room(_) | GroupMessage::Uses(_) => 0,
+        GroupMessage::NodeReport(_) => 0,
         GroupMessage::Forward(forward) => forward.id,
+        GroupMessage::BodyWanted(id) => *id,
+        GroupMessage::BodyCopy(copy) => copy.id,
         GroupMessage::Answer(answer) => answer.id,
         GroupMessage::OutOfOrder(number) | GroupMessage::Probe(number) => *number,
         GroupMessage::Roster(roster) => roster.version,

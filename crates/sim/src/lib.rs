@@ -57,6 +57,7 @@
 //! - A machine reboots, and its monotonic clock is reset. Groups shrink to one voter, who restarts at that moment.
 //! - Another program writes to Redis (`outsider`). Redis is full or fails reads, and its connection drops notices.
 //! - In one seed of thirteen a process or a machine pauses, or links are cut, for up to 90 s (`long_faults`).
+//! - In one seed of twelve the nodes have zones, die for good and flap, and the planner must come to rest (`zones`).
 //! - A few seeds have nodes that are 170 ms of round trip apart, and a few have no fault of a node, link or disk.
 //!
 //! One seed in ten has a single lasting fault instead, such as a slow disk or narrow links (`availability`).
@@ -90,6 +91,7 @@
 //!   and in order, and everything arrives after the faults.
 //! - For steps, likewise: no outcome changes, no signal or result is lost, no call is sent twice, no bulk retry runs a
 //!   call that was given up, and every job that waits is woken.
+//! - For damage: a damaged body ends no node and is repaired in the end, and a rebuild gives up no write.
 //! - For load: no step is busy with the state for an election timeout, no command is proposed while it is under way,
 //!   and no wait holds back the results of short commands.
 //! - For availability, in the seeds with a single fault: while a majority is healthy, each client is served within 3 s.
@@ -133,6 +135,7 @@ pub(crate) mod checker;
 mod churn;
 mod clients;
 mod cluster;
+mod damage;
 mod disk;
 mod faults;
 mod flights;
@@ -161,6 +164,7 @@ mod turns;
 mod versions;
 mod workload;
 mod write_modes;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};

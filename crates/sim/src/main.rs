@@ -6,6 +6,8 @@
 //!   trine-sim --seeds 10000 --outages      gives each seed one lasting fault, and checks availability too
 //!   trine-sim --seeds 10000 --transfers    gives each seed moves and topics
 //!   trine-sim --seeds 10000 --workflows    gives each seed jobs with steps, signals and calls
+//!   trine-sim --seeds 10000 --zones        gives each seed zones and lasting deaths, and checks the planner
+//!   trine-sim --seeds 10000 --damage       gives each seed damaged bodies, and most a damaged log
 //!   trine-sim --seed 4711 --trace          runs one seed, one line per event
 //!   trine-sim --bugs                       plants each known bug and counts the seeds until one finds it
 //! ```
@@ -75,6 +77,12 @@ struct Arguments {
     /// Give every seed jobs with steps, signals and calls. Otherwise one seed in twelve has them.
     #[arg(long, conflicts_with_all = ["bugs", "bug", "world_of", "outages", "transfers"])]
     workflows: bool,
+    /// Give every seed zones and lasting deaths, and check the planner. Otherwise one seed in twelve has them.
+    #[arg(long, conflicts_with_all = ["bugs", "bug", "world_of", "outages", "transfers", "workflows"])]
+    zones: bool,
+    /// Give every seed damaged bodies, and most a node that has to rebuild itself.
+    #[arg(long, conflicts_with_all = ["bugs", "bug", "world_of", "outages", "transfers", "zones"])]
+    damage: bool,
     /// Go on past failing seeds: print a line for each, and list them at the end.
     #[arg(long, conflicts_with_all = ["seed", "bugs", "bug"])]
     keep_going: bool,
@@ -254,6 +262,8 @@ fn check(arguments: &Arguments, options: &Options) -> ExitCode {
         let world = world.or(arguments.outages.then(|| " --outages".to_owned()));
         let world = world.or(arguments.transfers.then(|| " --transfers".to_owned()));
         let world = world.or(arguments.workflows.then(|| " --workflows".to_owned()));
+        let world = world.or(arguments.zones.then(|| " --zones".to_owned()));
+        let world = world.or(arguments.damage.then(|| " --damage".to_owned()));
         explain(&again, &what, &world.unwrap_or_default());
         println!("{}, then this one failed", sum.line(took));
         return ExitCode::FAILURE;
@@ -335,6 +345,8 @@ fn main() -> ExitCode {
             outage: arguments.outages,
             transfers: arguments.transfers,
             workflows: arguments.workflows,
+            zones: arguments.zones,
+            damage: arguments.damage,
             ..Options::default()
         },
         |_| bugs[0].options(),

@@ -11,6 +11,7 @@ use super::swarm::RATE_PPM_MAX;
 use trine_core::cache::Lines;
 use trine_core::ids::{GroupId, Incarnation, Index, NodeId, Now, Term};
 use trine_core::node::effect::{Effects, Input, RequestId};
+use trine_core::node::placement::GroupReport;
 use trine_core::node::roster::{Addresses, Listed};
 use trine_core::node::start::Flags;
 use trine_core::node::{Replica, Roster};
@@ -126,7 +127,9 @@ pub(crate) struct Node {
     pub(crate) lines: BTreeMap<GroupId, Lines>,
     /// The index at which each replica's state was last compared with that of the others.
     pub(crate) compared: BTreeMap<GroupId, Index>,
-    /// Its disk is damaged, so it never starts again.
+    /// The report of each replica that group 0 has been given.
+    pub(crate) reports: BTreeMap<GroupId, Option<GroupReport>>,
+    /// Its disk is damaged or its machine is dead, so it never starts again.
     pub(crate) lost: bool,
     /// It is not part of the cluster: not yet, or no longer.
     pub(crate) absent: bool,
@@ -189,6 +192,7 @@ impl Node {
             disk,
             replicas: BTreeMap::new(),
             compared: BTreeMap::new(),
+            reports: BTreeMap::new(),
             lines: BTreeMap::new(),
             lost: false,
             absent: false,
@@ -231,6 +235,7 @@ impl Node {
         self.disk.die(random, power);
         self.replicas.clear();
         self.compared.clear();
+        self.reports.clear();
         self.lines.clear();
         self.paused = None;
         self.machine_paused_us = None;

@@ -44,8 +44,16 @@ impl Cluster {
         if let Some(audit) = self.audit.as_mut().filter(|audit| audit.is_done() && audit.ends.is_empty()) {
             audit.ends = jobs::groups(&self.swarm).map(|group| (group, self.consensus.committed(group))).collect();
         }
+        let is_placed = self.is_planner_at_rest()?;
+        let is_repaired = self.phase == Phase::Healing && self.is_damage_repaired()?;
         match self.phase {
-            Phase::Healing if self.flights.is_empty() && self.operator.is_idle() && self.is_roster_right() => {
+            Phase::Healing
+                if is_placed
+                    && is_repaired
+                    && self.flights.is_empty()
+                    && self.operator.is_idle()
+                    && self.is_roster_right() =>
+            {
                 self.restore_if_due()?;
                 self.begin_audit()
             }
@@ -61,7 +69,10 @@ impl Cluster {
 
     /// The audit asks one question after the other, so it takes longer between distant nodes.
     fn healing_us_max(&self) -> u64 {
-        self.options.healing_us_max * if self.swarm.hazards.distant { 4 } else { 1 }
+        let distance = if self.swarm.hazards.distant { 4 } else { 1 };
+        // The planner moves one replica after the other.
+        let moves = if self.swarm.hazards.zones.is_some() { 2 } else { 1 };
+        self.options.healing_us_max * distance * moves
     }
 
     fn begin_audit(&mut self) {
@@ -115,6 +126,7 @@ impl Cluster {
 
     fn describe_open_work(&self) -> String {
         let mut open: Vec<String> = self.flights.open().map(debug_short).collect();
+        open.extend(self.damage.open());
         if let Some(audit) = &self.audit {
             open.extend(audit.open());
         }

@@ -1,8 +1,9 @@
 //! Nodes whose disks fail.
 //!
 //! An error that the seed asked for stops the process at once. It restarts later from what is durable. If a starting
-//! node finds damaged data, it never runs again: it could have forgotten a vote. The other nodes have to manage without
-//! it, so bits flip on so few nodes that every group can.
+//! node finds damaged data, it never runs on that disk again: it could have forgotten a vote. Unless it is rebuilt
+//! (`damage`), the other nodes have to manage without it. So bits flip on so few nodes
+//! that every group can.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +32,13 @@ impl Cluster {
 
     /// Stops the process after a disk error. An error that the seed did not ask for is a violation.
     pub(crate) fn disk_failed(&mut self, node_index: NodeIndex, error: &StorageError) -> Check {
+        // Only a start cannot get around a damaged body, if that is a slab.
+        let is_corrupt = match error {
+            StorageError::DamagedBody { .. } => !self.nodes[node_index].is_up(),
+            _ => matches!(error, StorageError::Corrupt { .. }),
+        };
         let disk = &mut self.nodes[node_index].disk;
-        let damaged = matches!(error, StorageError::Corrupt { .. }) && disk.is_rotten;
+        let damaged = is_corrupt && disk.is_rotten;
         let refused = (matches!(error, StorageError::Io { .. }) || error.is_retryable()) && disk.is_failing();
         if !damaged && !refused {
             return Err(format!("the disk of node {node_index}: {error}"));
@@ -45,6 +51,7 @@ impl Cluster {
         self.nodes[node_index].disk.fix();
         if damaged {
             self.nodes[node_index].lost = true;
+            self.damage.note_refused_start(node_index);
             return Ok(());
         }
         self.start_later(node_index);
@@ -77,10 +84,12 @@ impl Cluster {
     }
 
     /// Whether every group keeps a majority of undamaged voters without that node.
-    fn may_lose(&self, node_index: NodeIndex) -> bool {
+    pub(crate) fn may_lose(&self, node_index: NodeIndex) -> bool {
         let count = self.nodes.len();
         let voters = count.min(self.swarm.replicas);
-        let unsound = |at: NodeIndex| at == node_index || self.nodes[at].lost || self.nodes[at].disk.is_rotten;
+        let unsound = |at: NodeIndex| {
+            at == node_index || self.nodes[at].lost || self.nodes[at].disk.is_rotten || self.damage.is_rebuilding(at)
+        };
         (0..self.swarm.groups as usize).all(|group| {
             let lost = (0..voters).filter(|offset| unsound((group + offset) % count)).count();
             2 * lost < voters

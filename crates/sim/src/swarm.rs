@@ -49,6 +49,10 @@ pub struct Options {
     pub transfers: bool,
     /// The same for [workflows](Swarm::workflows).
     pub workflows: bool,
+    /// Whether the seed gets [zones](Hazards::zones) in any case, and so no outage.
+    pub zones: bool,
+    /// Whether the seed gets damaged data in any case, and so no outage.
+    pub damage: bool,
 }
 
 impl Default for Options {
@@ -61,6 +65,8 @@ impl Default for Options {
             outage: false,
             transfers: false,
             workflows: false,
+            zones: false,
+            damage: false,
         }
     }
 }

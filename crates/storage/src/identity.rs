@@ -10,6 +10,7 @@
 //! <data>/backed-up   when the cluster was last backed up, as far as this node has heard
 //! <data>/restoring   exists while a backup is being restored; no node uses such a directory
 //! <data>/recovering  the same during `trine recover`
+//! <data>/rebuilding  exists from when a damaged node sets its data aside until it votes again
 //! <data>/log/        the segments
 //! <data>/state/      sled
 //! <data>/old-copy-1/ what was here when the disk turned out to be an old copy, or damaged
@@ -47,7 +48,7 @@ use super::lives::Lives;
 use super::lock::{Locked, lock_file};
 use super::permissions::{DirectoryAccess, restrict_permissions};
 use super::recovery::Recovery;
-use super::{last_backup, outdated};
+use super::{last_backup, outdated, rebuilding};
 
 /// The format of a new data directory. Every version of the program reads it.
 pub const FORMAT_VERSION: u32 = 1;
@@ -223,8 +224,18 @@ impl DataDirectory {
     /// Whether a node keeps a file or a folder of this name in its directory.
     pub fn has_name(name: &str) -> bool {
         let name = name.strip_suffix(".new").unwrap_or(name);
-        let files =
-            [last_backup::FILE, "founding", "identity", "lives", "lock", "nodes", "peers", outdated::MOVING, RESTORING];
+        let files = [
+            last_backup::FILE,
+            "founding",
+            "identity",
+            "lives",
+            "lock",
+            "nodes",
+            "peers",
+            outdated::MOVING,
+            rebuilding::FILE,
+            RESTORING,
+        ];
         files.contains(&name) || ["log", "state"].contains(&name) || name.starts_with(outdated::FOLDER)
     }
 

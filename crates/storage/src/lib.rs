@@ -27,8 +27,8 @@
 //! - A start that refuses has changed nothing.
 //!
 //! # Caveats
-//! - A node that refuses to start must come back with a new data directory, as a new incarnation. Nothing is repaired
-//!   in place.
+//! - A node that refuses to start must come back with a new data directory, as a new incarnation. Only single
+//!   bodies are repaired in place, by a checkpoint that writes them again.
 //! - A disk that reports a sync it has not done is believed.
 //! - On a full disk a step waits for free space if it is known in time that it would not fit
 //!   ([`StorageError::NoSpace`]). Any other error of a full disk stops the node.
@@ -36,6 +36,7 @@
 mod assemble;
 pub mod backup;
 pub mod bodies;
+mod fetch;
 mod files;
 mod fold;
 pub mod identity;
@@ -48,6 +49,7 @@ mod outdated;
 mod permissions;
 mod pieces;
 mod reading;
+mod rebuilding;
 mod recovery;
 pub mod redis;
 mod restore;
@@ -68,6 +70,7 @@ use bytes::Bytes;
 
 pub use assemble::{Examined, Opened, StorageOptions, Stores, assemble, examine, open, read_records};
 pub use bodies::{Bodies, BodyBytes};
+pub use fetch::{answer_fetch, answer_fetch_from};
 pub use files::{is_empty, names_in, sync_ancestors};
 pub use fold::{Inconsistency, LogRecovered};
 pub use identity::{Claim, DataDirectory, Identity};
@@ -78,6 +81,7 @@ pub use log::{LogOptions, SegmentLog};
 pub use permissions::{DirectoryAccess, restrict_permissions};
 pub use pieces::Pieces;
 pub use reading::StateReading;
+pub use rebuilding::Rebuilding;
 pub use recovery::{Plan as RecoveryPlan, Recovery};
 pub use restore::Restoring;
 pub use sled_store::SledStore;
@@ -85,14 +89,15 @@ pub use state_disk::{StateDisk, StateOptions};
 pub use state_reader::{LookupResult, ScannedRecord, StateReader};
 pub use stats::{SYNC_BUCKETS_US, StorageStats, SyncTimes};
 
-use trine_core::ids::GroupId;
+use trine_core::ids::{GroupId, Index};
 pub use trine_core::node::{Records, Recovered};
 
 use trine_core::node::effect::{Checkpoint, Write};
 use trine_core::raft::{Snapshot, SnapshotMeta};
 use trine_core::record::{self, Change};
 
-/// Any of these errors but [`StorageError::NoSpace`] stops the node: an acknowledgement could otherwise rest on nothing.
+/// Any of these errors but [`StorageError::NoSpace`] and [`StorageError::DamagedBody`] stops the node: an
+/// acknowledgement could otherwise rest on nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// The operating system reported an error.
@@ -107,6 +112,16 @@ pub enum StorageError {
     #[error("{what}")]
     Corrupt {
         /// Where the damage is, and what was expected.
+        what: String,
+    },
+    /// One body cannot be read. The store goes on working, and a checkpoint can replace the body.
+    #[error("{what}")]
+    DamagedBody {
+        /// The group of the body.
+        group: GroupId,
+        /// Its id.
+        id: Index,
+        /// Where the damage is.
         what: String,
     },
     /// The directory belongs to another process, node, cluster or format.
@@ -131,14 +146,14 @@ impl StorageError {
                 matches!(source.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
             }
             Self::NoSpace { .. } => true,
-            Self::Corrupt { .. } | Self::Refused { .. } => false,
+            Self::Corrupt { .. } | Self::DamagedBody { .. } | Self::Refused { .. } => false,
         }
     }
 
     /// Whether the disk has failed, or its data is damaged.
     pub fn is_damage(&self) -> bool {
         match self {
-            Self::Corrupt { .. } => true,
+            Self::Corrupt { .. } | Self::DamagedBody { .. } => true,
             Self::Io { source, .. } => {
                 matches!(source.kind(), std::io::ErrorKind::InvalidData | std::io::ErrorKind::UnexpectedEof)
                     || rustix::io::Errno::from_io_error(source) == Some(rustix::io::Errno::IO)
@@ -258,7 +273,7 @@ pub trait StateStore {
     /// Does one piece of the work that can wait, which frees disk space. Returns true if there is more to do.
     ///
     /// # Errors
-    /// If the disk fails.
+    /// If the disk fails. After [`StorageError::DamagedBody`], the next call goes on with other work.
     fn reclaim(&mut self) -> Result<bool, StorageError> {
         Ok(false)
     }

@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_core::ids::GroupId;
+use trine_core::ids::{GroupId, Index};
 use trine_core::marks::{Rare, mark};
 use trine_core::node::effect::{Checkpoint, SnapshotIo, SnapshotIoDone};
 use trine_core::raft::{Piece, PieceWanted, SnapshotMeta, Stage};
@@ -73,29 +73,30 @@ impl Reader {
 }
 
 impl Sending {
-    /// Reads the next piece, of `bytes_max` bytes and what the last record has beyond them. Returns its bytes, and
-    /// whether it is the last.
+    /// Reads the next piece, of `bytes_max` bytes and what the last record has beyond them. Returns whether it is
+    /// the last. After an error, `bytes` has the records so far, and the next call goes on behind them.
     fn read(
         &mut self,
         store: &(impl StateStore + ?Sized),
         group: GroupId,
         bytes_max: usize,
-    ) -> Result<(Vec<u8>, bool), StorageError> {
-        let mut bytes = Vec::new();
+        bytes: &mut Vec<u8>,
+    ) -> Result<bool, StorageError> {
         while bytes.len() < bytes_max {
             let (bodies, last) = match &self.reader {
                 Reader::Bodies(last) if self.changed.len() < CHANGED_SOON => (true, last),
                 Reader::Others(last) if self.changed.len() < CHANGED_SOON => (false, last),
                 _ => {
-                    let Some(key) = self.changed.pop_first() else { break };
-                    let value = store.read(group, &key)?;
-                    record::push_change(&mut bytes, &key, value.as_deref());
+                    let Some(key) = self.changed.first() else { break };
+                    let value = store.read(group, key)?;
+                    record::push_change(bytes, key, value.as_deref());
+                    self.changed.pop_first();
                     continue;
                 }
             };
             let part = Part { staged: false, bodies };
             let records = store.part(group, part, last.as_deref(), bytes_max - bytes.len())?;
-            records.iter().for_each(|(key, value)| record::push_change(&mut bytes, key, Some(value)));
+            records.iter().for_each(|(key, value)| record::push_change(bytes, key, Some(value)));
             self.reader = match records.into_iter().next_back() {
                 Some((key, _)) if bodies => Reader::Bodies(Some(key)),
                 Some((key, _)) => Reader::Others(Some(key)),
@@ -103,7 +104,7 @@ impl Sending {
                 None => Reader::Done,
             };
         }
-        Ok((bytes, self.reader == Reader::Done && self.changed.is_empty()))
+        Ok(self.reader == Reader::Done && self.changed.is_empty())
     }
 }
 
@@ -143,10 +144,8 @@ impl Pieces {
         work: &SnapshotIo,
     ) -> Result<Option<SnapshotIoDone>, StorageError> {
         Ok(Some(match work {
-            SnapshotIo::Read(wanted) => {
-                let piece = self.read(store, group, *wanted)?;
-                SnapshotIoDone::Read { number: wanted.number, piece }
-            }
+            SnapshotIo::Read(wanted) => self.read(store, group, *wanted)?,
+            SnapshotIo::Scrub { after, bytes_max } => scrub(store, group, *after, *bytes_max)?,
             SnapshotIo::Stage(stage) => {
                 let readable = self.stage(store, group, stage)?;
                 SnapshotIoDone::Staged { ticket: stage.ticket, readable }
@@ -167,21 +166,33 @@ impl Pieces {
         store: &(impl StateStore + ?Sized),
         group: GroupId,
         wanted: PieceWanted,
-    ) -> Result<Option<Piece>, StorageError> {
-        let Some(complete) = self.complete.get(&group) else { return Ok(None) };
+    ) -> Result<SnapshotIoDone, StorageError> {
+        let number = wanted.number;
+        let begin_again = SnapshotIoDone::Read { number, piece: None };
+        let Some(complete) = self.complete.get(&group) else { return Ok(begin_again) };
         if wanted.first {
             let sending = Sending { number: wanted.number, reader: Reader::Bodies(None), changed: BTreeSet::new() };
             self.sending.insert(group, sending);
         }
         let Some(sending) = self.sending.get_mut(&group).filter(|sending| sending.number == wanted.number) else {
-            return Ok(None);
+            return Ok(begin_again);
         };
-        let (bytes, is_last) = sending.read(store, group, wanted.bytes_max)?;
+        let mut bytes = Vec::new();
+        let is_last = match sending.read(store, group, wanted.bytes_max, &mut bytes) {
+            Err(StorageError::DamagedBody { id, .. }) => {
+                return Ok(SnapshotIoDone::ReadUpToDamage {
+                    number,
+                    piece: Piece { data: bytes.into(), end: None },
+                    id,
+                });
+            }
+            read => read?,
+        };
         let end = is_last.then(|| complete.clone());
         if is_last {
             self.sending.remove(&group);
         }
-        Ok(Some(Piece { data: bytes.into(), end }))
+        Ok(SnapshotIoDone::Read { number, piece: Some(Piece { data: bytes.into(), end }) })
     }
 
     /// Writes the records in a piece. Returns false if there is something else in it.
@@ -211,4 +222,20 @@ impl Pieces {
         self.incomplete.insert(group, rest);
         Ok(true)
     }
+}
+
+/// Reads the next bodies as for a snapshot, only to check them.
+fn scrub(
+    store: &(impl StateStore + ?Sized),
+    group: GroupId,
+    after: Index,
+    bytes_max: usize,
+) -> Result<SnapshotIoDone, StorageError> {
+    let bodies =
+        match store.part(group, Part { staged: false, bodies: true }, Some(&record::body_key(after)), bytes_max) {
+            Err(StorageError::DamagedBody { id, .. }) => return Ok(SnapshotIoDone::ScrubbedUpToDamage { id }),
+            read => read?,
+        };
+    let last = bodies.last().and_then(|(key, _)| record::body_of(key));
+    Ok(SnapshotIoDone::Scrubbed { last, bytes: bodies.iter().map(|(_, body)| body.len() as u64).sum() })
 }

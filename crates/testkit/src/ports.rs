@@ -26,7 +26,7 @@ pub const SQS: u16 = 9324;
 /// Every family of ports.
 pub const FAMILIES: [u16; 6] = [CLIENT, PEER, CACHE_HTTP, QUEUE_HTTP, LOCK_HTTP, SQS];
 /// Nodes that a cluster may have before its ports meet those of the next offset.
-pub const NODES_MAX: u16 = 7;
+pub const NODES_MAX: u16 = 9;
 
 /// Clusters that one process may have at the same time.
 const OFFSETS_PER_BLOCK: u16 = 9;

@@ -105,6 +105,12 @@ TRINE_ACCESS_KEYS: /etc/trine/access/access.keys
   valueFrom:
     fieldRef:
       fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+{{- with .Values.zoneLabel }}
+- name: TRINE_ZONE
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.labels['{{ . }}']
+{{- end }}
 {{- range $variable, $value := include "trine.variables" . | fromYaml }}
 - name: {{ $variable }}
   value: {{ quote $value }}

@@ -6,6 +6,7 @@
 //! `timeline` has the last hour of the cluster. Each node keeps its own part in memory, so that part is lost with a
 //! restart.
 
+mod placement;
 mod timeline;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::build::Build;
 use crate::spec::specs;
 
+pub use placement::*;
 pub use timeline::*;
 
 /// Opens a session in one group. The header of this request has no session. If the answer is lost and another session
@@ -61,7 +63,8 @@ pub struct Reshape {
     /// The change.
     pub change: Reshaping,
     /// If given, the error is `VersionMismatch` unless the list of nodes has this version or already includes the
-    /// change. It keeps a request that was abandoned from taking effect after a later one.
+    /// change. It keeps a request that was abandoned from taking effect after a later one. A version that differs only
+    /// in the placement of replicas counts as the same.
     #[serde(default)]
     pub at_version: Option<u64>,
 }
@@ -110,7 +113,7 @@ pub struct NewNode {
     pub http: String,
 }
 
-/// Answer to [`Reshape`].
+/// Answer to [`Reshape`] and [`HoldPlacement`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reshaped {
     /// Version of the list of nodes after the change; unchanged if the list already included it.

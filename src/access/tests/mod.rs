@@ -110,7 +110,7 @@ fn each_command_passes_with_exactly_what_it_needs() {
         let behind = Behind::default();
         let open = Authorizer::new(behind.clone(), Some(access("enforce", &permissions)));
         assert_eq!(call(&open, request.clone()), ErrorCode::NotReady, "{request:?} with {permissions:?}");
-        let free = [Command::Status, Command::Survey, Command::Credit, Command::Unsubscribe];
+        let free = [Command::Status, Command::Survey, Command::ShowPlacement, Command::Credit, Command::Unsubscribe];
         assert_eq!(permissions.is_empty(), free.contains(&request.command()), "{request:?}");
         behind.came.lock().unwrap().clear();
         for left_out in 0..permissions.len() {

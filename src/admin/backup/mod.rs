@@ -35,7 +35,8 @@ use trine_storage::backup::{self, Damage, GroupEnd, Missing, Reader, Summary, Ve
 use crate::text::printable::escaped;
 
 use crate::terminal::client::ClientArgs;
-use crate::terminal::{Exit, Failure, duration, human, print_error};
+use crate::terminal::{Exit, Failure, human, print_error};
+use crate::text::duration;
 
 pub(crate) use breaks::refuse_break;
 pub(crate) use nodes::dial_all;

@@ -32,7 +32,7 @@ pub(crate) async fn open(paths: &[PathBuf]) -> Result<Vec<Stopped>, Failure> {
         DirectoryLock::node(directory).wait(print_error).await;
         match Stopped::open(directory) {
             Ok(node) => nodes.push(node),
-            Err(error @ StorageError::Corrupt { .. }) if directories.len() > 1 => {
+            Err(error @ (StorageError::Corrupt { .. } | StorageError::DamagedBody { .. })) if directories.len() > 1 => {
                 print_error(&format!("{} is damaged, and left out: {error}", directory.display()));
             }
             Err(error) => return Err(with_way_out(error)),
@@ -48,7 +48,7 @@ pub(crate) async fn open(paths: &[PathBuf]) -> Result<Vec<Stopped>, Failure> {
 }
 
 pub(super) fn with_way_out(error: StorageError) -> Failure {
-    let StorageError::Corrupt { .. } = error else { return error.into() };
+    let (StorageError::Corrupt { .. } | StorageError::DamagedBody { .. }) = error else { return error.into() };
     let way_out = "use the data directory of another node, or `trine restore` with the last backup";
     Failure::failed(format!("the data is damaged: {error}; {way_out}"))
 }

@@ -20,7 +20,8 @@ use crate::findings::{Check, Finding, Severity};
 use crate::text::printable::escaped;
 
 use crate::terminal::client::ClientArgs;
-use crate::terminal::{Exit, Failure, duration, print};
+use crate::terminal::{Exit, Failure, print};
+use crate::text::duration;
 
 use visit::Visit;
 

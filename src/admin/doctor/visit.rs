@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use trine_protocol::client::Client;
-use trine_protocol::cluster::{Examine, NodeStatus};
-use trine_protocol::operations::ask;
+use trine_protocol::cluster::NodeStatus;
 use trine_protocol::{Error, ErrorCode};
 
-use crate::admin::nodes::{Asked, ask_each};
+use crate::admin::nodes::{Asked, ask_each, examine};
 use crate::clock;
 use crate::findings::{self, Answers, Check, Evidence, Finding, Measured, Severity, machines, owners, queues};
 use crate::terminal::Failure;
@@ -52,7 +51,8 @@ impl Visit {
         let now = clock::wall_seconds();
         more.extend(expiries.iter().filter_map(|(owner, ends)| machines::certificate(owner, *ends, now)));
 
-        let evidence = Evidence { answers: &answers, vitals: &vitals, now, backup_age_ms: args.backup_age };
+        let placement = &findings::placement::show(&client).await;
+        let evidence = Evidence { placement, answers: &answers, vitals: &vitals, now, backup_age_ms: args.backup_age };
         let mut findings = findings::judge(&evidence, more);
         findings.retain(|finding| !args.skip.contains(&finding.check));
         if args.skip.contains(&Check::Losses) {
@@ -114,9 +114,4 @@ async fn measure(answers: &Answers, clients: &BTreeMap<String, Client>) -> (Meas
         Check::Measurements.finds(Severity::Unchecked, text, advice)
     });
     (vitals, findings.collect())
-}
-
-async fn examine(client: &Client) -> Result<Measured, Error> {
-    serde_json::from_str(&ask(client, Examine {}).await?.vitals)
-        .map_err(|error| Error::new(ErrorCode::MalformedBody, format!("this version cannot read the answer: {error}")))
 }

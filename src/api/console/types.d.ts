@@ -18,6 +18,7 @@ type Granted = { action: string; name?: string; prefix?: string };
 type ClusterNode = {
   node: string;
   standing: string;
+  zone?: string;
   http: string;
   answers: boolean;
   version?: string;

@@ -3,7 +3,7 @@
 //! The asked node asks the others, because a client may reach only that one.
 
 use trine_protocol::cache::{Explain, Explained, HomeView, Transition};
-use trine_protocol::cluster::{GroupStatus, NodeAddresses};
+use trine_protocol::cluster::{GroupStatus, NodeAddresses, PlacementShown};
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::clock;
@@ -38,6 +38,7 @@ struct Cluster {
 
 struct NodeSummary {
     listed: NodeAddresses,
+    zone: String,
     version: String,
     /// None if it has not answered.
     uptime_ms: Option<u64>,
@@ -104,6 +105,7 @@ answers! {
         standing: STANDING, "Its part in the cluster." => findings::standing(node.listed.standing);
         client: TEXT, "`host:port` of the native protocol." => node.listed.client;
         http: TEXT, "`host:port` of REST." => node.listed.http;
+        zone?: TEXT, "Its zone, if it votes and has one.";
         answers: ANSWERS => node.uptime_ms.is_some();
         version?: TEXT, "The version of its binary; also if that is too old to answer.";
         uptime_ms?: NUMBER, "The time since its start.";
@@ -244,7 +246,9 @@ async fn show(caller: Caller<'_>, question: Question, with_queues: bool) -> Resu
     }
     let vitals_of = |report: &Report| Some((report.status.node.clone(), report.activity.as_ref()?.vitals.clone()));
     let vitals = reports.iter().filter_map(vitals_of).collect();
-    let evidence = Evidence { answers: &answers, vitals: &vitals, now: clock::wall_seconds(), backup_age_ms: None };
+    let placement = &findings::placement::show(caller.node).await;
+    let evidence =
+        Evidence { placement, answers: &answers, vitals: &vitals, now: clock::wall_seconds(), backup_age_ms: None };
     let findings = findings::judge(&evidence, std::mem::take(&mut survey.findings));
     let mut problems: Vec<_> = findings.iter().map(|finding| finding.text.clone()).collect();
     let warnings = problems.split_off(findings.partition_point(|finding| finding.severity == Severity::Problem));
@@ -254,19 +258,26 @@ async fn show(caller: Caller<'_>, question: Question, with_queues: bool) -> Resu
         findings,
         problems,
         warnings,
-        nodes: own.nodes.iter().map(|listed| node_summary(listed, &inquired, &answers)).collect(),
+        nodes: own.nodes.iter().map(|listed| node_summary(listed, &inquired, &answers, placement)).collect(),
         groups: own.groups.iter().map(|view| group_summary(view, reports, &answers)).collect(),
         buckets_us: REQUEST_SECONDS.iter().map(|seconds| (seconds * 1e6).round() as u64).collect(),
         survey,
     })
 }
 
-fn node_summary(listed: &NodeAddresses, inquired: &Inquired, answers: &Answers) -> NodeSummary {
+fn node_summary(
+    listed: &NodeAddresses,
+    inquired: &Inquired,
+    answers: &Answers,
+    placement: &PlacementShown,
+) -> NodeSummary {
+    let placed = placement.nodes.iter().find(|placed| placed.node == listed.node);
     let report = report_of(&inquired.reports, &listed.node);
     let status = report.map(|report| &report.status);
     let version = status.map(|status| &status.version).or_else(|| inquired.older.get(&listed.node));
     NodeSummary {
         listed: listed.clone(),
+        zone: placed.map(|placed| placed.zone.clone()).unwrap_or_default(),
         version: version.cloned().unwrap_or_default(),
         uptime_ms: status.map(|status| status.uptime_ms),
         not_ready: status.and_then(|status| findings::state(answers, status)),

@@ -11,7 +11,8 @@ use trine_protocol::operations::ask;
 
 use super::{done, no_key, version};
 use crate::terminal::client::{ClientArgs, with_text};
-use crate::terminal::{Exit, Failure, duration, no_reader, shown};
+use crate::terminal::{Exit, Failure, no_reader, shown};
+use crate::text::duration;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum LifetimeCommand {

@@ -21,7 +21,8 @@ use super::delivery::IfDelivery;
 use super::explain;
 use crate::paging;
 use crate::terminal::client::{ClientArgs, merged, value_or_input, with_text};
-use crate::terminal::{Exit, Failure, duration, shown};
+use crate::terminal::{Exit, Failure, shown};
+use crate::text::duration;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CacheCommand {

@@ -25,7 +25,8 @@ use trine_protocol::limits::{LEASE_MS_MAX, WAIT_MS_FOREVER};
 use trine_protocol::lock::{Granted, IfToken};
 
 use crate::terminal::client::ClientArgs;
-use crate::terminal::{Exit, Failure, duration, shown};
+use crate::terminal::{Exit, Failure, shown};
+use crate::text::duration;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LockCommand {

@@ -16,7 +16,8 @@ use crate::admin::lock_run::front;
 use crate::admin::lock_run::keeper::Keeper;
 use crate::terminal::client::{ClientArgs, with_text};
 use crate::terminal::signals::StopSignals;
-use crate::terminal::{Exit, Failure, duration, no_reader, shown};
+use crate::terminal::{Exit, Failure, no_reader, shown};
+use crate::text::duration;
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {

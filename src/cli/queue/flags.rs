@@ -8,7 +8,7 @@ use trine_protocol::limits::{RATE_COUNT_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_
 use trine_protocol::queue::{BackOff, Policy, QueueLimits, Rate, SETTING_ROWS, Setting, TenantWeight};
 use trine_protocol::table::{Home, Kind, Row, Unit, Value};
 
-use crate::terminal::duration;
+use crate::text::duration;
 
 /// The settings that a command line names.
 #[derive(Debug)]

@@ -17,7 +17,8 @@ use trine_protocol::queue::{
 
 use crate::terminal::client::{ClientArgs, one_of, value_or_input, with_text};
 use crate::terminal::output::{is_for_people, shown_body};
-use crate::terminal::{Exit, Failure, duration, human, layout, print, print_data};
+use crate::terminal::{Exit, Failure, human, layout, print, print_data};
+use crate::text::duration;
 use crate::text::printable::escaped;
 
 use super::admin::warn_if_missing;

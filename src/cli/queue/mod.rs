@@ -30,7 +30,8 @@ use trine_protocol::queue::{
 
 use super::delivery::{self, IfDelivery};
 use crate::terminal::client::{ClientArgs, one_of, value_or_input};
-use crate::terminal::{Exit, Failure, duration};
+use crate::terminal::{Exit, Failure};
+use crate::text::duration;
 pub(super) use history::ago;
 pub(super) use jobs::{sent_id, sent_json};
 use messages::read_receipt;

@@ -19,7 +19,8 @@ use crate::api::v1::objects;
 use crate::clock;
 use crate::terminal::client::{ClientArgs, one_of};
 use crate::terminal::human::span;
-use crate::terminal::{Exit, Failure, duration, layout, print_error};
+use crate::terminal::{Exit, Failure, layout, print_error};
+use crate::text::duration;
 
 /// The words for the state of a message. `trine queue state` prints the last two for a job.
 pub(super) const STATES: [(&str, SearchState); 8] = [

@@ -5,8 +5,8 @@ use trine_protocol::queue::{BackOff, Policy, QueueLimits, Rate};
 use trine_protocol::table::{Home, Kind, Row, Unit, Value};
 
 use crate::log_lines;
-use crate::terminal::duration::text_of;
 use crate::terminal::human::size;
+use crate::text::duration::text_of;
 use crate::text::printable::escaped;
 
 use super::flags::flag_in_ms;

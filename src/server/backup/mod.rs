@@ -37,7 +37,7 @@ use trine_protocol::cluster::{BackupBegun, BackupPart, BackupRead, BackupStands}
 use trine_protocol::limits::{BACKUP_IDLE_MS_MAX, BACKUP_PART_BYTES_MAX, BACKUPS_MAX};
 use trine_protocol::{Error, ErrorCode};
 use trine_storage::backup::pairs;
-use trine_storage::{StateReader, StorageError};
+use trine_storage::{ScannedRecord, StateReader, StorageError};
 
 use crate::clock;
 use crate::mutex::Mutex;
@@ -50,6 +50,10 @@ const ROUNDS_MAX: u32 = 64;
 /// Longest wait for the checkpoint of step 3.
 const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// How long a part waits for repairs of damaged bodies, before the client has to turn to another replica.
+const REPAIR_WAIT_US_MAX: u64 = 2_000_000;
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Access to the replica whose group is backed up.
 pub(super) trait BackupSource: Send + Sync + 'static {
     /// Requests a whole checkpoint at or above the returned index, which is the last one that this replica has applied.
@@ -57,6 +61,9 @@ pub(super) trait BackupSource: Send + Sync + 'static {
 
     /// The names of the voters and of the learners.
     fn members(&self, group: GroupId) -> (Vec<String>, Vec<String>);
+
+    /// Lets the replica repair a body.
+    fn report_damage(&self, group: GroupId, id: Index);
 
     /// The last applied entry that may have moved messages to another queue.
     fn last_move(&self, group: GroupId) -> Index;
@@ -199,9 +206,7 @@ impl Backups {
         let changed = self.tracker.changed(backup.id).map_err(|why| Error::new(ErrorCode::Overloaded, why))?;
         match std::mem::replace(&mut progress.step, Step::Decide(0)) {
             Step::Records(after) => {
-                let reader = self.reader.clone();
-                let group = backup.group;
-                let records = blocking(move || reader.records(group, after.as_deref(), BACKUP_PART_BYTES_MAX)).await?;
+                let records = self.read_records(backup.group, after, source).await?;
                 if let Some((last, _)) = records.last() {
                     progress.step = Step::Records(Some(last.clone()));
                 }
@@ -234,6 +239,26 @@ impl Backups {
             Step::Complete(meta) => progress.step = Step::Complete(meta),
         }
         Ok(())
+    }
+
+    /// Reads the next records, and has damaged bodies repaired on the way: each replica may have a different one.
+    async fn read_records(
+        &self,
+        group: GroupId,
+        after: Option<Vec<u8>>,
+        source: &impl BackupSource,
+    ) -> Result<Vec<ScannedRecord>, Error> {
+        let until_us = clock::mono_us() + REPAIR_WAIT_US_MAX;
+        loop {
+            let (reader, after) = (self.reader.clone(), after.clone());
+            match blocking(move || Ok(reader.records(group, after.as_deref(), BACKUP_PART_BYTES_MAX))).await? {
+                Err(StorageError::DamagedBody { id, .. }) if clock::mono_us() < until_us => {
+                    source.report_damage(group, id)
+                }
+                read => return read.map_err(|error| unreadable(&error)),
+            }
+            tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
+        }
     }
 
     /// Starts another round over the changed records.
@@ -321,9 +346,13 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Error> {
     match tokio::task::spawn_blocking(work).await {
         Ok(Ok(done)) => Ok(done),
-        Ok(Err(error)) => Err(Error::new(ErrorCode::Internal, format!("the state store cannot be read: {error}"))),
+        Ok(Err(error)) => Err(unreadable(&error)),
         Err(_) => Err(Error::new(ErrorCode::ShuttingDown, "the node is shutting down")),
     }
+}
+
+fn unreadable(error: &StorageError) -> Error {
+    Error::new(ErrorCode::Internal, format!("the state store cannot be read: {error}"))
 }
 
 fn gone(what: &str) -> Error {

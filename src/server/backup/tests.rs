@@ -90,6 +90,10 @@ impl BackupSource for Replica {
         (vec!["node1".into()], Vec::new())
     }
 
+    fn report_damage(&self, _: GroupId, id: Index) {
+        panic!("body {id} is damaged");
+    }
+
     fn last_move(&self, _: GroupId) -> Index {
         0
     }

@@ -168,12 +168,16 @@ impl TrackedBackup {
     }
 }
 
-/// Reads these records, unless they are too large in all.
+/// Reads these records, unless they are too large in all or one is damaged. Damage must fail the backup in its
+/// next round, and not the checkpoint.
 fn read_all(store: &StateDisk, group: GroupId, keys: &BTreeSet<Vec<u8>>) -> Result<Option<Vec<Record>>, StorageError> {
     let mut records = Vec::with_capacity(keys.len());
     let mut bytes = 0;
     for key in keys {
-        let value = store.read(group, key)?;
+        let value = match store.read(group, key) {
+            Err(StorageError::DamagedBody { .. }) => return Ok(None),
+            read => read?,
+        };
         bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         if bytes > FINAL_BYTES_MAX {
             return Ok(None);

@@ -64,6 +64,7 @@ mod losses;
 mod moved_jobs;
 mod multi;
 mod readiness;
+mod repairs;
 mod transfer_targets;
 mod writes;
 
@@ -206,6 +207,7 @@ impl NodeGateway {
         metrics::node().export_reads();
         self.router.quotas.update(&self.levels());
         self.router.node.examiner.update_metrics();
+        self.router.node.standing.update_placement_metrics();
         disk::update_metrics(&self.router.storage);
         if let Some(backups) = &self.router.backups {
             backups.sweep();
@@ -217,6 +219,8 @@ impl NodeGateway {
         let mut report = Report { pod: self.router.node.standing.pod_state(), ..Report::from(self.status()) };
         match question {
             Question::Status => {}
+            Question::Rebuild => report.rebuild = self.rebuild_evidence(),
+            Question::Readmit(readmit) => self.readmit(readmit).await,
             Question::Activity => report.activity = Some(self.activity()),
             Question::Timeline(since_ms) => {
                 report.timeline = Some(self.router.node.examiner.recorder.lock().since(since_ms));
@@ -238,10 +242,14 @@ impl NodeGateway {
         report
     }
 
+    fn show_placement(&self) -> Response {
+        Response::ShowPlacement(Arc::unwrap_or_clone(self.router.node.standing.placement()))
+    }
+
     fn activity(&self) -> Activity {
         let groups = self.router.groups.iter().map(|group| group.health.borrow().counts).collect();
         let NodeInfo { examiner, standing, .. } = &self.router.node;
-        let vitals = examiner.vitals(&self.router.storage, standing.copies_meant());
+        let vitals = examiner.vitals(&self.router.storage, standing.copies_meant(), self.repairs());
         Activity { requests: metrics::node().answers(), groups, vitals, reads: Some(metrics::node().reads()) }
     }
 
@@ -427,6 +435,10 @@ impl BackupSource for BackedUpNode {
         (health.status.voters.clone(), health.status.learners.clone())
     }
 
+    fn report_damage(&self, group: GroupId, id: Index) {
+        self.0.groups[group.0 as usize].inbox.put(Input::Damaged { id });
+    }
+
     fn last_move(&self, group: GroupId) -> Index {
         self.0.groups[group.0 as usize].last_move.load(Ordering::Acquire)
     }
@@ -444,12 +456,12 @@ impl Gateway for NodeGateway {
             Request::Backup(backup) => {
                 Call::Backup(GroupId(backup.group), self.router.submit(backup.into(), &options), Response::Backup)
             }
-            Request::BackupReplica(backup) => Call::Backup(
-                GroupId(backup.group),
-                self.router.submit(backup.into(), &options),
-                Response::BackupReplica,
-            ),
+            Request::BackupReplica(backup) => {
+                let group = GroupId(backup.group);
+                Call::Backup(group, self.router.submit(backup.into(), &options), Response::BackupReplica)
+            }
             Request::BackupRead(read) => Call::BackupRead(read),
+            Request::ShowPlacement(_) => Call::answered(self.show_placement()),
             Request::Survey(_) => Call::AllNodes(Box::pin(self.clone().survey())),
             Request::Examine(_) => Call::AllNodes(Box::pin(self.clone().examine())),
             Request::ShowTimeline(show) => Call::AllNodes(Box::pin(self.clone().timeline(show.since_ms))),

@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use trine_core::ids::{GroupId, Index, Now, ReplicaId};
 use trine_core::ledger::Usage;
 use trine_core::node::effect::{Checkpoint, Effects, Fetch, Input, SnapshotIo, Write};
+use trine_core::node::placement::GroupReport;
 use trine_core::node::redis::MainMemory;
 use trine_core::node::{Replica, Roster};
 use trine_core::raft::{self, Raft};
@@ -45,6 +46,7 @@ use super::lines::SharedLines;
 use super::meter::{Meter, Sample};
 use super::movers::Due;
 use super::queue_sample::QueueSample;
+use super::repair_sample::RepairSample;
 use super::reply_table::ReplyTable;
 use super::transfers::WorkList;
 
@@ -100,6 +102,7 @@ impl Replicated for Replica {
             released: self.agent().is_released(),
             lost_entries: self.lost_entries(),
             lacks_space: self.lacks_space(),
+            report: self.group_report(),
             is_cut_off: self.is_cut_off(),
             advances: self.advances(),
             ..GroupHealth::of(self.status(now))
@@ -159,6 +162,8 @@ pub(super) struct GroupHealth {
     /// Whether the group's state does not fit on this node's disk. The replica then helps no majority, and never learns
     /// of its removal.
     pub(super) lacks_space: bool,
+    /// [`Replica::group_report`].
+    pub(super) report: Option<GroupReport>,
     /// [`Replica::is_cut_off`].
     pub(super) is_cut_off: bool,
     /// [`Replica::advances`].
@@ -169,6 +174,8 @@ pub(super) struct GroupHealth {
     pub(super) queues: Arc<QueueSample>,
     /// The counts of that measurement.
     pub(super) counts: GroupCounts,
+    /// The repairs at that measurement.
+    pub(super) repair: Arc<RepairSample>,
 }
 
 impl GroupHealth {
@@ -180,11 +187,13 @@ impl GroupHealth {
             released: false,
             lost_entries: Vec::new(),
             lacks_space: false,
+            report: None,
             is_cut_off: false,
             advances: 0,
             usage: Arc::default(),
             queues: Arc::default(),
             counts: GroupCounts::default(),
+            repair: Arc::default(),
         }
     }
 }
@@ -333,7 +342,8 @@ impl<D: Disk> Shell<D> {
             roster,
             fatal: _,
         } = effects;
-        if !persist.is_empty() || !reply.is_empty() || !snapshot_io.is_empty() {
+        let has_snapshot_work = snapshot_io.iter().any(|(_, work)| !matches!(work, SnapshotIo::Scrub { .. }));
+        if !persist.is_empty() || !reply.is_empty() || has_snapshot_work {
             self.inbox.note_work();
         }
         self.lines.apply(self.group, retract);
@@ -382,7 +392,13 @@ impl<D: Disk> Shell<D> {
         let sample = measure.then(|| replica.sample(now, &self.queue_metrics));
         let usage = sample.as_ref().map(|sample| sample.usage.as_slice().into());
         let queues = sample.as_ref().and_then(|sample| sample.queues.clone());
+        let mut repair = Arc::clone(&self.health.borrow().repair);
+        if let Some(sample) = &sample {
+            sample.repair.log_changes(self.group, &repair);
+            repair = Arc::clone(&sample.repair);
+        }
         let health = GroupHealth {
+            repair,
             counts: sample.as_ref().map_or_else(|| self.health.borrow().counts, |sample| sample.counts(now)),
             usage: usage.unwrap_or_else(|| Arc::clone(&self.health.borrow().usage)),
             queues: queues.unwrap_or_else(|| Arc::clone(&self.health.borrow().queues)),

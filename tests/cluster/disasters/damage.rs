@@ -1,4 +1,5 @@
-//! Damaged data is refused and stays as it is, and the command that the refusal names brings the node back.
+//! A damaged node rebuilds itself if that loses nothing. Otherwise its data is refused and stays as it is, and the
+//! command that the refusal names brings the node back.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -10,7 +11,7 @@ use trine_testkit::wait;
 
 use crate::TRINE;
 use crate::cluster::disasters::backup::listing;
-use crate::cluster::disasters::ways_out::{SOON, assert_filled, expect, fill, flip, stop};
+use crate::cluster::disasters::ways_out::{SOON, STAYS_DIRTY, assert_filled, expect, fill, flip, stop, write_dirty};
 
 /// The files of a data directory, without the one that has the id of the last process.
 fn data(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
@@ -88,15 +89,18 @@ async fn whatever_refuses_damaged_data_changes_no_file() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_that_a_damaged_node_names_brings_it_back_if_a_majority_is_healthy() {
-    let mut cluster = Cluster::start(TRINE).await;
+    let mut cluster = Cluster::start_in(Sandbox::new(TRINE), &STAYS_DIRTY).await;
+    write_dirty(&cluster.sandbox.patient_client(&[3]).await, "only-on-node3").await;
     fill(&cluster.sandbox.patient_client(&[1, 2]).await).await;
     let folder = cluster.sandbox.data(3);
     for (copy, name) in [("old-copy-1", "whole"), ("old-copy-2", "identity")] {
         cluster.node(3).kill();
         fs::remove_file(if name == "whole" { file(&folder.join("state"), name) } else { folder.join(name) })
             .expect(name);
-        let command = advised(&cluster.sandbox.run(cluster.sandbox.serve_arguments(3)).printed);
+        let refusal = cluster.sandbox.run(cluster.sandbox.serve_arguments(3)).printed;
+        let command = advised(&refusal);
         if name == "whole" {
+            assert!(refusal.contains("the only copy of write-back cache values"), "{refusal}");
             cluster.node(2).kill();
             // One group may be unready only because of an election that node2 has won just before its end.
             let is_alone = async || cluster.sandbox.status(1).await?.groups.iter().all(|it| !it.ready).then_some(());
@@ -131,11 +135,36 @@ async fn the_command_that_a_damaged_node_of_trine_up_names_loses_nothing() {
     sandbox.ready(&[1, 2, 3]).await;
     fill(&sandbox.patient_client(&[1]).await).await;
     stop(up);
-    fs::remove_file(file(&sandbox.folder().join("trine-data/node2"), "whole")).expect("a file");
+    // A node that does not know who it is cannot rebuild itself.
+    overwrite(&file(&sandbox.folder().join("trine-data/node2"), "identity"), 0);
     let mut up = sandbox.up(&[]);
     assert!(!up.exit_within(SOON).success());
     assert_eq!(sandbox.run(advised(&up.printed())).code, 0);
     let _up = sandbox.up(&[]);
     sandbox.ready(&[1, 2, 3]).await;
     assert_filled(&sandbox.patient_client(&[2]).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_damaged_log_or_state_store_rebuilds_itself() {
+    let mut cluster = Cluster::start(TRINE).await;
+    fill(&cluster.sandbox.patient_client(&[1, 2]).await).await;
+    for (node, name, offset) in [(3, ".segment", 20), (2, "conf", 20)] {
+        let folder = cluster.sandbox.data(node);
+        cluster.node(node).kill();
+        overwrite(&file(&folder, name), offset);
+        cluster.restart(node);
+        let is_rebuilt = async || {
+            assert_eq!(cluster.node(node).exit_status(), None, "{}", cluster.node(node).printed());
+            (folder.join("old-copy-1/log").is_dir() && !folder.join("rebuilding").exists()).then_some(())
+        };
+        wait::until("the rebuild", SOON, is_rebuilt).await;
+        let is_settled = async || {
+            let status = cluster.sandbox.run(["status", "--endpoints", &cluster.sandbox.endpoints(&[1])]);
+            (status.code == 0 && !status.printed.contains("changing")).then_some(())
+        };
+        wait::until("the end of the change", SOON, is_settled).await;
+    }
+    cluster.node(1).kill();
+    assert_filled(&cluster.sandbox.patient_client(&[2, 3]).await).await;
 }

@@ -8,6 +8,7 @@
 //! | `hangs` | a node says that its disk does not answer; a log that nobody reads stops nothing |
 //! | `moving` | a backup holds the messages that move between groups while it runs |
 //! | `refusals` | a node that cannot start says why in one line and writes nothing; malformed bytes cost nothing |
+//! | `repairs` | a damaged body is replaced with a copy from another node, and ends no process |
 //! | `restores` | a restore and a recovery keep the shape, the ids of SQS and the owner of files; tokens never fall; backups stay private |
 //! | `ways_out` | lost disks and flipped bits have a way out; a backup needs no leader, no running node, and one port |
 
@@ -17,6 +18,7 @@ mod full;
 mod hangs;
 mod moving;
 mod refusals;
+mod repairs;
 mod restores;
 mod unattended;
 mod ways_out;

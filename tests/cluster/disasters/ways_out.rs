@@ -22,7 +22,7 @@ pub(crate) const SOON: Duration = Duration::from_secs(60);
 /// A body that a test finds in files.
 const PRECIOUS: &str = "a precious message";
 /// Dirty lines stay dirty until somebody asks for them.
-const STAYS_DIRTY: [&str; 2] = ["--write-back=*", "--dirty-ms-max=3600000"];
+pub(crate) const STAYS_DIRTY: [&str; 2] = ["--write-back=*", "--dirty-ms-max=3600000"];
 
 fn run(sandbox: &Sandbox, line: &str) -> Ended {
     sandbox.run(line.split(' '))
@@ -54,7 +54,7 @@ pub(crate) async fn assert_filled(client: &Client) {
 }
 
 /// Writes a key twice, so that its newest value is on the disk of that client's node alone.
-async fn write_dirty(client: &Client, key: &str) {
+pub(crate) async fn write_dirty(client: &Client, key: &str) {
     for value in ["old", "newest"] {
         client.put(key, value).await.expect("a write");
     }

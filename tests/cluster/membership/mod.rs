@@ -6,6 +6,7 @@
 //! | `changes` | nodes are added, removed and replaced under load; one command lets a node without its disk in again; unsafe changes are refused |
 //! | `failover` | a leader that dies or freezes under load costs nothing acknowledged |
 //! | `founding` | no flag changes who votes; empty nodes repeat no token and serve nothing beside a cluster; nodes move to other addresses |
+//! | `placement` | replicas go to new nodes, spread over zones and leave dead nodes; an operator sees that and can stop it |
 //! | `rejoin` | any one node may die; it comes back and has everything |
 //! | `shutdown` | SIGTERM drains; a restart goes on; `--fresh` starts over |
 //! | `spread` | every node of a calm cluster leads a group |
@@ -14,6 +15,7 @@ mod behind;
 mod bootstrap;
 mod changes;
 mod failover;
+mod placement;
 mod rejoin;
 mod shutdown;
 mod spread;

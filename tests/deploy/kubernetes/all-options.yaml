@@ -38,6 +38,7 @@ affinity:
     requiredDuringSchedulingIgnoredDuringExecution:
       nodeSelectorTerms: [{matchExpressions: [{key: disk, operator: Exists}]}]
 topologySpreadConstraints: [{topologyKey: rack, maxSkew: 1, whenUnsatisfiable: DoNotSchedule}]
+zoneLabel: topology.kubernetes.io/zone
 nodeSelector: {pool: data}
 tolerations: [{key: data, operator: Exists}]
 priorityClassName: data

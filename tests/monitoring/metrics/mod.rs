@@ -22,6 +22,10 @@ use crate::TRINE;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Metrics that stay at zero in a few seconds of a healthy cluster.
 const QUIET: &[&str] = &[
+    "trine_placement_missing_copies",
+    "trine_placement_zone_critical_groups",
+    "trine_placement_moves",
+    "trine_placement_paused",
     "trine_clock_pauses_total",
     "trine_disk_wait_seconds",
     "trine_exposed",
@@ -37,6 +41,11 @@ const QUIET: &[&str] = &[
     "trine_state_fsync_seconds",
     "trine_state_checkpoints_total",
     "trine_snapshots_installed_total",
+    "trine_snapshot_left_bytes",
+    "trine_damaged_bodies",
+    "trine_repaired_bodies_total",
+    "trine_scrubbed_bytes_total",
+    "trine_rebuilding",
     "trine_raft_peer_lag_entries",
     "trine_raft_proposals_refused_total",
     "trine_cache_dirty_lines",

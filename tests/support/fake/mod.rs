@@ -176,7 +176,7 @@ impl World {
         let index = self.next;
         let refuse = |code| Err(Error::new(code, "refused by the fake"));
         Ok(match request {
-            Request::Reshape(_) | Request::Transfer(_) => {
+            Request::Reshape(_) | Request::HoldPlacement(_) | Request::Transfer(_) => {
                 return refuse(ErrorCode::InvalidArgument);
             }
             Request::Backup(_) | Request::BackupReplica(_) | Request::BackupRead(_) | Request::WriteBackAll(_) => {
@@ -205,6 +205,7 @@ impl World {
                 self.keys.insert(put.key, (put.value, LineState::M, true));
                 Response::WriteKey(trine_protocol::cache::KeyWritten::new(Version { epoch: index, count: 0 }, None))
             }
+            Request::ShowPlacement(_) => Response::ShowPlacement(Default::default()),
             Request::ListOwnersAway(_) => Response::ListOwnersAway(Default::default()),
             Request::Put(put) => {
                 self.keys.insert(put.key, (put.value, LineState::M, true));

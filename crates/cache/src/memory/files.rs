@@ -45,6 +45,8 @@ pub(super) struct Files {
     may_pack: bool,
     /// The keys whose values are large, but not blobs yet.
     unconverted: BTreeSet<String>,
+    /// The numbers of the values that a cell refers to.
+    live: BTreeSet<u64>,
     /// Values for the next checkpoint, by number.
     unwritten: BTreeMap<u64, Bytes>,
     unwritten_bytes: usize,
@@ -62,13 +64,19 @@ fn belongs_in_blob(value: &[u8]) -> bool {
 impl Files {
     /// A cell is in main memory now.
     pub(super) fn inserted(&mut self, key: &str, cell: &Parts<'_>) {
+        if let Some(blob) = cell.blob {
+            self.live.insert(blob.number);
+        }
         if belongs_in_blob(cell.value) {
             self.unconverted.insert(key.to_owned());
         }
     }
 
     /// A cell is not in main memory any more.
-    pub(super) fn removed(&mut self, key: &str) {
+    pub(super) fn removed(&mut self, key: &str, cell: &Parts<'_>) {
+        if let Some(blob) = cell.blob {
+            self.live.remove(&blob.number);
+        }
         self.unconverted.remove(key);
     }
 
@@ -180,6 +188,16 @@ impl Memory {
     /// The key's blob, if its value is one. [`Memory::stored`] and [`Memory::cell`] then have an empty value.
     pub fn blob(&self, key: &str) -> Option<BlobRef> {
         self.cells.get(key)?.parts().blob
+    }
+
+    /// Whether a key's value is the blob with this number.
+    pub fn has_blob(&self, number: u64) -> bool {
+        self.files.live.contains(&number)
+    }
+
+    /// The number that the next blob gets.
+    pub fn next_blob(&self) -> u64 {
+        self.files.next.unwrap_or(0)
     }
 
     /// The bytes of a blob that is still in memory, because the state store may lack it. Any other blob is read from

@@ -493,7 +493,7 @@ impl Memory {
             let footprint = table::footprint(key, packed, old.expires_ms > 0, owner.is_some());
             self.footprint -= footprint;
             self.evictable.removed(key, &old, footprint, owner.is_some());
-            self.files.removed(key);
+            self.files.removed(key, &old);
             self.bytes -= old.size();
             self.ledger.remove(Table::CacheBytes, &old.identity(), old.size());
             if old.expires_ms > 0 && !old.is_flushed() {

@@ -57,6 +57,17 @@ pub(super) struct Slabs {
     /// Cells that have a loose record, but belong in a slab. Below feature level 3 this has all keys already, so that
     /// the step to that level takes no time.
     unmoved: BTreeSet<Packed>,
+    rewrite: Option<Rewrite>,
+}
+
+/// Replaces slabs without reading them, because one is damaged. Memory has all current cells, but does not know which
+/// of them that slab had.
+#[derive(Clone, Debug)]
+struct Rewrite {
+    /// The slabs below this number are removed at the end.
+    below: u64,
+    /// The cells before this key are in newer slabs.
+    from_key: String,
 }
 
 /// Cuts a sequence of cells into slabs.
@@ -136,6 +147,7 @@ impl Memory {
             return keys.iter().map(|cell| loose_change(cell.key(), self.cell(cell.key()).as_ref())).collect();
         }
         self.move_some();
+        self.rewrite_some();
         let mut writer = SlabWriter::default();
         let mut maybe_loose = BTreeSet::new();
         let mut filter = ChangeFilter::default();
@@ -205,6 +217,41 @@ impl Memory {
             if bytes >= MOVED_BYTES_MAX {
                 return;
             }
+        }
+    }
+
+    /// Lets the next checkpoints write all cells again, and then remove the present slabs.
+    pub fn rewrite_slabs(&mut self) {
+        self.slabs.rewrite.get_or_insert(Rewrite { below: self.slabs.next, from_key: String::new() });
+    }
+
+    /// Whether the state needs the slab with this number.
+    pub fn has_slab(&self, number: u64) -> bool {
+        self.slabs.lengths.contains_key(&number)
+    }
+
+    /// The number that the next slab gets.
+    pub fn next_slab(&self) -> u64 {
+        self.slabs.next
+    }
+
+    /// Marks the next cells of a rewrite as changed. After the last ones, this checkpoint removes the old slabs.
+    fn rewrite_some(&mut self) {
+        let Some(Rewrite { below, from_key }) = self.slabs.rewrite.take() else { return };
+        let mut bytes = 0;
+        for cell in self.cells.from(&from_key) {
+            if bytes >= MOVED_BYTES_MAX {
+                self.slabs.rewrite = Some(Rewrite { below, from_key: cell.key().to_owned() });
+                return;
+            }
+            bytes += cell.bytes().len();
+            self.slabs.changed.push(cell.clone());
+        }
+        mark(Rare::SlabsRewritten);
+        let newer = self.slabs.lengths.split_off(&below);
+        for (number, length) in std::mem::replace(&mut self.slabs.lengths, newer) {
+            self.slabs.bytes -= length;
+            self.slabs.cleaned.push(number);
         }
     }
 

@@ -12,7 +12,7 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode, Request, Response, error};
 
 use crate::cache::{self, Committed, Proposal, WriteId};
-use crate::ids::Index;
+use crate::ids::{Index, NodeId};
 use crate::ledger::Payer;
 use crate::marks::{Rare, mark};
 use crate::raft::Entry;
@@ -22,6 +22,7 @@ use crate::node::effect::Fetch;
 use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::machine::body::{Content, Contents, body_key};
 use crate::node::machine::command::{Answer, Command, Outcome, Stored};
+use crate::node::message::{BodyCopy, GroupMessage};
 use crate::node::{Replica, Step};
 
 /// The receiver of an entry's result.
@@ -57,6 +58,8 @@ pub(crate) enum FetchFor {
     Value(cache::BlobRef),
     /// The oldest slabs of the cache's cells.
     Slabs,
+    /// A body that is damaged on another node.
+    Copy { to: NodeId, id: Index },
 }
 
 /// An answer whose messages still lack their bodies.
@@ -141,6 +144,18 @@ fn deliveries_of(response: &mut Response) -> Option<&mut Vec<Delivery>> {
 }
 
 impl Delivered {
+    /// Leaves out a message, and the later ones with its key, which must not overtake it.
+    pub(crate) fn withhold(&mut self, id: Index) {
+        fn key_of(message: &queue::DeliveredMessage) -> &str {
+            message.attributes.as_ref().map_or("", |attributes| &attributes.key)
+        }
+        let Some(position) = self.messages.iter().position(|message| message.id == id) else { return };
+        let withheld = self.messages.remove(position);
+        let key = key_of(&withheld);
+        let later = self.messages.split_off(position);
+        self.messages.extend(later.into_iter().filter(|message| key.is_empty() || key_of(message) != key));
+    }
+
     /// Moves the messages out of an answer. Returns None if the command is not one that delivers messages.
     pub(crate) fn of(answer: &mut queue::Answer) -> Option<Self> {
         let deliveries = Vec::new();
@@ -327,8 +342,7 @@ impl Replica {
     pub(crate) fn fetched(&mut self, step: &mut Step, ticket: u64, records: &[(Vec<u8>, Option<Bytes>)]) {
         let member = &mut self.member;
         let content = |(key, stored): &(Vec<u8>, Option<Bytes>)| {
-            // The key is a prefix byte and the id.
-            let id = u64::from_be_bytes(key.get(1..)?.try_into().ok()?);
+            let id = record::body_of(key)?;
             if id >= record::BLOB_FIRST {
                 return None;
             }
@@ -361,6 +375,11 @@ impl Replica {
                 self.value_read(step, blob, value);
             }
             Some(FetchFor::Slabs) => self.slabs_read(step, records),
+            Some(FetchFor::Copy { to, id }) => {
+                if let Some((_, stored @ Some(_))) = records.first() {
+                    step.send(to, GroupMessage::BodyCopy(BodyCopy { id, stored: stored.clone() }));
+                }
+            }
             None => {}
         }
     }
@@ -416,6 +435,7 @@ impl Replica {
             }
             Answer::Lock(answer) => answer.into_response().ok_or_else(internal)?,
             Answer::Reshaped(version) => Response::Reshape(trine_protocol::cluster::Reshaped { version }),
+            Answer::PlacementHeld(version) => Response::HoldPlacement(trine_protocol::cluster::Reshaped { version }),
             Answer::Kept => Response::KeepAlive(trine_protocol::cluster::Kept {}),
             Answer::Written(done) => Response::WriteKeys(done.into()),
             Answer::Own(_) => return Err(internal()),

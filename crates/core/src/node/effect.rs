@@ -14,6 +14,7 @@ use crate::record::Change;
 
 use crate::node::bus::redis::{MainMemory, MainMemoryEvent};
 use crate::node::message::{GroupMessage, Roster};
+use crate::node::placement::GroupReport;
 use crate::node::requests::claim::Won;
 use crate::node::requests::free_space::Shortages;
 use crate::node::snapshot::recovered::Records;
@@ -55,10 +56,15 @@ pub enum Input {
     StateRead { snapshot: Option<Snapshot> },
     /// A [`SnapshotIo`] is done.
     SnapshotIoDone(SnapshotIoDone),
-    /// The records that a [`Fetch`] asked for; None for a missing one.
-    Fetched { ticket: u64, records: Vec<(Vec<u8>, Option<Bytes>)> },
+    /// The records that a [`Fetch`] asked for; None for a missing one. The bodies with the ids in `damaged` are left
+    /// out, because they cannot be read.
+    Fetched { ticket: u64, records: Vec<(Vec<u8>, Option<Bytes>)>, damaged: Vec<Index> },
+    /// Work that the replica has not asked for, such as a backup, cannot read the body with this id.
+    Damaged { id: Index },
     /// The newest list of nodes that the node knows.
     Roster(Box<Roster>),
+    /// For group 0: the [report](crate::node::Replica::group_report) of a replica on this node has changed.
+    GroupReport { group: GroupId, report: Option<GroupReport> },
     /// Another node has connected, and reports its build.
     PeerBuild { node: NodeId, build: Build },
     /// Another node already has a cluster, so this node must not bootstrap one. If `lasts` is set, the objection stays
@@ -145,7 +151,7 @@ pub struct Checkpoint {
     pub snapshot_bytes_max: Option<u64>,
 }
 
-/// The state store's work for a snapshot in pieces, on the sending node and on the receiving one.
+/// The state store's work on a group's whole state, a part at a time: to send a snapshot, to receive one, or to scrub.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SnapshotIo {
     /// Read the next piece of the group's state, as of the last checkpoint.
@@ -156,6 +162,8 @@ pub enum SnapshotIo {
     Load { after: Option<Vec<u8>>, bytes_max: usize },
     /// Discard the staged pieces. No input follows.
     Discard,
+    /// Check about `bytes_max` of the bodies after this id.
+    Scrub { after: Index, bytes_max: usize },
 }
 
 impl SnapshotIo {
@@ -171,12 +179,18 @@ pub enum SnapshotIoDone {
     /// The piece; None if the snapshot has to begin again, because a checkpoint in between did not complete the state
     /// store.
     Read { number: u64, piece: Option<Piece> },
+    /// The piece ends before the body with this id, which is damaged. The next piece begins with that body.
+    ReadUpToDamage { number: u64, piece: Piece, id: Index },
     /// The piece is written, unless its bytes cannot be read.
     Staged { ticket: u64, readable: bool },
     /// The disk has no space for the piece.
     NoSpace { ticket: u64 },
     /// The records, in key order. There are none after the last ones.
     Loaded { records: Records },
+    /// The bodies up to the id `last` are intact, and have these bytes. None if there were no more.
+    Scrubbed { last: Option<Index>, bytes: u64 },
+    /// The next body to check has this id, and is damaged.
+    ScrubbedUpToDamage { id: Index },
 }
 
 /// A read from the state store.

@@ -107,6 +107,11 @@ struct JournalWrite {
 }
 
 impl Health {
+    /// How long the replica has run, without the pauses of its process.
+    pub(crate) fn running_us(&self) -> u64 {
+        self.running_us
+    }
+
     /// Notes that the leader has answered a message that was sent `age_us` ago. The time of sending counts, because
     /// behind a congested link late answers keep arriving. Heartbeats are no evidence either: they also reach a node
     /// that cannot send.

@@ -1,14 +1,16 @@
 //! Messages between the replicas of one group on different nodes: raft, the snoop bus, forwarded requests, the list of
 //! nodes.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trine_protocol::{Error, Request, Response};
 
 use crate::cache::{BusMessage, Room, UsesNews};
-use crate::ids::GroupId;
+use crate::ids::{GroupId, Index};
 use crate::ledger::Payer;
 use crate::raft;
 
+use crate::node::membership::placement::NodeReport;
 use crate::node::membership::roster::Addresses;
 pub use crate::node::membership::roster::Roster;
 pub use crate::node::requests::stream::Position;
@@ -39,6 +41,21 @@ pub enum GroupMessage {
     Room(Room),
     /// From the leader: how often keys of the cache are read.
     Uses(UsesNews),
+    /// To the leader of group 0, from feature level 5: the zone of the sender, and the state of its groups.
+    NodeReport(Box<NodeReport>),
+    /// The sender's copy of the body with this id is damaged. From feature level 5.
+    BodyWanted(Index),
+    /// The answer of a replica whose state has that body.
+    BodyCopy(BodyCopy),
+}
+
+/// A replica's copy of a message's body, or of a large value of the cache.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BodyCopy {
+    /// The id of the body.
+    pub id: Index,
+    /// The bytes as the state store keeps them. None if the sender's copy is damaged too.
+    pub stored: Option<Bytes>,
 }
 
 /// A forwarded request. A command with the same (session, sequence) may be sent again: it is executed once, and gets

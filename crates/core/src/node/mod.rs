@@ -17,6 +17,7 @@
 //! | `machine` | the replicated state, and the commands that change it |
 //! | `bus` | the cache's snoop bus, the copies of clients, and Redis |
 //! | `snapshot` | checkpoints, compaction, snapshots, and the state found on disk |
+//! | `repair` | finds damaged bodies and replaces them, and decides whether a damaged node is rebuilt |
 //! | `membership` | the list of nodes, a node's start, and the feature level |
 //!
 //! To follow a request, start in `requests`; to follow a committed entry, in `apply`.
@@ -48,6 +49,7 @@ mod leader;
 pub mod machine;
 mod membership;
 pub mod message;
+pub mod repair;
 mod requests;
 mod rest;
 mod settle;
@@ -82,7 +84,7 @@ pub use membership::bootstrap::{TOKEN_FLOOR_BITS, position_of};
 use membership::reconcile::Upkeep;
 pub use membership::roster::Roster;
 use membership::upgrade::Builds;
-pub use membership::{history, roster, start};
+pub use membership::{history, placement, roster, start};
 use message::GroupMessage;
 use requests::ClientRequests;
 use requests::free_space::Shortages;
@@ -141,6 +143,8 @@ pub struct Replica {
     roster: Roster,
     /// The leader's retry timers, and the reason why a membership change waits.
     upkeep: Upkeep,
+    /// What this node reports to the planner. Empty in all groups but the first.
+    reporter: placement::reports::Reporter,
     /// The builds of the other nodes. Empty in all groups but the first.
     builds: Builds,
     /// The conditions for bootstrapping the cluster.
@@ -181,6 +185,8 @@ struct LogState {
     fetches: BTreeMap<u64, FetchFor>,
     /// Those of them that are for the cache.
     reading: bus::files::Reading,
+    /// The damaged bodies in the state store, and the search for more.
+    repairs: repair::Repairs,
     /// Numbers the fetches, and the reads that wait until a majority has confirmed the leader.
     next_ticket: u64,
     /// A follower needs a snapshot, and no checkpoint has asked for one yet.
@@ -229,6 +235,7 @@ impl LogState {
             restoring: None,
             fetches: BTreeMap::new(),
             reading: bus::files::Reading::default(),
+            repairs: repair::Repairs::default(),
             next_ticket: 0,
             wants_snapshot: false,
             first_piece: None,
@@ -282,6 +289,7 @@ impl Replica {
             spare_queues: None,
             draining_since_us: None,
             upkeep: Upkeep::default(),
+            reporter: Default::default(),
             builds: Builds::default(),
             gathering: Gathering::default(),
             shortages: Shortages::default(),
@@ -343,10 +351,13 @@ impl Replica {
             Input::Checkpointed { index } => self.checkpointed(step, index),
             Input::StateRead { snapshot } => self.state_read(step, snapshot),
             Input::SnapshotIoDone(done) => self.snapshot_io_done(step, done),
-            Input::Fetched { ticket, records } => self.fetched(step, ticket, &records),
+            Input::Fetched { ticket, records, damaged } if damaged.is_empty() => self.fetched(step, ticket, &records),
+            Input::Fetched { ticket, records, damaged } => self.fetched_with_damage(step, ticket, records, damaged),
+            Input::Damaged { id } => self.note_damage(step, id),
             Input::Roster(roster) => {
                 self.adopt_roster(&roster);
             }
+            Input::GroupReport { group, report } => self.reporter.note(group, report),
             Input::PeerBuild { node, build } => self.hear_build(node, build),
             Input::Objection { lasts } => self.hear_objection(step.now, lasts),
             Input::Shortages(shortages) => self.shortages = shortages,
@@ -384,12 +395,15 @@ impl Replica {
         self.spread_roster(step);
         self.tick_moves(step);
         self.tick_upgrade(step);
+        self.tick_placement(step);
         self.tick_rehearsal(step);
         self.tick_wall_clock(step);
         self.tick_schedules(step);
         self.tick_job_waits(step);
         self.reconcile(step);
         self.tick_handover(step);
+        self.tick_scrub(step);
+        self.continue_repairs(step);
         self.tick_drain(step);
     }
 
@@ -412,11 +426,14 @@ impl Replica {
             GroupMessage::Probe(id) => self.probed(step, id),
             GroupMessage::Room(room) => self.hear_room(step, from, room),
             GroupMessage::Uses(news) => self.hear_uses(&news),
+            GroupMessage::BodyWanted(id) => self.send_copy(step, from, id),
+            GroupMessage::BodyCopy(copy) => self.receive_copy(step, from, copy),
             GroupMessage::OutOfOrder(stream) => self.out_of_order(step, stream),
             GroupMessage::Roster(roster) => {
                 self.receive_roster(step, *roster);
                 step.send(from, GroupMessage::RosterSeen(self.roster.version));
             }
+            GroupMessage::NodeReport(report) => self.hear_report(from, *report),
             GroupMessage::RosterSeen(version) => self.roster_seen(from, version),
             GroupMessage::Moved(addresses) => self.hear_of_move(step, from, *addresses),
         }

@@ -10,7 +10,7 @@
 //!
 //! # Caveats
 //! - Background tasks that nobody waits for run at the next heartbeat: keepalives, audits, sweeps, repeated lists of
-//!   nodes.
+//!   nodes, and the planner.
 //! - A leader does not rest while a follower is away, or if the cache's values are in Redis.
 
 use crate::ids::Now;
@@ -18,7 +18,7 @@ use crate::ids::Now;
 use crate::node::Replica;
 use crate::node::effect::Input;
 use crate::node::leader::Leadership;
-use crate::node::message::GroupMessage::{Bus, Raft, Room, Uses};
+use crate::node::message::GroupMessage::{Bus, NodeReport, Raft, Room, Uses};
 
 impl Replica {
     /// The instant of the next heartbeat, if the replica needs no tick before it. Any input may end the rest.
@@ -47,7 +47,8 @@ impl Replica {
     pub(super) fn note_input(&mut self, now: Now, input: &Input) {
         match input {
             Input::Tick => self.ticked_us = Some(now.mono_us),
-            Input::Peer { message, .. } if matches!(**message, Raft(_) | Bus(_) | Room(_) | Uses(_)) => {}
+            Input::Peer { message, .. }
+                if matches!(**message, Raft(_) | Bus(_) | Room(_) | Uses(_) | NodeReport(_)) => {}
             _ => self.ticked_us = None,
         }
     }

@@ -5,8 +5,10 @@ use trine_protocol::build::Build;
 use crate::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::{cache, raft};
 
+use crate::node::membership::placement::Planning;
 use crate::node::membership::roster::{Addresses, Roster};
 use crate::node::membership::start::Start;
+use crate::node::repair::ScrubTiming;
 
 /// The configuration of a replica.
 #[derive(Clone, Debug)]
@@ -28,6 +30,8 @@ pub struct Setup {
     pub addresses: Option<Addresses>,
     /// The newest list of nodes that this node knows.
     pub roster: Roster,
+    /// None leaves the replicas where the order of the names puts them, at any feature level.
+    pub planning: Option<Planning>,
     /// The nodes that the group was created with, its first leader first. Empty if the node joins later.
     pub founders: Vec<NodeId>,
     /// The cluster's generation if its state contains none, because it was never restored from a backup. In the top
@@ -66,8 +70,10 @@ pub struct Timing {
     /// Whether the first voter of a group should win its first election.
     pub first_leads: bool,
     /// Once the group's first voter has been up for this long, another leader hands over to it, so that leaders stay
-    /// spread over the nodes.
+    /// spread over the nodes. A node that was away gets replicas again after the same time.
     pub calm_us: u64,
+    /// The replicas of a node that has been silent for this long go to other nodes.
+    pub dead_after_us: u64,
     /// A draining node tries this long to write its dirty lines back. Then they stay in its journal.
     pub drain_us: u64,
     /// Number of applied entries that makes a checkpoint due.
@@ -102,6 +108,8 @@ pub struct Timing {
     pub auto_upgrade_us: Option<u64>,
     /// A majority of the founders waits this long for the others, before it bootstraps the cluster without them.
     pub gather_us: u64,
+    /// How fast the stored bodies are checked for damage. None if only their readers check them.
+    pub scrub: Option<ScrubTiming>,
     /// Settings of the cache.
     pub cache: cache::Config,
 }
@@ -119,6 +127,7 @@ impl Default for Timing {
             keep_alive_us: 15_000_000,
             first_leads: true,
             calm_us: 30_000_000,
+            dead_after_us: 600_000_000,
             drain_us: 2_000_000,
             checkpoint_entries: 8_192,
             checkpoint_bytes: 8 * 1024 * 1024,
@@ -135,6 +144,7 @@ impl Default for Timing {
             drift_ppm: 10_000,
             auto_upgrade_us: Some(24 * 60 * 60 * 1_000_000),
             gather_us: 3_000_000,
+            scrub: None,
             cache: cache::Config::default(),
         }
     }
@@ -159,6 +169,7 @@ impl Setup {
             bootstraps: start.bootstraps(),
             addresses: start.addresses(),
             roster: start.roster.clone(),
+            planning: Some(Planning { groups: start.flags.groups, zone: String::new() }),
             founders: start.founders(group),
             generation: 0,
             redis: false,

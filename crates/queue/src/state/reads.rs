@@ -64,6 +64,11 @@ impl State {
         self.engine.store.is_live(id)
     }
 
+    /// The name of the queue or topic that has a message; None if the message is gone.
+    pub fn queue_with(&self, id: Index) -> Option<&str> {
+        self.is_live(id).then(|| &*self.engine.store.queue_of(id).name)
+    }
+
     /// The length of a message's body; None if the message is gone.
     pub fn body_bytes(&self, id: Index) -> Option<usize> {
         self.engine.store.messages.get(id).map(|message| message.bytes as usize)

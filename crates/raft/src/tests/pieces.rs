@@ -156,3 +156,22 @@ fn a_full_follower_is_tried_ever_less_often_until_the_state_shrinks() {
     cluster.input(id(1), |raft, _| raft.set_state_bytes(400));
     assert_eq!((pass(&mut cluster, 1), applied(&cluster, 3)), (1, applied(&cluster, 1)));
 }
+
+#[test]
+fn a_snapshot_goes_on_from_its_offset_after_a_silence_of_less_than_a_minute() {
+    let progress = |cluster: &Cluster| cluster.raft(id(1)).expect("it is up").snapshot_progress();
+    for (silent_seconds, kept) in [(30, Some((id(3), 100))), (61, None)] {
+        let mut cluster = with_a_follower_behind();
+        while progress(&cluster) != Some((id(3), 100)) {
+            cluster.deliver(|_| true);
+            beat(&mut cluster);
+        }
+        for _ in 0..10 * silent_seconds {
+            beat(&mut cluster);
+            cluster.flights.retain(|flight| flight.to != id(3));
+            cluster.deliver(|_| true);
+        }
+        assert_eq!(progress(&cluster), kept);
+        assert_eq!((pass(&mut cluster, 2), applied(&cluster, 3)), (1, applied(&cluster, 1)));
+    }
+}

@@ -177,7 +177,7 @@ fn write_newest<W: Cut>(
     let mark = writer.mark();
     while let Some(newest) = replicas.pop() {
         match write_group(newest, nodes, group, writer) {
-            Err(error @ StorageError::Corrupt { .. }) if !replicas.is_empty() => {
+            Err(error @ (StorageError::Corrupt { .. } | StorageError::DamagedBody { .. })) if !replicas.is_empty() => {
                 let (number, path) = (group.0, newest.path.display());
                 warn(&format!(
                     "group {number} is damaged in {path}, and comes from a replica that may be older: {error}"

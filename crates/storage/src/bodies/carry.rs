@@ -14,8 +14,8 @@ use trine_core::marks::{Rare, mark};
 use trine_core::node::effect::Checkpoint;
 use trine_core::record::prefix;
 
-use super::files::{HEADER_BYTES, Record, damaged, name_of, peek_bytes};
-use super::index::{BodyLocation, Bucket, Turnover, bucket_of};
+use super::files::{HEADER_BYTES, Record, name_of, peek_bytes, read_unless_bad};
+use super::index::{BodyLocation, Bucket, Turnover, bucket_of, locations};
 use super::{Bodies, CARRY_BYTES};
 
 /// How far a file has been carried.
@@ -45,11 +45,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
         self.check_space_for(std::iter::once((&[prefix::BODY][..], Some(CARRY_BYTES))))?;
         let found = self.read_piece(&mut carrying)?;
         if found.is_empty() {
-            let why = format!(
-                "the state refers to {} bodies in this file, but none was found",
-                self.files.living_in(carrying.file)
-            );
-            return Err(damaged(&**self.files.medium(), carrying.file, carrying.offset, &why));
+            return self.carry_around_damage(carrying.file);
         }
         self.move_bodies(&found)?;
         if self.files.living_in(carrying.file) == 0 {
@@ -60,15 +56,41 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
         Ok(true)
     }
 
+    /// Carries the rest of a file in which a damaged record hides where the next one begins. Only the index knows that.
+    ///
+    /// # Errors
+    /// [`StorageError::DamagedBody`] if a live body has to stay behind.
+    fn carry_around_damage(&mut self, file: u64) -> Result<bool, StorageError> {
+        let (mut intact, mut damage) = (Vec::new(), None);
+        for &group in self.applied.keys() {
+            self.records.for_each_body(group, &mut |key, value| {
+                for (id, location) in locations(group, key, value)?.into_iter().filter(|(_, at)| at.file == file) {
+                    match self.files.read(group, id, location) {
+                        Err(error @ StorageError::DamagedBody { .. }) => damage = Some(error),
+                        read => intact.push(StoredBody { group, id, body: read?.to_vec(), location }),
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        self.check_space_for(intact.iter().map(|found| (&[prefix::BODY][..], Some(found.body.len()))))?;
+        self.move_bodies(&intact)?;
+        self.files.note_only_damage(file);
+        self.make_durable()?;
+        damage.map_or(Ok(self.files.emptiest().is_some()), Err)
+    }
+
     /// Reads some records of a file; empty if there is no intact record.
     fn read_piece(&self, carrying: &mut Carrying) -> Result<Vec<StoredBody>, StorageError> {
         let medium = self.files.medium();
         let name = name_of(carrying.file);
-        let mut data = medium.read_at(&name, carrying.offset, CARRY_BYTES)?;
+        let mut data = read_unless_bad(&**medium, carrying.file, carrying.offset, CARRY_BYTES)?;
         if let Some(bytes) = peek_bytes(&data)
             && HEADER_BYTES + bytes > data.len()
+            // The length may be damaged.
+            && bytes as u64 <= medium.length(&name)?
         {
-            data = medium.read_at(&name, carrying.offset, HEADER_BYTES + bytes)?;
+            data = read_unless_bad(&**medium, carrying.file, carrying.offset, HEADER_BYTES + bytes)?;
         }
         let mut found = Vec::new();
         let mut at = 0;

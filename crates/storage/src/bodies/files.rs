@@ -88,6 +88,19 @@ impl<'a> Record<'a> {
     }
 }
 
+/// Reads a part of a file. A bad sector gives no bytes, so that it counts as damage of the bodies in it.
+pub(super) fn read_unless_bad<M: Medium>(
+    medium: &M,
+    number: u64,
+    offset: u64,
+    bytes: usize,
+) -> Result<Vec<u8>, StorageError> {
+    match medium.read_at(&name_of(number), offset, bytes) {
+        Err(error) if error.is_damage() => Ok(Vec::new()),
+        read => read,
+    }
+}
+
 /// Reads the body at a location.
 pub(super) fn read_body<M: Medium>(
     medium: &M,
@@ -95,7 +108,7 @@ pub(super) fn read_body<M: Medium>(
     id: Index,
     location: BodyLocation,
 ) -> Result<Bytes, StorageError> {
-    let data = medium.read_at(&name_of(location.file), location.offset, HEADER_BYTES + location.bytes as usize)?;
+    let data = read_unless_bad(medium, location.file, location.offset, HEADER_BYTES + location.bytes as usize)?;
     checked_body(medium, group, id, location, &data)?;
     Ok(Bytes::from(data).slice(HEADER_BYTES..))
 }
@@ -115,13 +128,14 @@ pub(super) fn checked_body<'a, M: Medium>(
                 BLOB_FIRST.. => format!("values of the cache of {group} are damaged"),
                 _ => format!("the body of message {id} of {group} is damaged"),
             };
-            Err(damaged(medium, location.file, location.offset, &why))
+            let what = damaged(medium, location.file, location.offset, &why).to_string();
+            Err(StorageError::DamagedBody { group, id, what })
         }
     }
 }
 
 /// The error for a damaged file.
-pub(super) fn damaged<M: Medium>(medium: &M, number: u64, offset: u64, why: &str) -> StorageError {
+fn damaged<M: Medium>(medium: &M, number: u64, offset: u64, why: &str) -> StorageError {
     let path = medium.path().join(name_of(number));
     StorageError::Corrupt { what: format!("{}: offset {offset}: {why}", path.display()) }
 }
@@ -134,6 +148,8 @@ struct FileUsage {
     living: Living,
     /// The end of the last live record found at startup.
     end: u64,
+    /// All its live bodies are damaged, so there is nothing to carry.
+    has_only_damage: bool,
 }
 
 /// The file that is being written.
@@ -317,7 +333,13 @@ impl<M: Medium> BodyFiles<M> {
         }
         let active = self.active.as_ref().map(|active| active.number);
         let sealed = self.usage.iter().filter(|(number, usage)| Some(**number) != active && usage.living.bodies > 0);
+        let sealed = sealed.filter(|(_, usage)| !usage.has_only_damage);
         sealed.min_by_key(|(_, usage)| usage.living.bytes).map(|(number, _)| *number)
+    }
+
+    /// Keeps a file from being carried again. It is removed once its bodies are repaired or deleted.
+    pub(super) fn note_only_damage(&mut self, number: u64) {
+        self.usage.entry(number).or_default().has_only_damage = true;
     }
 
     /// The number of live bodies in a file.

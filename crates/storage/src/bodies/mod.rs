@@ -170,6 +170,12 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
         Arc::clone(self.files.medium())
     }
 
+    /// The file, the offset and the length of a body's record.
+    pub(super) fn place_of(&self, group: GroupId, id: Index) -> Option<(String, u64, u64)> {
+        let BodyLocation { file, offset, bytes } = self.bucket(group, bucket_of(id)).ok()?.get(id)?;
+        Some((files::name_of(file), offset, files::HEADER_BYTES as u64 + u64::from(bytes)))
+    }
+
     /// Runs a step unless an earlier one failed, and remembers a failure.
     fn attempt<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T, StorageError>) -> Result<T, StorageError> {
         if self.failed {
@@ -177,7 +183,9 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
             return Err(StorageError::Corrupt { what });
         }
         let result = step(self);
-        self.failed = result.as_ref().is_err_and(|error| !error.is_retryable());
+        self.failed = result
+            .as_ref()
+            .is_err_and(|error| !error.is_retryable() && !matches!(error, StorageError::DamagedBody { .. }));
         result
     }
 

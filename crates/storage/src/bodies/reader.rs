@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::log::{Folder, Medium as _};
+use crate::log::Folder;
 use crate::{StorageError, corrupt};
 use trine_core::ids::{GroupId, Index};
 
-use super::files::{HEADER_BYTES, checked_body, name_of, read_body};
+use super::files::{HEADER_BYTES, checked_body, read_body, read_unless_bad};
 use super::index::{BodyLocation, Bucket, bucket_key, bucket_of};
 
 /// Maximum attempts to read a body that keeps moving. Each one means that a whole file was carried and removed since
@@ -70,7 +70,7 @@ impl BodyReader {
             return Ok(vec![(id, read_body(&*self.0, group, id, first)?)]);
         }
         let bytes = run.iter().map(|(_, location)| record_bytes(*location)).sum();
-        let data = self.0.read_at(&name_of(first.file), first.offset, bytes)?;
+        let data = read_unless_bad(&*self.0, first.file, first.offset, bytes)?;
         let mut rest = data.as_slice();
         let take = |&(id, location): &(Index, BodyLocation)| {
             let body = checked_body(&*self.0, group, id, location, rest)?;

@@ -19,7 +19,8 @@ const INDEX_BYTES: usize = 64 * 1024;
 const STAGED: Part = Part { staged: true, bodies: true };
 
 impl<S: StateLoad, M: Medium> Bodies<S, M> {
-    /// Reads the bodies after this one, until they have `bytes_max` bytes; at least one if there is any.
+    /// Reads the bodies after this one, until they have `bytes_max` bytes; at least one if there is any. A damaged
+    /// body ends the part, and is an error only if it comes first.
     pub(super) fn bodies_after(
         &self,
         group: GroupId,
@@ -40,7 +41,10 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
                     if after.is_some_and(|after| id <= after) {
                         continue;
                     }
-                    let body = self.files.read(group, id, location)?;
+                    let body = match self.files.read(group, id, location) {
+                        Err(StorageError::DamagedBody { .. }) if !found.is_empty() => return Ok(found),
+                        read => read?,
+                    };
                     bytes += body.len().max(super::BODY_BYTES_MIN);
                     found.push((body_key(id), body));
                     if bytes >= bytes_max {

@@ -174,6 +174,62 @@ fn damaged_or_missing_body_is_an_error() {
     assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
 }
 
+fn damage(layer: &Layer, files: &SimFiles, id: Index) -> String {
+    let (name, offset, _) = layer.place_of(G, id).unwrap();
+    // The highest bit of the length.
+    files.flip(&name, offset + 4, 7);
+    name
+}
+
+#[test]
+fn carrying_leaves_only_damaged_bodies_behind_and_a_repair_frees_their_file() {
+    for (damaged, is_live) in [(2, false), (3, true)] {
+        let (mut layer, files) = fresh();
+        durable(&mut layer, 1_000, (1..=1_000).map(|id| put(id, 0)).collect());
+        let name = damage(&layer, &files, damaged);
+        let stays = |id: &Index| [1, 3, 4].contains(id) || (*id > 30 && id.is_multiple_of(4));
+        durable(&mut layer, 1_001, (1..=1_000).filter(|id| !stays(id)).map(gone).collect());
+        let mut reported = Vec::new();
+        loop {
+            match layer.reclaim() {
+                Err(StorageError::DamagedBody { id, .. }) => reported.push(id),
+                Ok(false) => break,
+                reclaimed => assert!(reclaimed.unwrap()),
+            }
+        }
+        assert_eq!(reported, Vec::from_iter(is_live.then_some(damaged)));
+        assert_eq!(names(&files).contains(&name), is_live);
+        durable(&mut layer, 1_001, vec![put(3, 0)]);
+        assert!(!names(&files).contains(&name));
+        assert!((1..=1_000).filter(stays).all(|id| layer.read(G, &body_key(id)).unwrap().unwrap() == body(G, id, 0)));
+    }
+}
+
+#[test]
+fn a_snapshot_waits_at_a_damaged_body_and_goes_on_after_its_repair() {
+    use trine_core::node::effect::{SnapshotIo, SnapshotIoDone};
+    let (mut layer, files) = fresh();
+    let mut pieces = crate::Pieces::default();
+    let mut sent = Vec::new();
+    for (first, changes) in [(true, vec![put(1, 0), put(2, 0), put(3, 0)]), (false, vec![put(2, 0)])] {
+        let checkpoint = Checkpoint { whole: true, ..at(9, changes) };
+        layer.checkpoint(&checkpoint).unwrap();
+        pieces.checkpointed(&checkpoint);
+        if first {
+            damage(&layer, &files, 2);
+        }
+        let read = SnapshotIo::Read(trine_core::raft::PieceWanted { number: 1, first, bytes_max: 100_000 });
+        match pieces.work(&mut layer, G, &read).unwrap().unwrap() {
+            SnapshotIoDone::ReadUpToDamage { piece, id: 2, .. } if first => sent.extend(piece.data),
+            SnapshotIoDone::Read { piece: Some(piece), .. } if piece.end.is_some() => sent.extend(piece.data),
+            other => panic!("{other:?}"),
+        }
+    }
+    let mut rest = sent.as_slice();
+    let received: Vec<Change> = std::iter::from_fn(|| record::take_change(&mut rest).unwrap()).collect();
+    assert_eq!(received, [put(1, 0), put(2, 0), put(3, 0)]);
+}
+
 /// The state at an index: bodies by id.
 type State = BTreeMap<Index, Vec<u8>>;
 

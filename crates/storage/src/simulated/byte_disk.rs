@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use trine_core::ids::{GroupId, Incarnation, NodeId};
+use trine_core::ids::{GroupId, Incarnation, Index, NodeId};
 use trine_core::node::effect::Write;
 
 use super::files::SimFiles;
@@ -176,6 +176,12 @@ impl SimulatedDisk for ByteDisk {
         self.files.clear_faults();
         self.bodies.clear_faults();
         self.state.records_mut().refuses = false;
+    }
+
+    fn rot_body(&mut self, group: GroupId, id: Index, below: Draw<'_>) -> bool {
+        let Some((name, offset, bytes)) = self.state.place_of(group, id) else { return false };
+        self.bodies.flip(&name, offset + below(bytes), below(8) as u32);
+        true
     }
 
     fn rot(&mut self, below: Draw<'_>) -> bool {

@@ -13,7 +13,7 @@ mod write_list;
 
 use std::collections::BTreeMap;
 
-use trine_core::ids::GroupId;
+use trine_core::ids::{GroupId, Index};
 
 pub use byte_disk::ByteDisk;
 pub use write_list::SimDisk;
@@ -70,4 +70,9 @@ pub trait SimulatedDisk: LogStore + std::fmt::Debug {
     /// Flips one durable bit, chosen so that the damage cannot pass for a torn write. Returns false if no data is old
     /// enough. The process must be dead.
     fn rot(&mut self, below: Draw<'_>) -> bool;
+
+    /// Flips one bit in the record of a body. Returns false if no file has that body.
+    fn rot_body(&mut self, _group: GroupId, _id: Index, _below: Draw<'_>) -> bool {
+        false
+    }
 }

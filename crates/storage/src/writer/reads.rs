@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use crate::stats::add;
-use crate::{RecordReader, StorageError, StorageStats};
-use trine_core::node::effect::{Fetch, Input};
+use crate::{RecordReader, StorageError, StorageStats, answer_fetch};
+use trine_core::node::effect::Fetch;
 
 use super::inbox::{EndOnDrop, Inbox};
 use super::state::Done;
@@ -67,10 +67,9 @@ fn run(
     };
     while let Some(round) = inbox.take(take, VecDeque::is_empty) {
         inbox.free(round.len());
-        for Fetch { group, ticket, keys } in round {
-            add(&stats.fetched, keys.len() as u64);
-            let records = reader.read_all(group, keys)?;
-            done(group, Input::Fetched { ticket, records });
+        for fetch in round {
+            add(&stats.fetched, fetch.keys.len() as u64);
+            done(fetch.group, answer_fetch(&fetch, |keys| reader.read_all(fetch.group, keys))?);
         }
     }
     Ok(())

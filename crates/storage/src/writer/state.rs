@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::thread::JoinHandle;
 
 use crate::stats::{add, set};
-use crate::{BodyBytes, Pieces, RecordReader, StateReading, StateStore, StorageError, StorageStats};
+use crate::{BodyBytes, Pieces, RecordReader, StateReading, StateStore, StorageError, StorageStats, answer_fetch_from};
 use trine_core::ids::{GroupId, Index};
 use trine_core::node::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone};
 use trine_core::raft::Snapshot;
@@ -198,7 +198,7 @@ impl<S: StateStore> Worker<S> {
         while let Some(round) = self.next_round() {
             self.work_round(round, done)?;
             self.measure();
-            while !self.is_reading() && self.inbox.0.inspect(VecDeque::is_empty) && self.state.reclaim()? {}
+            while !self.is_reading() && self.inbox.0.inspect(VecDeque::is_empty) && self.reclaim(done)? {}
             self.measure();
         }
         Ok(())
@@ -286,7 +286,7 @@ impl<S: StateStore> Worker<S> {
                     checkpoints += 1;
                     changes += checkpoint.changes.len() as u64;
                 }
-                Job::Fetch(fetch) => self.fetch(fetch, done)?,
+                Job::Fetch(fetch) => self.fetch(&fetch, done)?,
                 Job::Read(reading, index) => self.read_on(reading, index, done)?,
                 Job::SnapshotIo(group, work) => self.snapshot_io(group, work, done)?,
                 Job::Install(group, snapshot, installed) => {
@@ -356,15 +356,20 @@ impl<S: StateStore> Worker<S> {
         Ok(())
     }
 
-    fn fetch(&self, fetch: Fetch, done: &Done) -> Result<(), StorageError> {
-        let Fetch { group, ticket, keys } = fetch;
-        add(&self.stats.fetched, keys.len() as u64);
-        let read = |key: Vec<u8>| {
-            let value = self.state.read(group, &key)?;
-            Ok((key, value))
-        };
-        let records = keys.into_iter().map(read).collect::<Result<_, StorageError>>()?;
-        done(group, Input::Fetched { ticket, records });
+    fn fetch(&self, fetch: &Fetch, done: &Done) -> Result<(), StorageError> {
+        add(&self.stats.fetched, fetch.keys.len() as u64);
+        done(fetch.group, answer_fetch_from(&self.state, fetch)?);
         Ok(())
+    }
+
+    /// Frees some space. Returns true if there may be more to do.
+    fn reclaim(&mut self, done: &Done) -> Result<bool, StorageError> {
+        match self.state.reclaim() {
+            Err(StorageError::DamagedBody { group, id, .. }) => {
+                done(group, Input::Damaged { id });
+                Ok(true)
+            }
+            reclaimed => reclaimed,
+        }
     }
 }

@@ -53,6 +53,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/core/src/node/leader/waiting_dequeues.rs", &["POLLS_MAX"]),
     ("crates/core/src/node/machine/session.rs", &["SESSIONS_MAX", "WINDOW_MAX"]),
     ("crates/core/src/node/mod.rs", &["UNANSWERED_MAX"]),
+    ("crates/core/src/node/repair/", &["STALLED_READS_MAX", "ASKED_MAX"]),
     ("crates/core/src/node/requests/", &["UNANSWERED_MAX"]),
     ("crates/core/src/node/settle.rs", &["UNANSWERED_MAX"]),
     (
@@ -88,6 +89,7 @@ const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("src/server/meter.rs", "nodes"),
     ("src/server/node_gateway/readiness.rs", "groups"),
     ("src/server/peers.rs", "nodes"),
+    ("src/server/rebuild.rs", "nodes"),
     ("src/server/free_space/", "nodes"),
     ("src/server/kubernetes/", "nodes"),
     ("src/server/quotas.rs", "identities, up to 256 series"),

@@ -70,7 +70,7 @@ pub(super) const LAYERS: &[Layers] = &[
             ("metrics", &[]),
             ("clock", &[]),
             ("mutex", &[]),
-            ("config", &[]),
+            ("config", &["text"]),
             ("paging", &[]),
             ("log_lines", &["text"]),
             ("findings", &["gateway", "text", "paging"]),

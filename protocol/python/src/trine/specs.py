@@ -35,6 +35,8 @@ SPECS: dict[type, Spec] = {
     wire.NoteBackup: Spec("Node", False, (), None),
     wire.HoldMoves: Spec("Node", False, (), None),
     wire.ShowTimeline: Spec("Node", False, (), None),
+    wire.ShowPlacement: Spec("Node", False, (), None),
+    wire.HoldPlacement: Spec("Log", True, (), 0),
     wire.Enqueue: Spec("Log", True, (), names=(("queue", ("queue",)), ("lock", ("if_token", "lock")))),
     wire.Dequeue: Spec("Log", False, ("wait_ms",), names=(("queue", ("queue",)),)),
     wire.Ack: Spec("Log", True, (), names=(("queue", ("queue",)), ("lock", ("if_token", "lock")))),

@@ -608,7 +608,8 @@ class Reshape(NamedTuple):
 
     change: The change.
     at_version: If given, the error is VersionMismatch unless the list of nodes has this version or already includes the
-        change. It keeps a request that was abandoned from taking effect after a later one.
+        change. It keeps a request that was abandoned from taking effect after a later one. A version that differs only
+        in the placement of replicas counts as the same.
     """
 
     change: Reshaping
@@ -638,7 +639,7 @@ class NewNode(NamedTuple):
 
 
 class Reshaped(NamedTuple):
-    """Answer to Reshape.
+    """Answer to Reshape and HoldPlacement.
 
     version: Version of the list of nodes after the change; unchanged if the list already included it.
     """
@@ -960,6 +961,101 @@ class Timeline(NamedTuple):
     every_ms: int
     samples: Sequence[ClusterSample]
     events: Sequence[ClusterEvent]
+
+
+class ShowPlacement(NamedTuple):
+    """Returns the placement of the replicas as the asked node knows it. The request needs no leader. Since version
+    0.4.0.
+    """
+
+    def answer(self, raw: object) -> PlacementShown:
+        """Reads the answer to this command."""
+        answer: PlacementShown = READERS[PlacementShown](raw)
+        return answer
+
+
+class PlacedNode(NamedTuple):
+    """A node's share of the groups.
+
+    node: Name of the node.
+    zone: Its zone; empty if it has none.
+    dead: Whether it has been silent for so long that its replicas go to other nodes.
+    maintenance: Whether an operator has marked it as in maintenance.
+    replicas: The number of groups that it votes in.
+    leads: The number of groups that it should lead.
+    """
+
+    node: str
+    zone: str
+    dead: bool
+    maintenance: bool
+    replicas: int
+    leads: int
+
+
+class PlacedGroup(NamedTuple):
+    """The nodes of one group. A replica that is moving counts for its old node.
+
+    group: The group's number.
+    voters: Names of its voters. The first one should lead.
+    missing_copies: The number of its copies that are on dead nodes, or have no node.
+    critical_zones: The zones without which it has no majority.
+    """
+
+    group: int
+    voters: Sequence[str]
+    missing_copies: int
+    critical_zones: Sequence[str]
+
+
+class ReplicaMove(NamedTuple):
+    """The move of one replica to another node.
+
+    group: The group's number.
+    from_node: The node that gives the replica up.
+    to_node: The node that gets it.
+    reason: repair to restore a copy, spread to use more zones, or balance. Later versions add reasons.
+    """
+
+    group: int
+    from_node: str
+    to_node: str
+    reason: str
+
+
+class PlacementShown(NamedTuple):
+    """Answer to ShowPlacement.
+
+    state: active; paused by an operator; inherited from a version before 0.4.0, and not balanced yet; or fixed, below
+        feature level 5. Later versions add states.
+    nodes: The nodes that may vote, ordered by name.
+    groups: All groups, ordered by number.
+    moving: The move that is under way.
+    planned: The moves that follow if all nodes that are not dead stay healthy.
+    """
+
+    state: str
+    nodes: Sequence[PlacedNode]
+    groups: Sequence[PlacedGroup]
+    moving: ReplicaMove | None
+    planned: Sequence[ReplicaMove]
+
+
+class HoldPlacement(NamedTuple):
+    """Stops or resumes the automatic moves of replicas, for the cluster or for one node. This is a command of group 0,
+    sent in a session of that group.
+
+    node: The node that enters or leaves maintenance. Nil pauses or resumes all moves.
+    hold: True to stop the moves, and false to resume them.
+    """
+
+    node: str | None
+    hold: bool
+
+    def answer(self, raw: object) -> Reshaped:
+        """Reads the answer to this command."""
+        answer: Reshaped = READERS[Reshaped](raw)
+        return answer
 
 
 class IfToken(NamedTuple):
@@ -5865,6 +5961,12 @@ READERS[ShowTimeline] = struct(ShowTimeline, integer)
 READERS[ClusterSample] = struct(ClusterSample, integer, integer, integer, integer, integer, integer, integer, integer, integer, integer, integer)
 READERS[ClusterEvent] = struct(ClusterEvent, integer, text, text, text)
 READERS[Timeline] = struct(Timeline, integer, listed(READERS[ClusterSample]), listed(READERS[ClusterEvent]))
+READERS[ShowPlacement] = struct(ShowPlacement)
+READERS[PlacedNode] = struct(PlacedNode, text, text, boolean, boolean, integer, integer)
+READERS[PlacedGroup] = struct(PlacedGroup, integer, listed(text), integer, listed(text))
+READERS[ReplicaMove] = struct(ReplicaMove, integer, text, text, text)
+READERS[PlacementShown] = struct(PlacementShown, text, listed(READERS[PlacedNode]), listed(READERS[PlacedGroup]), optional(READERS[ReplicaMove]), listed(READERS[ReplicaMove]))
+READERS[HoldPlacement] = struct(HoldPlacement, optional(text), boolean)
 READERS[IfToken] = struct(IfToken, text, integer)
 READERS[EnqueueOptions] = struct(EnqueueOptions, integer, text, text, integer, integer, integer, text, integer, optional(case))
 READERS[Enqueue] = struct(Enqueue, text, data, optional(READERS[IfToken]), optional(READERS[EnqueueOptions]))
@@ -6200,6 +6302,8 @@ COMMANDS: dict[type, Command] = {
     NoteBackup: Command(0x010c, "NoteBackup", "cluster", "Freely"),
     HoldMoves: Command(0x010d, "HoldMoves", "cluster", "Freely"),
     ShowTimeline: Command(0x010e, "ShowTimeline", "cluster", "Freely"),
+    ShowPlacement: Command(0x010f, "ShowPlacement", "cluster", "Freely"),
+    HoldPlacement: Command(0x0110, "HoldPlacement", "cluster", "InSession"),
     Enqueue: Command(0x0201, "Enqueue", "queue", "InSession"),
     Dequeue: Command(0x0202, "Dequeue", "queue", "InSession"),
     Ack: Command(0x0203, "Ack", "queue", "InSession"),

@@ -14,9 +14,10 @@ use trine_protocol::cache::{
 };
 use trine_protocol::cluster::{
     Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, ClusterEvent, ClusterSample,
-    Examine, Examined, GroupStatus, HoldMoves, KeepAlive, Kept, ListRefusals, MovesHeld, NewNode, NodeAddresses,
-    NodeStanding, NodeStatus, NoteBackup, OlderNode, OpenSession, RefusalView, RefusalsListed, Reshape, Reshaped,
-    Reshaping, Role, SessionOpened, ShowTimeline, Status, Survey, Surveyed, Timeline, Transfer, Transferring,
+    Examine, Examined, GroupStatus, HoldMoves, HoldPlacement, KeepAlive, Kept, ListRefusals, MovesHeld, NewNode,
+    NodeAddresses, NodeStanding, NodeStatus, NoteBackup, OlderNode, OpenSession, PlacedGroup, PlacedNode,
+    PlacementShown, RefusalView, RefusalsListed, ReplicaMove, Reshape, Reshaped, Reshaping, Role, SessionOpened,
+    ShowPlacement, ShowTimeline, Status, Survey, Surveyed, Timeline, Transfer, Transferring,
 };
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, FrameCodec, Kind};
@@ -300,6 +301,8 @@ fn of_the_cluster(none: RequestHeader, cache: RequestHeader) -> Vec<(&'static st
         ("backup read", cache, BackupRead { backup: 1 << 40, part: 17 }.into()),
         ("list refusals", cache, ListRefusals {}.into()),
         ("backup replica", cache, BackupReplica { group: 2, stale: true }.into()),
+        ("show placement", cache, ShowPlacement::default().into()),
+        ("hold placement", HEADER, HoldPlacement::new(Some("node2".into()), true).into()),
         ("show timeline", cache, ShowTimeline::new(1_800_000_000_000).into()),
         ("hold moves", cache, HoldMoves { backup: 1 << 40, first_group: 1 }.into()),
     ]
@@ -393,6 +396,8 @@ answers! {
         ("answer to survey", Response::Survey(Surveyed { nodes: vec![status()], older })),
         ("answer to examine", Response::Examine(Examined { vitals: "{}".into() })),
         ("answer to note backup", Response::NoteBackup(BackupNoted {})),
+        ("answer to show placement", Response::ShowPlacement(placement())),
+        ("answer to hold placement", Response::HoldPlacement(Reshaped { version: 12 })),
         ("answer to show timeline", Response::ShowTimeline(timeline())),
         ("answer to hold moves", Response::HoldMoves(MovesHeld { indexes: vec![41, 7, 39] })),
         ("answer to inspect", Response::Inspect(Inspected { client: "c1".into(), token: 99 })),
@@ -566,6 +571,19 @@ fn of_level_4(cache: RequestHeader) -> Vec<(&'static str, RequestHeader, Request
         ),
         ("watch key", cache, WatchKey { key: text("user:123"), seen: None, wait_ms: 10_000 }.into()),
     ]
+}
+
+fn placement() -> PlacementShown {
+    let mut node = PlacedNode::default();
+    (node.node, node.zone, node.replicas, node.leads) = ("node1".into(), "a".into(), 2, 1);
+    let mut group = PlacedGroup::default();
+    (group.voters, group.missing_copies, group.critical_zones) = (vec!["node1".into()], 2, vec!["a".into()]);
+    let mut moving = ReplicaMove::default();
+    (moving.from_node, moving.to_node, moving.reason) = ("node2".into(), "node4".into(), "repair".into());
+    let mut shown = PlacementShown::default();
+    (shown.state, shown.nodes, shown.groups) = ("active".into(), vec![node], vec![group]);
+    (shown.moving, shown.planned) = (Some(Box::new(moving.clone())), vec![moving]);
+    shown
 }
 
 fn timeline() -> Timeline {

@@ -40,6 +40,7 @@ export function nodeView(name) {
       const details = facts([
         ["Address", h("code", node.http)],
         ["Standing", node.standing],
+        ["Zone", node.zone],
         ["Version", node.version],
         ["Up for", node.uptime_ms !== undefined && age(node.uptime_ms)],
         ["Leads the groups", led.join(", ") || "none"],
@@ -83,8 +84,8 @@ export function events(name) {
 
 /** @param {Cluster} data */
 export function nodes(data) {
-  const name = (/** @type {ClusterNode} */ { node, standing }) =>
-    h("span.named", h("a.row", { href: href(["nodes", node]) }, node), standing !== "voter" && badge(standing));
+  const name = (/** @type {ClusterNode} */ { node, standing, zone }) =>
+    h("span.named", h("a.row", { href: href(["nodes", node]) }, node), standing !== "voter" && badge(standing), zone && badge(zone));
   return card(
     "Nodes",
     null,

@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use trine_protocol::{Error, ErrorCode};
 
 use crate::cache::{BlobRef, HomeOut, Lifetime, Memory, RedisAnswer, RedisCall, StoreRefusal, ToNode, Versioned};
 use crate::ids::{NodeId, Term};
@@ -132,6 +133,21 @@ impl Replica {
         }
     }
 
+    /// Fails the reads that wait for a blob of which no replica has an intact copy.
+    pub(crate) fn value_unreadable(&mut self, step: &mut Step, blob: BlobRef) {
+        self.member.reading.bytes -= blob.bytes;
+        for held in self.member.reading.values.remove(&blob.number).unwrap_or_default() {
+            let Held::Fill(node, ToNode::Filled { request, key, .. }) = held else {
+                self.send_or_drop(step, held, None);
+                continue;
+            };
+            let what =
+                format!("the value of '{key}' is damaged on every replica that answers: write or delete the key");
+            let error = Error::new(ErrorCode::Internal, what);
+            step.bus.to_node.push_back((node, ToNode::ReadFailed { request, key, error }));
+        }
+    }
+
     /// Sends a message with the value that it has waited for. Without a value, a fill is dropped, and its node asks again.
     fn send_or_drop(&mut self, step: &mut Step, held: Held, read: Option<Bytes>) {
         match held {
@@ -160,7 +176,7 @@ impl Replica {
         let timing = &self.setup.timing;
         // The cells that cleaning has moved already are waiting for the next checkpoint.
         let checkpoint_is_full = memory.carried_bytes() >= timing.checkpoint_bytes;
-        if self.member.reading.is_cleaning || checkpoint_is_full {
+        if self.member.reading.is_cleaning || checkpoint_is_full || self.member.repairs.has_damaged_slab() {
             return;
         }
         let keys = memory.slabs_to_clean(timing.slabs_slack_bytes);
@@ -173,7 +189,11 @@ impl Replica {
     /// Cleans the slabs that [`Replica::clean_slabs`] asked for.
     pub(crate) fn slabs_read(&mut self, step: &mut Step, slabs: &[(Vec<u8>, Option<Bytes>)]) {
         self.member.reading.is_cleaning = false;
-        for (_, slab) in slabs {
+        for (key, slab) in slabs {
+            // A rewrite may have replaced the slab while it was read.
+            if !record::slab_of(key).is_some_and(|number| self.member.machine.memory().has_slab(number)) {
+                continue;
+            }
             if let Err(error) = self.member.machine.memory.clean(slab.as_deref().unwrap_or_default()) {
                 self.fatal.get_or_insert_with(|| format!("the state store is damaged: {error}"));
                 return;

@@ -35,6 +35,7 @@ use crate::node::apply::{Read, Waiter};
 use crate::node::bus::batches::Batches;
 use crate::node::leader::lock_waits::{LockWaits, ReplyTo};
 use crate::node::leader::waiting_dequeues::WaitingDequeues;
+use crate::node::placement::supervisor::Supervisor;
 use crate::node::requests::stream::Incoming;
 use crate::node::{Command, Replica};
 
@@ -61,6 +62,8 @@ pub(crate) struct Leadership {
     pub(crate) job_waits: job_waits::JobWaits,
     firings: schedules::Firings,
     handover: handover::Handover,
+    /// Moves the replicas of all groups. Idle in all groups but the first.
+    pub(crate) supervisor: Supervisor,
     /// How far this leader has accepted the commands of each node.
     pub(crate) streams: Incoming,
     /// When the last message of each other node arrived.
@@ -83,6 +86,7 @@ impl Leadership {
             job_waits: job_waits::JobWaits::default(),
             firings: schedules::Firings::default(),
             handover: handover::Handover::default(),
+            supervisor: Supervisor::default(),
             streams: Incoming::default(),
             heard_us: BTreeMap::new(),
             tick_index: None,

@@ -4,9 +4,11 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize, Serializer};
 use trine_base::fingerprint::{self, Fingerprint};
-use trine_protocol::cluster::{Reshape, Reshaping};
+use trine_protocol::cluster::{HoldPlacement, Reshape, Reshaping};
 use trine_protocol::lock::Acquire;
 use trine_protocol::queue::{Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, HandOff, Receive, Transact};
 use trine_protocol::spec::{Effect, Spec};
@@ -15,6 +17,7 @@ use trine_protocol::{Command as Row, Error, Request, requests};
 use crate::ids::{Index, NodeId};
 use crate::ledger::Payer;
 use crate::node::machine::session_id;
+use crate::node::membership::placement::Table;
 use crate::node::membership::roster::{Addresses, Roster};
 use crate::raft::Entry;
 use crate::record::BadRecord;
@@ -64,6 +67,8 @@ pub enum Command {
     /// Like [`Command::Poll`] and [`Command::PollReceive`], with the client's node and that node's number for the
     /// request.
     PollFor(NodeId, u64, Box<queue::Command>),
+    /// The placement of the replicas changes, in group 0, if the list of nodes still has this version.
+    Place(Index, Arc<Table>),
 }
 
 /// See [`Command::Once`].
@@ -130,6 +135,8 @@ pub enum Operation {
     Transact(Transact),
     /// Cache writes that take no ownership.
     Write(cache::Batch),
+    /// Stops or resumes the moves of replicas, in group 0.
+    HoldPlacement(HoldPlacement),
 }
 
 /// The result of a session's command. The session stores it, and returns it again if the command is repeated.
@@ -156,6 +163,8 @@ pub enum Answer {
     Transacted(cache::StepsDone),
     /// From a batch of cache writes.
     Written(cache::BatchDone),
+    /// The list of nodes has this version after a hold.
+    PlacementHeld(Index),
 }
 
 /// The result of applying an entry.
@@ -207,6 +216,7 @@ impl Command {
             Self::Upgrade(level) => *level,
             Self::Found(roster) => roster.level(),
             Self::TokenFloor(_) => level::TOKEN_FLOOR,
+            Self::Place(..) => level::PLACEMENT,
             Self::Move(..) => level::ADDRESS_CHANGES,
             Self::Fire(firing) if firing.payer.is_some() => level::QUEUE_RULES_V4,
             Self::Fire(_) => level::JOBS,
@@ -264,6 +274,7 @@ impl Once {
             Operation::Queue(queue::Command::DeclareGradual(declare)) => level::GRADUAL.max(declare.level()),
             Operation::Queue(command) => command.row().level().max(command.spec().level()),
             Operation::Lock(command) => command.row().level().max(command.spec().level()),
+            Operation::HoldPlacement(_) => level::PLACEMENT,
             Operation::Write(_) => level::CACHE_BATCHES,
             Operation::Own(own) if own.needs_level_5() => level::COMBINED_WRITES,
             Operation::Own(own) if !own.expires.is_of_first_level() => level::LIFETIMES,
@@ -292,6 +303,7 @@ impl Operation {
             // A transaction with a cache write goes through the cache.
             Request::Transact(_) => None,
             Request::KeepAlive(_) => Some(Self::KeepAlive),
+            Request::HoldPlacement(hold) => Some(Self::HoldPlacement(hold)),
             Request::Reshape(reshape) => Some(Self::Reshape(reshape)),
             Request::OpenSession(_) | Request::WriteKeys(_) | requests!(Read, Leader, Cache, Node, Connection) => None,
         }
@@ -335,6 +347,7 @@ impl Operation {
             Self::Queue(command) => command.fingerprint(),
             Self::Lock(command) => command.fingerprint(),
             Self::KeepAlive => Fingerprint::of(Row::KeepAlive),
+            Self::HoldPlacement(hold) => Fingerprint::of(Row::HoldPlacement).all(hold),
             Self::Reshape(reshape) => Fingerprint::of(Row::Reshape).all(reshape),
             Self::HandOff(HandOff { ack, enqueue, lock }) => {
                 let steps = Fingerprint::of(Row::HandOff).all(ack).all(lock);
@@ -362,6 +375,7 @@ impl Operation {
             Self::Own(_) => matches!(answer, Answer::Own(_)),
             Self::Write(_) => matches!(answer, Answer::Written(_)),
             Self::KeepAlive => matches!(answer, Answer::Kept),
+            Self::HoldPlacement(_) => matches!(answer, Answer::PlacementHeld(_)),
             Self::Reshape(_) => matches!(answer, Answer::Reshaped(_)),
             Self::HandOff(_) => matches!(answer, Answer::HandedOff { .. }),
             Self::Transact(_) => matches!(answer, Answer::Transacted(_)),
@@ -378,9 +392,13 @@ impl Operation {
         match self {
             Self::Transact(transact) => Some(transact),
             Self::Own(own) => own.steps.as_ref().map(|steps| &*steps.0),
-            Self::Queue(_) | Self::Lock(_) | Self::KeepAlive | Self::Reshape(_) | Self::HandOff(_) | Self::Write(_) => {
-                None
-            }
+            Self::Queue(_)
+            | Self::Lock(_)
+            | Self::KeepAlive
+            | Self::HoldPlacement(_)
+            | Self::Reshape(_)
+            | Self::HandOff(_)
+            | Self::Write(_) => None,
         }
     }
 
@@ -394,7 +412,12 @@ impl Operation {
             Self::HandOff(hand_off) => hand_off.enqueue.as_mut(),
             Self::Transact(transact) => transact.enqueue.as_deref_mut(),
             Self::Own(own) => own.steps.as_mut()?.0.enqueue.as_deref_mut(),
-            Self::Queue(_) | Self::Lock(_) | Self::KeepAlive | Self::Reshape(_) | Self::Write(_) => None,
+            Self::Queue(_)
+            | Self::Lock(_)
+            | Self::KeepAlive
+            | Self::HoldPlacement(_)
+            | Self::Reshape(_)
+            | Self::Write(_) => None,
         }
     }
 
@@ -451,7 +474,7 @@ impl Operation {
                 let has_spans = batch.request.writes.iter().any(|write| write.put().is_some_and(|put| put.ttl_ms > 0));
                 Effect { has_spans, ..Effect::NONE }
             }
-            Self::KeepAlive | Self::Reshape(_) => Effect::NONE,
+            Self::KeepAlive | Self::HoldPlacement(_) | Self::Reshape(_) => Effect::NONE,
         }
     }
 }

@@ -208,11 +208,8 @@ impl Machine {
                 self.raise_token_floor(*floor);
                 Outcome::Nothing
             }
-            Command::Move(node, addresses) => {
-                self.roster.move_node(at.index, *node, addresses);
-                self.changed.insert(ROSTER_KEY);
-                Outcome::Nothing
-            }
+            Command::Move(node, addresses) => self.change_roster(|roster| roster.move_node(at.index, *node, addresses)),
+            Command::Place(made_for, table) => self.change_roster(|roster| roster.place(at.index, *made_for, table)),
             Command::Upgrade(level) => {
                 let change = Reshaping::Upgrade(*level);
                 // Refused if the level has risen further since the proposal. No request waits for this entry.
@@ -253,6 +250,12 @@ impl Machine {
             self.changed.insert(ROSTER_KEY);
             self.raise_token_floor(roster.token_floor);
         }
+    }
+
+    fn change_roster(&mut self, change: impl FnOnce(&mut Roster)) -> Outcome {
+        change(&mut self.roster);
+        self.changed.insert(ROSTER_KEY);
+        Outcome::Nothing
     }
 
     fn raise_token_floor(&mut self, floor: u64) {
@@ -427,6 +430,11 @@ impl Machine {
             }
             Operation::KeepAlive => Ok(Answer::Kept),
             Operation::Reshape(reshape) => self.reshape(at, reshape).map(Answer::Reshaped),
+            Operation::HoldPlacement(hold) => {
+                let version = self.roster.hold(at.index, hold)?;
+                self.changed.insert(ROSTER_KEY);
+                Ok(Answer::PlacementHeld(version))
+            }
             Operation::HandOff(hand_off) => self.hand_off(at, by, hand_off),
             Operation::Transact(transact) => self.transact(at, by, transact, None).map(Answer::Transacted),
         }

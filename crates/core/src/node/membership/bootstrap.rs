@@ -132,6 +132,11 @@ impl Replica {
 
     /// The first list of nodes, as this node would bootstrap the cluster now.
     pub(crate) fn first_roster(&self, now: Now) -> Roster {
+        let roster = self.first_nodes(now);
+        Roster { table: self.first_table(&roster).map(Into::into), ..roster }
+    }
+
+    fn first_nodes(&self, now: Now) -> Roster {
         // Read from the machine, because a blank node has the restored list there too once it has caught up.
         let restored = self.member.machine.roster();
         if restored.is_restored() {

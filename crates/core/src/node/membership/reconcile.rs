@@ -101,6 +101,11 @@ impl Replica {
             self.check_level(roster);
             self.roster = roster.clone();
             self.update_raft_peers();
+            if roster.table.is_some() && !self.takes_part() && !roster.placement(self.setup.group, true).contains(&own)
+            {
+                // A group that did not fit on this disk has gone elsewhere.
+                self.member.no_space_at = None;
+            }
             self.upkeep.change_waits_for = "a look at the new list of nodes".into();
         }
         is_newer
@@ -125,6 +130,16 @@ impl Replica {
         self.upkeep.change_waits_for.clear();
         if self.roster.version == 0 || !self.leads() {
             return;
+        }
+        if let Some(table) = &self.roster.table {
+            if table.is_outdated {
+                self.upkeep.change_waits_for = "the leader of group 0 to place the replicas".into();
+                return;
+            }
+            // The move counts until the planner has ended it, because the same entry begins the next one.
+            if table.moving.is_some_and(|moving| moving.group == self.setup.group) {
+                self.upkeep.change_waits_for = "the leader of group 0 to end the move".into();
+            }
         }
         if !self.leader_view(step.now).settled {
             if !self.members_match_roster() {
@@ -166,6 +181,16 @@ impl Replica {
         replicas.filter(|replica| self.roster.replica(replica.node) == Some(*replica)).collect()
     }
 
+    /// Whether a follower of this leader has the group's data, but for the newest entries.
+    pub(super) fn has_caught_up(&self, follower: &FollowerStatus) -> bool {
+        let raft = &self.member.raft;
+        // In a short log of large entries, a learner that has nothing yet is only a few entries behind.
+        let is_copying = self.roster.table.is_some()
+            && raft.membership().learners.contains(&follower.replica)
+            && follower.matched < raft.membership_index();
+        follower.active && !follower.lost && !is_copying && follower.matched + LAG_MAX >= raft.last_index()
+    }
+
     /// Takes the next of steps 1 to 3 in the module's description.
     ///
     /// # Errors
@@ -180,14 +205,13 @@ impl Replica {
         let learners: BTreeSet<ReplicaId> =
             wanted.union(&future).copied().filter(|id| !current.voters.contains(id)).collect();
         let followers = self.member.raft.followers();
+        let caught_up = followers.iter().filter(|follower| self.has_caught_up(follower));
+        let caught_up: BTreeSet<ReplicaId> = caught_up.map(|follower| follower.replica).collect();
         let followers: BTreeMap<ReplicaId, FollowerStatus> =
             followers.into_iter().map(|follower| (follower.replica, follower)).collect();
         let last_index = self.member.raft.last_index();
         let is_active = |id: &ReplicaId| followers.get(id).is_some_and(|follower| follower.active);
-        let has_caught_up = |id: &ReplicaId| {
-            let Some(follower) = followers.get(id) else { return false };
-            follower.active && !follower.lost && follower.matched + LAG_MAX >= last_index
-        };
+        let has_caught_up = |id: &ReplicaId| caught_up.contains(id);
 
         // The voters stay as they are, and only the learners may change.
         if wanted == current.voters || wanted.is_empty() {
@@ -196,7 +220,8 @@ impl Replica {
         // A new voter catches up as a learner first.
         if let Some(late) = wanted.iter().find(|id| !current.voters.contains(id) && !has_caught_up(id)) {
             self.change(step, &current.voters, &learners, &current)?;
-            return Err(format!("{late} to catch up"));
+            let matched = followers.get(late).map_or(0, |follower| follower.matched);
+            return Err(format!("{late} to catch up: it has entry {matched} of {last_index}"));
         }
         let answering = wanted.iter().filter(|id| **id == own || is_active(id)).count();
         if answering <= wanted.len() / 2 {

@@ -14,21 +14,18 @@
 //! ```
 //!
 //! # Placement
-//! The voters of group *g* are consecutive nodes in the order of their names, starting with the *g*th and wrapping
-//! around, as many as there are replicas. The first one should lead. So the numbers of groups that two nodes hold, and
-//! lead, differ by at most one.
+//! From feature level 5, a [table](super::placement) says which nodes hold which group. Below that level, and at a
+//! cluster's first start, the voters of group *g* are consecutive nodes in the order of their names, starting with the
+//! *g*th and wrapping around, as many as there are replicas. The first one should lead.
 //!
 //! # Invariants
 //! - Only a list with a higher version replaces another one.
 //! - A node that the cluster was created with has no incarnation in the list: its name is enough. One that joined later
 //!   is identified by its data directory, and no other incarnation of it is accepted.
 //! - There are at least as many voters as replicas, unless an operator forces a removal, and always at least one.
-//!
-//! # Caveats
-//! - Adding or removing a node moves replicas of about as many groups as it holds, and of some groups of its
-//!   neighbours.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Serialize, Serializer};
@@ -40,6 +37,7 @@ use crate::ids::{GroupId, Incarnation, Index, NodeId, ReplicaId};
 use crate::level;
 use crate::marks::{Rare, mark};
 use crate::node::membership::history::History;
+use crate::node::membership::placement::Table;
 
 /// Nodes of a cluster. Every node is on the bus of every group, and connected to every other node.
 pub const NODES_MAX: usize = 32;
@@ -126,16 +124,21 @@ pub struct Roster {
     /// The past of the cluster.
     #[serde(default)]
     pub history: History,
+    /// Which nodes hold which group, from feature level 5. All replicas of a node share one copy.
+    #[serde(default)]
+    pub table: Option<Arc<Table>>,
 }
 
 /// Older versions do not know the last fields, so these are left out while they have their defaults. MessagePack finds
 /// a field by its position, so a field is written whenever a later one is.
 impl Serialize for Roster {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let has_history = self.history != History::default();
+        let has_table = self.table.is_some();
+        let has_history = has_table || self.history != History::default();
         let has_floor = has_history || self.token_floor > 0;
         let has_level = has_floor || self.raised.is_some();
-        let count = 3 + usize::from(has_level) + usize::from(has_floor) + usize::from(has_history);
+        let count =
+            3 + usize::from(has_level) + usize::from(has_floor) + usize::from(has_history) + usize::from(has_table);
         let mut fields = serializer.serialize_struct("Roster", count)?;
         fields.serialize_field("version", &self.version)?;
         fields.serialize_field("replicas", &self.replicas)?;
@@ -148,6 +151,9 @@ impl Serialize for Roster {
         }
         if has_history {
             fields.serialize_field("history", &self.history)?;
+        }
+        if has_table {
+            fields.serialize_field("table", &self.table)?;
         }
         fields.end()
     }
@@ -222,9 +228,18 @@ impl Roster {
         self.replica(replica.node) == Some(replica) && self.nodes.get(&replica.node).is_some_and(leaves)
     }
 
-    /// The replicas that should vote in a group, the future leader first. With `learners`, as if they were voters
-    /// already.
+    /// The replicas that should vote in a group, the future leader first. With `learners`, the list includes those that
+    /// should copy the group without a vote.
     pub fn placement(&self, group: GroupId, learners: bool) -> Vec<ReplicaId> {
+        let nodes = match &self.table {
+            Some(table) => table.nodes_of(group, learners),
+            None => self.placement_by_names(group, learners),
+        };
+        nodes.into_iter().filter_map(|node| self.replica(node)).collect()
+    }
+
+    /// The voters of a group in a cluster without a table. With `learners`, as if those were promoted already.
+    pub(super) fn placement_by_names(&self, group: GroupId, learners: bool) -> Vec<NodeId> {
         let takes_part = |listed: &Listed| match listed.standing {
             NodeStanding::Voter => true,
             NodeStanding::Learner => learners,
@@ -234,8 +249,7 @@ impl Roster {
         let nodes: Vec<NodeId> = eligible.map(|(node, _)| *node).collect();
         let count = nodes.len();
         let start = group.0 as usize;
-        let chosen = (0..count.min(self.replicas as usize)).map(|offset| nodes[(start + offset) % count]);
-        chosen.filter_map(|node| self.replica(node)).collect()
+        (0..count.min(self.replicas as usize)).map(|offset| nodes[(start + offset) % count]).collect()
     }
 
     /// This list, with the addresses that another one has for its nodes.
@@ -281,11 +295,13 @@ impl Roster {
         if next.nodes == self.nodes && next.raised == self.raised {
             return Ok(self.version);
         }
-        if let Some(counted_on) = reshape.at_version.filter(|version| *version != self.version) {
+        let same_nodes = self.table.as_ref().map_or(self.version, |table| table.reshaped_at)..=self.version;
+        if let Some(counted_on) = reshape.at_version.filter(|version| !same_nodes.contains(version)) {
             let what = format!("the list of nodes is version {} now, not {counted_on}: look at it again", self.version);
             return Err(Error::new(ErrorCode::VersionMismatch, what).with_hint(self.version.to_string()));
         }
         next.version = index;
+        next.note_reshaping(self);
         *self = next;
         Ok(self.version)
     }
@@ -388,7 +404,7 @@ impl Roster {
     }
 }
 
-fn known(nodes: &BTreeMap<NodeId, Listed>, name: &str) -> Result<NodeId, Error> {
+pub(super) fn known(nodes: &BTreeMap<NodeId, Listed>, name: &str) -> Result<NodeId, Error> {
     let node: NodeId = name.parse().map_err(invalid)?;
     if nodes.contains_key(&node) {
         return Ok(node);

@@ -126,8 +126,9 @@ impl Replica {
         // Without a new entry, the last write may be that of a snapshot, which the state store needs first.
         let has_work = entries > 0 || (has_waste && self.writes.are_durable());
         let is_due_by_space = has_work && (has_waited || bytes >= timing.checkpoint_bytes);
+        let is_due_by_repair = member.repairs.needs_checkpoint() && (entries > 0 || self.writes.are_durable());
 
-        if whole || is_due_by_count || is_due_by_space {
+        if whole || is_due_by_count || is_due_by_space || is_due_by_repair {
             // The pieces of a snapshot are read from a complete state store.
             let whole = whole || member.raft.sends_pieces();
             self.start_checkpoint(step, whole, ids_max);
@@ -145,7 +146,7 @@ impl Replica {
         let by_ids = member.batches.entry_of(member.machine.last_id().saturating_sub(ids_max));
         let compact_to = by_entries.max(by_ids);
 
-        let mut changes = member.machine.take_changes();
+        let mut changes = member.take_changes_with_repairs();
         // Copy the bodies that the log is about to drop, and delete those of removed messages.
         let bodies_to = if whole { applied.index } else { compact_to };
         let after_id = member.batches.last_id(member.checkpoints.bodies_through);
@@ -184,6 +185,7 @@ impl Replica {
         }
         member.checkpoints.in_flight = None;
         member.machine.memory.checkpointed();
+        member.repairs.checkpointed();
         if compact_to > member.raft.base().index {
             let meta = member.raft.compact(compact_to);
             member.batches.compact(member.raft.base().index);

@@ -48,6 +48,9 @@ impl Replica {
         let raft = &mut self.member.raft;
         match done {
             SnapshotIoDone::Read { number, piece } => raft.provide_piece(step.now, number, piece),
+            SnapshotIoDone::ReadUpToDamage { number, piece, id } => self.hold_piece(step, number, piece, id),
+            SnapshotIoDone::Scrubbed { last, bytes } => self.scrubbed(step, last, bytes),
+            SnapshotIoDone::ScrubbedUpToDamage { id } => self.scrubbed_up_to_damage(step, id),
             SnapshotIoDone::Staged { ticket, readable } => raft.staged(step.now, ticket, readable),
             SnapshotIoDone::NoSpace { ticket } => {
                 raft.staged(step.now, ticket, false);

@@ -169,6 +169,7 @@ impl Replica {
         }
         member.checkpoints = Checkpoints::new(snapshot.meta.index, snapshot.meta.index);
         member.fetches.clear();
+        member.repairs.state_replaced();
         member.reading = Reading::default();
         // Only a follower receives a snapshot, so nothing can still wait for entries here.
         member.leadership = None;

@@ -26,6 +26,7 @@ mod lock_waits;
 mod membership;
 mod polls;
 mod quotas;
+mod repair;
 mod rest;
 mod snapshots;
 mod stored;
@@ -41,6 +42,7 @@ pub(super) fn setup(node: NodeId, founders: Vec<NodeId>) -> Setup {
         lived_before: false,
         bootstraps: false,
         addresses: None,
+        planning: None,
         roster: roster::testing::of(&founders),
         founders,
         generation: 0,
@@ -345,7 +347,7 @@ impl Alone {
     fn answer_fetches(&mut self) {
         for Fetch { ticket, keys, .. } in std::mem::take(&mut self.fetches) {
             let records = keys.into_iter().map(|key| (key.clone(), self.store.get(&key).cloned())).collect();
-            self.handle(Input::Fetched { ticket, records });
+            self.handle(Input::Fetched { ticket, records, damaged: Vec::new() });
         }
     }
 }

@@ -1,0 +1,304 @@
+//! The planner on large tables, and the supervisor among nodes whose reports a test makes up.
+
+use trine_protocol::cluster::{NewNode, Reshape, Reshaping};
+use trine_protocol::limits::GROUPS_MAX;
+
+use super::planner::Planner;
+use super::supervisor::{Facts, Supervisor};
+use super::*;
+use crate::node::free_space::Shortages;
+use crate::node::{Timing, roster};
+use crate::random::Random;
+
+fn node(number: usize) -> NodeId {
+    NodeId::numbered(number)
+}
+
+fn span(counts: impl Iterator<Item = usize> + Clone) -> usize {
+    counts.clone().max().unwrap() - counts.min().unwrap()
+}
+
+/// Runs the planner until it rests, checks the result, and returns the number of moves.
+fn settle(table: &mut Table, nodes: &[NodeId], are_zones_equal: bool) -> usize {
+    let copies = table.voters[0].len();
+    let mut planner = Planner::forecast(table, copies as u32, nodes.iter().copied());
+    let moves_max = 2 * copies * table.voters.len();
+    let moves = Vec::from_iter(std::iter::from_fn(|| planner.next_move()).take(moves_max));
+    assert!(moves.len() < moves_max, "the planner does not come to rest");
+    assert!(moves.is_sorted_by_key(|made| made.reason), "repairs come first, and balance last");
+    planner.balance_leaders();
+    table.voters = planner.voters();
+
+    let living = Vec::from_iter(nodes.iter().copied().filter(|node| !table.dead.contains(node)));
+    let zones = |nodes: &[NodeId]| BTreeSet::from_iter(nodes.iter().map(|node| table.zones.get(node)));
+    let all_zones = zones(&living);
+    for voters in &table.voters {
+        assert_eq!(living.iter().filter(|node| voters.contains(node)).count(), copies);
+        assert_eq!(zones(voters).len(), all_zones.len().min(copies), "{voters:?}");
+    }
+    let held = |node: &NodeId| table.voters.iter().filter(|voters| voters.contains(node)).count();
+    let led = |node: &NodeId| table.voters.iter().filter(|voters| voters[0] == *node).count();
+    for zone in all_zones {
+        assert!(span(living.iter().filter(|node| table.zones.get(node) == zone).map(held)) <= 1);
+    }
+    if are_zones_equal {
+        assert!(span(living.iter().map(held)) <= 1 && span(living.iter().map(led)) <= 1);
+    }
+    moves.len()
+}
+
+/// Grows a cluster to these nodes, lets a zone die, and brings it back.
+fn grow_and_lose_a_zone(seed: u64, node_count: usize, zone_count: usize, groups: u32) {
+    println!("seed {seed}: {node_count} nodes, {zone_count} zones, {groups} groups");
+    let random = &mut Random::new(seed);
+    let mut nodes = Vec::from_iter((1..=node_count).map(node));
+    random.shuffle(&mut nodes);
+    let replicas = if node_count >= 9 { *random.pick(&[3, 3, 5]) } else { 3 };
+    let founders = &nodes[..random.between(replicas, node_count as u64) as usize];
+    let mut table = Table::by_names(&Roster { replicas: replicas as u32, ..roster::testing::of(founders) }, groups);
+    table.zones = nodes.iter().enumerate().map(|(at, node)| (*node, format!("z{}", at % zone_count))).collect();
+    let are_zones_equal = node_count % zone_count == 0;
+    settle(&mut table, &nodes, are_zones_equal);
+    table.dead = nodes.iter().copied().step_by(zone_count).collect();
+    settle(&mut table, &nodes, are_zones_equal);
+    table.dead.clear();
+    settle(&mut table, &nodes, are_zones_equal);
+    table.maintenance = nodes.iter().copied().filter(|_| random.chance(200)).collect();
+    assert_eq!(settle(&mut table, &nodes, are_zones_equal), 0, "nodes that are away cause no move");
+}
+
+#[test]
+#[ignore = "simulation: thousands of moves on a large table"]
+fn the_planner_comes_to_rest_on_100_nodes_with_the_most_groups() {
+    for (seed, zones) in [(1, 3), (2, 4), (3, 10)] {
+        grow_and_lose_a_zone(seed, 100, zones, GROUPS_MAX);
+    }
+}
+
+#[test]
+fn the_planner_comes_to_rest_on_small_clusters() {
+    for seed in 0..300 {
+        let random = &mut Random::new(!seed);
+        let (nodes, zones) = (random.between(5, 12) as usize, random.between(3, 4) as usize);
+        grow_and_lose_a_zone(seed, nodes, zones, random.between(1, 16) as u32);
+    }
+}
+
+/// A cluster whose groups follow the table within a second, if the new voters answer.
+struct World {
+    roster: Roster,
+    supervisor: Supervisor,
+    now_us: u64,
+    /// The voters that each group really has.
+    voters: Vec<Vec<NodeId>>,
+    down: Vec<NodeId>,
+    /// Nodes that answer, and never catch up.
+    slow: Vec<NodeId>,
+    /// Nodes on which no group fits.
+    full: Vec<NodeId>,
+    zones: BTreeMap<NodeId, String>,
+    /// Every move that has begun.
+    moves: Vec<Move>,
+}
+
+impl World {
+    fn new(nodes: usize, groups: u32, is_inherited: bool) -> Self {
+        let mut roster = roster::testing::of(&Vec::from_iter((1..=nodes).map(node)));
+        let table = Table { is_inherited, ..Table::by_names(&roster, groups) };
+        let voters = table.voters.clone();
+        roster.place(1, 0, &table.into());
+        let (supervisor, down, slow, full, zones, moves) = Default::default();
+        Self { roster, supervisor, now_us: 0, voters, down, slow, full, zones, moves }
+    }
+
+    fn table(&self) -> &Table {
+        self.roster.table.as_ref().unwrap()
+    }
+
+    fn held_by(&self, number: usize) -> usize {
+        self.voters.iter().filter(|voters| voters.contains(&node(number))).count()
+    }
+
+    fn hold(&mut self, node: Option<&str>, hold: bool) {
+        self.roster.hold(self.roster.version + 1, &HoldPlacement::new(node.map(String::from), hold)).unwrap();
+    }
+
+    fn reshape(&mut self, change: Reshaping) {
+        self.roster.apply(self.roster.version + 1, &Reshape { change, at_version: None }).unwrap();
+    }
+
+    fn report_of(&self, from: NodeId) -> NodeReport {
+        let mut report =
+            NodeReport { zone: self.zones.get(&from).cloned().unwrap_or_default(), groups: BTreeMap::new() };
+        for (group, voters) in (0..).map(GroupId).zip(&self.voters) {
+            if self.full.contains(&from) {
+                report.groups.insert(group, GroupReport::LacksSpace);
+            } else if voters.iter().find(|voter| !self.down.contains(voter)) == Some(&from) {
+                let voters = BTreeSet::from_iter(voters.iter().filter_map(|voter| self.roster.replica(*voter)));
+                let all = voters.iter().copied().chain(self.roster.placement(group, true));
+                let answering = BTreeSet::from_iter(all.filter(|id| !self.down.contains(&id.node)));
+                let caught_up = answering.iter().copied().filter(|id| self.catches_up(&id.node)).collect();
+                let members = Members { voters, answering, caught_up, ..Members::default() };
+                report.groups.insert(group, GroupReport::Leads(members.into()));
+            }
+        }
+        report
+    }
+
+    fn catches_up(&self, node: &NodeId) -> bool {
+        ![&self.down, &self.slow, &self.full].iter().any(|nodes| nodes.contains(node))
+    }
+
+    fn run(&mut self, seconds: u64) {
+        let (timing, shortages) = (&Timing::default(), &Shortages::new());
+        for _ in 0..seconds {
+            self.now_us += 1_000_000;
+            let table = self.table().clone();
+            for (group, wanted) in table.voters.iter().enumerate() {
+                if wanted.iter().all(|node| self.voters[group].contains(node) || self.catches_up(node)) {
+                    self.voters[group].clone_from(wanted);
+                }
+            }
+            let facts = Facts { now_us: self.now_us, roster: &self.roster, shortages, timing };
+            for node in self.roster.names().into_iter().filter(|node| !self.down.contains(node)) {
+                self.supervisor.hear(facts, node, self.report_of(node));
+            }
+            if let Some(next) = self.supervisor.decide(facts, &table) {
+                self.moves.extend(next.moving.filter(|_| next.moving != table.moving));
+                self.roster.place(self.roster.version + 1, self.roster.version, &next.into());
+            }
+        }
+    }
+}
+
+#[test]
+fn a_dead_node_loses_its_replicas_after_ten_minutes_and_gets_work_when_it_is_back() {
+    let mut world = World::new(4, 4, false);
+    world.down = vec![node(4)];
+    world.run(599);
+    assert_eq!(world.moves, []);
+    world.run(10);
+    assert_eq!((world.held_by(4), world.moves.len()), (0, 3));
+    for _ in 0..5 {
+        world.down.clear();
+        world.run(25);
+        world.down = vec![node(4)];
+        world.run(5);
+    }
+    assert_eq!(world.moves.len(), 3, "a node that flaps gets nothing");
+    world.down.clear();
+    world.run(40);
+    assert_eq!(world.held_by(4), 3);
+}
+
+#[test]
+fn a_group_without_a_healthy_majority_is_not_repaired() {
+    let mut world = World::new(4, 1, false);
+    (world.down, world.slow) = (vec![node(3)], vec![node(2)]);
+    world.run(700);
+    assert_eq!(world.moves, []);
+    assert_eq!(world.roster.show_placement(1, 3).groups[0].missing_copies, 1);
+    world.slow.clear();
+    world.run(2);
+    assert_eq!(world.voters, [[1, 2, 4].map(node)]);
+}
+
+#[test]
+fn a_pause_and_maintenance_each_keep_the_replicas_of_a_silent_node() {
+    for held in [None, Some("node3")] {
+        let mut world = World::new(4, 1, false);
+        world.hold(held, true);
+        world.down = vec![node(3)];
+        world.run(700);
+        assert_eq!(world.moves, []);
+        world.hold(held, false);
+        world.run(2);
+        assert_eq!(world.held_by(3), 0);
+    }
+}
+
+#[test]
+fn an_upgrade_moves_nothing_until_an_operator_resumes() {
+    let mut world = World::new(7, 3, true);
+    world.run(700);
+    assert_eq!(world.roster.version, 1);
+    world.hold(None, false);
+    world.run(10);
+    assert_eq!(span((1..=7).map(|number| world.held_by(number))), 1);
+}
+
+#[test]
+fn groups_are_spread_once_every_node_has_its_zone() {
+    let mut world = World::new(6, 3, true);
+    for (number, zone) in (1..).zip("aabbcc".chars()) {
+        assert_eq!(world.moves, []);
+        world.zones.insert(node(number), zone.into());
+        world.run(10);
+    }
+    assert!(world.roster.show_placement(3, 3).groups.iter().all(|group| group.critical_zones.is_empty()));
+}
+
+#[test]
+fn a_move_that_cannot_end_goes_to_another_node() {
+    for (trouble, seconds) in [("down", 35), ("full", 5), ("slow", 3_605)] {
+        let mut world = World::new(5, 1, false);
+        (world.down, world.slow) = (vec![node(3)], vec![node(4)]);
+        world.run(605);
+        assert_eq!(world.table().moving.map(|moving| moving.to), Some(node(4)));
+        world.down.extend((trouble == "down").then(|| node(4)));
+        world.full.extend((trouble == "full").then(|| node(4)));
+        world.run(seconds);
+        assert_eq!(world.voters, [[1, 2, 5].map(node)], "{trouble}");
+    }
+}
+
+#[test]
+fn a_slow_balancing_move_yields_to_a_repair() {
+    let mut world = World::new(6, 3, false);
+    world.slow = vec![node(6)];
+    world.run(5);
+    world.down = vec![node(1)];
+    world.run(605);
+    assert_eq!([world.moves[0].reason, world.moves[1].reason], [Reason::Balance, Reason::Repair]);
+}
+
+#[test]
+fn a_learner_copies_the_groups_in_which_it_votes_later() {
+    let mut world = World::new(3, 12, false);
+    let [client, peer, http] = ["h:1", "h:2", "h:3"].map(String::from);
+    world.reshape(Reshaping::Add(NewNode { node: "node4".into(), incarnation: 7, client, peer, http }));
+    world.run(5);
+    let copied = world.table().learners.clone();
+    assert_eq!((copied.len(), world.held_by(4)), (9, 0));
+    world.reshape(Reshaping::Promote("node4".into()));
+    world.run(15);
+    assert_eq!(BTreeSet::from_iter(world.moves.iter().map(|made| (made.group, made.to))), copied);
+    assert!(world.table().learners.is_empty());
+}
+
+#[test]
+fn a_removal_is_carried_out_during_a_pause_and_during_a_move() {
+    for removed in 1..=6 {
+        let mut world = World::new(6, 3, false);
+        world.slow = vec![node(6)];
+        world.run(2);
+        world.hold(None, true);
+        // The versions that the planner has made since the first do not void the request.
+        let change = Reshaping::Remove { node: format!("node{removed}"), force: false };
+        world.roster.apply(9, &Reshape { change, at_version: Some(1) }).unwrap();
+        world.run(1);
+        world.slow.clear();
+        world.run(2);
+        assert_eq!((world.held_by(removed), world.table().moving), (0, None));
+        assert!(world.voters.iter().all(|voters| BTreeSet::from_iter(voters).len() == 3));
+    }
+}
+
+#[test]
+fn a_table_is_stored_whole_and_is_void_for_another_version_of_the_list() {
+    let mut world = World::new(6, 3, false);
+    world.run(1);
+    let stored = crate::record::encode(&world.roster);
+    world.roster.place(9, 1, &Table::default().into());
+    assert_eq!(crate::record::decode(b"n", &stored), Ok(world.roster));
+}

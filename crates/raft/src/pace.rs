@@ -1,0 +1,66 @@
+//! Sizes the messages of a snapshot, so that a heartbeat never waits long behind one.
+//!
+//! Only one such message is on its way at a time. The fastest confirmation so far shows what the distance and the
+//! follower's disk cost. Whatever a message takes beyond that is time in which it has occupied the link.
+
+/// The size of the first message, and the smallest one. It takes 0.1 s at 160 kB/s.
+const BYTES_MIN: usize = 16 * 1024;
+
+/// The size of the next message to one follower.
+#[derive(Clone, Debug)]
+pub(super) struct Pace {
+    bytes: usize,
+    fastest_us: u64,
+}
+
+impl Pace {
+    pub(super) fn new() -> Self {
+        Self { bytes: BYTES_MIN, fastest_us: u64::MAX }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Adapts the size to the time that a message of `bytes` has taken.
+    pub(super) fn on_confirmed(&mut self, bytes: usize, took_us: u64, heartbeat_us: u64) {
+        self.fastest_us = self.fastest_us.min(took_us);
+        let occupied_us = took_us - self.fastest_us;
+        if occupied_us < heartbeat_us / 2 {
+            self.bytes = self.bytes.max(2 * bytes);
+        } else if occupied_us > heartbeat_us {
+            let fitting = self.bytes as u64 * heartbeat_us / occupied_us;
+            self.bytes = BYTES_MIN.max(fitting as usize);
+        }
+    }
+}
+
+/// The model checker does not tell states apart by times.
+impl std::hash::Hash for Pace {
+    fn hash<H: std::hash::Hasher>(&self, _: &mut H) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1024 * 1024;
+
+    /// The size of the last of ten messages over a link with a round trip of 200 ms.
+    fn settle(pace: &mut Pace, bytes_per_second: u64) -> usize {
+        for _ in 0..10 {
+            let bytes = pace.bytes().min(MIB);
+            pace.on_confirmed(bytes, 200_000 + bytes as u64 * 1_000_000 / bytes_per_second, 100_000);
+        }
+        pace.bytes().min(MIB)
+    }
+
+    #[test]
+    fn the_size_follows_the_speed_of_the_link_and_not_its_length() {
+        let mut pace = Pace::new();
+        assert_eq!(settle(&mut pace, 600_000), 64 * 1024);
+        assert_eq!(settle(&mut pace, 100_000_000), MIB);
+        assert!((30_000..=64 * 1024).contains(&settle(&mut pace, 600_000)), "{pace:?}");
+        assert_eq!(settle(&mut pace, 20_000), BYTES_MIN);
+    }
+}

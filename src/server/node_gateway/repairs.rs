@@ -1,0 +1,54 @@
+//! What a node reports of its repairs, and how it helps a damaged node back in.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trine_core::node::repair::RepairStatus;
+use trine_core::node::repair::rebuild::{Readmit, readmission};
+
+use crate::clock;
+use crate::gateway::CallOptions;
+use crate::gateway::inquiry::RebuildEvidence;
+use crate::gateway::vitals::{Damage, RebuildProgress, Repairs, SnapshotProgress};
+use crate::server::hangs;
+
+use super::NodeGateway;
+
+impl NodeGateway {
+    pub(super) fn repairs(&self) -> Repairs {
+        let mut repairs = Repairs::default();
+        for (group, handle) in (0..).zip(&self.router.groups) {
+            let RepairStatus { damaged, without_copy, repaired, snapshot, .. } = handle.health.borrow().repair.status;
+            if damaged > 0 {
+                repairs.damage.push(Damage { group, damaged, without_copy, repaired });
+            }
+            if let Some((to, sent_bytes, total_bytes)) = snapshot {
+                repairs.snapshots.push(SnapshotProgress { group, to: to.to_string(), sent_bytes, total_bytes });
+            }
+        }
+        let standing = &self.router.node.standing;
+        if standing.is_rebuilding.load(Relaxed) {
+            let (groups_done, groups) = standing.voting().unwrap_or_default();
+            repairs.rebuild = Some(RebuildProgress { groups_done, groups });
+        }
+        repairs
+    }
+
+    /// None if no other node should rely on this one.
+    pub(super) fn rebuild_evidence(&self) -> Option<RebuildEvidence> {
+        let roster = self.router.node.standing.located();
+        if roster.version == 0 || self.router.shutting_down.load(Relaxed) || hangs::complaint().is_some() {
+            return None;
+        }
+        let samples: Vec<_> = self.router.groups.iter().map(|group| group.health.borrow().repair.clone()).collect();
+        let age_us = clock::mono_us().saturating_sub(samples.iter().map(|sample| sample.at_us).min()?);
+        Some(RebuildEvidence { roster, groups: samples.iter().map(|sample| sample.report.clone()).collect(), age_us })
+    }
+
+    /// The rebuilding node asks until it is listed, so a failure needs no answer.
+    pub(super) async fn readmit(&self, readmit: Readmit) {
+        let Some(reshape) = readmission(&self.router.node.standing.located(), readmit) else { return };
+        if self.router.execute(reshape.into(), CallOptions::default()).await.is_ok() {
+            tracing::info!(node = %readmit.node, "a node that has set damaged data aside is readmitted");
+        }
+    }
+}
