@@ -81,7 +81,8 @@ impl Wait {
     pub(crate) async fn promote(&self, node: &str) -> Result<Exit, Failure> {
         let client = self.client.connect().await?;
         let version = self.reshape(&client, Reshaping::Promote(node.into())).await?;
-        let reached = self.until(&client, version, &|_| Ok(())).await?;
+        // The node gets its votes by the planner's moves.
+        let reached = self.until(&client, version, &|answers| settled(answers, version, None)).await?;
         self.report(node, &reached, ["promoting", "promoted"], "it votes")
     }
 
@@ -290,7 +291,7 @@ impl Wait {
         let polled = poll(Duration::from_secs(self.wait), async || {
             let (_, answers) = nodes::ask(client, &self.client).await.map_err(|failure| failure.line)?;
             all_know = behind(&answers, version).is_none();
-            settled(&answers, version).and_then(|()| done(&answers))
+            settled(&answers, version, planned_move(client).await).and_then(|()| done(&answers))
         });
         match polled.await {
             Ok(()) => {
@@ -400,11 +401,20 @@ fn behind(answers: &Answers, version: u64) -> Option<&str> {
     late.map(|(node, _)| node.as_str())
 }
 
-/// Checks that every group has a leader that knows the list, and that its members match the list.
+/// The group that the planner moves. A plan may take hours, and is no part of an operator's change.
+async fn planned_move(client: &Client) -> Option<u32> {
+    let shown = crate::findings::placement::show(client).await;
+    let moving = shown.moving?;
+    // Outside a repair, a copy is missing only because the operator has replaced its node.
+    let awaits_replacement = moving.reason != "repair" && shown.groups.get(moving.group as usize)?.is_copying;
+    (!awaits_replacement).then_some(moving.group)
+}
+
+/// Checks that every group has a leader that knows the list, and that its members match the list unless it is `moving`.
 ///
 /// # Errors
 /// The missing step.
-fn settled(answers: &Answers, version: u64) -> Result<(), String> {
+fn settled(answers: &Answers, version: u64, moving: Option<u32>) -> Result<(), String> {
     let up: Vec<&NodeStatus> = answers.values().filter_map(|answer| answer.as_ref().ok()).collect();
     let groups = up.iter().map(|status| status.groups.len()).max().unwrap_or(0);
     // The planner makes further versions, and a leader that lacks the newest does not know of its next move.
@@ -417,7 +427,7 @@ fn settled(answers: &Answers, version: u64) -> Result<(), String> {
         if status.nodes_version < version {
             return Err(format!("{} to learn of the change", status.node));
         }
-        if !view.change.is_empty() {
+        if !view.change.is_empty() && moving != Some(view.group) {
             return Err(format!("group {group}: {}", view.change));
         }
         let leaving = status.nodes.iter().filter(|node| node.standing == NodeStanding::Leaving);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_protocol::cluster::{PlacedNode, PlacementShown, ReplicaMove, ShowPlacement};
+use trine_protocol::cluster::{PlacedGroup, PlacedNode, PlacementShown, ReplicaMove, ShowPlacement};
 use trine_protocol::operations::{Call, ask};
 use trine_protocol::words::counted;
 
@@ -33,9 +33,10 @@ fn remedy(shown: &PlacementShown, at_rest: &'static str) -> &'static str {
     match shown.state.as_str() {
         "fixed" => "run `trine cluster upgrade`, and then `trine cluster resume`",
         "paused" => "run `trine cluster resume`",
-        _ if shown.moving.is_some() || !shown.planned.is_empty() => {
-            "wait for the moves that `trine cluster plan` shows"
+        _ if shown.moving.is_none() && !shown.planned.is_empty() => {
+            "see `trine cluster plan`: a move waits until its group is healthy, and the new node has the disk and memory for it"
         }
+        _ if shown.moving.is_some() => "wait for the moves that `trine cluster plan` shows",
         _ => at_rest,
     }
 }
@@ -56,8 +57,16 @@ fn groups(numbers: &[u32]) -> String {
 
 /// A cluster that has too few nodes is the matter of `cluster::copies`.
 fn missing_copies(shown: &PlacementShown) -> Option<Finding> {
-    let dead = names(shown, |node| node.dead && node.replicas > 0)?;
     let short = Vec::from_iter(shown.groups.iter().filter(|group| group.missing_copies > 0).map(|group| group.group));
+    let Some(dead) = names(shown, |node| node.dead && node.replicas > 0) else {
+        let is_copying = |group: &PlacedGroup| group.is_copying;
+        let text = format!("copies of {} are missing until their new nodes have caught up", groups(&short));
+        return shown
+            .groups
+            .iter()
+            .any(is_copying)
+            .then(|| Check::Copies.finds(Warning, text, "stop no node meanwhile"));
+    };
     let text = format!("copies of {} are missing, because they are on dead nodes: {dead}", groups(&short));
     let advice = remedy(shown, "start these nodes, or add others: a repair needs a spare node and a healthy majority");
     Some(Check::Copies.finds(Warning, text, advice))

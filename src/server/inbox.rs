@@ -6,7 +6,7 @@
 //! | `StateRead` | one per checkpoint that asks for a snapshot | cannot happen |
 //! | `SnapshotIoDone` | one per effect that asks for it | cannot happen |
 //! | `Roster` | one: the newest | replaced |
-//! | `Objection`, `Shortages`, `LinesBytesMax`, `CacheBounds` | one each: the newest | replaced |
+//! | `Objection`, `Shortages`, `LinesBytesMax`, `CacheBounds`, `SpareSpace` | one each: the newest | replaced |
 //! | `PeerBuild` | one per node: the newest | replaced |
 //! | `GroupReport` | one per group: the newest | replaced |
 //! | `Fetched` | one per ticket that the replica issued | cannot happen |
@@ -56,6 +56,7 @@ struct Inputs {
     shortages: Option<Input>,
     lines_bytes_max: Option<Input>,
     cache_bounds: Option<Input>,
+    spare_space: Option<Input>,
     main_memory: Vec<Input>,
     drain: Option<Input>,
     peers: VecDeque<(NodeId, GroupMessage, usize)>,
@@ -101,6 +102,7 @@ impl Inbox {
             Input::Shortages(_) => inputs.shortages = Some(input),
             Input::LinesBytesMax(_) => inputs.lines_bytes_max = Some(input),
             Input::CacheBounds { .. } => inputs.cache_bounds = Some(input),
+            Input::SpareSpace(_) => inputs.spare_space = Some(input),
             Input::MainMemory { .. } => inputs.main_memory.push(input),
             Input::Drain => inputs.drain = Some(input),
             Input::Gone { .. } | Input::Undelivered(_) | Input::Advance { .. } => inputs.clients.push_back(input),
@@ -158,6 +160,7 @@ impl Inbox {
         taken.extend(inputs.shortages.take());
         taken.extend(inputs.lines_bytes_max.take());
         taken.extend(inputs.cache_bounds.take());
+        taken.extend(inputs.spare_space.take());
         taken.append(&mut inputs.main_memory);
         taken.extend(inputs.drain.take());
         for _ in 0..inputs_max.div_ceil(2).min(inputs.peers.len().max(inputs.clients.len())) {

@@ -107,6 +107,10 @@ pub(super) async fn set_aside(config: &ServeConfig, tls: &Tls, damage: &ServeErr
     let open = || DataDirectory::open(path, &start::claim(config));
     let directory = open().map_err(|_| "it cannot read its own identity")?;
     let former = *directory.identity();
+    // A note about this very incarnation is from a start that ended before it had set anything aside.
+    if Rebuilding::read(path).is_ok_and(|note| note.is_some_and(|note| note.former != former.incarnation)) {
+        return Err("its data was damaged again during a rebuild, so its disk is probably failing".to_owned());
+    }
     let roster = directory.roster().ok().flatten();
     let folders = [directory.log_path(), directory.state_path()];
     drop(directory);

@@ -112,6 +112,8 @@ rare! {
     ValueFetched "cache: a large value is read from the state store";
     SlabCleaned "cache: the current cells of an old slab are written again";
     SlabsRewritten "repair: all cells are written again, because a slab is damaged";
+    StateDiscarded "placement: a removed replica discards its state";
+    DiscardedStateSent "placement: a group returns to a node that has discarded it";
     BodyCopied "repair: another replica sends a copy of a damaged body";
     ReadWaitsForCopy "repair: a read waits for a copy of a damaged body";
     BatchMeetsLine "cache: a batch of writes waits for a key that has copies, an owner or requests";

@@ -30,7 +30,7 @@ use trine_base::ids::{Index, NodeId, Now, ReplicaId};
 use super::common::{RaftCore, RoleState};
 use super::membership::Membership;
 use super::message::Body;
-use super::progress::Progress;
+use super::progress::{Progress, SendState};
 
 /// Why a membership change was rejected. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,6 +92,13 @@ impl RaftCore {
     }
 
     fn append_membership(&mut self, membership: Membership) -> Index {
+        // A removed learner would otherwise get the rest of its snapshot, only to learn that it does not need it.
+        if let RoleState::Leader(leader) = &mut self.role {
+            let is_dropped = |id: ReplicaId| self.log.membership().learners.contains(&id) && !membership.contains(id);
+            leader
+                .followers
+                .retain(|id, progress| !(is_dropped(*id) && matches!(progress.state, SendState::Snapshot { .. })));
+        }
         let membership = Arc::new(membership);
         let index = self.append_entry(Bytes::new(), Some(Arc::clone(&membership)));
         self.track_members();

@@ -99,6 +99,8 @@ pub(super) struct RaftCore {
     pub(super) stage: Option<Stage>,
     /// The state store may have staged pieces.
     pub(super) is_staged: bool,
+    /// The applied state was discarded: see `discard`.
+    pub(super) lacks_state: bool,
 }
 
 impl RaftCore {
@@ -148,6 +150,7 @@ impl RaftCore {
             stage_ticket: 0,
             stage: None,
             is_staged: false,
+            lacks_state: false,
             config,
         };
         if bugs::has(Bug::VoteRightAfterRestart) {
@@ -265,6 +268,7 @@ impl RaftCore {
                 }
             }
             Body::PieceReply { number, next_offset } => self.on_piece_reply(from, number, next_offset),
+            Body::SnapshotNeeded { round } => self.on_snapshot_needed(from, round),
         }
     }
 
@@ -419,7 +423,9 @@ impl RaftCore {
         self.outbox.append(&mut completed.released);
         if completed.snapshot.is_some() && completed.snapshot == self.installing {
             self.installing = None;
-            self.snapshot_installed();
+            if !self.lacks_state {
+                self.snapshot_installed();
+            }
         }
         match &mut self.role {
             RoleState::Follower(_) => self.acknowledge_durable(),

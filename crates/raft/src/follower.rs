@@ -74,6 +74,9 @@ impl RaftCore {
         let RoleState::Follower(follower) = &mut self.role else { return };
         follower.round = follower.round.max(round);
         let round = follower.round;
+        if self.lacks_state {
+            return self.send_when_durable(from, Body::SnapshotNeeded { round });
+        }
         if self.installing.is_some() {
             // The snapshot will replace the log once it is durable. Until then, answer that this
             // replica is alive but that no entries match.
@@ -184,6 +187,9 @@ impl RaftCore {
 
     /// Acknowledges the entries that a completed write has made durable.
     pub(super) fn acknowledge_durable(&mut self) {
+        if self.lacks_state {
+            return;
+        }
         if self.installing.is_some() || self.persistent_state() != self.writes.durable() {
             // The term, the vote or a snapshot is not durable yet. The write that makes it durable
             // will acknowledge the entries.

@@ -69,6 +69,7 @@
 //! | `follower`, `candidate`, `leader` | the roles |
 //! | `replication`, `progress`, `ack_times`, `congestion` | what a leader sends, and what it knows of each follower |
 //! | `membership`, `change` | who takes part, and how that changes |
+//! | `discard` | how a removed replica frees its space |
 //! | `reads` | linearizable reads without a log entry |
 //! | `sending`, `pace`, `receiving` | snapshots in pieces |
 //! | `log`, `writes`, `snapshot`, `log_clock`, `wall_clock`, `quorum` | building blocks that can be read on their own |
@@ -95,6 +96,7 @@ mod change;
 mod common;
 mod config;
 mod congestion;
+mod discard;
 mod follower;
 mod invariants;
 mod leader;
@@ -342,6 +344,30 @@ impl Raft {
         learners: BTreeSet<ReplicaId>,
     ) -> Result<Index, ChangeError> {
         self.core.change_membership(now, voters, learners)
+    }
+
+    /// Whether this replica has applied its own removal, and still has the group's state.
+    pub fn can_discard_state(&self) -> bool {
+        self.core.can_discard_state()
+    }
+
+    /// Replaces the state with `empty`, which [`Ready`] hands out like a snapshot from the leader. The caller must
+    /// recognise that state after a restart, and call [`Raft::set_lacks_state`].
+    ///
+    /// # Panics
+    /// Unless [`Raft::can_discard_state`].
+    pub fn discard_state(&mut self, empty: Bytes) {
+        self.core.discard_state(empty);
+    }
+
+    /// Tells a new replica that its recovered state is a discarded one.
+    pub fn set_lacks_state(&mut self) {
+        self.core.lacks_state = true;
+    }
+
+    /// Discards the pieces of a snapshot that have arrived so far.
+    pub fn give_up_snapshot(&mut self) {
+        self.core.receiving = None;
     }
 
     /// Sets replicas that may know a newer membership than this replica's log. They receive its

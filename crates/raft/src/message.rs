@@ -111,6 +111,8 @@ pub enum Body {
     /// The follower has staged the bytes before `next_offset`. None if it does not have those before
     /// the ones that it got, or has no space, so that the snapshot has to begin again.
     PieceReply { number: u64, next_offset: Option<u64> },
+    /// Answers [`Body::Append`]: the follower has discarded its state, so entries are of no use to it. From feature level 5.
+    SnapshotNeeded { round: u64 },
 }
 
 impl Message {
@@ -136,7 +138,7 @@ impl Message {
             }
             Body::PreVote { .. } | Body::Vote { .. } | Body::PreVoteReply { .. } | Body::VoteReply { .. } => true,
             Body::Appended { .. } | Body::Rejected { .. } | Body::SnapshotReply { .. } | Body::TimeoutNow => true,
-            Body::PieceReply { .. } => true,
+            Body::PieceReply { .. } | Body::SnapshotNeeded { .. } => true,
         };
         // A replica that has never seen an election is in term 0, and can only send refusals.
         let least = u64::from(self.body != Body::PreVoteReply { granted: false });

@@ -102,7 +102,12 @@ impl Progress {
     /// later round than the one in which the leader heard of `matched`, so the rejection is newer
     /// than the confirmation: entries are gone.
     pub(super) fn notice_loss(&mut self, hint: Index, round: u64) {
-        self.lost |= hint < self.matched && round > self.matched_in;
+        self.lost |= hint < self.matched && self.was_confirmed_before(round);
+    }
+
+    /// Whether an answer to this round is newer than the one that confirmed `matched`.
+    pub(super) fn was_confirmed_before(&self, round: u64) -> bool {
+        round > self.matched_in
     }
 
     /// Whether entries may be sent now.

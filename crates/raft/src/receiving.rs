@@ -44,8 +44,7 @@ impl RaftCore {
             if self.contradicts_commit(from, std::iter::once((end.index, end.term))) {
                 return;
             }
-            let covered = end.index <= self.commit || self.log.term_at(end.index) == Some(end.term);
-            if covered && self.installing.is_none() {
+            if self.is_covered(end) && self.installing.is_none() {
                 self.receiving = None;
                 return self.skip_snapshot(from, end);
             }

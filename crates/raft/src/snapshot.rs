@@ -75,11 +75,16 @@ impl RaftCore {
             if index == meta.index {
                 self.reply_to_chunk(from, index, offset + data.len() as u64);
             }
-        } else if meta.index <= self.commit || self.log.term_at(meta.index) == Some(meta.term) {
+        } else if self.is_covered(&meta) {
             self.skip_snapshot(from, &meta);
         } else if let Some(snapshot) = self.assemble(from, meta, offset, data, last) {
             self.install(snapshot);
         }
+    }
+
+    /// Whether a snapshot brings nothing that this replica could not apply by itself.
+    pub(super) fn is_covered(&self, meta: &SnapshotMeta) -> bool {
+        meta.index <= self.commit || (!self.lacks_state && self.log.term_at(meta.index) == Some(meta.term))
     }
 
     /// Ignores a snapshot whose entries are all in the log, but notes that they are committed.
@@ -147,6 +152,7 @@ impl RaftCore {
         self.commit = meta.index;
         self.applied = meta.index;
         self.installing = Some(meta.index);
+        self.lacks_state = false;
         self.restore = Some(snapshot);
     }
 

@@ -52,10 +52,12 @@ pub struct PlacedGroup {
     pub group: u32,
     /// Names of its voters. The first one should lead.
     pub voters: Vec<String>,
-    /// The number of its copies that are on dead nodes, or have no node.
+    /// The number of its copies that are on dead nodes, have no node, or are still being made.
     pub missing_copies: u32,
     /// The zones without which it has no majority.
     pub critical_zones: Vec<String>,
+    /// Whether a missing copy is being made.
+    pub is_copying: bool,
 }
 
 /// The move of one replica to another node.

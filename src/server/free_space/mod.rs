@@ -36,6 +36,7 @@ use trine_core::cache::Room;
 use trine_core::ids::NodeId;
 use trine_core::node::effect::Input;
 use trine_core::node::free_space::{Shortage, Shortages};
+use trine_core::node::placement::Space;
 use trine_core::record;
 
 use crate::clock;
@@ -94,6 +95,9 @@ pub(super) struct Gauge {
     room: Room,
     /// The bounds of the cache that the replicas know.
     told: Option<(u32, Room)>,
+    /// The space for a further group after the last measurement, and what the replica of group 0 knows of it.
+    spare: Space,
+    told_spare: Option<Space>,
     disk_is_short: bool,
     memory_is_short: bool,
 }
@@ -112,6 +116,8 @@ impl Gauge {
             cache_mb: Arc::clone(&config.cache_mb),
             room: room::of(&[], None, config.flags.groups),
             told: None,
+            spare: Space::default(),
+            told_spare: None,
             disk_is_short: false,
             memory_is_short: false,
         }
@@ -122,6 +128,7 @@ impl Gauge {
         let disk = disk(&self.data_dir, self.disk_reserve);
         let memory = self.memory.measure();
         self.room = room::of(&memory, disk.as_ref(), self.groups);
+        self.spare = room::for_new_group(&memory, disk.as_ref());
         let disk = disk.and_then(|disk| disk.shortage(self.disk_is_short));
         self.lines_bytes_max = self.relief.note(&memory);
         let memory = worst(memory.into_iter().filter_map(|memory| memory.shortage(self.memory_is_short)));
@@ -204,12 +211,17 @@ impl FreeSpace {
         }
     }
 
-    /// Sends the replicas the limit of their cache's lines, if it is reduced, and the bounds of main memory, if they are new.
-    fn limit_cache(&self, gauge: &mut Gauge) {
+    /// Sends the replicas the limit of their cache's lines if it is reduced, and any news of the room that is left.
+    fn tell_room(&self, gauge: &mut Gauge) {
         let bounds @ (cache_mb, room) = (gauge.cache_mb.load(Ordering::Relaxed), gauge.room);
         if gauge.told.replace(bounds) != Some(bounds) {
             let bytes_max = (cache_mb as usize).saturating_mul(1024 * 1024);
             self.inboxes.iter().for_each(|inbox| inbox.put(Input::CacheBounds { bytes_max, room }));
+        }
+        if gauge.told_spare.replace(gauge.spare) != Some(gauge.spare)
+            && let Some(inbox) = self.inboxes.first()
+        {
+            inbox.put(Input::SpareSpace(gauge.spare));
         }
         if let Some(bytes_max) = gauge.lines_bytes_max {
             let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
@@ -233,7 +245,7 @@ fn shortages(known: &BTreeMap<NodeId, Report>) -> Shortages {
 pub(super) fn begin(space: &FreeSpace, gauge: &mut Gauge) {
     let shortage = gauge.measure();
     report(false, shortage.as_ref());
-    space.limit_cache(gauge);
+    space.tell_room(gauge);
     space.measured(shortage);
 }
 
@@ -258,7 +270,7 @@ pub(super) async fn watch(space: Arc<FreeSpace>, mut gauge: Gauge, close: Cancel
         // This fails only if the runtime shuts down.
         let Ok((same, shortage)) = measuring.await else { return };
         gauge = same;
-        space.limit_cache(&mut gauge);
+        space.tell_room(&mut gauge);
         let is_short = shortage.is_some();
         measurements = measurements.wrapping_add(1);
         let is_dire = shortage.as_ref().is_some_and(Shortage::is_dire);

@@ -9,6 +9,7 @@
 //! | disk | what is free | a third to a half: files take up to twice their values |
 
 use trine_core::cache::Room;
+use trine_core::node::placement::Space;
 
 use super::Measured;
 
@@ -17,12 +18,27 @@ const GROUP_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// The room keeps so many leading bits, so that the noise of an idle machine wakes no replica.
 const EXACT_BITS: u32 = 6;
 
+fn spare(measured: &Measured) -> u64 {
+    measured.free.saturating_sub(measured.reserve.saturating_add(measured.reserve / 2))
+}
+
+fn round_down(bytes: u64) -> u64 {
+    bytes & u64::MAX << bytes.max(1).ilog2().saturating_sub(EXACT_BITS)
+}
+
+/// What a further group may take without making the node short.
+pub(super) fn for_new_group(memory: &[Measured], disk: Option<&Measured>) -> Space {
+    Space {
+        memory_bytes: memory.iter().map(spare).min().map_or(u64::MAX, round_down),
+        disk_bytes: disk.map(spare).map_or(u64::MAX, round_down),
+    }
+}
+
 /// The room of each group.
 pub(super) fn of(memory: &[Measured], disk: Option<&Measured>, groups: u32) -> Room {
-    let spare = |it: &Measured| it.free.saturating_sub(it.reserve.saturating_add(it.reserve / 2));
     let share = |bytes: Option<u64>| {
         let bytes = (bytes.unwrap_or(u64::MAX) / u64::from(groups.max(1))).max(GROUP_BYTES_MIN);
-        bytes & u64::MAX << (bytes.ilog2() - EXACT_BITS)
+        round_down(bytes)
     };
     let in_memory = memory.iter().map(spare).min().map(|bytes| bytes.saturating_mul(2));
     Room { memory_bytes: share(in_memory), disk_bytes: share(disk.map(spare)) }

@@ -100,28 +100,43 @@ impl Observation<'_> {
             return Some("it hands its replicas over to the pods that stay".to_owned());
         }
         let own = self.roster.replica(self.node())?.to_string();
-        for (view, previous) in
-            self.own().groups.iter().zip(&previous.groups).filter(|(view, _)| view.voters.contains(&own))
-        {
-            let (mut away, mut unfit) = (0, Vec::new());
-            for voter in view.voters.iter().filter(|voter| **voter != own && !self.older.contains(node_of(voter))) {
-                let answer = self.voter(voter, view.group);
-                away += usize::from(answer.is_none());
-                // Under load, no follower has the very last entry. So those that were committed earlier count.
-                if !matches!(answer, Some((PodState::Running, other)) if other.ready && other.last_index >= previous.commit_index)
-                {
-                    unfit.push(node_of(voter));
-                }
+        self.own().groups.iter().zip(&previous.groups).find_map(|(view, previous)| {
+            // A move may exchange the voters while this pod stops.
+            let placed =
+                Vec::from_iter(self.roster.placement(GroupId(view.group), false).iter().map(ToString::to_string));
+            let mut memberships = [&view.voters, &placed].into_iter().filter(|voters| voters.contains(&own));
+            memberships.find_map(|voters| self.why_needed(&own, voters, view, previous.commit_index, assume_quorum))
+        })
+    }
+
+    /// Why these voters of a group would have no majority without this pod.
+    fn why_needed(
+        &self,
+        own: &str,
+        voters: &[String],
+        view: &GroupStatus,
+        commit_index: u64,
+        assume_quorum: bool,
+    ) -> Option<String> {
+        let (mut away, mut unfit) = (0, Vec::new());
+        for voter in voters.iter().filter(|voter| *voter != own && !self.older.contains(node_of(voter))) {
+            let answer = self.voter(voter, view.group);
+            // A replica gets no vote while it is away or behind.
+            if !view.voters.contains(voter) && !matches!(answer, Some((PodState::Stopping, _))) {
+                continue;
             }
-            let has_quorum_without = |count: usize| (view.voters.len() - count) * 2 > view.voters.len();
-            // Staying is of no use if nobody is missing, or if the majority is lost already.
-            let may_have_quorum = assume_quorum || view.leader.is_some() || has_quorum_without(away);
-            if !unfit.is_empty() && may_have_quorum && !has_quorum_without(unfit.len() + 1) {
-                let unfit = unfit.join(" or ");
-                return Some(format!("group {} needs it while {unfit} is away, behind or stopping", view.group));
+            away += usize::from(answer.is_none());
+            // Under load, no follower has the very last entry. So those that were committed earlier count.
+            if !matches!(answer, Some((PodState::Running, other)) if other.ready && other.last_index >= commit_index) {
+                unfit.push(node_of(voter));
             }
         }
-        None
+        let has_quorum_without = |count: usize| (voters.len() - count) * 2 > voters.len();
+        // Staying is of no use if nobody is missing, or if the majority is lost already.
+        let may_have_quorum = assume_quorum || view.leader.is_some() || has_quorum_without(away);
+        let is_needed = !unfit.is_empty() && may_have_quorum && !has_quorum_without(unfit.len() + 1);
+        is_needed
+            .then(|| format!("group {} needs it while {} is away, behind or stopping", view.group, unfit.join(" or ")))
     }
 
     /// The state of a voter that answers with its data.

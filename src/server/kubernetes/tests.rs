@@ -103,6 +103,13 @@ fn a_pod_stays_while_that_keeps_a_majority() {
     assert!(stays(3, |observed| observed.roster.nodes.get_mut(&node(1)).unwrap().incarnation = Some(Incarnation(2))));
     assert!(!stays(3, |observed| observed.reports.retain(|it, _| *it == node(0))), "the majority is lost anyway");
     assert!(!stays(5, |observed| drop(observed.reports.remove(&node(4)))), "the two share no group");
+    assert!(
+        stays(5, |observed| {
+            report(observed, 0).status.groups[0].voters[2] = "node4".into();
+            report(observed, 2).pod = PodState::Stopping;
+        }),
+        "node2 is about to get the vote of node4"
+    );
     assert!(!stays(3, |observed| observed.older.extend(observed.reports.remove(&node(1)).map(|it| it.status.node))));
 }
 

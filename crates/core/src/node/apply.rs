@@ -144,16 +144,17 @@ fn deliveries_of(response: &mut Response) -> Option<&mut Vec<Delivery>> {
 }
 
 impl Delivered {
-    /// Leaves out a message, and the later ones with its key, which must not overtake it.
-    pub(crate) fn withhold(&mut self, id: Index) {
+    /// Leaves out a message, and the later ones with its key, which must not overtake it. Returns them all.
+    pub(crate) fn withhold(&mut self, id: Index) -> Vec<queue::DeliveredMessage> {
         fn key_of(message: &queue::DeliveredMessage) -> &str {
             message.attributes.as_ref().map_or("", |attributes| &attributes.key)
         }
-        let Some(position) = self.messages.iter().position(|message| message.id == id) else { return };
+        let Some(position) = self.messages.iter().position(|message| message.id == id) else { return Vec::new() };
         let withheld = self.messages.remove(position);
         let key = key_of(&withheld);
-        let later = self.messages.split_off(position);
-        self.messages.extend(later.into_iter().filter(|message| key.is_empty() || key_of(message) != key));
+        let behind =
+            Vec::from_iter(self.messages.extract_if(position.., |message| !key.is_empty() && key_of(message) == key));
+        std::iter::once(withheld).chain(behind).collect()
     }
 
     /// Moves the messages out of an answer. Returns None if the command is not one that delivers messages.

@@ -14,7 +14,7 @@ use crate::record::Change;
 
 use crate::node::bus::redis::{MainMemory, MainMemoryEvent};
 use crate::node::message::{GroupMessage, Roster};
-use crate::node::placement::GroupReport;
+use crate::node::placement::{GroupReport, Space};
 use crate::node::requests::claim::Won;
 use crate::node::requests::free_space::Shortages;
 use crate::node::snapshot::recovered::Records;
@@ -65,6 +65,8 @@ pub enum Input {
     Roster(Box<Roster>),
     /// For group 0: the [report](crate::node::Replica::group_report) of a replica on this node has changed.
     GroupReport { group: GroupId, report: Option<GroupReport> },
+    /// For group 0: how much this node has left for further groups.
+    SpareSpace(Space),
     /// Another node has connected, and reports its build.
     PeerBuild { node: NodeId, build: Build },
     /// Another node already has a cluster, so this node must not bootstrap one. If `lasts` is set, the objection stays

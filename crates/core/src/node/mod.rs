@@ -214,7 +214,8 @@ impl LogState {
         let bodies_through = recovered.base.index;
         // This replica may lead, and count lost time by the wall clock, before it has applied the end of its log.
         let wall_offset_ms = leader::wall_clock::newest_in(&recovered.entries).or(machine.wall_offset_ms());
-        let applied = recovered.entries.iter().filter(|entry| entry.index <= recovered.applied.index);
+        let applied =
+            recovered.entries.iter().filter(|entry| entry.index <= recovered.applied.index && !machine.is_discarded);
         let batches = Batches::new(&machine, applied);
         let restart = InitialState {
             hard_state: recovered.hard_state,
@@ -224,6 +225,9 @@ impl LogState {
         };
         let mut raft = Raft::new(setup.raft(), restart, now);
         raft.set_wall_offset(wall_offset_ms.unwrap_or(0));
+        if machine.is_discarded {
+            raft.set_lacks_state();
+        }
         Ok(Self {
             raft,
             machine,
@@ -358,6 +362,7 @@ impl Replica {
                 self.adopt_roster(&roster);
             }
             Input::GroupReport { group, report } => self.reporter.note(group, report),
+            Input::SpareSpace(spare) => self.reporter.spare = Some(spare),
             Input::PeerBuild { node, build } => self.hear_build(node, build),
             Input::Objection { lasts } => self.hear_objection(step.now, lasts),
             Input::Shortages(shortages) => self.shortages = shortages,
@@ -396,6 +401,7 @@ impl Replica {
         self.tick_moves(step);
         self.tick_upgrade(step);
         self.tick_placement(step);
+        self.discard_if_moved_away(step);
         self.tick_rehearsal(step);
         self.tick_wall_clock(step);
         self.tick_schedules(step);

@@ -18,7 +18,7 @@ impl Replica {
 
     /// The applied state, if this node has a replica of the group.
     pub fn machine(&self) -> Option<&Machine> {
-        if self.takes_part() { Some(&self.member.machine) } else { None }
+        if self.takes_part() && !self.member.machine.is_discarded { Some(&self.member.machine) } else { None }
     }
 
     /// The last applied entry that may have moved messages to another queue. A checkpoint or a snapshot does not tell,

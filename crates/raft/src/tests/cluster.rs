@@ -223,7 +223,9 @@ impl Cluster {
         }
         if let Some(snapshot) = restore.map(|snapshot| self.unstaged(id, snapshot)) {
             self.note(|| format!("{name} restores {}", trace::meta(&snapshot.meta)));
-            self.safety.restored(id, &snapshot);
+            if !self.raft(id).expect("it is up").core.lacks_state {
+                self.safety.restored(id, &snapshot);
+            }
             self.members.get_mut(&id).expect("it is up").state = snapshot;
         }
         for entry in committed {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use trine_base::ids::{Index, NodeId};
+use trine_base::ids::{Index, NodeId, ReplicaId};
 
 use super::cluster::{Cluster, Flight};
 use crate::Body;
@@ -174,4 +174,34 @@ fn a_snapshot_goes_on_from_its_offset_after_a_silence_of_less_than_a_minute() {
         assert_eq!(progress(&cluster), kept);
         assert_eq!((pass(&mut cluster, 2), applied(&cluster, 3)), (1, applied(&cluster, 1)));
     }
+}
+
+fn change(cluster: &mut Cluster, voters: &[usize], learners: &[usize]) {
+    let ids = |numbers: &[usize]| numbers.iter().map(|number| ReplicaId::founder(id(*number))).collect();
+    cluster.input(id(1), |raft, now| raft.change_membership(now, ids(voters), ids(learners))).unwrap().unwrap();
+}
+
+#[test]
+fn a_replica_that_has_discarded_its_state_returns_by_a_snapshot_although_the_log_reaches_it() {
+    let mut cluster = with_followers_behind(3, &[]);
+    assert!(!cluster.raft(id(3)).unwrap().can_discard_state());
+    change(&mut cluster, &[1, 2], &[]);
+    pass(&mut cluster, 1);
+    let position = |cluster: &Cluster| cluster.raft(id(3)).map(|raft| (raft.term(), raft.vote(), raft.last_index()));
+    let before = position(&cluster);
+    cluster.input(id(3), |raft, _| raft.discard_state(Bytes::new()));
+    assert_eq!((pass(&mut cluster, 1), position(&cluster)), (0, before));
+
+    change(&mut cluster, &[1, 2], &[3]);
+    assert_eq!((pass(&mut cluster, 2), applied(&cluster, 3)), (1, applied(&cluster, 1)));
+}
+
+#[test]
+fn a_learner_that_is_removed_gets_no_further_snapshot() {
+    let mut cluster = with_a_follower_behind();
+    cluster.full.insert(id(3), true);
+    change(&mut cluster, &[1, 2], &[3]);
+    assert!(pass(&mut cluster, 2) > 0);
+    change(&mut cluster, &[1, 2], &[]);
+    assert_eq!(pass(&mut cluster, 30), 0);
 }

@@ -67,6 +67,8 @@ pub struct Machine {
     changed: BTreeSet<&'static [u8]>,
     /// Whether no session and no lock expires, because the clock of an ephemeral node is moving.
     spares_clients: bool,
+    /// The group has moved away from this node, and this empty state stands in for the real one.
+    pub(crate) is_discarded: bool,
 }
 
 impl Machine {
@@ -110,6 +112,7 @@ impl Machine {
                 self.restored = true;
             }
             _ if key == TOKEN_FLOOR_KEY => self.token_floor = record::decode::<u64>(key, value)?.min(TOKEN_FLOOR_MAX),
+            _ if key == DISCARDED_KEY => self.is_discarded = true,
             _ if key == LEVEL_KEY => self.announced_level = record::decode(key, value)?,
             _ if key == wall_clock::KEY => self.wall_offset_ms = Some(record::decode(key, value)?),
             _ if key == rehearsal::KEY => self.rehearsals = record::decode(key, value)?,
@@ -596,6 +599,9 @@ const LEVEL_KEY: &[u8] = &[prefix::META, b'l', b'e', b'v', b'e', b'l'];
 
 /// Key of the list of nodes.
 pub const ROSTER_KEY: &[u8] = &[prefix::NODES];
+
+/// The only record of a state that was discarded.
+pub(crate) const DISCARDED_KEY: &[u8] = &[prefix::META, b'g', b'o', b'n', b'e'];
 
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@
 //! - A learner becomes a voter only when it is at most [`LAG_MAX`] entries behind.
 //!
 //! # Caveats
-//! - The log and the state of a removed replica stay on its node's disk until the node itself is removed.
+//! - Below feature level 5, the log and the state of a removed replica stay on its node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,6 +51,8 @@ pub(crate) struct Upkeep {
     pub(crate) moved_us: u64,
     /// When to propose again that a node leaves the bus.
     leaving_us: u64,
+    /// Since when the group has had all its copies on other nodes.
+    pub(crate) moved_away_us: Option<u64>,
     /// The node to which an operator has asked this one to transfer the lead, and in which term.
     pub(crate) chosen_leader: Option<(NodeId, Term)>,
     /// The reason why a membership change waits; empty if there is no change.
@@ -103,8 +105,9 @@ impl Replica {
             self.update_raft_peers();
             if roster.table.is_some() && !self.takes_part() && !roster.placement(self.setup.group, true).contains(&own)
             {
-                // A group that did not fit on this disk has gone elsewhere.
+                // A move to this node may have been given up, for example because the group did not fit.
                 self.member.no_space_at = None;
+                self.member.raft.give_up_snapshot();
             }
             self.upkeep.change_waits_for = "a look at the new list of nodes".into();
         }

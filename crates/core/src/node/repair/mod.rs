@@ -80,6 +80,11 @@ impl Repairs {
         self.wanted.len() + self.unwritten.len() + self.writing.len() + self.slabs.len()
     }
 
+    /// Whether the other replicas were asked in vain for a body.
+    pub(crate) fn lacks_copy(&self) -> bool {
+        self.wanted.values().any(|wanted| wanted.is_overdue)
+    }
+
     pub(crate) fn has_damaged_slab(&self) -> bool {
         !self.slabs.is_empty()
     }

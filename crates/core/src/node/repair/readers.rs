@@ -4,6 +4,7 @@
 //! fails: a transfer or a listing would take the message for a removed one.
 
 use bytes::Bytes;
+use trine_protocol::queue::{Receipt, Snooze};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::ids::{Index, Term};
@@ -18,6 +19,8 @@ use crate::record::{SLAB_FIRST, body_key};
 
 /// Reads that wait for copies. Beyond it the oldest answer is dropped, and the node of its client asks again.
 const STALLED_READS_MAX: usize = 32;
+/// The time after which a message without an intact copy is tried again.
+const WITHHELD_MS: u64 = 10_000;
 
 /// A fetch that lacks some of its bodies.
 #[derive(Debug)]
@@ -120,7 +123,14 @@ impl Replica {
     fn end_without_copies(&mut self, step: &mut Step, read: &Stalled) {
         match self.member.fetches.remove(&read.ticket) {
             Some(FetchFor::Bodies { reply_to, answer: WithoutBodies::Delivered(mut delivered), .. }) => {
-                read.missing.iter().for_each(|id| delivered.withhold(*id));
+                // A timeout would use an attempt, and a node that is down may still have the body.
+                for message in read.missing.iter().flat_map(|id| delivered.withhold(*id)) {
+                    let Some(queue) = self.member.machine.queue().queue_with(message.id).map(str::to_owned) else {
+                        continue;
+                    };
+                    let receipt = Receipt { id: message.id, token: message.token };
+                    self.send_own_request(step, Snooze { queue, receipt, delay_ms: WITHHELD_MS, hold: false }.into());
+                }
                 self.add_bodies(step, reply_to, WithoutBodies::Delivered(delivered), &Contents::new());
             }
             Some(FetchFor::Bodies { reply_to, .. }) => {

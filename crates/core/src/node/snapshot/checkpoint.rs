@@ -66,6 +66,10 @@ impl Checkpoints {
         Self { index, bodies_through, maybe_stored_through: index, ..Self::default() }
     }
 
+    pub(crate) fn is_in_flight(&self) -> bool {
+        self.in_flight.is_some()
+    }
+
     pub(crate) fn applied(&mut self, entry: &Entry) {
         self.bytes += entry.data.len();
     }

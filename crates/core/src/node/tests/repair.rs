@@ -1,7 +1,7 @@
 //! The only replica of a group finds damage. Repairs from peers are the simulator's matter.
 
 use trine_protocol::cache::{Get, Put};
-use trine_protocol::queue::{Peek, Purge};
+use trine_protocol::queue::{JobState, Peek, Purge, ShowJob};
 
 use super::*;
 use crate::record::{self, BLOB_FIRST, SLAB_FIRST};
@@ -45,6 +45,10 @@ fn a_message_without_an_intact_copy_is_kept_and_holds_up_no_other() {
     let dequeue = Dequeue { queue: "q".into(), visibility_ms: 100, count_max: 2, ..Dequeue::default() };
     let Ok(Response::Dequeue(dequeued)) = alone.ask_with_damage(id, dequeue) else { panic!("no answer") };
     assert_eq!(Vec::from_iter(dequeued.deliveries.iter().map(|delivery| &delivery.body[..])), [b"intact"]);
+    alone.wait();
+    alone.request(4, ShowJob { queue: "q".into(), job: id.into(), ..ShowJob::default() });
+    let Some(Ok(Response::ShowJob(shown))) = alone.replies.remove(&RequestId(4)) else { panic!("no answer") };
+    assert_eq!((shown.state, shown.run.unwrap().terms.unwrap().excused), (JobState::Delayed, 1));
     alone.compact();
     assert_eq!(alone.replica.repair_status().messages_without_copy, [(id, "q".to_owned())]);
     assert!(alone.store.contains_key(&body_key(id)));

@@ -12,6 +12,7 @@
 //! | `reports` | carries the reports to the leader of group 0, and proposes its decisions |
 //! | `supervisor` | decides from the reports who is dead, and when a move begins, ends or is given up |
 //! | `planner` | chooses the next move |
+//! | `discard` | frees the space of a group that has moved away |
 //! | `view` | describes the table and the plan for operators |
 //!
 //! # Invariants
@@ -23,6 +24,7 @@
 //! # Caveats
 //! - A new leader of group 0 does not know for how long a node has been silent, so that time starts again.
 
+mod discard;
 mod planner;
 pub(in crate::node) mod reports;
 pub(in crate::node) mod supervisor;
@@ -40,7 +42,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::ids::{GroupId, Index, NodeId};
 use crate::node::membership::roster::{Roster, known};
 
-pub use reports::{GroupReport, Members, NodeReport, Planning};
+pub use reports::{GroupReport, Members, NodeReport, Planning, Space};
 
 /// Longest name of a zone, in bytes: that of a label's value in Kubernetes.
 const ZONE_BYTES_MAX: usize = 63;
@@ -72,6 +74,8 @@ pub struct Table {
     pub maintenance: BTreeSet<NodeId>,
     /// The move that is under way. `voters` has its result already.
     pub moving: Option<Move>,
+    /// The living copies of each group that has fewer than `voters` suggests, because a new one is still being made.
+    pub copies: BTreeMap<GroupId, u32>,
     /// An operator has stopped the planner.
     pub is_paused: bool,
     /// The table is as an upgrade has found it. It is not balanced until nodes or zones change, or an operator resumes.

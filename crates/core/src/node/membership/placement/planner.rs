@@ -7,7 +7,7 @@
 //!   nodes or shortens the chain of moves that does.
 //! - From a table at rest, no node that is away and not dead causes a move: it only takes options away.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::ids::{GroupId, NodeId};
 
@@ -33,6 +33,15 @@ pub(super) enum GroupState {
     Degraded,
     /// It stays as it is.
     Down,
+}
+
+/// What stands in the way of single moves.
+#[derive(Debug, Default)]
+pub(super) struct Obstacles {
+    /// The nodes that have no room for a group.
+    pub(super) no_room: BTreeSet<(GroupId, NodeId)>,
+    /// How many moves of a group have failed in a row. Other groups go first, so that it cannot starve them.
+    pub(super) failures: BTreeMap<GroupId, u32>,
 }
 
 /// A node's position in [`Planner::nodes`].
@@ -62,11 +71,18 @@ pub(super) struct Planner {
     voters: Vec<Vec<Position>>,
     groups: Vec<GroupState>,
     only_repairs: bool,
+    obstacles: Obstacles,
 }
 
 impl Planner {
     /// Begins with the table, in which each group gets as many voters as it should have among `nodes`.
-    pub(super) fn new(table: &Table, replicas: u32, nodes: &[(NodeId, NodeState)], groups: Vec<GroupState>) -> Self {
+    pub(super) fn new(
+        table: &Table,
+        replicas: u32,
+        nodes: &[(NodeId, NodeState)],
+        groups: Vec<GroupState>,
+        obstacles: Obstacles,
+    ) -> Self {
         let zone_of = |id: NodeId| table.zones.values().position(|zone| Some(zone) == table.zones.get(&id));
         let nodes = Vec::from_iter(nodes.iter().map(|&(id, state)| Node { id, state, zone: zone_of(id), replicas: 0 }));
         // While a rolling restart gives the nodes their zones, any move might have to be undone.
@@ -74,7 +90,7 @@ impl Planner {
         let lacks_zones = living().any(|node| node.zone.is_some()) && living().any(|node| node.zone.is_none());
         let position = |id: &NodeId| nodes.iter().position(|node| node.id == *id);
         let voters = table.voters.iter().map(|voters| voters.iter().filter_map(position).collect()).collect();
-        let mut planner = Self { nodes, voters, groups, only_repairs: lacks_zones || table.is_inherited };
+        let mut planner = Self { nodes, voters, groups, obstacles, only_repairs: lacks_zones || table.is_inherited };
         for voter in planner.voters.iter().flatten() {
             planner.nodes[*voter].replicas += 1;
         }
@@ -100,7 +116,7 @@ impl Planner {
             }
         };
         let nodes = Vec::from_iter(nodes.map(|node| (node, state_of(node))));
-        Self::new(table, replicas, &nodes, table.voters.iter().map(group_state).collect())
+        Self::new(table, replicas, &nodes, table.voters.iter().map(group_state).collect(), Obstacles::default())
     }
 
     /// The voters of each group after the moves so far.
@@ -161,6 +177,20 @@ impl Planner {
         self.voters[group].iter().position(|voter| *voter == node).expect("the node votes in the group")
     }
 
+    /// The state of a node as the new home of this group.
+    fn state_for(&self, group: usize, node: Position) -> NodeState {
+        let Node { id, state, .. } = self.nodes[node];
+        if self.obstacles.no_room.contains(&(GroupId(group as u32), id)) {
+            state.max(NodeState::Unavailable)
+        } else {
+            state
+        }
+    }
+
+    fn failures(&self, group: usize) -> u32 {
+        self.obstacles.failures.get(&GroupId(group as u32)).copied().unwrap_or(0)
+    }
+
     fn is_dead(&self, node: Position) -> bool {
         self.nodes[node].state == NodeState::Dead
     }
@@ -176,13 +206,14 @@ impl Planner {
     /// The best node for a further replica of the group, or for one in the place of `from`.
     fn best_home(&self, group: usize, from: Option<Position>) -> Option<Position> {
         let outside = (0..self.nodes.len()).filter(|node| !self.voters[group].contains(node));
-        outside
-            .min_by_key(|&node| (self.nodes[node].state, self.neighbours(group, node, from), self.nodes[node].replicas))
+        outside.min_by_key(|&node| {
+            (self.state_for(group, node), self.neighbours(group, node, from), self.nodes[node].replicas)
+        })
     }
 
     fn best_shift(&self, group: usize, from: Position) -> Option<Shift> {
         let to = self.best_home(group, Some(from))?;
-        (self.nodes[to].state == NodeState::Available).then_some(Shift { group, from, to })
+        (self.state_for(group, to) == NodeState::Available).then_some(Shift { group, from, to })
     }
 
     fn fill_vacancies(&mut self, replicas: usize) {
@@ -200,7 +231,7 @@ impl Planner {
     fn repair(&self) -> Option<Shift> {
         let dead_voters = |group: usize| self.voters[group].iter().copied().filter(|voter| self.is_dead(*voter));
         let mut groups = Vec::from_iter((0..self.voters.len()).filter(|group| self.groups[*group] != GroupState::Down));
-        groups.sort_by_cached_key(|group| std::cmp::Reverse(dead_voters(*group).count()));
+        groups.sort_by_cached_key(|group| (self.failures(*group), std::cmp::Reverse(dead_voters(*group).count())));
         groups.into_iter().find_map(|group| self.best_shift(group, dead_voters(group).next()?))
     }
 
@@ -210,8 +241,10 @@ impl Planner {
     }
 
     fn spread(&self) -> Option<Shift> {
-        let mut healthy = (0..self.voters.len()).filter(|group| self.groups[*group] == GroupState::Healthy);
-        healthy.find_map(|group| {
+        let mut healthy =
+            Vec::from_iter((0..self.voters.len()).filter(|group| self.groups[*group] == GroupState::Healthy));
+        healthy.sort_by_key(|group| self.failures(*group));
+        healthy.into_iter().find_map(|group| {
             let is_crowded = |voter: &Position| {
                 self.nodes[*voter].zone.is_some() && self.neighbours(group, *voter, Some(*voter)) > 0
             };
@@ -229,12 +262,13 @@ impl Planner {
         }
         // Clients do not notice the move of a follower.
         for (node, groups) in held.iter_mut().enumerate() {
-            groups.sort_by_key(|group| self.voters[*group][0] == node);
+            groups.sort_by_key(|group| (self.failures(*group), self.voters[*group][0] == node));
         }
         self.even_out(&held, |shift| {
             self.groups[shift.group] == GroupState::Healthy
                 && !self.voters[shift.group].contains(&shift.to)
                 && self.added_pairs(shift) <= 0
+                && self.state_for(shift.group, shift.to) == NodeState::Available
         })
     }
 

@@ -16,6 +16,9 @@ use crate::{level, record};
 use super::supervisor::Facts;
 use super::{Table, check_zone};
 
+/// About what a message takes beside its body: more than a plain one, and less than a job with a unique key.
+const MESSAGE_BYTES: u64 = 128;
+
 /// What a node needs to take part in placement.
 #[derive(Clone, Debug)]
 pub struct Planning {
@@ -30,6 +33,29 @@ pub struct Planning {
 pub struct NodeReport {
     pub(super) zone: String,
     pub(super) groups: BTreeMap<GroupId, GroupReport>,
+    /// None if the node does not measure it.
+    pub(super) spare: Option<Space>,
+}
+
+/// What a group takes on a node, or what a node has left.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Space {
+    /// Bytes of memory.
+    pub memory_bytes: u64,
+    /// Bytes of the disk.
+    pub disk_bytes: u64,
+}
+
+impl Space {
+    pub(super) fn fits_into(self, spare: Self) -> bool {
+        self.memory_bytes <= spare.memory_bytes && self.disk_bytes <= spare.disk_bytes
+    }
+}
+
+/// Rounds up by at most a quarter, or to a MiB, so that a report does not change with each message.
+fn round_up(bytes: u64) -> u64 {
+    let unit = (bytes.next_power_of_two() / 8).max(1024 * 1024);
+    bytes.max(1).next_multiple_of(unit)
 }
 
 /// What the planner has to know of one replica.
@@ -52,6 +78,10 @@ pub struct Members {
     pub(super) answering: BTreeSet<ReplicaId>,
     /// Those of them that have the group's data.
     pub(super) caught_up: BTreeSet<ReplicaId>,
+    /// An estimate of what a replica takes.
+    pub(super) size: Space,
+    /// A body has no intact copy, so no snapshot can be completed.
+    pub(super) is_damaged: bool,
 }
 
 impl GroupReport {
@@ -82,6 +112,7 @@ pub(crate) struct Reporter {
     groups: BTreeMap<GroupId, GroupReport>,
     /// The term whose leader has been sent these reports, and when to repeat them.
     sent: Option<(Term, u64)>,
+    pub(crate) spare: Option<Space>,
 }
 
 impl Reporter {
@@ -108,11 +139,22 @@ impl Replica {
         let caught_up = followers.iter().filter(|follower| self.has_caught_up(follower));
         Some(GroupReport::Leads(Box::new(Members {
             term: raft.term(),
+            size: self.size(),
+            is_damaged: self.member.repairs.lacks_copy(),
             voters: raft.membership().voters.clone(),
             is_changing: raft.change_in_progress(),
             answering: answering.map(|follower| follower.replica).chain([raft.replica()]).collect(),
             caught_up: caught_up.map(|follower| follower.replica).chain([raft.replica()]).collect(),
         })))
+    }
+
+    fn size(&self) -> Space {
+        let (queues, cache) = (self.member.machine.queue(), self.member.machine.memory());
+        let index_bytes = queues.len() as u64 * MESSAGE_BYTES;
+        Space {
+            memory_bytes: round_up(index_bytes + cache.footprint() as u64),
+            disk_bytes: round_up(index_bytes + queues.bytes() + cache.bytes() as u64),
+        }
     }
 
     /// The table with which a cluster of this list begins. None if it cannot have one.
@@ -135,7 +177,11 @@ impl Replica {
             return;
         }
         self.reporter.sent = Some((term, now_us + self.setup.timing.resend_us));
-        let report = NodeReport { zone: planning.zone.clone(), groups: self.reporter.groups.clone() };
+        let report = NodeReport {
+            zone: planning.zone.clone(),
+            groups: self.reporter.groups.clone(),
+            spare: self.reporter.spare,
+        };
         if leader == self.setup.node {
             self.hear_report(leader, report);
         } else {

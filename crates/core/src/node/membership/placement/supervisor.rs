@@ -7,6 +7,7 @@
 //!   healthy.
 //! - A node is dead only if neither this leader nor that of another group has heard it for `dead_after_us`.
 //! - A node that has been away gets replicas again only after it has answered for `calm_us` without a break.
+//! - A move begins only if its group fits on the new node. A node that runs short makes all its groups refuse writes.
 //! - No move holds up the others for ever, and only a repair holds up a repair.
 
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use crate::ids::{GroupId, Index, NodeId, ReplicaId};
 use crate::node::free_space::Shortages;
 use crate::node::{Roster, Timing};
 
-use super::planner::{GroupState, NodeState, Planner};
+use super::planner::{GroupState, NodeState, Obstacles, Planner};
 use super::{GroupReport, Members, Move, NodeReport, Reason, Table};
 
 /// A node is away after this long without a report. It sends six in that time.
@@ -32,6 +33,8 @@ pub(crate) struct Supervisor {
     nodes: BTreeMap<ReplicaId, Observed>,
     progress: Option<Progress>,
     overdue_moves: u32,
+    /// See [`Obstacles::failures`].
+    failures: BTreeMap<GroupId, u32>,
     /// When the next decision is due.
     pub(super) due_us: u64,
     /// The entry with the last decision.
@@ -49,6 +52,8 @@ struct Observed {
     steady_from_us: u64,
     /// Until when it gets no replica, because a move to it has failed.
     avoided_until_us: u64,
+    /// The same for each group that has turned out not to fit.
+    no_room_until_us: BTreeMap<GroupId, u64>,
 }
 
 /// The times of the move that is under way.
@@ -72,6 +77,12 @@ pub(super) struct Facts<'a> {
 impl Observed {
     fn recent_report(&self, now_us: u64) -> Option<&NodeReport> {
         self.report.as_ref().filter(|_| now_us < self.reported_us + AWAY_US)
+    }
+
+    fn has_room(&self, now_us: u64, group: GroupId, members: &Members) -> bool {
+        let has_failed = self.no_room_until_us.get(&group).is_some_and(|until_us| now_us < *until_us);
+        let spare = self.report.as_ref().and_then(|report| report.spare);
+        !has_failed && spare.is_none_or(|spare| members.size.fits_into(spare))
     }
 
     fn is_steady(&self, now_us: u64) -> bool {
@@ -125,6 +136,7 @@ impl Supervisor {
             table.voters = planner.voters();
         }
         update_learners(facts.roster, &mut table);
+        self.count_copies(facts, &mut table);
         table.is_outdated = false;
         (table != *current).then_some(table)
     }
@@ -167,6 +179,7 @@ impl Supervisor {
         };
         let members = self.members(now_us, moving.group);
         if members.is_some_and(|members| members.has_received(target, &roster.placement(moving.group, false))) {
+            self.failures.remove(&moving.group);
             table.moving = None;
             return;
         }
@@ -181,13 +194,23 @@ impl Supervisor {
         let lacks_space = shortages.contains_key(&moving.to)
             || report.is_some_and(|report| report.groups.get(&moving.group) == Some(&GroupReport::LacksSpace));
         // A node that runs would be chosen again at once, and fail again.
-        let is_unsuitable = lacks_space || is_overdue || (is_stalled && report.is_some() && members.is_some());
-        if is_unsuitable {
+        let is_unsuitable = is_overdue || (is_stalled && report.is_some() && members.is_some());
+        let is_blocked = members.is_some_and(|members| members.is_damaged) || table.maintenance.contains(&moving.to);
+        if is_unsuitable || lacks_space {
             self.overdue_moves += u32::from(is_overdue);
-            self.nodes.entry(target).or_default().avoided_until_us = now_us + timing.dead_after_us;
+            let failures = self.failures.entry(moving.group).or_default();
+            *failures += 1;
+            let observed = self.nodes.entry(target).or_default();
+            if lacks_space {
+                // Each attempt may fill the node for a moment.
+                let pause_us = timing.dead_after_us.saturating_mul(u64::from(*failures));
+                observed.no_room_until_us.insert(moving.group, now_us.saturating_add(pause_us));
+            } else {
+                observed.avoided_until_us = now_us + timing.dead_after_us;
+            }
         }
         let yields = moving.reason != Reason::Repair && !table.is_paused && self.planner(facts, table).can_repair();
-        if is_unsuitable || is_stalled || yields {
+        if is_unsuitable || lacks_space || is_blocked || is_stalled || yields {
             table.undo_move();
         } else {
             self.progress = Some(progress);
@@ -213,7 +236,9 @@ impl Supervisor {
             }
         };
         let group_state = |(group, voters): (u32, &Vec<NodeId>)| {
-            let Some(members) = self.members(now_us, GroupId(group)) else { return GroupState::Down };
+            let Some(members) = self.members(now_us, GroupId(group)).filter(|members| !members.is_damaged) else {
+                return GroupState::Down;
+            };
             let wanted = Vec::from_iter(voters.iter().filter_map(|voter| roster.replica(*voter)));
             let healthy = members.voters.intersection(&members.caught_up).count();
             let is_held = voters.iter().any(|voter| table.maintenance.contains(voter));
@@ -227,7 +252,41 @@ impl Supervisor {
         };
         let voters = self.nodes.iter().filter(|(id, _)| roster.nodes[&id.node].standing == NodeStanding::Voter);
         let nodes = Vec::from_iter(voters.map(|(id, observed)| (id.node, node_state(&id.node, observed))));
-        Planner::new(table, roster.replicas, &nodes, (0..).zip(&table.voters).map(group_state).collect())
+        Planner::new(
+            table,
+            roster.replicas,
+            &nodes,
+            (0..).zip(&table.voters).map(group_state).collect(),
+            self.obstacles(now_us, table),
+        )
+    }
+
+    fn obstacles(&self, now_us: u64, table: &Table) -> Obstacles {
+        let mut obstacles = Obstacles { failures: self.failures.clone(), ..Obstacles::default() };
+        for group in (0..table.voters.len() as u32).map(GroupId) {
+            let Some(members) = self.members(now_us, group) else { continue };
+            // A learner that has its copy needs no more room.
+            let without_copy = self.nodes.iter().filter(|(id, _)| !members.caught_up.contains(id));
+            let full = without_copy.filter(|(_, observed)| !observed.has_room(now_us, group, members));
+            obstacles.no_room.extend(full.map(|(id, _)| (group, id.node)));
+        }
+        obstacles
+    }
+
+    /// Updates [`Table::copies`].
+    fn count_copies(&self, Facts { now_us, roster, .. }: Facts<'_>, table: &mut Table) {
+        for (group, wanted) in (0..).map(GroupId).zip(&table.voters) {
+            let Some(members) = self.members(now_us, group) else { continue };
+            let will_return = |id: ReplicaId| {
+                roster.replica(id.node) == Some(id) && !roster.takes_out(id) && !table.dead.contains(&id.node)
+            };
+            let copies = members.voters.iter().filter(|id| members.answering.contains(id) || will_return(**id)).count();
+            if copies < wanted.iter().filter(|node| !table.dead.contains(node)).count() {
+                table.copies.insert(group, copies as u32);
+            } else {
+                table.copies.remove(&group);
+            }
+        }
     }
 }
 

@@ -97,6 +97,8 @@ struct World {
     /// Nodes on which no group fits.
     full: Vec<NodeId>,
     zones: BTreeMap<NodeId, String>,
+    /// Changes what the leader of group 0 reports.
+    trouble: fn(&mut Members),
     /// Every move that has begun.
     moves: Vec<Move>,
 }
@@ -108,7 +110,7 @@ impl World {
         let voters = table.voters.clone();
         roster.place(1, 0, &table.into());
         let (supervisor, down, slow, full, zones, moves) = Default::default();
-        Self { roster, supervisor, now_us: 0, voters, down, slow, full, zones, moves }
+        Self { roster, supervisor, now_us: 0, voters, down, slow, full, zones, moves, trouble: |_| {} }
     }
 
     fn table(&self) -> &Table {
@@ -128,8 +130,11 @@ impl World {
     }
 
     fn report_of(&self, from: NodeId) -> NodeReport {
-        let mut report =
-            NodeReport { zone: self.zones.get(&from).cloned().unwrap_or_default(), groups: BTreeMap::new() };
+        let mut report = NodeReport {
+            zone: self.zones.get(&from).cloned().unwrap_or_default(),
+            groups: BTreeMap::new(),
+            spare: Some(Space { memory_bytes: 100, disk_bytes: 100 }),
+        };
         for (group, voters) in (0..).map(GroupId).zip(&self.voters) {
             if self.full.contains(&from) {
                 report.groups.insert(group, GroupReport::LacksSpace);
@@ -138,7 +143,10 @@ impl World {
                 let all = voters.iter().copied().chain(self.roster.placement(group, true));
                 let answering = BTreeSet::from_iter(all.filter(|id| !self.down.contains(&id.node)));
                 let caught_up = answering.iter().copied().filter(|id| self.catches_up(&id.node)).collect();
-                let members = Members { voters, answering, caught_up, ..Members::default() };
+                let mut members = Members { voters, answering, caught_up, ..Members::default() };
+                if group.0 == 0 {
+                    (self.trouble)(&mut members);
+                }
                 report.groups.insert(group, GroupReport::Leads(members.into()));
             }
         }
@@ -301,4 +309,45 @@ fn a_table_is_stored_whole_and_is_void_for_another_version_of_the_list() {
     let stored = crate::record::encode(&world.roster);
     world.roster.place(9, 1, &Table::default().into());
     assert_eq!(crate::record::decode(b"n", &stored), Ok(world.roster));
+}
+
+#[test]
+fn a_group_that_is_too_large_or_damaged_stays_and_holds_up_no_other() {
+    let troubles: [fn(&mut Members); 3] =
+        [|it| it.size.disk_bytes = 101, |it| it.size.memory_bytes = 101, |it| it.is_damaged = true];
+    for trouble in troubles {
+        let mut world = World { trouble, down: vec![node(3)], ..World::new(4, 4, false) };
+        world.run(610);
+        assert_eq!(Vec::from_iter(world.moves.iter().map(|made| made.group.0)), [1, 2]);
+        world.trouble = |_| {};
+        world.run(3);
+        assert_eq!(world.held_by(3), 0);
+    }
+}
+
+#[test]
+fn a_group_whose_move_has_failed_lets_the_others_go_first() {
+    let mut world = World { down: vec![node(3)], slow: vec![node(4), node(5)], ..World::new(5, 6, true) };
+    world.run(4_300);
+    assert_eq!(Vec::from_iter(world.moves.iter().map(|made| made.group.0)), [0, 5]);
+}
+
+#[test]
+fn a_move_to_a_node_that_enters_maintenance_is_undone() {
+    let mut world = World { down: vec![node(3)], slow: vec![node(4)], ..World::new(5, 1, false) };
+    world.run(605);
+    world.hold(Some("node4"), true);
+    world.run(3);
+    assert_eq!(world.voters, [[1, 2, 5].map(node)]);
+}
+
+#[test]
+fn the_copy_of_a_removed_node_is_missing_until_its_successor_has_caught_up() {
+    let mut world = World { down: vec![node(3)], slow: vec![node(4)], ..World::new(4, 1, false) };
+    world.reshape(Reshaping::Remove { node: "node3".into(), force: false });
+    for missing in [1, 0] {
+        world.run(5);
+        assert_eq!(world.roster.show_placement(1, 3).groups[0].missing_copies, missing);
+        world.slow.clear();
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use trine_protocol::cluster::{NodeStanding, PlacedGroup, PlacedNode, PlacementShown, ReplicaMove};
 
-use crate::ids::NodeId;
+use crate::ids::{GroupId, NodeId};
 use crate::node::Roster;
 
 use super::planner::Planner;
@@ -71,7 +71,9 @@ fn show_group(table: &Table, group: u32, voters: &[NodeId], copies_meant: u32) -
     let mut shown = PlacedGroup::default();
     shown.group = group;
     shown.voters = voters.iter().map(NodeId::to_string).collect();
-    shown.missing_copies = copies_meant.saturating_sub(living().count() as u32);
+    let copies = table.copies.get(&GroupId(group)).copied().unwrap_or(living().count() as u32);
+    shown.missing_copies = copies_meant.saturating_sub(copies);
+    shown.is_copying = table.copies.contains_key(&GroupId(group));
     shown.critical_zones = zones.into_iter().filter(|zone| survivors(zone) * 2 <= voters.len()).cloned().collect();
     shown
 }
