@@ -434,7 +434,7 @@ DIRECT = {
     "CommitSender.send_many": "self._it.binding.put_many(calls)",
     "CommitSender.signal": "self._it.binding.signal(job, name, value)",
     # The function of a step may belong to a transaction of this thread.
-    "Job.step": "self._it._steps.run_here(self._portal.wait, name, function, args, kwargs)  # noqa: SLF001",
+    "Job.step": "self._it._steps.run_here(self, self._portal.wait, name, function, args, kwargs)  # noqa: SLF001",
     "Job.gather": "Parallel(self._it._steps).gather_here(self._portal.wait, branches, return_exceptions)  # noqa: SLF001",
     "Job.first": "Parallel(self._it._steps, name).first_here(self._portal.wait, branches)  # noqa: SLF001",
     # A hook comes back as it is.

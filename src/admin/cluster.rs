@@ -83,7 +83,10 @@ impl Wait {
         let version = self.reshape(&client, Reshaping::Promote(node.into())).await?;
         // The node gets its votes by the planner's moves.
         let reached = self.until(&client, version, &|answers| settled(answers, version, None)).await?;
-        self.report(node, &reached, ["promoting", "promoted"], "it votes")
+        let is_idle =
+            crate::findings::placement::show(&client).await.nodes.iter().any(|it| it.node == node && it.replicas == 0);
+        let detail = if is_idle { "it may vote, but has no replica yet: see `trine cluster plan`" } else { "it votes" };
+        self.report(node, &reached, ["promoting", "promoted"], detail)
     }
 
     pub(crate) async fn remove(&self, node: &str, force: bool) -> Result<Exit, Failure> {
@@ -434,7 +437,7 @@ fn settled(answers: &Answers, version: u64, moving: Option<u32>) -> Result<(), S
         let holds =
             |name: &str| view.voters.iter().chain(&view.learners).any(|replica| majority::node_of(replica) == name);
         if let Some(node) = leaving.map(|node| &node.node).find(|name| holds(name)) {
-            return Err(format!("group {group} to leave {node}"));
+            return Err(format!("group {group} to leave {node}, for which another node needs enough disk and memory"));
         }
     }
     Ok(())

@@ -113,6 +113,7 @@ rare! {
     SlabCleaned "cache: the current cells of an old slab are written again";
     SlabsRewritten "repair: all cells are written again, because a slab is damaged";
     StateDiscarded "placement: a removed replica discards its state";
+    RemovedWithoutSnapshot "placement: a replica that is far behind learns of its removal without a snapshot";
     DiscardedStateSent "placement: a group returns to a node that has discarded it";
     BodyCopied "repair: another replica sends a copy of a damaged body";
     ReadWaitsForCopy "repair: a read waits for a copy of a damaged body";

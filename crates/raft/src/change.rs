@@ -30,7 +30,7 @@ use trine_base::ids::{Index, NodeId, Now, ReplicaId};
 use super::common::{RaftCore, RoleState};
 use super::membership::Membership;
 use super::message::Body;
-use super::progress::{Progress, SendState};
+use super::progress::Progress;
 
 /// Why a membership change was rejected. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,13 +92,6 @@ impl RaftCore {
     }
 
     fn append_membership(&mut self, membership: Membership) -> Index {
-        // A removed learner would otherwise get the rest of its snapshot, only to learn that it does not need it.
-        if let RoleState::Leader(leader) = &mut self.role {
-            let is_dropped = |id: ReplicaId| self.log.membership().learners.contains(&id) && !membership.contains(id);
-            leader
-                .followers
-                .retain(|id, progress| !(is_dropped(*id) && matches!(progress.state, SendState::Snapshot { .. })));
-        }
         let membership = Arc::new(membership);
         let index = self.append_entry(Bytes::new(), Some(Arc::clone(&membership)));
         self.track_members();
@@ -166,6 +159,7 @@ impl RaftCore {
 
     /// Stops tracking removed replicas that have learned of their removal or are silent.
     pub(super) fn drop_removed_followers(&mut self) {
+        self.dismiss_removed_followers();
         let now_us = self.now.mono_us;
         let silence_us = self.config.election_us_max;
         let index = self.log.membership_index();

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{Index, NodeId, Now, ReplicaId, Term};
 use trine_base::marks::{Rare, mark};
@@ -101,6 +102,8 @@ pub(super) struct RaftCore {
     pub(super) is_staged: bool,
     /// The applied state was discarded: see `discard`.
     pub(super) lacks_state: bool,
+    /// What takes the place of a discarded state. None while an older version may run, which discards nothing.
+    pub(super) empty_state: Option<Bytes>,
 }
 
 impl RaftCore {
@@ -151,6 +154,7 @@ impl RaftCore {
             stage: None,
             is_staged: false,
             lacks_state: false,
+            empty_state: None,
             config,
         };
         if bugs::has(Bug::VoteRightAfterRestart) {
@@ -201,7 +205,7 @@ impl RaftCore {
             RoleState::Leader(_) => self.tick_leader(),
             _ if self.now.mono_us < self.election_deadline_us => {}
             _ if self.is_voter() => self.pre_campaign(),
-            _ if self.is_learner() => self.seek_leader(),
+            _ if self.is_learner() || self.awaits_removal() => self.seek_leader(),
             _ => {}
         }
     }
@@ -260,6 +264,11 @@ impl RaftCore {
             }
             Body::SnapshotReply { index, next_offset, installed } => {
                 self.on_snapshot_reply(from, index, next_offset, installed);
+            }
+            Body::Removed { end } => {
+                if self.follow_leader(from) {
+                    self.on_removed(from, end);
+                }
             }
             Body::TimeoutNow => self.on_timeout_now(from),
             Body::Piece { number, offset, data, end } => {

@@ -351,13 +351,18 @@ impl Raft {
         self.core.can_discard_state()
     }
 
-    /// Replaces the state with `empty`, which [`Ready`] hands out like a snapshot from the leader. The caller must
+    /// Allows removed replicas to discard their state, and gives the one that takes its place.
+    pub fn set_empty_state(&mut self, empty: Bytes) {
+        self.core.empty_state = Some(empty);
+    }
+
+    /// Replaces the state with the empty one, which [`Ready`] hands out like a snapshot from the leader. The caller must
     /// recognise that state after a restart, and call [`Raft::set_lacks_state`].
     ///
     /// # Panics
     /// Unless [`Raft::can_discard_state`].
-    pub fn discard_state(&mut self, empty: Bytes) {
-        self.core.discard_state(empty);
+    pub fn discard_state(&mut self) {
+        self.core.discard_state();
     }
 
     /// Tells a new replica that its recovered state is a discarded one.

@@ -113,6 +113,8 @@ pub enum Body {
     PieceReply { number: u64, next_offset: Option<u64> },
     /// Answers [`Body::Append`]: the follower has discarded its state, so entries are of no use to it. From feature level 5.
     SnapshotNeeded { round: u64 },
+    /// Takes the place of a snapshot for a replica that is no member as of this committed entry. From feature level 5.
+    Removed { end: SnapshotMeta },
 }
 
 impl Message {
@@ -139,6 +141,7 @@ impl Message {
             Body::PreVote { .. } | Body::Vote { .. } | Body::PreVoteReply { .. } | Body::VoteReply { .. } => true,
             Body::Appended { .. } | Body::Rejected { .. } | Body::SnapshotReply { .. } | Body::TimeoutNow => true,
             Body::PieceReply { .. } | Body::SnapshotNeeded { .. } => true,
+            Body::Removed { end } => is_end_of_state(end, term),
         };
         // A replica that has never seen an election is in term 0, and can only send refusals.
         let least = u64::from(self.body != Body::PreVoteReply { granted: false });

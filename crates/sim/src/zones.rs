@@ -7,7 +7,7 @@
 //! - Every other promise, while replicas move.
 //! - After the faults the planner comes to rest, and the table then stays as it is until the end of the run.
 //! - At rest, each group has all its copies on living nodes and in as many zones as possible. The nodes of one zone,
-//!   also those that have returned, differ by at most one replica.
+//!   also those that have returned, differ by at most one replica. No node keeps a group that has moved away.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -226,10 +226,16 @@ impl Cluster {
         }
         let zones = |nodes: &[NodeIndex]| BTreeSet::from_iter(nodes.iter().map(|node| self.swarm.zone_of(*node))).len();
         let copies = self.swarm.replicas.min(living.len());
-        for voters in &table.voters {
+        for (group, voters) in (0..).map(GroupId).zip(&table.voters) {
             let holders = Vec::from_iter(living.iter().copied().filter(|node| voters.contains(&id(node))));
             if holders.len() < copies || zones(&holders) < zones(&living).min(copies) {
                 return Some(format!("{voters:?} lack a copy or a zone"));
+            }
+            let has_leftover = |node: &&NodeIndex| {
+                !holders.contains(node) && self.nodes[**node].replicas.get(&group).is_some_and(Replica::has_state)
+            };
+            if let Some(node_index) = living.iter().find(has_leftover) {
+                return Some(format!("n{node_index} has not discarded {group}"));
             }
         }
         let load = |node: &NodeIndex| table.voters.iter().filter(|voters| voters.contains(&id(node))).count();

@@ -181,6 +181,13 @@ pub(super) fn why_not_voting(roster: &Roster, node: NodeId, groups: &[GroupStatu
         return Some(format!("{node} is no voter of the cluster"));
     };
     let mut placed = groups.iter().filter(|view| roster.placement(GroupId(view.group), false).contains(&own));
-    let late = placed.find(|view| !view.voters.contains(&own.to_string()))?;
+    let votes_in = |view: &GroupStatus| view.voters.contains(&own.to_string());
+    // A move may take hours, and must not hold up the restart of a pod that has other groups.
+    let arriving = roster
+        .table
+        .as_ref()
+        .and_then(|table| table.moving)
+        .filter(|moving| moving.to == node && groups.iter().any(votes_in));
+    let late = placed.find(|view| !votes_in(view) && arriving.is_none_or(|moving| moving.group.0 != view.group))?;
     Some(format!("{node} catches up, and does not vote in group {} yet", late.group))
 }

@@ -306,6 +306,7 @@ impl Replica {
             ephemeral: None,
         };
         replica.update_raft_peers();
+        replica.allow_discarding();
         Ok(replica)
     }
 

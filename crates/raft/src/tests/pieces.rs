@@ -177,6 +177,9 @@ fn a_snapshot_goes_on_from_its_offset_after_a_silence_of_less_than_a_minute() {
 }
 
 fn change(cluster: &mut Cluster, voters: &[usize], learners: &[usize]) {
+    for number in 1..=3 {
+        cluster.input(id(number), |raft, _| raft.set_empty_state(Bytes::new()));
+    }
     let ids = |numbers: &[usize]| numbers.iter().map(|number| ReplicaId::founder(id(*number))).collect();
     cluster.input(id(1), |raft, now| raft.change_membership(now, ids(voters), ids(learners))).unwrap().unwrap();
 }
@@ -189,7 +192,7 @@ fn a_replica_that_has_discarded_its_state_returns_by_a_snapshot_although_the_log
     pass(&mut cluster, 1);
     let position = |cluster: &Cluster| cluster.raft(id(3)).map(|raft| (raft.term(), raft.vote(), raft.last_index()));
     let before = position(&cluster);
-    cluster.input(id(3), |raft, _| raft.discard_state(Bytes::new()));
+    cluster.input(id(3), |raft, _| raft.discard_state());
     assert_eq!((pass(&mut cluster, 1), position(&cluster)), (0, before));
 
     change(&mut cluster, &[1, 2], &[3]);
@@ -204,4 +207,5 @@ fn a_learner_that_is_removed_gets_no_further_snapshot() {
     assert!(pass(&mut cluster, 2) > 0);
     change(&mut cluster, &[1, 2], &[]);
     assert_eq!(pass(&mut cluster, 30), 0);
+    assert!(!cluster.raft(id(3)).unwrap().membership().contains(ReplicaId::founder(id(3))), "it knows of its removal");
 }

@@ -151,6 +151,7 @@ pub(super) fn message(message: &Message, sender: Term) -> String {
         }
         Body::PieceReply { number, next_offset: Some(next) } => format!("PieceReply {number} next={next}"),
         Body::PieceReply { number, next_offset: None } => format!("PieceReply {number} unknown"),
+        Body::Removed { end } => format!("Removed {}", meta(end)),
         Body::SnapshotNeeded { round } => format!("SnapshotNeeded round={round}"),
     };
     format!("{body}{term}")

@@ -37,7 +37,10 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
     /// Carries one piece if there is anything to carry. Returns true if there is more.
     pub(super) fn carry(&mut self) -> Result<bool, StorageError> {
         let begun = self.carrying.take().or_else(|| Some(Carrying { file: self.files.emptiest()?, offset: 0 }));
-        let Some(mut carrying) = begun else { return Ok(false) };
+        let Some(mut carrying) = begun else {
+            self.files.is_shrinking = false;
+            return Ok(false);
+        };
         // The file's bodies may have died in the meantime.
         if self.files.living_in(carrying.file) == 0 {
             return Ok(self.files.emptiest().is_some());

@@ -167,6 +167,8 @@ struct Active<M: Medium> {
 /// All body files of a node.
 #[derive(Debug)]
 pub(super) struct BodyFiles<M: Medium> {
+    /// A group has left, whose bodies lie between those of the others. Files are carried until few dead bytes remain.
+    pub(super) is_shrinking: bool,
     medium: Arc<M>,
     file_bytes: u64,
     active: Option<Active<M>>,
@@ -185,7 +187,15 @@ impl<M: Medium> BodyFiles<M> {
             usage.insert(number, FileUsage { bytes, ..FileUsage::default() });
         }
         let next = usage.last_key_value().map_or(1, |(number, _)| number + 1);
-        Ok(Self { medium: Arc::new(medium), file_bytes, active: None, usage, next, cache_bytes: 0 })
+        Ok(Self {
+            medium: Arc::new(medium),
+            file_bytes,
+            active: None,
+            usage,
+            next,
+            cache_bytes: 0,
+            is_shrinking: false,
+        })
     }
 
     /// Counts a body that the state refers to, at startup.
@@ -328,7 +338,8 @@ impl<M: Medium> BodyFiles<M> {
     /// fewest live bytes.
     pub(super) fn emptiest(&self) -> Option<u64> {
         let BodyBytes { disk, live } = self.body_bytes();
-        if disk <= 2 * live + FILES_SPARE * self.file_bytes {
+        let dead_max = if self.is_shrinking { live / 8 } else { live };
+        if disk <= live + dead_max + FILES_SPARE * self.file_bytes {
             return None;
         }
         let active = self.active.as_ref().map(|active| active.number);

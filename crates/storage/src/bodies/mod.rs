@@ -276,7 +276,9 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
         self.records.install(group, &Snapshot { meta: snapshot.meta.clone(), data, staged: false })?;
         self.files.turn_over(&turnover);
         self.applied.insert(group, snapshot.meta.clone());
-        Ok(())
+        // The group has probably moved to another node, and then no checkpoint follows that would remove its files.
+        self.files.is_shrinking |= buckets.is_empty();
+        self.make_durable()
     }
 
     /// Measures a snapshot that has these records, and begins to write it. Returns None if it would be too large.

@@ -110,7 +110,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
         self.files.turn_over(&turnover);
         self.applied.insert(group, snapshot.meta.clone());
         self.staging.remove(&group);
-        Ok(())
+        self.make_durable()
     }
 }
 

@@ -315,3 +315,18 @@ fn a_fetch_reads_each_index_record_once_and_follows_bodies_that_move() {
     let error = reader.read_many(G, ids, index).unwrap_err().to_string();
     assert!(error.contains("the body of message 30 "), "{error}");
 }
+
+#[test]
+fn a_group_that_has_left_frees_its_share_of_the_files_without_a_checkpoint() {
+    let (mut layer, _) = fresh();
+    for (id, group) in (1..=900).zip((0..3).map(GroupId).cycle()) {
+        layer.checkpoint(&Checkpoint { group, ..at(id, vec![put(id, 0)]) }).unwrap();
+    }
+    let empty = Snapshot { meta: meta(900, 1), data: record::encode_records(std::iter::empty()), staged: false };
+    for group in (0..3).map(GroupId) {
+        layer.install(group, &empty).unwrap();
+        while layer.reclaim().unwrap() {}
+        let BodyBytes { disk, live } = layer.body_bytes();
+        assert!(disk <= live + live / 8 + FILES_SPARE * FILE_BYTES, "{disk} bytes for {live}");
+    }
+}

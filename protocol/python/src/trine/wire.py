@@ -998,14 +998,16 @@ class PlacedGroup(NamedTuple):
 
     group: The group's number.
     voters: Names of its voters. The first one should lead.
-    missing_copies: The number of its copies that are on dead nodes, or have no node.
+    missing_copies: The number of its copies that are on dead nodes, have no node, or are still being made.
     critical_zones: The zones without which it has no majority.
+    is_copying: Whether a missing copy is being made.
     """
 
     group: int
     voters: Sequence[str]
     missing_copies: int
     critical_zones: Sequence[str]
+    is_copying: bool
 
 
 class ReplicaMove(NamedTuple):
@@ -5963,7 +5965,7 @@ READERS[ClusterEvent] = struct(ClusterEvent, integer, text, text, text)
 READERS[Timeline] = struct(Timeline, integer, listed(READERS[ClusterSample]), listed(READERS[ClusterEvent]))
 READERS[ShowPlacement] = struct(ShowPlacement)
 READERS[PlacedNode] = struct(PlacedNode, text, text, boolean, boolean, integer, integer)
-READERS[PlacedGroup] = struct(PlacedGroup, integer, listed(text), integer, listed(text))
+READERS[PlacedGroup] = struct(PlacedGroup, integer, listed(text), integer, listed(text), boolean)
 READERS[ReplicaMove] = struct(ReplicaMove, integer, text, text, text)
 READERS[PlacementShown] = struct(PlacementShown, text, listed(READERS[PlacedNode]), listed(READERS[PlacedGroup]), optional(READERS[ReplicaMove]), listed(READERS[ReplicaMove]))
 READERS[HoldPlacement] = struct(HoldPlacement, optional(text), boolean)

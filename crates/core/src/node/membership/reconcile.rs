@@ -103,6 +103,7 @@ impl Replica {
             self.check_level(roster);
             self.roster = roster.clone();
             self.update_raft_peers();
+            self.allow_discarding();
             if roster.table.is_some() && !self.takes_part() && !roster.placement(self.setup.group, true).contains(&own)
             {
                 // A move to this node may have been given up, for example because the group did not fit.

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use trine_protocol::queue::{Receipt, Snooze};
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::ids::{Index, Term};
 use crate::level;
@@ -129,7 +129,10 @@ impl Replica {
                         continue;
                     };
                     let receipt = Receipt { id: message.id, token: message.token };
-                    self.send_own_request(step, Snooze { queue, receipt, delay_ms: WITHHELD_MS, hold: false }.into());
+                    let snooze = Request::from(Snooze { queue, receipt, delay_ms: WITHHELD_MS, hold: false });
+                    if snooze.level() <= self.roster.level() {
+                        self.send_own_request(step, snooze);
+                    }
                 }
                 self.add_bodies(step, reply_to, WithoutBodies::Delivered(delivered), &Contents::new());
             }

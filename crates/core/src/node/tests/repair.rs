@@ -35,6 +35,7 @@ fn put(key: &str, bytes: usize) -> Put {
 #[test]
 fn a_message_without_an_intact_copy_is_kept_and_holds_up_no_other() {
     let mut alone = Alone::new();
+    alone.replica.roster.raised = roster::Raised::to(level::REPAIRS);
     alone.enqueue(1, "q", "damaged");
     alone.enqueue(2, "q", "intact");
     alone.compact();
@@ -46,7 +47,7 @@ fn a_message_without_an_intact_copy_is_kept_and_holds_up_no_other() {
     let Ok(Response::Dequeue(dequeued)) = alone.ask_with_damage(id, dequeue) else { panic!("no answer") };
     assert_eq!(Vec::from_iter(dequeued.deliveries.iter().map(|delivery| &delivery.body[..])), [b"intact"]);
     alone.wait();
-    alone.request(4, ShowJob { queue: "q".into(), job: id.into(), ..ShowJob::default() });
+    alone.request(4, ShowJob { queue: "q".into(), job: id.into(), wait_ms: 0, as_consumer: true });
     let Some(Ok(Response::ShowJob(shown))) = alone.replies.remove(&RequestId(4)) else { panic!("no answer") };
     assert_eq!((shown.state, shown.run.unwrap().terms.unwrap().excused), (JobState::Delayed, 1));
     alone.compact();

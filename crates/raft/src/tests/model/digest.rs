@@ -68,6 +68,7 @@ fn hash_core(core: &RaftCore, now_us: u64, hasher: &mut DefaultHasher) {
         stage: _,
         is_staged: _,
         lacks_state: _,
+        empty_state: _,
     } = core;
     (hard_state, role, leader, log, commit, applied, extra_peers).hash(hasher);
     (writes, outbox, assembly, restore, conflict, installing).hash(hasher);

@@ -8,6 +8,18 @@ use crate::node::{Replica, Step};
 use crate::record;
 
 impl Replica {
+    /// Whether this node has a state of the group, even an outdated one.
+    pub fn has_state(&self) -> bool {
+        self.member.machine.applied().index > 0 && !self.member.machine.is_discarded
+    }
+
+    /// Once there is a table, every node can read what follows from a discarded state.
+    pub(crate) fn allow_discarding(&mut self) {
+        if self.roster.table.is_some() {
+            self.member.raft.set_empty_state(record::encode_records([(DISCARDED_KEY, &[1_u8][..])].into_iter()));
+        }
+    }
+
     pub(crate) fn discard_if_moved_away(&mut self, step: &Step) {
         // A node that is short of space makes its other groups refuse writes, so it does not wait.
         let is_urgent = self.shortages.contains_key(&self.setup.node);
@@ -19,8 +31,7 @@ impl Replica {
         let is_due = is_urgent || step.now.mono_us >= since_us + self.setup.timing.calm_us;
         let is_writing = !self.writes.are_durable() || self.member.checkpoints.is_in_flight();
         if is_due && !is_writing {
-            let empty = record::encode_records([(DISCARDED_KEY, &[1_u8][..])].into_iter());
-            self.member.raft.discard_state(empty);
+            self.member.raft.discard_state();
         }
     }
 

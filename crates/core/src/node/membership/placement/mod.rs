@@ -12,6 +12,7 @@
 //! | `reports` | carries the reports to the leader of group 0, and proposes its decisions |
 //! | `supervisor` | decides from the reports who is dead, and when a move begins, ends or is given up |
 //! | `planner` | chooses the next move |
+//! | `obstacles` | tells whether a group fits on a node |
 //! | `discard` | frees the space of a group that has moved away |
 //! | `view` | describes the table and the plan for operators |
 //!
@@ -25,6 +26,7 @@
 //! - A new leader of group 0 does not know for how long a node has been silent, so that time starts again.
 
 mod discard;
+mod obstacles;
 mod planner;
 pub(in crate::node) mod reports;
 pub(in crate::node) mod supervisor;

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::ids::{GroupId, NodeId};
 
+use super::obstacles::Obstacles;
 use super::{Move, Reason, Table};
 
 /// What the planner may do with a node. The best home for a replica comes first.
@@ -33,15 +34,6 @@ pub(super) enum GroupState {
     Degraded,
     /// It stays as it is.
     Down,
-}
-
-/// What stands in the way of single moves.
-#[derive(Debug, Default)]
-pub(super) struct Obstacles {
-    /// The nodes that have no room for a group.
-    pub(super) no_room: BTreeSet<(GroupId, NodeId)>,
-    /// How many moves of a group have failed in a row. Other groups go first, so that it cannot starve them.
-    pub(super) failures: BTreeMap<GroupId, u32>,
 }
 
 /// A node's position in [`Planner::nodes`].
@@ -71,6 +63,8 @@ pub(super) struct Planner {
     voters: Vec<Vec<Position>>,
     groups: Vec<GroupState>,
     only_repairs: bool,
+    /// The groups that lack a voter, and fit on no further node. They keep these voters, even one that is leaving.
+    stuck: BTreeMap<usize, Vec<NodeId>>,
     obstacles: Obstacles,
 }
 
@@ -90,11 +84,18 @@ impl Planner {
         let lacks_zones = living().any(|node| node.zone.is_some()) && living().any(|node| node.zone.is_none());
         let position = |id: &NodeId| nodes.iter().position(|node| node.id == *id);
         let voters = table.voters.iter().map(|voters| voters.iter().filter_map(position).collect()).collect();
-        let mut planner = Self { nodes, voters, groups, obstacles, only_repairs: lacks_zones || table.is_inherited };
+        let mut planner = Self {
+            nodes,
+            voters,
+            groups,
+            obstacles,
+            stuck: BTreeMap::new(),
+            only_repairs: lacks_zones || table.is_inherited,
+        };
         for voter in planner.voters.iter().flatten() {
             planner.nodes[*voter].replicas += 1;
         }
-        planner.fill_vacancies(replicas as usize);
+        planner.fill_vacancies(table, replicas as usize);
         planner
     }
 
@@ -121,7 +122,8 @@ impl Planner {
 
     /// The voters of each group after the moves so far.
     pub(super) fn voters(&self) -> Vec<Vec<NodeId>> {
-        self.voters.iter().map(|voters| voters.iter().map(|voter| self.nodes[*voter].id).collect()).collect()
+        let ids = |group: usize| self.voters[group].iter().map(|voter| self.nodes[*voter].id).collect();
+        (0..self.voters.len()).map(|group| self.stuck.get(&group).cloned().unwrap_or_else(|| ids(group))).collect()
     }
 
     /// Whether the next move is a repair.
@@ -180,11 +182,7 @@ impl Planner {
     /// The state of a node as the new home of this group.
     fn state_for(&self, group: usize, node: Position) -> NodeState {
         let Node { id, state, .. } = self.nodes[node];
-        if self.obstacles.no_room.contains(&(GroupId(group as u32), id)) {
-            state.max(NodeState::Unavailable)
-        } else {
-            state
-        }
+        if self.obstacles.has_room(GroupId(group as u32), id) { state } else { state.max(NodeState::Unavailable) }
     }
 
     fn failures(&self, group: usize) -> u32 {
@@ -216,11 +214,18 @@ impl Planner {
         (self.state_for(group, to) == NodeState::Available).then_some(Shift { group, from, to })
     }
 
-    fn fill_vacancies(&mut self, replicas: usize) {
+    fn fill_vacancies(&mut self, table: &Table, replicas: usize) {
         for group in 0..self.voters.len() {
             while self.voters[group].len() < replicas
                 && let Some(node) = self.best_home(group, None)
             {
+                let (group_id, node_id) = (GroupId(group as u32), self.nodes[node].id);
+                if self.obstacles.has_room(group_id, node_id) {
+                    self.obstacles.reserve(group_id, node_id);
+                } else {
+                    self.stuck.insert(group, table.voters[group].clone());
+                    self.groups[group] = GroupState::Down;
+                }
                 self.voters[group].push(node);
                 self.nodes[node].replicas += 1;
             }

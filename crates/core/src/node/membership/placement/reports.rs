@@ -46,12 +46,6 @@ pub struct Space {
     pub disk_bytes: u64,
 }
 
-impl Space {
-    pub(super) fn fits_into(self, spare: Self) -> bool {
-        self.memory_bytes <= spare.memory_bytes && self.disk_bytes <= spare.disk_bytes
-    }
-}
-
 /// Rounds up by at most a quarter, or to a MiB, so that a report does not change with each message.
 fn round_up(bytes: u64) -> u64 {
     let unit = (bytes.next_power_of_two() / 8).max(1024 * 1024);

@@ -18,7 +18,8 @@ use crate::ids::{GroupId, Index, NodeId, ReplicaId};
 use crate::node::free_space::Shortages;
 use crate::node::{Roster, Timing};
 
-use super::planner::{GroupState, NodeState, Obstacles, Planner};
+use super::obstacles::Obstacles;
+use super::planner::{GroupState, NodeState, Planner};
 use super::{GroupReport, Members, Move, NodeReport, Reason, Table};
 
 /// A node is away after this long without a report. It sends six in that time.
@@ -79,12 +80,6 @@ impl Observed {
         self.report.as_ref().filter(|_| now_us < self.reported_us + AWAY_US)
     }
 
-    fn has_room(&self, now_us: u64, group: GroupId, members: &Members) -> bool {
-        let has_failed = self.no_room_until_us.get(&group).is_some_and(|until_us| now_us < *until_us);
-        let spare = self.report.as_ref().and_then(|report| report.spare);
-        !has_failed && spare.is_none_or(|spare| members.size.fits_into(spare))
-    }
-
     fn is_steady(&self, now_us: u64) -> bool {
         self.recent_report(now_us).is_some() && now_us >= self.steady_from_us
     }
@@ -135,7 +130,7 @@ impl Supervisor {
             }
             table.voters = planner.voters();
         }
-        update_learners(facts.roster, &mut table);
+        update_learners(facts.roster, self.obstacles(facts.now_us, &table), &mut table);
         self.count_copies(facts, &mut table);
         table.is_outdated = false;
         (table != *current).then_some(table)
@@ -263,12 +258,16 @@ impl Supervisor {
 
     fn obstacles(&self, now_us: u64, table: &Table) -> Obstacles {
         let mut obstacles = Obstacles { failures: self.failures.clone(), ..Obstacles::default() };
+        for (id, observed) in &self.nodes {
+            obstacles.spare.extend(observed.report.as_ref().and_then(|report| Some((id.node, report.spare?))));
+            let failed = observed.no_room_until_us.iter().filter(|(_, until_us)| now_us < **until_us);
+            obstacles.too_large.extend(failed.map(|(group, _)| (*group, id.node)));
+        }
         for group in (0..table.voters.len() as u32).map(GroupId) {
             let Some(members) = self.members(now_us, group) else { continue };
-            // A learner that has its copy needs no more room.
-            let without_copy = self.nodes.iter().filter(|(id, _)| !members.caught_up.contains(id));
-            let full = without_copy.filter(|(_, observed)| !observed.has_room(now_us, group, members));
-            obstacles.no_room.extend(full.map(|(id, _)| (group, id.node)));
+            obstacles.sizes.insert(group, members.size);
+            obstacles.housed.extend(members.voters.union(&members.caught_up).map(|id| (group, id.node)));
+            table.nodes_of(group, true).into_iter().for_each(|node| obstacles.reserve(group, node));
         }
         obstacles
     }
@@ -292,7 +291,7 @@ impl Supervisor {
 
 /// Gives each node that waits for its promotion the groups that it would get as a voter. After the promotion it keeps
 /// these copies for as long as moves may use them.
-fn update_learners(roster: &Roster, table: &mut Table) {
+fn update_learners(roster: &Roster, mut obstacles: Obstacles, table: &mut Table) {
     let standing = |node: &NodeId| roster.nodes.get(node).map_or(NodeStanding::Leaving, |listed| listed.standing);
     let is_learner = |node: &NodeId| standing(node) == NodeStanding::Learner;
     if table.is_outdated && roster.nodes.keys().any(is_learner) {
@@ -301,10 +300,20 @@ fn update_learners(roster: &Roster, table: &mut Table) {
         forecast.run_to_rest();
         table.learners.retain(|(_, node)| !is_learner(node));
         for (group, voters) in (0..).map(GroupId).zip(forecast.voters()) {
-            table.learners.extend(voters.into_iter().filter(is_learner).map(|node| (group, node)));
+            for node in voters.into_iter().filter(is_learner) {
+                if obstacles.has_room(group, node) {
+                    obstacles.reserve(group, node);
+                    table.learners.insert((group, node));
+                }
+            }
         }
     }
-    let may_move = table.moving.is_some() || table.is_paused || table.is_inherited;
+    if table.learners.is_empty() {
+        return;
+    }
+    let voters = roster.names().into_iter().filter(|node| standing(node) == NodeStanding::Voter);
+    let has_plan = Planner::forecast(table, roster.replicas, voters).next_move().is_some();
+    let may_move = has_plan || table.moving.is_some() || table.is_paused || table.is_inherited;
     table.learners.retain(|(group, node)| match standing(node) {
         NodeStanding::Learner => true,
         NodeStanding::Voter => may_move && !table.voters[group.0 as usize].contains(node),

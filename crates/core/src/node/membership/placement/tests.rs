@@ -278,8 +278,13 @@ fn a_learner_copies_the_groups_in_which_it_votes_later() {
     world.run(5);
     let copied = world.table().learners.clone();
     assert_eq!((copied.len(), world.held_by(4)), (9, 0));
+    world.down = vec![node(3)];
+    world.run(5);
     world.reshape(Reshaping::Promote("node4".into()));
-    world.run(15);
+    world.run(5);
+    assert_eq!(world.table().learners, copied, "the copies outlast a time in which nothing can move");
+    world.down.clear();
+    world.run(45);
     assert_eq!(BTreeSet::from_iter(world.moves.iter().map(|made| (made.group, made.to))), copied);
     assert!(world.table().learners.is_empty());
 }
@@ -349,5 +354,16 @@ fn the_copy_of_a_removed_node_is_missing_until_its_successor_has_caught_up() {
         world.run(5);
         assert_eq!(world.roster.show_placement(1, 3).groups[0].missing_copies, missing);
         world.slow.clear();
+    }
+}
+
+#[test]
+fn a_removed_node_keeps_a_group_that_fits_nowhere_else() {
+    let mut world = World { trouble: |it| it.size.disk_bytes = 101, ..World::new(4, 4, false) };
+    world.reshape(Reshaping::Remove { node: "node3".into(), force: false });
+    for held in [1, 0] {
+        world.run(5);
+        assert_eq!(world.held_by(3), held);
+        world.trouble = |_| {};
     }
 }
