@@ -1,0 +1,229 @@
+"""Celery's result backend, in Trine's cache."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from celery import exceptions, states  # type: ignore[import-untyped]
+from celery.backends.base import KeyValueStoreBackend  # type: ignore[import-untyped]
+from celery.result import GroupResult, allow_join_result  # type: ignore[import-untyped]
+
+from ..errors import ConditionFailed, NotDone, Unknown
+from ..portal import PORTAL
+from .channel import SEND_IDS
+from .chords import Chord, Complete
+from .process import LOG, RETRY_S, caller_of, run
+from .store import Store
+from .url import parse, with_token
+
+A = TypeVar("A")
+Meta = dict[str, Any]
+
+# A chord's keys are deleted at its end. They must outlast its slowest member, however soon results expire.
+CHORD_S_MIN = 30 * 86_400
+INTERVAL_S = 0.5
+
+
+class Backend(KeyValueStoreBackend):  # type: ignore[misc]
+    """The result backend for `trine://` URLs."""
+
+    supports_autoexpire = True
+    supports_native_join = True
+    supports_result_compression = True
+
+    def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
+        self._url = parse(url or "")
+        self.task_keyprefix = f"{self._url.prefix}celery-task-meta-"
+        self.group_keyprefix = f"{self._url.prefix}celery-taskset-meta-"
+        self.chord_keyprefix: Any = f"{self._url.prefix}celery-chord:"
+        super().__init__(app, url=url, **options)
+        self._store = Store(caller_of(self._url))
+
+    def __reduce__(self) -> Any:
+        return super().__reduce__((), {"url": self.url, "expires": self.expires})
+
+    def as_uri(self, include_password: bool = False) -> str:
+        return with_token(self.url, "**") if self._url.credentials and not include_password else str(self.url)
+
+    def exception_safe_to_retry(self, exc: Exception) -> bool:
+        return isinstance(exc, (NotDone, Unknown))
+
+    def _run(self, work: Callable[..., Awaitable[A]], *args: Any, **kwargs: Any) -> A:
+        return run(self._store.caller, partial(work, *args, **kwargs))
+
+    @property
+    def _ttl_s(self) -> float:
+        return float(self.expires or 0)
+
+    # Results.
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._run(self._store.get, key.decode())
+
+    def mget(self, keys: Iterable[bytes]) -> list[bytes | None]:
+        return self._run(self._store.get_many, [key.decode() for key in keys])
+
+    def set(self, key: bytes, value: str | bytes) -> None:
+        self._run(self._store.put, key.decode(), _bytes(value), self._ttl_s)
+
+    def delete(self, key: bytes) -> None:
+        self._run(self._store.delete, key.decode())
+
+    def _store_result(self, task_id: str, result: Any, state: str, traceback: str | None = None, request: Any = None, **_: object) -> Any:
+        """A success is final. Celery reads before each write to ensure that, while a condition needs no read and leaves no race."""
+        meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
+        meta["task_id"] = task_id
+        key, value = self.get_key_for_task(task_id).decode(), _bytes(self.encode(meta))
+        only_if: Any = "Absent"
+        replaced = None
+        while True:
+            with suppress(ConditionFailed):
+                self._run(self._store.put, key, value, self._ttl_s, only_if)
+                if replaced:
+                    self._run(self._store.delete_parts, replaced)
+                return result
+            got = self._run(self._store.cache.read, key)
+            earlier = self._run(self._store.whole, got.value)
+            if earlier and self.decode(earlier)["status"] == states.SUCCESS:
+                return result
+            replaced, only_if = got.value, "Absent" if got.value is None else got.version
+
+    # Waiting.
+
+    def wait_for_pending(self, result: Any, callback: Any = None, propagate: bool = True, **options: Any) -> Any:
+        for _, meta in self.get_many([result.id], **options):
+            # A failed parent has the original exception, where this result may have only a `ChordError`.
+            if on_interval := options.get("on_interval"):
+                on_interval()
+            result._maybe_set_cache(meta)  # noqa: SLF001 - how every backend of Celery completes a result
+        return result.maybe_throw(propagate=propagate, callback=callback)
+
+    def get_many(
+        self,
+        task_ids: Iterable[str],
+        timeout: float | None = None,
+        interval: float | None = None,
+        on_message: Callable[[Meta], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
+        max_iterations: int | None = None,
+        READY_STATES: frozenset[str] = states.READY_STATES,
+        **_: object,
+    ) -> Iterator[tuple[str, Meta]]:
+        """Yields each result when it is ready. It watches one unfinished task, and reads the others whenever that wait ends."""
+        until = math.inf if timeout is None else time.monotonic() + timeout
+        keys = {task_id: self.get_key_for_task(task_id).decode() for task_id in task_ids}
+        seen: dict[str, bytes] = {}
+        for iteration in itertools.count(1):
+            values, outage = [], None
+            try:
+                values = PORTAL.wait(self._store.get_many(list(keys.values())))
+            except (NotDone, Unknown) as error:
+                if max_iterations:
+                    raise
+                outage = error
+            for task_id, value in zip(list(keys), values):
+                if value is None or value == seen.get(task_id):
+                    continue
+                meta = self.decode_result(value)
+                if on_message:
+                    on_message(meta)
+                if meta["status"] in READY_STATES:
+                    del keys[task_id]
+                    yield task_id, meta
+                else:
+                    seen[task_id] = value
+            if not keys or iteration == max_iterations:
+                return
+            if on_interval:
+                on_interval()
+            left_s = until - time.monotonic()
+            if left_s <= 0:
+                raise exceptions.TimeoutError("The operation timed out.") from outage
+            watched = next(reversed(keys))
+            try:
+                PORTAL.wait(self._await_change(keys[watched], seen.get(watched), min(left_s, interval or INTERVAL_S)))
+            except (NotDone, Unknown):
+                time.sleep(min(left_s, RETRY_S))
+
+    async def _await_change(self, key: str, seen: bytes | None, wait_s: float) -> None:
+        got = await self._store.cache.read(key)
+        if await self._store.whole(got.value) in (seen, None):
+            await self._store.cache.changed(key, got, wait=wait_s)
+
+    # Chords.
+
+    @property
+    def _chord_ttl_s(self) -> float:
+        return self._ttl_s and max(self._ttl_s, CHORD_S_MIN)
+
+    def _chord(self, group_id: str) -> Chord:
+        return Chord(self._store, self.chord_keyprefix.decode(), group_id, self._chord_ttl_s)
+
+    def apply_chord(self, header_result_args: Sequence[Any], body: Any, **_: object) -> None:
+        """The members report as a flat list, so a header with groups in it has to be stored for its shape."""
+        group_id, results = header_result_args
+        # Anything else is a generator, which must not be run to its end before the first member is sent.
+        if type(results) in (list, tuple) and any(isinstance(result, GroupResult) for result in results):
+            header = self.encode({"result": self.app.GroupResult(group_id, results).as_tuple()})
+            self._run(self._store.put, self.get_key_for_group(group_id).decode(), _bytes(header), self._chord_ttl_s)
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        self._run(self._chord(group_id).set_size, chord_size)
+
+    def add_to_chord(self, chord_id: str, result: Any) -> None:
+        self._run(self._chord(chord_id).add, str(result.id))
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: object) -> None:
+        if not request.group or not request.id:
+            return
+        chord = self._chord(request.group)
+        outcome = {"id": request.id, "index": request.group_index, "ended": time.time(), "status": state, "result": self.encode_result(result, state)}
+        complete = self._run(chord.finish, str(request.id), _bytes(self.encode(outcome)), is_success=state == states.SUCCESS)
+        if complete:
+            self._call_back(request.group, self.app.signature(request.chord), complete)
+            self._run(chord.remove)
+
+    def _call_back(self, group_id: str, callback: Any, complete: Complete) -> None:
+        # If this process dies before the chord is removed, its member runs again and repeats these sends.
+        before = SEND_IDS.set(f"{complete.run}-{number}" for number in itertools.count())
+        try:
+            callback.delay(self._results(group_id, complete))
+        except Exception as error:  # noqa: BLE001 - it becomes the result of the callback
+            LOG.exception("chord %s has failed", group_id)
+            SEND_IDS.set(f"{complete.run}-error-{number}" for number in itertools.count())
+            failure = error
+            if not isinstance(error, exceptions.ChordError):
+                failure = exceptions.ChordError(f"The callback was not sent: {error!r}")
+            self.chord_error_from_stack(callback, failure)
+        finally:
+            SEND_IDS.reset(before)
+
+    def _results(self, group_id: str, complete: Complete) -> Any:
+        members = [self.decode_result(outcome) for outcome in complete.outcomes]
+        members.sort(key=lambda member: (math.inf if member["index"] is None else member["index"], member["ended"]))
+        for member in members:
+            if member["status"] in states.PROPAGATE_STATES:
+                # Programs match this text, which Celery's own backends have too.
+                raise exceptions.ChordError(f"Dependency {member['id']} raised {member['result']!r}") from member["result"]
+        header = self.restore_group(group_id, cache=False)
+        if header is None:
+            return [member["result"] for member in members]
+        known = {member["id"]: member["result"] for member in members}
+
+        def shaped(result: Any) -> Any:
+            if isinstance(result, GroupResult):
+                return [shaped(child) for child in result.results]
+            return known[result.id] if result.id in known else result.get(timeout=self.app.conf.result_chord_join_timeout)
+
+        with allow_join_result():
+            return shaped(header)
+
+
+def _bytes(value: str | bytes) -> bytes:
+    return value.encode() if isinstance(value, str) else value

@@ -1,0 +1,77 @@
+"""A message of kombu as the body of a Trine message: one line of JSON, and then the payload as its serializer wrote it.
+
+The line begins with the task's name, where searches and the console look for it. Trine's own headers are too small for Celery's.
+"""
+
+from __future__ import annotations
+
+import zlib
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from kombu.utils import json  # type: ignore[import-untyped]
+
+from .. import wire
+from ..errors import TooLarge
+
+
+@dataclass
+class Envelope:
+    payload: bytes
+    content_type: str | None
+    content_encoding: str | None
+    headers: dict[str, Any]
+    properties: dict[str, Any]
+    exchange: str = ""
+    routing_key: str = ""
+    is_revoked: bool = False
+
+    @property
+    def task(self) -> str | None:
+        return self.headers.get("task")
+
+    @property
+    def eta(self) -> datetime | None:
+        """Only the worker knows what a time without a zone means, so such a task waits there."""
+        try:
+            eta = datetime.fromisoformat(self.headers.get("eta") or "")
+        except (TypeError, ValueError):
+            return None
+        return eta if eta.tzinfo else None
+
+    def encode(self) -> bytes:
+        body = self._line(is_deflated=False) + self.payload
+        if len(body) > wire.VALUE_BYTES_MAX:
+            body = self._line(is_deflated=True) + zlib.compress(self.payload)
+        if len(body) > wire.VALUE_BYTES_MAX:
+            sizes = f"{len(body)} bytes after compression, {wire.VALUE_BYTES_MAX} are allowed"
+            raise TooLarge(f"the message for '{self.task or self.exchange}' has {sizes}: store the data elsewhere, and send its address")
+        return body
+
+    def _line(self, *, is_deflated: bool) -> bytes:
+        fields = {
+            "task": self.task,
+            "headers": self.headers,
+            "properties": self.properties,
+            "content": (self.content_type, self.content_encoding),
+            "route": (self.exchange, self.routing_key),
+            "revoked": self.is_revoked,
+            "deflated": is_deflated,
+        }
+        return f"{json.dumps(fields, separators=(',', ':'))}\n".encode()
+
+    @classmethod
+    def decode(cls, body: bytes) -> Envelope:
+        """Raises `ValueError` for a body that another kind of producer has sent."""
+        line, _, payload = body.partition(b"\n")
+        try:
+            fields = json.loads(line)
+            content_type, content_encoding = fields["content"]
+            exchange, routing_key = fields["route"]
+            if fields["deflated"]:
+                payload = zlib.decompress(payload)
+            headers, properties = dict(fields["headers"]), dict(fields["properties"])
+            return cls(payload, content_type, content_encoding, headers, properties, exchange, routing_key, fields["revoked"])
+        except Exception as error:  # Programs can register their own decoders for JSON.
+            raise ValueError(f"not a message of trine.celery: {error!r:.100}") from error

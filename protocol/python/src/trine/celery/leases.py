@@ -1,0 +1,96 @@
+"""The deliveries that a channel holds: renews each until the cluster knows its outcome. Runs in the client's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Literal
+
+from .. import wire
+from ..client import Caller
+from ..clock import lease_time
+from ..errors import NotInFlight, StaleReceipt, TrineError
+from ..jobs import Job
+from ..jobs.reasons import cut
+from .keeper import Keeper, Lease, by_queue, renew
+from .process import LOG, through_outage
+
+Outcome = Literal["ack", "give back", "requeue", "reject"]
+
+
+@dataclass(eq=False)
+class Held(Lease):
+    body: bytes
+    is_redelivered: bool
+    outcome: Outcome | None = None
+    reason: str = ""
+
+
+class Leases:
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        self.keeper: Keeper | None = None
+        self.held: dict[tuple[str, int], Held] = {}
+
+    def add(self, jobs: Sequence[Job]) -> list[Held]:
+        """Returns the messages that are new to this channel."""
+        new, changed = [], []
+        for job in jobs:
+            held = self.held.get((job.queue, job.id))
+            if held and held.outcome in (None, "ack"):
+                # Its timeout has ended during an outage, and it has come back here. The first run goes on under the new receipt.
+                held.token, held.renewed, held.is_lost = job.token, job.claim.taken, False
+            else:
+                held = Held(job.queue, job.id, job.token, job.claim.visibility_ms, job.claim.taken, False, job.body, job.attempt > 1)
+                self.held[held.key] = held
+                new.append(held)
+            changed.append(held)
+        if self.keeper:
+            self.keeper.add(changed)
+        return new
+
+    async def renew_due(self) -> None:
+        now = lease_time()
+        due = [held for held in self.held.values() if held.is_due(now, 1 / 3)]
+        await renew(self._caller, due)
+        for held in due:
+            if held.is_lost and not held.outcome:
+                LOG.warning("message %d of '%s' was removed, or has gone to another worker", held.id, held.queue)
+
+    async def report(self, ended: Iterable[Held]) -> None:
+        """Tells the cluster the outcomes, however long that takes."""
+        outcomes: dict[Outcome | None, list[Held]] = {}
+        for held in ended:
+            outcomes.setdefault(held.outcome, []).append(held)
+        parts = [part for same in outcomes.values() for part in by_queue(same)]
+        await asyncio.gather(*map(self._report, parts))
+
+    async def _report(self, part: Sequence[Held]) -> None:
+        try:
+            await through_outage(partial(self._send, part))
+        except TrineError as error:
+            LOG.error("%d messages of '%s' will be delivered again: %s", len(part), part[0].queue, error)
+        for held in part:
+            if self.held.get(held.key) is held:
+                del self.held[held.key]
+        if self.keeper:
+            self.keeper.remove(part)
+
+    async def _send(self, part: Sequence[Held]) -> None:
+        queue, outcome = part[0].queue, part[0].outcome
+        if outcome == "give back":
+            await self._caller.call(wire.GiveBack(queue, [held.receipt for held in part]))
+        elif outcome == "ack":
+            sent: list[wire.Receipt] = []
+            # `add` may replace a receipt while the request is on its way.
+            while (receipts := [held.receipt for held in part]) != sent:
+                await self._caller.call(wire.AckBatch(queue, receipts))
+                sent = receipts
+        else:
+            for held in part:
+                try:
+                    await self._caller.call(wire.Nack(queue, held.receipt, None, cut(held.reason), outcome == "reject"))
+                except (NotInFlight, StaleReceipt) as error:
+                    LOG.info("message %d of '%s' is not this worker's any more: %s", held.id, queue, error)

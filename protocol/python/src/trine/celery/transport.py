@@ -1,0 +1,197 @@
+"""kombu's transport. A connection has no socket to a node: the process has one client, which fails over by itself."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import socket
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from operator import itemgetter
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+from celery.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
+from kombu import exceptions  # type: ignore[import-untyped]
+from kombu.transport import base  # type: ignore[import-untyped]
+
+from .. import wire
+from ..errors import NotDone, Unknown
+from ..portal import PORTAL
+from .broker import Broker
+from .channel import EXCHANGE_KINDS, Channel
+from .process import WORKER, run
+from .url import Url, parse, with_token, wrong_url
+
+A = TypeVar("A")
+
+# A project that has one of these options has numbered its priorities for Redis.
+REDIS_PRIORITY_OPTIONS = {"priority_steps", "queue_order_strategy"}
+# The clusters that this process or its parent has reached.
+REACHED: set[Url] = set()
+
+
+class Waker:
+    """A socket that becomes readable when kombu's thread has something to do. gevent and kombu's event loop can both wait for one."""
+
+    def __init__(self) -> None:
+        self.pid = os.getpid()
+        self.reader, self._writer = socket.socketpair()
+        self._writer.setblocking(False)
+        self._is_set = False
+
+    def wake(self) -> None:
+        if not self._is_set:
+            self._is_set = True
+            with suppress(OSError):  # It is closed.
+                self._writer.send(b".")
+
+    def wait(self, timeout_s: float | None) -> None:
+        if self.reader.gettimeout() != timeout_s:
+            self.reader.settimeout(timeout_s)
+        try:
+            with suppress(TimeoutError, BlockingIOError):
+                self.reader.recv(4096)
+        finally:
+            self._is_set = False
+
+    def close(self) -> None:
+        self.reader.close()
+        self._writer.close()
+
+
+class Transport(base.Transport):  # type: ignore[misc]
+    """The broker for `trine://` URLs."""
+
+    driver_type = driver_name = "trine"
+    can_parse_url = True
+    implements = base.Transport.implements.extend(asynchronous=True, exchange_type=EXCHANGE_KINDS)
+    connection_errors = recoverable_connection_errors = (exceptions.ConnectionError,)
+
+    def __init__(self, client: Any, **options: object) -> None:
+        super().__init__(client, **options)
+        url = _url_of(client)
+        # `inspect stats` shows a connection's host name, and hides only its password.
+        client.hostname, client.password = with_token(client.hostname, ""), url.credentials or None
+        self.broker = Broker(url)
+        self.visibility_s = _visibility_s(client.transport_options)
+        self.channels: list[Channel] = []
+        self.exchange_kinds: dict[str, str] = {}
+        self.listens_to: dict[str, tuple[str, ...]] = {}
+        """For each temporary queue, the kinds of exchange for which it is a listener. Tasks must not be copied to every worker by mistake."""
+        self.filters: dict[str, dict[str, set[str]]] = {}
+        """Those of each listener, by its queue and exchange."""
+        self.reply_queues: dict[str, str] = {}
+        self._channel_ids = itertools.count(1)
+        self._waker: Waker | None = None
+        self._hub: Any = None
+
+    @property
+    def waker(self) -> Waker:
+        if not self._waker or self._waker.pid != os.getpid():
+            self._waker = Waker()
+        return self._waker
+
+    def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
+        token = quote(self.broker.url.credentials, safe="")
+        return with_token(uri, mask if token and not include_password else token)
+
+    def run(self, work: Callable[[], Awaitable[A]]) -> A:
+        """kombu retries after a `ConnectionError`. A refusal keeps its own class, since a retry would not help."""
+        try:
+            return run(self.broker.caller, work)
+        except (NotDone, Unknown) as error:
+            raise exceptions.ConnectionError(str(error)) from error
+
+    def establish_connection(self) -> Transport:
+        caller, url = self.broker.caller, self.broker.url
+        # A task that needs a new connection during an outage has to get as far as its send, which waits.
+        if not (WORKER.pid and url in REACHED):
+            try:
+                PORTAL.wait(caller.unless_down(lambda: caller.call(wire.Status())))
+            except (NotDone, Unknown) as error:
+                raise exceptions.ConnectionError(str(error)) from error
+            REACHED.add(url)
+        return self
+
+    def close_connection(self, connection: Transport) -> None:
+        for channel in list(self.channels):
+            channel.close()
+        # A forked process shares its parent's epoll set.
+        if self._waker and self._waker.pid == os.getpid():
+            if self._hub:
+                self.unregister_from_event_loop(connection, self._hub)
+            self._waker.close()
+        self._waker = None
+
+    def create_channel(self, connection: Transport) -> Channel:
+        channel = Channel(self, next(self._channel_ids))
+        self.channels.append(channel)
+        return channel
+
+    def close_channel(self, channel: Channel) -> None:
+        channel.close()
+
+    def drain_events(self, connection: Transport, timeout: float | None = None) -> None:
+        until = None if timeout is None else time.monotonic() + timeout
+        has_waited = False
+        while not self._deliver():
+            left_s = None if until is None else until - time.monotonic()
+            awaits_pool = any(channel.intake and channel.intake.awaits_pool for channel in self.channels)
+            if (left_s is not None and left_s <= 0) or (has_waited and awaits_pool):
+                raise TimeoutError("no message has arrived")
+            self.waker.wait(left_s)
+            has_waited = True
+        self.wake_if_ready()
+
+    def register_with_event_loop(self, connection: Transport, loop: Any) -> None:
+        self._hub = loop
+        loop.add_reader(self.waker.reader, self._on_wake)
+
+    def unregister_from_event_loop(self, connection: Transport, loop: Any) -> None:
+        self._hub = None
+        if self.waker.reader.fileno() in loop.readers:
+            loop.remove(self.waker.reader)
+
+    def wake_if_ready(self) -> None:
+        for channel in self.channels:
+            if (intake := channel.intake) and intake.has_next:
+                self.waker.wake()
+
+    def _on_wake(self) -> None:
+        self.waker.wait(0)
+        # The solo pool runs a task during its delivery. The event loop has to acknowledge it, and notice a shutdown, before the next one.
+        for _ in range(1 if WORKER.runs_tasks_itself else wire.BATCH_MAX):
+            if not self._deliver():
+                return
+        self.wake_if_ready()
+
+    def _deliver(self) -> bool:
+        ready = [(intake.has_broadcast, channel) for channel in self.channels if (intake := channel.intake) and intake.has_next]
+        # A backlog of tasks must not hold up a control command, which may revoke the next of them.
+        ready.sort(key=itemgetter(0), reverse=True)
+        return any(channel.deliver() for _, channel in ready)
+
+
+def _url_of(client: Any) -> Url:
+    if len(client.alt) > 1:
+        raise wrong_url("one URL names all nodes, and the client fails over by itself")
+    url, options = parse(client.hostname or ""), client.transport_options
+    if client.ssl and not (url.tls_dir or os.environ.get("TRINE_TLS_DIR")):
+        raise wrong_url("broker_use_ssl is set, but TLS needs tls_dir")
+    return url._replace(
+        credentials=url.credentials or client.password or "",
+        prefix=url.prefix or options.get("global_keyprefix") or "",
+        priorities=url.priorities or ("redis" if REDIS_PRIORITY_OPTIONS & options.keys() else ""),
+    )
+
+
+def _visibility_s(options: Mapping[str, Any]) -> float | None:
+    seconds = options.get("visibility_timeout")
+    if seconds is None:
+        return None
+    if not isinstance(seconds, (int, float)) or not seconds >= 1:
+        raise ImproperlyConfigured(f"visibility_timeout is {seconds!r}: give a number of seconds, at least 1, or leave it out")
+    # Projects on Redis set it to days, to outlast their countdowns.
+    return min(seconds, wire.VISIBILITY_MS_MAX / 1000)
