@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 
 from . import wire
 from .client import Caller
-from .errors import NotDone, TooLarge, TrineError, error_of
+from .errors import ConditionFailed, NotDone, TooLarge, TrineError, error_of
 from .jobs.batches import in_parts
 from .jobs.offers import unless_too_old
 
@@ -39,6 +39,16 @@ async def write_each(caller: Caller, writes: Iterable[KeyWrite], *, evictable: b
             raise result
         versions.append(result)
     return versions
+
+
+async def delete_present(caller: Caller, keys: Sequence[str]) -> int:
+    """Deletes up to `MULTI_MAX` distinct keys, and returns how many of them existed."""
+    results = await _write_or_halve(caller, [wire.Delete(key, "Present", through=True) for key in keys], False, False)
+    errors = [result for result in results if isinstance(result, TrineError)]
+    for error in errors:
+        if not isinstance(error, ConditionFailed):
+            raise error
+    return len(results) - len(errors)
 
 
 def _request(writes: Sequence[KeyWrite], atomic: bool, evictable: bool) -> wire.WriteKeys:

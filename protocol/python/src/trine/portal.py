@@ -58,6 +58,29 @@ class Portal:
         except Exiting as exiting:
             raise exiting.args[0] from None
 
+    async def run(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+        """As `wait`, for a caller in another event loop. The work gets an empty context, because the tasks that it starts may outlive the call."""
+        ours, theirs = asyncio.get_running_loop(), self._running(patched())
+        ended, tasks = asyncio.Event(), list[asyncio.Task[Any]]()
+
+        def start() -> None:
+            tasks.append(theirs.create_task(work()))
+            tasks[0].add_done_callback(end)
+
+        def end(task: asyncio.Task[Any]) -> None:
+            if not task.cancelled():
+                task.exception()  # A cancelled caller does not ask for it.
+            with suppress(RuntimeError):  # The caller's loop has ended.
+                ours.call_soon_threadsafe(ended.set)
+
+        theirs.call_soon_threadsafe(start, context=contextvars.Context())
+        try:
+            await ended.wait()
+        except asyncio.CancelledError:
+            theirs.call_soon_threadsafe(lambda: tasks[0].cancel())
+            raise
+        return tasks[0].result()
+
 
 def _run_in(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> Any:
     """Every synchronous call comes here, and one lock costs much less than the future of `run_coroutine_threadsafe`."""

@@ -19,33 +19,42 @@ import pickle
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime, timedelta
 from functools import partial
+from itertools import islice
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from asgiref.sync import sync_to_async
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache  # type: ignore[import-untyped]
-from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
+try:
+    from asgiref.sync import sync_to_async
+    from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache  # type: ignore[import-untyped]
+    from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
+except ModuleNotFoundError as missing:
+    raise ModuleNotFoundError("trine.django needs Django: pip install 'trine[django]'", name=missing.name) from missing
 
-from . import wire
-from .app import Trine, connect
-from .batches import KeyWrite, write_each
-from .cache import repeated
-from .cached import LOG, MISS
-from .errors import ConditionFailed, DeadlineExceeded, NotANumber, NotDone, TrineError, Unknown, Unreachable
-from .guards import unguarded
-from .hold import ms
-from .jobs.offers import unless_too_old
-from .portal import PORTAL
-from .routes import Backoff
-from .writes import condition
+from .. import wire
+from ..app import Trine, connect
+from ..batches import KeyWrite, delete_present, write_each
+from ..cache import repeated
+from ..cached import LOG, MISS
+from ..errors import ConditionFailed, DeadlineExceeded, NotANumber, NotDone, TrineError, Unknown, Unreachable
+from ..guards import unguarded
+from ..hold import ms
+from ..jobs.offers import unless_too_old
+from ..portal import PORTAL
+from ..routes import Backoff
+from ..writes import condition
+from .patterns import KeyPattern
+from .settings import endpoints_and_prefix, setting, warn_of_overlaps
+
+if TYPE_CHECKING:
+    from .lock import CacheLock
 
 A = TypeVar("A")
 
 BIAS = 2**62
 # Larger integers are pickled, so that a sum neither overflows nor looks like an orphan.
 COUNTER_MAX = 2**59
-PREFIX_BYTES_MAX = 256
 # Django makes a backend for each thread, and under ASGI for each request. Those with the same settings share connections and copies.
 _CLIENTS: dict[str, Trine] = {}
 
@@ -86,6 +95,17 @@ def _fits(stored: bytes) -> bool:
     return len(stored) <= wire.VALUE_BYTES_MAX
 
 
+def _seconds(timeout: Any, unit_s: float) -> Any:
+    """Leaves None and `DEFAULT_TIMEOUT` as they are."""
+    if isinstance(timeout, timedelta):
+        return timeout.total_seconds()
+    return timeout * unit_s if isinstance(timeout, (int, float)) else timeout
+
+
+def _seconds_until(when: datetime | float, unit_s: float) -> float:
+    return (when.timestamp() if isinstance(when, datetime) else when * unit_s) - time.time()
+
+
 class _Tolerance:
     """Surrounds an operation. With `IGNORE_EXCEPTIONS`, it logs and swallows the errors that pass by themselves, but no refusal."""
 
@@ -103,22 +123,24 @@ class _Tolerance:
 
 
 class TrineCache(BaseCache):  # type: ignore[misc]
-    """`LOCATION` has the endpoints. `OPTIONS` has the other arguments of `trine.connect`, and two of its own.
+    """`LOCATION` has the endpoints, and may end with a number such as `/1`, which keeps this cache apart from others. `OPTIONS` has the
+    other arguments of `trine.connect`, and two of its own.
 
-    prefix: Begins all keys.
+    prefix: Begins all keys, in place of that number.
     IGNORE_EXCEPTIONS: While the cluster is unavailable, a read is a miss and a write is dropped, with a warning in the log.
     """
 
     def __init__(self, location: str | Sequence[str], params: Mapping[str, Any]) -> None:
         super().__init__(params)
         options = {"cache_any": True, **params.get("OPTIONS", {})}
-        self._prefix: str = options.pop("prefix", "django:")
-        self._ignores_outages = bool(options.pop("IGNORE_EXCEPTIONS", False))
-        if not isinstance(self._prefix, str) or not 1 <= len(self._prefix.encode()) <= PREFIX_BYTES_MAX:
-            raise ImproperlyConfigured(f"the prefix of a TrineCache is a text of 1 to {PREFIX_BYTES_MAX} bytes, not {self._prefix!r}")
-        settings = repr((location, options))
+        endpoints, self._prefix = endpoints_and_prefix(location, options)
+        options.pop("prefix", None)
+        self._ignores_outages = bool(options.pop("IGNORE_EXCEPTIONS", setting("DJANGO_REDIS_IGNORE_EXCEPTIONS", False)))
+        settings = repr((endpoints, options))
+        if settings not in _CLIENTS:
+            warn_of_overlaps()
         try:
-            self._t = _CLIENTS.get(settings) or _CLIENTS.setdefault(settings, connect(location, **options))
+            self._t = _CLIENTS.get(settings) or _CLIENTS.setdefault(settings, connect(endpoints, **options))
         except (TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"the OPTIONS of a TrineCache are `prefix`, `IGNORE_EXCEPTIONS` and the arguments of `trine.connect`: {error}") from error
 
@@ -135,10 +157,23 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             found = self._wait(lambda: self._t.cache.get_many(names))
         return {names[name]: value for name, stored in found.items() if (value := _load(_live(stored))) is not MISS}
 
-    def set(self, key: str, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        entries = {self._name(key, version): _try_dump(value)}
+    def set(
+        self, key: str, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False, xx: bool = False
+    ) -> bool:
+        """Returns whether it has written. With `nx` the key has to be absent, and with `xx` present."""
+        if nx and xx:
+            raise ValueError("a key cannot be both absent and present: pass `nx` or `xx`")
+        if nx:
+            return self.add(key, value, timeout, version)
+        name = self._name(key, version)
         with self._tolerating("set"):
-            self._wait(lambda: self._replace(entries, timeout))
+            if xx:
+                stored = _dump(value)
+                fits = _fits(stored)
+                return self._write_if("Present", name, stored if fits else None, timeout) and fits
+            entries = {name: _try_dump(value)}
+            return not self._wait(lambda: self._replace(entries, timeout))
+        return False
 
     def set_many(self, data: Mapping[str, Any], timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> list[str]:
         keys = {self._name(key, version): key for key in data}
@@ -177,13 +212,18 @@ class TrineCache(BaseCache):  # type: ignore[misc]
                     return True
         return False
 
-    def incr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
+    def incr(self, key: str, delta: Any = 1, version: int | None = None, *, ignore_key_check: bool = False) -> Any:
+        """With `ignore_key_check`, a missing key counts as 0 and gets no expiry."""
         name = self._name(key, version)
         with self._tolerating("incr"):
             for got in self._attempts(name):
                 stored = _live(got.value)
                 if stored is None or (value := _load(stored)) is MISS:
-                    raise ValueError(f"Key '{key}' not found")
+                    if not ignore_key_check:
+                        raise ValueError(f"Key '{key}' not found")
+                    if self._write_if("Absent" if got.value is None else got.version, name, _dump(delta), evictable=False):
+                        return delta
+                    continue
                 total = value + delta
                 if stored.isdigit() and _is_counter(delta) and _is_counter(total):
                     if (total := self._add(name, delta)) is not None:
@@ -197,10 +237,12 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             return self._write_if("Present", self._name(key, version), None)
         return False
 
-    def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
-        deletes = [self._request(name, None) for name in {self._name(key, version) for key in keys}]
+    def delete_many(self, keys: Iterable[str], version: int | None = None) -> int:
+        """Returns how many of the keys existed."""
+        names = {self._name(key, version) for key in keys}
         with self._tolerating("delete_many"):
-            self._wait(lambda: self._send(deletes))
+            return self._delete(iter(names))
+        return 0
 
     def clear(self) -> None:
         caller, delete = self._t.caller, wire.DeletePrefix(self._prefix)
@@ -209,6 +251,73 @@ class TrineCache(BaseCache):  # type: ignore[misc]
                 self._wait(lambda: repeated(lambda: caller.call(delete), caller.deadline_s))
             except DeadlineExceeded:  # There are many keys.
                 self._wait(lambda: repeated(lambda: caller.call(delete, wire.DEADLINE_MS_MAX / 1000), caller.deadline_s))
+
+    # The extensions of django-redis. Their `itersize` and `sleep` tune how Redis is polled, and have no effect here.
+
+    def ttl(self, key: str, version: int | None = None) -> int | None:
+        """The seconds until the key expires: None if it never does, and 0 if it is absent."""
+        left_ms = self.pttl(key, version)
+        return left_ms and round(left_ms / 1000)
+
+    def pttl(self, key: str, version: int | None = None) -> int | None:
+        """As `ttl`, in milliseconds."""
+        request = wire.GetTtl(self._name(key, version))
+        with self._tolerating("ttl"):
+            left = self._wait(lambda: self._t.call(request))
+            # An orphan has no time to live either.
+            return left.ttl_ms or (None if left.version is not None and self.has_key(key, version) else 0)
+        return 0
+
+    def expire(self, key: str, timeout: float | timedelta, version: int | None = None) -> bool:
+        return self.touch(key, _seconds(timeout, 1), version)
+
+    def pexpire(self, key: str, timeout: float | timedelta, version: int | None = None) -> bool:
+        return self.touch(key, _seconds(timeout, 0.001), version)
+
+    def expire_at(self, key: str, when: float | datetime, version: int | None = None) -> bool:
+        return self.touch(key, _seconds_until(when, 1), version)
+
+    def pexpire_at(self, key: str, when: float | datetime, version: int | None = None) -> bool:
+        return self.touch(key, _seconds_until(when, 0.001), version)
+
+    def persist(self, key: str, version: int | None = None) -> bool:
+        """Removes the key's expiry, and returns whether it had one."""
+        return bool(self.pttl(key, version)) and self.touch(key, None, version)
+
+    def keys(self, search: str, version: int | None = None) -> list[str]:
+        return list(self.iter_keys(search, version=version))
+
+    def iter_keys(self, search: str, itersize: int | None = None, *, version: int | None = None) -> Iterator[str]:
+        """The keys that match a pattern. It reads the names of all keys that begin with the text before the first wildcard."""
+        pattern = self._pattern(search, version)
+        with self._tolerating("keys"):
+            yield from (key for name in self._names(pattern.start) if (key := pattern.key_of(name)) is not None)
+
+    def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, *, itersize: int | None = None) -> int:
+        """Deletes the keys that match, and returns their number. `prefix` replaces `KEY_PREFIX`."""
+        wanted = self._pattern(pattern, version, prefix)
+        with self._tolerating("delete_pattern"):
+            # Any key that is stored under its hash may match, and a miss does less harm than a stale value.
+            hashed = KeyPattern("[0-9a-f]" * 64, self._hashed_name)
+            self._delete_matches(hashed)
+            return self._delete_matches(wanted)
+        return 0
+
+    def lock(
+        self,
+        key: str,
+        version: int | None = None,
+        timeout: float | None = None,
+        sleep: float = 0.1,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        *,
+        thread_local: bool = True,
+    ) -> CacheLock:
+        """A lock that ends at its release or after `timeout` seconds. It raises errors even with `IGNORE_EXCEPTIONS`."""
+        from .lock import CacheLock  # It imports redis-py if that is installed, which is slow.
+
+        return CacheLock(self._t, self._wait, self._name(key, version), timeout, blocking, blocking_timeout, thread_local)
 
     # Django builds these four from single reads and writes, which is slow, and for `aincr` not atomic.
 
@@ -227,7 +336,35 @@ class TrineCache(BaseCache):  # type: ignore[misc]
     def _name(self, key: str, version: int | None) -> str:
         name = f"{self._prefix}{self.make_and_validate_key(key, version)}"
         raw = name.encode()
-        return name if len(raw) <= wire.KEY_BYTES_MAX else f"{self._prefix}#{hashlib.sha256(raw).hexdigest()}"
+        return name if len(raw) <= wire.KEY_BYTES_MAX else self._hashed_name(hashlib.sha256(raw).hexdigest())
+
+    def _hashed_name(self, digest: str) -> str:
+        return f"{self._prefix}#{digest}"
+
+    def _pattern(self, pattern: str, version: int | None, key_prefix: str | None = None) -> KeyPattern:
+        key_prefix = self.key_prefix if key_prefix is None else key_prefix
+        version = self.version if version is None else version
+        return KeyPattern(pattern, lambda key: f"{self._prefix}{self.key_func(key, key_prefix, version)}")
+
+    def _names(self, start: str) -> Iterator[str]:
+        """Unlike `Cache.keys`, it goes to the event loop once for each page, and not for each key."""
+        if len(start.encode()) > wire.KEY_BYTES_MAX:
+            return
+        for group in range(self._wait(self._t.caller.groups)):
+            after, more = "", True
+            while more:
+                names, more = self._wait(partial(self._t.call, wire.ListKeys(group, start, after)))
+                yield from names
+                after = names[-1] if names else after
+
+    def _delete_matches(self, pattern: KeyPattern) -> int:
+        return self._delete(name for name in self._names(pattern.start) if pattern.key_of(name) is not None)
+
+    def _delete(self, names: Iterator[str]) -> int:
+        caller, deleted = self._t.caller, 0
+        while batch := list(islice(names, wire.MULTI_MAX)):
+            deleted += self._wait(partial(repeated, partial(delete_present, caller, batch), caller.deadline_s))
+        return deleted
 
     def _tolerating(self, operation: str) -> _Tolerance:
         return _Tolerance(operation, self._ignores_outages)

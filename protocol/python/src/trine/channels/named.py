@@ -1,0 +1,126 @@
+"""Channels with a fixed name, such as those of `runworker`. Their messages wait until any one process receives them.
+
+Each is an undeclared queue, which vanishes with its last message. No process owns it, so its membership in a group is a key in the cache.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from functools import cache
+
+from .. import wire
+from ..app import Trine
+from ..cache import repeated
+from ..errors import NotDone, NotInFlight, StaleReceipt, Unknown
+from ..hold import ms
+from ..jobs.claim import give_back
+from ..listener import POLL_S
+from ..placement import Ring
+from ..routes import Backoff
+from .mailboxes import Mailboxes, log_full
+from .ordered import VISIBILITY_MS
+
+# Keeps a message from overtaking one whose delivery was lost.
+ORDERING_KEY = "channel"
+
+_ring = cache(Ring)
+
+
+class NamedChannels:
+    def __init__(self, t: Trine, topic: str, mailboxes: Mailboxes) -> None:
+        self._t, self._mailboxes, self._limits = t, mailboxes, mailboxes.limits
+        self._queue_prefix = f"{topic}.channel-"
+        # With the tag, one request lists the members of a group.
+        self._key_prefix = f"{topic}.{{members}}/"
+        self._fetching: dict[str, asyncio.Task[None]] = {}
+        self._receivers: Counter[str] = Counter()
+
+    async def send(self, channel: str, body: bytes) -> bool:
+        """Returns False if the channel is full. Concurrent sends can exceed the capacity, which only a declared queue would prevent."""
+        queue = self._queue_prefix + channel
+        if (await self._t.call(wire.ShowQueue(queue))).line.ready >= self._limits.capacity_of(channel):
+            return False
+        await self._t.queue(queue).send(body, key=ORDERING_KEY, ttl=self._limits.expiry_s)
+        return True
+
+    async def wait(self, channel: str) -> None:
+        """Returns when the channel's mailbox may have a message."""
+        if self._mailboxes.has_messages(channel):
+            return
+        if channel not in self._fetching:
+            self._fetching[channel] = asyncio.create_task(self._fetch(channel))
+        self._receivers[channel] += 1
+        try:
+            # A cancellation must not come between the acknowledgement and the mailbox.
+            await asyncio.shield(self._fetching[channel])
+        finally:
+            self._receivers -= Counter([channel])
+
+    async def group_add(self, group: str, channel: str) -> None:
+        key = self._key(group, channel)
+        await repeated(lambda: self._t.cache.set(key, b"", ttl=self._limits.group_expiry_s), self._t.caller.deadline_s)
+
+    async def group_discard(self, group: str, channel: str) -> None:
+        await repeated(lambda: self._t.cache.delete_many([self._key(group, channel)]), self._t.caller.deadline_s)
+
+    async def group_send(self, group: str, body: bytes) -> None:
+        sent = [await self.send(channel, body) for channel in await self._members(group)]
+        log_full(group, sent.count(False), len(sent))
+
+    async def flush(self) -> None:
+        await self._t.cache.delete_prefix(self._key_prefix)
+        for raft_group in range(await self._t.caller.groups()):
+            after, more = self._queue_prefix, True
+            while more:
+                lines, more = await self._t.call(wire.ListQueues(raft_group, after))
+                own = [line.queue for line in lines if line.queue.startswith(self._queue_prefix)]
+                for after in own:
+                    await self._t.queue(after).purge()
+                more = more and 0 < len(own) == len(lines)
+
+    async def close(self) -> None:
+        for task in self._fetching.values():
+            task.cancel()
+        await asyncio.gather(*self._fetching.values(), return_exceptions=True)
+        self._fetching.clear()
+
+    def _key(self, group: str, channel: str) -> str:
+        return f"{self._key_prefix}{group}/{channel}"
+
+    async def _members(self, group: str) -> list[str]:
+        start = self._key(group, "")
+        raft_group = _ring(await self._t.caller.groups()).group("key", self._key_prefix)
+        keys, more = list[str](), True
+        while more:
+            page, more = await self._t.call(wire.ListKeys(raft_group, start, keys[-1] if keys else ""))
+            keys += page
+        return [key.removeprefix(start) for key in keys]
+
+    async def _fetch(self, channel: str) -> None:
+        """Moves one message into the mailbox, unless all receivers leave before it comes."""
+        queue, backoff = self._queue_prefix + channel, Backoff()
+        try:
+            while self._receivers[channel]:
+                try:
+                    deliveries = (await self._t.call(wire.Dequeue(queue, VISIBILITY_MS, 1, ms(POLL_S)))).deliveries
+                except (NotDone, Unknown):
+                    await asyncio.sleep(backoff.next_in_outage())
+                    continue
+                if not self._receivers[channel]:
+                    await give_back(self._t.caller, queue, deliveries)
+                elif deliveries and await self._acknowledge(queue, deliveries[0]):
+                    self._mailboxes.put(channel, deliveries[0].body)
+                    return
+        finally:
+            del self._fetching[channel]
+
+    async def _acknowledge(self, queue: str, delivery: wire.Delivery) -> bool:
+        """Whether it is certain that no other process gets the message. Unless it was removed, it otherwise comes again."""
+        ack = wire.Ack(queue, {"Receipt": wire.Receipt(delivery.id, delivery.token)})
+        with suppress(NotInFlight, StaleReceipt, NotDone, Unknown):
+            # Only within one call can the session tell whether an attempt that was cut off has succeeded, so that call gets more time.
+            await self._t.caller.call(ack, self._limits.expiry_s)
+            return True
+        return False

@@ -1,0 +1,42 @@
+"""A listener that keeps the order of its topic through a failover.
+
+If the answer to a long poll is lost, its messages stay in flight until their visibility timeout, and later ones overtake them. An ordering
+key would prevent that, but allows only one message for each round trip. So this listener holds messages back while its queue has others in
+flight.
+"""
+
+from __future__ import annotations
+
+from .. import wire
+from ..hold import ms
+from ..listener import POLL_S, Listener, TopicMessage
+
+# A lost answer delays messages by this time.
+VISIBILITY_MS = 3000
+# The messages in flight may also expire, which ends no poll.
+HELD_POLL_S = 0.5
+
+
+class OrderedListener(Listener):
+    """Its messages have only their bodies."""
+
+    async def _receive(self) -> None:
+        held: dict[int, bytes] = {}
+        newest = 0
+        while True:
+            await self._emptied.wait()
+            wait_s = HELD_POLL_S if held else POLL_S
+            dequeue = wire.Dequeue(self.queue, VISIBILITY_MS, wire.BATCH_MAX, ms(wait_s))
+            deliveries = (await self._call_through_outage(dequeue, wait_s)).deliveries
+            held.update((each.id, each.body) for each in deliveries if each.deliveries == 1 or each.id > newest)
+            if held and await self._in_flight() == len(deliveries):
+                self._inbox.extend(TopicMessage(self._topic, "", body, {}) for _, body in sorted(held.items()))
+                newest = max(held)
+                held.clear()
+                self._emptied.clear()
+                self._changed.set()
+            if deliveries:
+                await self._call_through_outage(wire.AckMany(self.queue, [wire.Receipt(each.id, each.token) for each in deliveries]))
+
+    async def _in_flight(self) -> int:
+        return (await self._call_through_outage(wire.ShowQueue(self.queue))).line.in_flight

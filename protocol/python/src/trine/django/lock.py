@@ -1,0 +1,188 @@
+"""The lock of `cache.lock`, with the interface of redis-py's.
+
+It is a key with its owner's token, and not one of Trine's locks. Programs rely on that: they let it expire at its `timeout`, look at it with
+`has_key` and `ttl`, and break it with `delete`. Unlike a key from `add`, it is not evictable.
+"""
+
+from __future__ import annotations
+
+import importlib
+import math
+import pickle
+import secrets
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+from .. import wire
+from ..app import Trine
+from ..batches import KeyWrite, write_each
+from ..cache import repeated
+from ..errors import ConditionFailed, OutcomeUnknown
+from ..hold import ms
+from ..writes import condition
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+# A watch outlasts any outage, so a waiter reads the key again after this time, which raises the error.
+WATCH_S = 1.0
+# All versions of Python have to store a token as the same bytes.
+PICKLE_PROTOCOL = 4
+
+
+def _base(name: str) -> Any:
+    """A program that comes from django-redis catches the exceptions of redis-py."""
+    try:
+        return getattr(importlib.import_module("redis.exceptions"), name)
+    except ImportError:
+        return ValueError
+
+
+class LockError(_base("LockError")):  # type: ignore[misc]
+    """The lock could not be acquired, or is used in a wrong way."""
+
+
+class LockNotOwnedError(LockError, _base("LockNotOwnedError")):  # type: ignore[misc]
+    """The lock has expired or was deleted."""
+
+
+def _stored(token: str | bytes) -> bytes:
+    return pickle.dumps(token.encode() if isinstance(token, str) else token, PICKLE_PROTOCOL)
+
+
+class CacheLock:
+    """Made by `TrineCache.lock`."""
+
+    def __init__(
+        self,
+        t: Trine,
+        wait: Callable[[Callable[[], Awaitable[Any]]], Any],
+        name: str,
+        timeout: float | None,
+        blocking: bool,
+        blocking_timeout: float | None,
+        thread_local: bool,
+    ) -> None:
+        self._t, self._wait = t, wait
+        self.name, self.timeout, self.blocking, self.blocking_timeout = name, timeout, blocking, blocking_timeout
+        self.local: Any = threading.local() if thread_local else SimpleNamespace()
+        self.local.token = None
+
+    def __enter__(self) -> Self:
+        if not self.acquire():
+            raise LockError(f"the lock '{self.name}' did not become free in time")
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def acquire(
+        self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None, token: str | bytes | None = None
+    ) -> bool:
+        """Returns whether it has got the lock. `sleep` has no effect, because a waiter is told of a release."""
+        blocks = self.blocking if blocking is None else blocking
+        wait_s = self.blocking_timeout if blocking_timeout is None else blocking_timeout
+        until = math.inf if wait_s is None else time.monotonic() + wait_s
+        token = token or secrets.token_hex(16).encode()
+        while not self._wait(partial(self._take, _stored(token))):
+            if not (blocks and self._wait(partial(self._becomes_free, until))):
+                return False
+        self.local.token = token
+        return True
+
+    def release(self) -> None:
+        """Raises `LockNotOwnedError` if the lock has ended before. After an error of the cluster, it may be called again."""
+        token = self._token()
+        # Another thread may store its token as soon as the key is gone.
+        self.local.token = None
+        try:
+            self.do_release(token)
+        except LockError:
+            raise
+        except BaseException:
+            self.local.token = self.local.token or token
+            raise
+
+    def do_release(self, expected_token: str | bytes) -> None:
+        """Releases a lock that was acquired with this token, in any process."""
+        self._wait(partial(self._change, _stored(expected_token), None))
+
+    def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
+        """Adds seconds to the time that is left, or replaces it."""
+        stored = _stored(self._token())
+        if not self.timeout:
+            raise LockError("a lock without a `timeout` does not expire, so it cannot be extended")
+        left_ms = 0 if replace_ttl else self._wait(lambda: self._t.call(wire.GetTtl(self.name))).ttl_ms
+        self._wait(partial(self._change, stored, max(left_ms + ms(additional_time), 1)))
+        return True
+
+    def reacquire(self) -> bool:
+        """Starts the `timeout` again."""
+        return self.extend(self.timeout or 0, replace_ttl=True)
+
+    def locked(self) -> bool:
+        """Whether anybody holds the lock."""
+        return self._wait(self._read).value is not None
+
+    def owned(self) -> bool:
+        """Whether this object holds the lock."""
+        token = getattr(self.local, "token", None)
+        return token is not None and self._wait(self._read).value == _stored(token)
+
+    def _token(self) -> str | bytes:
+        token: str | bytes | None = getattr(self.local, "token", None)
+        if token is None:
+            raise LockError(f"the lock '{self.name}' was not acquired here: to share it between threads, pass thread_local=False")
+        return token
+
+    async def _read(self) -> wire.Got:
+        return await self._t.cache.read(self.name)
+
+    async def _write(self, write: KeyWrite) -> bool | None:
+        """Whether its condition held. None if it failed after an attempt that was cut off, and which may be the reason."""
+        caller, was_cut_off = self._t.caller, False
+
+        async def attempt() -> None:
+            nonlocal was_cut_off
+            try:
+                await write_each(caller, [write])
+            except OutcomeUnknown:
+                was_cut_off = True
+                raise
+
+        with suppress(ConditionFailed):
+            await repeated(attempt, caller.deadline_s)
+            return True
+        return None if was_cut_off else False
+
+    async def _take(self, stored: bytes) -> bool:
+        is_taken = await self._write(wire.Put(self.name, stored, "Absent", ms(self.timeout or 0), through=True))
+        return (await self._read()).value == stored if is_taken is None else is_taken
+
+    async def _becomes_free(self, until: float) -> bool:
+        while (left_s := until - time.monotonic()) > 0:
+            got = await self._read()
+            if got.value is None:
+                return True
+            await self._t.cache.changed(self.name, got, wait=min(left_s, WATCH_S))
+        return False
+
+    async def _change(self, stored: bytes, ttl_ms: int | None) -> None:
+        """Gives the owner's key a new time to live, or for None deletes it."""
+        may_be_deleted = False
+        while (got := await self._read()).value == stored:
+            unchanged = condition(got.version)
+            if ttl_ms is None:
+                is_done = await self._write(wire.Delete(self.name, unchanged, through=True))
+                may_be_deleted = is_done is None
+            else:
+                is_done = await self._write(wire.Put(self.name, stored, unchanged, ttl_ms, through=True))
+            if is_done:
+                return
+        if not may_be_deleted:
+            raise LockNotOwnedError(f"the lock '{self.name}' has expired or was deleted")
