@@ -43,7 +43,7 @@ class Extensions(WithCache):
         self.assertEqual([cache.set("a", 1, xx=True), cache.set("a", 2, nx=True), cache.set("a", 3, nx=True), cache.get("a")], [False, True, False, 2])
         self.assertEqual([cache.set("a", 4, xx=True), cache.get("a")], [True, 4])
         self.assertEqual([cache.incr("n", 5, ignore_key_check=True) for _ in range(2)], [5, 10])
-        self.assertEqual([cache.delete_many("anx"), cache.delete_many("anx")], [2, 0])
+        self.assertEqual([cache.delete_many("anx"), cache.delete_many("anx"), cache.delete_many([])], [2, 0, None])
 
     def test_an_expiry_is_read_changed_and_removed(self) -> None:
         cache = self.cache

@@ -237,11 +237,11 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             return self._write_if("Present", self._name(key, version), None)
         return False
 
-    def delete_many(self, keys: Iterable[str], version: int | None = None) -> int:
-        """Returns how many of the keys existed."""
+    def delete_many(self, keys: Iterable[str], version: int | None = None) -> int | None:
+        """Returns how many of the keys existed. Django requires None for no keys."""
         names = {self._name(key, version) for key in keys}
         with self._tolerating("delete_many"):
-            return self._delete(iter(names))
+            return self._delete(iter(names)) if names else None
         return 0
 
     def clear(self) -> None:
