@@ -9,7 +9,7 @@ kombu has no entry points for transports, and from version 5.7 it refuses the pa
 
 try:
     from celery.app.backends import BACKEND_ALIASES  # type: ignore[import-untyped]
-    from kombu.transport import TRANSPORT_ALIASES  # type: ignore[import-untyped]
+    from kombu.transport import TRANSPORT_ALIASES
 except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(f"trine.celery needs Celery: pip install 'trine[celery]' ({missing})", name=missing.name) from missing
 

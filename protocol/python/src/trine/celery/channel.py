@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-import kombu  # type: ignore[import-untyped]
+import kombu
 from amqp.protocol import queue_declare_ok_t  # type: ignore[import-untyped]
 from kombu import serialization
 from kombu.transport import base

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from kombu.utils import json  # type: ignore[import-untyped]
+from kombu.utils import json
 
 from .. import wire
 from ..errors import TooLarge

@@ -52,7 +52,13 @@ def _note_worker(sender: Any, **_: object) -> None:
     Mingle.compatible_transports.add("trine")
 
 
+def _note_pool_process(**_: object) -> None:
+    """A process that was spawned rather than forked has inherited nothing."""
+    WORKER.pid = WORKER.pid or os.getppid()
+
+
 signals.worker_init.connect(_note_worker)
+signals.worker_process_init.connect(_note_pool_process)
 
 
 def connect_options(url: Url) -> dict[str, Any]:

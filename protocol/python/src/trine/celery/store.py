@@ -34,7 +34,7 @@ class Store:
 
     async def put(self, key: str, value: bytes, ttl_s: float, only_if: Any = "Anything") -> None:
         """ttl_s: 0 for no expiry."""
-        parts = []
+        parts: list[str] = []
         if len(value) > wire.VALUE_BYTES_MAX:
             name = secrets.token_hex(8)
             for start in range(0, len(value), wire.VALUE_BYTES_MAX):

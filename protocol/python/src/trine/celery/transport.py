@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 from urllib.parse import quote
 
 from celery.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
-from kombu import exceptions  # type: ignore[import-untyped]
-from kombu.transport import base  # type: ignore[import-untyped]
+from kombu import exceptions
+from kombu.transport import base
 
 from .. import wire
 from ..errors import NotDone, Unknown
@@ -28,7 +28,7 @@ A = TypeVar("A")
 
 # A project that has one of these options has numbered its priorities for Redis.
 REDIS_PRIORITY_OPTIONS = {"priority_steps", "queue_order_strategy"}
-# The clusters that this process or its parent has reached.
+# The clusters that this process has reached.
 REACHED: set[Url] = set()
 
 
@@ -107,7 +107,8 @@ class Transport(base.Transport):  # type: ignore[misc]
     def establish_connection(self) -> Transport:
         caller, url = self.broker.caller, self.broker.url
         # A task that needs a new connection during an outage has to get as far as its send, which waits.
-        if not (WORKER.pid and url in REACHED):
+        is_starting = WORKER.pid == os.getpid() and url not in REACHED
+        if is_starting or not WORKER.pid:
             try:
                 PORTAL.wait(caller.unless_down(lambda: caller.call(wire.Status())))
             except (NotDone, Unknown) as error:

@@ -1,0 +1,161 @@
+#!/usr/bin/env python3
+"""Measures one Celery worker on three Trine nodes and on one Redis, in about two minutes. It starts both, on Linux, with data in TMPDIR.
+
+    pip install '.[celery]' redis
+    TRINE=/path/to/trine python3 bench_celery.py [--rabbitmq amqp://127.0.0.1]
+
+In a turn, one thread calls `delay()` for a backlog of empty tasks, and then a prefork worker with Celery's defaults runs them. Trine syncs
+each write on two of three nodes, and Redis keeps nothing on disk. RabbitMQ, which you start, is measured only for `delay()`.
+The systems take turns, and each figure is the median of its turns. The exit code is 1 if the worker is faster on Redis in a row.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from contextlib import ExitStack
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any
+
+from celery import Celery
+
+import trine.celery  # noqa: F401
+from tests.own_nodes import OwnNodes
+
+REDIS_PORT = 6399
+ROWS = {"ignored": "without results", "stored": "with results"}
+TURN_S_MAX = 120
+
+
+def count() -> None:
+    """The size of the file is the number of tasks that have run."""
+    with open(os.environ["BENCH_COUNTER"], "ab", buffering=0) as counter:
+        counter.write(b".")
+
+
+def make_app(broker: str, backend: str | None, **transport_options: object) -> Any:
+    made = Celery(broker=broker, backend=backend, broker_transport_options=transport_options)
+    for row in ROWS:
+        made.task(count, name=row, ignore_result=row == "ignored", shared=False)
+    return made
+
+
+def cpu_s(pid: int) -> float:
+    """The CPU time of a process and its descendants."""
+    total = 0.0
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        total += int((thread / "schedstat").read_text().split()[0]) / 1e9
+        total += sum(cpu_s(int(child)) for child in (thread / "children").read_text().split())
+    return total
+
+
+def start(stack: ExitStack, command: list[str], **variables: str) -> int:
+    process = subprocess.Popen(command, env={**os.environ, **variables}, cwd=Path(__file__).parent, stdout=subprocess.DEVNULL)
+    stack.enter_context(process)
+    stack.callback(process.terminate)
+    return process.pid
+
+
+def send(app: Any, row: str, tasks: int) -> float:
+    """Returns the median time of a call, in milliseconds."""
+    times = []
+    for _ in range(tasks):
+        begun = time.perf_counter()
+        app.tasks[row].delay()
+        times.append(time.perf_counter() - begun)
+    return statistics.median(times) * 1000
+
+
+class System:
+    def __init__(self, stack: ExitStack, name: str, url: str, folder: Path, concurrency: int) -> None:
+        self.name, self._app, self._counter = name, make_app(url, url), folder / f"{name}.count"
+        self._counter.touch()
+        command = [sys.executable, "-m", "celery", "--app=bench_celery", "worker", f"--concurrency={concurrency}", "--loglevel=ERROR"]
+        self._worker = start(stack, command, BENCH_URL=url, BENCH_COUNTER=str(self._counter))
+        send(self._app, "ignored", 1)
+        self._await_count(1)
+
+    def _await_count(self, wanted: int) -> int:
+        until = time.monotonic() + TURN_S_MAX
+        while (done := self._counter.stat().st_size) < wanted:
+            assert time.monotonic() < until, f"the worker on {self.name} has run {done} of {wanted} tasks"
+            time.sleep(0.005)
+        return done
+
+    def turn(self, row: str, tasks: int) -> dict[str, float]:
+        assert self._app.control.cancel_consumer("celery", reply=True, limit=1, timeout=30)
+        os.truncate(self._counter, 0)
+        delay_ms = send(self._app, row, tasks)
+        cpu_before_s = cpu_s(self._worker)
+        self._app.control.add_consumer("celery")
+        early = self._await_count(1)
+        begun = time.perf_counter()
+        self._await_count(tasks)
+        rate = (tasks - early) / (time.perf_counter() - begun)
+        return {"rate": rate, "cpu": (cpu_s(self._worker) - cpu_before_s) / tasks * 1e6, "delay": delay_ms}
+
+
+def measure(asked: argparse.Namespace) -> dict[tuple[str, str, str], list[float]]:
+    """The turns by figure, row and system."""
+    turns = defaultdict(list)
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        start(stack, ["redis-server", "--bind", "127.0.0.1", "--port", str(REDIS_PORT), "--save", "", "--dir", str(folder)])
+        nodes = OwnNodes(folder)
+        stack.callback(nodes.kill)
+        asyncio.run(nodes.start())
+        urls = {"Trine": f"trine://{nodes.endpoints.replace(',', '/')}", "Redis": f"redis://127.0.0.1:{REDIS_PORT}"}
+        systems = [System(stack, name, url, folder, asked.concurrency) for name, url in urls.items()]
+        confirms = {"RabbitMQ": False, "RabbitMQ with confirm_publish": True} if asked.rabbitmq else {}
+        rabbits = {name: make_app(asked.rabbitmq, None, confirm_publish=confirm) for name, confirm in confirms.items()}
+        for tasks in [asked.tasks // 4, *[asked.tasks] * asked.rounds]:
+            for row in ROWS:
+                for system in systems:
+                    for figure, value in system.turn(row, tasks).items():
+                        turns[figure, row, system.name].append(value)
+            for name, rabbit in rabbits.items():
+                rabbit.conf.task_default_queue = "trine-bench"
+                turns["delay", "ignored", name].append(send(rabbit, "ignored", tasks // 10))
+                rabbit.control.purge()
+            systems.reverse()
+    # The first round has warmed up.
+    return {key: values[1:] for key, values in turns.items()}
+
+
+def report(turns: dict[tuple[str, str, str], list[float]]) -> bool:
+    def cell(values: list[float], form: str = ",.0f") -> str:
+        return f"{statistics.median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
+
+    print("| tasks | a second on Trine | on Redis | times as many | worker's CPU per task on Trine, µs | on Redis |\n" + "| --- " * 6 + "|")
+    ratios = []
+    for row, label in ROWS.items():
+        ours, theirs = turns["rate", row, "Trine"], turns["rate", row, "Redis"]
+        ratios.append(statistics.median(ours) / statistics.median(theirs))
+        cpu = " | ".join(cell(turns["cpu", row, name]) for name in ("Trine", "Redis"))
+        print(f"| {label} | {cell(ours)} | {cell(theirs)} | {ratios[-1]:.2f} | {cpu} |")
+    print("\n| broker | task | one `delay()`, ms |\n| --- | --- | --- |")
+    for (figure, row, name), values in turns.items():
+        if figure == "delay":
+            print(f"| {name} | {ROWS[row]} | {cell(values, '.2f')} |")
+    return min(ratios) >= 1
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--tasks", type=int, default=2000, metavar="N", help="tasks in a turn [default: 2000]")
+    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="turns of each system in each row [default: 5]")
+    parser.add_argument("--concurrency", type=int, default=2, metavar="N", help="processes in the worker's pool [default: 2]")
+    parser.add_argument("--rabbitmq", metavar="URL", help="a RabbitMQ, in which it fills and purges the queue trine-bench")
+    arguments = parser.parse_args()
+    print(f"Python {sys.version.split()[0]}, Celery {version('celery')}; median (least to most) of {arguments.rounds} turns\n")
+    sys.exit(0 if report(measure(arguments)) else 1)
+else:
+    app = make_app(os.environ["BENCH_URL"], os.environ["BENCH_URL"])

@@ -1,0 +1,77 @@
+"""The Celery application of `with_celery`. Its tasks note their runs in a folder, and wait for files there."""
+
+from __future__ import annotations
+
+import ctypes
+import json
+import os
+import signal
+import time
+from pathlib import Path
+from typing import Any
+
+from celery import Celery, exceptions  # type: ignore[import-untyped]
+
+import trine.celery  # noqa: F401
+
+
+def note(task: Any, label: str) -> str:
+    with Path(task.app.conf.folder, "runs").open("a") as runs:
+        runs.write(f"{label}\n")
+    return label
+
+
+def gated(task: Any, label: str) -> str:
+    note(task, label)
+    while not Path(task.app.conf.folder, label).exists():
+        time.sleep(0.02)
+    note(task, f"{label} ended")
+    return label
+
+
+def hold_gil(task: Any, label: str) -> str:
+    """Opening the named pipe blocks until the test opens it too, and `PyDLL` keeps the GIL during a call."""
+    note(task, label)
+    ctypes.PyDLL(None).open(bytes(Path(task.app.conf.folder, label)), os.O_RDONLY)
+    return label
+
+
+def echo(task: Any, value: object) -> object:
+    return value
+
+
+def noise(task: Any, size: int) -> bytes:
+    return os.urandom(size)
+
+
+def fail(task: Any) -> None:
+    raise LookupError("no such order")
+
+
+def reject(task: Any) -> None:
+    raise exceptions.Reject("malformed", requeue=False)
+
+
+def retry(task: Any, countdown: float) -> int:
+    if task.request.retries < 2:
+        raise task.retry(countdown=countdown)
+    return int(task.request.retries)
+
+
+def die_once(task: Any) -> str:
+    if not task.request.delivery_info["redelivered"]:
+        os.kill(os.getpid(), signal.SIGKILL)
+    return "survived"
+
+
+def make(settings: dict[str, Any]) -> Any:
+    made = Celery(set_as_current=False)
+    made.conf.update(settings)
+    for function in (note, gated, hold_gil, echo, noise, fail, reject, retry, die_once):
+        made.task(function, name=function.__name__, bind=True, shared=False, acks_late=function not in (note, echo), reject_on_worker_lost=True)
+    return made
+
+
+if "SETTINGS_OF_TEST" in os.environ:
+    app = make(json.loads(os.environ["SETTINGS_OF_TEST"]))
+    app.set_default()

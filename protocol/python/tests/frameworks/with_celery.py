@@ -1,0 +1,321 @@
+"""`trine.celery`, with real workers."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import signal
+import subprocess
+import sys
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+
+import kombu
+from celery import Celery, chord, exceptions, group  # type: ignore[import-untyped]
+
+from tests.cluster import needs_nodes
+from tests.frameworks.celery_project import WAIT_S, Project, SecureNodes, kill, until
+from trine.celery.broker import Broker
+from trine.celery.chords import Chord
+from trine.errors import NoSuchQueue, OutcomeUnknown, TooLarge, Unauthenticated
+from trine.placement import Ring
+
+MIB = 1024 * 1024
+VISIBILITY_S = 3
+SHORT_VISIBILITY: dict[str, Any] = {"broker_transport_options": {"visibility_timeout": VISIBILITY_S}}
+# Nothing returns by its timeout during a test.
+LONG_VISIBILITY: dict[str, Any] = {"broker_transport_options": {"visibility_timeout": 86_400}}
+
+
+class Settings(unittest.TestCase):
+    def test_a_wrong_url_gets_the_right_form_and_hides_its_token(self) -> None:
+        tails = ["127.0.0.1:1,127.0.0.1:2", "127.0.0.1/0", "127.0.0.1:70000", "127.0.0.1?ssl=1", "127.0.0.1?priorities=up", "127.0.0.1?tls_dir=/no/such"]
+        for url in [*(f"trine://:secret@{tail}" for tail in tails), "trines://127.0.0.1", "trine://secret@127.0.0.1"]:
+            for use in (lambda app: app.backend, lambda app: app.connection().transport):
+                with self.subTest(url), self.assertRaisesRegex(exceptions.ImproperlyConfigured, "trine://node1:4101/node2") as raised:
+                    use(Celery(broker=url, backend=url, set_as_current=False))  # type: ignore[no-untyped-call]
+                self.assertNotIn("secret", str(raised.exception))
+
+    def test_settings_that_cannot_be_kept_are_refused(self) -> None:
+        cases = {"tls_dir": {"ssl": True}, "at least 1": {"transport_options": {"visibility_timeout": "1h"}}}
+        for hint, options in cases.items():
+            with self.assertRaisesRegex(exceptions.ImproperlyConfigured, hint):
+                kombu.Connection("trine://127.0.0.1", **options).create_transport()
+
+    def test_a_missing_extra_is_named(self) -> None:
+        program = "import sys; sys.modules['celery'] = None; import trine.celery"
+        ended = subprocess.run([sys.executable, "-B", "-c", program], capture_output=True, text=True, check=False)
+        self.assertIn("pip install 'trine[celery]'", ended.stderr)
+
+
+@needs_nodes
+class WithOneWorker(unittest.TestCase):
+    project: Project
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.project = Project(accept_content=["json", "pickle"], result_serializer="pickle")
+        cls.addClassCleanup(cls.project.close)
+        cls.project.start("--task-events", "--hostname=one@test")
+        cls.project.send("echo", 1).get(WAIT_S)
+
+    def test_canvas(self) -> None:
+        call = self.project.call
+        self.assertEqual((call("echo", 7) | call("echo"))().get(WAIT_S), 7)
+        self.assertEqual(group([call("echo", n) for n in range(5)])().get(WAIT_S), list(range(5)))
+        self.assertEqual(chord([call("echo", n) for n in range(30)], call("echo"))().get(WAIT_S), list(range(30)))
+        nested = chord([call("echo", 1), call("echo", 2) | group(call("echo"), call("echo"))], call("echo"))
+        self.assertEqual(nested().get(WAIT_S), [1, [2, 2]])
+
+    def test_a_failed_member_fails_its_chord(self) -> None:
+        call = self.project.call
+        callback = call("note", "callback", immutable=True).on_error(call("note", "errback", immutable=True))
+        result = chord([call("echo", 1), call("fail")], callback)()
+        self.assertRegex(repr(result.get(WAIT_S, propagate=False)), "ChordError.*no such order")
+        self.project.await_run("errback")
+        self.assertNotIn("callback", self.project.runs())
+
+    def test_a_retry_keeps_its_id_and_can_be_revoked(self) -> None:
+        self.assertEqual(self.project.send("retry", 0.1).get(WAIT_S), 2)
+        waiting = self.project.send("retry", 3600)
+        until(lambda: waiting.state == "RETRY")
+        waiting.revoke()
+        self.assertEqual(self.project.line().delayed, 0)
+        self.assertRaises(exceptions.TaskRevokedError, waiting.get, WAIT_S)
+
+    def test_what_cannot_run_is_dead(self) -> None:
+        project = self.project
+        project.send("reject")
+        project.send("misspelt")
+        project.queue.send("foreign")
+        with project.app.producer_or_acquire() as producer:
+            producer.publish("{", routing_key="celery", content_type="application/json", content_encoding="utf-8", headers={"task": "echo", "id": "1"})
+        until(lambda: project.line().dead == 4)
+        reasons = "\n".join(message.reason for message in project.queue.peek("Dead"))
+        self.assertRegex(reasons, "^rejected by.*\nunknown task 'misspelt'\nnot a message of trine.celery.*\nDecodeError")
+
+    def test_the_task_of_a_killed_child_runs_again(self) -> None:
+        self.assertEqual(self.project.send("die_once").get(WAIT_S), "survived")
+
+    def test_large_messages_and_results(self) -> None:
+        project = self.project
+        for value in (os.urandom(MIB - 8192), bytes(3 * MIB)):
+            self.assertTrue(project.send("echo", value, serializer="pickle").get(WAIT_S) == value)
+        with self.assertRaisesRegex(TooLarge, "send its address"):
+            project.send("echo", os.urandom(MIB), serializer="pickle")
+        result = project.send("noise", 2 * MIB)
+        self.assertEqual(len(result.get(WAIT_S)), 2 * MIB)
+        result.forget()
+        self.assertEqual(list(project.t.cache.keys(f"{project.prefix}celery-task-meta-{result.id}")), [])
+
+    def test_inspect_and_events(self) -> None:
+        project, events = self.project, list[dict[str, Any]]()
+        with project.app.connection() as connection:
+            receiver = project.app.events.Receiver(connection, handlers={"*": events.append}, routing_key="task.#")
+            with receiver.consumer_context(wakeup=False) as (listening, *_):
+                result = project.send("gated", "watched")
+                project.await_run("watched")
+                inspect = project.app.control.inspect(["one@test"], timeout=WAIT_S)
+                until(lambda: [task["id"] for task in inspect.active()["one@test"]] == [result.id])
+                project.open_gate("watched")
+                while len(own := [event["type"] for event in events if event["uuid"] == result.id]) < 3:
+                    listening.drain_events(timeout=WAIT_S)
+        self.assertEqual(own, ["task-received", "task-started", "task-succeeded"])
+
+    def test_a_forked_producer_and_its_parent_both_work(self) -> None:
+        def works() -> bool:
+            return bool(self.project.app.control.ping(["one@test"], timeout=WAIT_S) and self.project.send("echo", 1).get(WAIT_S))
+
+        self.assertTrue(works())
+        child = os.fork()
+        if not child:
+            try:
+                os._exit(0 if works() else 1)
+            finally:
+                os._exit(2)
+        self.assertEqual(os.waitpid(child, 0)[1], 0)
+        self.assertTrue(works())
+
+
+@needs_nodes
+class OwnProject(unittest.TestCase):
+    def project(self, *args: Any, **settings: Any) -> Project:
+        project = Project(*args, **settings)
+        self.addCleanup(project.close)
+        return project
+
+
+class WithoutWorker(OwnProject):
+    def test_a_result_expires_and_a_success_is_final(self) -> None:
+        project = self.project(result_expires=600)
+        backend = project.app.backend
+        backend.store_result("id", {"done": 1}, "PROGRESS")
+        seen = []
+
+        def finish(meta: dict[str, Any]) -> None:
+            seen.append(meta["status"])
+            backend.mark_as_done("id", 5)
+
+        self.assertEqual(project.app.AsyncResult("id").get(WAIT_S, on_message=finish), 5)
+        self.assertEqual(seen, ["PROGRESS", "SUCCESS"])
+        backend.mark_as_failure("id", ValueError())
+        self.assertEqual(pickle.loads(pickle.dumps(backend)).get_state("id"), "SUCCESS")
+        self.assertTrue(0 < (project.t.cache.ttl(f"{project.prefix}celery-task-meta-id") or 0) <= 600)
+        self.assertRaises(exceptions.TimeoutError, project.app.AsyncResult("other").get, 0.01)
+
+    def test_a_chord_counts_each_member_once_and_calls_back_once(self) -> None:
+        project = self.project()
+        backend = project.app.backend
+
+        def finish(index: int) -> None:
+            request = SimpleNamespace(id=f"member {index}", group="group", group_index=index, chord=project.call("echo"))
+            backend.on_chord_part_return(request, "SUCCESS", index)
+
+        backend.set_chord_size("group", 2)
+        backend.add_to_chord("group", SimpleNamespace(id="member 2"))
+        for index in (1, 1, 1, 0, 0):
+            finish(index)
+        self.assertEqual(project.line().ready, 0)
+        with patch.object(Chord, "remove", side_effect=RuntimeError("dies after the send")):
+            self.assertRaises(RuntimeError, finish, 2)
+        with ThreadPoolExecutor(6) as threads:
+            list(threads.map(finish, [0, 1, 2] * 2))
+        (callback,) = project.queue.peek()
+        self.assertIn("[[[0, 1, 2]]", callback.text)
+
+    def test_a_send_whose_answer_is_lost_is_stored_once(self) -> None:
+        project, publish, attempts = self.project(), Broker.publish, []
+
+        async def lose_first_answer(*args: Any) -> None:
+            await publish(*args)
+            attempts.append(args)
+            if len(attempts) == 1:
+                raise OutcomeUnknown("cut off")
+
+        with patch.object(Broker, "publish", lose_first_answer):
+            project.send("echo", 1)
+        self.assertEqual((len(attempts), project.line().ready), (2, 1))
+
+    def test_priorities_in_either_order(self) -> None:
+        for query, order in (("", [9, 3, 0]), ("&priorities=redis", [0, 3, 9])):
+            project = self.project(query=query)
+            for priority in (3, 0, 9):
+                project.send("echo", priority, priority=priority)
+            with project.app.connection() as connection:
+                self.assertEqual([connection.default_channel.basic_get("celery").payload[0][0] for _ in order], order)
+            self.assertEqual(project.app.control.purge(), 3)
+
+    def test_exchanges_route_by_the_bindings_of_other_connections(self) -> None:
+        project = self.project()
+        with project.app.connection() as connection:
+            kombu.Queue("celery", kombu.Exchange("orders", "topic"), "*.paid.#")(connection).declare()
+        with project.app.connection() as connection:
+            connection.Producer().publish(1, "eu.paid", exchange="orders", headers={"task": "echo"})
+            with self.assertRaisesRegex(NoSuchQueue, "no queue is bound"):
+                connection.Producer().publish(2, "eu.sent", exchange="orders", headers={"task": "echo"})
+        self.assertEqual(project.line().ready, 1)
+
+    def test_searches_find_a_task_by_its_name(self) -> None:
+        project = self.project()
+        project.send("note", "other")
+        project.send("echo", b"\xff", serializer="pickle")
+        command = [os.environ["TRINE"], "queue", "search", project.queue.name, "--task=echo", "--json"]
+        found = subprocess.check_output(command, env={"TRINE_ENDPOINTS": os.environ["TRINE_ADDRESSES"]}, text=True)
+        self.assertEqual((found.count('"task":"echo"'), found.count('"task":"note"')), (1, 0))
+
+
+class Lifetimes(OwnProject):
+    def test_a_task_and_a_countdown_of_three_visibility_timeouts_run_once(self) -> None:
+        projects = {pool: self.project(**SHORT_VISIBILITY) for pool in ("prefork", "threads", "gevent", "solo")}
+        gil = projects["solo"].folder / "long"
+        os.mkfifo(gil)
+        for pool, project in projects.items():
+            # With one allowed delivery, a message whose timeout ends is dead.
+            project.queue.declare(max_deliveries=1)
+            project.send("hold_gil" if pool == "solo" else "gated", "long")
+            project.start(f"--pool={pool}")
+        for project in projects.values():
+            project.await_run("long")
+        countdowns = [projects[pool].send("note", "later", countdown=3 * VISIBILITY_S) for pool in ("prefork", "threads", "gevent")]
+        for countdown in countdowns:
+            countdown.get(WAIT_S)
+        for pool, project in projects.items():
+            with self.subTest(pool):
+                self.assertEqual(project.line().dead, 0)
+                os.close(os.open(project.folder / "long", os.O_WRONLY | os.O_CREAT))
+                project.await_empty()
+                self.assertEqual(project.runs(), ["long"] if pool == "solo" else ["long", "later", "long ended"])
+
+    def test_a_shutdown_uses_no_attempts(self) -> None:
+        projects = {stop: self.project(**LONG_VISIBILITY) for stop in (signal.SIGTERM, signal.SIGQUIT)}
+        workers = {stop: project.start("--concurrency=1") for stop, project in projects.items()}
+        for stop, project in projects.items():
+            project.queue.declare(max_deliveries=1)
+            for label in "abcdef":
+                project.send("gated", label)
+            project.await_run("a")
+            until(lambda: project.line().in_flight == 4)  # noqa: B023
+            workers[stop].send_signal(stop)
+        warm, cold = projects.values()
+        until(lambda: "Warm shutdown" in warm.log())
+        warm.open_gate("a")
+        for worker in workers.values():
+            worker.wait(WAIT_S)
+        self.assertEqual((warm.line().ready, warm.line().in_flight, warm.runs()), (5, 0, ["a", "a ended"]))
+        self.assertEqual((cold.line().ready, cold.line().in_flight, cold.runs()), (6, 0, ["a"]))
+
+    def test_a_worker_starts_on_a_backlog_and_is_killed(self) -> None:
+        project = self.project(worker_prefetch_multiplier=1, **SHORT_VISIBILITY)
+        member = project.call("note", "revoked", countdown=3600, task_id="member")
+        callback = chord([member, project.call("echo", 1)], project.call("echo"))()
+        self.assertEqual(project.line().delayed, 1)
+        project.app.control.revoke("member")
+        self.assertEqual(project.line().delayed, 0)
+        for queue in ["celery"] * 40 + ["other"] * 40:
+            project.send("note", queue, queue=queue)
+        worker = project.start("--pool=threads", "--concurrency=1", "--queues=celery,other")
+
+        self.assertRegex(repr(callback.get(WAIT_S, propagate=False)), "ChordError.*TaskRevokedError")
+        until(lambda: len(project.runs()) == 80)
+        self.assertEqual(set(project.runs()[:40]), {"celery", "other"}, "the queues take turns")
+
+        project.queue.pause()
+        for task in ["note"] * 40 + ["gated"] * 10:
+            project.send(task, task)
+        project.queue.resume()
+        project.await_run("gated")
+        until(lambda: project.line().in_flight == 1)  # What it has taken ahead goes back.
+        kill(worker)
+        until(lambda: project.line().ready == 10)
+
+    def test_a_worker_with_tls_and_a_token_outlasts_a_failover_and_an_outage(self) -> None:
+        nodes = SecureNodes()
+        self.addCleanup(nodes.close)
+        nodes.start(*nodes.NAMES)
+        project = self.project(nodes.endpoints, nodes.token, nodes.ca, **SHORT_VISIBILITY)
+        until(lambda: project.t.status().level >= 5)
+        project.start()
+        chain = (project.call("gated", "first") | project.call("note", "second", immutable=True))()
+        project.await_run("first")
+        inspect = project.app.control.inspect(limit=1, timeout=WAIT_S)
+        shown = f"{inspect.stats()} {inspect.conf()} {project.log()}"
+        self.assertIn("result_backend", shown)
+        self.assertNotIn(nodes.token, shown)
+        with self.assertRaises(Unauthenticated):
+            kombu.Connection(project.url.replace(nodes.token, "wrong")).connect()
+
+        groups = project.t.status().groups
+        nodes.kill(groups[Ring(len(groups)).group("queue", project.queue.name)].leader or "node1")
+        project.send("note", "failover").get(WAIT_S)
+
+        nodes.kill(*nodes.NAMES)
+        project.open_gate("first")
+        self.assertRaises(exceptions.OperationalError, project.send, "note", "refused")
+        until(lambda: "waiting for the cluster" in project.log())
+        nodes.start(*nodes.NAMES)
+        self.assertEqual(project.app.AsyncResult(chain.id).get(WAIT_S), "second")
+        project.await_empty()
+        self.assertEqual(project.runs(), ["first", "failover", "first ended", "second"])
