@@ -75,11 +75,11 @@ def send(app: Any, row: str, tasks: int) -> float:
 
 
 class System:
-    def __init__(self, stack: ExitStack, name: str, url: str, folder: Path, concurrency: int) -> None:
+    def __init__(self, stack: ExitStack, name: str, url: str, servers: list[int], folder: Path, concurrency: int) -> None:
         self.name, self._app, self._counter = name, make_app(url, url), folder / f"{name}.count"
         self._counter.touch()
         command = [sys.executable, "-m", "celery", "--app=bench_celery", "worker", f"--concurrency={concurrency}", "--loglevel=ERROR"]
-        self._worker = start(stack, command, BENCH_URL=url, BENCH_COUNTER=str(self._counter))
+        self._processes = [*servers, start(stack, command, BENCH_URL=url, BENCH_COUNTER=str(self._counter))]
         send(self._app, "ignored", 1)
         self._await_count(1)
 
@@ -94,13 +94,13 @@ class System:
         assert self._app.control.cancel_consumer("celery", reply=True, limit=1, timeout=30)
         os.truncate(self._counter, 0)
         delay_ms = send(self._app, row, tasks)
-        cpu_before_s = cpu_s(self._worker)
+        cpu_before_s = sum(map(cpu_s, self._processes))
         self._app.control.add_consumer("celery")
         early = self._await_count(1)
         begun = time.perf_counter()
         self._await_count(tasks)
         rate = (tasks - early) / (time.perf_counter() - begun)
-        return {"rate": rate, "cpu": (cpu_s(self._worker) - cpu_before_s) / tasks * 1e6, "delay": delay_ms}
+        return {"rate": rate, "cpu": (sum(map(cpu_s, self._processes)) - cpu_before_s) / tasks * 1e6, "delay": delay_ms}
 
 
 def measure(asked: argparse.Namespace) -> dict[tuple[str, str, str], list[float]]:
@@ -108,12 +108,13 @@ def measure(asked: argparse.Namespace) -> dict[tuple[str, str, str], list[float]
     turns = defaultdict(list)
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        start(stack, ["redis-server", "--bind", "127.0.0.1", "--port", str(REDIS_PORT), "--save", "", "--dir", str(folder)])
+        redis = start(stack, ["redis-server", "--bind", "127.0.0.1", "--port", str(REDIS_PORT), "--save", "", "--dir", str(folder)])
         nodes = OwnNodes(folder)
         stack.callback(nodes.kill)
         asyncio.run(nodes.start())
         urls = {"Trine": f"trine://{nodes.endpoints.replace(',', '/')}", "Redis": f"redis://127.0.0.1:{REDIS_PORT}"}
-        systems = [System(stack, name, url, folder, asked.concurrency) for name, url in urls.items()]
+        servers = {"Trine": [node.pid for node in nodes._processes.values()], "Redis": [redis]}
+        systems = [System(stack, name, url, servers[name], folder, asked.concurrency) for name, url in urls.items()]
         confirms = {"RabbitMQ": False, "RabbitMQ with confirm_publish": True} if asked.rabbitmq else {}
         rabbits = {name: make_app(asked.rabbitmq, None, confirm_publish=confirm) for name, confirm in confirms.items()}
         for tasks in [asked.tasks // 4, *[asked.tasks] * asked.rounds]:
@@ -134,7 +135,7 @@ def report(turns: dict[tuple[str, str, str], list[float]]) -> bool:
     def cell(values: list[float], form: str = ",.0f") -> str:
         return f"{statistics.median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
 
-    print("| tasks | a second on Trine | on Redis | times as many | worker's CPU per task on Trine, µs | on Redis |\n" + "| --- " * 6 + "|")
+    print("| tasks | a second on Trine | on Redis | times as many | CPU of worker and servers per task on Trine, µs | on Redis |\n" + "| --- " * 6 + "|")
     ratios = []
     for row, label in ROWS.items():
         ours, theirs = turns["rate", row, "Trine"], turns["rate", row, "Redis"]

@@ -21,6 +21,7 @@ import trine.sync
 from tests.cluster import ADDRESSES
 from tests.frameworks import celery_app
 from trine.celery.process import caller_of
+from trine.celery.shortcut import shortcut_of
 from trine.celery.url import parse
 from trine.portal import PORTAL
 
@@ -46,6 +47,7 @@ class Project(ExitStack):
         self.url = f"trine://{token and f':{token}@'}{addresses.replace(',', '/')}?prefix={self.prefix}{tls_dir and f'&tls_dir={tls_dir}'}{query}"
         self._settings = {"broker_url": self.url, "result_backend": self.url, "folder": str(self.folder), **settings}
         self.callback(lambda: PORTAL.wait(caller_of(parse(self.url)).close()))
+        self.callback(shortcut_of(parse(self.url)).close)
         self.app = self.enter_context(celery_app.make(self._settings))
         self.t = self.enter_context(trine.sync.connect(addresses, credentials=token, tls_dir=tls_dir, deadline=WAIT_S))
         self.queue = self.t.queue(f"{self.prefix}celery")
@@ -95,7 +97,7 @@ def kill(worker: subprocess.Popen[bytes]) -> None:
 
 
 class SecureNodes(ExitStack):
-    """Three nodes with TLS, and an identity that has the permissions which the manual lists."""
+    """Three nodes with TLS, a small cache, and an identity that has the permissions which the manual lists."""
 
     NAMES = ("node1", "node2", "node3")
 
@@ -131,7 +133,7 @@ class SecureNodes(ExitStack):
         members = [f"--member={name},{','.join(addresses)}" for name, addresses in self._addresses.items()]
         for name in names:
             security = [f"--tls-dir={name}.pem", "--tls-peer=demand", "--tls-client=demand", "--access=access.toml"]
-            command = [os.environ["TRINE"], "serve", f"--node={name}", f"--data-dir={name}", "--cluster-id=ce1e", *members, *security]
+            command = [os.environ["TRINE"], "serve", f"--node={name}", f"--data-dir={name}", "--cluster-id=ce1e", "--cache-mb=2", *members, *security]
             node = subprocess.Popen(command, cwd=self._folder, env={}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             self._processes[name] = self.enter_context(node)
             self.callback(node.kill)

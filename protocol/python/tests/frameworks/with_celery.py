@@ -15,13 +15,21 @@ from unittest.mock import patch
 
 import kombu
 from celery import Celery, chord, exceptions, group  # type: ignore[import-untyped]
+from kombu.common import Broadcast
 
 from tests.cluster import needs_nodes
 from tests.frameworks.celery_project import WAIT_S, Project, SecureNodes, kill, until
 from trine.celery.broker import Broker
 from trine.celery.chords import Chord
+from trine.celery.leases import Leases
+from trine.celery.process import caller_of
+from trine.celery.shortcut import shortcut_of
+from trine.celery.url import parse
 from trine.errors import NoSuchQueue, OutcomeUnknown, TooLarge, Unauthenticated
+from trine.jobs import Queue
 from trine.placement import Ring
+from trine.portal import PORTAL
+from trine.wire import ShowQueue
 
 MIB = 1024 * 1024
 VISIBILITY_S = 3
@@ -40,7 +48,7 @@ class Settings(unittest.TestCase):
                 self.assertNotIn("secret", str(raised.exception))
 
     def test_settings_that_cannot_be_kept_are_refused(self) -> None:
-        cases = {"tls_dir": {"ssl": True}, "at least 1": {"transport_options": {"visibility_timeout": "1h"}}}
+        cases: dict[str, Any] = {"tls_dir": {"ssl": True}, "at least 1": {"transport_options": {"visibility_timeout": "1h"}}}
         for hint, options in cases.items():
             with self.assertRaisesRegex(exceptions.ImproperlyConfigured, hint):
                 kombu.Connection("trine://127.0.0.1", **options).create_transport()
@@ -199,6 +207,23 @@ class WithoutWorker(OwnProject):
             project.send("echo", 1)
         self.assertEqual((len(attempts), project.line().ready), (2, 1))
 
+    def test_a_finished_task_that_comes_back_to_its_worker_does_not_run_again(self) -> None:
+        project = self.project()
+        project.send("echo", 1)
+        caller = caller_of(parse(project.url))
+
+        async def come_back() -> None:
+            leases, queue = Leases(caller), Queue(caller, project.queue.name)
+            (held,) = leases.add(await queue.get_many(1, visibility=0.001))
+            # After an outage, the next delivery can be on its way while the acknowledgement is refused.
+            again = await queue.get_many(1, wait=WAIT_S, visibility=3600)
+            held.outcome = "ack"
+            await leases.report([held])
+            self.assertEqual(leases.add(again), [])
+
+        PORTAL.wait(come_back())
+        project.await_empty()
+
     def test_priorities_in_either_order(self) -> None:
         for query, order in (("", [9, 3, 0]), ("&priorities=redis", [0, 3, 9])):
             project = self.project(query=query)
@@ -217,6 +242,26 @@ class WithoutWorker(OwnProject):
             with self.assertRaisesRegex(NoSuchQueue, "no queue is bound"):
                 connection.Producer().publish(2, "eu.sent", exchange="orders", headers={"task": "echo"})
         self.assertEqual(project.line().ready, 1)
+
+    def test_a_broadcast_task_reaches_each_consumer(self) -> None:
+        project, got = self.project(), list[object]()
+        with project.app.connection() as connection:
+            for _ in range(2):
+                connection.Consumer([Broadcast("all")], callbacks=[lambda body, _: got.append(body[0])]).consume()
+            project.send("echo", 1, queue=Broadcast("all"))
+            while len(got) < 2:
+                connection.drain_events(timeout=WAIT_S)
+        self.assertEqual(got, [[1], [1]])
+
+    def test_a_queue_with_partitions(self) -> None:
+        project = self.project()
+        project.queue.declare(partitions=2)
+        project.send("echo", 0, countdown=3600).revoke()
+        for number in range(1, 30):
+            project.send("echo", number)
+        with project.app.connection() as connection, connection.SimpleQueue("celery") as queue:
+            self.assertEqual(sorted(queue.get(timeout=WAIT_S).payload[0][0] for _ in range(30)), list(range(30)))
+        self.assertEqual(project.queue.peek("Delayed"), [])
 
     def test_searches_find_a_task_by_its_name(self) -> None:
         project = self.project()
@@ -307,6 +352,14 @@ class Lifetimes(OwnProject):
         with self.assertRaises(Unauthenticated):
             kombu.Connection(project.url.replace(nodes.token, "wrong")).connect()
 
+        backend = project.app.backend
+        backend.mark_as_done("kept", 1)
+        for number in range(40):
+            project.t.cache.set(f"{project.prefix}{number}", bytes(MIB // 8), evictable=True)
+        self.assertEqual(backend.get_state("kept"), "SUCCESS", "a full cache evicts no result")
+
+        # The next send finds the shortcut's socket to a dead leader.
+        until(lambda: shortcut_of(parse(project.url)).attempt(ShowQueue(project.queue.name)))
         groups = project.t.status().groups
         nodes.kill(groups[Ring(len(groups)).group("queue", project.queue.name)].leader or "node1")
         project.send("note", "failover").get(WAIT_S)

@@ -14,12 +14,14 @@ from celery import exceptions, states  # type: ignore[import-untyped]
 from celery.backends.base import KeyValueStoreBackend  # type: ignore[import-untyped]
 from celery.result import GroupResult, allow_join_result  # type: ignore[import-untyped]
 
+from .. import wire
 from ..errors import ConditionFailed, NotDone, Unknown
 from ..portal import PORTAL
 from .channel import SEND_IDS
 from .chords import Chord, Complete
 from .process import LOG, RETRY_S, caller_of, run
-from .store import Store
+from .shortcut import shortcut_of
+from .store import Store, write_request
 from .url import parse, with_token
 
 A = TypeVar("A")
@@ -44,6 +46,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         self.chord_keyprefix: Any = f"{self._url.prefix}celery-chord:"
         super().__init__(app, url=url, **options)
         self._store = Store(caller_of(self._url))
+        self._last_stored = ""
 
     def __reduce__(self) -> Any:
         return super().__reduce__((), {"url": self.url, "expires": self.expires})
@@ -80,19 +83,31 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
         meta["task_id"] = task_id
         key, value = self.get_key_for_task(task_id).decode(), _bytes(self.encode(meta))
-        only_if: Any = "Absent"
-        replaced = None
+        is_update = task_id == self._last_stored
+        self._last_stored = task_id
+        if is_update or not self._create(key, value):
+            self._replace_unless_successful(key, value)
+        return result
+
+    def _create(self, key: str, value: bytes) -> bool:
+        if len(value) <= wire.VALUE_BYTES_MAX and shortcut_of(self._url).attempt(write_request(key, value, self._ttl_s, "Absent")):
+            return True
+        try:
+            self._run(self._store.put, key, value, self._ttl_s, "Absent")
+        except ConditionFailed:
+            return False
+        return True
+
+    def _replace_unless_successful(self, key: str, value: bytes) -> None:
         while True:
-            with suppress(ConditionFailed):
-                self._run(self._store.put, key, value, self._ttl_s, only_if)
-                if replaced:
-                    self._run(self._store.delete_parts, replaced)
-                return result
             got = self._run(self._store.cache.read, key)
             earlier = self._run(self._store.whole, got.value)
             if earlier and self.decode(earlier)["status"] == states.SUCCESS:
-                return result
-            replaced, only_if = got.value, "Absent" if got.value is None else got.version
+                return
+            with suppress(ConditionFailed):
+                self._run(self._store.put, key, value, self._ttl_s, "Absent" if got.value is None else got.version)
+                self._run(self._store.delete_parts, got.value)
+                return
 
     # Waiting.
 

@@ -1,4 +1,4 @@
-"""Where a message goes. Everything here runs in the client's event loop, and is safe to repeat.
+"""Where a message goes. Everything here is safe to repeat.
 
 | in kombu | in Trine, after the prefix |
 | --- | --- |
@@ -30,6 +30,7 @@ from ..jobs.state import One
 from ..topics import Topic
 from .envelope import Envelope
 from .process import caller_of
+from .shortcut import shortcut_of
 from .url import Url
 
 # How long a control command, its reply or an event waits for a reader. Celery gives its control queues the same time.
@@ -98,6 +99,13 @@ class Broker:
 
     async def _bindings(self, exchange: str) -> list[Binding]:
         return _bindings_in(await self._cache.get(self._bindings_key(exchange)))
+
+    def try_publish(self, message: Envelope, body: bytes, send_id: str) -> bool:
+        """Runs in the caller's thread. Returns False if the message has to go through `publish`."""
+        if message.exchange or message.headers.get("eta"):
+            return False
+        options = wire.EnqueueOptions(self._priority(message), dedup_id=send_id)
+        return shortcut_of(self.url).attempt(wire.Enqueue(self.url.prefix + message.routing_key, body, None, options))
 
     async def publish(self, message: Envelope, body: bytes, send_id: str) -> None:
         """send_id: The same for each attempt to send this message."""

@@ -151,7 +151,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             return
         if revoked := _revoked_by(message):
             self.connection.run(partial(self._broker.revoke, revoked))
-        self.connection.run(partial(self._broker.publish, message, body, send_id))
+        if not self._broker.try_publish(message, body, send_id):
+            self.connection.run(partial(self._broker.publish, message, body, send_id))
 
     # Receiving.
 

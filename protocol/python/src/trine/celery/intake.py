@@ -37,11 +37,11 @@ from .keeper import CHECK_S, Keeper
 from .leases import Held, Leases, Outcome
 from .process import LOG, RETRY_S, WORKER, client_loop
 
-AHEAD_S = 0.1
+AHEAD_S = 0.2
 # A worker that finishes fewer messages in that time takes none ahead.
-AHEAD_MIN = 8
+AHEAD_MIN = 10
 # How long such a quick worker gathers acknowledgements.
-GATHER_S = 0.02
+GATHER_S = 0.05
 WAKE_S_MIN = 0.002
 REFUSED_RETRY_S = 5.0
 

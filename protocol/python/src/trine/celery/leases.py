@@ -13,11 +13,14 @@ from ..client import Caller
 from ..clock import lease_time
 from ..errors import NotInFlight, StaleReceipt, TrineError
 from ..jobs import Job
+from ..jobs.batches import errors_of
 from ..jobs.reasons import cut
 from .keeper import Keeper, Lease, by_queue, renew
 from .process import LOG, through_outage
 
 Outcome = Literal["ack", "give back", "requeue", "reject"]
+
+TOO_LATE_MAX = 10_000
 
 
 @dataclass(eq=False)
@@ -33,6 +36,7 @@ class Leases:
         self._caller = caller
         self.keeper: Keeper | None = None
         self.held: dict[tuple[str, int], Held] = {}
+        self._acked_too_late: dict[tuple[str, int], None] = {}
 
     def add(self, jobs: Sequence[Job]) -> list[Held]:
         """Returns the messages that are new to this channel."""
@@ -45,7 +49,11 @@ class Leases:
             else:
                 held = Held(job.queue, job.id, job.token, job.claim.visibility_ms, job.claim.taken, False, job.body, job.attempt > 1)
                 self.held[held.key] = held
-                new.append(held)
+                if held.key in self._acked_too_late:
+                    held.outcome = "ack"
+                    self._caller.spawn(self.report([held]))
+                else:
+                    new.append(held)
             changed.append(held)
         if self.keeper:
             self.keeper.add(changed)
@@ -78,6 +86,12 @@ class Leases:
         if self.keeper:
             self.keeper.remove(part)
 
+    def _note_too_late(self, finished: Sequence[Held]) -> None:
+        """Their next delivery may be on its way to this very channel."""
+        self._acked_too_late.update((held.key, None) for held in finished)
+        while len(self._acked_too_late) > TOO_LATE_MAX:
+            del self._acked_too_late[next(iter(self._acked_too_late))]
+
     async def _send(self, part: Sequence[Held]) -> None:
         queue, outcome = part[0].queue, part[0].outcome
         if outcome == "give back":
@@ -86,7 +100,8 @@ class Leases:
             sent: list[wire.Receipt] = []
             # `add` may replace a receipt while the request is on its way.
             while (receipts := [held.receipt for held in part]) != sent:
-                await self._caller.call(wire.AckBatch(queue, receipts))
+                acked = await self._caller.call(wire.AckBatch(queue, receipts))
+                self._note_too_late([part[index] for index, error in errors_of(acked.refused).items() if isinstance(error, StaleReceipt)])
                 sent = receipts
         else:
             for held in part:

@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from typing import Any
 
 from .. import wire
-from ..batches import write_all
 from ..cache import Cache
 from ..client import Caller
 from ..errors import Refused
@@ -25,6 +24,12 @@ IN_PARTS = b"\0trine-parts\0"
 
 def _parts_of(stored: bytes | None) -> list[str]:
     return list(json.loads(stored.removeprefix(IN_PARTS))) if stored and stored.startswith(IN_PARTS) else []
+
+
+def write_request(key: str, value: bytes, ttl_s: float, only_if: Any) -> wire.WriteKeys:
+    """Unlike a `Put`, this leaves no copy in a node's cache. It is atomic so that a refusal is the error of the whole request."""
+    put = wire.Put(key, value, condition(only_if), min(ms(ttl_s), wire.TTL_MS_MAX), through=True)
+    return wire.WriteKeys([{"Put": put}], atomic=True, evictable=False)
 
 
 class Store:
@@ -41,10 +46,8 @@ class Store:
                 parts.append(f"{key} part {name} {len(parts)}")
                 await self.put(parts[-1], value[start : start + wire.VALUE_BYTES_MAX], ttl_s)
             value = IN_PARTS + json.dumps(parts).encode()
-        put = wire.Put(key, value, condition(only_if), min(ms(ttl_s), wire.TTL_MS_MAX), through=True)
         try:
-            # Unlike a `Put`, this goes straight to the leader and leaves no copy in a node's cache.
-            await write_all(self.caller, [put])
+            await self.caller.call(write_request(key, value, ttl_s, only_if), anywhere=True)
         except Refused:
             await self.cache.delete_many(parts)
             raise
