@@ -158,7 +158,7 @@ async fn a_job_stops_although_the_report_of_its_keeper_is_lost() {
 
     terminal.types("fg\nagain\n");
     terminal.shows("continued again");
-    kill_process(keeper, Signal::CONT).unwrap();
+    // The front has passed SIGCONT on to the keeper, which ends with its command.
     assert!(!terminal.shows("ready> ").contains("Stopped"));
     assert!(!is_held(&node, "a"));
 }
