@@ -151,7 +151,7 @@ def report(turns: dict[tuple[str, str, str], list[float]]) -> bool:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--tasks", type=int, default=2000, metavar="N", help="tasks in a turn [default: 2000]")
+    parser.add_argument("--tasks", type=int, default=1000, metavar="N", help="tasks in a turn [default: 1000]")
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="turns of each system in each row [default: 5]")
     parser.add_argument("--concurrency", type=int, default=2, metavar="N", help="processes in the worker's pool [default: 2]")
     parser.add_argument("--rabbitmq", metavar="URL", help="a RabbitMQ, in which it fills and purges the queue trine-bench")
