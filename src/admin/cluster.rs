@@ -16,7 +16,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use trine_protocol::client::Client;
-use trine_protocol::cluster::{NewNode, NodeStanding, NodeStatus, Reshape, Reshaping, Role};
+use trine_protocol::cluster::{NewNode, NodeStatus, Reshape, Reshaping, Role};
 use trine_protocol::operations::ask;
 use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
@@ -239,9 +239,12 @@ impl Wait {
 
     /// Waits until a node holds no replica and no longer runs, and then removes it from the list.
     async fn until_gone(&self, client: &Client, node: &str, version: u64) -> Result<Departure, Failure> {
-        let has_exited = |answers: &Answers| match answers.get(node) {
-            Some(Ok(_)) => Err(format!("{node} to write back its data and exit")),
-            _ => Ok(()),
+        let has_exited = |answers: &Answers| {
+            has_left_groups(answers, node)?;
+            match answers.get(node) {
+                Some(Ok(_)) => Err(format!("{node} to write back its data and exit")),
+                _ => Ok(()),
+            }
         };
         // The keys come first, because the command cannot be repeated once the node is forgotten.
         let departure = self.until_released(client, node, version, &has_exited, false).await?;
@@ -433,11 +436,16 @@ fn settled(answers: &Answers, version: u64, moving: Option<u32>) -> Result<(), S
         if !view.change.is_empty() && moving != Some(view.group) {
             return Err(format!("group {group}: {}", view.change));
         }
-        let leaving = status.nodes.iter().filter(|node| node.standing == NodeStanding::Leaving);
-        let holds =
-            |name: &str| view.voters.iter().chain(&view.learners).any(|replica| majority::node_of(replica) == name);
-        if let Some(node) = leaving.map(|node| &node.node).find(|name| holds(name)) {
-            return Err(format!("group {group} to leave {node}, for which another node needs enough disk and memory"));
+    }
+    Ok(())
+}
+
+/// Checks that no leader has a replica on this node.
+fn has_left_groups(answers: &Answers, node: &str) -> Result<(), String> {
+    let views = answers.values().flatten().flat_map(|status| &status.groups);
+    for view in views.filter(|view| view.role == Role::Leader) {
+        if view.voters.iter().chain(&view.learners).any(|replica| majority::node_of(replica) == node) {
+            return Err(format!("group {} to leave {node}: see `trine cluster plan`", view.group));
         }
     }
     Ok(())

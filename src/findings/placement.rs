@@ -11,6 +11,7 @@ use super::{Check, Finding};
 
 /// A finding names at most so many groups.
 const GROUPS_NAMED_MAX: usize = 12;
+const MAKE_ROOM: &str = "add a node, give one more disk or memory, or let the backlog shrink";
 
 /// The placement as a node knows it. Empty if the node does not tell: other rules report one that is old or away.
 pub(crate) async fn show(node: &dyn Call) -> PlacementShown {
@@ -21,9 +22,16 @@ pub(crate) fn findings(shown: &PlacementShown) -> Vec<Finding> {
     let mut all = Vec::from_iter(missing_copies(shown));
     all.extend(critical_zones(shown));
     all.extend(
-        [missing_zones(shown), idle_nodes(shown), moving(shown), paused(shown), maintenance(shown)]
-            .into_iter()
-            .flatten(),
+        [
+            lack_of_room(shown),
+            missing_zones(shown),
+            idle_nodes(shown),
+            moving(shown),
+            paused(shown),
+            maintenance(shown),
+        ]
+        .into_iter()
+        .flatten(),
     );
     all
 }
@@ -33,10 +41,10 @@ fn remedy(shown: &PlacementShown, at_rest: &'static str) -> &'static str {
     match shown.state.as_str() {
         "fixed" => "run `trine cluster upgrade`, and then `trine cluster resume`",
         "paused" => "run `trine cluster resume`",
-        _ if shown.moving.is_none() && !shown.planned.is_empty() => {
-            "see `trine cluster plan`: a move waits until its group is healthy, and the new node has the disk and memory for it"
+        _ if shown.groups.iter().any(|group| group.needs_room) => MAKE_ROOM,
+        _ if shown.moving.is_some() || !shown.planned.is_empty() => {
+            "wait for the moves that `trine cluster plan` shows"
         }
-        _ if shown.moving.is_some() => "wait for the moves that `trine cluster plan` shows",
         _ => at_rest,
     }
 }
@@ -59,17 +67,23 @@ fn groups(numbers: &[u32]) -> String {
 fn missing_copies(shown: &PlacementShown) -> Option<Finding> {
     let short = Vec::from_iter(shown.groups.iter().filter(|group| group.missing_copies > 0).map(|group| group.group));
     let Some(dead) = names(shown, |node| node.dead && node.replicas > 0) else {
-        let is_copying = |group: &PlacedGroup| group.is_copying;
-        let text = format!("copies of {} are missing until their new nodes have caught up", groups(&short));
+        let awaits_copy = |group: &PlacedGroup| group.is_copying || (group.needs_room && group.missing_copies > 0);
+        let text = format!("copies of {} are missing until other nodes have them", groups(&short));
         return shown
             .groups
             .iter()
-            .any(is_copying)
+            .any(awaits_copy)
             .then(|| Check::Copies.finds(Warning, text, "stop no node meanwhile"));
     };
     let text = format!("copies of {} are missing, because they are on dead nodes: {dead}", groups(&short));
     let advice = remedy(shown, "start these nodes, or add others: a repair needs a spare node and a healthy majority");
     Some(Check::Copies.finds(Warning, text, advice))
+}
+
+fn lack_of_room(shown: &PlacementShown) -> Option<Finding> {
+    let waiting = Vec::from_iter(shown.groups.iter().filter(|group| group.needs_room).map(|group| group.group));
+    let text = format!("{} cannot move, because no suitable node has enough free disk and memory", groups(&waiting));
+    (!waiting.is_empty()).then(|| Check::Placement.finds(Warning, text, MAKE_ROOM))
 }
 
 fn critical_zones(shown: &PlacementShown) -> Vec<Finding> {

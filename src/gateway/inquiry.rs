@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use trine_core::ids::NodeId;
 use trine_core::node::Roster;
 use trine_core::node::repair::rebuild::{Readmit, ReplicaReport};
 use trine_protocol::cache::Explained;
@@ -32,6 +33,8 @@ pub enum Question {
     Rebuild,
     /// The status, after the node has tried to let a rebuilding node in. From version 0.4.0.
     Readmit(Readmit),
+    /// The status, after a node that was away has considered this list from a node that has joined since. From version 0.4.0.
+    Roster(NodeId, Box<Roster>),
 }
 
 impl Question {
@@ -40,7 +43,7 @@ impl Question {
         match self {
             Self::Status => Vec::new(),
             Self::Activity | Self::Timeline(_) => vec![Need::Somewhere(Action::NodeMetrics)],
-            Self::Rebuild | Self::Readmit(_) => vec![Need::Somewhere(Action::ClusterChange)],
+            Self::Rebuild | Self::Readmit(_) | Self::Roster(..) => vec![Need::Somewhere(Action::ClusterChange)],
             Self::Line(key) => vec![Need::On(Action::CacheLook, key)],
             Self::Note(_) | Self::Hold(_) => vec![Need::Somewhere(Action::ClusterBackup)],
         }

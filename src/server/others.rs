@@ -77,7 +77,7 @@ impl Others {
         let mut last = match question {
             Question::Status => self.statuses.lock().await,
             Question::Activity => self.activities.lock().await,
-            Question::Note(_) | Question::Hold(_) | Question::Rebuild | Question::Readmit(_) => {
+            Question::Note(_) | Question::Hold(_) | Question::Rebuild | Question::Readmit(_) | Question::Roster(..) => {
                 let _permit = self.key_surveys.acquire().await;
                 return Ok(self.ask(own, question).await);
             }

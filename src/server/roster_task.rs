@@ -21,6 +21,7 @@ use trine_core::node::effect::Input;
 use trine_protocol::cluster::{NodeAddresses, Role};
 
 use crate::api::native::{NodeIdentity, Outbox};
+use crate::gateway::inquiry::Question;
 
 use super::peers::NodePeers;
 use super::replica_task::GroupHealth;
@@ -28,6 +29,9 @@ use super::replicas::GroupHandle;
 
 /// Longest time for the homes of all groups to record that the leaving node owns nothing any more.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
+
+/// The pause between two lists for a dead node, and the time that each may take.
+const CALL_EVERY: Duration = Duration::from_secs(2);
 
 /// The task that applies rosters.
 pub(super) struct RosterTask {
@@ -51,6 +55,7 @@ impl RosterTask {
         let noticing = join_all(self.groups.iter().map(|group| self.notice_losses(group)));
         let reporting =
             join_all((0..).zip(&self.groups).map(|(group, handle)| self.pass_reports(GroupId(group), handle)));
+        let calling = self.call_dead_nodes(stored.subscribe());
         let applying = async {
             while received.changed().await.is_ok() {
                 let roster = received.borrow_and_update().clone();
@@ -59,7 +64,7 @@ impl RosterTask {
         };
         tokio::select! {
             () = self.close.cancelled() => {}
-            _ = async { tokio::join!(leaving, applying, noticing, reporting) } => {}
+            _ = async { tokio::join!(leaving, applying, noticing, reporting, calling) } => {}
         }
     }
 
@@ -75,6 +80,23 @@ impl RosterTask {
         self.connect(&roster);
         for group in &self.groups {
             group.inbox.put(Input::Roster(Box::new(roster.clone())));
+        }
+    }
+
+    /// Sends the list to the dead nodes, outside the connections of peers. All nodes that one of them knows may have died
+    /// since, and it would then refuse the others for good when it returns.
+    async fn call_dead_nodes(&self, mut stored: watch::Receiver<Roster>) {
+        let has_dead = |roster: &Roster| roster.table.as_ref().is_some_and(|table| !table.dead.is_empty());
+        while let Ok(roster) = stored.wait_for(has_dead).await.map(|roster| roster.clone()) {
+            let question = Question::Roster(self.replica.node, Box::new(roster.clone()));
+            let mut calls = Vec::new();
+            for (node, listed) in &roster.nodes {
+                if roster.table.as_ref().is_some_and(|table| table.dead.contains(node)) {
+                    calls.push(self.outbox.inquire_at(*node, listed.peer.clone(), &self.identity, &question));
+                }
+            }
+            drop(tokio::time::timeout(CALL_EVERY, join_all(calls)).await);
+            tokio::time::sleep(CALL_EVERY).await;
         }
     }
 

@@ -37,7 +37,9 @@ impl Cluster {
         }
         let node_indexes: Vec<NodeIndex> =
             (0..self.nodes.len()).filter(|node_index| self.nodes[*node_index].is_up()).collect();
-        if self.is_an_owner_lost(&node_indexes) {
+        // A real restore raises all indexes. Here, a state at index 0 would look blank, and no new replica would be sent it.
+        let has_blank_group = (0..self.swarm.groups).any(|group| self.consensus.committed(GroupId(group)) == 0);
+        if has_blank_group || self.is_an_owner_lost(&node_indexes) {
             return Ok(());
         }
         self.count_mistake(super::mistakes::RESTORED, 0);

@@ -90,6 +90,10 @@ impl Cluster {
         let unsound = |at: NodeIndex| {
             at == node_index || self.nodes[at].lost || self.nodes[at].disk.is_rotten || self.damage.is_rebuilding(at)
         };
+        if self.planning(node_index).is_some() {
+            // The planner may bring any nodes together in a group.
+            return 2 * (0..count).filter(|at| unsound(*at)).count() < voters;
+        }
         (0..self.swarm.groups as usize).all(|group| {
             let lost = (0..voters).filter(|offset| unsound((group + offset) % count)).count();
             2 * lost < voters

@@ -58,6 +58,8 @@ pub struct PlacedGroup {
     pub critical_zones: Vec<String>,
     /// Whether a missing copy is being made.
     pub is_copying: bool,
+    /// Whether a replica waits to move, because no suitable node has the disk and the memory for it.
+    pub needs_room: bool,
 }
 
 /// The move of one replica to another node.

@@ -221,6 +221,7 @@ impl NodeGateway {
             Question::Status => {}
             Question::Rebuild => report.rebuild = self.rebuild_evidence(),
             Question::Readmit(readmit) => self.readmit(readmit).await,
+            Question::Roster(from, roster) => self.hear_roster(&report.status, from, roster),
             Question::Activity => report.activity = Some(self.activity()),
             Question::Timeline(since_ms) => {
                 report.timeline = Some(self.router.node.examiner.recorder.lock().since(since_ms));

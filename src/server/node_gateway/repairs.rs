@@ -2,8 +2,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trine_core::ids::NodeId;
+use trine_core::node::Roster;
+use trine_core::node::message::GroupMessage;
 use trine_core::node::repair::RepairStatus;
 use trine_core::node::repair::rebuild::{Readmit, readmission};
+use trine_protocol::cluster::NodeStatus;
 
 use crate::clock;
 use crate::gateway::CallOptions;
@@ -42,6 +46,24 @@ impl NodeGateway {
         let samples: Vec<_> = self.router.groups.iter().map(|group| group.health.borrow().repair.clone()).collect();
         let age_us = clock::mono_us().saturating_sub(samples.iter().map(|sample| sample.at_us).min()?);
         Some(RebuildEvidence { roster, groups: samples.iter().map(|sample| sample.report.clone()).collect(), age_us })
+    }
+
+    /// Takes a list from a node that this one refuses as a peer, because it has never heard of it.
+    pub(super) fn hear_roster(&self, status: &NodeStatus, from: NodeId, roster: Box<Roster>) {
+        let own = self.router.node.standing.located();
+
+        let Ok(node) = status.node.parse() else { return };
+        if status.groups[0].leader.is_some() {
+            // That leader sends the list in the usual way.
+            return;
+        }
+        // A cluster that was founded again under the same id, without this node, has another floor.
+        let is_same_cluster = own.version > 0
+            && own.token_floor == roster.token_floor
+            && own.history.ancestors == roster.history.ancestors;
+        if is_same_cluster && own.replica(node) == roster.replica(node) && own.replica(from) != roster.replica(from) {
+            self.router.groups[0].inbox.peer(from, GroupMessage::Roster(roster), 0);
+        }
     }
 
     /// The rebuilding node asks until it is listed, so a failure needs no answer.

@@ -175,3 +175,25 @@ async fn an_operator_sees_and_holds_the_repair_of_a_dead_node() {
     let doctor = sandbox.run(["doctor", "--endpoints", &sandbox.endpoints(&[2])]).printed;
     assert!(doctor.contains("the loss of zone a would stop group 0"), "{doctor}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits until three nodes count as dead"]
+async fn a_node_returns_after_all_nodes_that_it_knows_have_died() {
+    let sandbox = Sandbox::new(TRINE);
+    let flags = ["--groups", "1", "--dead-after", "5s"];
+    let mut processes = Vec::from_iter((1..=3).map(|node| serve(&sandbox, node, &flags)));
+    sandbox.ready(&[1, 2, 3]).await;
+    processes[0].kill();
+    for node in 4..=6 {
+        processes.push(join(&sandbox, node, &flags).await);
+    }
+    until_balanced(&sandbox, &[2, 3, 4, 5, 6]).await;
+    for node in [2, 3] {
+        processes[node - 1].kill();
+        until_balanced(&sandbox, &Vec::from_iter(node + 1..=6)).await;
+    }
+    processes[0] = serve(&sandbox, 1, &flags);
+    let has_learnt =
+        async || sandbox.status(1).await.filter(|status| status.nodes.len() == 6 && status.groups[0].leader.is_some());
+    wait::until("node1 to find the new leader", BALANCED_WITHIN, has_learnt).await;
+}

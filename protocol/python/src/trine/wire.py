@@ -1001,6 +1001,7 @@ class PlacedGroup(NamedTuple):
     missing_copies: The number of its copies that are on dead nodes, have no node, or are still being made.
     critical_zones: The zones without which it has no majority.
     is_copying: Whether a missing copy is being made.
+    needs_room: Whether a replica waits to move, because no suitable node has the disk and the memory for it.
     """
 
     group: int
@@ -1008,6 +1009,7 @@ class PlacedGroup(NamedTuple):
     missing_copies: int
     critical_zones: Sequence[str]
     is_copying: bool
+    needs_room: bool
 
 
 class ReplicaMove(NamedTuple):
@@ -5965,7 +5967,7 @@ READERS[ClusterEvent] = struct(ClusterEvent, integer, text, text, text)
 READERS[Timeline] = struct(Timeline, integer, listed(READERS[ClusterSample]), listed(READERS[ClusterEvent]))
 READERS[ShowPlacement] = struct(ShowPlacement)
 READERS[PlacedNode] = struct(PlacedNode, text, text, boolean, boolean, integer, integer)
-READERS[PlacedGroup] = struct(PlacedGroup, integer, listed(text), integer, listed(text), boolean)
+READERS[PlacedGroup] = struct(PlacedGroup, integer, listed(text), integer, listed(text), boolean, boolean)
 READERS[ReplicaMove] = struct(ReplicaMove, integer, text, text, text)
 READERS[PlacementShown] = struct(PlacementShown, text, listed(READERS[PlacedNode]), listed(READERS[PlacedGroup]), optional(READERS[ReplicaMove]), listed(READERS[ReplicaMove]))
 READERS[HoldPlacement] = struct(HoldPlacement, optional(text), boolean)

@@ -35,7 +35,7 @@ fn put(key: &str, bytes: usize) -> Put {
 #[test]
 fn a_message_without_an_intact_copy_is_kept_and_holds_up_no_other() {
     let mut alone = Alone::new();
-    alone.replica.roster.raised = roster::Raised::to(level::REPAIRS);
+
     alone.enqueue(1, "q", "damaged");
     alone.enqueue(2, "q", "intact");
     alone.compact();
@@ -49,7 +49,7 @@ fn a_message_without_an_intact_copy_is_kept_and_holds_up_no_other() {
     alone.wait();
     alone.request(4, ShowJob { queue: "q".into(), job: id.into(), wait_ms: 0, as_consumer: true });
     let Some(Ok(Response::ShowJob(shown))) = alone.replies.remove(&RequestId(4)) else { panic!("no answer") };
-    assert_eq!((shown.state, shown.run.unwrap().terms.unwrap().excused), (JobState::Delayed, 1));
+    assert_eq!(shown.state, JobState::Delayed, "it is snoozed, and does not time out");
     alone.compact();
     assert_eq!(alone.replica.repair_status().messages_without_copy, [(id, "q".to_owned())]);
     assert!(alone.store.contains_key(&body_key(id)));

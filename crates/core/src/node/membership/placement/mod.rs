@@ -78,6 +78,8 @@ pub struct Table {
     pub moving: Option<Move>,
     /// The living copies of each group that has fewer than `voters` suggests, because a new one is still being made.
     pub copies: BTreeMap<GroupId, u32>,
+    /// The groups that would move if a node had room for them.
+    pub needs_room: BTreeSet<GroupId>,
     /// An operator has stopped the planner.
     pub is_paused: bool,
     /// The table is as an upgrade has found it. It is not balanced until nodes or zones change, or an operator resumes.

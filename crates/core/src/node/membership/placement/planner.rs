@@ -149,6 +149,13 @@ impl Planner {
         Some(Move { group: GroupId(group as u32), from: self.nodes[from].id, to: self.nodes[to].id, reason })
     }
 
+    /// The groups that stay where they are only for lack of room. For a planner at rest.
+    pub(super) fn groups_without_room(mut self) -> BTreeSet<GroupId> {
+        self.obstacles = Obstacles::default();
+        let moves = self.run_to_rest();
+        moves.iter().map(|made| made.group).chain(self.stuck.keys().map(|group| GroupId(*group as u32))).collect()
+    }
+
     /// Makes all moves, and returns them.
     pub(super) fn run_to_rest(&mut self) -> Vec<Move> {
         std::iter::from_fn(|| self.next_move()).collect()

@@ -10,7 +10,7 @@
 //! - A move begins only if its group fits on the new node. A node that runs short makes all its groups refuse writes.
 //! - No move holds up the others for ever, and only a repair holds up a repair.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trine_protocol::cluster::NodeStanding;
 
@@ -129,6 +129,7 @@ impl Supervisor {
                 planner.balance_leaders();
             }
             table.voters = planner.voters();
+            table.needs_room = if table.moving.is_none() { planner.groups_without_room() } else { BTreeSet::new() };
         }
         update_learners(facts.roster, self.obstacles(facts.now_us, &table), &mut table);
         self.count_copies(facts, &mut table);

@@ -364,6 +364,7 @@ fn a_removed_node_keeps_a_group_that_fits_nowhere_else() {
     for held in [1, 0] {
         world.run(5);
         assert_eq!(world.held_by(3), held);
+        assert_eq!(world.roster.show_placement(4, 3).groups[0].needs_room, held == 1);
         world.trouble = |_| {};
     }
 }

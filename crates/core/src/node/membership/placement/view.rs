@@ -74,6 +74,7 @@ fn show_group(table: &Table, group: u32, voters: &[NodeId], copies_meant: u32) -
     let copies = table.copies.get(&GroupId(group)).copied().unwrap_or(living().count() as u32);
     shown.missing_copies = copies_meant.saturating_sub(copies);
     shown.is_copying = table.copies.contains_key(&GroupId(group));
+    shown.needs_room = table.needs_room.contains(&GroupId(group));
     shown.critical_zones = zones.into_iter().filter(|zone| survivors(zone) * 2 <= voters.len()).cloned().collect();
     shown
 }
