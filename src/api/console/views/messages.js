@@ -177,9 +177,11 @@ function columns(queue, state, passedMs) {
     {
       title: "Body",
       class: "main fills",
-      cell: ({ body, failure, wait }) => {
+      cell: ({ body, task, failure, wait }) => {
         const remark = wait ? [wait.what, " ", sinceWhen(wait.since_ms)] : failure?.reason;
-        return [h("code", preview(body)), remark && h("small.failure", remark)];
+        // A pickled or compressed body does not show its task.
+        const text = task && body.text === undefined ? `${task}, ${preview(body)}` : preview(body);
+        return [h("code", text), remark && h("small.failure", remark)];
       },
     },
     { title: "Attempts", class: "number wide", cell: (message) => count(message.deliveries) },
