@@ -58,6 +58,15 @@ def retry(task: Any, countdown: float) -> int:
     return int(task.request.retries)
 
 
+def retry_acked_early(task: Any) -> int:
+    return retry(task, 0.1)
+
+
+def grow_chord(task: Any) -> str:
+    task.add_to_chord(task.app.signature("echo", ["added"]))
+    return "grown"
+
+
 def die_once(task: Any) -> str:
     if not task.request.delivery_info["redelivered"]:
         os.kill(os.getpid(), signal.SIGKILL)
@@ -67,8 +76,9 @@ def die_once(task: Any) -> str:
 def make(settings: dict[str, Any]) -> Any:
     made = Celery(set_as_current=False)
     made.conf.update(settings)
-    for function in (note, gated, hold_gil, echo, noise, fail, reject, retry, die_once):
-        made.task(function, name=function.__name__, bind=True, shared=False, acks_late=function not in (note, echo), reject_on_worker_lost=True)
+    for function in (note, gated, hold_gil, echo, noise, fail, reject, retry, retry_acked_early, grow_chord, die_once):
+        acks_late = function not in (note, echo, retry_acked_early)
+        made.task(function, name=function.__name__, bind=True, shared=False, acks_late=acks_late, reject_on_worker_lost=True)
     return made
 
 

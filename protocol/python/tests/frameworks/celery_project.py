@@ -58,9 +58,11 @@ class Project(ExitStack):
     def send(self, name: str, *args: object, **options: object) -> Any:
         return self.call(name, *args).apply_async(**options)
 
-    def start(self, *options: str) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "celery", f"--app={celery_app.__name__}", "worker", "--concurrency=2", "--without-mingle", *options]
-        variables = {**os.environ, "SETTINGS_OF_TEST": json.dumps(self._settings), "C_FORCE_ROOT": "1"}
+    def start(self, *options: str, mingles: bool = False) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "celery", f"--app={celery_app.__name__}", "worker", "--concurrency=2", *options]
+        if not mingles:
+            command.append("--without-mingle")
+        variables = {**os.environ, "SETTINGS_OF_TEST": json.dumps(self._settings), "C_FORCE_ROOT": "1", "TMPDIR": str(self.folder)}
         # Compiling Celery takes longer than most of these tests.
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
         variables.setdefault("PYTHONPYCACHEPREFIX", str(Path(tempfile.gettempdir(), f"trine-celery-bytecode-{os.getuid()}")))
@@ -129,11 +131,12 @@ class SecureNodes(ExitStack):
     def _run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run([os.environ["TRINE"], *arguments], cwd=self._folder, env={}, capture_output=True, text=True, check=True)
 
-    def start(self, *names: str) -> None:
+    def start(self, *names: str, reserve_mib: int = 0) -> None:
         members = [f"--member={name},{','.join(addresses)}" for name, addresses in self._addresses.items()]
         for name in names:
             security = [f"--tls-dir={name}.pem", "--tls-peer=demand", "--tls-client=demand", "--access=access.toml"]
             command = [os.environ["TRINE"], "serve", f"--node={name}", f"--data-dir={name}", "--cluster-id=ce1e", "--cache-mb=2", *members, *security]
+            command.append(f"--memory-reserve={reserve_mib}")
             node = subprocess.Popen(command, cwd=self._folder, env={}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             self._processes[name] = self.enter_context(node)
             self.callback(node.kill)

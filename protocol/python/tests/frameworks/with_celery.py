@@ -9,9 +9,10 @@ import subprocess
 import sys
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import kombu
 from celery import Celery, chord, exceptions, group  # type: ignore[import-untyped]
@@ -22,10 +23,10 @@ from tests.frameworks.celery_project import WAIT_S, Project, SecureNodes, kill, 
 from trine.celery.broker import Broker
 from trine.celery.chords import Chord
 from trine.celery.leases import Leases
-from trine.celery.process import caller_of
+from trine.celery.process import WORKER, caller_of
 from trine.celery.shortcut import shortcut_of
 from trine.celery.url import parse
-from trine.errors import NoSuchQueue, OutcomeUnknown, TooLarge, Unauthenticated
+from trine.errors import NoSuchQueue, OutcomeUnknown, QueueFull, TooLarge, Unauthenticated
 from trine.jobs import Queue
 from trine.placement import Ring
 from trine.portal import PORTAL
@@ -103,7 +104,7 @@ class WithOneWorker(unittest.TestCase):
             producer.publish("{", routing_key="celery", content_type="application/json", content_encoding="utf-8", headers={"task": "echo", "id": "1"})
         until(lambda: project.line().dead == 4)
         reasons = "\n".join(message.reason for message in project.queue.peek("Dead"))
-        self.assertRegex(reasons, "^rejected by.*\nunknown task 'misspelt'\nnot a message of trine.celery.*\nDecodeError")
+        self.assertRegex(reasons, "^Reject: .*malformed.*\nunknown task 'misspelt'\nnot a message of trine.celery.*\nDecodeError")
 
     def test_the_task_of_a_killed_child_runs_again(self) -> None:
         self.assertEqual(self.project.send("die_once").get(WAIT_S), "survived")
@@ -182,6 +183,7 @@ class WithoutWorker(OwnProject):
             request = SimpleNamespace(id=f"member {index}", group="group", group_index=index, chord=project.call("echo"))
             backend.on_chord_part_return(request, "SUCCESS", index)
 
+        project.queue.declare(dedup_window_ms=1)
         backend.set_chord_size("group", 2)
         backend.add_to_chord("group", SimpleNamespace(id="member 2"))
         for index in (1, 1, 1, 0, 0):
@@ -193,6 +195,72 @@ class WithoutWorker(OwnProject):
             list(threads.map(finish, [0, 1, 2] * 2))
         (callback,) = project.queue.peek()
         self.assertIn("[[[0, 1, 2]]", callback.text)
+        finish(0)
+        self.assertEqual(list(project.t.cache.keys(f"{project.prefix}celery-chord:{{group}}:")), [])
+
+        backend.apply_chord(("group", []), None)
+        finish(0)
+        backend.set_chord_size("group", 2)
+        finish(1)
+        self.assertEqual(project.line().ready, 2, "the same id can be used again")
+
+    def test_a_failed_chord_completes_when_its_members_succeed_after_all(self) -> None:
+        project = self.project(result_expires=600)
+        backend, callback = project.app.backend, project.call("echo", task_id="callback")
+        backend.set_chord_size("group", 2)
+
+        def finish(index: int, state: str, result: object) -> None:
+            backend.on_chord_part_return(SimpleNamespace(id=str(index), group="group", group_index=index, chord=callback), state, result)
+
+        with self.assertLogs("trine.celery") as logs:
+            finish(0, "FAILURE", ValueError())
+            finish(1, "FAILURE", ValueError())
+            self.assertTrue(0 < (project.t.cache.ttl(f"{project.prefix}celery-chord:{{group}}:member:0") or 0) <= 600)
+            finish(1, "SUCCESS", 1)
+        self.assertEqual((len(logs.records), backend.get_state("callback"), project.line().ready), (1, "FAILURE", 0))
+        finish(0, "SUCCESS", 0)
+        (sent,) = project.queue.peek()
+        self.assertIn("[[[0, 1]]", sent.text)
+
+    def test_a_producer_is_told_that_the_cluster_is_too_old(self) -> None:
+        project = self.project()
+        too_old = AsyncMock(return_value=project.t.status()._replace(level=4))
+        with patch.object(caller_of(parse(project.url)), "call", too_old), self.assertRaisesRegex(exceptions.OperationalError, "needs feature level 5"):
+            kombu.Connection(project.url).ensure_connection(max_retries=0)
+
+    def test_a_postponed_size_completes_its_chord(self) -> None:
+        project = self.project(result_expires=600)
+        app = project.app
+        app.backend.apply_chord(("group", [app.GroupResult("inner", [app.AsyncResult("member")])]), None)
+        app.backend.on_chord_part_return(SimpleNamespace(id="member", group="group", group_index=0, chord=project.call("echo")), "SUCCESS", 7)
+        for _ in range(2):
+            app.backend._apply({"chord": "group", "changes": [{"size": 1}]})
+        (callback,) = project.queue.peek()
+        self.assertIn("[[[[7]]]", callback.text)
+        self.assertTrue(0 < (project.t.cache.ttl(f"{project.prefix}celery-taskset-meta-group") or 0) <= 600)
+
+    def test_a_workers_send_is_stored_once_after_the_deduplication_window(self) -> None:
+        project, publish, done = self.project(), Broker.publish, list[Any]()
+        project.queue.declare(dedup_window_ms=1)
+
+        async def answer_after_the_task(broker: Broker, *args: Any) -> None:
+            await publish(broker, *args)
+            if not done:
+                done.extend(await broker.queue("celery").get_many(1))
+                await broker.queue("celery").ack_many(done)
+                raise OutcomeUnknown("cut off")
+
+        with patch.object(Broker, "publish", answer_after_the_task), patch.multiple(WORKER, pid=1), patch("trine.celery.process.SHORT_DEADLINE_S", WAIT_S, create=True):
+            project.send("echo", 1)
+        self.assertEqual((len(done), project.line().ready), (1, 0))
+
+    def test_revoke_needs_no_room_and_pushes_out_no_task(self) -> None:
+        for policy in ({}, {"overflow": "DropOldest"}):
+            project = self.project()
+            project.queue.declare(messages_max=2, **policy)
+            project.send("note", "innocent")
+            project.send("echo", 1, countdown=3600).revoke()
+            self.assertEqual((project.line().ready, project.line().delayed), (2, 0))
 
     def test_a_send_whose_answer_is_lost_is_stored_once(self) -> None:
         project, publish, attempts = self.project(), Broker.publish, []
@@ -258,7 +326,8 @@ class WithoutWorker(OwnProject):
         project.queue.declare(partitions=2)
         project.send("echo", 0, countdown=3600).revoke()
         for number in range(1, 30):
-            project.send("echo", number)
+            with patch.multiple(WORKER, pid=number % 2):  # A worker sends in another way.
+                project.send("echo", number)
         with project.app.connection() as connection, connection.SimpleQueue("celery") as queue:
             self.assertEqual(sorted(queue.get(timeout=WAIT_S).payload[0][0] for _ in range(30)), list(range(30)))
         self.assertEqual(project.queue.peek("Delayed"), [])
@@ -272,16 +341,102 @@ class WithoutWorker(OwnProject):
         self.assertEqual((found.count('"task":"echo"'), found.count('"task":"note"')), (1, 0))
 
 
+class WithoutRoom(OwnProject):
+    def send_workflows(self, project: Project) -> list[tuple[Any, object]]:
+        """Returns each result with its expected value."""
+        call = project.call
+        return [
+            (project.send("retry_acked_early"), 2),
+            ((call("echo", 1) | call("echo"))(), 1),
+            (chord([call("echo", 1), call("grow_chord")], call("echo"))(), [1, "grown", "added"]),
+            ((call("echo", 3) | chord([call("echo"), call("echo")], call("echo")))(), [3, 3]),
+        ]
+
+    def assert_results(self, expected: list[tuple[Any, object]]) -> None:
+        for result, value in expected:
+            self.assertEqual(result.get(WAIT_S), value)
+
+    def on_own_nodes(self) -> tuple[SecureNodes, Project]:
+        nodes = SecureNodes()
+        self.addCleanup(nodes.close)
+        nodes.start(*nodes.NAMES)
+        project = self.project(nodes.endpoints, nodes.token, nodes.ca)
+        until(lambda: project.t.status().level >= 5)
+        return nodes, project
+
+    def test_a_draining_and_then_full_queue_loses_nothing(self) -> None:
+        project = self.project()
+        expected = self.send_workflows(project)
+        revoked = project.send("note", "revoked", countdown=3600)
+        project.queue.drain()
+        project.start("--pool=gevent")
+        revoked.revoke()
+        project.await_empty()
+        until(lambda: "postponed" in project.log())
+        project.queue.amend(messages_max=2)
+        project.queue.resume()
+        self.assert_results(expected)
+        self.assertRaises(exceptions.TaskRevokedError, revoked.get, WAIT_S)
+
+    def test_a_full_cache_loses_nothing(self) -> None:
+        _, project = self.on_own_nodes()
+        expected = self.send_workflows(project)
+        expired = project.send("echo", 1, expires=0.001)
+        ring = Ring(len(project.t.status().groups))
+        tags = {ring.group("queue", f"{{{number}}}"): number for number in range(100)}
+        for tag in tags.values():
+            for number, size in enumerate([MIB, *(MIB >> shift for shift in range(21))]):
+                with suppress(TooLarge):
+                    project.t.cache.set(f"{project.prefix}fill{{{tag}}}{number}", bytes(size))
+        last = project.send("note", "last", countdown=0.5)
+        project.start("--queues=celery,new")
+        project.await_run("last")
+        project.await_empty()
+        self.assertEqual(last.state, "PENDING")
+        project.t.cache.delete_prefix(f"{project.prefix}fill")
+        self.assert_results([*expected, (last, "last")])
+        self.assertRaises(exceptions.TaskRevokedError, expired.get, WAIT_S)
+
+    def test_a_worker_starts_and_drains_a_backlog_at_the_reserve(self) -> None:
+        nodes, project = self.on_own_nodes()
+        expected = self.send_workflows(project)
+        project.send("gated", "last")
+        project.open_gate("last")
+        nodes.kill(*nodes.NAMES)
+        nodes.start(*nodes.NAMES, reserve_mib=2**30)
+        worker = project.start("--concurrency=1", "--max-tasks-per-child=4", mingles=True)
+        self.assertRaises(QueueFull, until, project.app.control.ping)
+        project.await_empty()
+        kill(worker)
+        nodes.kill(*nodes.NAMES)
+        nodes.start(*nodes.NAMES)
+        project.start()
+        self.assert_results(expected)
+
+    def test_an_unread_result_of_the_rpc_backend_expires(self) -> None:
+        project = self.project(result_backend="rpc://", result_expires=0.05)
+        project.send("gated", "unread", reply_to="reader")
+        project.open_gate("unread")
+        project.start("--concurrency=1")
+        project.await_empty()
+        until(lambda: project.t.queue(f"{project.prefix}reader").size() == 0)
+
+
 class Lifetimes(OwnProject):
     def test_a_task_and_a_countdown_of_three_visibility_timeouts_run_once(self) -> None:
         projects = {pool: self.project(**SHORT_VISIBILITY) for pool in ("prefork", "threads", "gevent", "solo")}
         gil = projects["solo"].folder / "long"
         os.mkfifo(gil)
         for pool, project in projects.items():
+            project.start(f"--pool={pool}")
+        # Starting takes so much CPU time that a renewal could be late.
+        for project in projects.values():
+            project.send("echo", 1).get(WAIT_S)
+            project.await_empty()
+        for pool, project in projects.items():
             # With one allowed delivery, a message whose timeout ends is dead.
             project.queue.declare(max_deliveries=1)
             project.send("hold_gil" if pool == "solo" else "gated", "long")
-            project.start(f"--pool={pool}")
         for project in projects.values():
             project.await_run("long")
         countdowns = [projects[pool].send("note", "later", countdown=3 * VISIBILITY_S) for pool in ("prefork", "threads", "gevent")]

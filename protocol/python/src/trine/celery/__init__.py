@@ -14,9 +14,12 @@ except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(f"trine.celery needs Celery: pip install 'trine[celery]' ({missing})", name=missing.name) from missing
 
 from .backend import Backend
+from .lifecycle import connect_signals
 from .transport import Transport
 
 __all__ = ["Backend", "Transport"]
+
+connect_signals()
 
 # Whoever guesses `trines://` from `rediss://` gets an error that shows how to ask for TLS.
 for _scheme in ("trine", "trines"):

@@ -13,13 +13,16 @@ from typing import Any, TypeVar
 from celery import exceptions, states  # type: ignore[import-untyped]
 from celery.backends.base import KeyValueStoreBackend  # type: ignore[import-untyped]
 from celery.result import GroupResult, allow_join_result  # type: ignore[import-untyped]
+from kombu import serialization
+from kombu.utils import json
 
 from .. import wire
-from ..errors import ConditionFailed, NotDone, Unknown
+from ..errors import ConditionFailed, InvalidArgument, NotDone, TrineError, Unknown
 from ..portal import PORTAL
 from .channel import SEND_IDS
 from .chords import Chord, Complete
-from .process import LOG, RETRY_S, caller_of, run
+from .postponed import Postponed, Write
+from .process import LOG, RETRY_S, WORKER, caller_of, lacks_room, run_unless_full
 from .shortcut import shortcut_of
 from .store import Store, write_request
 from .url import parse, with_token
@@ -47,6 +50,10 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         super().__init__(app, url=url, **options)
         self._store = Store(caller_of(self._url))
         self._last_stored = ""
+        self._unwritten: dict[str, list[Write]] = {}
+        """For each chord, the postponed changes that this thread's next change must not overtake."""
+        # A callback needs the routes of its application. Those that share a prefix differ in their default queue.
+        self.postponed = Postponed(self._url, f"results.{app.conf.task_default_queue}", self._apply)
 
     def __reduce__(self) -> Any:
         return super().__reduce__((), {"url": self.url, "expires": self.expires})
@@ -58,11 +65,18 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return isinstance(exc, (NotDone, Unknown))
 
     def _run(self, work: Callable[..., Awaitable[A]], *args: Any, **kwargs: Any) -> A:
-        return run(self._store.caller, partial(work, *args, **kwargs))
+        return run_unless_full(self._store.caller, partial(work, *args, **kwargs))
 
     @property
     def _ttl_s(self) -> float:
         return float(self.expires or 0)
+
+    def _apply(self, write: Write) -> None:
+        if "chord" in write:
+            for change in write["changes"]:
+                self._apply_to_chord(write["chord"], change, is_late=True)
+        elif not self._ttl_s or time.time() < write["ended"] + self._ttl_s:
+            self._replace_unless_successful(write["key"], write["value"])
 
     # Results.
 
@@ -85,8 +99,18 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         key, value = self.get_key_for_task(task_id).decode(), _bytes(self.encode(meta))
         is_update = task_id == self._last_stored
         self._last_stored = task_id
-        if is_update or not self._create(key, value):
-            self._replace_unless_successful(key, value)
+        if len(key.encode()) > wire.KEY_BYTES_MAX:
+            raise InvalidArgument(f"the task's id is too long: with its prefix, it may have {wire.KEY_BYTES_MAX} bytes")
+        try:
+            if is_update or not self._create(key, value):
+                self._replace_unless_successful(key, value)
+        except TrineError as error:
+            if not (WORKER.pid and lacks_room(error)):
+                raise
+            if state in states.READY_STATES:
+                self.postponed.add("results", {"key": key, "value": value, "ended": time.time()}, error)
+            else:  # Later, it could replace a newer state.
+                LOG.warning("the state %s of task %s is not stored: %s", state, task_id, error)
         return result
 
     def _create(self, key: str, value: bytes) -> bool:
@@ -183,26 +207,82 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     def apply_chord(self, header_result_args: Sequence[Any], body: Any, **_: object) -> None:
         """The members report as a flat list, so a header with groups in it has to be stored for its shape."""
         group_id, results = header_result_args
+        self._run(self._chord(group_id).begin)
         # Anything else is a generator, which must not be run to its end before the first member is sent.
         if type(results) in (list, tuple) and any(isinstance(result, GroupResult) for result in results):
             header = self.encode({"result": self.app.GroupResult(group_id, results).as_tuple()})
-            self._run(self._store.put, self.get_key_for_group(group_id).decode(), _bytes(header), self._chord_ttl_s)
+            self._change_chord(group_id, {"header": _bytes(header)})
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        self._run(self._chord(group_id).set_size, chord_size)
+        self._change_chord(group_id, {"size": chord_size})
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
-        self._run(self._chord(chord_id).add, str(result.id))
+        self._change_chord(chord_id, {"added": str(result.id)})
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: object) -> None:
         if not request.group or not request.id:
             return
-        chord = self._chord(request.group)
         outcome = {"id": request.id, "index": request.group_index, "ended": time.time(), "status": state, "result": self.encode_result(result, state)}
-        complete = self._run(chord.finish, str(request.id), _bytes(self.encode(outcome)), is_success=state == states.SUCCESS)
-        if complete:
-            self._call_back(request.group, self.app.signature(request.chord), complete)
+        self._change_chord(request.group, {"member": str(request.id), "outcome": _bytes(self.encode(outcome)), "state": state, "callback": request.chord})
+
+    def _change_chord(self, group_id: str, change: Write) -> None:
+        changes = [*self._unwritten.pop(group_id, []), change]
+        try:
+            for each in changes:
+                self._apply_to_chord(group_id, each, is_late=False)
+        except TrineError as error:
+            if not (WORKER.pid and lacks_room(error)):
+                raise
+            if "callback" in change:
+                change["callback"] = self._pack(change["callback"])
+            can_complete = "member" in change or "size" in change
+            if not can_complete:
+                self._unwritten[group_id] = changes
+            self.postponed.add("chords", {"chord": group_id, "changes": changes if can_complete else [change]}, error)
+
+    def _apply_to_chord(self, group_id: str, change: Write, *, is_late: bool) -> None:
+        chord = self._chord(group_id)
+        if "header" in change:
+            self._run(self._store.put, self.get_key_for_group(group_id).decode(), change["header"], self._chord_ttl_s)
+        elif "added" in change:
+            self._run(chord.add, change["added"])
+        elif "member" in change:
+            callback = self._unpack(change["callback"]) if is_late else change["callback"]
+            is_success = change["state"] == states.SUCCESS
+            if complete := self._run(chord.finish, change["member"], change["outcome"], partial(self._pack, callback), is_success=is_success):
+                self._end_chord(group_id, callback, complete)
+        elif not is_late:
+            self._run(chord.set_size, change["size"])
+        elif found := self._run(chord.set_size_late, change["size"]):
+            complete, packed = found
+            self._end_chord(group_id, self._unpack(packed), complete)
+
+    @property
+    def _accepted_for_tasks(self) -> Any:
+        return serialization.prepare_accept_content(self.app.conf.accept_content)
+
+    def _pack(self, callback: Any) -> bytes:
+        """A callback has come in a task's message, so the serializer of results may not be able to encode it."""
+        may_be_pickled = "application/x-python-serialize" in self._accepted_for_tasks
+        return _bytes(json.dumps(serialization.dumps(dict(callback), "pickle" if may_be_pickled else self.app.conf.task_serializer)))
+
+    def _unpack(self, packed: bytes) -> Any:
+        content_type, encoding, payload = json.loads(packed)
+        return serialization.loads(payload, content_type, encoding, accept=self._accepted_for_tasks)
+
+    def _end_chord(self, group_id: str, callback: Any, complete: Complete) -> None:
+        has_failed = any(self.decode(outcome)["status"] in states.PROPAGATE_STATES for outcome in complete.outcomes)
+        if has_failed and complete.has_failed_before:
+            return
+        self._call_back(group_id, self.app.signature(callback), complete)
+        header_key = self.get_key_for_group(group_id)
+        if header := self.get(header_key):
+            self.set(header_key, header)  # From now on, it expires like a result.
+        chord = self._chord(group_id)
+        if not has_failed:
             self._run(chord.remove)
+        elif latest := self._run(chord.keep_failed, self._ttl_s):
+            self._end_chord(group_id, callback, latest)
 
     def _call_back(self, group_id: str, callback: Any, complete: Complete) -> None:
         # If this process dies before the chord is removed, its member runs again and repeats these sends.

@@ -15,11 +15,10 @@ from typing import TYPE_CHECKING, Any
 
 import kombu
 from amqp.protocol import queue_declare_ok_t  # type: ignore[import-untyped]
-from kombu import serialization
 from kombu.transport import base
 
 from ..errors import InvalidArgument
-from .broker import Binding, is_for_replies, reply_queue
+from .broker import Binding, Send, is_for_replies, reply_queue
 from .envelope import Envelope
 from .events import EventSender
 from .intake import Consumer, Intake
@@ -62,6 +61,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         self._events: EventSender | None = None
         self._consumers: dict[str, Consumer] = {}
         self._unacked: dict[int, tuple[Held, str | None]] = {}
+        self._failures: dict[int, str] = {}
         self._last_tag = 0
 
     @property
@@ -99,7 +99,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             if kind == "topic":
                 filters.add(routing_key)
         elif exchange:
-            transport.run(partial(self._broker.set_binding, exchange, Binding(kind, routing_key, queue), is_bound=True))
+            with transport.kombu_errors():
+                transport.sender.bind(exchange, Binding(kind, routing_key, queue))
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: object) -> None:
         for kind in EXCHANGE_KINDS:
@@ -149,10 +150,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             self._events = self._events or EventSender(self._broker, exchange)
             self._events.send(message.routing_key, body)
             return
-        if revoked := _revoked_by(message):
-            self.connection.run(partial(self._broker.revoke, revoked))
-        if not self._broker.try_publish(message, body, send_id):
-            self.connection.run(partial(self._broker.publish, message, body, send_id))
+        # kombu repeats a control command without limit, so its caller would hang.
+        with self.connection.kombu_errors(waits_for_room=not message.is_control):
+            self.connection.sender.send(Send(message, body, send_id, is_shared=SEND_IDS.get() is not None))
 
     # Receiving.
 
@@ -220,10 +220,16 @@ class Channel(base.StdChannel):  # type: ignore[misc]
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
         self._settle(delivery_tag, "requeue" if requeue else "reject")
 
+    def note_failure(self, delivery_tag: int, error: BaseException) -> None:
+        """It becomes the reason if the message is rejected."""
+        if delivery_tag in self._unacked:
+            self._failures[delivery_tag] = f"{type(error).__name__}: {error}"
+
     def _settle(self, tag: int, outcome: Outcome) -> None:
         held, task = self._unacked.pop(tag, (None, None))
+        failure = self._failures.pop(tag, "")
         if held and (intake := self.intake):
-            intake.settle(held, outcome, "" if outcome == "ack" else _why_rejected(task))
+            intake.settle(held, outcome, "" if outcome == "ack" else failure or _why_rejected(task))
             self.connection.wake_if_ready()
 
     def close(self) -> None:
@@ -246,14 +252,3 @@ def _why_rejected(task: str | None) -> str:
     if isinstance(error, KeyError) and error.args == (task,):
         return f"unknown task '{task}'"
     return f"{type(error).__name__}: {error}" if isinstance(error, Exception) else "rejected by its task or its worker"
-
-
-def _revoked_by(message: Envelope) -> list[str]:
-    """The ids of the tasks, if this is a control command that revokes them on all workers."""
-    if not message.exchange.endswith(".pidbox") or is_for_replies(message.exchange):
-        return []
-    command = serialization.loads(message.payload, message.content_type, message.content_encoding, accept=[message.content_type])
-    if command.get("method") not in ("revoke", "terminate") or command.get("destination") or command.get("pattern"):
-        return []
-    task_ids = command["arguments"].get("task_id") or []
-    return list(task_ids) if isinstance(task_ids, (list, tuple, set)) else [task_ids]

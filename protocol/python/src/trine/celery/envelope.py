@@ -32,6 +32,11 @@ class Envelope:
         return self.headers.get("task")
 
     @property
+    def is_control(self) -> bool:
+        """Whether this is a control command, or the reply to one."""
+        return self.exchange.endswith(".pidbox")
+
+    @property
     def eta(self) -> datetime | None:
         """Only the worker knows what a time without a zone means, so such a task waits there."""
         try:

@@ -27,15 +27,16 @@ from typing import Any
 from .. import wire
 from ..call import WAIT_S_MAX
 from ..clock import lease_time
-from ..errors import Refused, TrineError
+from ..errors import NoSuchQueue, Refused, TrineError
 from ..jobs.partitions import Partitions
 from ..jobs.queue import Taker
 from ..listener import Gap
 from ..portal import PORTAL
+from ..topics import Topic
 from .broker import Broker
 from .keeper import CHECK_S, Keeper
 from .leases import Held, Leases, Outcome
-from .process import LOG, RETRY_S, WORKER, client_loop
+from .process import LOG, RETRY_S, WORKER, client_loop, lacks_room
 
 AHEAD_S = 0.2
 # A worker that finishes fewer messages in that time takes none ahead.
@@ -279,7 +280,7 @@ class Intake:
         topic = self._broker.topic(exchange)
         while True:
             try:
-                await topic.declare()
+                await _ensure_declared(topic)
                 async with topic.listen(*filters) as listener:
                     if not subscribed.done():
                         subscribed.set_result(None)
@@ -292,6 +293,8 @@ class Intake:
                         while len(self._broadcasts) > wire.BATCH_MAX:
                             await asyncio.sleep(GATHER_S)
             except TrineError as error:
+                if not subscribed.done() and lacks_room(error):
+                    subscribed.set_result(None)  # The worker has to start, so that it can make the room.
                 if not subscribed.done():
                     subscribed.set_exception(error)
                     return
@@ -311,6 +314,14 @@ class Intake:
             task.cancel()
         if self._has_taken_tasks:
             await self._broker.caller.settle()  # The answer to a cancelled receive may still bring messages to give back.
+
+
+async def _ensure_declared(topic: Topic) -> None:
+    """A node that is short of space refuses a declaration even if the topic exists."""
+    try:
+        await topic.show()
+    except NoSuchQueue:
+        await topic.declare()
 
 
 async def _pause_after(error: TrineError, name: str) -> None:

@@ -6,15 +6,17 @@ import asyncio
 import functools
 import logging
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from celery import concurrency, signals  # type: ignore[import-untyped]
 
 from ..app import connect
-from ..client import Caller
-from ..errors import NotDone, QueueDraining, QueueFull, Unknown
+from ..client import Caller, PerLoop
+from ..connection import Request
+from ..errors import NotDone, Overloaded, QueueDraining, QueueFull, TooLarge, Unknown
 from ..portal import PORTAL
 from .url import Url, wrong_url
 
@@ -23,6 +25,9 @@ A = TypeVar("A")
 LOG = logging.getLogger("trine.celery")
 # The client has already retried until its deadline when a call fails.
 RETRY_S = 0.5
+# A node that has no room asks for a pause of at least this time. So with this deadline, the client reports the first refusal.
+SHORT_DEADLINE_S = 0.5
+HAS_SHORT_DEADLINE = ContextVar("trine_has_short_deadline", default=False)
 
 
 @dataclass
@@ -32,6 +37,8 @@ class Worker:
     pid: int = 0
     name: str = ""
     event_exchange: str = ""
+    rpc_ttl_s: float = 0
+    """How long a result waits for its reader, if the backend `rpc://` sends it as a message."""
     runs_tasks_itself: bool = False
     """True for every pool but prefork: tasks share the interpreter with the consumer."""
 
@@ -46,6 +53,8 @@ def _note_worker(sender: Any, **_: object) -> None:
     WORKER.pid = os.getpid()
     WORKER.name = sender.hostname
     WORKER.event_exchange = sender.app.conf.event_exchange
+    if str(sender.app.conf.result_backend).startswith("rpc"):
+        WORKER.rpc_ttl_s = sender.app.backend.prepare_expires(None) or 0
     pool = concurrency.get_implementation(sender.pool_cls)
     WORKER.runs_tasks_itself = not issubclass(pool, concurrency.get_implementation("prefork"))
     # Lets a new worker learn from the others which tasks are revoked.
@@ -65,13 +74,27 @@ def connect_options(url: Url) -> dict[str, Any]:
     return {"endpoints": url.endpoints, "credentials": url.credentials, "credentials_file": url.credentials_file, "tls_dir": url.tls_dir}
 
 
+class _Caller(PerLoop):
+    def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]:
+        if HAS_SHORT_DEADLINE.get():
+            wait_s += SHORT_DEADLINE_S - self.deadline_s
+        return super()._send(request, wait_s, late, anywhere)
+
+
 @functools.cache
 def caller_of(url: Url) -> Caller:
     """Celery makes connections and backends for each thread and greenlet. They share this client, which reconnects after a fork."""
     try:
-        return connect(**connect_options(url), cache_any=True, near_bytes=0).caller
+        configured = connect(**connect_options(url), cache_any=True, near_bytes=0).caller
     except (ValueError, OSError) as error:
         raise wrong_url(str(error)) from error
+    assert isinstance(configured, PerLoop)
+    return _Caller(configured.settings)
+
+
+def lacks_room(error: Exception) -> bool:
+    """Whether a queue, the cache or a node is full. Any other overload passes without the workers' help."""
+    return isinstance(error, (QueueFull, QueueDraining, TooLarge)) or (isinstance(error, Overloaded) and "short of space" in error.message)
 
 
 def run(caller: Caller, work: Callable[[], Awaitable[A]]) -> A:
@@ -82,13 +105,31 @@ def run(caller: Caller, work: Callable[[], Awaitable[A]]) -> A:
     return answer
 
 
+def run_unless_full(caller: Caller, work: Callable[[], Awaitable[A]]) -> A:
+    """As `run`, but a worker learns at once that there is no room. Waiting for the usual deadline would cost each task seconds."""
+
+    async def attempt() -> A:
+        before = HAS_SHORT_DEADLINE.set(True)
+        try:
+            return await work()
+        except (NotDone, Unknown) as error:
+            if lacks_room(error):
+                raise
+        finally:
+            HAS_SHORT_DEADLINE.reset(before)
+        return await through_outage(work)
+
+    answer: A = PORTAL.wait(attempt()) if WORKER.pid else run(caller, work)
+    return answer
+
+
 async def through_outage(work: Callable[[], Awaitable[A]]) -> A:
     while True:
         try:
             return await work()
-        except (QueueFull, QueueDraining):
-            raise  # The worker that would wait may be the one that has to empty the queue.
         except (NotDone, Unknown) as error:
+            if lacks_room(error):
+                raise  # The worker that would wait may be the one that has to make the room.
             LOG.warning("waiting for the cluster: %s", error)
             await asyncio.sleep(RETRY_S)
 

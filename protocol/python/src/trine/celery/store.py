@@ -14,7 +14,7 @@ from typing import Any
 from .. import wire
 from ..cache import Cache
 from ..client import Caller
-from ..errors import Refused
+from ..errors import NotDone, Refused
 from ..hold import ms
 from ..writes import condition
 
@@ -40,15 +40,15 @@ class Store:
     async def put(self, key: str, value: bytes, ttl_s: float, only_if: Any = "Anything") -> None:
         """ttl_s: 0 for no expiry."""
         parts: list[str] = []
-        if len(value) > wire.VALUE_BYTES_MAX:
-            name = secrets.token_hex(8)
-            for start in range(0, len(value), wire.VALUE_BYTES_MAX):
-                parts.append(f"{key} part {name} {len(parts)}")
-                await self.put(parts[-1], value[start : start + wire.VALUE_BYTES_MAX], ttl_s)
-            value = IN_PARTS + json.dumps(parts).encode()
         try:
+            if len(value) > wire.VALUE_BYTES_MAX:
+                name = secrets.token_hex(8)
+                for start in range(0, len(value), wire.VALUE_BYTES_MAX):
+                    parts.append(f"{key} part {name} {len(parts)}")
+                    await self.put(parts[-1], value[start : start + wire.VALUE_BYTES_MAX], ttl_s)
+                value = IN_PARTS + json.dumps(parts).encode()
             await self.caller.call(write_request(key, value, ttl_s, only_if), anywhere=True)
-        except Refused:
+        except (Refused, NotDone):
             await self.cache.delete_many(parts)
             raise
 

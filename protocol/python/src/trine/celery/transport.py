@@ -6,8 +6,8 @@ import itertools
 import os
 import socket
 import time
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from operator import itemgetter
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -21,13 +21,15 @@ from ..errors import NotDone, Unknown
 from ..portal import PORTAL
 from .broker import Broker
 from .channel import EXCHANGE_KINDS, Channel
-from .process import WORKER, run
+from .process import WORKER, lacks_room, run
+from .sender import Sender
 from .url import Url, parse, with_token, wrong_url
 
 A = TypeVar("A")
 
 # A project that has one of these options has numbered its priorities for Redis.
 REDIS_PRIORITY_OPTIONS = {"priority_steps", "queue_order_strategy"}
+LEVEL_MIN = 5
 # The clusters that this process has reached.
 REACHED: set[Url] = set()
 
@@ -75,6 +77,7 @@ class Transport(base.Transport):  # type: ignore[misc]
         # `inspect stats` shows a connection's host name, and hides only its password.
         client.hostname, client.password = with_token(client.hostname, ""), url.credentials or None
         self.broker = Broker(url)
+        self.sender = Sender(self.broker)
         self.visibility_s = _visibility_s(client.transport_options)
         self.channels: list[Channel] = []
         self.exchange_kinds: dict[str, str] = {}
@@ -98,10 +101,17 @@ class Transport(base.Transport):  # type: ignore[misc]
         return with_token(uri, mask if token and not include_password else token)
 
     def run(self, work: Callable[[], Awaitable[A]]) -> A:
+        with self.kombu_errors():
+            return run(self.broker.caller, work)
+
+    @contextmanager
+    def kombu_errors(self, *, waits_for_room: bool = True) -> Iterator[None]:
         """kombu retries after a `ConnectionError`. A refusal keeps its own class, since a retry would not help."""
         try:
-            return run(self.broker.caller, work)
+            yield
         except (NotDone, Unknown) as error:
+            if lacks_room(error) and not waits_for_room:
+                raise
             raise exceptions.ConnectionError(str(error)) from error
 
     def establish_connection(self) -> Transport:
@@ -110,9 +120,12 @@ class Transport(base.Transport):  # type: ignore[misc]
         is_starting = WORKER.pid == os.getpid() and url not in REACHED
         if is_starting or not WORKER.pid:
             try:
-                PORTAL.wait(caller.unless_down(lambda: caller.call(wire.Status())))
+                status = PORTAL.wait(caller.unless_down(lambda: caller.call(wire.Status())))
             except (NotDone, Unknown) as error:
                 raise exceptions.ConnectionError(str(error)) from error
+            # No worker could run what a producer sends. A new cluster raises its level by itself, so this is worth a retry.
+            if status.level < LEVEL_MIN and url not in REACHED:
+                raise exceptions.ConnectionError(f"trine.celery needs feature level {LEVEL_MIN}, and the cluster has {status.level}: upgrade it")
             REACHED.add(url)
         return self
 
