@@ -82,9 +82,21 @@ class Extensions(WithCache):
             self.cache.set("{page}" * 200, "stale")
             self.assertEqual([self.cache.delete_pattern("{page}*"), self.cache.keys("*"), self.cache.get("{page}" * 200)], [1100, [], None])
 
-    def test_ignored_exceptions_cover_all_but_the_lock(self) -> None:
+    def test_a_new_version_keeps_the_expiry(self) -> None:
+        self.cache.set("a", 1, None)
+        self.cache.set("b", 2, 3600, version=2)
+        self.assertEqual([self.cache.incr_version("a"), self.cache.decr_version("b", version=2)], [2, 1])
+        self.assertEqual([self.cache.ttl("a", version=2), self.cache.get("a"), self.cache.get("b")], [None, None, 2])
+        self.assert_hours_left("b", 1)
+
+    def test_the_global_setting_of_django_redis_hides_no_error(self) -> None:
         with project(DJANGO_REDIS_IGNORE_EXCEPTIONS=True):
             cache = self.backend()
+        with patch.object(cache._t.caller, "call", side_effect=errors.NoLeader("no majority")):
+            self.assertRaises(errors.NoLeader, cache.delete, "session")
+
+    def test_ignored_exceptions_cover_all_but_the_lock(self) -> None:
+        cache = self.backend(OPTIONS={"IGNORE_EXCEPTIONS": True})
         with patch.object(cache._t.caller, "call", side_effect=errors.NoLeader("no majority")), self.assertLogs("trine.cache"):
             self.assertEqual([cache.ttl("a"), cache.keys("*"), cache.delete_pattern("*"), cache.delete_many("a")], [0, [], 0, 0])
             self.assertEqual([cache.expire("a", 1), cache.persist("a"), cache.set("a", 1, nx=True), cache.set("a", 1, xx=True)], [False] * 4)
@@ -150,6 +162,20 @@ class Locks(WithCache):
                 self.assertEqual([lock.acquire(token="token"), "lock" in self.cache, self.cache.add("lock", 1)], [True, True, False])
                 pool.submit(release).result()
                 self.assertNotIn("lock", self.cache)
+
+    def test_a_failed_acquire_or_exit_does_not_leave_it_locked(self) -> None:
+        lock = self.cache.lock("lock", blocking_timeout=30)
+        take = lock._take
+
+        async def unanswered(stored: bytes) -> bool:
+            await take(stored)
+            raise errors.DeadlineExceeded("no answer")
+
+        with patch.object(lock, "_take", unanswered):
+            self.assertRaises(errors.DeadlineExceeded, lock.acquire)
+        with patch.object(lock, "do_release", side_effect=errors.NoLeader("no majority")), self.assertRaises(errors.NoLeader), lock:
+            self.assertTrue(lock.owned())
+        self.assertTrue(lock.acquire())
 
     def test_it_is_not_evictable_and_outlasts_lost_answers(self) -> None:
         call, writes = self.cache._t.caller.call, list[wire.WriteKeys]()

@@ -45,7 +45,7 @@ from ..portal import PORTAL
 from ..routes import Backoff
 from ..writes import condition
 from .patterns import KeyPattern
-from .settings import endpoints_and_prefix, setting, warn_of_overlaps
+from .settings import endpoints_and_prefix, warn_of_overlaps
 
 if TYPE_CHECKING:
     from .lock import CacheLock
@@ -135,7 +135,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         options = {"cache_any": True, **params.get("OPTIONS", {})}
         endpoints, self._prefix = endpoints_and_prefix(location, options)
         options.pop("prefix", None)
-        self._ignores_outages = bool(options.pop("IGNORE_EXCEPTIONS", setting("DJANGO_REDIS_IGNORE_EXCEPTIONS", False)))
+        self._ignores_outages = bool(options.pop("IGNORE_EXCEPTIONS", False))
         settings = repr((endpoints, options))
         if settings not in _CLIENTS:
             warn_of_overlaps()
@@ -231,6 +231,22 @@ class TrineCache(BaseCache):  # type: ignore[misc]
                 elif self._write_if(got.version, name, _dump(total), self._wait(partial(self._time_left, name)), evictable=False):
                     return total
         return None
+
+    def incr_version(self, key: str, delta: int = 1, version: int | None = None) -> int:
+        """Keeps the key's expiry, as django-redis does."""
+        old: int = self.version if version is None else version
+        timeout = self.default_timeout
+        # The time is read first, because a key that has just expired would seem to have no expiry.
+        with self._tolerating("incr_version"):
+            timeout = self._wait(partial(self._time_left, self._name(key, old)))
+        if (value := self.get(key, MISS, old)) is MISS:
+            raise ValueError(f"Key '{key}' not found")
+        self.set(key, value, timeout, old + delta)
+        self.delete(key, old)
+        return old + delta
+
+    async def aincr_version(self, key: str, delta: int = 1, version: int | None = None) -> int:
+        return await sync_to_async(self.incr_version)(key, delta, version)
 
     def delete(self, key: str, version: int | None = None) -> bool:
         with self._tolerating("delete"):

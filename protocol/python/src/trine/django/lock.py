@@ -6,6 +6,7 @@ It is a key with its owner's token, and not one of Trine's locks. Programs rely 
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import math
 import pickle
@@ -22,8 +23,10 @@ from .. import wire
 from ..app import Trine
 from ..batches import KeyWrite, write_each
 from ..cache import repeated
-from ..errors import ConditionFailed, OutcomeUnknown
+from ..errors import ConditionFailed, NotDone, OutcomeUnknown, Refused, Unknown
 from ..hold import ms
+from ..portal import PORTAL
+from ..within import within
 from ..writes import condition
 
 if TYPE_CHECKING:
@@ -79,7 +82,14 @@ class CacheLock:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.release()
+        token = self._token()
+        try:
+            self.release()
+        except LockError:
+            raise
+        except BaseException:
+            PORTAL.wait(self._abandon(_stored(token)))  # No caller is left that would try again.
+            raise
 
     def acquire(
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None, token: str | bytes | None = None
@@ -88,12 +98,30 @@ class CacheLock:
         blocks = self.blocking if blocking is None else blocking
         wait_s = self.blocking_timeout if blocking_timeout is None else blocking_timeout
         until = math.inf if wait_s is None else time.monotonic() + wait_s
-        token = token or secrets.token_hex(16).encode()
-        while not self._wait(partial(self._take, _stored(token))):
+        while not self._try_acquire(token):
             if not (blocks and self._wait(partial(self._becomes_free, until))):
                 return False
-        self.local.token = token
         return True
+
+    def _try_acquire(self, given: str | bytes | None) -> bool:
+        token = given or secrets.token_hex(16).encode()
+        stored, may_be_stored = _stored(token), False
+
+        async def take() -> bool:
+            nonlocal may_be_stored
+            may_be_stored = True
+            return await self._take(stored)
+
+        try:
+            is_taken: bool = self._wait(take)
+            if is_taken:
+                self.local.token = token
+        except BaseException as error:
+            # A caller with a token of its own can release the lock, and may hold it from another attempt.
+            if may_be_stored and not given and not isinstance(error, Refused):
+                PORTAL.wait(self._abandon(stored))
+            raise
+        return is_taken
 
     def release(self) -> None:
         """Raises `LockNotOwnedError` if the lock has ended before. After an error of the cluster, it may be called again."""
@@ -163,6 +191,27 @@ class CacheLock:
     async def _take(self, stored: bytes) -> bool:
         is_taken = await self._write(wire.Put(self.name, stored, "Absent", ms(self.timeout or 0), through=True))
         return (await self._read()).value == stored if is_taken is None else is_taken
+
+    async def _abandon(self, stored: bytes) -> None:
+        """Deletes the key in the background if it has this token. Without a timeout, it would block all others for good."""
+        has_checked = asyncio.Event()
+        self._t.caller.spawn(self._clean_up(stored, has_checked))
+        with suppress(asyncio.TimeoutError):  # The process may be about to end.
+            await within(has_checked.wait(), WATCH_S)
+
+    async def _clean_up(self, stored: bytes, has_checked: asyncio.Event) -> None:
+        # An interrupted write may still arrive, until its deadline.
+        checks_left = math.ceil(self._t.caller.deadline_s / WATCH_S) + 1
+        while checks_left:
+            try:
+                with suppress(NotDone, Unknown):
+                    await self._change(stored, None)
+                    break
+            except (LockNotOwnedError, Refused):
+                checks_left -= 1
+            finally:
+                has_checked.set()
+            await asyncio.sleep(WATCH_S)
 
     async def _becomes_free(self, until: float) -> bool:
         while (left_s := until - time.monotonic()) > 0:
