@@ -521,6 +521,7 @@ class Lifetimes(OwnProject):
 
         nodes.kill(*nodes.NAMES)
         project.open_gate("first")
+        self.assertRaises(exceptions.OperationalError, project.app.control.revoke, "any")
         self.assertRaises(exceptions.OperationalError, project.send, "note", "refused")
         until(lambda: "waiting for the cluster" in project.log())
         nodes.start(*nodes.NAMES)

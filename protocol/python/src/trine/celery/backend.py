@@ -76,7 +76,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             for change in write["changes"]:
                 self._apply_to_chord(write["chord"], change, is_late=True)
         elif not self._ttl_s or time.time() < write["ended"] + self._ttl_s:
-            self._replace_unless_successful(write["key"], write["value"])
+            self._run(self._replace_unless_successful, write["key"], write["value"])
 
     # Results.
 
@@ -103,7 +103,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             raise InvalidArgument(f"the task's id is too long: with its prefix, it may have {wire.KEY_BYTES_MAX} bytes")
         try:
             if is_update or not self._create(key, value):
-                self._replace_unless_successful(key, value)
+                self._run(self._replace_unless_successful, key, value)
         except TrineError as error:
             if not (WORKER.pid and lacks_room(error)):
                 raise
@@ -122,15 +122,15 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             return False
         return True
 
-    def _replace_unless_successful(self, key: str, value: bytes) -> None:
+    async def _replace_unless_successful(self, key: str, value: bytes) -> None:
         while True:
-            got = self._run(self._store.cache.read, key)
-            earlier = self._run(self._store.whole, got.value)
+            got = await self._store.cache.read(key)
+            earlier = await self._store.whole(got.value)
             if earlier and self.decode(earlier)["status"] == states.SUCCESS:
                 return
             with suppress(ConditionFailed):
-                self._run(self._store.put, key, value, self._ttl_s, "Absent" if got.value is None else got.version)
-                self._run(self._store.delete_parts, got.value)
+                await self._store.put(key, value, self._ttl_s, "Absent" if got.value is None else got.version)
+                await self._store.delete_parts(got.value)
                 return
 
     # Waiting.

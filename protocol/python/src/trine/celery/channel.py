@@ -151,7 +151,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             self._events.send(message.routing_key, body)
             return
         # kombu repeats a control command without limit, so its caller would hang.
-        with self.connection.kombu_errors(waits_for_room=not message.is_control):
+        with self.connection.kombu_errors(may_retry=not message.is_control):
             self.connection.sender.send(Send(message, body, send_id, is_shared=SEND_IDS.get() is not None))
 
     # Receiving.

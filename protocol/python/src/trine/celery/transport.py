@@ -105,14 +105,16 @@ class Transport(base.Transport):  # type: ignore[misc]
             return run(self.broker.caller, work)
 
     @contextmanager
-    def kombu_errors(self, *, waits_for_room: bool = True) -> Iterator[None]:
+    def kombu_errors(self, *, may_retry: bool = True) -> Iterator[None]:
         """kombu retries after a `ConnectionError`. A refusal keeps its own class, since a retry would not help."""
         try:
             yield
         except (NotDone, Unknown) as error:
-            if lacks_room(error) and not waits_for_room:
+            if may_retry:
+                raise exceptions.ConnectionError(str(error)) from error
+            if lacks_room(error):
                 raise
-            raise exceptions.ConnectionError(str(error)) from error
+            raise exceptions.OperationalError(str(error)) from error
 
     def establish_connection(self) -> Transport:
         caller, url = self.broker.caller, self.broker.url
