@@ -42,6 +42,7 @@ SHUTDOWN_S = 60.0
 class Postponed:
     _repeated: ClassVar[set[tuple[Url, str]]] = set()
     """Those that this process or its parent looks after."""
+    _next_warning: ClassVar[float] = 0.0
 
     def __init__(self, url: Url, name: str, apply: Callable[[Write], None]) -> None:
         """apply: Makes a write. It has to be safe to repeat, also in two processes at once."""
@@ -49,13 +50,12 @@ class Postponed:
         self._caller = caller_of(url)
         self._queue = Queue(self._caller, f"{url.prefix}celery-postponed.{name}")
         self._spool = Spool(url, self._queue.name)
-        self._next_warning = 0.0
         self._thread: threading.Thread | None = None
-        self._busy = threading.Lock()
+        self._has_jobs = False
 
     def add(self, target: str, write: Write, why: Exception) -> None:
         if time.monotonic() >= self._next_warning:
-            self._next_warning = time.monotonic() + WARN_S
+            Postponed._next_warning = time.monotonic() + WARN_S
             LOG.warning("writes are postponed until there is room: %s", why)
         while not self._try_enqueue(target, write):
             try:
@@ -93,11 +93,11 @@ class Postponed:
             LOG.warning("%d postponed writes are in %s: keep it for the next worker, unless it is empty", len(files), self._spool.folder)
         while self._thread and self._spool.files() and time.monotonic() < until:
             time.sleep(RETRY_S)
-        self._thread = None
+        thread, self._thread = self._thread, None
         self._repeated.discard(self._identity)
-        # What the thread has taken would otherwise stay hidden for a visibility timeout.
-        if self._busy.acquire(timeout=self._caller.deadline_s):
-            self._busy.release()
+        # What the thread has taken, or is about to take, would otherwise stay hidden for a visibility timeout.
+        if thread and self._has_jobs:
+            thread.join(POLL_S + self._caller.deadline_s)
 
     def _try_enqueue(self, target: str, write: Write) -> bool:
         try:
@@ -121,9 +121,9 @@ class Postponed:
             try:
                 self._empty_spool()
                 jobs = run(self._caller, partial(self._queue.get_many, BATCH, wait=POLL_S))
-                with self._busy:
-                    if done := [job for job in jobs if self._repeat_job(job)]:
-                        run(self._caller, partial(self._queue.ack_many, done))
+                self._has_jobs = bool(jobs)
+                if done := [job for job in jobs if self._repeat_job(job)]:
+                    run(self._caller, partial(self._queue.ack_many, done))
             except (TrineError, OSError) as error:
                 LOG.error("cannot repeat the writes of '%s', and will try again: %s", self._queue.name, error)
                 time.sleep(REFUSED_RETRY_S)
