@@ -150,7 +150,12 @@ impl Run {
     /// Takes the verdict of its request. Returns false if the delivery is over.
     pub(super) fn goes_on_after(&mut self, verdict: &Verdict) -> bool {
         let (_, request) = self.sent.take().expect("it has sent a request");
-        let Verdict::Answered(response) = verdict else { return *verdict == Verdict::Unknown };
+        // Any other request is repeated. After this one the branch would go on waiting, for a step that may no longer wake it.
+        let stops_waiting = matches!(
+            &request,
+            Request::UpdateSteps(UpdateSteps { change: StepChange::Ignore(_) | StepChange::Abandon(_), .. })
+        );
+        let Verdict::Answered(response) = verdict else { return *verdict == Verdict::Unknown && !stops_waiting };
         let (name, branch) = match (request, response) {
             (Request::UpdateSteps(update), Response::UpdateSteps(history)) => match update.change {
                 StepChange::Resume => {
