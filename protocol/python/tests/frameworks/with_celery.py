@@ -204,6 +204,24 @@ class WithoutWorker(OwnProject):
         finish(1)
         self.assertEqual(project.line().ready, 2, "the same id can be used again")
 
+    def test_a_member_that_overtakes_its_postponed_addition_does_not_complete_the_chord(self) -> None:
+        project = self.project()
+        backend, callback = project.app.backend, project.call("echo")
+        parent = SimpleNamespace(id="parent", group="group", group_index=0, chord=callback)
+        backend.set_chord_size("group", 1)
+        with (
+            patch.object(Celery, "current_task", SimpleNamespace(request=parent)),
+            patch.object(WORKER, "pid", os.getpid()),
+            patch.object(Chord, "add", side_effect=TooLarge("the cache is full")),
+            patch("trine.celery.postponed.Postponed.add"),
+        ):
+            backend.add_to_chord("group", SimpleNamespace(id="added"))
+        other_worker = type(backend)(app=project.app, url=project.app.conf.result_backend)
+        other_worker.on_chord_part_return(SimpleNamespace(id="added", group="group", group_index=1, chord=callback), "SUCCESS", 1)
+        backend.on_chord_part_return(parent, "SUCCESS", 0)
+        (sent,) = project.queue.peek()
+        self.assertIn("[[[0, 1]]", sent.text)
+
     def test_a_failed_chord_completes_when_its_members_succeed_after_all(self) -> None:
         project = self.project(result_expires=600)
         backend, callback = project.app.backend, project.call("echo", task_id="callback")

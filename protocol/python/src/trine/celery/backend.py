@@ -33,6 +33,8 @@ Meta = dict[str, Any]
 # A chord's keys are deleted at its end. They must outlast its slowest member, however soon results expire.
 CHORD_S_MIN = 30 * 86_400
 INTERVAL_S = 0.5
+# The option of a callback by which a member knows that its addition to the chord was postponed.
+ADDED_OPTION = "trine_added"
 
 
 class Backend(KeyValueStoreBackend):  # type: ignore[misc]
@@ -218,10 +220,18 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         self._change_chord(chord_id, {"added": str(result.id)})
+        task = self.app.current_task
+        if chord_id in self._unwritten and task and task.request.chord:
+            # The new member could finish first, and count in place of another. So it repeats the addition. Its signature has this very
+            # callback already, and the running task goes on with a copy.
+            callback, task.request.chord = task.request.chord, dict(task.request.chord)
+            callback["options"] = {**callback["options"], ADDED_OPTION: str(result.id)}
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: object) -> None:
         if not request.group or not request.id:
             return
+        if added := request.chord and request.chord.get("options", {}).get(ADDED_OPTION):
+            self._change_chord(request.group, {"added": added})
         outcome = {"id": request.id, "index": request.group_index, "ended": time.time(), "status": state, "result": self.encode_result(result, state)}
         self._change_chord(request.group, {"member": str(request.id), "outcome": _bytes(self.encode(outcome)), "state": state, "callback": request.chord})
 
