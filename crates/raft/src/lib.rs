@@ -295,6 +295,12 @@ impl Raft {
         leader.sending.as_ref().map(sending::Sending::progress)
     }
 
+    /// Asks the follower that gets a snapshot whether its log reaches this one after all, which ends the snapshot. A new
+    /// leader assumes the worst of a follower that has been silent.
+    pub fn probe_snapshot_receiver(&mut self, now: Now) {
+        self.core.probe_snapshot_receiver(now);
+    }
+
     /// Supplies the piece that [`Ready::piece_wanted`] asked for. None if the state store has lost its position, so
     /// that the snapshot has to begin again.
     pub fn provide_piece(&mut self, now: Now, number: u64, piece: Option<Piece>) {

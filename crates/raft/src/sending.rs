@@ -243,6 +243,23 @@ impl RaftCore {
         sending.ask(self.config.snapshot_chunk_bytes)
     }
 
+    pub(super) fn probe_snapshot_receiver(&mut self, now: Now) {
+        self.advance(now);
+        let RoleState::Leader(leader) = &self.role else { return };
+        let Some(sending) = &leader.sending else { return };
+        let SnapshotMeta { index: prev_index, term: prev_term, .. } = *self.log.base();
+        let log_time_ms = self.clock.issue_log_ms(self.now);
+        let probe = Body::Append {
+            prev_index,
+            prev_term,
+            entries: Vec::new(),
+            commit: self.commit,
+            round: leader.round,
+            log_time_ms,
+        };
+        self.send(sending.to, probe);
+    }
+
     pub(super) fn provide_piece(&mut self, now: Now, number: u64, piece: Option<Piece>) {
         self.advance(now);
         let RoleState::Leader(leader) = &mut self.role else { return };

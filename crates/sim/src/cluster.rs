@@ -281,7 +281,9 @@ impl Cluster {
         self.schedule_operator();
         self.schedule_versions();
         self.schedule.at(self.options.faulty_us, Event::Heal);
-        let events_max = u64::from(self.swarm.groups.max(4)) * EVENTS_PER_GROUP_MAX;
+        // During a long fault, an operator has the time to add dozens of nodes, each of which copies the logs.
+        let has_long_churn = self.swarm.hazards.long_fault.is_some() && self.swarm.process.churn.is_some();
+        let events_max = u64::from(self.swarm.groups.max(if has_long_churn { 8 } else { 4 })) * EVENTS_PER_GROUP_MAX;
         while self.phase != Phase::Done {
             let event = self.schedule.next().expect("ticks never end");
             self.dispatch(event)?;

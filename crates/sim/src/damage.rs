@@ -145,6 +145,16 @@ impl Cluster {
         ids
     }
 
+    /// Whether some damaged body has no stored copy except on this node. A copy in the log is not enough: after a restart,
+    /// its node may need a snapshot before it knows that entry to be committed.
+    pub(crate) fn has_last_copy(&mut self, node_index: NodeIndex) -> bool {
+        self.damage.bodies.keys().any(|&(group, id)| {
+            let reads = Vec::from_iter(self.nodes.iter_mut().map(|node| node.disk.read_body(group, id)));
+            let others = || reads.iter().enumerate().filter(|(other, _)| *other != node_index).map(|(_, read)| read);
+            others().any(Result::is_err) && !others().any(|read| matches!(read, Ok(Some(_))))
+        })
+    }
+
     /// The nodes that answer a question of this one.
     fn answering(&self, node_index: NodeIndex) -> impl Iterator<Item = &super::node::Node> {
         let is_linked = move |other: &NodeIndex| {

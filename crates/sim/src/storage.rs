@@ -74,7 +74,7 @@ impl Cluster {
 
     /// Cuts the power and flips a bit in the durable data, if the groups can manage without the node.
     pub(crate) fn rot(&mut self, node_index: NodeIndex) {
-        if !self.may_lose(node_index) {
+        if !self.may_lose(node_index) || self.has_last_copy(node_index) {
             return;
         }
         self.crash(node_index, true);

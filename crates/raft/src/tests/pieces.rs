@@ -209,3 +209,25 @@ fn a_learner_that_is_removed_gets_no_further_snapshot() {
     assert_eq!(pass(&mut cluster, 30), 0);
     assert!(!cluster.raft(id(3)).unwrap().membership().contains(ReplicaId::founder(id(3))), "it knows of its removal");
 }
+
+#[test]
+fn a_probe_ends_a_snapshot_that_the_follower_does_not_need() {
+    let mut cluster = with_followers_behind(3, &[]);
+    let last = propose(&mut cluster);
+    // Node 3 stores the entry, but the leader never hears of that.
+    for _ in 0..30 {
+        cluster.flights.retain(|flight| flight.from != id(3));
+        cluster.deliver(|_| true);
+        beat(&mut cluster);
+    }
+    cluster.crash(id(3), 0);
+    cluster.flights.clear();
+    cluster.compact(id(1), last);
+    cluster.start(id(3));
+    cluster.full.insert(id(3), false);
+    pass(&mut cluster, 1);
+    assert!(cluster.raft(id(1)).unwrap().sends_pieces());
+    cluster.input(id(1), |raft, now| raft.probe_snapshot_receiver(now));
+    pass(&mut cluster, 1);
+    assert_eq!((cluster.raft(id(1)).unwrap().sends_pieces(), applied(&cluster, 3)), (false, last));
+}

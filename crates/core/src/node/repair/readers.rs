@@ -77,6 +77,8 @@ impl Replica {
         if damaged_id < SLAB_FIRST {
             self.stop_if_unable_to_ask();
         }
+        // The follower may have the only intact copy, in entries that it does not know to be committed.
+        self.member.raft.probe_snapshot_receiver(step.now);
         let until_us = step.now.mono_us + self.setup.timing.heartbeat_us;
         self.member.repairs.held_piece = Some(HeldPiece { term: self.member.raft.term(), number, piece, until_us });
         self.continue_repairs(step);
