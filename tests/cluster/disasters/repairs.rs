@@ -1,5 +1,6 @@
 //! A damaged body is replaced with a copy from another node, and ends no process.
 
+use rustix::process::Signal;
 use trine_protocol::client::Client;
 use trine_testkit::clients::{bodies, drain};
 use trine_testkit::cluster::{Cluster, NODES};
@@ -85,7 +86,10 @@ async fn a_message_that_is_damaged_on_all_nodes_is_named_and_holds_up_no_other()
     let mut cluster = Cluster::start(TRINE).await;
     let client = store_messages(&cluster).await;
     let at = format!("--endpoints {}", cluster.sandbox.endpoints(&[1, 2, 3]));
+    // The scrub would otherwise repair the first node from the last.
+    (1..=NODES).for_each(|node| cluster.node(node).signal(Signal::STOP));
     (1..=NODES).for_each(|node| damage(&cluster, node, MESSAGES[1]));
+    (1..=NODES).for_each(|node| cluster.node(node).signal(Signal::CONT));
     let delivered = drain(&client, QUEUE).await;
     assert_eq!(bodies(&delivered), [MESSAGES[0], MESSAGES[2]]);
 
