@@ -4127,11 +4127,19 @@ class SendJob(NamedTuple):
     again: If the holder of the job's Unique key has begun, the job runs after it instead of being a duplicate. The job
         must be unique, and must not be a join. This has the same effect as the header trine:again in job. The job is
         stored with that header, which counts toward the limits on headers.
+    dedup_ms: Remembers the job's dedup_id for at least this many milliseconds, if the queue's window is shorter. The
+        time counts only while the group has a leader, so a sender can repeat the job after an outage of any length. At
+        most seven days; 0 uses the queue's window alone.
+    uses_reserve: Accepts the job while a node is below its reserve of disk or memory, for as long as a transaction with
+        an acknowledgement is accepted. This is for a worker that has to pass on the outcome of a job in order to drain
+        its queue. Limits of queues and quotas still apply.
     """
 
     job: Submit
     fence: Fence | None = None
     again: bool = False
+    dedup_ms: int = 0
+    uses_reserve: bool = False
 
     def answer(self, raw: object) -> JobSent:
         """Reads the answer to this command."""
@@ -6161,7 +6169,7 @@ READERS[SubmitFenced] = struct(SubmitFenced, READERS[Submit], READERS[Fence])
 READERS[FencedSubmitted] = struct(FencedSubmitted, READERS[Submitted])
 READERS[PutScheduleWithin] = struct(PutScheduleWithin, READERS[PutSchedule], READERS[ScheduleWindow])
 READERS[SchedulePutWithin] = struct(SchedulePutWithin, READERS[SchedulePut])
-READERS[SendJob] = struct(SendJob, READERS[Submit], optional(READERS[Fence]), boolean)
+READERS[SendJob] = struct(SendJob, READERS[Submit], optional(READERS[Fence]), boolean, integer, boolean)
 READERS[JobSent] = struct(JobSent, READERS[Submitted])
 READERS[Decline] = struct(Decline, text, READERS[Receipt], text, boolean)
 READERS[Declined] = struct(Declined, case, integer, boolean)

@@ -146,7 +146,7 @@ SHAPES: dict[str, Any] = {
     "SearchMessages": {"fields": {"queue": "text", "filter": "MessageFilter", "wants": "Wanted", "after": {"optional": "SearchPlace"}, "as_of": {"optional": "Moment"}, "count_max": "u32"}},
     "SearchPlace": {"fields": {"order": "u64", "id": "u64"}},
     "SearchState": {"cases": {"Ready": None, "Delayed": None, "Scheduled": None, "Retrying": None, "InFlight": None, "Dead": None}},
-    "SendJob": {"fields": {"job": "Submit", "fence": {"optional": "Fence"}, "again": "bool"}},
+    "SendJob": {"fields": {"job": "Submit", "fence": {"optional": "Fence"}, "again": "bool", "dedup_ms": "u32", "uses_reserve": "bool"}},
     "SetFlow": {"fields": {"queue": "text", "flow": "Flow"}},
     "SetTtl": {"fields": {"key": "text", "ttl_ms": "u64", "if_version": {"optional": "Version"}, "if_token": {"optional": "IfToken"}}},
     "Setting": {"cases": {"MaxDeliveries": "u32", "BackOff": "BackOff", "VisibilityMs": "u32", "MessagesMax": "u64", "BytesMax": "u64", "AgeMsMax": "u64", "Overflow": "Overflow", "Expired": "Expired", "DedupWindowMs": "u32", "AgeingMs": "u32", "KeyInFlightMax": "u32", "Fair": "bool", "Weights": {"list": "TenantWeight"}, "Weight": "TenantWeight", "Rate": "Rate", "InFlightMax": "u32", "LimitBy": "LimitBy", "DeadMsMax": "u64", "DeadTo": "text", "Attribute": "Header", "NoAttribute": "text", "Burst": "u32"}},
