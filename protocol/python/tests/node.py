@@ -12,6 +12,7 @@ from trine.errors import CODES, TrineError
 
 OF_CODE = {command.code: message for message, command in wire.COMMANDS.items()}
 LIMITS = wire.Limits(wire.FRAME_BYTES_MAX, wire.VALUE_BYTES_MAX, wire.KEY_BYTES_MAX, wire.NAME_BYTES_MAX, 16, wire.DEADLINE_MS_MAX)
+OPENS = 555
 
 
 class Asked(NamedTuple):
@@ -19,6 +20,7 @@ class Asked(NamedTuple):
     message: Any
     connection: int
     level: int = 0
+    opens: int | None = None
 
 
 class Hang(Exception):
@@ -41,6 +43,8 @@ class Node:
         self.hellos: list[wire.Hello] = []
         self.pongs: list[int] = []
         self.is_silent = False
+        self.makes_offers = False
+        """Whether its welcome has sessions and the status, as from feature level 5."""
         self.statuses = 0
         self.address = ""
         self.status = wire.NodeStatus("fake", 77, 1, "0", 1, (), ())
@@ -79,7 +83,7 @@ class Node:
                         writer.write(pack(wire.GOODBYE, 0, 0, _error(self._refuse)))
                         writer.close()
                         return
-                    writer.write(pack(wire.WELCOME, 0, 0, wire.Welcome(1, self.status.node, self.status.incarnation, 77, 3, LIMITS)))
+                    writer.write(pack(wire.WELCOME, 0, 0, self._welcome(number)))
                 elif kind == wire.PING:
                     writer.write(pack(wire.PONG, identity))
                 elif kind == wire.PONG:
@@ -87,9 +91,15 @@ class Node:
                 else:
                     *level, header, raw = body
                     message = wire.READERS[OF_CODE[code]](raw)
-                    self._reply(writer, identity, code, Asked(wire.READERS[wire.RequestHeader](header), message, number, *level))
+                    asked = Asked(wire.READERS[wire.RequestHeader](header), message, number, level[0] if level else 0, *header[4:])
+                    self._reply(writer, identity, code, asked)
         except (asyncio.IncompleteReadError, ConnectionError, Cut):
             writer.close()
+
+    def _welcome(self, connection: int) -> tuple[object, ...]:
+        welcome = wire.Welcome(1, self.status.node, self.status.incarnation, 77, 3, LIMITS)
+        offers = [(group, 10_000 * self.status.incarnation + 10 * connection + group, OPENS) for group in range(3)]
+        return (*welcome, offers, self.status) if self.makes_offers else welcome
 
     def _reply(self, writer: asyncio.StreamWriter, identity: int, code: int, asked: Asked) -> None:
         if isinstance(asked.message, wire.Status):

@@ -151,6 +151,8 @@ class Call:
         # A request that stays at its node needs no group, and hashing a new key takes longer than the rest of the call.
         if self.cache is None:
             self.group = group_of(ring, self.request)
+            if self.repeat == "InSession" and self.group is not None and not self.waits:
+                self.client.route_first_command(self.group)
             if self.group in self.client.routes.successors:
                 self.client.follow_successor(self.group)
         elif self.cache.is_avoided:

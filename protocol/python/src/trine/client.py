@@ -23,7 +23,7 @@ from .outage import Outage
 from .permits import Permits
 from .placement import Ring
 from .routes import Backoff, Endpoint, Routes
-from .session import Session
+from .session import OFFERED_TIMEOUT_MS, Offer, Session
 from .specs import SPECS
 from .tls import Tls
 from .write_back import Substitutes
@@ -135,6 +135,11 @@ class Client(Caller):
         self.lines: dict[str, Line] = {}
         self.handovers: dict[int | None, Handover] = {}
         self._opening: dict[tuple[int, bool], Permits] = {}
+        # The groups that have had a command for their ordinary session, and those that have had such a session.
+        self._had_command: set[int] = set()
+        self._had_session: set[int] = set()
+        # Unlike the work of `spawn`, these do not hold up `close`.
+        self._connecting: list[asyncio.Task[None]] = []
 
     # Connections.
 
@@ -203,10 +208,12 @@ class Client(Caller):
 
     async def _learn(self, endpoint: Endpoint, until: float) -> wire.NodeStatus | None:
         """Returns the node's status, if it gives one. Without the leaders, requests take one more hop: any node forwards them."""
+        earlier = endpoint.latest
         connection = await endpoint.connection(self.routes.share(endpoint, until - time.monotonic()))
+        status = None if connection is earlier else connection.first_status
         within_s = self.routes.share(endpoint, until - time.monotonic())
         try:
-            status: wire.NodeStatus = await connection.request(wire.RequestHeader(), wire.Status(), within_s)
+            status = status or await connection.request(wire.RequestHeader(), wire.Status(), within_s)
         except Failure:
             return None
         if status.outside:
@@ -270,6 +277,30 @@ class Client(Caller):
 
     # Sessions.
 
+    def route_first_command(self, group: int) -> None:
+        """Lets a node that is connected forward the group's commands until its leader is connected too, if that node has offered a session."""
+        if group in self._had_command:
+            return
+        self._had_command.add(group)
+        routes = self.routes
+        leader, connected = routes.leader(group), routes.preferred
+        if leader and not leader.latest and connected.latest and self._offer(group, connected.latest) and group not in routes.successors:
+            routes.leaders[group], routes.successors[group] = connected, leader
+            self._connecting.append(asyncio.create_task(self._connect_to_leader(group, leader)))
+
+    async def _connect_to_leader(self, group: int, leader: Endpoint) -> None:
+        try:
+            await leader.connection(self.deadline_s)
+        except TrineError:
+            if self.routes.successors.get(group) is leader:
+                # The group has no known leader now, so its commands stay with the preferred node.
+                del self.routes.successors[group], self.routes.leaders[group]
+
+    def _offer(self, group: int, connection: Connection) -> Offer | None:
+        """Only a group's first session comes from an offer. So none is taken twice, and a refused one is not followed by another."""
+        is_wanted = group not in self._had_session and self.settings.session_timeout_s * 1000 == OFFERED_TIMEOUT_MS
+        return connection.offer(group) if is_wanted else None
+
     async def session(self, group: int, waits: bool, connection: Connection, within_s: float) -> Session:
         """The session for a group's commands, opened if necessary. Acquires that may wait have one of their own."""
         opening, until = self._opening.setdefault((group, waits), Permits()), time.monotonic() + within_s
@@ -278,20 +309,29 @@ class Client(Caller):
         try:
             session = self.sessions.get((group, waits))
             if session is None:
-                sent = lease_time()
-                request = wire.OpenSession(group, round(self.settings.session_timeout_s * 1000))
-                try:
-                    opened = await connection.request(wire.RequestHeader(), request, until - time.monotonic())
-                except Failure as failure:
-                    if failure.how == "answered" and not isinstance(failure.error, Unknown):
-                        raise
-                    # Perhaps a session was opened after all. It is harmless, because no command uses it.
-                    raise Failure("not sent", Unreachable(f"no session in group {group}: {failure.error}")) from failure
-                session = self.sessions[group, waits] = Session(opened.session, sent, opened.timeout_ms)
+                if not waits and (offer := self._offer(group, connection)):
+                    session = Session(offer.session, lease_time(), OFFERED_TIMEOUT_MS, offer.opens)
+                else:
+                    session = await self._open_session(group, connection, until - time.monotonic())
+                if not waits:
+                    self._had_session.add(group)
+                self.sessions[group, waits] = session
                 session.keeping = asyncio.get_running_loop().create_task(self._keep_alive(session, group, waits))
             return session
         finally:
             opening.release()
+
+    async def _open_session(self, group: int, connection: Connection, within_s: float) -> Session:
+        sent = lease_time()
+        request = wire.OpenSession(group, round(self.settings.session_timeout_s * 1000))
+        try:
+            opened = await connection.request(wire.RequestHeader(), request, within_s)
+        except Failure as failure:
+            if failure.how == "answered" and not isinstance(failure.error, Unknown):
+                raise
+            # Perhaps a session was opened after all. It is harmless, because no command uses it.
+            raise Failure("not sent", Unreachable(f"no session in group {group}: {failure.error}")) from failure
+        return Session(opened.session, sent, opened.timeout_ms)
 
     def leave(self, group: int, waits: bool, session: Session, *, ended: bool) -> None:
         """Takes no new commands into a session that has expired or whose window is full."""
@@ -351,11 +391,12 @@ class Client(Caller):
         if self._following:
             self._following.cancel()
             self._following = None
-        for task in self._background:
+        for task in (*self._background, *self._connecting):
             task.cancel()
         for session in self.sessions.values():
             session.end()
         self.sessions.clear()
+        await asyncio.gather(*self._connecting, return_exceptions=True)
         await self._linker.close()
         for endpoint in self.routes.endpoints():
             await endpoint.close(0)

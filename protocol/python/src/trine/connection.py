@@ -14,10 +14,11 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Literal, Protocol, TypeVar, cast
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar, cast
 
 from . import wire
-from .codec import HEAD, HEAD_BYTES, Malformed, pack, packer, unpack
+from .clock import lease_time
+from .codec import HEAD, HEAD_BYTES, Malformed, integer, listed, optional, pack, packer, struct, unpack
 from .errors import (
     BadFrame,
     DeadlineExceeded,
@@ -33,6 +34,7 @@ from .errors import (
 )
 from .permits import Permits
 from .requests import level_of
+from .session import OFFER_S, Offer
 from .tls import DOMAIN, Tls, judge
 from .within import within
 
@@ -75,6 +77,16 @@ class _Pending:
     until: float
 
 
+class _Extras(NamedTuple):
+    """What follows the fields of `wire.Welcome`, from feature level 5."""
+
+    offers: tuple[Offer, ...] = ()
+    status: wire.NodeStatus | None = None
+
+
+_read_extras = struct(_Extras, listed(struct(Offer, integer, integer, integer)), optional(wire.READERS[wire.NodeStatus]))
+
+
 def host_and_port(address: str) -> tuple[str, int]:
     host, colon, port = address.rpartition(":")
     if not colon or not port.isdigit() or not host:
@@ -89,6 +101,10 @@ class Connection(asyncio.BufferedProtocol):
         self.address = address
         self.lost: TrineError | None = None
         self.welcome: asyncio.Future[wire.Welcome] = asyncio.get_running_loop().create_future()
+        self.first_status: wire.NodeStatus | None = None
+        """The node's status at the time of its welcome, if that had one."""
+        self._offers: dict[int, Offer] = {}
+        self._offers_until = lease_time() + OFFER_S
         self.ended = asyncio.Event()
         # Both are called before any later frame is handled.
         self.on_push: Callable[[int, bytes], None] | None = None
@@ -157,9 +173,11 @@ class Connection(asyncio.BufferedProtocol):
             self._flush()
             raise Unauthenticated(f"{self.address}: {error.message}") from error
 
-    async def request(
-        self, header: tuple[int, int, int, int], request: Request[A], within_s: float, late: Callable[[A], None] | None = None
-    ) -> A:
+    def offer(self, group: int) -> Offer | None:
+        """The session that the welcome has offered in a group, unless that is too long ago."""
+        return self._offers.get(group) if not self.lost and lease_time() < self._offers_until else None
+
+    async def request(self, header: tuple[int, ...], request: Request[A], within_s: float, late: Callable[[A], None] | None = None) -> A:
         """Sends a request and returns its answer. `late` gets the answer if the caller is cancelled meanwhile. Raises `Failure`."""
         command = wire.COMMANDS[type(request)]
         until = time.monotonic() + within_s
@@ -303,12 +321,18 @@ class Connection(asyncio.BufferedProtocol):
         elif kind == wire.PING:
             self._write(pack(wire.PONG, identity))
         elif kind == wire.WELCOME and not self.welcome.done():
-            self.welcome.set_result(wire.READERS[wire.Welcome](unpack(body)))
+            self._welcomed(unpack(body))
         elif kind == wire.GOODBYE:
             error = error_of(wire.READERS[wire.Error](unpack(body)))
             if not self.welcome.done():
                 self.welcome.set_exception(error)
             self._end(str(error))
+
+    def _welcomed(self, raw: Any) -> None:
+        welcome = wire.READERS[wire.Welcome](raw)
+        offers, self.first_status = _read_extras(raw[len(welcome) :])
+        self._offers = {offer.group: offer for offer in offers}
+        self.welcome.set_result(welcome)
 
     def _answer(self, kind: int, identity: int, body: bytes) -> None:
         pending = self._pending.get(identity)

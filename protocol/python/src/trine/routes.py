@@ -196,7 +196,7 @@ class Endpoint:
 async def _refuse_outsider(connection: Connection, address: str, within_s: float) -> None:
     """Turns down a node that takes no part, which would hold each request until its deadline."""
     try:
-        status = await connection.request(wire.RequestHeader(), wire.Status(), within_s)
+        status = connection.first_status or await connection.request(wire.RequestHeader(), wire.Status(), within_s)
     except Failure:
         return
     if status.outside:

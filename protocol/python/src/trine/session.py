@@ -7,20 +7,36 @@
 
 The cluster executes each sequence once and keeps its answer until `acked_below` is above it. An acquire that waits for a lock uses its
 sequence for as long, so acquires that may wait have sessions of their own.
+
+A node's welcome offers a session in each group. The first command that is applied opens it, which saves the commit of an `OpenSession`.
 """
 
 from __future__ import annotations
 
 import asyncio
+from typing import NamedTuple
 
 from .wire import SESSION_WINDOW_MAX
+
+# An offer may be taken for this long after its welcome.
+OFFER_S = 30.0
+OFFERED_TIMEOUT_MS = 60_000
+
+
+class Offer(NamedTuple):
+    """A session that is not open yet. `opens` goes into the header of its commands."""
+
+    group: int
+    session: int
+    opens: int
 
 
 class Session:
     """A session of this client in one group."""
 
-    def __init__(self, identity: int, sent: float, timeout_ms: int) -> None:
+    def __init__(self, identity: int, sent: float, timeout_ms: int, opens: int | None = None) -> None:
         self.identity, self.timeout_ms = identity, timeout_ms
+        self._opens = () if opens is None else (opens,)
         # When the last answered command was sent. The session lives for at least its timeout from then on.
         self.alive = sent
         self.ended = False
@@ -32,6 +48,7 @@ class Session:
     def renew(self, sent: float) -> None:
         """Notes that a command sent then was executed, which restarted the timeout."""
         self.alive = max(self.alive, sent)
+        self._opens = ()
 
     def has_room(self) -> bool:
         return self._next - self.acked_below < SESSION_WINDOW_MAX
@@ -55,9 +72,9 @@ class Session:
             self.acked_below += 1
         self._freed.set()
 
-    def header(self, sequence: int, remaining_ms: int) -> tuple[int, int, int, int]:
-        """The fields of a `RequestHeader`."""
-        return remaining_ms, self.identity, sequence, self.acked_below
+    def header(self, sequence: int, remaining_ms: int) -> tuple[int, ...]:
+        """The fields of a `RequestHeader`, with `opens` until the session is known to be open."""
+        return (remaining_ms, self.identity, sequence, self.acked_below) + self._opens
 
     def end(self) -> None:
         self.ended = True
