@@ -443,6 +443,8 @@ DIRECT = {
     "Trine.on_dead": "self._it.on_dead(hook)",
     "Trine.middleware": "self._it.middleware(around)",
 }
+# These await nothing but calls, so they can run in the caller's thread.
+SENDS = {"Queue.send", "Task.send", "Sender.send", "Topic.publish"}
 # The types of functions that the event loop calls, and that may block in `trine.sync`.
 CALLBACKS = {"Fill", "Change"}
 SPECIAL = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__", "__call__": "__call__"}
@@ -492,6 +494,7 @@ def twin(node: ast.ClassDef | ast.FunctionDef) -> list[str]:
         call = f"self._it.{method.name}" + ("" if is_property else f"({passed(method)})")
         wait = "_iterate" if yields else "_wait" if isinstance(method, ast.AsyncFunctionDef) else "_wrap"
         wait = "_scope" if name in ("__enter__", "__exit__") else wait
+        wait = "_send" if f"{node.name}.{name}" in SENDS else wait
         call = DIRECT.get(f"{node.name}.{name}", f"self.{wait}({call})")
         lines += ["", *(["    @property"] if is_property else []), *("    " + line for line in signature(method, name)), *text(method, "        ")]
         answer = ast.unparse(method.returns) if method.returns else "None"

@@ -21,6 +21,7 @@ import trine.sync
 from trine import errors
 
 from .cluster import ADDRESSES
+from .test_direct import until_direct
 from .test_processes import PACKAGE
 
 BINARY, CLIENT = os.environ.get("TRINE", ""), Path(os.environ.get("TRINE_TLS_DIR", "")).resolve()
@@ -29,6 +30,12 @@ CA_FILE = CLIENT.with_name("authority.pem")
 
 def cert(*arguments: str | Path) -> None:
     subprocess.run([BINARY, "cert", *arguments], check=True, capture_output=True)
+
+
+class Direct(unittest.TestCase):
+    def test_a_thread_sends_on_a_socket_of_its_own(self) -> None:
+        with trine.sync.connect(ADDRESSES) as t:
+            until_direct(lambda: t.queue("py-direct").send(bytes(10_000)))
 
 
 class Secure(unittest.IsolatedAsyncioTestCase):

@@ -142,6 +142,8 @@ class Call:
         self.maybe_done = False
         self.backoff: Backoff | None = None
         self.ticket: Ticket | None = None
+        self.failed: tuple[Endpoint, Failure] | None = None
+        """An attempt that `trine.direct` has made with `session` and `sequence`, after which `run` goes on."""
 
     async def run(self, within_s: float, anywhere: bool) -> Any:
         self.until, self.within_s = time.monotonic() + within_s, within_s
@@ -162,11 +164,13 @@ class Call:
         enqueue = request.enqueue if type(request) is wire.Submit else request
         if isinstance(enqueue, (wire.Enqueue, wire.EnqueueBatch)):
             handover = self.client.handovers.get(self.group)
-            if handover and not await handover.turn(self.remaining_s()):
+            if handover and not self.failed and not await handover.turn(self.remaining_s()):
                 raise NotLeader("the time ended during the change to a new leader")
-            self.ticket = Ticket(self.client.lines, enqueue.queue)
+            self.ticket = Ticket(self.client.lines, enqueue.queue, is_sent=bool(self.failed))
         ticket = self.ticket
         try:
+            if self.failed:
+                await self.recover(*self.failed)
             while True:
                 if ticket and ticket.must_wait:
                     await ticket.turn(self.until - self.reserve_s())
@@ -174,9 +178,7 @@ class Call:
                 try:
                     return await self.attempt(target)
                 except Failure as failure:
-                    verdict = judge(self.repeat, self.session is not None, self.maybe_done, failure)
-                    self.maybe_done = self.maybe_done or may_be_done(failure)
-                    await self.prepare(verdict, target, failure)
+                    await self.recover(target, failure)
         except TrineError as error:
             if ticket:
                 ticket.may_be_in = isinstance(error, Unknown)
@@ -189,6 +191,11 @@ class Call:
                 for write in writes_of(request) if type(request) is wire.WriteKeys else (request,):
                     if type(write) is wire.Put and write.fill:
                         self.client.routes.end_fill(write.key, write.fill)
+
+    async def recover(self, target: Endpoint, failure: Failure) -> None:
+        verdict = judge(self.repeat, self.session is not None, self.maybe_done, failure)
+        self.maybe_done = self.maybe_done or may_be_done(failure)
+        await self.prepare(verdict, target, failure)
 
     def remaining_s(self) -> float:
         return max(self.until - time.monotonic(), 0.001)

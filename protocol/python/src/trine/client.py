@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
-from . import wire
+from . import direct, wire
 from .call import WAIT_S_MAX, Call, Waited
 from .clock import lease_time
-from .connection import Connection, Failure, Request
+from .connection import Connection, Failure, Request, hello_of
 from .errors import Refused, SessionExpired, TrineError, Unknown, Unreachable
 from .guards import before_write, unguarded
 from .handover import Handover
@@ -22,8 +22,10 @@ from .order import Line
 from .outage import Outage
 from .permits import Permits
 from .placement import Ring
+from .portal import PORTAL
 from .routes import Backoff, Endpoint, Routes
 from .session import OFFERED_TIMEOUT_MS, Offer, Session
+from .sockets import Peer, Sockets, Unavailable
 from .specs import SPECS
 from .tls import Tls
 from .write_back import Substitutes
@@ -58,6 +60,8 @@ class Caller(ABC):
     """The part of a client that the everyday objects need. The deprecated `trine.testing` has one without a server."""
 
     has_several_endpoints = False
+    can_block = False
+    """Whether a call in a thread without an event loop blocks until it has its answer."""
 
     def __init__(self, name: str, deadline_s: float) -> None:
         self.name, self.deadline_s = name, deadline_s
@@ -151,6 +155,9 @@ class Client(Caller):
         welcome = connection.welcome.result()
         if not self._groups:
             self.cluster_id, self._groups = welcome.cluster_id, welcome.groups
+        if connection.resolved and not connection.lost:
+            hello = hello_of(self.name, self.cluster_id, settings.credentials)
+            connection.sockets = Sockets(Peer(address, connection.resolved, welcome.incarnation, hello, settings.tls))
         return connection
 
     async def start(self) -> Ring:
@@ -231,6 +238,9 @@ class Client(Caller):
 
     def _follow(self) -> None:
         self.refresh_members()
+        for endpoint in self.routes.endpoints():
+            if endpoint.latest and endpoint.latest.sockets:
+                endpoint.latest.sockets.close_idle()
         self._follow_later()
 
     def refresh_members(self) -> None:
@@ -405,6 +415,7 @@ class Client(Caller):
 class PerLoop(Caller):
     """A client for each event loop, which connects when it is first used. So programs can make objects before there is a loop."""
 
+    can_block = True
     detour: ClassVar[Callable[[PerLoop], Client] | None] = None
     """Set by `trine.fixture`, which then owns the clients."""
 
@@ -426,7 +437,29 @@ class PerLoop(Caller):
         return client
 
     def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]:
+        if asyncio._get_running_loop() is None:
+            return self._send_blocking(request, wait_s, late, anywhere)
         return self._current().call(request, wait_s, late, anywhere)
+
+    async def _send_blocking(self, request: Request[Any], wait_s: float, late: Callable[[Any], None] | None, anywhere: bool) -> Any:
+        try:
+            if not wait_s:
+                return direct.send(self.of_portal(), request)
+        except Unavailable:
+            pass
+
+        async def in_loop() -> Any:
+            return await self._current().call(request, wait_s, late, anywhere)
+
+        return PORTAL.wait(in_loop())
+
+    def of_portal(self) -> Client:
+        """The client that serves the threads of this process. Raises `Unavailable` if there is none yet."""
+        loop = PORTAL.loop
+        client = loop and self._clients.get(loop)
+        if not client or PerLoop.detour:
+            raise Unavailable
+        return client
 
     async def unless_down(self, work: Callable[[], Awaitable[A]]) -> A:
         return await self._current().unless_down(work)

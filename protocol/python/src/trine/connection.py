@@ -11,10 +11,11 @@ import math
 import ssl
 import time
 import weakref
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, Literal, NamedTuple, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeVar, cast
 
 from . import wire
 from .clock import lease_time
@@ -38,6 +39,9 @@ from .session import OFFER_S, Offer
 from .tls import DOMAIN, Tls, judge
 from .within import within
 
+if TYPE_CHECKING:
+    from .sockets import Sockets
+
 A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
 
@@ -51,8 +55,26 @@ CLOSE_S = 0.5
 # The size of one read. Without a buffer of ours, asyncio allocates 256 KiB for each.
 READ_BYTES = 65_536
 
-OPEN: weakref.WeakSet[Connection] = weakref.WeakSet()
+
+class HasDescriptor(Protocol):
+    @property
+    def descriptor(self) -> int: ...
+
+
+OPEN: weakref.WeakSet[HasDescriptor] = weakref.WeakSet()
 """The connections of this process, which a worker keeps from the children of its tasks."""
+
+_IS_CORKED = ContextVar("trine_corked", default=False)
+
+
+@contextmanager
+def corked() -> Iterator[None]:
+    """Lets even a request that is alone wait for the end of this turn of the event loop. Requests that arrive together share a sync."""
+    before = _IS_CORKED.set(True)
+    try:
+        yield
+    finally:
+        _IS_CORKED.reset(before)
 
 
 class Request(Protocol[A_co]):
@@ -94,6 +116,24 @@ def host_and_port(address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
+def hello_of(name: str, cluster_id: int, credentials: bytes) -> wire.Hello:
+    return wire.Hello("TRNE", 1, 1, "Client", name, 0, cluster_id, credentials)
+
+
+def frame_of(pack_body: Callable[[object], bytes], identity: int, header: tuple[int, ...], request: Request[Any]) -> bytes:
+    level = level_of(request)
+    body = pack_body((level, header, request) if level else (header, request))
+    return HEAD.pack(HEAD_BYTES + len(body), wire.REQUEST, identity, wire.COMMANDS[type(request)].code) + body
+
+
+def answer_of(request: Request[A], kind: int, body: bytes, address: str) -> A | TrineError:
+    try:
+        raw = unpack(body)
+        return request.answer(raw) if kind == wire.RESPONSE else error_of(wire.READERS[wire.Error](raw))
+    except Malformed as error:
+        return Internal(f"{address} answered with a malformed body: {error}")
+
+
 class Connection(asyncio.BufferedProtocol):
     """Made by `open`."""
 
@@ -105,6 +145,8 @@ class Connection(asyncio.BufferedProtocol):
         """The node's status at the time of its welcome, if that had one."""
         self._offers: dict[int, Offer] = {}
         self._offers_until = lease_time() + OFFER_S
+        self.resolved: tuple[str, int] | None = None
+        self.sockets: Sockets | None = None
         self.ended = asyncio.Event()
         # Both are called before any later frame is handled.
         self.on_push: Callable[[int, bytes], None] | None = None
@@ -134,7 +176,7 @@ class Connection(asyncio.BufferedProtocol):
     @classmethod
     async def open(cls, address: str, name: str, cluster_id: int, credentials: bytes, within_s: float, tls: Tls | None = None) -> Connection:
         """Says hello. Raises `Unreachable`, or the error of a node that rejects the client or that the client rejects."""
-        hello = wire.Hello("TRNE", 1, 1, "Client", name, 0, cluster_id, credentials)
+        hello = hello_of(name, cluster_id, credentials)
         connection, until = cls(address), time.monotonic() + within_s
         try:
             await within(connection._connect(tls), within_s)
@@ -179,7 +221,6 @@ class Connection(asyncio.BufferedProtocol):
 
     async def request(self, header: tuple[int, ...], request: Request[A], within_s: float, late: Callable[[A], None] | None = None) -> A:
         """Sends a request and returns its answer. `late` gets the answer if the caller is cancelled meanwhile. Raises `Failure`."""
-        command = wire.COMMANDS[type(request)]
         until = time.monotonic() + within_s
         if not await self._room.acquire(within_s):
             raise Failure("not sent", TooManyInFlight(f"the connection to {self.address} had no room for the request in time"))
@@ -187,13 +228,11 @@ class Connection(asyncio.BufferedProtocol):
             if self.lost:
                 raise Failure("not sent", Unreachable(self.lost.message))
             identity, self._next = self._next, self._next + 1
-            level = level_of(request)
-            body = self._pack((level, header, request) if level else (header, request))
-            frame = HEAD.pack(HEAD_BYTES + len(body), wire.REQUEST, identity, command.code) + body
+            frame = frame_of(self._pack, identity, header, request)
             if len(frame) > self._frame_bytes_max:
                 self._pack = packer()  # it would keep its grown buffer
-                raise Failure("not sent", TooLarge(f"{command.name} has {len(frame)} bytes, {self._frame_bytes_max} are allowed"))
-            if self._pending or self._unsent:
+                raise Failure("not sent", TooLarge(f"{wire.COMMANDS[type(request)].name} has {len(frame)} bytes, {self._frame_bytes_max} are allowed"))
+            if self._pending or self._unsent or _IS_CORKED.get():
                 self._write(frame)
             else:
                 self._send(frame)
@@ -257,18 +296,24 @@ class Connection(asyncio.BufferedProtocol):
             return
         self._silences += 1
         if self._silences > SILENCES_MAX:
-            self._end("the node is silent")
-            if self.on_silence:
-                self.on_silence(Unreachable(f"{self.address} is silent"))
+            self.fall_silent()
             return
         if self._silences > 1:
             self._write(pack(wire.PING, 0))
         self._watch = self._loop.call_later(SILENCE_S, self._check_silence)
 
+    def fall_silent(self) -> None:
+        if not self.lost:
+            self._end("the node is silent")
+            if self.on_silence:
+                self.on_silence(Unreachable(f"{self.address} is silent"))
+
     # The callbacks of asyncio.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)  # those of uvloop are no subclass
+        if peer := transport.get_extra_info("peername"):
+            self.resolved = peer[:2]
         OPEN.add(self)
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -338,12 +383,7 @@ class Connection(asyncio.BufferedProtocol):
         pending = self._pending.get(identity)
         if pending is None or (pending.answer.done() and not pending.answer.cancelled()):
             return
-        answer: Any
-        try:
-            raw = unpack(body)
-            answer = pending.request.answer(raw) if kind == wire.RESPONSE else error_of(wire.READERS[wire.Error](raw))
-        except Malformed as error:
-            answer = Internal(f"{self.address} answered with a malformed body: {error}")
+        answer = answer_of(pending.request, kind, body, self.address)
         if pending.answer.cancelled():
             del self._pending[identity]
             if pending.late and not isinstance(answer, TrineError):
@@ -368,6 +408,8 @@ class Connection(asyncio.BufferedProtocol):
         self._pending = {key: pending for key, pending in self._pending.items() if not pending.answer.cancelled()}
         self._room.resume()
         self.ended.set()
+        if self.sockets:
+            self.sockets.close()
         self._set_timer(math.inf)
         if self.on_end:
             self.on_end()

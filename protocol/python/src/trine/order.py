@@ -37,11 +37,11 @@ class Line:
 class Ticket:
     """The position of one enqueue in its line, until `leave`."""
 
-    def __init__(self, lines: dict[str, Line], queue: str) -> None:
+    def __init__(self, lines: dict[str, Line], queue: str, *, is_sent: bool = False) -> None:
         self._lines, self._queue = lines, queue
         self._line = line = lines[queue] = lines.get(queue) or Line()
         self._number = line.started = line.started + 1
-        self.must_wait = bool(line.queued)
+        self.must_wait = bool(line.queued) and not is_sent
         self.may_be_in = not self.must_wait
         if self.must_wait:
             line.queued[self._number] = asyncio.Event()

@@ -8,9 +8,11 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextvars
+import math
 import os
 import sys
 import threading
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from types import FunctionType
@@ -27,6 +29,16 @@ class Portal:
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._loop, self._process = loop, os.getpid()
+        self.interrupted_at = -math.inf
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop | None:
+        """The event loop, if this process has started it."""
+        return self._loop if self._process == os.getpid() else None
+
+    def soon(self, callback: Callable[[], None]) -> None:
+        """Has the event loop call a function, before the work of any later `wait`."""
+        self._running(patched()).call_soon_threadsafe(callback)
 
     def _running(self, green: Green | None) -> asyncio.AbstractEventLoop:
         with self.starting:
@@ -54,7 +66,7 @@ class Portal:
             why = f", as is every thread that {green.name} has patched" if green else ""
             raise RuntimeError(f"this is the thread of the event loop{why}: use the names of `trine`, with `await`")
         try:
-            return green.wait(run(), loop) if green else _run_in(loop, run())
+            return green.wait(run(), loop) if green else _run_in(self, loop, run())
         except Exiting as exiting:
             raise exiting.args[0] from None
 
@@ -82,7 +94,7 @@ class Portal:
         return tasks[0].result()
 
 
-def _run_in(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> Any:
+def _run_in(portal: Portal, loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> Any:
     """Every synchronous call comes here, and one lock costs much less than the future of `run_coroutine_threadsafe`."""
     task: asyncio.Task[Any] | None = None
     running = threading.Lock()
@@ -101,6 +113,7 @@ def _run_in(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> 
         loop.call_soon_threadsafe(start)
         running.acquire()
     except BaseException:
+        portal.interrupted_at = time.monotonic()
         with suppress(RuntimeError):  # The loop has ended.
             loop.call_soon_threadsafe(cancel)
         raise
@@ -108,6 +121,11 @@ def _run_in(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> 
     if task.cancelled():
         raise concurrent.futures.CancelledError
     return task.result()
+
+
+def can_block() -> bool:
+    """Whether this thread may use `trine.sockets`. A socket of gevent or eventlet belongs to one thread."""
+    return asyncio._get_running_loop() is None and not patched()
 
 
 def _after_fork() -> None:
@@ -141,6 +159,16 @@ class Twin:
 
     def _wait(self, awaitable: Awaitable[Any]) -> Any:
         return self._wrap(self._portal.wait(awaitable))
+
+    def _send(self, work: Coroutine[Any, Any, Any]) -> Any:
+        """Runs a send in this thread if it can: `trine.direct` then answers each of its calls without suspending it."""
+        if not (self._it._can_block and self._portal is PORTAL and can_block()):  # noqa: SLF001
+            return self._wait(work)
+        try:
+            work.send(None)
+        except StopIteration as end:
+            return end.value
+        raise RuntimeError("a send has awaited something other than a call")
 
     def _scope(self, awaitable: Awaitable[Any]) -> Any:
         """Waits for the begin or end of a `with`. What that sets in its context, such as a guard or a span, counts for this thread."""

@@ -14,6 +14,7 @@ A node's welcome offers a session in each group. The first command that is appli
 from __future__ import annotations
 
 import asyncio
+import itertools
 from typing import NamedTuple
 
 from .wire import SESSION_WINDOW_MAX
@@ -32,7 +33,11 @@ class Offer(NamedTuple):
 
 
 class Session:
-    """A session of this client in one group."""
+    """A session of this client in one group.
+
+    `trine.direct` takes and finishes sequences in other threads. That needs no lock: only one thread can get a number from the counter, and
+    only one can pop it from a dictionary.
+    """
 
     def __init__(self, identity: int, sent: float, timeout_ms: int, opens: int | None = None) -> None:
         self.identity, self.timeout_ms = identity, timeout_ms
@@ -42,7 +47,11 @@ class Session:
         self.ended = False
         self.keeping: asyncio.Task[None] | None = None
         self._next = self.acked_below = 1
-        self._in_use: set[int] = set()
+        self._sequences = itertools.count(1)
+        # Those above `acked_below` that are no longer in use.
+        self._finished: dict[int, bool] = {}
+        self._in_use: dict[int, bool] = {}
+        self.waiters = 0
         self._freed = asyncio.Event()
 
     def renew(self, sent: float) -> None:
@@ -55,21 +64,34 @@ class Session:
 
     async def room(self) -> None:
         """Waits while the window is full."""
-        while not self.has_room():
-            self._freed.clear()
-            await self._freed.wait()
+        self.waiters += 1
+        try:
+            while not self.has_room():
+                self._freed.clear()
+                await self._freed.wait()
+        finally:
+            self.waiters -= 1
 
     def take(self) -> int:
         """A sequence for a command. Only one that keeps the session alive or makes room itself may take it without asking for room."""
-        sequence, self._next = self._next, self._next + 1
-        self._in_use.add(sequence)
+        sequence = next(self._sequences)
+        self._next = sequence + 1
+        self._in_use[sequence] = True
         return sequence
 
     def free(self, sequence: int) -> None:
         """The answer to this sequence has arrived, or nobody needs it any more."""
-        self._in_use.discard(sequence)
-        while self.acked_below < self._next and self.acked_below not in self._in_use:
-            self.acked_below += 1
+        self.finish(sequence)
+        self.wake()
+
+    def finish(self, sequence: int) -> None:
+        """The part of `free` that any thread may call. A second call for a sequence does nothing."""
+        if self._in_use.pop(sequence, False):
+            self._finished[sequence] = True
+        while self._finished.pop(lowest := self.acked_below, False):
+            self.acked_below = lowest + 1
+
+    def wake(self) -> None:
         self._freed.set()
 
     def header(self, sequence: int, remaining_ms: int) -> tuple[int, ...]:

@@ -578,7 +578,7 @@ class Queue(Twin):
         if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
         keep: `state` tells for this time how the job has ended; 0 for as long as the cluster allows.
         """
-        answer: Sent = self._wait(self._it.send(body, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
+        answer: Sent = self._send(self._it.send(body, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
         return answer
 
     def send_many(
@@ -789,7 +789,7 @@ class Task(Twin, Generic[C, P, R]):
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        answer: Sent = self._wait(self._it.send(*args, **kwargs))
+        answer: Sent = self._send(self._it.send(*args, **kwargs))
         return answer
 
     def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
@@ -908,7 +908,7 @@ class Sender(Twin, Generic[P]):
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        answer: Sent = self._wait(self._it.send(*args, **kwargs))
+        answer: Sent = self._send(self._it.send(*args, **kwargs))
         return answer
 
     def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
@@ -1050,7 +1050,7 @@ class Topic(Twin):
         body: As for `Queue.send`, or the call of a task from `Task.prepare`.
         routing_key: Words between dots, which the filters of subscriptions match.
         """
-        answer: Sent = self._wait(self._it.publish(body, routing_key=routing_key, if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
+        answer: Sent = self._send(self._it.publish(body, routing_key=routing_key, if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
         return answer
 
     def publish_many(

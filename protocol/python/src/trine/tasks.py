@@ -93,6 +93,11 @@ class Definition:
         unique = settings.options.get("unique")
         self.unique = Keys(unique, self.calls.key_kinds, wire.UNIQUE_KEY_BYTES_MAX) if unique else None
 
+    @functools.cached_property
+    def usual_job(self) -> wire.Submit:
+        """A job with only the task's own options, and without a body. Converting the options would take a tenth of each send."""
+        return submission(self.settings.queue, b"", self.settings.keep, self.settings.options)
+
     def unique_key(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         if self.unique is None:
             raise ValueError(f"task {self.settings.name} has no unique key: give it a format, as in @t.task(unique='digest:{{user}}')")
@@ -128,6 +133,8 @@ class Task(Generic[C, P, R]):
         self.takes_job = self.definition.takes_job
         self._queue = Queue(caller, settings.queue, self.definition.partitions)
         self._is_async = inspect.iscoroutinefunction(function)
+        self._sender: Sender[P] = Sender(self.definition)
+        self._can_block = caller.can_block
 
     @property
     def name(self) -> str:
@@ -145,7 +152,7 @@ class Task(Generic[C, P, R]):
 
     async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        return await self.options().send(*args, **kwargs)
+        return await self._sender.send(*args, **kwargs)
 
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
         """Sends the task once for each call, which is a tuple of arguments or a dictionary of them. That is faster than one `send` after another.
@@ -269,6 +276,8 @@ class Sender(Generic[P]):
     ) -> None:
         self._task, self._own, self._if_token, self._if_delivery, self._join = task, options or {}, if_token, if_delivery, join
         self._options: JobOptions = {**task.settings.options, **checked(self._own, JobOptions)} if options else task.settings.options
+        # The members of a join are sent side by side, which needs an event loop.
+        self._can_block = task.partitions.caller.can_block and join is None
 
     async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
@@ -305,6 +314,9 @@ class Sender(Generic[P]):
         return Outgoing(self._submission(body, options), options)
 
     def _submission(self, body: bytes, options: JobOptions) -> wire.Submit:
+        if options is self._task.settings.options and not self._if_token and not self._if_delivery:
+            job = self._task.usual_job
+            return wire.Submit(wire.Enqueue(job.enqueue.queue, body, None, job.enqueue.options), *job[1:])
         return submission(self._task.settings.queue, body, self._task.settings.keep, options, self._if_token, self._if_delivery)
 
     def _check_no_join(self) -> None:

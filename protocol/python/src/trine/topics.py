@@ -32,6 +32,7 @@ class Topic:
 
     def __init__(self, caller: Caller, name: str) -> None:
         self._caller, self._name = caller, name
+        self._can_block = caller.can_block
 
     @property
     def name(self) -> str:

@@ -32,6 +32,8 @@ def count() -> int:
 
 assert [result() for result in [spawn(count) for _ in range(8)]] == [1] * 8
 assert cache.get("n") == 8
+sends = [spawn(lambda: [t.queue(tag + "sent").send("x").id for _ in range(15)]) for _ in range(3)]
+assert len({identity for result in sends for identity in result()}) == 45
 assert t.cache.get_or_fill(tag + "filled", lambda: t.cache.get(tag + "runs")) == b"1"
 assert asyncio._get_running_loop() is None, "Django would refuse each query"
 try:

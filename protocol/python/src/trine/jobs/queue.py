@@ -58,6 +58,7 @@ class Queue:
         self._caller, self._name = caller, name
         self._partitions = partitions or Partitions(caller, name)
         self._taker = Taker(self._partitions)
+        self._can_block = caller.can_block
 
     @property
     def name(self) -> str:
@@ -351,6 +352,8 @@ class Taker:
     ) -> tuple[dict[int, TrineError], list[Job]]:
         """Acknowledges and takes in one step. Returns the errors by the index of their receipt, and the next jobs."""
         visibility_ms = ms(visibility or 0) or await self.own_visibility_ms()
+        if not receipts:
+            return {}, await self.take(self.name, count, 0, visibility_ms, consumer)
         taken, dequeue = lease_time(), wire.Dequeue(self.name, visibility_ms, count, 0, consumer)
         errors, deliveries = await acknowledge(self._caller, wire.AckBatch(self.name, receipts), dequeue)
         return errors, [Job(self._caller, self.name, delivery, taken, visibility_ms) for delivery in deliveries]

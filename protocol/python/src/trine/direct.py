@@ -1,0 +1,97 @@
+"""Makes the first attempt of a synchronous send in the caller's own thread.
+
+The way to the event loop and back costs more than all the rest of a send. So the thread takes a sequence of the client's session, and writes
+the request to one of `trine.sockets`. If that attempt fails, a `Call` in the event loop goes on with the same sequence. So the rules for
+repeating a command and for choosing its node are in one place, and the command is executed at most once.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from . import wire
+from .call import Call
+from .clock import lease_time
+from .connection import Connection, Failure, Request
+from .portal import PORTAL
+from .requests import group_of
+from .routes import Endpoint
+from .session import Session
+from .sockets import Silent, Sockets, Unavailable
+
+if TYPE_CHECKING:
+    from .client import Client
+
+
+class Way(NamedTuple):
+    """The way of a request to its group."""
+
+    group: int
+    endpoint: Endpoint
+    connection: Connection
+    sockets: Sockets
+
+    def request(self, header: tuple[int, ...], request: Request[Any]) -> Any:
+        """Returns the answer. Raises `Unavailable` or `Failure`."""
+        try:
+            return self.sockets.request(header, request)
+        except Silent:
+            PORTAL.soon(self.connection.fall_silent)
+            raise
+
+
+def way_of(client: Client, request: Request[Any]) -> Way:
+    """Raises `Unavailable` if the event loop has to connect, to change the leader, or to keep an order."""
+    routes, group = client.routes, group_of(client.ring, request) if client.ring else None
+    if group is None or group in routes.successors:
+        raise Unavailable
+    # Enqueues in the event loop may be waiting for free space. Or they come from many threads, and are cheaper to write together.
+    if client.lines:
+        raise Unavailable
+    # The request of an interrupted call may still be on its way.
+    if time.monotonic() < PORTAL.interrupted_at + client.deadline_s:
+        raise Unavailable
+    endpoint = routes.leaders.get(group) or routes.preferred
+    connection = endpoint.latest
+    if connection is None or connection.sockets is None:
+        raise Unavailable
+    return Way(group, endpoint, connection, connection.sockets)
+
+
+def send(client: Client, request: Request[Any]) -> Any:
+    """Returns the answer, or raises the error of the call. After `Unavailable`, nothing was sent."""
+    is_send = type(request) in (wire.Enqueue, wire.Submit, wire.EnqueueBatch) or (type(request) is wire.Transact and not request.write)
+    if not is_send:
+        raise Unavailable
+    way = way_of(client, request)
+    session = client.sessions.get((way.group, False))
+    if session is None or not session.has_room():
+        raise Unavailable
+    is_freed = False
+    try:
+        sequence = session.take()
+        try:
+            return _attempt(client, way, session, sequence, request)
+        finally:
+            session.finish(sequence)
+            if session.waiters:
+                PORTAL.soon(session.wake)
+            is_freed = True
+    finally:
+        if not is_freed:
+            # An interruption has hit the bookkeeping. A sequence that is never freed would close the session's window.
+            PORTAL.soon(lambda: client.leave(way.group, False, session, ended=True))
+
+
+def _attempt(client: Client, way: Way, session: Session, sequence: int, request: Request[Any]) -> Any:
+    sent = lease_time()
+    try:
+        answer = way.request(session.header(sequence, round(client.deadline_s * 1000)), request)
+    except Failure as failure:
+        call = Call(client, request)
+        call.session, call.sequence, call.failed = session, sequence, (way.endpoint, failure)
+    else:
+        session.renew(sent)
+        return answer
+    return PORTAL.wait(call.run(max(sent + client.deadline_s - lease_time(), 0), anywhere=False))
