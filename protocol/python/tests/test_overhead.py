@@ -12,10 +12,12 @@ from unittest import mock
 
 import trine
 from trine import wire
+from trine.codec import HEAD
+from trine.connection import Connection
 from trine.values import Calls
-from trine.worker import intake
+from trine.worker import Worker, intake
 
-from .cluster import until
+from .cluster import OnNodes, needs_nodes, until
 from .test_verbs import HOUR, WithWorker
 
 
@@ -60,6 +62,36 @@ class Overhead(WithWorker):
         await note.send_many([()] * 10)
         self.work(concurrency=1)
         self.assertTrue(await asyncio.wait_for(earlier_job_is_freed, 30))
+
+
+@needs_nodes
+class Writes(OnNodes):
+    async def test_a_result_and_the_next_take_are_written_together(self) -> None:
+        writes: list[list[int]] = []
+        send = Connection._send
+
+        def note(connection: Connection, frames: bytes) -> None:
+            send(connection, frames)
+            writes.append([])
+            while frames:
+                length, _, _, code = HEAD.unpack_from(frames)
+                writes[-1].append(code)
+                frames = frames[length + 4 :]
+
+        @self.t.task(queue=self.tag, keep=60)
+        async def short() -> int:
+            return 1
+
+        sent = await short.send_many([()] * 10)
+        worker = Worker(self.t, concurrency=1)
+        with mock.patch.object(Connection, "_send", note):
+            running = asyncio.create_task(worker.run())
+            await short.result(sent[-1])
+            worker.stop()
+            await running
+        together = [wire.COMMANDS[wire.Transact].code, wire.COMMANDS[wire.Dequeue].code]
+        # Now and then, the worker reads the settings of the queue in between.
+        self.assertGreaterEqual(writes.count(together), 8)
 
 
 class Binding(unittest.TestCase):

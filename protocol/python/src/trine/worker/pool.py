@@ -100,6 +100,7 @@ class Pool:
 
     def start(self, jobs: list[Job], queue: str) -> None:
         loop = asyncio.get_running_loop()
+        self.reporter.send_results()
         self._batch = set()
         for job in jobs:
             journal_slot = self.free_journal_slots.pop()
@@ -210,13 +211,20 @@ class Pool:
         if self._refill_handle and is_lingering and not self._batch:
             self._refill_handle.cancel()
             self._refill_handle = None
+        loop = asyncio.get_running_loop()
+        if self._batch and attempt.verdict and attempt.verdict.result:
+            loop.call_soon(self._send_results_if_lingering)
         if self._refill_handle:
             return
-        loop = asyncio.get_running_loop()
         if self._batch:
             self._refill_handle = loop.call_later(LINGER_S, self._refill)
         else:
             self._refill_handle = loop.call_soon(self._refill)
+
+    def _send_results_if_lingering(self) -> None:
+        """A result waits for the next request for jobs, to share its sync, only if that is due now."""
+        if isinstance(self._refill_handle, asyncio.TimerHandle):
+            self.reporter.send_results()
 
     def _refill(self) -> None:
         """Offers the free slots to the intake, and has the waiting acknowledgements sent."""

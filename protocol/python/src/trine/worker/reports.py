@@ -10,12 +10,14 @@ import logging
 import math
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, NamedTuple
 
 from .. import wire
 from ..batches import write_each
 from ..client import Caller
+from ..connection import corked
 from ..errors import Forbidden, InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..guards import unguarded
 from ..hold import Duration
@@ -87,6 +89,8 @@ class Reporter:
         self._metrics = metrics
         # The acknowledgements that wait to be sent, by queue or partition.
         self._batches: dict[str, Batch] = {}
+        # Likewise those with a result, which need a request each. Their future says whether a request for jobs follows.
+        self._results: dict[str, list[asyncio.Future[bool]]] = {}
         # The event loop keeps only weak references to its tasks.
         self._sending: set[asyncio.Task[list[Job]]] = set()
         # The queues whose tracebacks this client has no permission to store.
@@ -99,7 +103,7 @@ class Reporter:
 
         Returns the outcome and the final verdict, which differs from the given one if, for example, the result could not be stored.
 
-        batched: The first attempt at an acknowledgement without a result waits for `flush` or `exchange`.
+        batched: The first attempt at an acknowledgement waits for `flush` or `exchange`.
         """
         backoff: Backoff | None = None
         may_have_arrived = False
@@ -113,6 +117,9 @@ class Reporter:
                 if batched and verdict is DONE and not backoff:
                     batched = False
                     await self._acknowledge_in_batch(job)
+                elif batched and verdict.result:
+                    batched = False
+                    await self._send_result_in_turn(job, verdict)
                 else:
                     await self._send(job, verdict)
             except (StaleReceipt, NotInFlight) as refused:
@@ -219,10 +226,27 @@ class Reporter:
 
     def flush(self) -> None:
         """Sends the waiting acknowledgements. The tasks that are ready now run first, so that the intake can take some into `exchange`."""
-        if self._batches:
+        if self._batches or self._results:
             asyncio.get_running_loop().call_soon(self._send_all)
 
+    def send_results(self) -> None:
+        """Ends the wait of the results, which a crash of this process would lose."""
+        for queue in list(self._results):
+            self._release_results(queue, is_followed=False)
+
+    def _release_results(self, queue: str, *, is_followed: bool) -> None:
+        for turn in self._results.pop(queue, ()):
+            if not turn.done():
+                turn.set_result(is_followed)
+
+    async def _send_result_in_turn(self, job: Job, verdict: Verdict) -> None:
+        turn: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._results.setdefault(job.queue, []).append(turn)
+        with corked() if await turn else nullcontext():
+            await self._send(job, verdict)
+
     def _send_all(self) -> None:
+        self.send_results()
         for queue in list(self._batches):
             self._send_for(queue)
 
@@ -248,11 +272,12 @@ class Reporter:
         return errors, []
 
     async def exchange(self, taker: Taker, count: int, consumer: str) -> list[Job]:
-        """Sends the acknowledgements that wait for a queue, and takes its next jobs in the same request. Takes none if none wait."""
+        """Sends the acknowledgements that wait for a queue, and takes its next jobs in the same write. Takes none if none wait."""
         waiting = len(self._batches.get(taker.name, ()))
-        if waiting == 0 or waiting > wire.BATCH_MAX:
+        if (waiting == 0 and taker.name not in self._results) or waiting > wire.BATCH_MAX:
             return []
-        batch = self._batches.pop(taker.name)
+        self._release_results(taker.name, is_followed=True)
+        batch = self._batches.pop(taker.name, [])
         sending = self._start_sending(batch, lambda receipts: taker.exchange(receipts, count, None, consumer))
         try:
             # The acknowledgements go on if the worker stops taking jobs.
