@@ -67,6 +67,12 @@ def grow_chord(task: Any) -> str:
     return "grown"
 
 
+def fan_out(task: Any, count: int) -> None:
+    for number in range(count):
+        task.app.send_task("note", [str(number)])
+    gated(task, "sent")
+
+
 def die_once(task: Any) -> str:
     if not task.request.delivery_info["redelivered"]:
         os.kill(os.getpid(), signal.SIGKILL)
@@ -76,7 +82,7 @@ def die_once(task: Any) -> str:
 def make(settings: dict[str, Any]) -> Any:
     made = Celery(set_as_current=False)
     made.conf.update(settings)
-    for function in (note, gated, hold_gil, echo, noise, fail, reject, retry, retry_acked_early, grow_chord, die_once):
+    for function in (note, gated, hold_gil, echo, noise, fail, reject, retry, retry_acked_early, grow_chord, fan_out, die_once):
         acks_late = function not in (note, echo, retry_acked_early)
         made.task(function, name=function.__name__, bind=True, shared=False, acks_late=acks_late, reject_on_worker_lost=True)
     return made

@@ -62,7 +62,9 @@ class Project(ExitStack):
         command = [sys.executable, "-m", "celery", f"--app={celery_app.__name__}", "worker", "--concurrency=2", *options]
         if not mingles:
             command.append("--without-mingle")
-        variables = {**os.environ, "SETTINGS_OF_TEST": json.dumps(self._settings), "C_FORCE_ROOT": "1", "TMPDIR": str(self.folder)}
+        # As in a container, the next worker finds none of its files.
+        temporary = tempfile.mkdtemp(dir=self.folder)
+        variables = {**os.environ, "SETTINGS_OF_TEST": json.dumps(self._settings), "C_FORCE_ROOT": "1", "TMPDIR": temporary}
         # Compiling Celery takes longer than most of these tests.
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
         variables.setdefault("PYTHONPYCACHEPREFIX", str(Path(tempfile.gettempdir(), f"trine-celery-bytecode-{os.getuid()}")))
@@ -103,7 +105,7 @@ class SecureNodes(ExitStack):
 
     NAMES = ("node1", "node2", "node3")
 
-    def __init__(self) -> None:
+    def __init__(self, shares: str = "") -> None:
         super().__init__()
         self._folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self._run("cert", "authority")
@@ -116,7 +118,7 @@ class SecureNodes(ExitStack):
         self.token = made.stdout.strip()
         digest = next(line for line in made.stderr.splitlines() if "sha256:" in line)
         may = '["queue:send,take,look,manage celery-*", "cache:read,write,look celery-*"]'
-        (self._folder / "access.toml").write_text(f'mode = "enforce"\n[identity.shop]\n{digest}\nmay = {may}\n')
+        (self._folder / "access.toml").write_text(f'mode = "enforce"\n[identity.shop]\n{digest}\nmay = {may}\nshares = {{ {shares} }}\n')
         self._addresses = {name: [self._reserve() for _ in range(3)] for name in self.NAMES}
         self.endpoints = ",".join(addresses[0] for addresses in self._addresses.values())
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -131,12 +133,12 @@ class SecureNodes(ExitStack):
     def _run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run([os.environ["TRINE"], *arguments], cwd=self._folder, env={}, capture_output=True, text=True, check=True)
 
-    def start(self, *names: str, reserve_mib: int = 0) -> None:
+    def start(self, *names: str, reserve_mib: int = 0, cache_mib: int = 2) -> None:
         members = [f"--member={name},{','.join(addresses)}" for name, addresses in self._addresses.items()]
         for name in names:
             security = [f"--tls-dir={name}.pem", "--tls-peer=demand", "--tls-client=demand", "--access=access.toml"]
-            command = [os.environ["TRINE"], "serve", f"--node={name}", f"--data-dir={name}", "--cluster-id=ce1e", "--cache-mb=2", *members, *security]
-            command.append(f"--memory-reserve={reserve_mib}")
+            command = [os.environ["TRINE"], "serve", f"--node={name}", f"--data-dir={name}", "--cluster-id=ce1e", *members, *security]
+            command += [f"--memory-reserve={reserve_mib}", f"--cache-mb={cache_mib}"]
             node = subprocess.Popen(command, cwd=self._folder, env={}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             self._processes[name] = self.enter_context(node)
             self.callback(node.kill)

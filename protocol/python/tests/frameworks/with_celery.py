@@ -23,14 +23,16 @@ from tests.frameworks.celery_project import WAIT_S, Project, SecureNodes, kill, 
 from trine.celery.broker import Broker
 from trine.celery.chords import Chord
 from trine.celery.leases import Leases
+from trine.celery.postponed import Postponed
 from trine.celery.process import WORKER, caller_of
+from trine.celery.send_ids import SendId
 from trine.celery.shortcut import shortcut_of
 from trine.celery.url import parse
-from trine.errors import NoSuchQueue, OutcomeUnknown, QueueFull, TooLarge, Unauthenticated
-from trine.jobs import Queue
+from trine.errors import Forbidden, NoSuchQueue, OutcomeUnknown, QueueFull, TooLarge, Unauthenticated
+from trine.jobs import Job, Queue
 from trine.placement import Ring
 from trine.portal import PORTAL
-from trine.wire import ShowQueue
+from trine.wire import Nack, Receipt, ShowQueue
 
 MIB = 1024 * 1024
 VISIBILITY_S = 3
@@ -156,6 +158,14 @@ class OwnProject(unittest.TestCase):
         self.addCleanup(project.close)
         return project
 
+    def on_own_nodes(self, shares: str = "") -> tuple[SecureNodes, Project]:
+        nodes = SecureNodes(shares)
+        self.addCleanup(nodes.close)
+        nodes.start(*nodes.NAMES)
+        project = self.project(nodes.endpoints, nodes.token, nodes.ca)
+        until(lambda: project.t.status().level >= 5)
+        return nodes, project
+
 
 class WithoutWorker(OwnProject):
     def test_a_result_expires_and_a_success_is_final(self) -> None:
@@ -257,21 +267,6 @@ class WithoutWorker(OwnProject):
         self.assertIn("[[[[7]]]", callback.text)
         self.assertTrue(0 < (project.t.cache.ttl(f"{project.prefix}celery-taskset-meta-group") or 0) <= 600)
 
-    def test_a_workers_send_is_stored_once_after_the_deduplication_window(self) -> None:
-        project, publish, done = self.project(), Broker.publish, list[Any]()
-        project.queue.declare(dedup_window_ms=1)
-
-        async def answer_after_the_task(broker: Broker, *args: Any) -> None:
-            await publish(broker, *args)
-            if not done:
-                done.extend(await broker.queue("celery").get_many(1))
-                await broker.queue("celery").ack_many(done)
-                raise OutcomeUnknown("cut off")
-
-        with patch.object(Broker, "publish", answer_after_the_task), patch.multiple(WORKER, pid=1), patch("trine.celery.process.SHORT_DEADLINE_S", WAIT_S, create=True):
-            project.send("echo", 1)
-        self.assertEqual((len(done), project.line().ready), (1, 0))
-
     def test_revoke_needs_no_room_and_pushes_out_no_task(self) -> None:
         for policy in ({}, {"overflow": "DropOldest"}):
             project = self.project()
@@ -359,6 +354,169 @@ class WithoutWorker(OwnProject):
         self.assertEqual((found.count('"task":"echo"'), found.count('"task":"note"')), (1, 0))
 
 
+class SendsOfWorkers(OwnProject):
+    """The test is the worker, and repeats its postponed writes step by step."""
+
+    def setUp(self) -> None:
+        for patcher in (
+            patch.object(WORKER, "pid", 1),
+            patch.object(Postponed, "start"),
+            patch.object(Broker, "try_publish", return_value=False),
+            patch("trine.celery.postponed.WARN_S", 0),
+        ):
+            patcher.start()
+            self.addCleanup(patcher.stop)
+
+    def forgetful(self, **policy: Any) -> Project:
+        project = self.project()
+        project.queue.declare(dedup_window_ms=1, **policy)
+        return project
+
+    def cut_off_until_done(self, project: Project) -> Any:
+        """Loses the answer to the first send, and lets the next attempt begin only when the task has been acknowledged."""
+        publish, done = Broker.publish, list[Job]()
+
+        async def lose_answer(broker: Broker, *args: Any) -> None:
+            await publish(broker, *args)
+            if not done:
+                queue = Queue(broker.caller, project.queue.name)
+                done.extend(await queue.get_many(1, wait=WAIT_S))
+                await queue.ack_many(done)
+                raise OutcomeUnknown("cut off")
+
+        self.addCleanup(lambda: self.assertEqual(len(done), 1))
+        return patch.object(Broker, "publish", lose_answer)
+
+    def take_postponed(self, project: Project) -> tuple[Postponed, Job]:
+        postponed: Postponed = project.app.connection().transport.sender.postponed
+        (job,) = PORTAL.wait(postponed._queue.get_many(1, wait=WAIT_S))
+        return postponed, job
+
+    def repeat_next(self, project: Project) -> None:
+        postponed, job = self.take_postponed(project)
+        if postponed._repeat_job(job):
+            PORTAL.wait(job.ack())
+
+    def test_a_repeat_after_the_deduplication_window_stores_nothing(self) -> None:
+        for partitions, countdown in ((1, None), (1, 0.3), (16, None), (16, 0.3)):
+            with self.subTest(partitions=partitions, countdown=countdown):
+                project = self.forgetful(partitions=partitions)
+                with self.cut_off_until_done(project):
+                    project.send("echo", 1, countdown=countdown)
+                self.assertEqual(project.queue.size(), 0)
+
+    def test_a_repeated_broadcast_is_published_once(self) -> None:
+        project = self.project()
+        topic = project.t.topic(f"{project.prefix}celery-exchange.all")
+        topic.declare()
+        project.t.queue(topic.name).amend(dedup_window_ms=1)
+        topic.subscribe(project.queue.name)
+        with self.cut_off_until_done(project):
+            project.send("echo", 1, queue=Broadcast("all"))
+        topic.publish("next")
+        self.assertEqual(until(project.queue.peek)[0].text, "next")
+
+    def test_a_repeat_whose_id_is_forgotten_is_reported_as_redelivered(self) -> None:
+        project = self.forgetful()
+        with patch("trine.celery.sender.KEEP_S", 0.001), self.cut_off_until_done(project):
+            result = project.send("echo", 1)
+        with project.app.connection() as connection, self.assertLogs("trine.celery") as logs:
+            self.assertTrue(connection.default_channel.basic_get("celery").delivery_info["redelivered"])
+        self.assertRegex(logs.output[0], f"{result.id}.*may have run before")
+
+    def test_a_callback_is_stored_once_although_its_sender_dies(self) -> None:
+        project = self.forgetful(partitions=2)
+        backend = project.app.backend
+        member = SimpleNamespace(id="member", group="group", group_index=0, chord=project.call("echo"))
+        backend.set_chord_size("group", 1)
+        with patch.object(Chord, "remove", side_effect=RuntimeError("dies after the send")):
+            self.assertRaises(RuntimeError, backend.on_chord_part_return, member, "SUCCESS", 1)
+        project.queue.ack_many(project.queue.get_many(1, wait=WAIT_S))
+        backend.on_chord_part_return(member, "SUCCESS", 1)
+        self.assertEqual(project.queue.size(), 0)
+
+    def test_later_callbacks_do_not_end_a_postponed_one(self) -> None:
+        project = self.forgetful()
+        for name, change in (("postponed", project.queue.drain), ("later", project.queue.resume)):
+            change()
+            self.end_chord(project, name)
+        self.repeat_next(project)
+        self.assertEqual(project.queue.size(), 2)
+
+    def end_chord(self, project: Project, name: str) -> None:
+        project.app.backend.set_chord_size(name, 1)
+        project.app.backend.on_chord_part_return(SimpleNamespace(id="member", group=name, group_index=0, chord=project.call("echo")), "SUCCESS", 1)
+
+    def test_a_postponed_task_is_stored_once_after_a_late_repeat_or_a_redrive(self) -> None:
+        project = self.forgetful()
+        project.queue.drain()
+        with patch("trine.celery.postponed.KEYS_PER_TARGET", 1):
+            for number in range(3):
+                project.send("echo", number)
+        project.queue.resume()
+        with patch.object(Broker, "publish", side_effect=Forbidden("not yet")), self.assertLogs("trine.celery"):
+            self.repeat_next(project)
+        postponed, late = self.take_postponed(project)
+        project.t.call(Nack(late.queue, Receipt(late.id, late.token), 0))
+        self.repeat_next(project)
+        self.repeat_next(project)
+        postponed._repeat_job(late)
+        self.assertEqual(project.queue.size(), 2)
+        project.t.queue(late.queue).redrive()
+        self.repeat_next(project)
+        self.assertEqual(project.queue.size(), 3)
+
+    def test_only_the_full_queue_of_an_exchange_gets_a_postponed_task(self) -> None:
+        project, exchange = self.forgetful(), kombu.Exchange("orders", "fanout")
+        project.queue.drain()
+        with project.app.connection() as connection:
+            for name in ("a", "celery", "z"):
+                kombu.Queue(name, exchange)(connection).declare()
+            connection.Producer().publish(1, exchange="orders", headers={"task": "echo"})
+        queues = [project.t.queue(project.prefix + name) for name in ("a", "celery", "z")]
+        self.assertEqual([queue.size() for queue in queues], [1, 0, 1])
+        project.queue.resume()
+        self.repeat_next(project)
+        self.assertEqual([queue.size() for queue in queues], [1, 1, 1])
+
+    def test_tasks_and_callbacks_do_not_use_up_the_deduplication_ids(self) -> None:
+        _, project = self.on_own_nodes("dedup_ids = 5")
+        with patch("trine.celery.process.through_outage", lambda work: work()):
+            for number in range(15):
+                project.send("echo", number)
+                self.end_chord(project, str(number))
+        self.assertEqual(project.queue.size(), 30)
+
+    def test_a_worker_waits_at_the_end_of_the_reserve_and_keeps_its_id(self) -> None:
+        project, send, attempts = self.forgetful(), SendId.send, list[object]()
+
+        async def run_out_of_space(*args: Any) -> Any:
+            """Stores the task and then its postponed copy, but refuses what would be the repeats after lost answers."""
+            attempts.append(sent := await send(*args))
+            if len(attempts) <= 2:
+                raise QueueFull("node1 is short of space")
+            return sent
+
+        with patch.object(SendId, "send", run_out_of_space), self.assertLogs("trine.celery") as logs:
+            project.send("echo", 1)
+        self.assertIn("waiting for room", logs.output[-1])
+        self.repeat_next(project)
+        self.assertEqual((project.queue.size(), project.t.queue(f"{project.prefix}celery-postponed.sends").size()), (1, 0))
+
+    def test_a_worker_waits_if_it_cannot_postpone(self) -> None:
+        _, project = self.on_own_nodes("messages = 1, cache_bytes = 500")
+        project.send("echo", 1)
+        with self.assertLogs("trine.celery") as logs, ThreadPoolExecutor(1) as thread:
+            sending = thread.submit(project.send, "echo", 2)
+            try:
+                until(lambda: sending.done() or "waiting for room" in str(logs.output))
+                self.assertFalse(sending.done())
+            finally:
+                project.queue.purge()
+            sending.result(WAIT_S)
+        self.assertIn("[[2]", project.queue.peek()[0].text)
+
+
 class WithoutRoom(OwnProject):
     def send_workflows(self, project: Project) -> list[tuple[Any, object]]:
         """Returns each result with its expected value."""
@@ -373,14 +531,6 @@ class WithoutRoom(OwnProject):
     def assert_results(self, expected: list[tuple[Any, object]]) -> None:
         for result, value in expected:
             self.assertEqual(result.get(WAIT_S), value)
-
-    def on_own_nodes(self) -> tuple[SecureNodes, Project]:
-        nodes = SecureNodes()
-        self.addCleanup(nodes.close)
-        nodes.start(*nodes.NAMES)
-        project = self.project(nodes.endpoints, nodes.token, nodes.ca)
-        until(lambda: project.t.status().level >= 5)
-        return nodes, project
 
     def test_a_draining_and_then_full_queue_loses_nothing(self) -> None:
         project = self.project()
@@ -418,18 +568,33 @@ class WithoutRoom(OwnProject):
     def test_a_worker_starts_and_drains_a_backlog_at_the_reserve(self) -> None:
         nodes, project = self.on_own_nodes()
         expected = self.send_workflows(project)
-        project.send("gated", "last")
-        project.open_gate("last")
+        large, too_large = project.send("noise", 2 * MIB), project.send("noise", 13 * MIB)
         nodes.kill(*nodes.NAMES)
         nodes.start(*nodes.NAMES, reserve_mib=2**30)
         worker = project.start("--concurrency=1", "--max-tasks-per-child=4", mingles=True)
         self.assertRaises(QueueFull, until, project.app.control.ping)
         project.await_empty()
-        kill(worker)
+        worker.terminate()
+        worker.wait(WAIT_S)
         nodes.kill(*nodes.NAMES)
-        nodes.start(*nodes.NAMES)
+        nodes.start(*nodes.NAMES, cache_mib=64)
         project.start()
         self.assert_results(expected)
+        self.assertEqual(len(large.get(WAIT_S)), 2 * MIB)
+        self.assertRaisesRegex(TooLarge, "too many to postpone", too_large.get, WAIT_S)
+        until(lambda: project.t.queue(f"{project.prefix}celery-postponed.parts").size() == 0)
+
+    def test_a_full_quota_of_messages_loses_nothing_and_stops_no_worker(self) -> None:
+        _, project = self.on_own_nodes("messages = 4")
+        project.queue.declare(max_deliveries=1, visibility_ms=VISIBILITY_S * 1000)
+        project.send("fan_out", 20)
+        worker = project.start("--concurrency=1", "--prefetch-multiplier=1")
+        project.await_run("sent")
+        kill(worker)
+        project.start()
+        until(lambda: len(project.runs()) == 21 and not list(project.t.cache.keys(f"{project.prefix}celery-postponed")))
+        project.await_empty()
+        self.assertCountEqual(project.runs(), ["sent", *map(str, range(20))])
 
     def test_an_unread_result_of_the_rpc_backend_expires(self) -> None:
         project = self.project(result_backend="rpc://", result_expires=0.05)

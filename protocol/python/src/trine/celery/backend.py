@@ -23,6 +23,7 @@ from .channel import SEND_IDS
 from .chords import Chord, Complete
 from .postponed import Postponed, Write
 from .process import LOG, RETRY_S, WORKER, caller_of, lacks_room, run_unless_full
+from .send_ids import KEEP_SHARED_S, SendId, borrow
 from .shortcut import shortcut_of
 from .store import Store, write_request
 from .url import parse, with_token
@@ -35,6 +36,8 @@ CHORD_S_MIN = 30 * 86_400
 INTERVAL_S = 0.5
 # The option of a callback by which a member knows that its addition to the chord was postponed.
 ADDED_OPTION = "trine_added"
+# Where the ids of a chord's errbacks begin, after those of its callback.
+FIRST_ERRBACK = 2**31
 
 
 class Backend(KeyValueStoreBackend):  # type: ignore[misc]
@@ -55,7 +58,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         self._unwritten: dict[str, list[Write]] = {}
         """For each chord, the postponed changes that this thread's next change must not overtake."""
         # A callback needs the routes of its application. Those that share a prefix differ in their default queue.
-        self.postponed = Postponed(self._url, f"results.{app.conf.task_default_queue}", self._apply)
+        self.postponed = Postponed(self._url, f"results.{app.conf.task_default_queue}", lambda write, _: self._apply(write))
 
     def __reduce__(self) -> Any:
         return super().__reduce__((), {"url": self.url, "expires": self.expires})
@@ -284,24 +287,28 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         has_failed = any(self.decode(outcome)["status"] in states.PROPAGATE_STATES for outcome in complete.outcomes)
         if has_failed and complete.has_failed_before:
             return
-        self._call_back(group_id, self.app.signature(callback), complete)
+        chord = self._chord(group_id)
+        with borrow(KEEP_SHARED_S) as proposed:
+            send_id = self._run(chord.agree_on_id, complete.run, "errbacks" if has_failed else "callback", proposed)
+            if not send_id:
+                return
+            self._call_back(group_id, self.app.signature(callback), complete, send_id)
         header_key = self.get_key_for_group(group_id)
         if header := self.get(header_key):
             self.set(header_key, header)  # From now on, it expires like a result.
-        chord = self._chord(group_id)
         if not has_failed:
             self._run(chord.remove)
         elif latest := self._run(chord.keep_failed, self._ttl_s):
             self._end_chord(group_id, callback, latest)
 
-    def _call_back(self, group_id: str, callback: Any, complete: Complete) -> None:
+    def _call_back(self, group_id: str, callback: Any, complete: Complete, send_id: SendId) -> None:
         # If this process dies before the chord is removed, its member runs again and repeats these sends.
-        before = SEND_IDS.set(f"{complete.run}-{number}" for number in itertools.count())
+        before = SEND_IDS.set(send_id.series())
         try:
             callback.delay(self._results(group_id, complete))
         except Exception as error:  # noqa: BLE001 - it becomes the result of the callback
             LOG.exception("chord %s has failed", group_id)
-            SEND_IDS.set(f"{complete.run}-error-{number}" for number in itertools.count())
+            SEND_IDS.set(send_id.series(FIRST_ERRBACK))
             failure = error
             if not isinstance(error, exceptions.ChordError):
                 failure = exceptions.ChordError(f"The callback was not sent: {error!r}")

@@ -7,7 +7,6 @@
 | a temporary queue for broadcasts | a listener of the topic `celery-exchange.EXCHANGE` |
 | the replies to a control command | the queue `celery-reply.ID`, whose messages expire |
 | a task with an ETA | a delayed job, and the key `celery-eta:TASK_ID:UNIQUE_KEY:QUEUE` |
-| a task that a worker sends | a job, and in the same commit the key `celery-sent:{QUEUE}SEND_ID`, which refuses a repeat |
 
 Tasks do not go through topics, because a topic's copy has no unique key by which `revoke` could find it.
 """
@@ -18,17 +17,22 @@ import json
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import NamedTuple
 from urllib.parse import quote
 
 from .. import wire
 from ..cache import Cache
-from ..errors import ConditionFailed, Forbidden, NoSuchQueue, NotColocated, QueueDraining, QueueFull, QueuePartitioned, TrineError
+from ..errors import NoSuchQueue, QueueDraining, QueueFull, TrineError
 from ..jobs import JobOptions, Queue
+from ..jobs.partitions import Partitions
+from ..jobs.sending import submission
 from ..jobs.state import One
+from ..listener import ROUTING_KEY_HEADER
 from ..topics import Topic
 from .envelope import Envelope
 from .process import LOG, WORKER, caller_of, lacks_room
+from .send_ids import SendId
 from .shortcut import shortcut_of
 from .url import Url
 
@@ -38,26 +42,17 @@ TRANSIENT_S = 300
 OVERDUE_S = 3 * 3600
 REDIS_PRIORITY_MAX = 9
 QUEUES_REMEMBERED_MAX = 1000
-# How long the cluster remembers that a worker has sent a task. Unlike the deduplication window, this time stands still in an outage.
-KEEP_S = 900
-# Another process repeats a send after a visibility timeout.
-KEEP_SHARED_S = wire.VISIBILITY_MS_MAX // 1000 + KEEP_S
 
 
 class Send(NamedTuple):
     message: Envelope
     body: bytes
-    id: str
-    """The same for each attempt to send this message."""
-    is_shared: bool = False
-    """Another process may make the same send."""
+    id: SendId
 
-    @property
-    def keep_s(self) -> int:
-        """0 for a sender that gives up within the deduplication window."""
-        if self.is_shared:
-            return KEEP_SHARED_S
-        return KEEP_S if WORKER.pid and self.message.task else 0
+    def job(self, queue: str, options: JobOptions) -> wire.Submit:
+        """For the next attempt. If that is too late to be sure, a second run with a warning is better than a lost task."""
+        body = replace(self.message, may_be_second=True).encode() if self.id.may_be_forgotten else self.body
+        return submission(queue, body, None, {**options, "dedup_id": self.id.text})
 
 
 class Binding(NamedTuple):
@@ -87,23 +82,29 @@ def reply_queue(routing_key: str) -> str:
     return f"celery-reply.{routing_key}"
 
 
+def _topic_of(exchange: str) -> str:
+    return f"celery-exchange.{exchange}"
+
+
 class Broker:
     def __init__(self, url: Url) -> None:
         self.url = url
         self.caller = caller_of(url)
         self._cache = Cache(self.caller)
-        self._queues: dict[str, Queue] = {}
+        self._partitions: dict[str, Partitions] = {}
+
+    def _partitions_of(self, queue: str) -> Partitions:
+        if queue not in self._partitions:
+            if len(self._partitions) >= QUEUES_REMEMBERED_MAX:
+                self._partitions.clear()
+            self._partitions[queue] = Partitions(self.caller, self.url.prefix + queue)
+        return self._partitions[queue]
 
     def queue(self, name: str) -> Queue:
-        """A queue remembers its number of partitions, so it is kept."""
-        if name not in self._queues:
-            if len(self._queues) >= QUEUES_REMEMBERED_MAX:
-                self._queues.clear()
-            self._queues[name] = Queue(self.caller, self.url.prefix + name)
-        return self._queues[name]
+        return Queue(self.caller, self.url.prefix + name, self._partitions_of(name))
 
     def topic(self, exchange: str) -> Topic:
-        return Topic(self.caller, f"{self.url.prefix}celery-exchange.{exchange}")
+        return Topic(self.caller, self.url.prefix + _topic_of(exchange))
 
     async def set_binding(self, exchange: str, binding: Binding, *, is_bound: bool) -> None:
         def change(stored: bytes) -> list[Binding]:
@@ -122,41 +123,41 @@ class Broker:
     def try_publish(self, send: Send) -> bool:
         """Runs in the caller's thread. Returns False if the message has to go through `publish`."""
         message = send.message
-        if message.exchange or message.headers.get("eta") or not message.task:
+        if message.exchange or message.headers.get("eta") or not message.task or send.id.may_be_forgotten:
             return False
-        request = self._marked_enqueue if send.keep_s else self._enqueue
-        return shortcut_of(self.url).attempt(request(message.routing_key, send))
+        options = wire.EnqueueOptions(self._priority(message), dedup_id=send.id.text)
+        enqueue = wire.Enqueue(self.url.prefix + message.routing_key, send.body, None, options)
+        return shortcut_of(self.url).attempt(send.id.request(wire.Submit(enqueue)) if send.id.keep_s else enqueue)
 
-    def _enqueue(self, queue: str, send: Send) -> wire.Enqueue:
-        return wire.Enqueue(self.url.prefix + queue, send.body, None, wire.EnqueueOptions(self._priority(send.message), dedup_id=send.id))
-
-    def _marked_enqueue(self, queue: str, send: Send) -> wire.Transact:
-        mark = wire.Put(self._sent_key(queue, send), b"", "Absent", send.keep_s * 1000, through=True)
-        return wire.Transact(enqueue=self._enqueue(queue, send), write={"Put": mark})
-
-    def _sent_key(self, queue: str, send: Send) -> str:
-        return f"{self.url.prefix}celery-sent:{{{self.url.prefix}{queue}}}{send.id}"
-
-    async def publish(self, send: Send) -> None:
-        message, body = send.message, send.body
+    async def targets(self, message: Envelope) -> list[str]:
+        """The queues and the topic to which its exchange routes a message."""
         exchange, routing_key = message.exchange, message.routing_key
-        if not exchange:
-            await self._send(routing_key, send)
-            return
         if is_for_replies(exchange):
-            await self.queue(reply_queue(routing_key)).send(body, ttl=TRANSIENT_S)
-            return
+            return [reply_queue(routing_key)]
         matching = [binding for binding in await self._bindings(exchange) if binding.matches(routing_key)]
-        for queue in {binding.queue for binding in matching}:
-            await self._send(queue, send)
-        if any(binding.kind == "direct" for binding in matching):
-            return
-        try:
-            await self.topic(exchange).publish(body, routing_key=routing_key, dedup_id=send.id, ttl=0 if message.task else TRANSIENT_S)
-        except NoSuchQueue:  # The first listener declares the topic.
-            if message.task and not matching:
-                route = f"the exchange '{exchange}' with the routing key '{routing_key}'"
-                raise NoSuchQueue(f"no queue is bound to {route}: name a queue, or start a worker that declares one") from None
+        targets = sorted({binding.queue for binding in matching})
+        if not any(binding.kind == "direct" for binding in matching):
+            with suppress(NoSuchQueue):  # The first listener declares the topic.
+                if message.task:
+                    await self.topic(exchange).show()
+                targets.append(_topic_of(exchange))
+        if not targets:
+            route = f"the exchange '{exchange}' with the routing key '{routing_key}'"
+            raise NoSuchQueue(f"no queue is bound to {route}: name a queue, or start a worker that declares one")
+        return targets
+
+    async def publish(self, target: str, send: Send) -> None:
+        message = send.message
+        if is_for_replies(message.exchange):
+            await self.queue(target).send(send.body, ttl=TRANSIENT_S)
+        elif target != _topic_of(message.exchange):
+            await self._send(target, send)
+        elif message.task:
+            headers = [wire.Header(ROUTING_KEY_HEADER, message.routing_key)] if message.routing_key else []
+            await send.id.send(self._partitions_of(target), send.job(self.url.prefix + target, {})._replace(headers=headers))
+        else:
+            with suppress(NoSuchQueue):
+                await self.topic(message.exchange).publish(send.body, routing_key=message.routing_key, dedup_id=send.id.text, ttl=TRANSIENT_S)
 
     async def publish_events(self, exchange: str, events: Sequence[tuple[str, bytes]]) -> None:
         """Publishes routing keys with their bodies in one commit."""
@@ -168,41 +169,23 @@ class Broker:
         with suppress(NoSuchQueue):
             await topic.publish_many([topic.prepare(body, routing_key=routing_key) for routing_key, body in events], ttl=TRANSIENT_S)
 
-    async def _send(self, name: str, send: Send) -> None:
-        message, queue = send.message, self.queue(name)
-        options: JobOptions = {"priority": self._priority(message), "dedup_id": send.id}
-        is_result = not message.task and "correlation_id" in message.properties and "reply_to" not in message.properties
-        if is_result:
+    async def _send(self, queue: str, send: Send) -> None:
+        message = send.message
+        options: JobOptions = {"priority": self._priority(message)}
+        if message.is_result:
             options["ttl"] = WORKER.rpc_ttl_s
-        eta = message.eta
-        if eta and not message.is_revoked and (wait_s := eta.timestamp() - time.time()) > 0:
+        if (eta := message.eta) and not message.is_revoked:
             # The task's id cannot be the unique key: a retry has the same id, and is sent while the first message still exists.
-            options.update({"at": eta, "unique": send.id})
-            await self._note_eta(name, send, wait_s)
-        elif send.keep_s:
-            # A task with an ETA may have been stored without a mark, when it was not yet due.
-            if not (eta or is_result) and await self._try_marked(name, send):
-                return
-            options["unique"] = send.id  # This at least refuses a repeat until the task has ended.
-        await queue.send(send.body, **options)
+            # The key chooses the partition, so a repeat needs it even if the task is due by now.
+            options["unique"] = send.id.text.replace(":", "-")
+            if (wait_s := eta.timestamp() - time.time()) > 0:
+                options["at"] = eta
+                await self._note_eta(queue, message.headers.get("id"), options["unique"], wait_s)
+        await send.id.send(self._partitions_of(queue), send.job(self.url.prefix + queue, options))
 
-    async def _try_marked(self, queue: str, send: Send) -> bool:
-        """Returns False if the task is not sent, and may still be accepted without its mark."""
+    async def _note_eta(self, queue: str, task_id: object, unique: str, wait_s: float) -> None:
         try:
-            with suppress(ConditionFailed):
-                await self.caller.call(self._marked_enqueue(queue, send), anywhere=True)
-        except (NotColocated, QueuePartitioned, Forbidden):
-            return False
-        except TrineError as error:
-            if not lacks_room(error):
-                raise
-            return await self._cache.get(self._sent_key(queue, send)) is not None
-        return True
-
-    async def _note_eta(self, queue: str, send: Send, wait_s: float) -> None:
-        task_id = send.message.headers.get("id")
-        try:
-            await self._cache.set(f"{self._eta_prefix(task_id)}{send.id}:{queue}", b"", ttl=min(wait_s + OVERDUE_S, wire.TTL_MS_MAX // 1000))
+            await self._cache.set(f"{self._eta_prefix(task_id)}{unique}:{queue}", b"", ttl=min(wait_s + OVERDUE_S, wire.TTL_MS_MAX // 1000))
         except TrineError as error:
             if not lacks_room(error):
                 raise
@@ -233,7 +216,7 @@ class Broker:
                     # A replacement needs no room in its queue, and so pushes out no other task.
                     await queue.send(notice.encode(), priority=self._priority(notice), unique=send_id, replace=True)
                 except (QueueFull, QueueDraining):
-                    await postpone(name, Send(notice, notice.encode(), f"revoked-{send_id}"))
+                    await postpone(name, Send(notice, notice.encode(), SendId(f"revoked-{send_id}")))
                     await queue.cancel(send_id)
 
     async def _waiting(self, queue: str, unique: str) -> wire.PeekedMessage | None:

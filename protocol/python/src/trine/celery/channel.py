@@ -24,13 +24,14 @@ from .events import EventSender
 from .intake import Consumer, Intake
 from .leases import Held, Outcome
 from .process import LOG, WORKER
+from .send_ids import SendId
 
 if TYPE_CHECKING:
     from .transport import Transport
 
 EXCHANGE_KINDS = frozenset({"direct", "topic", "fanout"})
 SEND_ID = "trine_send_id"
-SEND_IDS: ContextVar[Iterator[str] | None] = ContextVar("trine_send_ids", default=None)
+SEND_IDS: ContextVar[Iterator[SendId] | None] = ContextVar("trine_send_ids", default=None)
 """The deduplication ids for the next messages, where another process may repeat the same sends."""
 
 
@@ -138,13 +139,13 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         # kombu passes the same dictionary when it repeats a send whose outcome is unknown.
         if SEND_ID not in properties:
             given = SEND_IDS.get()
-            properties[SEND_ID] = next(given) if given else secrets.token_hex(12)
+            properties[SEND_ID] = next(given) if given else SendId.random()
         payload = body.encode() if isinstance(body, str) else bytes(body)
         return Envelope(payload, content_type, content_encoding, headers or {}, {**properties, "priority": priority or 0})
 
     def basic_publish(self, message: Envelope, exchange: str = "", routing_key: str = "", **_: object) -> None:
         message.exchange, message.routing_key = exchange or "", routing_key or ""
-        send_id = message.properties.pop(SEND_ID, None) or secrets.token_hex(12)
+        send_id = message.properties.pop(SEND_ID, None) or SendId.random()
         body = message.encode()
         if exchange == WORKER.event_exchange and WORKER.pid == os.getpid():
             self._events = self._events or EventSender(self._broker, exchange)
@@ -152,7 +153,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             return
         # kombu repeats a control command without limit, so its caller would hang.
         with self.connection.kombu_errors(may_retry=not message.is_control):
-            self.connection.sender.send(Send(message, body, send_id, is_shared=SEND_IDS.get() is not None))
+            self.connection.sender.send(Send(message, body, send_id))
 
     # Receiving.
 
@@ -208,7 +209,10 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             from celery.worker import state  # type: ignore[import-untyped]
 
             state.revoked.add(envelope.headers.get("id"))
-        route = {"exchange": envelope.exchange, "routing_key": envelope.routing_key, "redelivered": bool(held and held.is_redelivered)}
+        if envelope.may_be_second:
+            LOG.warning("task %s[%s] may have run before: its send was repeated too late to tell", envelope.task, envelope.headers.get("id"))
+        is_redelivered = envelope.may_be_second or bool(held and held.is_redelivered)
+        route = {"exchange": envelope.exchange, "routing_key": envelope.routing_key, "redelivered": is_redelivered}
         content = (envelope.content_type, envelope.content_encoding)
         return Message(envelope.payload, tag, *content, route, envelope.properties, envelope.headers, channel=self)
 

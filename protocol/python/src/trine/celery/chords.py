@@ -2,7 +2,7 @@
 
 | key | value |
 | --- | --- |
-| the state | the number of members, a random name for this run, who sends the callback, and whether it has failed; `DONE` for a while after the end |
+| the state | the number of members, a random name for this run, who sends the callback, the ids of its sends, and whether it has failed; `DONE` for a while after the end |
 | `callback` | the callback, if a member has finished before the number of members was stored |
 | `member:ID` | the outcome of a member |
 | `added:ID` | nothing: `add_to_chord` has added this member |
@@ -24,6 +24,7 @@ from urllib.parse import quote
 from .. import wire
 from ..errors import ConditionFailed
 from ..jobs.sending import together
+from .send_ids import SendId
 from .store import Store
 
 DONE = b"done"
@@ -54,7 +55,7 @@ class Chord:
             await self._cache.delete_many([self._state])
 
     async def set_size(self, size: int, only_if: str = "Anything") -> None:
-        state = {"size": size, "run": secrets.token_hex(12), "sender": None, "failed": False}
+        state = {"size": size, "run": secrets.token_hex(12), "sender": None, "failed": False, "send_ids": {}}
         await self._store.put(self._state, json.dumps(state).encode(), self._ttl_s, only_if)
 
     async def set_size_late(self, size: int) -> tuple[Complete, bytes] | None:
@@ -107,6 +108,19 @@ class Chord:
             # The write that came first may be this member's own, from an attempt whose answer was lost.
             return await self._claim(member, count, await self._cache.read(self._state))
         return Complete(state["run"], outcomes, has_failed_before=False)
+
+    async def agree_on_id(self, run: str, purpose: str, proposed: SendId) -> SendId | None:
+        """Returns the id that was proposed first for this purpose, or None if another process has ended the run."""
+        while True:
+            stored = await self._cache.read(self._state)
+            if stored.value is None or stored.value == DONE or (state := json.loads(stored.value))["run"] != run:
+                return None
+            if purpose in state["send_ids"]:
+                return SendId(*state["send_ids"][purpose])
+            state["send_ids"][purpose] = proposed
+            with suppress(ConditionFailed):
+                await self._store.put(self._state, json.dumps(state).encode(), self._ttl_s, stored.version)
+                return proposed
 
     async def _keys(self, kind: str) -> list[str]:
         """Ids are quoted, so only the parts of a large value have a space after the prefix."""

@@ -26,6 +26,8 @@ class Envelope:
     exchange: str = ""
     routing_key: str = ""
     is_revoked: bool = False
+    may_be_second: bool = False
+    """It was sent so late that the cluster may have forgotten an earlier attempt."""
 
     @property
     def task(self) -> str | None:
@@ -35,6 +37,11 @@ class Envelope:
     def is_control(self) -> bool:
         """Whether this is a control command, or the reply to one."""
         return self.exchange.endswith(".pidbox")
+
+    @property
+    def is_result(self) -> bool:
+        """Whether the backend `rpc://` has sent this."""
+        return not self.task and "correlation_id" in self.properties and "reply_to" not in self.properties
 
     @property
     def eta(self) -> datetime | None:
@@ -62,6 +69,7 @@ class Envelope:
             "content": (self.content_type, self.content_encoding),
             "route": (self.exchange, self.routing_key),
             "revoked": self.is_revoked,
+            "second": self.may_be_second,
             "deflated": is_deflated,
         }
         return f"{json.dumps(fields, separators=(',', ':'))}\n".encode()
@@ -77,6 +85,6 @@ class Envelope:
             if fields["deflated"]:
                 payload = zlib.decompress(payload)
             headers, properties = dict(fields["headers"]), dict(fields["properties"])
-            return cls(payload, content_type, content_encoding, headers, properties, exchange, routing_key, fields["revoked"])
+            return cls(payload, content_type, content_encoding, headers, properties, exchange, routing_key, fields["revoked"], fields["second"])
         except Exception as error:  # Programs can register their own decoders for JSON.
             raise ValueError(f"not a message of trine.celery: {error!r:.100}") from error

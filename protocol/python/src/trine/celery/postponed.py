@@ -1,80 +1,154 @@
 """A worker's writes that have found no room, and the thread that repeats them.
 
-The worker must not fail such a write, because Celery would lose a retry or the rest of a chain. It must not wait either, because it may be
-the one that has to make the room. So the write goes into a queue of its own, or into the `Spool` if that is refused too.
+The worker must not fail such a write, because Celery would lose a retry or the rest of a chain. It should not wait either, because it may
+be the one that has to make the room. So the write goes into a queue of its own, or into the cache if there is no room for any message.
+Only if both refuse it does the worker wait.
 
 The writes for one target share a few ordering keys. So a full target costs few attempts however many writes wait, and holds up no other.
+
+A message begins with a line of JSON, and the write follows. A write that is too large for that is stored first, as several messages of a
+queue that nobody consumes, and the line lists those parts.
 """
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 import threading
 import time
 import zlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Any, ClassVar
 
 from kombu.utils import json
 
 from .. import wire
-from ..errors import NoSuchQueue, Refused, TooLarge, TrineError
+from ..errors import NoSuchQueue, QueueFull, Refused, TooLarge, TrineError
 from ..jobs import Job, Queue
+from ..jobs.partitions import Partitions
 from ..jobs.reasons import cut
-from .process import LOG, RETRY_S, caller_of, lacks_room, run, run_unless_full
-from .spool import Spool
+from ..jobs.sending import submission
+from ..placement import Ring
+from .process import LOG, RETRY_S, WORKER, caller_of, is_at_reserve, lacks_room, run, run_unless_full, through_outage
+from .send_ids import KEEP_S, SendId, borrow
+from .store import Store
 from .url import Url
 
 Write = dict[str, Any]
+# The queue and the id of a message.
+Part = tuple[str, int]
 
 KEYS_PER_TARGET = 8
 BATCH = 32
 POLL_S = 2.0
 REFUSED_RETRY_S = 30.0
 WARN_S = 60.0
-# How long a warm shutdown waits for the spool, whose folder may end with its container.
-SHUTDOWN_S = 60.0
+# This leaves room for the first line.
+PART_BYTES = wire.VALUE_BYTES_MAX - 1024
+# A few larger writes would use up a node's reserve, and then all workers would have to wait.
+WRITE_BYTES_MAX = 16 * 1024 * 1024
+
+_NEXT_WARNINGS: dict[str, float] = {}
+
+
+def _warn(what: str, why: Exception) -> None:
+    if time.monotonic() >= _NEXT_WARNINGS.get(what, 0):
+        _NEXT_WARNINGS[what] = time.monotonic() + WARN_S
+        LOG.warning("%s: %s", what, why)
+
+
+_warn_of_wait = partial(_warn, "a write cannot be postponed, so its task is waiting for room")
+
+
+def _is_quota_of_messages(error: Exception) -> bool:
+    """Whether the identity or the group is full, rather than one queue."""
+    phrases = ("quota of message", "limit of message", "the group holds")
+    return isinstance(error, QueueFull) and any(phrase in error.message for phrase in phrases)
 
 
 class Postponed:
     _repeated: ClassVar[set[tuple[Url, str]]] = set()
     """Those that this process or its parent looks after."""
-    _next_warning: ClassVar[float] = 0.0
 
-    def __init__(self, url: Url, name: str, apply: Callable[[Write], None]) -> None:
-        """apply: Makes a write. It has to be safe to repeat, also in two processes at once."""
+    def __init__(self, url: Url, name: str, apply: Callable[[Write, Job | None], None]) -> None:
+        """apply: Makes a write. It has to be safe to repeat, also in two processes at once. It gets the write's job if every attempt
+        since `add` is made for that same job.
+        """
         self._identity, self._apply = (url, name), apply
         self._caller = caller_of(url)
+        self._store = Store(self._caller)
         self._queue = Queue(self._caller, f"{url.prefix}celery-postponed.{name}")
-        self._spool = Spool(url, self._queue.name)
+        self._parts_queue = f"{url.prefix}celery-postponed.parts"
+        self._key_prefix = f"{url.prefix}celery-postponed:{{{name}}}:"
         self._thread: threading.Thread | None = None
         self._has_jobs = False
 
     def add(self, target: str, write: Write, why: Exception) -> None:
-        if time.monotonic() >= self._next_warning:
-            Postponed._next_warning = time.monotonic() + WARN_S
-            LOG.warning("writes are postponed until there is room: %s", why)
-        while not self._try_enqueue(target, write):
-            try:
-                self._spool.add(json.dumps([target, write]).encode())
+        record = json.dumps(write).encode()
+        if len(record) > WRITE_BYTES_MAX:
+            sizes = f"{len(record)} bytes are too many to postpone, {WRITE_BYTES_MAX} are allowed"
+            raise TooLarge(f"{sizes}: store the data elsewhere, or make room ({why})") from why
+        _warn("writes are postponed until there is room", why)
+        key = f"{self._key_prefix}{zlib.crc32(target.encode()):08x}:{time.time_ns():x}{secrets.token_hex(8)}"
+        is_only_copy = True
+        # Postponed messages must not take over a quota, because each needs room for one more message in order to leave.
+        while _is_quota_of_messages(why) or not self._try_enqueue(target, record, is_only_copy=is_only_copy):
+            is_only_copy = False
+            if self._try(partial(self._store.put, key, record, 0)):
                 break
-            except OSError as error:
-                LOG.error("waiting for room in the cluster or in TMPDIR: %s", error)
-                time.sleep(POLL_S)
-                if self._try_apply(write):
-                    return
+            _warn_of_wait(why)
+            time.sleep(POLL_S)
+            if not (refusal := self._attempt(record, None)):
+                return
+            why = refusal
         if self.claim():
             self.start()
 
-    async def enqueue(self, target: str, write: Write) -> None:
-        key = f"{zlib.crc32(target.encode()):x}-{secrets.randbelow(KEYS_PER_TARGET)}"
-        body = json.dumps(write).encode()
-        if len(body) > wire.VALUE_BYTES_MAX:
-            raise TooLarge(f"'{target}' has no room, and {len(body)} bytes are too many to postpone: try again later")
-        await self._queue.send(body, key=key)
+    async def enqueue(self, target: str, record: bytes, send_id: SendId, *, is_only_copy: bool = False) -> None:
+        parts: list[Part] = []
+        try:
+            if len(record) > PART_BYTES:
+                for start, part_id in zip(range(0, len(record), PART_BYTES), send_id.series()):
+                    parts.append(await self._send(self._parts_queue, partial(bytes, record[start : start + PART_BYTES]), part_id))
+
+            def body() -> bytes:
+                line = json.dumps({"parts": parts, "only": is_only_copy and not send_id.may_be_forgotten})
+                return f"{line}\n".encode() + (b"" if parts else record)
+
+            # A large write may be refused for its size, so it must not hold up the others.
+            turn = send_id.text if parts else zlib.crc32(send_id.text.encode()) % KEYS_PER_TARGET
+            await self._send(self._queue.name, body, send_id, f"{zlib.crc32(target.encode()):x}-{turn}")
+        except TrineError as error:
+            if lacks_room(error) or isinstance(error, Refused):
+                await through_outage(partial(self._remove, parts))
+            raise
+
+    async def _send(self, queue: str, body: Callable[[], bytes], send_id: SendId, key: str = "") -> Part:
+        while True:
+            try:
+                sent = await send_id.send(Partitions(self._caller, queue), submission(queue, body(), None, {"key": key, "dedup_id": send_id.text}))
+                return sent.queue, sent.id
+            except QueueFull as error:
+                if not (WORKER.pid and is_at_reserve(error)):
+                    raise
+                # The reserve is used up, so there is no other place. And unlike a queue, a node refuses even a duplicate.
+                _warn_of_wait(error)
+                await asyncio.sleep(POLL_S)
+
+    async def _read(self, parts: Sequence[Part]) -> bytes | None:
+        bodies = []
+        for queue, part in parts:
+            messages = (await self._caller.call(wire.Peek(queue, "Ready", part - 1, 1))).messages
+            if not messages or messages[0].id != part:
+                return None
+            bodies.append(messages[0].body)
+        return b"".join(bodies)
+
+    async def _remove(self, parts: Sequence[Part]) -> None:
+        for queue, part in parts:
+            await Queue(self._caller, queue).cancel(part)
 
     def claim(self) -> bool:
         """Returns True the first time, and the caller then has to `start`."""
@@ -88,76 +162,93 @@ class Postponed:
             self._thread.start()
 
     def stop(self) -> None:
-        until = time.monotonic() + SHUTDOWN_S
-        if files := self._spool.files():
-            LOG.warning("%d postponed writes are in %s: keep it for the next worker, unless it is empty", len(files), self._spool.folder)
-        while self._thread and self._spool.files() and time.monotonic() < until:
-            time.sleep(RETRY_S)
         thread, self._thread = self._thread, None
         self._repeated.discard(self._identity)
         # What the thread has taken, or is about to take, would otherwise stay hidden for a visibility timeout.
         if thread and self._has_jobs:
             thread.join(POLL_S + self._caller.deadline_s)
 
-    def _try_enqueue(self, target: str, write: Write) -> bool:
+    def _try_enqueue(self, target: str, record: bytes, *, is_only_copy: bool) -> bool:
+        with borrow(KEEP_S) as send_id:
+            return self._try(partial(self.enqueue, target, record, send_id, is_only_copy=is_only_copy))
+
+    def _try(self, store: Callable[[], Awaitable[None]]) -> bool:
         try:
-            run_unless_full(self._caller, partial(self.enqueue, target, write))
-        except TrineError:
+            run_unless_full(self._caller, store)
+        except TrineError as error:
+            _warn("a place for postponed writes has refused one", error)
             return False
         return True
 
-    def _try_apply(self, write: Write) -> bool:
+    def _attempt(self, record: bytes, job: Job | None) -> TrineError | None:
+        """Returns the refusal if there is still no room."""
         try:
-            self._apply(write)
+            self._apply(json.loads(record), job)
         except TrineError as error:
             # The binding that a message needs may be postponed too.
-            if lacks_room(error) or isinstance(error, NoSuchQueue):
-                return False
-            raise
-        return True
+            if not (lacks_room(error) or isinstance(error, NoSuchQueue)):
+                raise
+            _warn("postponed writes still find no room", error)
+            return error
+        return None
 
     def _repeat(self) -> None:
         while self._thread:
             try:
-                self._empty_spool()
-                jobs = run(self._caller, partial(self._queue.get_many, BATCH, wait=POLL_S))
+                wait_s = 0 if self._repeat_keys() else POLL_S
+                jobs = run(self._caller, partial(self._queue.get_many, BATCH, wait=wait_s))
                 self._has_jobs = bool(jobs)
                 if done := [job for job in jobs if self._repeat_job(job)]:
                     run(self._caller, partial(self._queue.ack_many, done))
-            except (TrineError, OSError) as error:
+            except TrineError as error:
                 LOG.error("cannot repeat the writes of '%s', and will try again: %s", self._queue.name, error)
                 time.sleep(REFUSED_RETRY_S)
 
     def _repeat_job(self, job: Job) -> bool:
-        reason, is_dead = "its target has no room", False
-        try:
-            if self._try_apply(json.loads(job.body)):
-                return True
-        except Exception as error:  # noqa: BLE001 - it becomes the reason of a dead message
-            LOG.exception("message %d of '%s' is dead", job.id, job.queue)
-            reason, is_dead = cut(repr(error)), True
-        nack = wire.Nack(job.queue, wire.Receipt(job.id, job.token), None if is_dead else round(RETRY_S * 1000), reason, is_dead)
+        receipt = wire.Receipt(job.id, job.token)
         with suppress(Refused):  # Another worker has it by now.
-            run(self._caller, partial(self._caller.call, nack))
+            try:
+                line, _, rest = job.body.partition(b"\n")
+                head = json.loads(line)
+                parts = head["parts"]
+                record = run(self._caller, partial(self._read, parts)) if parts else rest
+                if record is None:
+                    LOG.warning("the parts of message %d of '%s' are gone: it was done already, or they were purged", job.id, job.queue)
+                elif refusal := self._attempt(record, job if head["only"] else None):
+                    delay_ms = round((RETRY_S + POLL_S * len(parts)) * 1000)
+                    run(self._caller, partial(self._caller.call, wire.Nack(job.queue, receipt, delay_ms, cut(str(refusal)))))
+                    return False
+                run(self._caller, partial(self._remove, parts))
+                return True
+            except Exception as error:  # noqa: BLE001 - it becomes the reason of a dead message
+                run(self._caller, partial(self._caller.call, wire.Nack(job.queue, receipt, None, cut(repr(error)), reject=True)))
+                LOG.exception("message %d of '%s' is dead", job.id, job.queue)
         return False
 
-    def _empty_spool(self) -> None:
-        refusals = 0
-        for file in self._spool.files():
-            with suppress(FileNotFoundError):  # Another worker was quicker.
-                # A large write may be refused for its size, which says nothing about the others.
-                is_small = file.stat().st_size <= wire.VALUE_BYTES_MAX
-                refusals += not self._repeat_file(file) and is_small
-            if refusals == BATCH:
-                return
+    def _repeat_keys(self) -> bool:
+        """Repeats the oldest writes of each target in the cache. Returns whether any has left."""
+        after, has_any_left = "", False
+        while keys := run(self._caller, partial(self._list_keys, after)):
+            target = keys[0].rpartition(":")[0]
+            # The parts of a large value have a space in their keys.
+            for key in [key for key in keys if key.startswith(target) and " " not in key.removeprefix(target)][:BATCH]:
+                if not self._repeat_key(key):
+                    break
+                has_any_left = True
+            after = f"{target}:~"
+        return has_any_left
 
-    def _repeat_file(self, file: Path) -> bool:
-        record = file.read_bytes()
-        try:
-            target, write = json.loads(record)
-            if not (self._try_enqueue(target, write) or self._try_apply(write)):
-                return False
-        except Exception:  # noqa: BLE001 - one file must not hold up the others
-            LOG.exception("a postponed write has failed, and is kept in %s", file.rename(file.with_suffix(".failed")))
-        file.unlink(missing_ok=True)
+    async def _list_keys(self, after: str) -> Sequence[str]:
+        group = Ring(await self._caller.groups()).group("key", self._key_prefix)
+        return (await self._caller.call(wire.ListKeys(group, self._key_prefix, after))).keys
+
+    def _repeat_key(self, key: str) -> bool:
+        if record := run(self._caller, partial(self._store.get, key)):  # Otherwise another worker was quicker.
+            try:
+                if self._attempt(record, None):
+                    return False
+            except Exception:  # noqa: BLE001 - it fails again in the queue, and becomes a dead message
+                if not self._try_enqueue("failed", record, is_only_copy=False):
+                    return False
+        run(self._caller, partial(self._store.delete, key))
         return True

@@ -16,7 +16,7 @@ from celery import concurrency, signals  # type: ignore[import-untyped]
 from ..app import connect
 from ..client import Caller, PerLoop
 from ..connection import Request
-from ..errors import NotDone, Overloaded, QueueDraining, QueueFull, TooLarge, Unknown
+from ..errors import NotDone, Overloaded, QueueDraining, QueueFull, TooLarge, TrineError, Unknown
 from ..portal import PORTAL
 from .url import Url, wrong_url
 
@@ -36,7 +36,7 @@ class Worker:
 
     pid: int = 0
     name: str = ""
-    event_exchange: str = ""
+    event_exchange: str = "celeryev"
     rpc_ttl_s: float = 0
     """How long a result waits for its reader, if the backend `rpc://` sends it as a message."""
     runs_tasks_itself: bool = False
@@ -94,7 +94,11 @@ def caller_of(url: Url) -> Caller:
 
 def lacks_room(error: Exception) -> bool:
     """Whether a queue, the cache or a node is full. Any other overload passes without the workers' help."""
-    return isinstance(error, (QueueFull, QueueDraining, TooLarge)) or (isinstance(error, Overloaded) and "short of space" in error.message)
+    return isinstance(error, (QueueFull, QueueDraining, TooLarge)) or (isinstance(error, Overloaded) and is_at_reserve(error))
+
+
+def is_at_reserve(error: TrineError) -> bool:
+    return "short of space" in error.message
 
 
 def run(caller: Caller, work: Callable[[], Awaitable[A]]) -> A:

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from functools import partial
 
 from kombu import serialization
+from kombu.utils import json
 
-from ..errors import NoSuchQueue, QueueDraining, QueueFull, TrineError
+from .. import wire
+from ..clock import lease_time
+from ..errors import InvalidArgument, NoSuchQueue, QueueDraining, QueueFull, TrineError
+from ..jobs import Job
 from ..jobs.sending import together
 from .broker import Binding, Broker, Send, is_for_replies
 from .envelope import Envelope
 from .postponed import Postponed, Write
-from .process import LOG, WORKER, lacks_room, run_unless_full
+from .process import LOG, SHORT_DEADLINE_S, WORKER, is_at_reserve, lacks_room, run_unless_full
+from .send_ids import KEEP_S, SendId, borrow, is_overtaken, leave_open
 
 
 class Sender:
@@ -25,7 +31,7 @@ class Sender:
     def bind(self, exchange: str, binding: Binding) -> None:
         write = {"exchange": exchange, "binding": list(binding)}
         try:
-            self._apply(write)
+            self._apply(write, None)
         except TrineError as error:
             if not (WORKER.pid and lacks_room(error)):
                 raise
@@ -34,33 +40,84 @@ class Sender:
 
     def send(self, send: Send) -> None:
         message = send.message
-        try:
-            self._send(send)
-        except (QueueFull, QueueDraining, NoSuchQueue) as error:
-            if not WORKER.pid or (isinstance(error, NoSuchQueue) and message.exchange not in self._postponed_exchanges):
-                raise
-            if message.exchange == WORKER.event_exchange or (message.is_control and not _revoked_by(message)):
-                LOG.warning("a message for '%s' is dropped: %s", message.exchange, error)
-            else:
-                self.postponed.add(f"{message.exchange} {message.routing_key}", {"body": send.body, "id": send.id}, error)
+        if not WORKER.pid or send.id.keep_s or message.is_control or message.is_result or message.exchange == WORKER.event_exchange:
+            self._send_or_postpone(send, owns_id=False)
+            return
+        with borrow(KEEP_S) as send_id:
+            self._send_or_postpone(send._replace(id=send_id), owns_id=True)
 
-    def _send(self, send: Send) -> None:
+    def _send_or_postpone(self, send: Send, *, owns_id: bool) -> None:
+        """owns_id: No other process makes the same send."""
+        try:
+            targets = self._targets(send.message)
+        except NoSuchQueue as error:
+            if send.message.exchange not in self._postponed_exchanges:
+                raise
+            self._postpone(None, send, error, is_untried=owns_id)
+            return
+        for target in targets:
+            began = time.monotonic()
+            try:
+                self._send(target, send)
+            except (QueueFull, QueueDraining) as error:
+                if not WORKER.pid:
+                    raise
+                # A queue refuses no duplicate, but a node at its reserve does. And an attempt that has timed out may still arrive.
+                is_certain = not is_at_reserve(error) and time.monotonic() < began + SHORT_DEADLINE_S
+                self._postpone(target, send, error, is_untried=owns_id and is_certain)
+
+    def _postpone(self, target: str | None, send: Send, why: TrineError, *, is_untried: bool) -> None:
+        """is_untried: No attempt has stored the message or will store it, so it does not need to keep its id."""
+        message = send.message
+        if message.exchange == WORKER.event_exchange or (message.is_control and not _revoked_by(message)):
+            LOG.warning("a message for '%s' is dropped: %s", message.exchange, why)
+            return
+        if is_untried:
+            send = send._replace(id=SendId.random(KEEP_S))
+        else:
+            leave_open(send.id)
+        self.postponed.add(target or message.exchange, _write_of(target, send, is_untried=is_untried), why)
+
+    def _targets(self, message: Envelope) -> list[str]:
+        return self._run(partial(self._broker.targets, message)) if message.exchange else [message.routing_key]
+
+    def _send(self, target: str, send: Send) -> bool:
+        """Returns False if the stream of its id has gone on, as it does when another process has made the send."""
         if revoked := _revoked_by(send.message):
             self._run(partial(self._revoke, revoked))
-        if not self._broker.try_publish(send):
-            self._run(partial(self._broker.publish, send))
+        try:
+            if not self._broker.try_publish(send):
+                self._run(partial(self._broker.publish, target, send))
+        except InvalidArgument as error:
+            if not is_overtaken(error):
+                raise
+            return False
+        return True
 
     async def _revoke(self, task_ids: Sequence[str]) -> None:
         async def postpone(queue: str, notice: Send) -> None:
-            await self.postponed.enqueue(queue, {"body": notice.body, "id": notice.id})
+            with borrow(KEEP_S) as send_id:
+                await self.postponed.enqueue(queue, json.dumps(_write_of(queue, notice, is_untried=False)).encode(), send_id)
 
         await together([partial(self._broker.revoke, task_id, postpone) for task_id in task_ids])
 
-    def _apply(self, write: Write) -> None:
+    def _apply(self, write: Write, job: Job | None) -> None:
         if "binding" in write:
             self._run(partial(self._broker.set_binding, write["exchange"], Binding(*write["binding"]), is_bound=True))
-        else:
-            self._send(Send(Envelope.decode(write["body"]), write["body"], write["id"], is_shared=True))
+            return
+        send = Send(Envelope.decode(write["body"]), write["body"], SendId(*write["id"]))
+        for target in [write["target"]] if write["target"] else self._targets(send.message):
+            if job and write["untried"]:
+                since = send.id.since if job.attempt > 1 else time.time() - (lease_time() - job.claim.taken)
+                if self._send(target, send._replace(id=SendId.of_job(job, since))):
+                    continue
+                # Later jobs have overtaken this one. Either another worker has finished it, and this raises, or it was dead for a while.
+                self._run(partial(self._broker.caller.call, wire.Extend(job.queue, wire.Receipt(job.id, job.token), job.claim.visibility_ms)))
+            self._send(target, send)
+
+
+def _write_of(target: str | None, send: Send, *, is_untried: bool) -> Write:
+    return {"target": target, "body": send.body, "id": list(send.id), "untried": is_untried}
 
 
 def _revoked_by(message: Envelope) -> list[str]:
