@@ -7,7 +7,7 @@ import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { json } from "node:stream/consumers";
 import { describe, test } from "node:test";
-import { api, ephemeral, fixture, PATIENCE_MS, program, project, run, standIn, start, until, url, WAIT } from "./setup.mjs";
+import { api, ephemeral, fixture, PATIENCE_MS, program, project, recorder, run, standIn, start, until, url, WAIT } from "./setup.mjs";
 
 const { Trine, LostError } = api;
 
@@ -31,6 +31,18 @@ hold("asks", (_, signal) => { slept[0] += 600_000; console.log(signal.aborted); 
 const settled = (call) => call().catch((error) => (error.outcome === "unknown" ? settled(call) : Promise.reject(error)));
 
 describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
+  test("needs one request for its first send, and one for each job of a backlog", async (t) => {
+    const proxy = await recorder();
+    const { task, work } = fixture(t, { urls: proxy.url });
+    const short = task("short", () => {}, { keep: undefined });
+    for (let count = 0; count < 3; count++) await short.send();
+    assert.equal(proxy.seen[0].route, "queue/send");
+    const { completed } = work({ concurrency: 1 });
+    await until(() => completed.length === 3);
+    const routes = proxy.seen.map(({ route }) => route).filter((route) => route !== "queue/send");
+    assert.deepEqual(routes.slice(0, 4), ["queue/receive", ...Array(3).fill("queue/ack-and-receive")]);
+  });
+
   test("names a bad setting", async (t) => {
     const { trine, task } = fixture(t);
     assert.throws(() => new Trine({ urls: "localhost:8000" }), /not the HTTP address/);

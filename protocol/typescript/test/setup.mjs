@@ -114,7 +114,7 @@ export async function standIn(fault) {
  */
 export async function recorder(fault = () => undefined) {
   const seen = [];
-  const proxy = { open: new Set(), mostOpen: 0, to: (route) => seen.filter((noted) => noted.route === route) };
+  const proxy = { seen, open: new Set(), mostOpen: 0, to: (route) => seen.filter((noted) => noted.route === route) };
   const server = createServer(async (asked, answer) => {
     if (asked.url === "/healthz") return answer.end();
     const bytes = await buffer(asked).catch(() => undefined);
