@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Draws the output of `trine-loadgen compare --json` as a bar chart.
 
-    python3 loadgen/chart.py < docs/performance.json > docs/pictures/performance.svg
+    python3 loadgen/chart.py docs/performance*.json > docs/pictures/performance.svg
 
+Without a file, it reads standard input. A run with slow disks gets a section of its own.
 Each figure of a row of work is a panel with a scale of its own, which begins at zero.
 The chart has its own background, so it reads the same on a light and on a dark page.
 """
@@ -12,12 +13,13 @@ from __future__ import annotations
 import json
 import sys
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 from xml.sax.saxutils import escape
 
 OURS = "Trine x3"
 # The rows in which `compare` compares median latencies, not rates: `is_latency` in src/compare/rows.rs.
-LATENCY_ROWS = {"write-two-sharers", "commit-1", "write-one-copy", "write-two-copies", "limit"}
+LATENCY_ROWS = {"send-to-start", "write-two-sharers", "commit-1", "write-one-copy", "write-two-copies", "limit"}
 COLUMNS = 2
 PANEL_WIDTH = 430
 LABEL_WIDTH = 160
@@ -61,18 +63,22 @@ def figures_of(work: str) -> list[Figure]:
         return [MEMORY, CPU]
     if work == "idle":
         return [IDLE]
+    if work == "send-to-start":
+        # Its servers idle most of the time, so their CPU time says little about a message.
+        return [LATENCY, TAIL]
     if work.endswith("-steady"):
         return [TAIL, BUSIEST]
     return [LATENCY if work in LATENCY_ROWS else RATE, BUSIEST]
 
 
 def panels(comparisons: list[dict[str, Any]]) -> list[Panel]:
-    """Groups the pairs of Trine and a peer by their work. A peer that was not reached gets no bar."""
+    """Groups the pairs of Trine and a peer by their work. A peer that was not reached or has no ratio gets no bar."""
     found = []
     for work in dict.fromkeys(pair["work"] for pair in comparisons):
         pairs = [pair for pair in comparisons if pair["work"] == work]
+        compared = [pair for pair in pairs if pair.get("ratio", 1) is not None]
         for figure in figures_of(work):
-            values = [(OURS, pairs[0].get(figure.ours)), *((pair["peer"], pair.get(figure.theirs)) for pair in pairs)]
+            values = [(OURS, pairs[0].get(figure.ours)), *((pair["peer"], pair.get(figure.theirs)) for pair in compared)]
             if bars := [(system, value / figure.divisor) for system, value in values if value]:
                 found.append(Panel(work, figure, bars))
     return found
@@ -98,16 +104,25 @@ def draw_panel(panel: Panel, left: int, top: int) -> list[str]:
 
 def draw(comparisons: list[dict[str, Any]]) -> str:
     """The chart as SVG. Raises ValueError if no row has a figure."""
-    drawn = panels(comparisons)
-    if not drawn:
+    if not panels(comparisons):
         raise ValueError("no row has a figure")
+    settings: dict[int, list[dict[str, Any]]] = {}
+    for pair in comparisons:
+        settings.setdefault(pair.get("sync_delay_ms", 0), []).append(pair)
     body = []
     top = MARGIN
-    for first in range(0, len(drawn), COLUMNS):
-        row = drawn[first : first + COLUMNS]
-        for column, panel in enumerate(row):
-            body += draw_panel(panel, MARGIN + column * PANEL_WIDTH, top)
-        top += (1 + max(len(panel.bars) for panel in row)) * LINE_HEIGHT + MARGIN
+    for delay_ms, pairs in sorted(settings.items()):
+        if max(settings) > 0:
+            heading = f"Slow disks: each sync takes {delay_ms} ms longer" if delay_ms else "The machine's own disk"
+            body.append(f'<text x="{MARGIN}" y="{top + 18}" font-size="18" font-weight="bold">{heading}</text>')
+            top += LINE_HEIGHT + MARGIN
+        # With slow disks, it is waiting and not CPU time that sets the pace.
+        drawn = [panel for panel in panels(pairs) if not (delay_ms and panel.figure == BUSIEST)]
+        for first in range(0, len(drawn), COLUMNS):
+            row = drawn[first : first + COLUMNS]
+            for column, panel in enumerate(row):
+                body += draw_panel(panel, MARGIN + column * PANEL_WIDTH, top)
+            top += (1 + max(len(panel.bars) for panel in row)) * LINE_HEIGHT + MARGIN
     width = MARGIN + COLUMNS * PANEL_WIDTH
     head = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {top}" width="{width}" height="{top}"',
@@ -120,9 +135,10 @@ def draw(comparisons: list[dict[str, Any]]) -> str:
 
 def main() -> None:
     try:
-        sys.stdout.write(draw(json.load(sys.stdin)))
-    except (ValueError, KeyError, TypeError) as error:
-        sys.exit(f"chart.py: standard input must be the output of `trine-loadgen compare --json`: {error!r}")
+        texts = [Path(name).read_text() for name in sys.argv[1:]] or [sys.stdin.read()]
+        sys.stdout.write(draw([pair for text in texts for pair in json.loads(text)]))
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        sys.exit(f"chart.py: the input must be the output of `trine-loadgen compare --json`: {error!r}")
 
 
 if __name__ == "__main__":

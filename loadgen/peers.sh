@@ -5,6 +5,7 @@
 #
 # Needs etcd, nats-server (2.10 or later for nats-sync), postgres, rabbitmq-server and redis-server on the PATH. Data and
 # logs are in a new folder of $TMPDIR, which is removed at the end: choose the disk that Trine's --data-dir is on.
+# For slow disks, run this script under the launcher in slow_disk.c.
 set -eu
 [ $# -gt 0 ] || set -- etcd nats nats-sync postgres rabbit redis redis-aof
 folder=$(mktemp -d)

@@ -1,4 +1,4 @@
-"""Tests of chart.py, and that the docs show the run in docs/performance.json. `.ci/python` runs them."""
+"""Tests of chart.py, and that the docs show the runs in docs/performance*.json. `.ci/python` runs them."""
 
 import json
 import re
@@ -15,8 +15,15 @@ RUN = json.loads((ROOT / "docs/performance.json").read_text())
 
 
 class Chart(unittest.TestCase):
-    def test_the_picture_is_drawn_from_the_run(self) -> None:
-        self.assertEqual((ROOT / "docs/pictures/performance.svg").read_text(), chart.draw(RUN))
+    def test_the_picture_is_drawn_from_the_runs(self) -> None:
+        drawn = subprocess.check_output([sys.executable, chart.__file__, *ROOT.glob("docs/performance*.json")], text=True)
+        self.assertEqual((ROOT / "docs/pictures/performance.svg").read_text(), drawn)
+
+    def test_each_setting_has_a_section_with_its_own_figures(self) -> None:
+        fast = {"work": "w", "ours": 900, "peer": "p"}
+        picture = ElementTree.fromstring(chart.draw([{**fast, "ours": 300, "sync_delay_ms": 2}, fast]))
+        texts = [text.text for text in picture.findall("{*}text") if text.text not in (None, chart.OURS)]
+        self.assertEqual(texts, ["The machine's own disk", "900", "Slow disks: each sync takes 2 ms longer", "300"])
 
     def test_the_readme_quotes_the_run(self) -> None:
         quoted = re.findall(r"^- ([\d,]+) .*\(`(.+)`\)", (ROOT / "README.md").read_text(), re.MULTILINE)
@@ -43,6 +50,10 @@ class Chart(unittest.TestCase):
         _background, *bars = picture.findall("{*}rect")
         self.assertEqual([bar.get("width") for bar in bars], ["95", "190"])
         self.assertEqual([text.text for text in picture.findall("{*}text")[1:]], ["Trine x3", "200", "a <b>", "400"])
+
+    def test_a_peer_that_failed_too_often_for_a_ratio_has_no_bar(self) -> None:
+        pair = {"work": "w", "ours": 300, "peer": "p", "peer_rate": 46, "ratio": None}
+        self.assertEqual(chart.panels([pair])[0].bars, [("Trine x3", 300)])
 
     def test_other_input_is_refused_in_one_line(self) -> None:
         for text in ["a table", "[]", '{"format": 1}', '[{"work": "w"}]']:

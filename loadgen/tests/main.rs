@@ -1,5 +1,6 @@
 //! The load generator as a process: against a server that lies, and against real clusters under faults and upgrades.
 
+mod compare;
 mod faults;
 mod generator;
 mod sqs;

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -12,14 +13,17 @@ use super::Arguments;
 use super::clusters::Clusters;
 use super::cost;
 use super::figures::Sample;
-use super::limit;
+use super::limit::{self, Limit};
 #[cfg(feature = "peers")]
 use super::others::of as other_systems;
 use super::peers::copies::TrineCopies;
 use super::peers::trine::Trine;
 use super::rows::{Kind, Load, Row};
+use super::slow_disk::{Check, check_queues};
 use super::systems::{Locks, Queues, Store, Topics};
-use super::work::{self, Batches, Commits, Cycles, FanOut, Hits, KeyWrites, OwnWrites, Pipeline, SharedWrites};
+use super::work::{
+    self, Batches, Commits, Cycles, FanOut, Hits, KeyWrites, OwnWrites, Pipeline, SendToStart, SharedWrites,
+};
 
 /// One run of one row on one system.
 pub(super) type Trial = Pin<Box<dyn Future<Output = Result<Sample, Failure>> + Send>>;
@@ -60,11 +64,29 @@ impl Contender {
         })
     }
 
+    /// The same system, which measures the row's limit on this directory's disk after each run.
+    fn with_limit(self, row: &Row, directory: PathBuf) -> Self {
+        let Some(limit) = Limit::of(row) else { return self };
+        Self::new((self.name, self.durability), move |seconds, run| {
+            let (trial, directory) = ((self.trial)(seconds, run), directory.clone());
+            Box::pin(async move {
+                let sample = trial.await?;
+                // The systems can be compared without it, for example from a read-only directory.
+                let measured = limit.measure_ms(&directory).inspect_err(|error| {
+                    eprintln!("trine-loadgen: the limit cannot be measured in {}: {error}", directory.display());
+                });
+                Ok(Sample { limit_ms: measured.ok(), ..sample })
+            })
+        })
+    }
+
     fn trine(title: Title, trine: Trine, row: &'static Row) -> Self {
         match row.kind {
             Kind::OwnLock => Self::locks(title, trine, row),
             Kind::HotLock => Self::locks(title, trine.waiting_in_line(), row),
-            Kind::Queue { .. } | Kind::Pipeline | Kind::Commit | Kind::Limit => Self::queues(title, trine, row),
+            Kind::Queue { .. } | Kind::Pipeline | Kind::SendToStart | Kind::Commit | Kind::Limit => {
+                Self::queues(title, trine, row)
+            }
             Kind::FanOut { queues } => Self::topics(title, trine.with_longest_deadline(), queues, row),
             Kind::Hit | Kind::SharedWrite => Self::store(title, trine, row),
             Kind::OwnedWrite => Self::store(title, trine.writing_back(true), row),
@@ -112,6 +134,7 @@ impl Contender {
             match row.kind {
                 Kind::Queue { batch } => work::run(system, Batches { queue, batch }, seconds, row),
                 Kind::Pipeline => work::run(system, Pipeline::new(queue, row.clients), seconds, row),
+                Kind::SendToStart => work::run(system, SendToStart { queue }, seconds, row),
                 _ => work::run(system, Commits { queue }, seconds, row),
             }
         })
@@ -164,7 +187,32 @@ pub(super) fn of(row: &'static Row, arguments: &Arguments, clusters: &Clusters) 
     for (title, cluster) in [(BASELINE, &clusters.baseline), (SECURE, &clusters.secure)] {
         peers.extend(cluster.clone().map(|trine| Contender::trine(title, trine, row)));
     }
-    (Contender::trine(title, clusters.ours.clone(), row), peers)
+    (Contender::trine(title, clusters.ours.clone(), row).with_limit(row, arguments.data_dir.clone()), peers)
+}
+
+/// A check of the sync delay for each durable system that runs throughout these rows.
+pub(super) fn checks(
+    rows: &[&'static Row],
+    arguments: &Arguments,
+    clusters: &Clusters,
+    delay: Duration,
+) -> Vec<(Title, Check)> {
+    let mut checks = vec![(TRINE, check_queues(clusters.ours.clone(), delay))];
+    for (title, cluster) in [(BASELINE, &clusters.baseline), (SECURE, &clusters.secure)] {
+        checks.extend(cluster.clone().map(|trine| (title, check_queues(trine, delay))));
+    }
+    #[cfg(feature = "peers")]
+    checks.extend(super::others::checks(arguments, delay));
+    #[cfg(all(feature = "rabbit", not(feature = "peers")))]
+    checks.push((RABBIT, check_queues(super::peers::rabbit::Rabbit::new(&arguments.rabbit), delay)));
+
+    let mut names = Vec::new();
+    for row in rows.iter().filter(|row| row.kind.depends_on_syncs()) {
+        let (_, peers) = of(row, arguments, clusters);
+        names.extend(peers.iter().map(|peer| peer.name).chain([TRINE.0]));
+    }
+    checks.retain(|((name, _), _)| names.contains(name));
+    checks
 }
 
 #[cfg(all(feature = "rabbit", not(feature = "peers")))]
@@ -172,7 +220,7 @@ fn other_systems(row: &'static Row, arguments: &Arguments, _: &Clusters) -> Vec<
     let rabbit = super::peers::rabbit::Rabbit::new(&arguments.rabbit);
     match row.kind {
         _ if arguments.alone => Vec::new(),
-        Kind::Queue { .. } | Kind::Pipeline => vec![Contender::queues(RABBIT, rabbit, row)],
+        Kind::Queue { .. } | Kind::Pipeline | Kind::SendToStart => vec![Contender::queues(RABBIT, rabbit, row)],
         Kind::FanOut { queues } => vec![Contender::topics(RABBIT, rabbit, queues, row)],
         _ => Vec::new(),
     }

@@ -1,5 +1,6 @@
 //! Medians and ratios of the runs, and the exit code that follows from them.
 
+use super::limit::Limit;
 use super::rows::{Kind, Row};
 use crate::measurements::median;
 
@@ -23,6 +24,8 @@ pub(super) struct Sample {
     pub(super) client_us: Option<f64>,
     /// Growth of the resident memory for one unit, on the node that grew most. Only in the rows that load keys.
     pub(super) bytes: Option<f64>,
+    /// The shortest round that the row's [`Limit`] allows, in milliseconds. Only in Trine's runs.
+    pub(super) limit_ms: Option<f64>,
     /// Failed operations as a share of all.
     pub(super) failed_share: f64,
     /// Messages of failed operations, one of each kind.
@@ -145,6 +148,25 @@ impl Comparison {
         };
         (better > 0.0 && worse > 0.0).then(|| better / worse)
     }
+
+    /// Median of the shortest round that syncs and round trips allow.
+    pub(super) fn limit_ms(&self) -> Option<f64> {
+        self.ours.figure(|sample| sample.limit_ms)
+    }
+
+    /// The highest rate that they allow. None if the row is about latency.
+    pub(super) fn limit_rate(&self) -> Option<f64> {
+        Some(Limit::of(self.row)?.units? as f64 * 1e3 / self.limit_ms()?)
+    }
+
+    /// How many times slower than the limit Trine is, by its rate or else by its median latency.
+    pub(super) fn limit_ratio(&self) -> Option<f64> {
+        let ratio = match self.limit_rate() {
+            Some(limit) => limit / self.ours.rate()?,
+            None => self.ours.p50_ms()? / self.limit_ms()?,
+        };
+        (ratio.is_finite() && !self.ours.has_too_many_failures()).then_some(ratio)
+    }
 }
 
 /// 2 if a peer was absent, 1 if any other comparison has no ratio, 0 otherwise.
@@ -173,6 +195,7 @@ pub(super) mod tests {
                 busiest_us: Some(4.0),
                 client_us: Some(5.0),
                 bytes: Some(100.0 * *p50_ms),
+                limit_ms: Some(1.6),
                 failed_share: *failed_share,
                 errors,
             }));
@@ -214,6 +237,15 @@ pub(super) mod tests {
         assert_eq!(comparison("load-keys", fast.clone(), slow.clone()).ratio(), Some(4.0));
         assert_eq!(comparison("idle", fast.clone(), slow.clone()).ratio(), Some(3.0));
         assert_eq!(comparison("commit-1", slow, fast).ratio(), Some(0.25));
+    }
+
+    #[test]
+    fn the_limit_is_compared_by_rate_or_by_median_latency() {
+        let ratio = |row, failed| comparison(row, trials(&[(5_000.0, 3.2, failed)]), absent()).limit_ratio();
+        assert_eq!(ratio("queue-32", 0.0), Some(4.0), "32 clients could make 20,000 rounds of 1.6 ms a second");
+        assert_eq!(ratio("commit-1", 0.0), Some(2.0));
+        assert_eq!(ratio("queue-steady", 0.0), Some(2.0));
+        assert_eq!(ratio("commit-1", 0.5), None);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::figures::Comparison;
+use super::limit::Limit;
 
 /// One object of the array.
 #[derive(Serialize)]
@@ -24,6 +25,12 @@ struct Object<'a> {
     peer_bytes: Option<f64>,
     ours_busiest_us: Option<f64>,
     peer_busiest_us: Option<f64>,
+    sync_delay_ms: u16,
+    limit_syncs: Option<u32>,
+    limit_round_trips: Option<u32>,
+    limit_ms: Option<f64>,
+    limit_rate: Option<f64>,
+    limit_ratio: Option<f64>,
 }
 
 /// Rounds a figure to a multiple of 1 / `unit`: further digits would differ between two runs anyway.
@@ -32,7 +39,7 @@ fn rounded(figure: Option<f64>, unit: f64) -> Option<f64> {
 }
 
 /// The array, with one object for each row and peer.
-pub(super) fn json(comparisons: &[Comparison]) -> String {
+pub(super) fn json(comparisons: &[Comparison], sync_delay_ms: u16) -> String {
     let objects: Vec<_> = comparisons
         .iter()
         .map(|comparison| Object {
@@ -53,6 +60,12 @@ pub(super) fn json(comparisons: &[Comparison]) -> String {
             peer_bytes: rounded(comparison.theirs.bytes(), 1.0),
             ours_busiest_us: rounded(comparison.ours.busiest_us(), 100.0),
             peer_busiest_us: rounded(comparison.theirs.busiest_us(), 100.0),
+            sync_delay_ms,
+            limit_syncs: Limit::of(comparison.row).map(|limit| limit.syncs),
+            limit_round_trips: Limit::of(comparison.row).map(|limit| limit.round_trips),
+            limit_ms: rounded(comparison.limit_ms(), 1000.0),
+            limit_rate: rounded(comparison.limit_rate(), 10.0),
+            limit_ratio: rounded(comparison.limit_ratio(), 1000.0),
         })
         .collect();
     serde_json::to_string_pretty(&objects).expect("names and finite numbers have a JSON form")
@@ -66,16 +79,18 @@ mod tests {
     #[test]
     fn each_pair_has_an_object_with_null_for_missing_figures() {
         let ours = || trials(&[(300.04, 2.0004, 0.0)]);
-        let text = json(&[
-            comparison("queue-32", ours(), trials(&[(100.0, 8.0, 0.0)])),
-            comparison("commit-1", ours(), absent()),
-        ]);
+        let text = json(
+            &[comparison("queue-32", ours(), trials(&[(100.0, 8.0, 0.0)])), comparison("commit-1", ours(), absent())],
+            2,
+        );
         let parsed: serde_json::Value = serde_json::from_str(&text).unwrap();
         let expected = serde_json::json!([
             {"work": "queue-32", "ours": 300.0, "ours_p50_ms": 2.0, "ours_p99_ms": 8.002, "peer": "etcd x3", "peer_rate": 100.0, "peer_p50_ms": 8.0, "peer_p99_ms": 32.0, "ratio": 3.0,
-             "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": 30.0, "peer_client_us": 5.0, "ours_bytes": 200.0, "peer_bytes": 800.0, "ours_busiest_us": 4.0, "peer_busiest_us": 4.0},
+             "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": 30.0, "peer_client_us": 5.0, "ours_bytes": 200.0, "peer_bytes": 800.0, "ours_busiest_us": 4.0, "peer_busiest_us": 4.0,
+             "sync_delay_ms": 2, "limit_syncs": 3, "limit_round_trips": 6, "limit_ms": 1.6, "limit_rate": 20000.0, "limit_ratio": 66.658},
             {"work": "commit-1", "ours": 300.0, "ours_p50_ms": 2.0, "ours_p99_ms": 8.002, "peer": "etcd x3", "peer_rate": null, "peer_p50_ms": null, "peer_p99_ms": null, "ratio": null,
-             "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": null, "peer_client_us": null, "ours_bytes": 200.0, "peer_bytes": null, "ours_busiest_us": 4.0, "peer_busiest_us": null},
+             "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": null, "peer_client_us": null, "ours_bytes": 200.0, "peer_bytes": null, "ours_busiest_us": 4.0, "peer_busiest_us": null,
+             "sync_delay_ms": 2, "limit_syncs": 1, "limit_round_trips": 2, "limit_ms": 1.6, "limit_rate": null, "limit_ratio": 1.25},
         ]);
         assert_eq!(parsed, expected);
     }

@@ -1,4 +1,12 @@
-//! The minimum cost of a commit: a sync of the disk, and round trips over loopback. Both block.
+//! The limit of a row: how fast it would be if it waited only for its syncs and round trips, one after the other.
+//!
+//! A commit needs one sync, because the replicas sync at the same time, and two round trips: from the client to the
+//! leader, and from there to a follower. This module measures a sync of the disk and a round trip over loopback. Both
+//! measurements block.
+//!
+//! # Caveats
+//! The limit assumes that CPU time is free, and that any number of syncs can overlap. With many clients, a log that has
+//! one sync in flight makes a command wait for the rest of the previous sync too, which takes up to twice as long.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -9,11 +17,58 @@ use std::time::Duration;
 use crate::clock;
 
 use super::figures::Sample;
+use super::rows::{Kind, Row};
 
 /// Bytes of a write and of a message: about those of one entry.
 const BYTES: usize = 320;
 /// Most repetitions of a measurement, which bounds the file.
 const STEPS_MAX: usize = 20_000;
+/// How long a sync and a round trip are each measured for a limit: about 40 syncs of a slow disk.
+const MEASURED_FOR: Duration = Duration::from_millis(100);
+
+/// What one round of a row must wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Limit {
+    pub(super) syncs: u32,
+    pub(super) round_trips: u32,
+    /// The units that all clients together can finish in that time. None if the row is about latency.
+    pub(super) units: Option<usize>,
+}
+
+impl Limit {
+    /// None for the rows that CPU time limits on any disk, and for those about cost.
+    pub(super) fn of(row: &Row) -> Option<Self> {
+        let is_about_rate = !row.is_latency && row.rate.is_none();
+        let commits = |count: u32, units: usize| Self {
+            syncs: count,
+            round_trips: 2 * count,
+            units: is_about_rate.then_some(units),
+        };
+        let workers = row.clients * row.in_flight;
+        Some(match row.kind {
+            Kind::OwnLock => commits(2, workers),
+            // One client's release is the next one's grant.
+            Kind::HotLock => commits(1, 1),
+            Kind::Queue { batch } => commits(3, workers * batch),
+            // The publishers set the pace, because the consumers take batches.
+            Kind::Pipeline => commits(1, workers / 2),
+            // The owner answers without asking another node.
+            Kind::OwnedWrite | Kind::KeyWrite { writes_back: true, .. } => {
+                Self { round_trips: 1, ..commits(1, workers) }
+            }
+            Kind::Commit | Kind::Limit | Kind::KeyWrite { .. } => commits(1, workers),
+            // The delivery, or the invalidation of the copies, can share the time of the commit.
+            Kind::SendToStart | Kind::SharedWrite | Kind::OneCopyWrite | Kind::TwoCopiesWrite => commits(1, workers),
+            Kind::FanOut { .. } | Kind::Hit | Kind::CopyHit | Kind::Load(_) | Kind::Idle => return None,
+        })
+    }
+
+    /// The shortest round in milliseconds, from the medians of a sync in this directory and of a round trip.
+    pub(super) fn measure_ms(self, directory: &Path) -> io::Result<f64> {
+        let times = |count: u32, step: Sample| f64::from(count) * step.p50_ms.expect("at least one step is measured");
+        Ok(times(self.syncs, sync(directory, MEASURED_FOR)?) + times(self.round_trips, round_trip(MEASURED_FOR)?))
+    }
+}
 
 /// Writes to a file in this directory whose blocks exist, and syncs after each write.
 pub(super) fn sync(directory: &Path, seconds: Duration) -> io::Result<Sample> {
@@ -64,6 +119,23 @@ fn repeat(seconds: Duration, mut step: impl FnMut() -> io::Result<()>) -> io::Re
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_limit_counts_what_one_round_waits_for() {
+        for (name, expected) in [
+            ("lock-own-32", Some((2, 4, Some(32)))),
+            ("lock-hot-32", Some((1, 2, Some(1)))),
+            ("queue-8x16", Some((1, 2, Some(128)))),
+            ("queue-batch-100", Some((3, 6, Some(800)))),
+            ("queue-steady", Some((3, 6, None))),
+            ("send-to-start", Some((1, 2, None))),
+            ("write-back-32", Some((1, 1, Some(32)))),
+            ("hit-1x50", None),
+        ] {
+            let limit = Limit::of(super::super::rows::find(name).unwrap());
+            assert_eq!(limit.map(|limit| (limit.syncs, limit.round_trips, limit.units)), expected, "{name}");
+        }
+    }
 
     #[test]
     fn both_limits_are_measured_and_a_missing_directory_is_an_error() {

@@ -220,6 +220,7 @@ impl Meter {
             busiest_us: nodes.and_then(|nodes| per_unit_us(*nodes.iter().max()?)),
             client_us: self.used.get().and_then(|(_, own)| per_unit_us(*own)),
             bytes: None,
+            limit_ms: None,
             p50_ms: latency_ms(0.5),
             p99_ms: latency_ms(0.99),
             failed_share: failed as f64 / (done + failed).max(1) as f64,

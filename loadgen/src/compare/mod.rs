@@ -10,7 +10,8 @@
 //! ```
 //!
 //! The peer of some rows is Trine itself, without the feature that the row is about. The rows about memory and idle
-//! time start fresh processes for each run (`cost`).
+//! time start fresh processes for each run (`cost`). `limit` says how fast a row could be at best, and `slow_disk`
+//! checks the setting in which every sync takes longer.
 //!
 //! # Why a row is fair
 //! - Both sides have the same generator (`schedule`, a closed loop but in the steady rows), the same number of clients, workers and bytes, and
@@ -55,6 +56,7 @@ pub(crate) mod peers;
 mod processes;
 mod rows;
 mod run;
+mod slow_disk;
 pub(crate) mod systems;
 mod table;
 mod work;
@@ -103,9 +105,14 @@ pub(crate) struct Arguments {
     /// Compare only with these of the other systems, separated by commas.
     #[arg(long, value_delimiter = ',', conflicts_with = "alone")]
     peers: Vec<Peer>,
-    /// Directory on the disk to measure: for the row `limit`, and for the data of the clusters that are started.
+    /// Directory on the disk to measure: for the limits, and for the data of the clusters that are started.
     #[arg(long, default_value = ".", value_name = "DIR")]
     data_dir: PathBuf,
+    /// Compare on slow disks, whose syncs take this much longer. Start this program and all servers as
+    /// `slow-disk MS COMMAND...`, which `cc -O2 -pthread -o slow-disk loadgen/slow_disk.c` builds. Nothing is measured
+    /// unless the delay reaches each durable system. Only the rows that depend on syncs run.
+    #[arg(long, default_value_t = 0, value_name = "MS")]
+    sync_delay_ms: u16,
     /// Add this to every port of the first cluster that is started; each further one has 10 more.
     #[arg(long, default_value_t = 700, value_parser = clap::value_parser!(u16).range(..=50_000))]
     port_offset: u16,

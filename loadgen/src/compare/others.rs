@@ -1,5 +1,7 @@
 //! The other systems of each row, as far as `--peers` and `--alone` allow.
 
+use std::time::Duration;
+
 use crate::cluster::Setup;
 
 use super::clusters::Clusters;
@@ -11,6 +13,7 @@ use super::peers::postgres::Postgres;
 use super::peers::rabbit::Rabbit;
 use super::peers::redis::{Persistence, Redis};
 use super::rows::{Kind, Load, Row};
+use super::slow_disk::{Check, check_queues, check_store};
 use super::{Arguments, Peer};
 
 const ETCD: Title = ("etcd x3", "majority, flushed");
@@ -31,16 +34,17 @@ pub(super) fn of(row: &'static Row, arguments: &Arguments, clusters: &Clusters) 
     let pull = if matches!(row.kind, Kind::Queue { batch } if batch > 1) { Pull::Batch } else { Pull::Stream };
     let nats = Nats::new(&arguments.nats, pull);
     let nats_sync = Nats::new(&arguments.nats_sync, pull);
+    let postgres = Postgres::new(&arguments.postgres).notifying(row.kind == Kind::SendToStart);
     let all: Vec<(Peer, Contender)> = match row.kind {
         Kind::OwnLock | Kind::HotLock => vec![
             (Peer::Etcd, Contender::locks(ETCD, etcd, row)),
             (Peer::Redis, Contender::locks(REDIS, redis, row)),
             (Peer::RedisAof, Contender::locks(REDIS_ALWAYS, always, row)),
         ],
-        Kind::Queue { .. } | Kind::Pipeline => vec![
+        Kind::Queue { .. } | Kind::Pipeline | Kind::SendToStart => vec![
             (Peer::Nats, Contender::queues(NATS, nats, row)),
             (Peer::NatsSync, Contender::queues(NATS_SYNC, nats_sync, row)),
-            (Peer::Postgres, Contender::queues(POSTGRES, Postgres::new(&arguments.postgres), row)),
+            (Peer::Postgres, Contender::queues(POSTGRES, postgres, row)),
             (Peer::Rabbit, Contender::queues(RABBIT, Rabbit::new(&arguments.rabbit), row)),
             (Peer::Redis, Contender::queues(REDIS, redis, row)),
             (Peer::RedisAof, Contender::queues(REDIS_ALWAYS, always, row)),
@@ -73,6 +77,17 @@ pub(super) fn of(row: &'static Row, arguments: &Arguments, clusters: &Clusters) 
     };
     let is_chosen = |peer: &Peer| !arguments.alone && (arguments.peers.is_empty() || arguments.peers.contains(peer));
     all.into_iter().filter(|(peer, _)| is_chosen(peer)).map(|(_, contender)| contender).collect()
+}
+
+/// A check of the sync delay for each peer that syncs before it answers.
+pub(super) fn checks(arguments: &Arguments, delay: Duration) -> Vec<(Title, Check)> {
+    vec![
+        (ETCD, check_store(Etcd::new(&arguments.etcd), delay)),
+        (NATS_SYNC, check_queues(Nats::new(&arguments.nats_sync, Pull::Stream), delay)),
+        (POSTGRES, check_queues(Postgres::new(&arguments.postgres), delay)),
+        (RABBIT, check_queues(Rabbit::new(&arguments.rabbit), delay)),
+        (REDIS_ALWAYS, check_store(Redis::new(&arguments.redis_aof, Persistence::Always), delay)),
+    ]
 }
 
 fn idle(title: Title, addresses: Vec<String>) -> Contender {

@@ -31,7 +31,7 @@ impl Processes {
 
     /// The same for each with its children, in the same order every time.
     pub(super) fn cpu_times(&self) -> Option<Vec<Duration>> {
-        self.0.iter().map(|pid| used_with_children(&pid.to_string())).collect()
+        self.0.iter().copied().map(used_with_children).collect()
     }
 
     /// The resident memory of each, in the same order every time. None if one has ended.
@@ -62,7 +62,8 @@ impl Threads {
     }
 }
 
-fn listener(address: &str) -> Option<u32> {
+/// The process that listens on an address of loopback.
+pub(super) fn listener(address: &str) -> Option<u32> {
     let port = address.to_socket_addrs().ok()?.find(|address| address.ip().is_loopback())?.port();
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default()).concat();
     let suffix = format!(":{port:04X}");
@@ -74,18 +75,34 @@ fn listener(address: &str) -> Option<u32> {
     })?;
     fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
         let pid = process.file_name().to_str()?.parse().ok()?;
-        let mut files = fs::read_dir(process.path().join("fd")).ok()?.flatten();
-        let has_socket = files.any(|file| fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == socket.as_str()));
+        open_file(pid, &socket)?;
         // Docker's proxy only forwards: its time says nothing about the server behind it.
-        (has_socket && fs::read_to_string(process.path().join("comm")).ok()?.trim() != "docker-proxy").then_some(pid)
+        (fs::read_to_string(process.path().join("comm")).ok()?.trim() != "docker-proxy").then_some(pid)
     })
 }
 
+/// The path in `/proc` of the file with this name that a process has open.
+pub(super) fn open_file(pid: u32, name: &str) -> Option<PathBuf> {
+    let mut files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().map(|file| file.path());
+    files.find(|file| fs::read_link(file).is_ok_and(|to| to.as_os_str() == name))
+}
+
 /// Postgres has a child for each connection, and Redis one that rewrites its log.
-fn used_with_children(pid: &str) -> Option<Duration> {
+fn children(pid: u32) -> Vec<u32> {
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    children.split_whitespace().filter_map(|child| child.parse().ok()).collect()
+}
+
+/// The ids of the threads of a process and of its children.
+pub(super) fn threads_with_children(pid: u32) -> Vec<u32> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let own = threads.filter_map(|thread| thread.file_name().to_str()?.parse().ok());
+    own.chain(children(pid).into_iter().flat_map(threads_with_children)).collect()
+}
+
+fn used_with_children(pid: u32) -> Option<Duration> {
     let own = used(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)?;
-    Some(own + children.split_whitespace().filter_map(used_with_children).sum::<Duration>())
+    Some(own + children(pid).into_iter().filter_map(used_with_children).sum::<Duration>())
 }
 
 /// With the children that have ended.

@@ -18,6 +18,8 @@ pub(crate) enum Kind {
     Pipeline,
     /// The same through a topic with so many queues. One delivery is one unit.
     FanOut { queues: usize },
+    /// Publish one message to a consumer that is waiting for it.
+    SendToStart,
     /// Read one of a few keys that every node has in its cache.
     Hit,
     /// Write a key that only this client writes, in write-back mode on Trine.
@@ -46,6 +48,11 @@ impl Kind {
     /// Whether the row is about what the work costs, and so starts fresh processes for each run.
     pub(crate) fn is_cost(self) -> bool {
         matches!(self, Self::Load(_) | Self::Idle)
+    }
+
+    /// Whether the row's figure depends on how long a sync takes.
+    pub(crate) fn depends_on_syncs(self) -> bool {
+        !self.is_cost() && !matches!(self, Self::Hit | Self::CopyHit)
     }
 }
 
@@ -135,6 +142,11 @@ pub(crate) const ROWS: &[Row] = &[
         Kind::Queue { batch: 100 },
         8,
         "messages; 8 clients; p50 is that of a batch of 100, from the first publish to the last acknowledgement; Trine: one batch of enqueues, a dequeue of up to 100, one batch of acks; Redis: one LPUSH, 100 LMOVE in a pipeline, one LTRIM; Postgres: one statement for each of the three",
+    ),
+    latency_row(
+        "send-to-start",
+        Kind::SendToStart,
+        "one message at a time, from the start of its publish until a waiting consumer has it; the rate and the CPU time include its acknowledgement and a pause of 10 ms; Redis: BLMOVE; Postgres: LISTEN",
     ),
     fan_out_row(
         "fan-out-1",
@@ -270,6 +282,9 @@ mod tests {
         // 8 connections publish with 16 in flight on each, and as many take.
         assert_eq!(shape("queue-8x16"), (2 * 8, 16));
         let latency: Vec<_> = ROWS.iter().filter(|row| row.is_latency).map(|row| row.name).collect();
-        assert_eq!(latency, ["write-two-sharers", "commit-1", "write-one-copy", "write-two-copies", "limit"]);
+        assert_eq!(
+            latency,
+            ["send-to-start", "write-two-sharers", "commit-1", "write-one-copy", "write-two-copies", "limit"]
+        );
     }
 }

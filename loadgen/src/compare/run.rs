@@ -8,10 +8,10 @@ use crate::failure::Failure;
 
 use super::Arguments;
 use super::clusters::Clusters;
-use super::contenders::{self, Contender};
+use super::contenders::{self, Contender, Title};
 use super::figures::{Comparison, Sample, Trials, exit_code};
 use super::rows::{ROWS, Row};
-use super::{json, table};
+use super::{json, slow_disk, table};
 
 /// How often each row runs, and for how long.
 #[derive(Clone, Copy, Debug)]
@@ -24,8 +24,14 @@ struct Repetitions {
 pub(super) async fn main(arguments: &Arguments) -> ExitCode {
     let compared = async {
         let rows = chosen(arguments)?;
+        let delay = Duration::from_millis(arguments.sync_delay_ms.into());
+        slow_disk::check_generator(delay)?;
         let clusters = Clusters::start(arguments, rows.iter().any(|row| !row.kind.is_cost())).await?;
-        let code = compare_all(&rows, arguments, &clusters).await;
+        let code = if all_pass(contenders::checks(&rows, arguments, &clusters, delay)).await {
+            compare_all(&rows, arguments, &clusters).await
+        } else {
+            ExitCode::FAILURE
+        };
         clusters.stop().await.map(|()| code)
     };
     compared.await.unwrap_or_else(|failure| {
@@ -36,16 +42,39 @@ pub(super) async fn main(arguments: &Arguments) -> ExitCode {
 
 /// The rows that were named, or all that can run.
 fn chosen(arguments: &Arguments) -> Result<Vec<&'static Row>, Failure> {
-    let can_run = |row: &Row| arguments.trine.is_some() || !row.kind.is_cost();
-    if let Some(row) = arguments.rows.iter().find(|row| !can_run(row)) {
-        let text = format!("the row {} starts fresh clusters: name their binary with --trine", row.name);
+    let obstacle = |row: &Row| {
+        if arguments.sync_delay_ms > 0 && !row.kind.depends_on_syncs() {
+            Some(format!("the row {} is not about syncs: run it without --sync-delay-ms", row.name))
+        } else if arguments.trine.is_none() && row.kind.is_cost() {
+            Some(format!("the row {} starts fresh clusters: name their binary with --trine", row.name))
+        } else {
+            None
+        }
+    };
+    if let Some(text) = arguments.rows.iter().copied().find_map(obstacle) {
         return Err(Failure { name: "rows", unknown: false, text });
     }
     Ok(if arguments.rows.is_empty() {
-        ROWS.iter().filter(|row| can_run(row)).collect()
+        ROWS.iter().filter(|row| obstacle(row).is_none()).collect()
     } else {
         arguments.rows.clone()
     })
+}
+
+/// Checks the sync delay of each system, and shows the results on stderr.
+async fn all_pass(checks: Vec<(Title, slow_disk::Check)>) -> bool {
+    let mut passed = true;
+    for ((name, _), check) in checks {
+        match check.await {
+            Ok(None) => {}
+            Ok(Some(evidence)) => eprintln!("the delay reaches {name}: {evidence}"),
+            Err(failure) => {
+                eprintln!("trine-loadgen: {name}: {failure}");
+                passed = false;
+            }
+        }
+    }
+    passed
 }
 
 async fn compare_all(rows: &[&'static Row], arguments: &Arguments, clusters: &Clusters) -> ExitCode {
@@ -65,9 +94,12 @@ async fn compare_all(rows: &[&'static Row], arguments: &Arguments, clusters: &Cl
         }
     }
     if arguments.json {
-        println!("{}", json::json(&comparisons));
+        println!("{}", json::json(&comparisons, arguments.sync_delay_ms));
         eprint!("{}", table::problems(&comparisons));
     } else {
+        if arguments.sync_delay_ms > 0 {
+            println!("Slow disks: each sync takes {} ms longer.\n", arguments.sync_delay_ms);
+        }
         print!("{}", table::table(&comparisons));
     }
     ExitCode::from(exit_code(&comparisons))
@@ -125,8 +157,9 @@ fn show(row: &Row, run: u32, repetitions: Repetitions, contender: &Contender, sa
             let (servers, client) = (shown(sample.server_us), shown(sample.client_us));
             let failed = sample.failed_share * 100.0;
             let bytes = sample.bytes.map_or_else(String::new, |bytes| format!(", {bytes:.0} bytes"));
+            let limit = sample.limit_ms.map_or_else(String::new, |ms| format!(", limit {ms:.3} ms"));
             eprintln!(
-                "{work} {run}/{runs} {name}: {:.0}/s, p50 {p50} ms, p99 {p99} ms, {servers} + {client} µs{bytes}, {failed:.2} % failed",
+                "{work} {run}/{runs} {name}: {:.0}/s, p50 {p50} ms, p99 {p99} ms, {servers} + {client} µs{bytes}, {failed:.2} % failed{limit}",
                 sample.rate
             );
             for error in &sample.errors {
@@ -209,7 +242,7 @@ mod tests {
     }
 
     fn parsed(compared: &[Comparison]) -> serde_json::Value {
-        serde_json::from_str(&json::json(compared)).unwrap()
+        serde_json::from_str(&json::json(compared, 0)).unwrap()
     }
 
     #[tokio::test]

@@ -60,6 +60,8 @@ pub(crate) trait Queues: System {
     /// Takes up to `count` messages. The first call on a connection must have the largest `count`. Returns no messages
     /// if none is ready, unless the system can wait for one.
     fn take(&self, connection: &Self::Connection, queue: &str, count: usize) -> impl Call<Vec<Self::Delivery>>;
+    /// Like [`Queues::take`], but waits for the first message.
+    fn receive(&self, connection: &Self::Connection, queue: &str, count: usize) -> impl Call<Vec<Self::Delivery>>;
     /// Acknowledges the messages of one call of `take`, so that they are not delivered again.
     fn acknowledge(&self, connection: &Self::Connection, queue: &str, deliveries: Vec<Self::Delivery>)
     -> impl Call<()>;
@@ -75,8 +77,6 @@ pub(crate) trait Topics: Queues {
     fn remove_topic(&self, connection: &Self::Connection, topic: &str, queues: &[String]) -> impl Call<()>;
     /// Publishes a message and awaits its confirmation.
     fn publish_to_topic(&self, connection: &Self::Connection, topic: &str, body: Bytes) -> impl Call<()>;
-    /// Like [`Queues::take`], but waits for the first message.
-    fn receive(&self, connection: &Self::Connection, queue: &str, count: usize) -> impl Call<Vec<Self::Delivery>>;
     /// The body of a message.
     fn body(delivery: &Self::Delivery) -> &[u8];
 }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::figures::{Comparison, Trials};
+use super::limit::Limit;
 use super::rows::Kind;
 
 /// The table, then a note on each row, then the problems.
@@ -36,9 +37,19 @@ pub(super) fn table(comparisons: &[Comparison]) -> String {
         if comparison.row.name != noted {
             noted = comparison.row.name;
             let _ = writeln!(out, "{noted}: {}", comparison.row.note);
+            out.extend(limit(comparison));
         }
     }
     out + &problems(comparisons)
+}
+
+/// A line with the limit of a row, if it has one.
+fn limit(comparison: &Comparison) -> Option<String> {
+    let Limit { syncs, round_trips, .. } = Limit::of(comparison.row)?;
+    let (work, ms, ratio) = (comparison.row.name, comparison.limit_ms()?, comparison.limit_ratio()?);
+    let rate = comparison.limit_rate().map_or_else(String::new, |rate| format!(", or {rate:.0}/s"));
+    let waits = format!("{syncs} x sync + {round_trips} x round trip");
+    Some(format!("{work}, limit: {waits} = {ms:.3} ms{rate}; Trine takes {ratio:.2} times as long\n"))
 }
 
 /// The figures of a row about costs, each with Trine's as a multiple of the peer's. Empty for other rows.
@@ -153,6 +164,7 @@ mod tests {
         );
         let below = &lines[5..];
         let has = |line: &str| below.iter().filter(|other| other.as_str() == line).count() == 1;
+        assert!(has("commit-1, limit: 1 x sync + 2 x round trip = 1.600 ms; Trine takes 1.25 times as long"), "{text}");
         assert!(has("queue-32, etcd x3: not there: connection refused"), "{text}");
         assert!(has("commit-1, etcd x3: ! up to 2.00 % failed, too many to compare"), "{text}");
         assert!(has("commit-1, etcd x3: NoLeader: none"), "{text}");

@@ -170,6 +170,10 @@ impl Queues for Nats {
         }
     }
 
+    async fn receive(&self, connection: &Connection, queue: &str, count: usize) -> Result<Vec<Message>, Failure> {
+        self.take(connection, queue, count).await
+    }
+
     async fn acknowledge(&self, _connection: &Connection, _queue: &str, messages: Vec<Message>) -> Result<(), Failure> {
         for message in messages {
             message.ack().await.map_err(failed("Acknowledge"))?;

@@ -4,13 +4,16 @@
 //!   `FOR UPDATE SKIP LOCKED`, and acknowledges by deleting them. So the messages of a dead consumer come back.
 //! - Each statement is prepared once for a connection, takes a whole batch, and is a transaction of its own.
 //!   Statements that the workers of a connection send together are pipelined.
+//! - A consumer waits with `LISTEN`. Inserts notify only in the row that needs it, because transactions that notify
+//!   commit one at a time.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::net::TcpStream;
-use tokio::sync::OnceCell;
-use tokio_postgres::{Client, Config, NoTls, Statement};
+use tokio::sync::{Notify, OnceCell};
+use tokio_postgres::{AsyncMessage, Client, Config, NoTls, Statement};
 
 use crate::failure::Failure;
 
@@ -21,12 +24,15 @@ use super::common::{connected, failed};
 #[derive(Clone, Debug)]
 pub(in super::super) struct Postgres {
     address: String,
+    notifies: bool,
 }
 
 pub(in super::super) struct Connection {
     client: Client,
     /// Those of the run's one queue.
     statements: OnceCell<Statements>,
+    listens: OnceCell<()>,
+    notifications: Arc<Notify>,
 }
 
 struct Statements {
@@ -37,7 +43,12 @@ struct Statements {
 
 impl Postgres {
     pub(in super::super) fn new(address: &str) -> Self {
-        Self { address: address.to_owned() }
+        Self { address: address.to_owned(), notifies: false }
+    }
+
+    /// The same server, whose queues wake their waiting consumers at each insert.
+    pub(in super::super) fn notifying(self, notifies: bool) -> Self {
+        Self { notifies, ..self }
     }
 }
 
@@ -74,12 +85,20 @@ impl System for Postgres {
             let mut config = Config::new();
             // A plan that is made for the empty table would scan all of it for the rest of the run.
             config.user("postgres").options("-c synchronous_commit=on -c enable_seqscan=off -c enable_bitmapscan=off");
-            let (client, driver) = config.connect_raw(socket, NoTls).await.map_err(failed("Connect"))?;
-            tokio::spawn(driver);
+            let (client, mut driver) = config.connect_raw(socket, NoTls).await.map_err(failed("Connect"))?;
+            let notifications = Arc::new(Notify::new());
+            let consumer = Arc::clone(&notifications);
+            tokio::spawn(async move {
+                while let Some(Ok(message)) = poll_fn(|context| driver.poll_message(context)).await {
+                    if matches!(message, AsyncMessage::Notification(_)) {
+                        consumer.notify_one();
+                    }
+                }
+            });
             if client.query_one("SHOW fsync", &[]).await.map_err(failed("Config"))?.get::<_, &str>(0) != "on" {
                 return Err(Failure { name: "Settings", unknown: false, text: "this row needs fsync = on".into() });
             }
-            Ok(Arc::new(Connection { client, statements: OnceCell::new() }))
+            Ok(Arc::new(Connection { client, statements: OnceCell::new(), listens: OnceCell::new(), notifications }))
         })
         .await
     }
@@ -89,10 +108,13 @@ impl Queues for Postgres {
     type Delivery = i64;
 
     async fn create(&self, connection: &Arc<Connection>, queue: &str) -> Result<(), Failure> {
-        let create = format!(
+        let mut create = format!(
             r#"CREATE TABLE "{queue}" (id bigserial PRIMARY KEY, visible timestamptz DEFAULT now(), body bytea);
             CREATE INDEX ON "{queue}" (visible)"#
         );
+        if self.notifies {
+            create += &format!(r#"; CREATE RULE wake AS ON INSERT TO "{queue}" DO ALSO NOTIFY "{queue}""#);
+        }
         connection.client.batch_execute(&create).await.map_err(failed("Create"))
     }
 
@@ -114,6 +136,20 @@ impl Queues for Postgres {
         let take = &connection.statements(queue).await?.take;
         let rows = connection.client.query(take, &[&(count as i64)]).await.map_err(failed("Update"))?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+
+    /// Needs [`Postgres::notifying`].
+    async fn receive(&self, connection: &Arc<Connection>, queue: &str, count: usize) -> Result<Vec<i64>, Failure> {
+        let listen = format!(r#"LISTEN "{queue}""#);
+        let listening = connection.listens.get_or_try_init(|| connection.client.batch_execute(&listen));
+        listening.await.map_err(failed("Listen"))?;
+        loop {
+            let ids = self.take(connection, queue, count).await?;
+            if !ids.is_empty() {
+                return Ok(ids);
+            }
+            connection.notifications.notified().await;
+        }
     }
 
     async fn acknowledge(&self, connection: &Arc<Connection>, queue: &str, ids: Vec<i64>) -> Result<(), Failure> {

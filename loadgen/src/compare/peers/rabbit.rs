@@ -129,6 +129,18 @@ impl Queues for Rabbit {
         Ok(deliveries)
     }
 
+    async fn receive(&self, connection: &Connection, queue: &str, count: usize) -> Result<Vec<Delivery>, Failure> {
+        let deliveries = self.take(connection, queue, count).await?;
+        if deliveries.is_empty() {
+            return Err(Failure {
+                name: "Take",
+                unknown: false,
+                text: format!("the consumer of {queue} was cancelled"),
+            });
+        }
+        Ok(deliveries)
+    }
+
     async fn acknowledge(&self, connection: &Connection, _queue: &str, taken: Vec<Delivery>) -> Result<(), Failure> {
         let Some(last) = taken.last() else { return Ok(()) };
         let options = BasicAckOptions { multiple: taken.len() > 1 };
@@ -164,18 +176,6 @@ impl Topics for Rabbit {
 
     async fn publish_to_topic(&self, connection: &Connection, topic: &str, body: Bytes) -> Result<(), Failure> {
         publish(&connection.channel, topic, "", &body).await
-    }
-
-    async fn receive(&self, connection: &Connection, queue: &str, count: usize) -> Result<Vec<Delivery>, Failure> {
-        let deliveries = self.take(connection, queue, count).await?;
-        if deliveries.is_empty() {
-            return Err(Failure {
-                name: "Take",
-                unknown: false,
-                text: format!("the consumer of {queue} was cancelled"),
-            });
-        }
-        Ok(deliveries)
     }
 
     fn body(delivery: &Delivery) -> &[u8] {

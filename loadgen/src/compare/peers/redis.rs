@@ -27,6 +27,8 @@ use super::common::{CONNECT_TIME_MAX, connected, failed};
 
 /// Lease of a lock, as long as Trine's.
 const LEASE_MS: u32 = 10_000;
+/// How long one request of a consumer waits for a message, as on Trine.
+const WAIT_SECONDS: u32 = 5;
 /// Most commands that wait in a connection to be written: more than are ever in flight on one, batches included.
 const PIPELINE_SLOTS: usize = 1024;
 /// Most connections of a row about queues. Each has a list of the messages that it has taken.
@@ -210,6 +212,14 @@ impl Queues for Redis {
         let moved: Vec<Option<Vec<u8>>> =
             moves.query_async(&mut connection.multiplexed.clone()).await.map_err(failed("Move"))?;
         Ok(moved.into_iter().flatten().collect())
+    }
+
+    /// Takes one message, because `BLMOVE` has no count.
+    async fn receive(&self, connection: &Connection, queue: &str, _count: usize) -> Result<Vec<Vec<u8>>, Failure> {
+        let mut command = cmd("BLMOVE");
+        command.arg(queue).arg(taken_by(queue, connection.number)).arg("RIGHT").arg("LEFT").arg(WAIT_SECONDS);
+        let moved: Option<Vec<u8>> = send(connection, "Move", &command).await?;
+        Ok(Vec::from_iter(moved))
     }
 
     async fn acknowledge(&self, connection: &Connection, queue: &str, bodies: Vec<Vec<u8>>) -> Result<(), Failure> {

@@ -178,6 +178,12 @@ impl Queues for Trine {
         Ok(connection.dequeue(queue, 0, count).await?.deliveries)
     }
 
+    async fn receive(&self, connection: &Client, queue: &str, count: usize) -> Result<Vec<Delivery>, Failure> {
+        let count_max = u32::try_from(count).unwrap_or(u32::MAX);
+        let dequeue = Dequeue { queue: queue.to_owned(), count_max, wait_ms: WAIT_MS, ..Dequeue::default() };
+        Ok(connection.dequeue_with(dequeue).await?.deliveries)
+    }
+
     async fn acknowledge(&self, connection: &Client, queue: &str, deliveries: Vec<Delivery>) -> Result<(), Failure> {
         let receipts = || deliveries.iter().map(Delivery::receipt).collect::<Vec<_>>();
         match &deliveries[..] {
@@ -216,12 +222,6 @@ impl Topics for Trine {
     async fn publish_to_topic(&self, connection: &Client, topic: &str, body: Bytes) -> Result<(), Failure> {
         connection.publish(topic, "", body).await?;
         Ok(())
-    }
-
-    async fn receive(&self, connection: &Client, queue: &str, count: usize) -> Result<Vec<Delivery>, Failure> {
-        let count_max = u32::try_from(count).unwrap_or(u32::MAX);
-        let dequeue = Dequeue { queue: queue.to_owned(), count_max, wait_ms: WAIT_MS, ..Dequeue::default() };
-        Ok(connection.dequeue_with(dequeue).await?.deliveries)
     }
 
     fn body(delivery: &Delivery) -> &[u8] {

@@ -12,12 +12,14 @@ mod fan_out;
 mod key_writes;
 mod lock;
 mod queue;
+mod send_to_start;
 mod store;
 
 pub(super) use fan_out::FanOut;
 pub(super) use key_writes::KeyWrites;
 pub(super) use lock::Cycles;
 pub(super) use queue::{Batches, Commits, Pipeline};
+pub(super) use send_to_start::SendToStart;
 pub(super) use store::{Hits, OwnWrites, SharedWrites};
 
 use std::sync::Arc;
