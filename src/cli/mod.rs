@@ -164,7 +164,13 @@ fn run(arguments: Vec<OsString>) -> ExitCode {
     let outcome = match arguments.command.unwrap_or(Command::Up(arguments.up)) {
         Command::Up(args) => in_one_thread(Box::pin(up::run(args))),
         Command::Serve(args) => {
-            in_threads(args.threads.map_or_else(|| default_threads(1), usize::from), Box::pin(serve::run(*args)))
+            let threads = args.threads.map_or_else(|| default_threads(1), usize::from);
+            let node = Box::pin(serve::run(*args));
+            if threads == 1 {
+                crate::server::single_thread::run(node).unwrap_or_else(|error| Err(no_runtime(&error)))
+            } else {
+                in_threads(threads, node)
+            }
         }
         Command::Config(command) => command.run(),
         Command::Cache(command) => in_one_thread(Box::pin(command.run())),
@@ -205,6 +211,10 @@ fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
 /// A running subcommand, boxed because the runtime would otherwise be compiled once for each subcommand.
 type Running = Pin<Box<dyn Future<Output = Result<Exit, Failure>>>>;
 
+fn no_runtime(error: &std::io::Error) -> Failure {
+    Failure::failed(format!("cannot start threads or timers: {error}"))
+}
+
 fn in_one_thread(subcommand: Running) -> Result<Exit, Failure> {
     in_threads(1, subcommand)
 }
@@ -212,7 +222,7 @@ fn in_one_thread(subcommand: Running) -> Result<Exit, Failure> {
 fn in_threads(threads: usize, subcommand: Running) -> Result<Exit, Failure> {
     let mut builder = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
     let runtime = builder.worker_threads(threads).enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start threads or timers: {error}")))?;
+    let runtime = runtime.map_err(|error| no_runtime(&error))?;
     let outcome = runtime.block_on(subcommand);
     // A thread may wait for a disk that hangs, or for a reader that has stopped.
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));

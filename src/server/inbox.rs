@@ -45,6 +45,8 @@ pub(super) struct Full;
 #[derive(Debug, Default)]
 struct Inputs {
     persisted: Option<u64>,
+    /// Whether any of the fields from here to `drain` has an input. Most turns need not look at them.
+    has_rare: bool,
     checkpointed: Option<Index>,
     states_read: Vec<Input>,
     snapshot_io: Vec<Input>,
@@ -63,6 +65,26 @@ struct Inputs {
     peer_bytes: usize,
     /// Requests, and the news of their callers.
     clients: VecDeque<Input>,
+}
+
+impl Inputs {
+    fn take_rare(&mut self, taken: &mut Vec<Input>) {
+        taken.append(&mut self.states_read);
+        // Before the later checkpoints, which would shorten the log that the receiver of the last piece needs.
+        taken.append(&mut self.snapshot_io);
+        taken.extend(self.checkpointed.take().map(|index| Input::Checkpointed { index }));
+        taken.append(&mut self.fetched);
+        taken.extend(std::mem::take(&mut self.group_reports).into_values());
+        taken.extend(self.roster.take());
+        taken.extend(std::mem::take(&mut self.builds).into_values());
+        taken.extend(self.objection.take().map(|lasts| Input::Objection { lasts }));
+        taken.extend(self.shortages.take());
+        taken.extend(self.lines_bytes_max.take());
+        taken.extend(self.cache_bounds.take());
+        taken.extend(self.spare_space.take());
+        taken.append(&mut self.main_memory);
+        taken.extend(self.drain.take());
+    }
 }
 
 /// The inbox of one replica.
@@ -89,24 +111,27 @@ impl Inbox {
     /// # Panics
     /// For the kinds that may be refused, which have methods of their own, and those that the replica's task makes.
     pub(super) fn put(&self, input: Input) {
-        self.change(|inputs| match input {
-            Input::Persisted { sequence } => inputs.persisted = inputs.persisted.max(Some(sequence)),
-            Input::Checkpointed { index } => inputs.checkpointed = inputs.checkpointed.max(Some(index)),
-            Input::StateRead { .. } => inputs.states_read.push(input),
-            Input::SnapshotIoDone(_) => inputs.snapshot_io.push(input),
-            Input::Fetched { .. } | Input::Damaged { .. } => inputs.fetched.push(input),
-            Input::Roster(_) => inputs.roster = Some(input),
-            Input::PeerBuild { node, .. } => drop(inputs.builds.insert(node, input)),
-            Input::GroupReport { group, .. } => drop(inputs.group_reports.insert(group, input)),
-            Input::Objection { lasts } => inputs.objection = inputs.objection.max(Some(lasts)),
-            Input::Shortages(_) => inputs.shortages = Some(input),
-            Input::LinesBytesMax(_) => inputs.lines_bytes_max = Some(input),
-            Input::CacheBounds { .. } => inputs.cache_bounds = Some(input),
-            Input::SpareSpace(_) => inputs.spare_space = Some(input),
-            Input::MainMemory { .. } => inputs.main_memory.push(input),
-            Input::Drain => inputs.drain = Some(input),
-            Input::Gone { .. } | Input::Undelivered(_) | Input::Advance { .. } => inputs.clients.push_back(input),
-            Input::Peer { .. } | Input::Request { .. } | Input::Tick | Input::Paused => unreachable!("{input:?}"),
+        self.change(|inputs| {
+            inputs.has_rare |= !matches!(input, Input::Persisted { .. });
+            match input {
+                Input::Persisted { sequence } => inputs.persisted = inputs.persisted.max(Some(sequence)),
+                Input::Checkpointed { index } => inputs.checkpointed = inputs.checkpointed.max(Some(index)),
+                Input::StateRead { .. } => inputs.states_read.push(input),
+                Input::SnapshotIoDone(_) => inputs.snapshot_io.push(input),
+                Input::Fetched { .. } | Input::Damaged { .. } => inputs.fetched.push(input),
+                Input::Roster(_) => inputs.roster = Some(input),
+                Input::PeerBuild { node, .. } => drop(inputs.builds.insert(node, input)),
+                Input::GroupReport { group, .. } => drop(inputs.group_reports.insert(group, input)),
+                Input::Objection { lasts } => inputs.objection = inputs.objection.max(Some(lasts)),
+                Input::Shortages(_) => inputs.shortages = Some(input),
+                Input::LinesBytesMax(_) => inputs.lines_bytes_max = Some(input),
+                Input::CacheBounds { .. } => inputs.cache_bounds = Some(input),
+                Input::SpareSpace(_) => inputs.spare_space = Some(input),
+                Input::MainMemory { .. } => inputs.main_memory.push(input),
+                Input::Drain => inputs.drain = Some(input),
+                Input::Gone { .. } | Input::Undelivered(_) | Input::Advance { .. } => inputs.clients.push_back(input),
+                Input::Peer { .. } | Input::Request { .. } | Input::Tick | Input::Paused => unreachable!("{input:?}"),
+            }
         });
     }
 
@@ -148,21 +173,9 @@ impl Inbox {
     pub(super) fn take(&self, inputs_max: usize, taken: &mut Vec<Input>) -> bool {
         let mut inputs = self.inputs.lock();
         taken.extend(inputs.persisted.take().map(|sequence| Input::Persisted { sequence }));
-        taken.append(&mut inputs.states_read);
-        // Before the later checkpoints, which would shorten the log that the receiver of the last piece needs.
-        taken.append(&mut inputs.snapshot_io);
-        taken.extend(inputs.checkpointed.take().map(|index| Input::Checkpointed { index }));
-        taken.append(&mut inputs.fetched);
-        taken.extend(std::mem::take(&mut inputs.group_reports).into_values());
-        taken.extend(inputs.roster.take());
-        taken.extend(std::mem::take(&mut inputs.builds).into_values());
-        taken.extend(inputs.objection.take().map(|lasts| Input::Objection { lasts }));
-        taken.extend(inputs.shortages.take());
-        taken.extend(inputs.lines_bytes_max.take());
-        taken.extend(inputs.cache_bounds.take());
-        taken.extend(inputs.spare_space.take());
-        taken.append(&mut inputs.main_memory);
-        taken.extend(inputs.drain.take());
+        if std::mem::take(&mut inputs.has_rare) {
+            inputs.take_rare(taken);
+        }
         for _ in 0..inputs_max.div_ceil(2).min(inputs.peers.len().max(inputs.clients.len())) {
             if let Some((from, message, bytes)) = inputs.peers.pop_front() {
                 inputs.peer_bytes -= bytes;

@@ -92,6 +92,32 @@ async fn an_idle_node_notices_that_its_disk_hangs() {
     hang("/node1", None, "", "").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sync_that_hangs_between_the_tasks_stops_no_request_and_no_shutdown() {
+    let sandbox = Sandbox::new(TRINE);
+    let folder = sandbox.folder();
+    let mut alone = command(TRINE);
+    alone.args(["serve", "--node", "node1", "--data-dir", "data", "--threads", "1", "--member", &sandbox.member(1)]);
+    let mut node = Process::spawn(alone.envs(preload("cluster/disasters/stall.c")), folder, "node1");
+    sandbox.ready(&[1]).await;
+    let client = sandbox.patient_client(&[1]).await;
+    let sender = tokio::spawn(async move { while client.enqueue("q", "m").await.is_ok() {} });
+    let hang = async || {
+        fs::write(folder.join("stall-tasks"), "/log/").expect("a file");
+        wait::until("a sync between the tasks", PATIENCE, async || folder.join("stall").exists().then_some(())).await;
+        sandbox.status(1).await.expect("the node answers");
+    };
+    hang().await;
+    fs::remove_file(folder.join("stall")).expect("it exists");
+    // A second hang shows that the node has recovered from the first.
+    hang().await;
+    sender.abort();
+    node.signal(Signal::TERM);
+    wait::until("the drain", PATIENCE, async || node.printed().contains("draining").then_some(())).await;
+    fs::remove_file(folder.join("stall")).expect("it exists");
+    assert_eq!(node.exit_within(PATIENCE).code(), Some(0));
+}
+
 /// Makes a pipe that is full, and stays so until somebody reads from it.
 fn full_pipe(path: &Path) -> File {
     mkfifoat(CWD, path, Mode::RWXU).expect("a pipe");

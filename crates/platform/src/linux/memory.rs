@@ -12,10 +12,16 @@
 //! - The share of a parent's limit that other processes use is unknown if the container hides that parent.
 //! - Where nothing can be read, there is no limit.
 
-use std::fs;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use crate::Memory;
+
+/// Several times the size of `meminfo` and `memory.stat`.
+const FILE_BYTES_MAX: usize = 16 * 1024;
 
 /// The directories in which the kernel reports memory. Tests use their own.
 #[derive(Debug)]
@@ -29,6 +35,8 @@ struct Roots {
 pub struct MemoryLimits {
     roots: Roots,
     groups: Vec<ControlGroup>,
+    /// A busy node measures many times a second, so the files stay open.
+    files: Mutex<BTreeMap<PathBuf, File>>,
 }
 
 /// A control group that may have a limit, by the names of its files.
@@ -48,25 +56,35 @@ impl MemoryLimits {
     }
 
     fn at(roots: Roots) -> Self {
-        Self { groups: control_groups(&roots), roots }
+        Self { groups: control_groups(&roots), roots, files: Mutex::default() }
     }
 
     /// The memory of the machine, and that of each control group with a limit. Blocks.
     pub fn measure(&self) -> Vec<Memory> {
         let machine = self.machine();
         let most = machine.as_ref().map_or(u64::MAX, |machine| machine.size);
-        let groups = self.groups.iter().filter_map(|group| Self::control_group(group, most));
+        let groups = self.groups.iter().filter_map(|group| self.control_group(group, most));
         machine.into_iter().chain(groups).collect()
     }
 
+    /// The kernel makes the text anew for each read from the start. A file that fails is opened again next time.
+    fn read(&self, path: PathBuf) -> Option<String> {
+        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = files.remove(&path).or_else(|| File::open(&path).ok())?;
+        let mut buffer = [0; FILE_BYTES_MAX];
+        let length = file.read_at(&mut buffer, 0).ok()?;
+        files.insert(path, file);
+        Some(String::from_utf8_lossy(&buffer[..length]).into_owned())
+    }
+
     fn machine(&self) -> Option<Memory> {
-        let lines = fs::read_to_string(self.roots.proc.join("meminfo")).ok()?;
+        let lines = self.read(self.roots.proc.join("meminfo"))?;
         let kib = |name| number_of(&lines, name).map(|kib| kib.saturating_mul(1024));
         Some(Memory { what: "the memory of the machine", size: kib("MemTotal:")?, free: kib("MemAvailable:")? })
     }
 
-    fn control_group(group: &ControlGroup, most: u64) -> Option<Memory> {
-        let read = |name: &str| fs::read_to_string(group.path.join(name)).ok();
+    fn control_group(&self, group: &ControlGroup, most: u64) -> Option<Memory> {
+        let read = |name: &str| self.read(group.path.join(name));
         let number = |name: &str| read(name)?.trim().parse::<u64>().ok();
         let lines = read("memory.stat").unwrap_or_default();
         let limits = group.limits.iter().filter_map(|name| number(name));

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use ::metrics::Gauge;
 use bytes::Bytes;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
@@ -49,8 +50,9 @@ use super::{Age, PeerHandler};
 /// read.
 pub const QUEUE_MESSAGES_MAX: usize = 8192;
 /// Decayed sum of the messages of recent frames, in which each frame counts half as much as the next one. From this
-/// value on, the task yields once before it sends, so that concurrent messages share a frame.
-const SHARED_RECENT_MIN: usize = 2;
+/// value on, the task yields once before it sends, so that concurrent messages share a frame. Single messages
+/// let the sum fall to 2.
+const SHARED_RECENT_MIN: usize = 3;
 /// Messages taken from the queue at a time.
 const TAKE_MAX: usize = 1024;
 /// Unsent bytes above which no more messages are taken from the queue.
@@ -351,6 +353,8 @@ impl PeerSender {
         let mut heard_us = clock::mono_us();
         let mut dequeued: Vec<Queued> = Vec::with_capacity(TAKE_MAX);
         let mut recent = 0;
+        // On one thread, the tasks that were ready have run already. A yield would put the messages behind a sync.
+        let has_other_threads = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let mut round_trips = RoundTrips::new();
         let mut closing = pin!(close.cancelled());
         loop {
@@ -362,7 +366,7 @@ impl PeerSender {
                     }
                     // Under load other tasks are about to send too. Let them run first, so that the messages share a
                     // frame.
-                    if recent >= SHARED_RECENT_MIN {
+                    if has_other_threads && recent >= SHARED_RECENT_MIN {
                         tokio::task::yield_now().await;
                     }
                     while dequeued.len() < TAKE_MAX && let Ok(queued) = self.queue.try_recv() {
