@@ -22,7 +22,7 @@ pub struct Config {
     /// Longest election timeout.
     pub election_us_max: u64,
     /// How long a leader may delay announcing a new commit index, so that the announcement can
-    /// travel with entries. Only the followers' own state machines wait for it.
+    /// travel with entries, and cover several. Only the followers' own state machines wait for it.
     pub commit_notice_delay_us: u64,
     /// Length of the leader lease, counted from the sending of a heartbeat round that a majority
     /// has acknowledged.

@@ -10,6 +10,11 @@ use super::message::{Body, Message};
 use super::progress::{Progress, SendState};
 use super::ready::Snapshot;
 
+/// A follower hears of a commit at the latest with the append after so many entries.
+const UNANNOUNCED_ENTRIES_MAX: u64 = 16;
+/// The same with an append of more bytes than this, whose entries are work enough by themselves.
+const SMALL_APPEND_BYTES: usize = 2048;
+
 /// The fields that the messages of one `ready()` share, and their outbox.
 struct Sender<'a> {
     config: &'a Config,
@@ -102,13 +107,26 @@ impl Sender<'_> {
             progress.on_sent(last);
         }
         let news = progress.state == SendState::Replicate && self.commit > progress.commit_sent;
-        let commit_due = news && {
-            let since_us = *progress.commit_pending_since_us.get_or_insert(self.now_us);
-            self.now_us >= since_us + self.config.commit_notice_delay_us
-        };
+        let commit_due = news && self.is_notice_due(progress);
         if progress.round_due || commit_due {
             self.send_heartbeat(id, progress, progress.next - 1);
         }
+    }
+
+    /// Whether the follower has waited long enough for a newer commit index.
+    fn is_notice_due(&self, progress: &mut Progress) -> bool {
+        let since_us = *progress.commit_pending_since_us.get_or_insert(self.now_us);
+        self.now_us >= since_us + self.config.commit_notice_delay_us
+    }
+
+    /// Whether an append keeps a newer commit index to itself. The follower would apply the last entry before it writes
+    /// the next, for which a client waits. It also applies several entries in a row faster than one at a time.
+    fn withholds_commit(&self, progress: &mut Progress, entries: &[super::Entry]) -> bool {
+        let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
+        let unannounced = self.commit.saturating_sub(progress.commit_sent);
+        (1..=SMALL_APPEND_BYTES).contains(&bytes)
+            && (1..UNANNOUNCED_ENTRIES_MAX).contains(&unannounced)
+            && !self.is_notice_due(progress)
     }
 
     fn send_heartbeat(&mut self, id: ReplicaId, progress: &mut Progress, prev_index: u64) {
@@ -120,13 +138,15 @@ impl Sender<'_> {
         let prev_term = if prev_index == 0 { Some(0) } else { self.log.term_at(prev_index) };
         let prev_term = prev_term.unwrap_or_else(|| panic!("entry {prev_index} before an append is gone"));
         progress.round_due = false;
-        progress.commit_sent = self.commit;
-        progress.commit_pending_since_us = None;
+        if !self.withholds_commit(progress, &entries) {
+            progress.commit_sent = self.commit;
+            progress.commit_pending_since_us = None;
+        }
         let body = Body::Append {
             prev_index,
             prev_term,
             entries,
-            commit: self.commit,
+            commit: progress.commit_sent,
             round: self.round,
             log_time_ms: self.log_time_ms,
         };
