@@ -106,6 +106,10 @@ pub(crate) struct TimerSet {
 }
 
 impl TimerSet {
+    pub(crate) fn count_on(&self, clock: Clock) -> usize {
+        self.by_clock[clock as usize].len()
+    }
+
     pub(crate) fn insert(&mut self, deadline: Deadline, id: Index) {
         self.by_clock[deadline.clock as usize].insert((deadline.ms, id));
     }

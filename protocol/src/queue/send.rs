@@ -33,6 +33,16 @@ pub struct SendJob {
     /// The job is stored with that header, which counts toward the limits on headers.
     #[serde(default)]
     pub again: bool,
+    /// Remembers the job's `dedup_id` for at least this many milliseconds, if the queue's window is shorter. The time
+    /// stands still while all replicas are down. At most seven days; 0 uses the queue's window alone. Such ids may fill
+    /// half of the group's table of ids, and beyond that the error is `Overloaded`.
+    #[serde(default)]
+    pub dedup_ms: u32,
+    /// Accepts the job while a node is below its reserve of disk or memory, until half of the reserve is used. This is
+    /// for a worker that has to pass on the outcome of a job in order to drain its queue. Limits of queues and quotas
+    /// still apply.
+    #[serde(default)]
+    pub uses_reserve: bool,
 }
 
 /// Answer to [`SendJob`].
@@ -46,7 +56,7 @@ pub struct JobSent {
 impl SendJob {
     /// Sends this job with no further option.
     pub fn new(job: Submit) -> Self {
-        Self { job: Box::new(job), fence: None, again: false }
+        Self { job: Box::new(job), fence: None, again: false, dedup_ms: 0, uses_reserve: false }
     }
 
     /// Presents a fencing token together with the job.
@@ -61,8 +71,20 @@ impl SendJob {
         self
     }
 
+    /// Remembers the job's deduplication id for at least this long, not counting outages.
+    pub fn dedup_ms(mut self, dedup_ms: u32) -> Self {
+        self.dedup_ms = dedup_ms;
+        self
+    }
+
+    /// Lets a worker send the job while a node is short of space.
+    pub fn uses_reserve(mut self) -> Self {
+        self.uses_reserve = true;
+        self
+    }
+
     /// The job as the queue stores it. `again` becomes a header, because headers stay with a job that moves to another
-    /// queue. The fence is not part of the job.
+    /// queue. The other options are not part of the job.
     #[doc(hidden)]
     pub fn into_job(self) -> Submit {
         if self.again { self.job.again() } else { *self.job }
@@ -99,12 +121,18 @@ fn check_again(job: &Submit) -> Result<(), Error> {
     validate::at_most("the list of headers, with one for again,", bytes, HEADERS_BYTES_MAX)
 }
 
+fn has_dedup_id(job: &Submit) -> bool {
+    job.enqueue.options.as_ref().is_some_and(|options| !options.dedup_id.is_empty())
+}
+
 specs! {
-    SendJob { job, fence, again } {
+    SendJob { job, fence, again, dedup_ms, uses_reserve } {
         check: [
             job.check(),
             fence.as_ref().map_or(Ok(()), Fence::check),
             if *again { check_again(job) } else { Ok(()) },
+            in_range("dedup_ms", *dedup_ms, 0, DEDUP_WINDOW_MS_MAX),
+            holds(*dedup_ms == 0 || has_dedup_id(job), "dedup_ms applies to a dedup_id: add one, or leave dedup_ms out"),
         ],
         needs: [&**job, fence.as_ref()],
         routing: Names,

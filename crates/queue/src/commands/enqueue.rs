@@ -15,6 +15,7 @@ use crate::store::attributes::Attributes;
 use crate::store::dedup::Remembered;
 use crate::store::table::{Digest, Message, Slot};
 use crate::store::{Store, validate};
+use crate::time::{Clock, Deadline};
 
 /// When a client should retry at a queue that is full or draining.
 const RETRY_AFTER_MS: u32 = 500;
@@ -102,7 +103,10 @@ fn store_options(store: &mut Store, at: At, slot: Slot, id: Index, options: &Mes
             0 => DEDUP_WINDOW_MS_DEFAULT,
             window_ms => window_ms,
         };
-        let until = store.time.deadline_after(at.into(), window_ms.into());
+        let until = match options.dedup_ms {
+            0 => store.time.deadline_after(at.into(), window_ms.into()),
+            dedup_ms => Deadline { clock: Clock::Log, ms: at.log_ms.saturating_add(dedup_ms.max(window_ms).into()) },
+        };
         let remembered = Remembered::new(&queue.name, options.dedup_id, until, store.ledger.identity());
         store.dedup.remember(&mut store.ledger, id, remembered);
         if store.rules.forgets_ended_sends {
@@ -139,6 +143,9 @@ pub(crate) fn check_message(
             store.dedup.check_not_ended(message.queue, options.dedup_id)?;
         }
         store.dedup.check_room(&store.ledger, usize::from(!options.dedup_id.is_empty()))?;
+        if options.dedup_ms > 0 {
+            store.dedup.check_room_for_lasting()?;
+        }
     }
     store.marks.check_accepts(message.queue, message.key())?;
     // The job of another identity frees nothing in the sender's quota.

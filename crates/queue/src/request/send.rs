@@ -49,6 +49,8 @@ pub(crate) struct MessageOptions<'a> {
     pub(crate) key: &'a str,
     pub(crate) tenant: &'a str,
     pub(crate) dedup_id: &'a str,
+    /// The id is remembered for at least this much log time.
+    pub(crate) dedup_ms: u32,
     /// Whether it is the copy of a message that moves here from another queue.
     pub(crate) is_copy: bool,
     pub(crate) delay: Delay,
@@ -66,6 +68,7 @@ impl<'a> MessageOptions<'a> {
             key: &options.key,
             tenant: &options.tenant,
             dedup_id: &options.dedup_id,
+            dedup_ms: 0,
             is_copy: options.dedup_id.starts_with(MOVED_DEDUP_PREFIX),
             delay: Delay::decode(options.delay_ms),
             at_ms: options.at_ms,
@@ -204,6 +207,9 @@ impl<'a> NewJob<'a> {
         let mut job = Self::decode(&send.job, rules)?;
         if let Some(unique) = &mut job.unique {
             unique.rerun |= send.again;
+        }
+        if let Some(options) = &mut job.message.options {
+            options.dedup_ms = send.dedup_ms;
         }
         Ok(job)
     }

@@ -80,6 +80,12 @@ impl State {
         choice::deliverable(&self.engine.store, &self.engine.jobs, queue)
     }
 
+    /// Whether a queue has ready messages of which no dequeue can take any, as under a pause or a rate. A new message
+    /// would most likely wait too.
+    pub fn holds_back(&self, queue: &str) -> bool {
+        self.engine.store.queues.get(queue).is_some_and(|found| found.ready.len() > 0) && self.deliverable(queue) == 0
+    }
+
     /// How many ready messages of a queue are set aside as suspects, and which consumers may take one now.
     /// [`State::deliverable`] does not count them.
     pub fn set_aside(&self, queue: &str) -> (u64, impl Fn(&str) -> bool) {

@@ -2,7 +2,8 @@
 //!
 //! An id is remembered in elapsed time, for the window of its queue, counted from the first message. It outlives the
 //! message and the queue, because a client may retry after both are gone. The ids are part of the snapshot.
-//! Those that a client makes up for its own retries are forgotten earlier: see `dedup_stream`.
+//! Those that a client makes up for its own retries are forgotten earlier: see `dedup_stream`. One that was sent
+//! with `dedup_ms` counts in log time.
 //!
 //! # Caveats
 //! - An id that arrives in the first seconds after every replica was down counts in log time: the lag of elapsed time is
@@ -93,6 +94,17 @@ impl Dedup {
             let message = format!("the group remembers {DEDUP_IDS_MAX} ids of messages, as many as it may");
             Error::new(ErrorCode::Overloaded, message).retry_after(1_000)
         })
+    }
+
+    /// Ids with a time of their own may stay for days, so they must leave room for the others.
+    pub(crate) fn check_room_for_lasting(&self) -> Result<(), Error> {
+        let max = DEDUP_IDS_MAX / 2;
+        if self.expiries.count_on(Clock::Log) < max {
+            return Ok(());
+        }
+        let message =
+            format!("the group remembers {max} ids with a dedup_ms, as many as it may: wait until some expire");
+        Err(Error::new(ErrorCode::Overloaded, message).retry_after(1_000))
     }
 
     /// Refuses a late copy of a send that its client has ended, because its id may be forgotten.
@@ -232,6 +244,16 @@ mod tests {
         let time = Time { now: Instants { log_ms: 0, elapsed_ms: 5 }, ..Time::default() };
         dedup.expire(&mut ledger, &time, 1);
         assert_eq!(dedup.check_room(&ledger, 1), Ok(()));
+    }
+
+    #[test]
+    fn lasting_ids_get_half_of_the_table() {
+        let mut dedup = Dedup::default();
+        let until = Deadline { clock: Clock::Log, ms: 5 };
+        (1..DEDUP_IDS_MAX as u64 / 2).for_each(|message| dedup.expiries.insert(until, message));
+        assert_eq!(dedup.check_room_for_lasting(), Ok(()));
+        dedup.expiries.insert(until, 0);
+        assert_eq!(dedup.check_room_for_lasting().unwrap_err().code, ErrorCode::Overloaded);
     }
 
     #[test]

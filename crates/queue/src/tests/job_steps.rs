@@ -82,7 +82,8 @@ pub(super) fn submit(queue: &str, body: &str, mut words: Words) -> Outcome<Submi
 /// A `SendJob`. Its own options are taken first, and the other words are those of [`submit`].
 pub(super) fn send(queue: &str, body: &str, mut words: Words) -> Outcome<SendJob> {
     let again = words.take("again")?;
-    let mut send = SendJob::new(submit(queue, body, words)?);
+    let dedup_ms = words.take("dedup_ms")?;
+    let mut send = SendJob::new(submit(queue, body, words)?).dedup_ms(dedup_ms);
     send.again = again;
     Ok(send)
 }

@@ -4128,11 +4128,11 @@ class SendJob(NamedTuple):
         must be unique, and must not be a join. This has the same effect as the header trine:again in job. The job is
         stored with that header, which counts toward the limits on headers.
     dedup_ms: Remembers the job's dedup_id for at least this many milliseconds, if the queue's window is shorter. The
-        time counts only while the group has a leader, so a sender can repeat the job after an outage of any length. At
-        most seven days; 0 uses the queue's window alone.
-    uses_reserve: Accepts the job while a node is below its reserve of disk or memory, for as long as a transaction with
-        an acknowledgement is accepted. This is for a worker that has to pass on the outcome of a job in order to drain
-        its queue. Limits of queues and quotas still apply.
+        time stands still while all replicas are down. At most seven days; 0 uses the queue's window alone. Such ids may
+        fill half of the group's table of ids, and beyond that the error is Overloaded.
+    uses_reserve: Accepts the job while a node is below its reserve of disk or memory, until half of the reserve is
+        used. This is for a worker that has to pass on the outcome of a job in order to drain its queue. Limits of
+        queues and quotas still apply.
     """
 
     job: Submit

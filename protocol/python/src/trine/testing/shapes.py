@@ -420,6 +420,7 @@ BOUNDS: dict[str, tuple[int, int]] = {
     "ScheduleWindow.start_ms": (0, 32_503_680_000_000),
     "SearchMessages.count_max": (0, 256),
     "SearchMessages.queue": (1, 512),
+    "SendJob.dedup_ms": (0, 0),
     "SetFlow.queue": (1, 512),
     "SetTtl.key": (1, 1_024),
     "SetTtl.ttl_ms": (0, 315_360_000_000),

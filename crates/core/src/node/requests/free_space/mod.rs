@@ -6,7 +6,8 @@
 //! free some: acknowledgements, deletions, purges and releases.
 //!
 //! A step that acknowledges one message and adds a result or the next message is how many workers drain a queue. It is
-//! served too, until hardly anything is left of the reserve ([`Shortage::is_dire`]).
+//! served too, until hardly anything is left of the reserve ([`Shortage::is_dire`]). Workers that acknowledge
+//! separately send their jobs with `uses_reserve`, and get the first half of it.
 //!
 //! # Invariants
 //! - A request is refused where it arrives, before it is sent anywhere. So the refusal always means that it was not
@@ -69,7 +70,13 @@ impl Replica {
             Some(Growth::Other) => ErrorCode::Overloaded,
         };
         let acknowledges = effect.settles != Settles::Nothing;
-        if acknowledges && !self.shortage().is_some_and(|(_, shortage)| shortage.is_dire()) {
+        if acknowledges && !self.shortages_of_group().any(|(_, shortage)| shortage.is_dire()) {
+            return Ok(());
+        }
+        // Such a job frees nothing by itself, so it must leave room for the requests that do.
+        if matches!(request, Request::SendJob(send) if send.uses_reserve)
+            && self.shortages_of_group().all(|(_, shortage)| shortage.free >= shortage.reserve / 2)
+        {
             return Ok(());
         }
         let Some(why) = self.why_full() else { return Ok(()) };
@@ -108,8 +115,12 @@ impl Replica {
         if self.shortages.is_empty() {
             return None;
         }
+        self.shortages_of_group().min_by_key(|(_, shortage)| !shortage.is_dire())
+    }
+
+    fn shortages_of_group(&self) -> impl Iterator<Item = (NodeId, &Shortage)> {
         let membership = self.member.raft.membership();
-        let holds_group = |node: NodeId| {
+        let holds_group = move |node: NodeId| {
             if self.takes_part() {
                 let mut replicas = membership.all_voters().into_iter().chain(membership.learners.iter().copied());
                 replicas.any(|replica| replica.node == node)
@@ -118,8 +129,7 @@ impl Replica {
             }
         };
         let short = self.shortages.iter().map(|(node, shortage)| (*node, shortage));
-        let relevant = short.filter(|(node, _)| *node == self.setup.node || holds_group(*node));
-        relevant.min_by_key(|(_, shortage)| !shortage.is_dire())
+        short.filter(move |(node, _)| *node == self.setup.node || holds_group(*node))
     }
 }
 

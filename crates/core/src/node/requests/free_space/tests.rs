@@ -2,7 +2,8 @@
 
 use trine_protocol::cache::{Delete, Get, Put};
 use trine_protocol::queue::{
-    Ack, AckWhich, CacheWrite, Declare, Dequeue, Enqueue, HandOff, Purge, QueueReceipt, Receipt, Transact,
+    Ack, AckWhich, CacheWrite, Declare, Dequeue, Enqueue, HandOff, Purge, QueueReceipt, Receipt, SendJob, Submit,
+    Transact,
 };
 
 use super::*;
@@ -102,15 +103,30 @@ fn a_step_that_acknowledges_goes_on_until_hardly_any_room_is_left() {
     let hand_off = HandOff { ack: ack.clone(), enqueue: Some(enqueue()), ..HandOff::default() };
     let result = CacheWrite::Put(Put { key: "q".into(), value: "v".into(), ..Put::default() });
     let with_result = Transact { ack, write: Some(Box::new(result)), ..Transact::default() };
+
     for (free, reserve, refuses) in [(18, 72, false), (17, 72, true), (32, 100_000, false), (31, 100_000, true)] {
         let mut replica = replica();
         let of =
             |free, reserve| Shortage { what: String::new(), size: 400 * MIB, free: free * MIB, reserve: reserve * MIB };
         let short = [(NodeId::numbered(1), of(70, 72)), (NodeId::numbered(3), of(free, reserve))];
         replica.handle(NOW, Input::Shortages(short.into()));
+
         for request in [Request::from(hand_off.clone()), with_result.clone().into()] {
             let refused = refusal(&mut replica, request).is_some_and(|error| error.message.contains("short of space"));
             assert_eq!(refused, refuses, "{free} MiB of a reserve of {reserve}");
         }
+    }
+}
+
+#[test]
+fn a_job_may_use_half_of_the_reserve_if_it_asks() {
+    let job = SendJob::new(Submit::new(enqueue()));
+    for (free, refuses) in [(36, false), (35, true)] {
+        let mut replica = replica();
+        let of = |free| Shortage { what: String::new(), size: 400 * MIB, free: free * MIB, reserve: 72 * MIB };
+        replica.handle(NOW, Input::Shortages([(NodeId::numbered(1), of(70)), (NodeId::numbered(3), of(free))].into()));
+        let mut lacks_space = |job| refusal(&mut replica, job).is_some_and(|error| error.code == ErrorCode::QueueFull);
+        assert!(lacks_space(job.clone()));
+        assert_eq!(lacks_space(job.clone().uses_reserve()), refuses, "{free} MiB");
     }
 }
