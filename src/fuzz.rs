@@ -95,6 +95,7 @@ fn command(bytes: &[u8]) -> (u16, &[u8]) {
 fn requests(bytes: &[u8]) {
     let (code, body) = command(bytes);
     let Ok((header, request, _)) = codec::decode_request_with_items(code, body) else { return };
+    let header = header.into();
     let again = Request::decode(request.command(), &request.encode_body(&header)).expect("it was written here");
     assert_eq!(again, (header, request.clone()));
     drop(request.needs());

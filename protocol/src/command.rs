@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
+use crate::handshake::offers::FullHeader;
 use crate::limits::REASON_BYTES_MAX;
 use crate::needs::Need;
 use crate::spec::{Effect, Routing, Spec};
@@ -244,11 +245,11 @@ macro_rules! commands {
             /// level than the command.
             pub fn encode_body(&self, header: &RequestHeader) -> Bytes {
                 let mut body = Vec::new();
-                self.encode_into(header, &mut body);
+                self.encode_into(&(*header).into(), &mut body);
                 body.into()
             }
 
-            pub(crate) fn encode_into(&self, header: &RequestHeader, bytes: &mut Vec<u8>) {
+            pub(crate) fn encode_into(&self, header: &FullHeader, bytes: &mut Vec<u8>) {
                 codec::begin_request(self.command(), self.level(), header, bytes);
                 match self { $(Self::$name(message) => codec::encode_into(message, bytes)),* }
             }
@@ -259,10 +260,10 @@ macro_rules! commands {
             /// `MalformedBody`; `InvalidArgument` if a list has more than [`crate::limits::LIST_MAX`] items, or if the request
             /// states a feature level that this version does not know.
             pub fn decode(command: Command, body: &[u8]) -> Result<(RequestHeader, Self), Error> {
-                Self::decode_with_items(command, body).map(|(header, request, _)| (header, request))
+                Self::decode_with_items(command, body).map(|(header, request, _)| (header.into(), request))
             }
 
-            pub(crate) fn decode_with_items(command: Command, body: &[u8]) -> Result<(RequestHeader, Self, usize), Error> {
+            pub(crate) fn decode_with_items(command: Command, body: &[u8]) -> Result<(FullHeader, Self, usize), Error> {
                 match command { $(Command::$name => {
                     let (header, message, items) = codec::decode_request_as(command, body)?;
                     Ok((header, Self::$name(message), items))

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::{self, BoxStream, StreamExt};
+use trine_core::level;
 use trine_core::node::Roster;
 use trine_core::node::claim::Won;
 use trine_core::node::effect::SessionRef;
 use trine_core::node::session_id::{self, Owner};
 use trine_protocol::cache::{KeyWrite, Put};
-use trine_protocol::cluster::NodeStatus;
+use trine_protocol::cluster::{NodeStatus, Role};
+use trine_protocol::handshake::offers::{Greeting, SessionOffer};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::placement::partition;
 use trine_protocol::queue::QueueNames;
@@ -216,17 +218,23 @@ fn is_administration(need: &Need<'_>) -> bool {
 }
 
 impl<G: Gateway> Authorizer<G> {
+    fn owner(&self) -> Owner {
+        self.client.as_ref().map_or(Owner::Unknown, |client| client.admission.caller.owner())
+    }
+
+    fn new_session_id(&self) -> Result<u64, Error> {
+        let random =
+            getrandom::u64().map_err(|error| Error::new(ErrorCode::Internal, format!("no random number: {error}")))?;
+        Ok(session_id::new(random, self.owner()))
+    }
+
     /// Chooses the id of a session that the client opens, and refuses a session of another owner.
     fn check_session(&self, request: &Request, options: &mut CallOptions) -> Result<(), Error> {
-        let owner = || self.client.as_ref().map_or(Owner::Unknown, |client| client.admission.caller.owner());
         if let Request::OpenSession(_) = request {
-            let random = getrandom::u64();
-            let random =
-                random.map_err(|error| Error::new(ErrorCode::Internal, format!("no random number: {error}")))?;
             options.session =
-                Some(SessionRef { session: session_id::new(random, owner()), sequence: 0, acked_below: 0 });
+                Some(SessionRef { session: self.new_session_id()?, sequence: 0, acked_below: 0, opens: 0 });
         } else if let Some(used) = options.session {
-            owner().check(used.session)?;
+            self.owner().check(used.session)?;
         }
         Ok(())
     }
@@ -350,6 +358,24 @@ impl<G: Gateway> Gateway for Authorizer<G> {
         let mut status = self.gateway.status();
         self.client.iter().for_each(|client| client.hide_quotas(&mut status));
         status
+    }
+
+    fn greeting(&self) -> Option<Greeting> {
+        let status = self.status();
+        if status.level < level::OFFERED_SESSIONS || !status.outside.is_empty() {
+            return None;
+        }
+        // The offer of a replica that is behind may have lapsed already.
+        let current = status.groups.iter().filter(|group| group.ready && group.role != Role::Outside);
+        let mut offers = Vec::new();
+        for group in current {
+            offers.push(SessionOffer {
+                group: group.group,
+                session: self.new_session_id().ok()?,
+                opens: group.applied_index + 1,
+            });
+        }
+        Some(Greeting { offers, status: Some(Box::new(status)) })
     }
 
     fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>> {

@@ -31,6 +31,7 @@ use trine_core::node::Roster;
 use trine_core::node::claim::Won;
 use trine_core::node::effect::SessionRef;
 use trine_protocol::cluster::NodeStatus;
+use trine_protocol::handshake::offers::Greeting;
 use trine_protocol::needs::Need;
 use trine_protocol::{Error, Request, Response};
 
@@ -185,6 +186,10 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     }
     /// The node's status, without a message to any other node.
     fn status(&self) -> NodeStatus;
+    /// What the client gets with its welcome, so that it can send its first command at once.
+    fn greeting(&self) -> Option<Greeting> {
+        None
+    }
     /// The cluster's feature level, as far as this node knows.
     fn level(&self) -> u32 {
         self.status().level

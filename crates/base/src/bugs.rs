@@ -280,6 +280,8 @@ bugs! {
         SnapshotRestoredInOneTurn,
         /// A leader proposes each duplicate of a command whose entry is not applied yet.
         ProposedWhileUnderWay,
+        /// A late duplicate of its first command opens an offered session that has expired.
+        ExpiredSessionReopened,
         /// A sole voter that restarts ignores the lease of the leader that made it the only one.
         SoleVoterCampaignsAtOnce,
         /// A node gives up a cancellation or a release at the first `Overloaded`.

@@ -108,6 +108,8 @@ pub const QUEUE_RULES_V5: u32 = 5;
 pub const ELAPSED_LEAST_TIMES: u32 = 5;
 /// From here on, replicas ask each other for damaged bodies, and a damaged node is rebuilt from the others.
 pub const REPAIRS: u32 = 5;
+/// From here on, nodes offer sessions, which their first command opens.
+pub const OFFERED_SESSIONS: u32 = 5;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

@@ -170,8 +170,8 @@ impl Cluster {
             return Frame::append_response(&mut self.answer, 1, &Response::Get(got)).unwrap();
         }
         request.check().unwrap();
-        let RequestHeader { session, sequence, acked_below, .. } = header;
-        let session = (session != 0).then_some(SessionRef { session, sequence, acked_below });
+        let RequestHeader { session, sequence, acked_below, .. } = header.into();
+        let session = (session != 0).then_some(SessionRef { session, sequence, acked_below, opens: 0 });
         let (id, deadline_us) = (RequestId(self.now_us), self.now_us + u64::from(DEADLINE_MS) * 1_000);
         self.inputs.push_back((
             node,

@@ -169,6 +169,7 @@ bank! {
     SnapshotMadeInOneTurn 0 10 large_states "Trine 0.1.0: a large snapshot costs one leader after the other its term";
     SnapshotRestoredInOneTurn 0 10 large_states "Trine 0.1.0: a follower that restores counts as gone";
     ProposedWhileUnderWay 1 10 stalling_disks "Trine 0.1.0: overload that feeds itself";
+    ExpiredSessionReopened 0 10 expiring_sessions "Ongaro, 2014, 6.3: a new session for an unknown client runs its command twice";
     SoleVoterCampaignsAtOnce 0 10 moving_sole_voters "Trine 0.1.0: a special case for groups of one";
     UndoSentOnce 6 10 overloaded_hang_ups "Trine 0.1.0: a lock stays with a client that gave up";
     GrantLeftToWhoIsGone 0 10 hang_ups "Trine 0.1.0: a lease of an hour for a closed connection";
@@ -642,6 +643,12 @@ fn long_pause(swarm: &mut Swarm) {
     swarm.think_us_max = 100_000;
     swarm.deadline_us = 1_500_000;
     swarm.add_long_fault(LongFault { silence: Silence::Pause, begin_us: 2_000_000, length_us: 12_000_000 });
+}
+
+/// A pause that outlasts the timeout of an offered session.
+fn expiring_sessions(swarm: &mut Swarm) {
+    long_pause(swarm);
+    swarm.hazards.long_fault = Some(LongFault { silence: Silence::Pause, begin_us: 3_000_000, length_us: 70_000_000 });
 }
 
 /// Followers that reboot again and again, while the leader still has requests of their last life.

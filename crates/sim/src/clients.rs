@@ -184,9 +184,9 @@ impl Cluster {
     pub(crate) fn wake(&mut self, client: usize) {
         let now_us = self.schedule.now_us();
         let mut planned = match client.checked_sub(self.workload.clients()) {
-            None if self.phase == Phase::Faulty => self
-                .next_shared_request()
-                .unwrap_or_else(|| self.workload.next(&mut self.random, now_us, client, &self.services.jobs)),
+            None if self.phase == Phase::Faulty => {
+                self.next_shared_request().unwrap_or_else(|| self.next_request(now_us, client))
+            }
             None => return,
             Some(task) => match self.next_question(task) {
                 Some(planned) => planned,
@@ -226,6 +226,9 @@ impl Cluster {
 
     /// An answer arrives at its client.
     pub(crate) fn replied(&mut self, id: RequestId, result: Result<Response, Error>) -> Check {
+        if let Some(checked) = self.offers.replied(id, &result) {
+            return checked;
+        }
         if self.caller_replied(id, &result) || self.near_replied(id, &result) {
             return Ok(());
         }

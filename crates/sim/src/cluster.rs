@@ -27,6 +27,7 @@ use super::mistakes::MistakeState;
 use super::near::{NearCaches, NearEvent};
 use super::network::{Network, NodeIndex, Passage};
 use super::node::{Clock, Node};
+use super::offers::Offers;
 use super::old_copies::OldCopies;
 use super::outsider::Outsider;
 use super::redis::{Redis, RedisEvent};
@@ -83,6 +84,8 @@ pub(crate) enum Event {
     Restart { node_index: NodeIndex, boot: u64 },
     /// An operation is resent.
     Resend { number: u64 },
+    /// The first command of an offered session is sent, or repeated.
+    SingleMessage,
     /// A client begins its next operation.
     Wake { client: usize },
     /// Something happens to the client-side caches.
@@ -184,6 +187,7 @@ pub(crate) struct Cluster {
     /// Decides when hazards strike.
     pub(crate) hazard_random: Random,
     pub(crate) hang_ups: HangUps,
+    pub(crate) offers: Offers,
     pub(crate) wrapped_writes: Wrapped,
     pub(crate) outsider: Outsider,
     pub(crate) load: LoadChecker,
@@ -255,6 +259,7 @@ impl Cluster {
             old_copies: OldCopies::default(),
             hazard_random: Random::new(seed ^ hazards::STRIKE_STREAM),
             hang_ups: HangUps::default(),
+            offers: Offers::default(),
             wrapped_writes: Wrapped::default(),
             outsider: Outsider::default(),
             availability: Availability::default(),
@@ -349,6 +354,7 @@ impl Cluster {
             Event::HangUp { id } => self.hang_up(id)?,
             Event::Restart { node_index, .. } => self.restart_at_once(node_index),
             Event::Resend { number } => self.send(number),
+            Event::SingleMessage => self.send_single_message(),
             Event::Wake { client } => self.wake(client),
             Event::Near(event) => self.near(event)?,
             Event::Redis(event) => self.redis(event),

@@ -200,7 +200,7 @@ mod tests {
 
     fn begun(session: bool) -> (Flights, u64) {
         let mut flights = Flights::default();
-        let session = session.then_some(SessionRef { session: 9, sequence: 1, acked_below: 1 });
+        let session = session.then_some(SessionRef { session: 9, sequence: 1, acked_below: 1, opens: 0 });
         let operation = flights.begin(0, 0, GroupId(0), Get { key: "k".into() }.into(), session);
         (flights, operation.number)
     }

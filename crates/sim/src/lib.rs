@@ -53,6 +53,7 @@
 //!
 //! - Clients hang up at any step of a request, and then ask again or abandon it (`hang_ups`). Answers wait for their
 //!   task in the client while notices pass them.
+//! - Clients use offered sessions, and repeat a first command after its session has expired (`offers`).
 //! - Work takes time: a replica is busy for each entry that it applies and each record that it restores (`steps`).
 //! - A machine reboots, and its monotonic clock is reset. Groups shrink to one voter, who restarts at that moment.
 //! - Another program writes to Redis (`outsider`). Redis is full or fails reads, and its connection drops notices.
@@ -147,6 +148,7 @@ mod mistakes;
 mod near;
 mod network;
 mod node;
+mod offers;
 mod old_copies;
 mod outsider;
 mod partitions;

@@ -86,6 +86,7 @@ impl Cluster {
     pub(crate) fn schedule_long_fault(&mut self) {
         if let Some(fault) = self.swarm.hazards.long_fault {
             self.schedule.at(fault.begin_us, Event::LongFault(fault));
+            self.schedule_single_message(fault.begin_us, fault.length_us);
         }
     }
 

@@ -68,6 +68,8 @@ struct Leader {
     successor: Option<Arc<Endpoint>>,
     /// The highest term in which a status has named a leader.
     term: u64,
+    /// Whether the client has sent a command to this group.
+    has_commands: bool,
 }
 
 impl Leader {
@@ -235,6 +237,25 @@ impl Routes {
         }
         leader.current = leader.successor.take();
         true
+    }
+
+    /// At the group's first command, makes a leader without a connection the successor of a node that has one and
+    /// offers a session. Returns that leader.
+    pub(super) fn postpone_leader(&self, group: u32, may_detour: bool) -> Option<Arc<Endpoint>> {
+        let mut leaders = self.leaders.lock();
+        let leader = leaders.entry(group).or_default();
+        let is_first = !std::mem::replace(&mut leader.has_commands, true);
+        if !is_first || !may_detour || leader.current.as_ref()?.open_connection().is_some() {
+            return None;
+        }
+        let connected = self.preferred();
+        if leader.successor.is_some() || !connected.open_connection()?.has_offer(group) {
+            return None;
+        }
+        leader.successor = leader.current.replace(connected);
+        // If the connection fails, a later status of the same term has to name the successor again.
+        leader.term = leader.term.saturating_sub(1);
+        leader.successor.clone()
     }
 
     /// The new leaders that requests do not go to yet.

@@ -30,7 +30,8 @@ use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::task::AbortHandle;
 
-use crate::command::{Request, RequestHeader};
+use crate::command::Request;
+use crate::handshake::offers::FullHeader;
 use crate::limits::SESSION_WINDOW_MAX;
 
 use super::clock::LeaseTime;
@@ -70,6 +71,8 @@ pub(super) struct Session {
 }
 
 struct Numbers {
+    /// [`FullHeader::opens`].
+    opens: u64,
     next: u64,
     in_use: BTreeSet<u64>,
 }
@@ -96,7 +99,7 @@ pub(super) struct Sequenced {
 impl Session {
     /// A session opened by a request sent at `sent`. It expires after `timeout` without a command.
     pub(super) fn new(id: u64, sent: LeaseTime, timeout: Duration) -> Arc<Self> {
-        let numbers = Mutex::new(Numbers { next: 1, in_use: BTreeSet::new() });
+        let numbers = Mutex::new(Numbers { opens: 0, next: 1, in_use: BTreeSet::new() });
         Arc::new(Self {
             id,
             numbers,
@@ -110,6 +113,16 @@ impl Session {
 
     pub(super) fn id(&self) -> u64 {
         self.id
+    }
+
+    /// Makes the commands open this offered session, until one of them has succeeded.
+    pub(super) fn open_with_commands(&self, opens: u64) {
+        self.numbers.lock().opens = opens;
+    }
+
+    /// Records that a command has succeeded.
+    pub(super) fn note_open(&self) {
+        self.numbers.lock().opens = 0;
     }
 
     /// Records that a command sent at `sent` was executed, which restarted the timeout.
@@ -169,9 +182,15 @@ impl Drop for Session {
 
 impl Sequenced {
     /// The header of the command, with the same sequence every time.
-    pub(super) fn header(&self) -> RequestHeader {
-        let acked_below = self.session.numbers.lock().acked_below();
-        RequestHeader { remaining_ms: 0, session: self.session.id, sequence: self.sequence, acked_below }
+    pub(super) fn header(&self) -> FullHeader {
+        let numbers = self.session.numbers.lock();
+        FullHeader {
+            remaining_ms: 0,
+            session: self.session.id,
+            sequence: self.sequence,
+            acked_below: numbers.acked_below(),
+            opens: numbers.opens,
+        }
     }
 
     pub(super) fn sequence(&self) -> u64 {
@@ -245,7 +264,7 @@ mod tests {
         assert_eq!(seen(&third), (3, 3));
         drop(third);
         let header = session.begin().await.header();
-        assert_eq!(header, RequestHeader { remaining_ms: 0, session: 77, sequence: 4, acked_below: 4 });
+        assert_eq!(header, FullHeader { remaining_ms: 0, session: 77, sequence: 4, acked_below: 4, opens: 0 });
     }
 
     #[tokio::test]

@@ -11,6 +11,7 @@ use crate::cluster::{KeepAlive, NodeStatus, OpenSession, Status};
 use crate::command::{Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::handshake::Hello;
+use crate::handshake::offers::OFFERED_SESSION_MS;
 use crate::limits::{HANDSHAKE_MS_MAX, SESSION_MS_MAX};
 use crate::placement::Ring;
 
@@ -284,7 +285,10 @@ impl Shared {
     /// Without the leaders, requests take one more hop: any node forwards them.
     async fn ask_for_leaders(&self, endpoint: &Arc<Endpoint>, until: Instant) -> Result<LeadersReply, Error> {
         let connection = self.connection(endpoint, until).await?;
-        let answer = connection.call(RequestHeader::default(), &Status {}.into(), self.share(endpoint, until)).await;
+        let answer = match connection.take_first_status() {
+            Some(status) => Ok(Response::Status(*status)),
+            None => connection.call(RequestHeader::default(), &Status {}.into(), self.share(endpoint, until)).await,
+        };
         let Ok(Response::Status(status)) = answer else { return Ok(LeadersReply::Nothing) };
         if !status.outside.is_empty() {
             endpoint.leave_outsider();
@@ -334,6 +338,39 @@ impl Shared {
         }
     }
 
+    /// Whether the client uses the sessions that nodes offer. An offer may be out of date, which takes a retry.
+    fn takes_offers(&self) -> bool {
+        let has_usual_timeout = self.config.session_timeout == Duration::from_millis(OFFERED_SESSION_MS.into());
+        self.config.session && self.config.retry && has_usual_timeout
+    }
+
+    /// Lets a new client's commands go through the node that it is connected to, while it connects to the group's leader.
+    /// One hop between nodes is quicker than a handshake.
+    pub(super) fn avoid_handshake(self: &Arc<Self>, group: u32, may_detour: bool) {
+        if self.takes_offers()
+            && let Some(leader) = self.routes.postpone_leader(group, may_detour)
+        {
+            let shared = self.clone();
+            tokio::spawn(async move { drop(shared.connection(&leader, clock::now() + shared.config.deadline).await) });
+        }
+    }
+
+    /// A session that is kept alive from now on.
+    fn start_session(
+        self: &Arc<Self>,
+        group: u32,
+        purpose: Purpose,
+        id: u64,
+        sent: LeaseTime,
+        timeout_ms: u32,
+    ) -> Arc<Session> {
+        let timeout = Duration::from_millis(timeout_ms.into());
+        let session = Session::new(id, sent, timeout);
+        let task = tokio::spawn(keep_alive(Arc::downgrade(self), Arc::downgrade(&session), group, purpose, timeout));
+        session.set_keep_alive(task.abort_handle());
+        session
+    }
+
     /// Returns the session for a group's commands of this purpose, and opens one over this connection if necessary.
     pub(super) async fn session(
         self: &Arc<Self>,
@@ -350,16 +387,20 @@ impl Shared {
         if let Some(session) = &*slot {
             return Ok(session.clone());
         }
+        if purpose == Purpose::Commands
+            && self.takes_offers()
+            && let Some(offer) = connection.take_offer(group)
+        {
+            let session = self.start_session(group, purpose, offer.session, LeaseTime::now(), OFFERED_SESSION_MS);
+            session.open_with_commands(offer.opens);
+            return Ok(slot.insert(session).clone());
+        }
         let timeout_ms = u32::try_from(self.config.session_timeout.as_millis()).unwrap_or(SESSION_MS_MAX);
         let request = OpenSession { group, timeout_ms }.into();
         let sent = LeaseTime::now();
         match connection.call(RequestHeader::default(), &request, until).await {
             Ok(Response::OpenSession(opened)) => {
-                let timeout = Duration::from_millis(opened.timeout_ms.into());
-                let session = Session::new(opened.session, sent, timeout);
-                let keeping = keep_alive(Arc::downgrade(self), Arc::downgrade(&session), group, purpose, timeout);
-                let task = tokio::spawn(keeping);
-                session.set_keep_alive(task.abort_handle());
+                let session = self.start_session(group, purpose, opened.session, sent, opened.timeout_ms);
                 Ok(slot.insert(session).clone())
             }
             Ok(other) => Err(unreachable(format!("OpenSession was answered as {:?}", other.command()))),

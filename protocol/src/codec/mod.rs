@@ -37,6 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, LEVEL_MAX, Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
+use crate::handshake::offers::FullHeader;
 use crate::queue::EnqueueBatch;
 
 use decoder::{Decoder, UnknownFields};
@@ -104,7 +105,7 @@ pub fn decode<T: DeserializeOwned>(what: &str, body: &[u8]) -> Result<T, Error> 
 
 /// Begins the body of a request; its message follows. A level above that of the command comes first. So a node reads
 /// the level before any field that it may not know, and a node before 0.3.0 refuses the whole body.
-pub(crate) fn begin_request(command: Command, level: u32, header: &RequestHeader, bytes: &mut Vec<u8>) {
+pub(crate) fn begin_request(command: Command, level: u32, header: &FullHeader, bytes: &mut Vec<u8>) {
     if level > command.level() {
         bytes.push(ARRAY_OF_THREE);
         encode_into(&level, bytes);
@@ -118,7 +119,7 @@ pub(crate) fn begin_request(command: Command, level: u32, header: &RequestHeader
 pub(crate) fn decode_request_as<T: DeserializeOwned>(
     command: Command,
     body: &[u8],
-) -> Result<(RequestHeader, T, usize), Error> {
+) -> Result<(FullHeader, T, usize), Error> {
     let mut decoder = Decoder::of_request(body);
     let header = decode_header(command, &mut decoder)?;
     let message = decode_whole(&mut decoder).map_err(|malformed| malformed.to_error(command.name()))?;
@@ -126,7 +127,7 @@ pub(crate) fn decode_request_as<T: DeserializeOwned>(
 }
 
 /// Reads the body of a request up to its message.
-fn decode_header(command: Command, decoder: &mut Decoder<'_>) -> Result<RequestHeader, Error> {
+fn decode_header(command: Command, decoder: &mut Decoder<'_>) -> Result<FullHeader, Error> {
     let name = || command.name();
     let malformed = |malformed: Malformed| malformed.to_error(name());
     match decoder.enter_array().map_err(malformed)? {
@@ -143,7 +144,7 @@ fn decode_header(command: Command, decoder: &mut Decoder<'_>) -> Result<RequestH
         }
         _ => return Err(malformed(Malformed::new("a request is [header, message] or [level, header, message]"))),
     }
-    RequestHeader::deserialize(decoder).map_err(malformed)
+    FullHeader::deserialize(decoder).map_err(malformed)
 }
 
 fn decode_whole<T: DeserializeOwned>(decoder: &mut Decoder<'_>) -> Result<T, Malformed> {
@@ -177,7 +178,7 @@ pub fn decode_request(code: u16, body: &[u8]) -> Result<(RequestHeader, Request)
 /// As [`decode_request`].
 #[doc(hidden)]
 #[inline]
-pub fn decode_request_with_items(code: u16, body: &[u8]) -> Result<(RequestHeader, Request, usize), Error> {
+pub fn decode_request_with_items(code: u16, body: &[u8]) -> Result<(FullHeader, Request, usize), Error> {
     match known(code)? {
         Command::EnqueueBatch => decode_batch(body),
         command => Request::decode_with_items(command, body),
@@ -186,7 +187,7 @@ pub fn decode_request_with_items(code: u16, body: &[u8]) -> Result<(RequestHeade
 
 /// Copies the frame once, which costs less than a copy of each body.
 #[inline(never)]
-fn decode_batch(body: &[u8]) -> Result<(RequestHeader, Request, usize), Error> {
+fn decode_batch(body: &[u8]) -> Result<(FullHeader, Request, usize), Error> {
     let frame = Bytes::copy_from_slice(body);
     let (header, mut batch, items) =
         sliced::slicing(&frame, |body| decode_request_as::<EnqueueBatch>(Command::EnqueueBatch, body))?;

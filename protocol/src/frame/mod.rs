@@ -32,6 +32,7 @@ use tokio_util::codec::{Decoder, Encoder};
 use crate::codec;
 use crate::command::{Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
+use crate::handshake::offers::FullHeader;
 use crate::limits::{FRAME_BYTES_MAX, HANDSHAKE_BYTES_MAX};
 
 /// Bytes of the length field.
@@ -170,6 +171,15 @@ impl Frame {
         buffer: &mut Vec<u8>,
         id: u64,
         header: &RequestHeader,
+        request: &Request,
+    ) -> Result<(), FrameError> {
+        Self::append_full_request(buffer, id, &(*header).into(), request)
+    }
+
+    pub(crate) fn append_full_request(
+        buffer: &mut Vec<u8>,
+        id: u64,
+        header: &FullHeader,
         request: &Request,
     ) -> Result<(), FrameError> {
         append(buffer, Kind::Request, id, request.command().code(), |buffer| request.encode_into(header, buffer))

@@ -19,6 +19,9 @@
 //! - This module checks form, version and cluster. Only the node can tell whether the credentials are right and whether
 //!   the incarnation is the one it knows under that name.
 
+#[doc(hidden)]
+pub mod offers;
+
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -16,7 +16,7 @@ use super::Behind;
 use crate::access::{Access, Authorizer, Digest, Rules};
 
 fn call(authorizer: &Authorizer<Behind>, request: Request, session: Option<u64>) -> ErrorCode {
-    let session = session.map(|session| SessionRef { session, sequence: 1, acked_below: 1 });
+    let session = session.map(|session| SessionRef { session, sequence: 1, acked_below: 1, opens: 0 });
     let options = CallOptions { session, ..CallOptions::default() };
     authorizer.call(request, options).now_or_never().expect("it does not wait").expect_err("nobody answers").code
 }

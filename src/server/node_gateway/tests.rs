@@ -200,7 +200,7 @@ async fn what_no_group_needs_to_see_is_refused_by_the_gateway() {
     assert_eq!(bench.code_now(get(&"k".repeat(KEY_BYTES_MAX + 1)), plain()), Some(ErrorCode::TooLarge));
     let value = vec![0; VALUE_BYTES_MAX + 1].into();
     assert_eq!(bench.code_now(Put { key: "k".into(), value, ..Put::default() }, plain()), Some(ErrorCode::TooLarge));
-    let session = Some(SessionRef { session: 4, sequence: 0, acked_below: 0 });
+    let session = Some(SessionRef { session: 4, sequence: 0, acked_below: 0, opens: 0 });
     assert_eq!(bench.code_now(get("k"), CallOptions { session, ..plain() }), Some(ErrorCode::InvalidArgument));
     assert!((0..GROUPS).all(|group| bench.inputs(group).is_empty()));
     assert_eq!(bench.code_now(get(&"k".repeat(KEY_BYTES_MAX)), plain()), None, "the longest key is allowed");

@@ -32,6 +32,8 @@ pub struct SessionRef {
     pub sequence: u64,
     /// The client has received all answers below this number.
     pub acked_below: u64,
+    /// If the request may have to open an offered session: the log index from which the offer counts. Otherwise 0.
+    pub opens: u64,
 }
 
 /// An event that a replica handles. The large ones are boxed, because each is moved several times on its way.

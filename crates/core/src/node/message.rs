@@ -2,7 +2,7 @@
 //! nodes.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use trine_protocol::{Error, Request, Response};
 
 use crate::cache::{BusMessage, Room, UsesNews};
@@ -60,7 +60,7 @@ pub struct BodyCopy {
 
 /// A forwarded request. A command with the same (session, sequence) may be sent again: it is executed once, and gets
 /// the first answer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Forward {
     /// The sender's number for the request; comes back in the answer.
     pub id: u64,
@@ -76,8 +76,25 @@ pub struct Forward {
     #[serde(default)]
     pub at: Position,
     /// Who pays for it, from feature level 3.
-    #[serde(default, skip_serializing_if = "Payer::is_nobody")]
+    #[serde(default)]
     pub payer: Payer,
+    /// [`SessionRef::opens`](super::effect::SessionRef::opens), from feature level 5.
+    #[serde(default)]
+    pub opens: u64,
+}
+
+/// Leaves out the last fields while they have their defaults, because older nodes do not know them.
+impl Serialize for Forward {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { id, session, sequence, acked_below, request, at, payer, opens } = self;
+        if *opens != 0 {
+            (id, session, sequence, acked_below, request, at, payer, opens).serialize(serializer)
+        } else if !payer.is_nobody() {
+            (id, session, sequence, acked_below, request, at, payer).serialize(serializer)
+        } else {
+            (id, session, sequence, acked_below, request, at).serialize(serializer)
+        }
+    }
 }
 
 /// The answer to a [`Forward`].

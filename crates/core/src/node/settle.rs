@@ -73,6 +73,7 @@ impl Replica {
         loop {
             self.settle_bus(step);
             self.propose_batched(step);
+            self.serve_arriving(step);
             let may_have_more = self.raft_ready(step);
             if !may_have_more && step.is_quiet() {
                 break;

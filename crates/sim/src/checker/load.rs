@@ -43,9 +43,10 @@ impl LoadChecker {
 
     fn proposed(&mut self, group: GroupId, machine: &Machine, entry: &Entry) -> Check {
         let Ok(Some(Command::Once(once))) = Command::read(entry, u32::MAX) else { return Ok(()) };
-        let Once { session, sequence, acked_below, operation, .. } = once;
+        let may_be_of_client = self.clients_have_sessions || once.opens() != 0;
+let Once { session, sequence, acked_below, operation, .. } = once;
         // A client may send one command through several nodes, and chooses for itself what shares a session.
-        let is_of_node = !self.clients_have_sessions || Owner::Unknown.check(session).is_err();
+        let is_of_node = !may_be_of_client || Owner::Unknown.check(session).is_err();
         if !is_of_node || !matches!(operation, Operation::Queue(_)) {
             return Ok(());
         }

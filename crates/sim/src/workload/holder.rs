@@ -29,7 +29,7 @@ impl Workload {
         let lease_ms = if random.chance(500) { random.between(100, 3_000) as u32 } else { LONG_MS };
         let mut acquire = Acquire::new(name('h', group, self.holds / RIVALS), format!("h{}", self.holds), lease_ms);
         acquire.wait_ms = sometimes(random, 500, 100, 3_000) as u32;
-        let session = SessionRef { session: session.id, sequence: 1, acked_below: 1 };
+        let session = SessionRef { session: session.id, sequence: 1, acked_below: 1, opens: 0 };
         PlannedRequest { group, request: acquire.into(), session: Some(session) }
     }
 }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use trine_protocol::cache::{Add, Delete, Filling, Get, GetOrFill, KeyWatched, OnlyIf, Put, Version, WriteBack};
 use trine_protocol::cluster::{KeepAlive, OpenSession};
 use trine_protocol::command::AnsweredBy;
+use trine_protocol::handshake::offers::{OFFERED_SESSION_MS, SessionOffer};
 use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Enqueue, ShowQueue};
 use trine_protocol::{ErrorCode, Request, Response};
 
@@ -111,6 +112,8 @@ struct OwnSession {
     id: u64,
     next_sequence: u64,
     open: BTreeSet<u64>,
+    /// [`SessionRef::opens`]. A client may send it with every command.
+    opens: u64,
     timeout_ms: u32,
 }
 
@@ -189,6 +192,16 @@ impl Workload {
     /// Connects the client to another node, because this one is silent.
     pub(crate) fn switch_node(&mut self, random: &mut Random, client: usize) {
         self.clients[client].node_index = random.below((self.swarm.nodes + self.swarm.spares) as u64) as usize;
+    }
+
+    pub(crate) fn take_offer(&mut self, client: usize, offer: SessionOffer) {
+        let session = OwnSession {
+            id: offer.session,
+            opens: offer.opens,
+            timeout_ms: OFFERED_SESSION_MS,
+            ..OwnSession::default()
+        };
+        self.clients[client].sessions.get_or_insert_default().insert(GroupId(offer.group), session);
     }
 
     /// Draws the client's next request.
@@ -308,7 +321,7 @@ impl Workload {
         let sequence = session.next_sequence;
         session.open.insert(sequence);
         let acked_below = *session.open.first().expect("one was just inserted");
-        Some(SessionRef { session: session.id, sequence, acked_below })
+        Some(SessionRef { session: session.id, sequence, acked_below, opens: session.opens })
     }
 
     fn value(&mut self, random: &mut Random) -> Bytes {

@@ -23,8 +23,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::command::{AnsweredBy, Repeat, Request, RequestHeader, Response};
+use crate::command::{AnsweredBy, Repeat, Request, Response};
 use crate::error::{Error, ErrorCode, Outcome};
+use crate::handshake::offers::FullHeader;
 use crate::queue::{Enqueue, EnqueueBatch};
 
 use super::backoff::Backoff;
@@ -162,6 +163,13 @@ impl<'a> Call<'a> {
     pub(super) fn new(shared: &'a Arc<Shared>, request: &'a Request, chosen: &'a Chosen) -> Self {
         let (group, fails_over) = (shared.group_of(request), chosen.fails_over && !route::is_about_one_node(request));
         let led_group = group.filter(|_| !route::is_for_chosen_node(request));
+        if let Some(group) = led_group
+            && request.repeat() == Repeat::InSession
+            && Purpose::of(request) == Purpose::Commands
+        {
+            // The change to the leader keeps only the order of enqueues, so other work on queues goes there at once.
+            shared.avoid_handshake(group, ordered_queue(request).is_some() || request.command().module() != "queue");
+        }
         let needs_handover = led_group.is_some_and(|group| !shared.routes.follow_successor(group, &shared.order));
         Self {
             shared,
@@ -343,6 +351,9 @@ impl<'a> Call<'a> {
             self.chosen.substitutes.note_write(target);
         }
         let response = result?;
+        if let Some(sequenced) = self.sequenced.as_ref().filter(|_| header.opens != 0) {
+            sequenced.session().note_open();
+        }
         if let (Request::GetOrFill(asked), Response::GetOrFill(filling)) = (self.request, &response)
             && filling.token != 0
         {
@@ -352,10 +363,10 @@ impl<'a> Call<'a> {
     }
 
     /// The header of the request. If the command uses a session, every attempt has the same sequence, until one gets a stored error.
-    async fn header(&mut self, connection: &Arc<Connection>) -> Result<RequestHeader, Failure> {
+    async fn header(&mut self, connection: &Arc<Connection>) -> Result<FullHeader, Failure> {
         let group = match self.group {
             Some(group) if self.shared.config.session && self.request.repeat() == Repeat::InSession => group,
-            _ => return Ok(RequestHeader::default()),
+            _ => return Ok(FullHeader::default()),
         };
         if self.sequenced.is_none() {
             self.sequenced = self.shared.sessions.try_begin(group, Purpose::of(self.request));

@@ -17,9 +17,10 @@ use tokio_util::sync::CancellationToken;
 use crate::client::clock;
 use crate::client::health::Health;
 use crate::client::mutex::Mutex;
-use crate::command::{Command, Request, RequestHeader, Response};
+use crate::command::{Command, Request, Response};
 use crate::error::{Error, ErrorCode};
 use crate::frame::Frame;
+use crate::handshake::offers::FullHeader;
 use crate::queue::Pushed;
 
 use super::{Failure, Pushes};
@@ -100,7 +101,7 @@ impl InFlight {
     pub(super) fn send(
         &self,
         id: u64,
-        header: &RequestHeader,
+        header: &FullHeader,
         request: &Request,
         until: Instant,
         permits: Permits,
@@ -110,7 +111,7 @@ impl InFlight {
         if let Some(error) = &requests.lost {
             return Err(not_sent(error));
         }
-        Frame::append_request(&mut requests.unsent, id, header, request)
+        Frame::append_full_request(&mut requests.unsent, id, header, request)
             .map_err(|error| Failure::Node(error.to_error()))?;
         let waiting =
             Waiting { command: request.command(), reply: Some(reply), until, batch: requests.batch, _permits: permits };
@@ -227,7 +228,7 @@ mod tests {
     fn send(in_flight: &InFlight, id: u64, seconds: u64) -> Result<oneshot::Receiver<Outcome>, Failure> {
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         let until = clock::now() + Duration::from_secs(seconds);
-        in_flight.send(id, &RequestHeader::default(), &crate::cluster::Status {}.into(), until, (permit, None))
+        in_flight.send(id, &FullHeader::default(), &crate::cluster::Status {}.into(), until, (permit, None))
     }
 
     #[tokio::test]

@@ -28,12 +28,14 @@ use crate::cluster::{NodeStatus, Status};
 use crate::command::{Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
 use crate::frame::FrameError;
+use crate::handshake::offers::{FullHeader, Greeting, OFFERED_SESSION_MS, SessionOffer};
 use crate::handshake::{Hello, Welcome};
 use crate::limits::{DEADLINE_MS_MAX, HANDSHAKE_MS_MAX, IN_FLIGHT_MAX};
 use crate::push::Push;
 use crate::queue::{Delivery, Subscribe};
 
 use super::health::Health;
+use super::mutex::Mutex;
 use super::{Tls, clock};
 use in_flight::InFlight;
 use tasks::{Read, Reader, Write};
@@ -43,6 +45,9 @@ const GRACE: Duration = Duration::from_millis(100);
 
 /// For this long, all subscriptions on a connection share one status of its node.
 const STATUS_CACHED_FOR: Duration = Duration::from_millis(250);
+
+/// An offer of a session is valid for at least the session's timeout. The other half is left for retries.
+const OFFERS_USED_FOR: Duration = Duration::from_millis(OFFERED_SESSION_MS as u64 / 2);
 
 /// Handles pushes.
 pub(super) type OnPush = Box<dyn Fn(Push) + Send + Sync>;
@@ -61,6 +66,9 @@ pub(super) enum Failure {
 /// A connection to a node, open until it is dropped or lost.
 pub(super) struct Connection {
     welcome: Welcome,
+    /// The parts of the greeting that were not used yet.
+    greeting: Mutex<Greeting>,
+    opened_at: Instant,
     certificate_ends: Option<u64>,
     ids: AtomicU64,
     permits: Arc<Semaphore>,
@@ -137,7 +145,9 @@ impl Connection {
             Err(FrameError::Io(error)) => return Err(unreachable(error)),
             Err(error) => return Err(Error::new(ErrorCode::BadFrame, format!("{address}: {error}"))),
         };
-        Ok(Self::start(Welcome::from_frame(&frame)?, reader, write, on_push))
+        let connection = Self::start(Welcome::from_frame(&frame)?, reader, write, on_push);
+        *connection.greeting.lock() = Greeting::from_frame(&frame);
+        Ok(connection)
     }
 
     fn start(welcome: Welcome, reader: Reader, write: Write, on_push: Option<OnPush>) -> Self {
@@ -149,6 +159,8 @@ impl Connection {
         let watch_permits = Arc::new(Semaphore::new(in_flight_max.div_ceil(2)));
         Self {
             welcome,
+            greeting: Mutex::default(),
+            opened_at: clock::now(),
             certificate_ends: None,
             ids: 1.into(),
             permits,
@@ -174,6 +186,25 @@ impl Connection {
         cached.as_ref().map(|(_, status)| status.clone())
     }
 
+    /// The status that came with the welcome, once and only while it is recent.
+    pub(super) fn take_first_status(&self) -> Option<Box<NodeStatus>> {
+        self.greeting.lock().status.take().filter(|_| clock::now() < self.opened_at + STATUS_CACHED_FOR)
+    }
+
+    /// Whether [`Connection::take_offer`] would return one.
+    pub(super) fn has_offer(&self, group: u32) -> bool {
+        clock::now() < self.opened_at + OFFERS_USED_FOR
+            && self.greeting.lock().offers.iter().any(|offer| offer.group == group)
+    }
+
+    /// The session that the node has offered in this group, once.
+    pub(super) fn take_offer(&self, group: u32) -> Option<SessionOffer> {
+        if !self.has_offer(group) {
+            return None;
+        }
+        self.greeting.lock().offers.extract_if(.., |offer| offer.group == group).next()
+    }
+
     /// The node's answer to the hello.
     pub(super) fn welcome(&self) -> &Welcome {
         &self.welcome
@@ -192,22 +223,22 @@ impl Connection {
     /// Sends a request and waits for its answer, until slightly after `until`.
     pub(super) async fn call(
         &self,
-        header: RequestHeader,
+        header: impl Into<FullHeader>,
         request: &Request,
         until: Instant,
     ) -> Result<Response, Failure> {
-        self.call_with_id(self.next_id(), header, request, until, GRACE).await
+        self.call_with_id(self.next_id(), header.into(), request, until, GRACE).await
     }
 
     /// Like [`Connection::call`], but waits `grace` longer than `until` for the node's answer.
     pub(super) async fn call_with_grace(
         &self,
-        header: RequestHeader,
+        header: impl Into<FullHeader>,
         request: &Request,
         until: Instant,
         grace: Duration,
     ) -> Result<Response, Failure> {
-        self.call_with_id(self.next_id(), header, request, until, grace).await
+        self.call_with_id(self.next_id(), header.into(), request, until, grace).await
     }
 
     fn next_id(&self) -> u64 {
@@ -224,7 +255,7 @@ impl Connection {
     /// Subscribes to a queue under this id.
     pub(super) async fn subscribe(&self, id: u64, subscribe: Subscribe, until: Instant) -> Result<(), Failure> {
         let request = Request::Subscribe(subscribe);
-        let response = self.call_with_id(id, RequestHeader::default(), &request, until, GRACE).await?;
+        let response = self.call_with_id(id, FullHeader::default(), &request, until, GRACE).await?;
         super::answer::<Subscribe>(response).map(drop).map_err(Failure::Node)
     }
 
@@ -236,7 +267,7 @@ impl Connection {
     async fn call_with_id(
         &self,
         id: u64,
-        mut header: RequestHeader,
+        mut header: FullHeader,
         request: &Request,
         until: Instant,
         grace: Duration,

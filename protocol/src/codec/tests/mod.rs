@@ -199,7 +199,7 @@ proptest! {
 fn a_request_states_only_a_level_above_that_of_its_command() {
     let begun = |level| {
         let mut bytes = Vec::new();
-        begin_request(Command::Amend, level, &RequestHeader::default(), &mut bytes);
+        begin_request(Command::Amend, level, &FullHeader::default(), &mut bytes);
         bytes
     };
     assert_eq!(begun(3), [0x92, 0x94, 0, 0, 0, 0]);

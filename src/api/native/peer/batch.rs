@@ -99,6 +99,7 @@ mod tests {
             session: 2,
             sequence: 3,
             acked_below: 1,
+            opens: 0,
             request,
             at: trine_core::node::message::Position::default(),
         })))

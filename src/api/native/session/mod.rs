@@ -61,8 +61,8 @@ use tokio_util::sync::CancellationToken;
 use trine_core::node::claim::{Claim, Won};
 use trine_core::node::effect::SessionRef;
 use trine_protocol::codec;
-use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, Kind};
+use trine_protocol::handshake::offers::FullHeader;
 use trine_protocol::handshake::{Hello, Role, Welcome};
 use trine_protocol::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, IN_FLIGHT_MAX};
 use trine_protocol::queue::Receipt;
@@ -119,8 +119,9 @@ pub async fn serve<G, S>(
                 client.as_ref().is_some_and(Gateway::administers),
             )?;
         }
+        let greeting = client.as_ref().unwrap_or(&gateway).greeting();
         drop(admitted.set(client));
-        Ok(welcome.to_frame())
+        Ok(greeting.map_or_else(|| welcome.to_frame(), |greeting| greeting.to_frame(&welcome)))
     };
     let shaken =
         until_evicted(perform_handshake(connection, &identity, (Role::Client, &|_, _| None), admit), evicted).await;
@@ -415,7 +416,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
     }
 
     /// Decodes and checks a request. Also returns the bytes that it takes, for which there is memory.
-    fn decode(&mut self, frame: &Frame) -> Result<(RequestHeader, Request, usize), Error> {
+    fn decode(&mut self, frame: &Frame) -> Result<(FullHeader, Request, usize), Error> {
         let mut make_room = |bytes| {
             let made = self.make_room(bytes).inspect_err(|_| metrics::node().refuse(Refused::TooManyBytes));
             made.map_err(|error| self.connection.refusal(bytes, error))
@@ -627,7 +628,7 @@ fn copies_of(request: &Request) -> Option<u64> {
 }
 
 /// Translates a request's header for the gateway.
-fn options(header: &RequestHeader) -> CallOptions {
+fn options(header: &FullHeader) -> CallOptions {
     let remaining_ms = match header.remaining_ms {
         0 => DEADLINE_MS_DEFAULT,
         asked => asked.min(DEADLINE_MS_MAX),
@@ -636,6 +637,7 @@ fn options(header: &RequestHeader) -> CallOptions {
         session: header.session,
         sequence: header.sequence,
         acked_below: header.acked_below,
+        opens: header.opens,
     });
     CallOptions { session, ..CallOptions::within(Duration::from_millis(remaining_ms.into())) }
 }
@@ -646,11 +648,12 @@ mod tests {
 
     #[test]
     fn a_header_becomes_options() {
-        let header = |remaining_ms, session| RequestHeader { remaining_ms, session, sequence: 4, acked_below: 2 };
+        let header =
+            |remaining_ms, session| FullHeader { remaining_ms, session, sequence: 4, acked_below: 2, opens: 0 };
         let deadline_ms = |remaining_ms| options(&header(remaining_ms, 0)).deadline.as_millis();
         assert_eq!((deadline_ms(0), deadline_ms(7), deadline_ms(u32::MAX)), (5_000, 7, 60_000));
         assert_eq!(options(&header(0, 0)).session, None);
-        let session = SessionRef { session: 9, sequence: 4, acked_below: 2 };
+        let session = SessionRef { session: 9, sequence: 4, acked_below: 2, opens: 0 };
         assert_eq!(options(&header(0, 9)).session, Some(session));
     }
 }

@@ -7,6 +7,7 @@
 //! | `requests` | proposes the commands that nodes send |
 //! | `reads` | answers reads once a majority has confirmed the lead |
 //! | `waiting_dequeues`, `lock_waits`, `job_waits` | keep the requests that wait for a message, a lock or the end of a job |
+//! | `arriving` | counts the messages behind which a waiting dequeue can be proposed |
 //! | `lock_turns` | asks whether a waiter is still there, before it gets its lock |
 //! | `schedules` | proposes the messages of schedules |
 //! | `abandoned_acquires` | cancels the acquires of clients that have disconnected |
@@ -14,6 +15,7 @@
 //! | `handover` | passes the lead to a faster voter, or back to the first one |
 
 pub(super) mod abandoned_acquires;
+mod arriving;
 mod handover;
 pub(super) mod job_waits;
 mod lock_turns;

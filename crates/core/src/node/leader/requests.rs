@@ -42,7 +42,7 @@ impl Replica {
 
     /// Takes a batch of cache writes, which enters the log once the home holds its keys.
     fn write_keys(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
-        let Forward { id, session, sequence, acked_below, mut request, at, payer } = forward;
+        let Forward { id, session, sequence, acked_below, mut request, at, payer, opens: _ } = forward;
         let sender = from.unwrap_or(self.setup.node);
         let checked = self.check_level_of_forwarded(&mut request);
         if let Some(leadership) = &mut self.member.leadership
@@ -102,8 +102,8 @@ impl Replica {
 
     /// Proposes a client's command.
     fn propose(&mut self, step: &mut Step, forward: Forward, from: Option<NodeId>) {
-        let Forward { id, session, sequence, acked_below, mut request, at, payer } = forward;
-        let checked = self.check_command(&mut request);
+        let Forward { id, session, sequence, acked_below, mut request, at, payer, opens } = forward;
+        let checked = self.check_level_of_offer(opens).and_then(|()| self.check_command(&mut request));
         let number = self.number_in_log(step, (from, id), (session, sequence), &mut request);
         let sequence = match number {
             Ok(Some(sequence_in_log)) => sequence_in_log,
@@ -123,7 +123,8 @@ impl Replica {
             Request::OpenSession(open) => Some(Command::OpenSessionFor(open.timeout_ms)),
             request => Operation::of(request).map(|operation| {
                 let once = Once::new(session, sequence, acked_below, operation.at_level(level));
-                self.entry_for(step.now, payer, Once { rehearsed, ..once })
+                let sent = (opens != 0).then(|| Sent { opens, ..Sent::default() });
+                self.entry_for(step.now, payer, Once { sent, rehearsed, ..once })
             }),
         };
         let Some(command) = command else {
@@ -167,6 +168,7 @@ impl Replica {
             Ok(index) => {
                 leadership.streams.accept(sender, at);
                 leadership.proposed(index, (from, id), (session, sequence));
+                leadership.dequeues.note_proposed(index, &command);
                 leadership.commands.push_back((index, command));
             }
             Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) => {
@@ -189,7 +191,7 @@ impl Replica {
             let reached = self.roster.level().min(level::HIGHEST);
             let announces = reached >= level::QUEUE_RULES_V4 && self.member.machine.level() < reached;
             let announced_level = if announces { reached } else { 0 };
-            once.sent = Some(Sent { payer, digest: None, level: announced_level });
+            once.sent = Some(Sent { payer, digest: None, level: announced_level, opens: once.opens() });
         }
         // While elapsed time lacks the last outage of all replicas, the command's durations count in log time.
         let raft = &self.member.raft;

@@ -2,6 +2,7 @@
 //!
 //! They wait in the leader's memory, so nothing is written to the log while no message is ready. When a queue gets
 //! deliverable messages, the leader proposes the dequeues that have waited longest, as many as there are messages for.
+//! Messages count from the moment at which they are proposed (`arriving`).
 //!
 //! ```text
 //!   Dequeue, wait_ms --> waits at the leader --(a message is ready)--> Command::Poll in the log --> deliveries
@@ -38,13 +39,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use trine_protocol::queue::Dequeue;
 use trine_protocol::{Error, Request};
 
-use crate::ids::NodeId;
+use crate::ids::{Index, NodeId};
 use crate::ledger::{Fill, Identity, Ledger, Payer, Table, Usage};
 use crate::marks::{Rare, mark};
 use crate::queue::{self, Waiters};
 use crate::{level, record};
 
 use crate::node::apply::{Delivered, Waiter, WithoutBodies};
+use crate::node::leader::arriving::{self, Arriving};
 use crate::node::leader::lock_waits::ReplyTo;
 use crate::node::machine::command::Command;
 use crate::node::message::GroupMessage;
@@ -114,6 +116,7 @@ pub(crate) struct WaitingDequeues {
     unserved: BTreeSet<String>,
     /// The entries of earlier leaders are applied.
     is_current: bool,
+    arriving: Arriving,
     next_ticket: u64,
     swept_us: u64,
     ledger: Ledger,
@@ -135,6 +138,16 @@ impl WaitingDequeues {
 
     pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
         self.ledger.usage(self.fill())
+    }
+
+    /// Notes a new entry of a client, which may bring messages for the dequeues.
+    pub(crate) fn note_proposed(&mut self, index: Index, command: &Command) {
+        if !self.by_queue.is_empty()
+            && let Some((queue, messages)) = arriving::sent_by(command)
+            && self.by_queue.contains_key(queue)
+        {
+            self.arriving.add(index, queue, messages);
+        }
     }
 
     fn park(&mut self, poll: WaitingDequeue) {
@@ -312,7 +325,10 @@ impl Replica {
         let heard_us = step.now.mono_us.saturating_sub(self.setup.timing.resend_overdue_us());
         let queues = member.machine.queue();
         let probes = self.roster.level() >= level::PROBES;
-        for ticket in leadership.dequeues.to_propose(queue, queues.deliverable(queue), heard_us, queues) {
+        let arriving = &mut leadership.dequeues.arriving;
+        arriving.forget_through(member.machine.applied().index);
+        let expected = if queues.holds_back(queue) { 0 } else { arriving.count_at(queue) };
+        for ticket in leadership.dequeues.to_propose(queue, queues.deliverable(queue) + expected, heard_us, queues) {
             let waiting = leadership.dequeues.by_ticket.get_mut(&ticket).expect("it waits");
             // The dequeue of another node is proposed only at the moment at which that node sends it.
             if let (Some(node), id) = waiting.reply_to
@@ -332,6 +348,20 @@ impl Replica {
             };
             waiting.proposed = true;
             leadership.waiting.insert(index, Waiter::Dequeue { ticket });
+        }
+    }
+
+    /// Proposes dequeues behind the messages that this step has proposed. That comes after all inputs of the step, so
+    /// that one dequeue can take all of them.
+    pub(crate) fn serve_arriving(&mut self, step: &mut Step) {
+        let Some(leadership) = &mut self.member.leadership else { return };
+        let arriving = &mut leadership.dequeues.arriving;
+        arriving.forget_through(self.member.machine.applied().index);
+        if arriving.unserved.is_empty() {
+            return;
+        }
+        for queue in std::mem::take(&mut arriving.unserved) {
+            self.serve_dequeues(step, &queue);
         }
     }
 

@@ -102,13 +102,17 @@ pub struct Sent {
     /// The feature level whose rules the group follows from this entry on; 0 if it knows that already.
     #[serde(default)]
     pub level: u32,
+    /// [`SessionRef::opens`](crate::node::effect::SessionRef::opens).
+    #[serde(default)]
+    pub opens: u64,
 }
 
 /// Leaves out the last fields while they have their defaults.
 impl Serialize for Sent {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Self { payer, digest, level: level @ 1.. } => (payer, digest, level).serialize(serializer),
+            Self { payer, digest, level, opens: opens @ 1.. } => (payer, digest, level, opens).serialize(serializer),
+            Self { payer, digest, level: level @ 1.., .. } => (payer, digest, level).serialize(serializer),
             Self { payer, digest: Some(digest), .. } => (payer, digest).serialize(serializer),
             Self { payer, .. } if payer.is_nobody() => [0_u8; 0].serialize(serializer),
             Self { payer, .. } => (payer,).serialize(serializer),
@@ -265,7 +269,13 @@ impl Once {
 
     fn level(&self) -> u32 {
         let of_sent = self.sent.as_ref().map_or(level::FIRST, |sent| sent.level.max(level::QUOTAS));
-        self.level_of_operation().max(of_sent)
+        let of_session = if self.opens() == 0 { level::FIRST } else { level::OFFERED_SESSIONS };
+        self.level_of_operation().max(of_sent).max(of_session)
+    }
+
+    /// [`Sent::opens`].
+    pub fn opens(&self) -> u64 {
+        self.sent.as_ref().map_or(0, |sent| sent.opens)
     }
 
     fn level_of_operation(&self) -> u32 {
@@ -403,6 +413,24 @@ impl Operation {
     }
 
     /// The message that it enqueues.
+    pub(crate) fn enqueue(&self) -> Option<&Enqueue> {
+        match self {
+            Self::Queue(queue::Command::Enqueue(enqueue)) => Some(enqueue),
+            Self::Queue(queue::Command::Submit(submit)) => Some(&submit.enqueue),
+            Self::Queue(queue::Command::SubmitFenced(fenced)) => Some(&fenced.job.enqueue),
+            Self::Queue(queue::Command::SendJob(send)) => Some(&send.job.enqueue),
+            Self::HandOff(hand_off) => hand_off.enqueue.as_ref(),
+            Self::Transact(_) | Self::Own(_) => self.transact()?.enqueue.as_deref(),
+            Self::Queue(_)
+            | Self::Lock(_)
+            | Self::KeepAlive
+            | Self::HoldPlacement(_)
+            | Self::Reshape(_)
+            | Self::Write(_) => None,
+        }
+    }
+
+    /// [`Operation::enqueue`], for a change.
     pub(crate) fn enqueue_mut(&mut self) -> Option<&mut Enqueue> {
         match self {
             Self::Queue(queue::Command::Enqueue(enqueue)) => Some(enqueue),

@@ -113,6 +113,7 @@ impl Machine {
             }
             _ if key == TOKEN_FLOOR_KEY => self.token_floor = record::decode::<u64>(key, value)?.min(TOKEN_FLOOR_MAX),
             _ if key == DISCARDED_KEY => self.is_discarded = true,
+            _ if key == LAPSED_OFFER_KEY => self.sessions.lapsed_offer = record::decode(key, value)?,
             _ if key == LEVEL_KEY => self.announced_level = record::decode(key, value)?,
             _ if key == wall_clock::KEY => self.wall_offset_ms = Some(record::decode(key, value)?),
             _ if key == rehearsal::KEY => self.rehearsals = record::decode(key, value)?,
@@ -287,7 +288,11 @@ impl Machine {
         let steps_max = if budgeted { lock::EXPIRIES_MAX } else { usize::MAX };
         let due = self.sessions.due(at.log_ms, steps_max);
         let ended = self.lock.expire_part(at, &due, steps_max);
+        let lapsed_before = self.sessions.lapsed_offer;
         self.sessions.end(&due[..ended]);
+        if self.sessions.lapsed_offer != lapsed_before {
+            self.changed.insert(LAPSED_OFFER_KEY);
+        }
         self.follow_locks();
     }
 
@@ -356,6 +361,11 @@ impl Machine {
     fn execute_once(&mut self, at: At, once: &Once) -> Outcome {
         if once.rehearsed {
             self.count_rehearsal();
+        }
+        if once.opens() != 0
+            && let Err(error) = self.sessions.open_offered(at, once.session, once.opens())
+        {
+            return Outcome::Once { result: Err(error), repeated: false };
         }
         let admission = self.sessions.admit(at, once.session, once.sequence, once.acked_below);
         let by = lock::Caller { session: once.session, sequence: once.sequence };
@@ -459,6 +469,11 @@ impl Machine {
 
     /// The lowest feature level that has all of this state.
     pub fn level(&self) -> u32 {
+        let mut needed = self.roster.level().max(self.announced_level);
+        // Every entry asks, so the usual case comes first.
+        if needed >= level::HIGHEST && self.rehearsals == 0 {
+            return needed;
+        }
         let uses = [
             (self.wall_offset_ms.is_some(), level::WALL_CLOCK),
             (self.token_floor > 0, level::TOKEN_FLOOR),
@@ -467,7 +482,7 @@ impl Machine {
             (self.queue.id_offset() > 0, level::BATCHES),
             (self.rehearsals > 0, level::REHEARSAL),
         ];
-        let mut needed = self.roster.level().max(self.announced_level);
+
         for (is_used, level) in uses {
             if is_used {
                 needed = needed.max(level);
@@ -553,12 +568,13 @@ impl Machine {
     }
 
     /// The records that belong to no part of the state, in key order: the key, whether the record exists, its value.
-    fn own_records(&self) -> [(&'static [u8], bool, Vec<u8>); 6] {
+    fn own_records(&self) -> [(&'static [u8], bool, Vec<u8>); 7] {
         [
             (rehearsal::KEY, self.rehearsals > 0, record::encode(&self.rehearsals)),
             (wall_clock::KEY, self.wall_offset_ms.is_some(), record::encode(&self.wall_offset_ms)),
             (TOKEN_FLOOR_KEY, self.token_floor > 0, record::encode(&self.token_floor)),
             (GENERATION_KEY, self.restored, record::encode(&self.generation)),
+            (LAPSED_OFFER_KEY, self.sessions.lapsed_offer > 0, record::encode(&self.sessions.lapsed_offer)),
             (LEVEL_KEY, self.announced_level > 0, record::encode(&self.announced_level)),
             (ROSTER_KEY, self.roster.version > 0 || self.roster.is_restored(), record::encode(&self.roster)),
         ]
@@ -593,6 +609,9 @@ pub const GENERATION_KEY: &[u8] = &[prefix::META, b'g', b'e', b'n'];
 
 /// Key of the number above which tokens begin. It sorts between the wall clock's offset and the generation.
 pub const TOKEN_FLOOR_KEY: &[u8] = &[prefix::META, b'f', b'l', b'o', b'o', b'r'];
+
+/// Key of the highest offer of a session that has expired. It sorts between the generation and the feature level.
+const LAPSED_OFFER_KEY: &[u8] = &[prefix::META, b'l', b'a', b'p', b's', b'e', b'd'];
 
 /// Key of the announced feature level. It sorts between the generation and the cache's metadata.
 const LEVEL_KEY: &[u8] = &[prefix::META, b'l', b'e', b'v', b'e', b'l'];

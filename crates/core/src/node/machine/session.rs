@@ -12,6 +12,12 @@
 //!
 //! A purge or a redrive can take several entries. The table keeps its progress, and each repetition resumes from there.
 //!
+//! # Offered sessions
+//! A node offers each new client a session, which its first command opens. A late duplicate of that command must not
+//! open the session again after it has expired, or the command would run twice. So an offer names the next index of the
+//! log, and the table remembers the highest offer among the sessions that have expired. Offers up to that one have
+//! *lapsed*, and open nothing. All offered sessions have the same timeout, so no offer lapses sooner than that.
+//!
 //! # Caveats
 //! - If many sessions are due at once, they expire one after the other, and a command still renews any of them but the
 //!   oldest.
@@ -22,10 +28,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use trine_protocol::handshake::offers::OFFERED_SESSION_MS;
 use trine_protocol::queue::{AckedMany, GivenBack, RefusedMessages};
 use trine_protocol::{Error, ErrorCode};
 
-use crate::ids::At;
+use crate::bugs::{self, Bug};
+use crate::ids::{At, Index};
 use crate::ledger::{Fill, Identity, Ledger, Table, Usage};
 use crate::marks::{Rare, mark};
 use crate::node::leader::abandoned_acquires::BY_NODE;
@@ -80,6 +88,9 @@ struct Session {
     /// Who pays for the session and its results.
     #[serde(default, skip_serializing)]
     identity: Identity,
+    /// The offer that opened the session; 0 for none.
+    #[serde(default, skip_serializing)]
+    offer: Index,
     /// The sum of the results' bytes.
     #[serde(skip)]
     bytes: usize,
@@ -92,8 +103,11 @@ fn usual_timeout_ms() -> u32 {
 impl Session {
     /// The fields of a record are identified by position, so `fingerprints` cannot be left out if `unfinished` follows.
     fn encode(&self) -> Vec<u8> {
-        let Self { used_ms, acked_below, results, timeout_ms, fingerprints, unfinished, identity, bytes: _ } = self;
-        if !identity.is_nobody() {
+        let Self { used_ms, acked_below, results, timeout_ms, fingerprints, unfinished, identity, offer, bytes: _ } =
+            self;
+        if *offer != 0 {
+            record::encode(&(used_ms, acked_below, results, timeout_ms, fingerprints, unfinished, identity, offer))
+        } else if !identity.is_nobody() {
             record::encode(&(used_ms, acked_below, results, timeout_ms, fingerprints, unfinished, identity))
         } else if !unfinished.is_empty() {
             record::encode(&(used_ms, acked_below, results, timeout_ms, fingerprints, unfinished))
@@ -169,6 +183,8 @@ pub struct Sessions {
     changed: BTreeSet<u64>,
     /// Commands that still waited for their result when the client abandoned them.
     abandoned: Vec<(u64, u64)>,
+    /// The highest offer of a session that has expired.
+    pub(super) lapsed_offer: Index,
     pub(super) ledger: Ledger,
 }
 
@@ -211,6 +227,24 @@ impl Sessions {
         self.table.insert(id, session);
         self.changed.insert(id);
         Ok(id)
+    }
+
+    /// Opens an offered session, unless it is open already.
+    ///
+    /// # Errors
+    /// `SessionExpired` if the offer has lapsed, or no node can have made it. Those of [`Sessions::open`].
+    pub fn open_offered(&mut self, at: At, id: u64, offer: Index) -> Result<(), Error> {
+        if let Some(session) = self.table.get(&id) {
+            // Otherwise another client has drawn the same random id.
+            return if session.offer == offer { Ok(()) } else { Err(session_id::expired(id)) };
+        }
+        let has_lapsed = offer <= self.lapsed_offer && !bugs::has(Bug::ExpiredSessionReopened);
+        if has_lapsed || offer > at.index || !session_id::is_random_of_client(id) {
+            return Err(session_id::expired(id));
+        }
+        self.open(at, id, OFFERED_SESSION_MS, true)?;
+        self.table.get_mut(&id).expect("it was just opened").offer = offer;
+        Ok(())
     }
 
     /// Decides whether a command is executed, and keeps its session alive.
@@ -401,6 +435,7 @@ impl Sessions {
         for id in ids {
             let Some(session) = self.table.remove(id) else { continue };
             mark(Rare::SessionExpired);
+            self.lapsed_offer = self.lapsed_offer.max(session.offer);
             self.ledger.remove(Table::Sessions, &session.identity, 1);
             self.ledger.remove(Table::AnswerBytes, &session.identity, session.bytes);
             self.by_end.remove(&(session.ends_ms(), *id));

@@ -84,6 +84,11 @@ pub fn new(random: u64, owner: Owner) -> u64 {
     }
 }
 
+/// Whether [`new`] can have made this id for a client.
+pub(crate) fn is_random_of_client(session: u64) -> bool {
+    (UNSEALED..2 * SEALED).contains(&session)
+}
+
 /// Whether a node has opened the session for itself.
 pub(crate) fn is_of_node(session: u64) -> bool {
     session >= WIDE && session & ((1 << OWNER_BITS) - 1) == OF_NODE

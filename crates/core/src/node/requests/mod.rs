@@ -190,6 +190,18 @@ impl Replica {
         room
     }
 
+    /// Refuses a command that would open an offered session, while this node does not know that all nodes can read it.
+    pub(crate) fn check_level_of_offer(&self, opens: u64) -> Result<(), Error> {
+        if opens != 0 && self.roster.level() < level::OFFERED_SESSIONS {
+            let what = format!(
+                "offered sessions need feature level {}: try again, or use OpenSession",
+                level::OFFERED_SESSIONS
+            );
+            return Err(Error::new(ErrorCode::NotReady, what).retry_after(50));
+        }
+        Ok(())
+    }
+
     /// The payer to send to other nodes. Below feature level 3 that is nobody, because some nodes cannot read a payer.
     fn payer_to_send(&self, payer: &Payer) -> Payer {
         if self.roster.level() >= level::QUOTAS { payer.clone() } else { Payer::default() }
@@ -253,7 +265,10 @@ impl Replica {
         mut request: Request,
     ) -> Result<(), Error> {
         match session {
-            Some(session) => self.check_level_in(session, &mut request)?,
+            Some(session) => {
+                self.check_level_of_offer(session.opens)?;
+                self.check_level_in(session, &mut request)?;
+            }
             None => self.check_level_of(&mut request)?,
         }
         if matches!(request, Request::Backup(_)) && !self.takes_part() {
@@ -272,7 +287,9 @@ impl Replica {
                 Some(SessionSlot { session, ..SessionSlot::default() })
             }
             _ if is_sessionless => Some(SessionSlot::default()),
-            Some(SessionRef { session, sequence, acked_below }) => Some(SessionSlot { session, sequence, acked_below }),
+            Some(SessionRef { session, sequence, acked_below, opens }) => {
+                Some(SessionSlot { session, sequence, acked_below, opens })
+            }
             None => self.requests.sessions.take(waits::waits_for_lock(&request), now_us),
         };
         let is_acquire = matches!(request, Request::Acquire(_));

@@ -37,6 +37,8 @@ pub(super) struct SessionSlot {
     pub(super) sequence: u64,
     /// As the client sent it. For this node's own sessions, the value is looked up with each send.
     pub(super) acked_below: u64,
+    /// [`SessionRef::opens`](crate::node::effect::SessionRef::opens).
+    pub(super) opens: u64,
 }
 
 impl OwnSessions {
@@ -51,7 +53,7 @@ impl OwnSessions {
     /// The next slot in the session for commands. None if that is not open.
     pub(super) fn take_for_command(&mut self) -> Option<SessionSlot> {
         let (session, sequence) = self.commands.take()?;
-        Some(SessionSlot { session, sequence, acked_below: 0 })
+        Some(SessionSlot { session, sequence, acked_below: 0, opens: 0 })
     }
 
     /// The next slot in the session with this id. None if that session has expired.

@@ -32,9 +32,9 @@ impl ClientRequests {
         let again_us = now_us + resend_us(sent, shortest_us);
         sent.sends += 1;
         let acked_below = if sent.own_session { self.sessions.acked_below(slot.session) } else { slot.acked_below };
-        let SessionSlot { session, sequence, .. } = slot;
+        let SessionSlot { session, sequence, opens, .. } = slot;
         let request = for_leader(sent, has_client, level);
-        let forward = Forward { id, session, sequence, acked_below, request, at, payer };
+        let forward = Forward { id, session, sequence, acked_below, request, at, payer, opens };
         self.table.send_at(id, again_us);
         Some(forward)
     }
@@ -128,7 +128,7 @@ impl Replica {
 
     /// Sends a command that belongs in the session of a client that is gone. The leader chooses its sequence.
     pub(crate) fn send_in_client_session(&mut self, step: &mut Step, session: u64, request: Request) {
-        let slot = SessionSlot { session, sequence: 0, acked_below: 0 };
+        let slot = SessionSlot { session, sequence: 0, acked_below: 0, opens: 0 };
         let sent = LeaderRequest::new(request, Some(slot), false, step.now.mono_us);
         let id = self.requests.table.insert(None, Payer::default(), step.now.mono_us + UNDO_US, Kind::Leader(sent));
         self.dispatch(step, id);

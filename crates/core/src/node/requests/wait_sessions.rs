@@ -96,7 +96,7 @@ impl WaitSession {
     fn take(&mut self, now_us: u64) -> Option<SessionSlot> {
         self.used_us = now_us;
         let (session, sequence) = self.numbers.take()?;
-        Some(SessionSlot { session, sequence, acked_below: 0 })
+        Some(SessionSlot { session, sequence, acked_below: 0, opens: 0 })
     }
 }
 

@@ -102,7 +102,7 @@ impl Alone {
     }
 
     fn acquire_in(&mut self, id: u64, session: u64) {
-        let session = Some(SessionRef { session, sequence: 1, acked_below: 1 });
+        let session = Some(SessionRef { session, sequence: 1, acked_below: 1, opens: 0 });
         let deadline_us = self.now.mono_us + 60_000_000;
         let request = acquire("c", LONG_MS).into();
         self.handle(request_input(id, session, deadline_us, request));
@@ -254,7 +254,16 @@ fn a_cancellation_that_an_overloaded_leader_refuses_is_sent_again() {
 /// A dequeue that another node forwards.
 fn forwarded(id: u64) -> Forward {
     let request = dequeue(LONG_MS).into();
-    Forward { id, session: 0, sequence: 0, acked_below: 0, request, at: Default::default(), payer: Default::default() }
+    Forward {
+        id,
+        session: 0,
+        sequence: 0,
+        acked_below: 0,
+        opens: 0,
+        request,
+        at: Default::default(),
+        payer: Default::default(),
+    }
 }
 
 #[test]
@@ -292,6 +301,7 @@ impl Alone {
             session,
             sequence: 1,
             acked_below: 1,
+            opens: 0,
             request,
             at: Default::default(),
             payer: Default::default(),
@@ -342,6 +352,7 @@ impl Alone {
             session,
             sequence,
             acked_below: 0,
+            opens: 0,
             request,
             at: Default::default(),
             payer: Default::default(),
@@ -430,7 +441,7 @@ fn a_connection_that_is_read_late_does_not_end_what_another_has_got_from_the_sam
 #[test]
 fn a_node_asks_no_leader_to_release_what_the_client_may_have_got_elsewhere() {
     let mut follower = Follower::new();
-    let session = Some(SessionRef { session: 5, sequence: 1, acked_below: 1 });
+    let session = Some(SessionRef { session: 5, sequence: 1, acked_below: 1, opens: 0 });
     let deadline_us = follower.now.mono_us + 60_000_000;
     follower.replica.handle(follower.now, request_input(1, session, deadline_us, asks()));
     follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });

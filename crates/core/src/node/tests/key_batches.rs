@@ -113,7 +113,8 @@ fn no_late_duplicate_is_taken_of_a_batch_that_was_one_too_many() {
     let mut step = Step::new(alone.now, Box::default());
     let mut forward = |number: u64| {
         let (at, request, payer) = (Position { stream: 7, position: number }, request.clone(), Payer::default());
-        let forward = Forward { id: number, session: 9, sequence: number, acked_below: 1, request, at, payer };
+        let forward =
+            Forward { id: number, session: 9, sequence: number, acked_below: 1, opens: 0, request, at, payer };
         alone.replica.handle_forward(&mut step, forward, Some(NodeId::numbered(2)));
         step.effects.send.pop().map(|(_, message)| message)
     };
@@ -129,7 +130,8 @@ fn a_forwarded_batch_with_too_many_writes_is_refused() {
     let mut alone = Alone::new();
     let mut step = Step::new(alone.now, Box::default());
     let (at, request) = (Position { stream: 7, position: 1 }, batch('a', 0, 1 << 16, 0).into());
-    let forward = Forward { id: 1, session: 9, sequence: 1, acked_below: 1, request, at, payer: Payer::default() };
+    let forward =
+        Forward { id: 1, session: 9, sequence: 1, acked_below: 1, opens: 0, request, at, payer: Payer::default() };
     alone.replica.handle_forward(&mut step, forward, Some(NodeId::numbered(2)));
     let sent = step.effects.send.pop().map(|(_, message)| message);
     let Some(GroupMessage::Answer(answer)) = sent.as_deref() else { panic!("{sent:?}") };
@@ -175,7 +177,7 @@ fn a_late_duplicate_of_a_batch_that_came_before_its_level_is_not_executed() {
         let mut alone = Alone::new();
         let is_proposed = |alone: &mut Alone, stream| {
             let (at, request, payer) = (Position { stream, position: 1 }, request.clone(), Payer::default());
-            let forward = Forward { id: 1, session: 9, sequence: 1, acked_below: 1, request, at, payer };
+            let forward = Forward { id: 1, session: 9, sequence: 1, acked_below: 1, opens: 0, request, at, payer };
             let before = alone.entries();
             alone.handle(Input::Peer {
                 from: NodeId::numbered(1),

@@ -148,7 +148,7 @@ fn append(index: u64, bytes: usize) -> Input {
     Input::Peer { from: NodeId::numbered(1), message: Box::new(GroupMessage::Raft(Message::new(1, body))) }
 }
 
-const SESSION: SessionRef = SessionRef { session: 9, sequence: 4, acked_below: 1 };
+const SESSION: SessionRef = SessionRef { session: 9, sequence: 4, acked_below: 1, opens: 0 };
 
 fn expired() -> Result<Response, Error> {
     Err(Error::new(ErrorCode::SessionExpired, "session 9 has ended"))

@@ -1,6 +1,6 @@
-//! Dequeues that wait while their node or their leader dies.
+//! Dequeues that wait: when they are proposed, and what happens if their node or their leader dies.
 
-use trine_protocol::queue::{Delivery, Dequeued, Receive};
+use trine_protocol::queue::{Delivery, Dequeued, EnqueueOptions, Flow, Receive, SetFlow};
 
 use super::*;
 use crate::node::membership::roster::Raised;
@@ -18,7 +18,7 @@ fn deliveries(result: &Result<Response, Error>) -> &[Delivery] {
 
 fn forwarded(id: u64) -> Forward {
     let (request, at, payer) = (poll().into(), Default::default(), Default::default());
-    Forward { id, session: 0, sequence: 0, acked_below: 0, request, at, payer }
+    Forward { id, session: 0, sequence: 0, acked_below: 0, opens: 0, request, at, payer }
 }
 
 /// The ids of the messages that other nodes get.
@@ -64,6 +64,35 @@ fn a_dequeue_keeps_its_turn_while_its_node_is_probed() {
     assert_eq!(alone.delivered_in_all(), 0);
     alone.poll_of_another_node(70);
     assert_eq!((alone.delivered_in_all(), alone.replies.get(&RequestId(1))), (1, None));
+}
+
+/// Lets two dequeues wait, and returns the number of entries in the first write of these sends.
+fn entries_written_with(alone: &mut Alone, sends: &[Enqueue]) -> usize {
+    (1..=2).for_each(|id| alone.request(id, Dequeue { count_max: 2, ..poll() }));
+    let now = alone.now;
+    let mut inputs = (10..).zip(sends).map(|(id, send)| (now, request_input(id, None, u64::MAX, send.clone().into())));
+    let effects = alone.replica.handle_all(&mut inputs);
+    effects.persist[0].raft.as_ref().unwrap().entries.len()
+}
+
+#[test]
+fn waiting_dequeues_share_the_write_of_their_messages() {
+    let send = Enqueue { queue: "q".into(), ..Enqueue::default() };
+    for (sends, dequeues) in [(1, 1), (2, 1), (3, 2)] {
+        assert_eq!(entries_written_with(&mut Alone::new(), &vec![send.clone(); sends]), sends + dequeues);
+    }
+}
+
+#[test]
+fn no_dequeue_follows_a_message_that_has_to_wait() {
+    let send = Enqueue { queue: "q".into(), ..Enqueue::default() };
+    let options = Some(Box::new(EnqueueOptions { delay_ms: 1_000, ..EnqueueOptions::default() }));
+    assert_eq!(entries_written_with(&mut Alone::new(), &[Enqueue { options, ..send.clone() }]), 1);
+
+    let mut paused = Alone::new();
+    paused.enqueue(5, "q", "held back");
+    paused.request(6, SetFlow { queue: "q".into(), flow: Flow::Paused });
+    assert_eq!(entries_written_with(&mut paused, &[send]), 1);
 }
 
 fn requests(effects: &Effects) -> Vec<Forward> {

@@ -14,7 +14,8 @@ fn a_full_queue_stays_the_answer_to_its_sequence_and_says_so() {
     alone.request(3, OpenSession { group: 0, timeout_ms: 0 });
     let Ok(Response::OpenSession(opened)) = alone.replies[&RequestId(3)].clone() else { panic!("no session") };
     let send = |alone: &mut Alone, sequence: Option<u64>| {
-        let session = sequence.map(|sequence| SessionRef { session: opened.session, sequence, acked_below: 1 });
+        let session =
+            sequence.map(|sequence| SessionRef { session: opened.session, sequence, acked_below: 1, opens: 0 });
         let request = Enqueue { queue: "q".into(), body: "second".into(), ..Enqueue::default() }.into();
         alone.handle(Input::Request {
             id: RequestId(4),

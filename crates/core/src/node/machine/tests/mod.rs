@@ -1,6 +1,7 @@
 //! Sessions and locks together: waits that are cancelled, abandoned, or expire with their session; and writes that
 //! require a grant.
 
+mod offers;
 mod quotas;
 mod stored_bytes;
 

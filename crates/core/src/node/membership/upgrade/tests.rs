@@ -125,7 +125,7 @@ fn a_node_that_hears_of_a_level_above_its_own_stops() {
 fn only_a_node_that_is_up_to_date_refuses_a_command_of_a_higher_level_for_good() {
     let transact = || Request::from(trine_protocol::queue::Transact::default());
     let refusal = |replica: &mut Replica| {
-        let session = Some(SessionRef { session: 3, sequence: 1, acked_below: 1 });
+        let session = Some(SessionRef { session: 3, sequence: 1, acked_below: 1, opens: 0 });
         let input = Input::Request {
             id: RequestId(1),
             session,

@@ -1,0 +1,107 @@
+//! What lets a new client send its first command right after the handshake: the node's status, and offers of sessions.
+//!
+//! Rust programs build [`Welcome`] and [`RequestHeader`] by naming their fields, so the fields that these have gained on
+//! the wire are in types of their own. This module is for Trine's own crates, and may change in any release.
+
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+
+use super::Welcome;
+use crate::cluster::NodeStatus;
+use crate::codec;
+use crate::command::RequestHeader;
+use crate::frame::{Frame, HEADER_BYTES, Kind};
+use crate::limits::HANDSHAKE_BYTES_MAX;
+
+/// The timeout of every offered session, in milliseconds.
+pub const OFFERED_SESSION_MS: u32 = 60_000;
+
+/// A session that its first command opens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionOffer {
+    /// The session's group.
+    pub group: u32,
+    /// Its id.
+    pub session: u64,
+    /// The value for [`FullHeader::opens`].
+    pub opens: u64,
+}
+
+/// The last fields of a client's welcome.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Greeting {
+    /// At most one for each group.
+    pub offers: Vec<SessionOffer>,
+    /// The answer that `Status` would get.
+    pub status: Option<Box<NodeStatus>>,
+}
+
+/// A welcome, of which only the greeting is read.
+#[derive(Deserialize)]
+struct GreetingFields {
+    _version: IgnoredAny,
+    _node: IgnoredAny,
+    _incarnation: IgnoredAny,
+    _cluster_id: IgnoredAny,
+    _groups: IgnoredAny,
+    _limits: IgnoredAny,
+    offers: Vec<SessionOffer>,
+    status: Option<Box<NodeStatus>>,
+}
+
+impl Greeting {
+    /// The frame of a welcome with this greeting. It lacks the status if that is too large for a handshake.
+    pub fn to_frame(&self, welcome: &Welcome) -> Frame {
+        let Welcome { version, node, incarnation, cluster_id, groups, limits } = welcome;
+        let encode = |status: Option<&NodeStatus>| {
+            codec::encode(&(version, node, incarnation, cluster_id, groups, limits, &self.offers, status))
+        };
+        let mut body = encode(self.status.as_deref());
+        if HEADER_BYTES + body.len() > HANDSHAKE_BYTES_MAX {
+            body = encode(None);
+        }
+        Frame::new(Kind::Welcome, body)
+    }
+
+    /// The greeting in a welcome. It is empty if the node has sent none.
+    pub fn from_frame(frame: &Frame) -> Self {
+        match codec::decode("Welcome", &frame.body) {
+            Ok(GreetingFields { offers, status, .. }) => Self { offers, status },
+            Err(_) => Self::default(),
+        }
+    }
+}
+
+/// A [`RequestHeader`] with all the fields that it has on the wire.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+// Errors name it as the contract does.
+#[serde(default, rename = "RequestHeader")]
+pub struct FullHeader {
+    /// [`RequestHeader::remaining_ms`].
+    pub remaining_ms: u32,
+    /// [`RequestHeader::session`].
+    pub session: u64,
+    /// [`RequestHeader::sequence`].
+    pub sequence: u64,
+    /// [`RequestHeader::acked_below`].
+    pub acked_below: u64,
+    /// [`SessionOffer::opens`] while the session may not be open yet; otherwise 0.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub opens: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+impl From<RequestHeader> for FullHeader {
+    fn from(RequestHeader { remaining_ms, session, sequence, acked_below }: RequestHeader) -> Self {
+        Self { remaining_ms, session, sequence, acked_below, opens: 0 }
+    }
+}
+
+impl From<FullHeader> for RequestHeader {
+    fn from(FullHeader { remaining_ms, session, sequence, acked_below, opens: _ }: FullHeader) -> Self {
+        Self { remaining_ms, session, sequence, acked_below }
+    }
+}
