@@ -47,9 +47,10 @@ fn a_field_more_at_the_end_is_skipped() {
         for at in arrays.iter().copied().filter(|at| !leaves_out(at)) {
             for (extra, more) in extras {
                 // A header leaves out `opens` while that is 0.
-let is_header = sample.frame.kind == Kind::Request && arrays.first() == Some(&at);
-let opens: &[u8] = if is_header { &[0] } else { &[] };
-let longer = with_elements(body, at, elements(body, at).len(), opens.len() + more, &[opens, extra].concat());
+                let is_header = sample.frame.kind == Kind::Request && arrays.first() == Some(&at);
+                let opens: &[u8] = if is_header { &[0] } else { &[] };
+                let longer =
+                    with_elements(body, at, elements(body, at).len(), opens.len() + more, &[opens, extra].concat());
                 assert_eq!(read(&sample, longer).unwrap(), sample.says, "{} with {extra:x?}", sample.name);
                 tried += 1;
             }

@@ -44,7 +44,7 @@ impl LoadChecker {
     fn proposed(&mut self, group: GroupId, machine: &Machine, entry: &Entry) -> Check {
         let Ok(Some(Command::Once(once))) = Command::read(entry, u32::MAX) else { return Ok(()) };
         let may_be_of_client = self.clients_have_sessions || once.opens() != 0;
-let Once { session, sequence, acked_below, operation, .. } = once;
+        let Once { session, sequence, acked_below, operation, .. } = once;
         // A client may send one command through several nodes, and chooses for itself what shares a session.
         let is_of_node = !may_be_of_client || Owner::Unknown.check(session).is_err();
         if !is_of_node || !matches!(operation, Operation::Queue(_)) {

@@ -46,7 +46,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/core/src/node/bus/files.rs", &["READING_BYTES_MAX"]),
     ("crates/core/src/node/leader/abandoned_acquires/", &["RECENT_MAX"]),
     ("crates/core/src/node/leader/arriving.rs", &["UNANSWERED_MAX"]),
-("crates/core/src/node/leader/job_waits.rs", &["JOB_WAITS_MAX"]),
+    ("crates/core/src/node/leader/job_waits.rs", &["JOB_WAITS_MAX"]),
     ("crates/core/src/node/leader/schedules.rs", &["SCHEDULES_MAX"]),
     ("crates/core/src/node/leader/lock_turns.rs", &["WAITERS_MAX"]),
     ("crates/core/src/node/leader/lock_waits.rs", &["PARKED_MAX"]),
