@@ -21,7 +21,6 @@ import trine.sync
 from tests.cluster import ADDRESSES
 from tests.frameworks import celery_app
 from trine.celery.process import caller_of
-from trine.celery.shortcut import shortcut_of
 from trine.celery.url import parse
 from trine.portal import PORTAL
 
@@ -47,7 +46,6 @@ class Project(ExitStack):
         self.url = f"trine://{token and f':{token}@'}{addresses.replace(',', '/')}?prefix={self.prefix}{tls_dir and f'&tls_dir={tls_dir}'}{query}"
         self._settings = {"broker_url": self.url, "result_backend": self.url, "folder": str(self.folder), **settings}
         self.callback(lambda: PORTAL.wait(caller_of(parse(self.url)).close()))
-        self.callback(shortcut_of(parse(self.url)).close)
         self.app = self.enter_context(celery_app.make(self._settings))
         self.t = self.enter_context(trine.sync.connect(addresses, credentials=token, tls_dir=tls_dir, deadline=WAIT_S))
         self.queue = self.t.queue(f"{self.prefix}celery")

@@ -34,9 +34,6 @@ class Shortcut(NamedTuple):
             return False
         return True
 
-    def close(self) -> None:
-        """The sockets end with the client."""
-
 
 def shortcut_of(url: Url) -> Shortcut:
     caller = caller_of(url)
