@@ -7,6 +7,7 @@ import pickle
 import signal
 import subprocess
 import sys
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -18,7 +19,7 @@ import kombu
 from celery import Celery, chord, exceptions, group  # type: ignore[import-untyped]
 from kombu.common import Broadcast
 
-from tests.cluster import needs_nodes
+from tests.cluster import ADDRESSES, needs_nodes
 from tests.frameworks.celery_project import WAIT_S, Project, SecureNodes, kill, until
 from trine.celery.broker import Broker
 from trine.celery.chords import Chord
@@ -28,11 +29,11 @@ from trine.celery.process import WORKER, caller_of
 from trine.celery.send_ids import SendId
 from trine.celery.shortcut import shortcut_of
 from trine.celery.url import parse
-from trine.errors import Forbidden, NoSuchQueue, OutcomeUnknown, QueueFull, TooLarge, Unauthenticated
+from trine.errors import Forbidden, NoSuchQueue, OutcomeUnknown, QueueFull, TooLarge, Unauthenticated, Unreachable
 from trine.jobs import Job, Queue
 from trine.placement import Ring
 from trine.portal import PORTAL
-from trine.wire import Nack, Receipt, ShowQueue
+from trine.wire import Nack, Receipt, SendJob, ShowQueue
 
 MIB = 1024 * 1024
 VISIBILITY_S = 3
@@ -374,18 +375,20 @@ class SendsOfWorkers(OwnProject):
 
     def cut_off_until_done(self, project: Project) -> Any:
         """Loses the answer to the first send, and lets the next attempt begin only when the task has been acknowledged."""
-        publish, done = Broker.publish, list[Job]()
+        caller = caller_of(parse(project.url))
+        call, done = caller.call, list[Job]()
 
-        async def lose_answer(broker: Broker, *args: Any) -> None:
-            await publish(broker, *args)
-            if not done:
-                queue = Queue(broker.caller, project.queue.name)
+        async def lose_answer(request: Any, *args: Any, **options: Any) -> Any:
+            answer = await call(request, *args, **options)
+            if isinstance(request, SendJob) and not done:
+                queue = Queue(caller, project.queue.name)
                 done.extend(await queue.get_many(1, wait=WAIT_S))
                 await queue.ack_many(done)
                 raise OutcomeUnknown("cut off")
+            return answer
 
         self.addCleanup(lambda: self.assertEqual(len(done), 1))
-        return patch.object(Broker, "publish", lose_answer)
+        return patch.object(caller, "call", lose_answer)
 
     def take_postponed(self, project: Project) -> tuple[Postponed, Job]:
         postponed: Postponed = project.app.connection().transport.sender.postponed
@@ -416,13 +419,110 @@ class SendsOfWorkers(OwnProject):
         topic.publish("next")
         self.assertEqual(until(project.queue.peek)[0].text, "next")
 
-    def test_a_repeat_whose_id_is_forgotten_is_reported_as_redelivered(self) -> None:
+    def test_a_repeat_whose_id_is_forgotten_is_dead_until_a_redrive(self) -> None:
         project = self.forgetful()
         with patch("trine.celery.sender.KEEP_S", 0.001), self.cut_off_until_done(project):
             result = project.send("echo", 1)
-        with project.app.connection() as connection, self.assertLogs("trine.celery") as logs:
+        with project.app.connection() as connection:
+            self.assertIsNone(connection.default_channel.basic_get("celery"))
+            (dead,) = until(lambda: project.queue.peek("Dead"))
+            self.assertRegex(dead.reason, f"may have run before.*trine queue redrive.*{result.id}")
+            project.queue.redrive()
             self.assertTrue(connection.default_channel.basic_get("celery").delivery_info["redelivered"])
-        self.assertRegex(logs.output[0], f"{result.id}.*may have run before")
+
+    def test_a_doubtful_task_runs_after_its_return_from_a_dead_letter_queue(self) -> None:
+        project = self.forgetful()
+        letters = project.t.queue(f"{project.prefix}letters")
+        letters.declare()
+        command, variables = [os.environ["TRINE"], "queue"], {"TRINE_ENDPOINTS": ADDRESSES}
+        subprocess.check_output([*command, "set", project.queue.name, "--dead-to", letters.name], env=variables)
+        with patch("trine.celery.sender.KEEP_S", 0.001), self.cut_off_until_done(project):
+            project.send("echo", 1)
+        with project.app.connection() as connection:
+            self.assertIsNone(connection.default_channel.basic_get("celery"))
+            until(letters.size)
+            subprocess.check_output([*command, "move", letters.name, "--to", project.queue.name], env=variables)
+            until(project.queue.peek)
+            self.assertIsNotNone(connection.default_channel.basic_get("celery"))
+
+    def assert_unmarked(self, project: Project) -> None:
+        (job,) = project.queue.get_many(2)
+        self.assertIn(b'"second":false', job.body)
+        project.queue.ack_many([job])
+
+    def test_a_long_outage_with_nothing_in_flight_leaves_no_doubt(self) -> None:
+        project, publish, errors = self.forgetful(), Broker.publish, [Unreachable("down")] * 2
+
+        async def after_outage(*args: Any) -> None:
+            if errors:
+                raise errors.pop()
+            await publish(*args)
+
+        with patch("trine.celery.sender.KEEP_S", 0.001), patch.object(Broker, "publish", after_outage):
+            project.send("echo", 1)
+        self.assert_unmarked(project)
+
+    def test_a_long_wait_for_room_leaves_no_doubt_but_a_lost_delivery_does(self) -> None:
+        project = self.forgetful()
+        project.queue.drain()
+        project.send("echo", 1)
+        with patch("trine.celery.send_ids.KEEP_SHARED_S", 0.001):
+            self.repeat_next(project)
+            project.queue.resume()
+            postponed, job = self.take_postponed(project)
+            postponed._repeat_job(job)
+            self.assert_unmarked(project)
+            project.t.call(Nack(job.queue, Receipt(job.id, job.token), 100))
+            self.repeat_next(project)
+        self.assertIn('"second":true', project.queue.peek()[0].text)
+
+    def test_a_task_in_the_cache_is_in_doubt_after_its_sender_dies(self) -> None:
+        project = self.forgetful()
+        with patch("trine.celery.sender.KEEP_S", 0.001), patch.object(Broker, "publish", side_effect=QueueFull("quota of messages")):
+            project.send("echo", 1)
+        postponed = project.app.connection().transport.sender.postponed
+        with patch.object(postponed._store, "delete", side_effect=RuntimeError("dies after the send")):
+            self.assertRaises(RuntimeError, postponed._repeat_keys)
+        self.assert_unmarked(project)
+        with patch("trine.celery.postponed.KEY_TURN_S", 2):
+            until(postponed._repeat_keys)
+        self.assertIn('"second":true', project.queue.peek()[0].text)
+
+    def test_a_task_leaves_a_full_cache(self) -> None:
+        _, project = self.on_own_nodes("messages = 1, cache_bytes = 5000")
+        for number in range(2):
+            project.send("echo", number)
+        with self.assertRaises(TooLarge):
+            for number in range(5000):
+                project.t.cache.set(f"{project.prefix}{{sends}}{number}", b"x", through=True)
+        postponed = project.app.connection().transport.sender.postponed
+        self.assertFalse(postponed._repeat_keys())
+        project.queue.purge()
+        self.assertTrue(postponed._repeat_keys())
+        self.assert_unmarked(project)
+
+    def test_postponed_tasks_that_fill_the_quota_drain_once(self) -> None:
+        _, project = self.on_own_nodes("messages = 1")
+        # A quota applies to each group.
+        ring = Ring(PORTAL.wait(caller_of(parse(project.url)).groups()))
+        shared = ring.group("queue", f"{project.prefix}celery-postponed.sends")
+        name = next(name for name in map(str, range(1000)) if ring.group("queue", project.prefix + name) == shared)
+        project.queue = project.t.queue(project.prefix + name)
+        project.queue.declare()
+        project.queue.drain()
+        with patch("trine.celery.sender.KEEP_S", 0.001):
+            project.send("echo", 1, queue=name)
+        project.queue.resume()
+        self.repeat_next(project)
+        postponed, job = self.take_postponed(project)
+        self.assertTrue(postponed._repeat_job(job))
+        self.assertFalse(postponed._repeat_keys())
+        # Its worker dies before the acknowledgement.
+        project.t.call(Nack(job.queue, Receipt(job.id, job.token), 0))
+        self.repeat_next(project)
+        self.assertTrue(postponed._repeat_keys())
+        self.assert_unmarked(project)
+        self.assertFalse(postponed._repeat_keys())
 
     def test_a_callback_is_stored_once_although_its_sender_dies(self) -> None:
         project = self.forgetful(partitions=2)
@@ -494,6 +594,7 @@ class SendsOfWorkers(OwnProject):
             """Stores the task and then its postponed copy, but refuses what would be the repeats after lost answers."""
             attempts.append(sent := await send(*args))
             if len(attempts) <= 2:
+                args[-1].note_unknown(time.time())
                 raise QueueFull("node1 is short of space")
             return sent
 

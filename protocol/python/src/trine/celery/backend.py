@@ -58,7 +58,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         self._unwritten: dict[str, list[Write]] = {}
         """For each chord, the postponed changes that this thread's next change must not overtake."""
         # A callback needs the routes of its application. Those that share a prefix differ in their default queue.
-        self.postponed = Postponed(self._url, f"results.{app.conf.task_default_queue}", lambda write, _: self._apply(write))
+        self.postponed = Postponed(self._url, f"results.{app.conf.task_default_queue}", lambda write, *_: self._apply(write))
 
     def __reduce__(self) -> Any:
         return super().__reduce__((), {"url": self.url, "expires": self.expires})

@@ -30,6 +30,7 @@ from ..jobs.sending import submission
 from ..jobs.state import One
 from ..listener import ROUTING_KEY_HEADER
 from ..topics import Topic
+from .doubt import Doubt
 from .envelope import Envelope
 from .process import LOG, WORKER, caller_of, lacks_room
 from .send_ids import SendId
@@ -48,10 +49,11 @@ class Send(NamedTuple):
     message: Envelope
     body: bytes
     id: SendId
+    doubt: Doubt
 
     def job(self, queue: str, options: JobOptions) -> wire.Submit:
-        """For the next attempt. If that is too late to be sure, a second run with a warning is better than a lost task."""
-        body = replace(self.message, may_be_second=True).encode() if self.id.may_be_forgotten else self.body
+        """For the next attempt. If that is too late to be sure, the copy is marked, and its receiver makes it a dead message."""
+        body = replace(self.message, may_be_second=True).encode() if self.doubt.outlasts(self.id.keep_s) else self.body
         return submission(queue, body, None, {**options, "dedup_id": self.id.text})
 
 
@@ -123,11 +125,11 @@ class Broker:
     def try_publish(self, send: Send) -> bool:
         """Runs in the caller's thread. Returns False if the message has to go through `publish`."""
         message = send.message
-        if message.exchange or message.headers.get("eta") or not message.task or send.id.may_be_forgotten:
+        if message.exchange or message.headers.get("eta") or not message.task or send.doubt or time.time() > send.doubt.valid_until:
             return False
         options = wire.EnqueueOptions(self._priority(message), dedup_id=send.id.text)
         enqueue = wire.Enqueue(self.url.prefix + message.routing_key, send.body, None, options)
-        return shortcut_of(self.url).attempt(send.id.request(wire.Submit(enqueue)) if send.id.keep_s else enqueue)
+        return shortcut_of(self.url).attempt(send.id.request(wire.Submit(enqueue)) if send.id.keep_s else enqueue, send.doubt)
 
     async def targets(self, message: Envelope) -> list[str]:
         """The queues and the topic to which its exchange routes a message."""
@@ -154,7 +156,7 @@ class Broker:
             await self._send(target, send)
         elif message.task:
             headers = [wire.Header(ROUTING_KEY_HEADER, message.routing_key)] if message.routing_key else []
-            await send.id.send(self._partitions_of(target), send.job(self.url.prefix + target, {})._replace(headers=headers))
+            await send.id.send(self._partitions_of(target), send.job(self.url.prefix + target, {})._replace(headers=headers), send.doubt)
         else:
             with suppress(NoSuchQueue):
                 await self.topic(message.exchange).publish(send.body, routing_key=message.routing_key, dedup_id=send.id.text, ttl=TRANSIENT_S)
@@ -181,7 +183,7 @@ class Broker:
             if (wait_s := eta.timestamp() - time.time()) > 0:
                 options["at"] = eta
                 await self._note_eta(queue, message.headers.get("id"), options["unique"], wait_s)
-        await send.id.send(self._partitions_of(queue), send.job(self.url.prefix + queue, options))
+        await send.id.send(self._partitions_of(queue), send.job(self.url.prefix + queue, options), send.doubt)
 
     async def _note_eta(self, queue: str, task_id: object, unique: str, wait_s: float) -> None:
         try:
@@ -216,7 +218,7 @@ class Broker:
                     # A replacement needs no room in its queue, and so pushes out no other task.
                     await queue.send(notice.encode(), priority=self._priority(notice), unique=send_id, replace=True)
                 except (QueueFull, QueueDraining):
-                    await postpone(name, Send(notice, notice.encode(), SendId(f"revoked-{send_id}")))
+                    await postpone(name, Send(notice, notice.encode(), SendId(f"revoked-{send_id}"), Doubt()))
                     await queue.cancel(send_id)
 
     async def _waiting(self, queue: str, unique: str) -> wire.PeekedMessage | None:

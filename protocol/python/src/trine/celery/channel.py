@@ -19,6 +19,7 @@ from kombu.transport import base
 
 from ..errors import InvalidArgument
 from .broker import Binding, Send, is_for_replies, reply_queue
+from .doubt import Doubt
 from .envelope import Envelope
 from .events import EventSender
 from .intake import Consumer, Intake
@@ -153,7 +154,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             return
         # kombu repeats a control command without limit, so its caller would hang.
         with self.connection.kombu_errors(may_retry=not message.is_control):
-            self.connection.sender.send(Send(message, body, send_id))
+            self.connection.sender.send(Send(message, body, send_id, Doubt(send_id.since) if send_id.keep_s else Doubt()))
 
     # Receiving.
 
@@ -197,9 +198,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         try:
             envelope = Envelope.decode(body)
         except ValueError as error:
-            LOG.error("a message is rejected: %s", error)
-            if held:
-                self._open_intake().settle(held, "reject", str(error))
+            self._refuse(held, str(error))
+            return None
+        if envelope.may_be_second and not (held and held.is_redriven):
+            remedy = f"run `trine queue redrive {held.queue} --id {held.id}`" if held else "send it again"
+            self._refuse(held, f"this task may have run before. If it has not, {remedy}. Its id is {envelope.headers.get('id')}")
             return None
         if held:
             self._unacked[tag] = (held, envelope.task)
@@ -209,12 +212,15 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             from celery.worker import state  # type: ignore[import-untyped]
 
             state.revoked.add(envelope.headers.get("id"))
-        if envelope.may_be_second:
-            LOG.warning("task %s[%s] may have run before: its send was repeated too late to tell", envelope.task, envelope.headers.get("id"))
         is_redelivered = envelope.may_be_second or bool(held and held.is_redelivered)
         route = {"exchange": envelope.exchange, "routing_key": envelope.routing_key, "redelivered": is_redelivered}
         content = (envelope.content_type, envelope.content_encoding)
         return Message(envelope.payload, tag, *content, route, envelope.properties, envelope.headers, channel=self)
+
+    def _refuse(self, held: Held | None, reason: str) -> None:
+        LOG.error("a message is rejected: %s", reason)
+        if held:
+            self._open_intake().settle(held, "reject", reason)
 
     def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
         tags = [tag for tag in self._unacked if tag <= delivery_tag] if multiple else [delivery_tag]

@@ -29,6 +29,16 @@ class Held(Lease):
     is_redelivered: bool
     outcome: Outcome | None = None
     reason: str = ""
+    is_redriven: bool = False
+
+
+def _is_redriven(job: Job) -> bool:
+    """Also true if it was moved back from a dead-letter queue."""
+    terms = job.claim.delivery.terms
+    if terms and terms.forgiven:
+        return True
+    earlier = (line for name, value in job.attributes.headers if name == "trine:earlier" for line in value.splitlines())
+    return any(line.partition("@")[2].partition("#")[0] == job.queue.partition("#")[0] for line in earlier)
 
 
 class Leases:
@@ -48,6 +58,7 @@ class Leases:
                 held.token, held.renewed, held.is_lost = job.token, job.claim.taken, False
             else:
                 held = Held(job.queue, job.id, job.token, job.claim.visibility_ms, job.claim.taken, False, job.body, job.attempt > 1)
+                held.is_redriven = _is_redriven(job)
                 self.held[held.key] = held
                 if held.key in self._acked_too_late:
                     held.outcome = "ack"

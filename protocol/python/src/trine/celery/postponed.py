@@ -8,6 +8,9 @@ The writes for one target share a few ordering keys. So a full target costs few 
 
 A message begins with a line of JSON, and the write follows. A write that is too large for that is stored first, as several messages of a
 queue that nobody consumes, and the line lists those parts.
+
+A worker has to know whether another may have made a write already. For a message, its history tells. A key gets the longest time to live
+before an attempt, and loses it after a certain refusal. That is a stopwatch which needs no room.
 """
 
 from __future__ import annotations
@@ -25,14 +28,16 @@ from typing import Any, ClassVar
 from kombu.utils import json
 
 from .. import wire
-from ..errors import NoSuchQueue, QueueFull, Refused, TooLarge, TrineError
+from ..clock import lease_time
+from ..errors import ConditionFailed, NoSuchQueue, QueueFull, Refused, TooLarge, TrineError
 from ..jobs import Job, Queue
 from ..jobs.partitions import Partitions
 from ..jobs.reasons import cut
 from ..jobs.sending import submission
 from ..placement import Ring
+from .doubt import NEVER, Doubt, Outdated
 from .process import LOG, RETRY_S, WORKER, caller_of, is_at_reserve, lacks_room, run, run_unless_full, through_outage
-from .send_ids import KEEP_S, SendId, borrow
+from .send_ids import KEEP_S, KEEP_SHARED_S, SendId, borrow
 from .store import Store
 from .url import Url
 
@@ -49,6 +54,13 @@ WARN_S = 60.0
 PART_BYTES = wire.VALUE_BYTES_MAX - 1024
 # A few larger writes would use up a node's reserve, and then all workers would have to wait.
 WRITE_BYTES_MAX = 16 * 1024 * 1024
+# How long a worker relies on what it has read about a write. It is well below the lifetime of an id.
+TURN_S = 300
+# How long others leave a key to the worker that has started its stopwatch.
+KEY_TURN_S = 20
+# Notes for the next delivery, in the reason with which a message is returned.
+NOT_STORED = "[not stored] "
+MOVING = "[moving to the cache] "
 
 _NEXT_WARNINGS: dict[str, float] = {}
 
@@ -68,11 +80,30 @@ def _is_quota_of_messages(error: Exception) -> bool:
     return isinstance(error, QueueFull) and any(phrase in error.message for phrase in phrases)
 
 
+def _record_of(write: Write, since: float) -> bytes:
+    return str(json.dumps({**write, "since": since})).encode()
+
+
+def _has_note(attempt: wire.Attempt, note: str) -> bool:
+    return note in str(attempt.end)
+
+
+def _stored_since(job: Job, history: Sequence[wire.Attempt], before_job: float) -> float:
+    """The earliest time at which an attempt may have made the write of a job."""
+    since = NEVER
+    for attempt in reversed(history):
+        if _has_note(attempt, NOT_STORED):
+            return since
+        # An outage stops a visibility timeout just as it stops the lifetime of an id.
+        since = (attempt.ended_ms - job.claim.visibility_ms) / 1000
+    return min(since, before_job)
+
+
 class Postponed:
     _repeated: ClassVar[set[tuple[Url, str]]] = set()
     """Those that this process or its parent looks after."""
 
-    def __init__(self, url: Url, name: str, apply: Callable[[Write, Job | None], None]) -> None:
+    def __init__(self, url: Url, name: str, apply: Callable[[Write, Job | None, Doubt], None]) -> None:
         """apply: Makes a write. It has to be safe to repeat, also in two processes at once. It gets the write's job if every attempt
         since `add` is made for that same job.
         """
@@ -85,8 +116,9 @@ class Postponed:
         self._thread: threading.Thread | None = None
         self._has_jobs = False
 
-    def add(self, target: str, write: Write, why: Exception) -> None:
-        record = json.dumps(write).encode()
+    def add(self, target: str, write: Write, why: Exception, since: float = NEVER) -> None:
+        """since: The earliest time at which an attempt may have made the write."""
+        record = _record_of(write, since)
         if len(record) > WRITE_BYTES_MAX:
             sizes = f"{len(record)} bytes are too many to postpone, {WRITE_BYTES_MAX} are allowed"
             raise TooLarge(f"{sizes}: store the data elsewhere, or make room ({why})") from why
@@ -100,35 +132,37 @@ class Postponed:
                 break
             _warn_of_wait(why)
             time.sleep(POLL_S)
-            if not (refusal := self._attempt(record, None)):
+            doubt = Doubt(since)
+            if not (refusal := self._attempt(json.loads(record), None, doubt)):
                 return
-            why = refusal
+            why, since = refusal, doubt.since
+            record = _record_of(write, since)
         if self.claim():
             self.start()
 
-    async def enqueue(self, target: str, record: bytes, send_id: SendId, *, is_only_copy: bool = False) -> None:
+    async def enqueue(self, target: str, record: bytes, send_id: SendId, doubt: Doubt, *, is_only_copy: bool = False) -> None:
         parts: list[Part] = []
         try:
             if len(record) > PART_BYTES:
                 for start, part_id in zip(range(0, len(record), PART_BYTES), send_id.series()):
-                    parts.append(await self._send(self._parts_queue, partial(bytes, record[start : start + PART_BYTES]), part_id))
+                    parts.append(await self._send(self._parts_queue, partial(bytes, record[start : start + PART_BYTES]), part_id, Doubt()))
 
             def body() -> bytes:
-                line = json.dumps({"parts": parts, "only": is_only_copy and not send_id.may_be_forgotten})
+                line = json.dumps({"parts": parts, "only": is_only_copy, "second": doubt.outlasts(send_id.keep_s)})
                 return f"{line}\n".encode() + (b"" if parts else record)
 
             # A large write may be refused for its size, so it must not hold up the others.
             turn = send_id.text if parts else zlib.crc32(send_id.text.encode()) % KEYS_PER_TARGET
-            await self._send(self._queue.name, body, send_id, f"{zlib.crc32(target.encode()):x}-{turn}")
+            await self._send(self._queue.name, body, send_id, doubt, f"{zlib.crc32(target.encode()):x}-{turn}")
         except TrineError as error:
             if lacks_room(error) or isinstance(error, Refused):
                 await through_outage(partial(self._remove, parts))
             raise
 
-    async def _send(self, queue: str, body: Callable[[], bytes], send_id: SendId, key: str = "") -> Part:
+    async def _send(self, queue: str, body: Callable[[], bytes], send_id: SendId, doubt: Doubt, key: str = "") -> Part:
         while True:
             try:
-                sent = await send_id.send(Partitions(self._caller, queue), submission(queue, body(), None, {"key": key, "dedup_id": send_id.text}))
+                sent = await send_id.send(Partitions(self._caller, queue), submission(queue, body(), None, {"key": key, "dedup_id": send_id.text}), doubt)
                 return sent.queue, sent.id
             except QueueFull as error:
                 if not (WORKER.pid and is_at_reserve(error)):
@@ -170,7 +204,7 @@ class Postponed:
 
     def _try_enqueue(self, target: str, record: bytes, *, is_only_copy: bool) -> bool:
         with borrow(KEEP_S) as send_id:
-            return self._try(partial(self.enqueue, target, record, send_id, is_only_copy=is_only_copy))
+            return self._try(partial(self.enqueue, target, record, send_id, Doubt(), is_only_copy=is_only_copy))
 
     def _try(self, store: Callable[[], Awaitable[None]]) -> bool:
         try:
@@ -180,13 +214,13 @@ class Postponed:
             return False
         return True
 
-    def _attempt(self, record: bytes, job: Job | None) -> TrineError | None:
+    def _attempt(self, write: Write, job: Job | None, doubt: Doubt) -> TrineError | None:
         """Returns the refusal if there is still no room."""
         try:
-            self._apply(json.loads(record), job)
+            self._apply(write, job, doubt)
         except TrineError as error:
             # The binding that a message needs may be postponed too.
-            if not (lacks_room(error) or isinstance(error, NoSuchQueue)):
+            if not (lacks_room(error) or isinstance(error, (NoSuchQueue, Outdated))):
                 raise
             _warn("postponed writes still find no room", error)
             return error
@@ -214,9 +248,9 @@ class Postponed:
                 record = run(self._caller, partial(self._read, parts)) if parts else rest
                 if record is None:
                     LOG.warning("the parts of message %d of '%s' are gone: it was done already, or they were purged", job.id, job.queue)
-                elif refusal := self._attempt(record, job if head["only"] else None):
+                elif reason := self._finish_or_move(job, head, json.loads(record)):
                     delay_ms = round((RETRY_S + POLL_S * len(parts)) * 1000)
-                    run(self._caller, partial(self._caller.call, wire.Nack(job.queue, receipt, delay_ms, cut(str(refusal)))))
+                    run(self._caller, partial(self._caller.call, wire.Nack(job.queue, receipt, delay_ms, cut(reason))))
                     return False
                 run(self._caller, partial(self._remove, parts))
                 return True
@@ -224,6 +258,33 @@ class Postponed:
                 run(self._caller, partial(self._caller.call, wire.Nack(job.queue, receipt, None, cut(repr(error)), reject=True)))
                 LOG.exception("message %d of '%s' is dead", job.id, job.queue)
         return False
+
+    def _finish_or_move(self, job: Job, head: dict[str, Any], write: Write) -> str | None:
+        """Returns the reason if the job has to stay."""
+        since = 0 if head["second"] else write.get("since", NEVER)
+        history: Sequence[wire.Attempt] = ()
+        if job.attempt > 1:
+            peeked = run(self._caller, partial(self._caller.call, wire.Peek(job.queue, "InFlight", job.id - 1, 1))).messages
+            if not peeked or peeked[0].id != job.id:
+                return "its delivery has ended"
+            history = peeked[0].history
+            if len(history) < job.attempt - 1:
+                since = min(since, time.time() - peeked[0].age_ms / 1000)
+        doubt = Doubt(_stored_since(job, history, since), time.time() + TURN_S - (lease_time() - job.claim.taken))
+        # The job and its key exist together for a moment. So one delivery announces the move, and all later ones use the key's id.
+        is_moving = any(_has_note(attempt, MOVING) for attempt in history)
+        key = f"{self._key_prefix}{job.attributes.key.partition('-')[0]:0>8}:0{job.id:016x}"
+        if is_moving and run(self._caller, partial(self._store.cache.get, key)):
+            return None
+        refusal = self._attempt(write, job if head["only"] and not is_moving else None, doubt)
+        if not refusal:
+            return None
+        # The job itself may hold the room that its write needs.
+        if _is_quota_of_messages(refusal):
+            if is_moving and self._try(partial(self._store.put, key, _record_of(write, doubt.since), 0)):
+                return None
+            is_moving = is_moving or not doubt or doubt.outlasts(KEEP_SHARED_S) or not write.get("untried")
+        return f"{'' if doubt else NOT_STORED}{MOVING if is_moving else ''}{refusal}"
 
     def _repeat_keys(self) -> bool:
         """Repeats the oldest writes of each target in the cache. Returns whether any has left."""
@@ -242,13 +303,36 @@ class Postponed:
         group = Ring(await self._caller.groups()).group("key", self._key_prefix)
         return (await self._caller.call(wire.ListKeys(group, self._key_prefix, after))).keys
 
+    def _set_ttl(self, key: str, ttl_ms: int, version: wire.Version) -> wire.Version | None:
+        """Returns the new version, or None if another worker has changed the key or there is no room."""
+        try:
+            return run_unless_full(self._caller, partial(self._caller.call, wire.SetTtl(key, ttl_ms, version))).version
+        except TrineError as error:
+            if not (isinstance(error, ConditionFailed) or lacks_room(error)):
+                raise
+            return None
+
     def _repeat_key(self, key: str) -> bool:
-        if record := run(self._caller, partial(self._store.get, key)):  # Otherwise another worker was quicker.
+        began = time.time()
+        found = run(self._caller, partial(self._caller.call, wire.GetTtl(key)))
+        if found.version is None:  # Another worker was quicker.
+            return True
+        started = began - (wire.TTL_MS_MAX - found.ttl_ms) / 1000 if found.ttl_ms else NEVER
+        if found.ttl_ms and began < started + KEY_TURN_S:
+            return False
+        version = self._set_ttl(key, found.ttl_ms or wire.TTL_MS_MAX, found.version)
+        if version is None:
+            return False
+        if record := run(self._caller, partial(self._store.get, key)):
+            write = json.loads(record)
+            doubt = Doubt(min(started, write.get("since", NEVER)), began + KEY_TURN_S)
             try:
-                if self._attempt(record, None):
+                if self._attempt(write, None, doubt):
+                    if doubt.since >= write.get("since", NEVER):
+                        self._set_ttl(key, 0, version)
                     return False
             except Exception:  # noqa: BLE001 - it fails again in the queue, and becomes a dead message
-                if not self._try_enqueue("failed", record, is_only_copy=False):
+                if not self._try_enqueue("failed", _record_of(write, doubt.since), is_only_copy=False):
                     return False
         run(self._caller, partial(self._store.delete, key))
         return True

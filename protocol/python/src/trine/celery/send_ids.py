@@ -20,14 +20,13 @@ from ..errors import InvalidArgument
 from ..jobs import Job
 from ..jobs.partitions import Partitions, Sent
 from ..jobs.sending import partition_key, submitted_to
+from .doubt import Doubt
 from .process import WORKER
 
 # How long the cluster remembers an id, not counting outages. A stream's last id stays that long, and a pool may fork for every task.
 KEEP_S = 3600
 # Another process repeats a send after a visibility timeout.
 KEEP_SHARED_S = wire.VISIBILITY_MS_MAX // 1000 + KEEP_S
-# The part of those times that a sender relies on, since clocks differ and a request takes time.
-CERTAIN_SHARE = 0.9
 # All ids of a series are remembered at once, so those after this many are kept only for `KEEP_S`.
 SERIES_SHARED_MAX = 16
 
@@ -46,14 +45,10 @@ class SendId(NamedTuple):
         return cls(secrets.token_hex(12), keep_s, time.time())
 
     @classmethod
-    def of_job(cls, job: Job, since: float) -> SendId:
+    def of_job(cls, job: Job) -> SendId:
         """The jobs of an ordering key are delivered in turn, so they make a stream that any worker can continue."""
         stream = hashlib.sha256(f"{job.queue} {job.attributes.key}".encode()).hexdigest()[:16]
-        return cls(_text(stream, job.id), KEEP_SHARED_S, since)
-
-    @property
-    def may_be_forgotten(self) -> bool:
-        return bool(self.keep_s) and time.time() > self.since + self.keep_s * CERTAIN_SHARE
+        return cls(_text(stream, job.id), KEEP_SHARED_S)
 
     def series(self, first: int = 0) -> Iterator[SendId]:
         """Ids for several messages that share this one's place in its stream."""
@@ -65,12 +60,13 @@ class SendId(NamedTuple):
         """A worker has to pass on the outcomes of its tasks in order to drain its queue, so it may use the nodes' reserve."""
         return wire.SendJob(job, dedup_ms=round(self.keep_s * 1000), uses_reserve=bool(WORKER.pid and self.keep_s))
 
-    async def send(self, partitions: Partitions, job: wire.Submit) -> Sent:
+    async def send(self, partitions: Partitions, job: wire.Submit, doubt: Doubt) -> Sent:
         """Sends a job that has this id."""
 
         async def attempt(count: int) -> Sent:
             enqueue = job.enqueue._replace(queue=partitions.address(partition_key(job), count))
-            answer = await partitions.caller.call(self.request(job._replace(enqueue=enqueue)))
+            with doubt.attempt(self.keep_s):
+                answer = await partitions.caller.call(self.request(job._replace(enqueue=enqueue)))
             return submitted_to(enqueue.queue, answer.job)
 
         return await partitions.follow(attempt)

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 
 from kombu import serialization
 from kombu.utils import json
 
 from .. import wire
-from ..clock import lease_time
 from ..errors import InvalidArgument, NoSuchQueue, QueueDraining, QueueFull, TrineError
 from ..jobs import Job
 from ..jobs.sending import together
 from .broker import Binding, Broker, Send, is_for_replies
+from .doubt import Doubt
 from .envelope import Envelope
 from .postponed import Postponed, Write
-from .process import LOG, SHORT_DEADLINE_S, WORKER, is_at_reserve, lacks_room, run_unless_full
+from .process import LOG, WORKER, lacks_room, run_unless_full
 from .send_ids import KEEP_S, SendId, borrow, is_overtaken, leave_open
 
 
@@ -31,7 +32,7 @@ class Sender:
     def bind(self, exchange: str, binding: Binding) -> None:
         write = {"exchange": exchange, "binding": list(binding)}
         try:
-            self._apply(write, None)
+            self._apply(write, None, Doubt())
         except TrineError as error:
             if not (WORKER.pid and lacks_room(error)):
                 raise
@@ -56,15 +57,13 @@ class Sender:
             self._postpone(None, send, error, is_untried=owns_id)
             return
         for target in targets:
-            began = time.monotonic()
+            copy = send._replace(doubt=replace(send.doubt))
             try:
-                self._send(target, send)
+                self._send(target, copy)
             except (QueueFull, QueueDraining) as error:
                 if not WORKER.pid:
                     raise
-                # A queue refuses no duplicate, but a node at its reserve does. And an attempt that has timed out may still arrive.
-                is_certain = not is_at_reserve(error) and time.monotonic() < began + SHORT_DEADLINE_S
-                self._postpone(target, send, error, is_untried=owns_id and is_certain)
+                self._postpone(target, copy, error, is_untried=owns_id and not copy.doubt)
 
     def _postpone(self, target: str | None, send: Send, why: TrineError, *, is_untried: bool) -> None:
         """is_untried: No attempt has stored the message or will store it, so it does not need to keep its id."""
@@ -76,7 +75,7 @@ class Sender:
             send = send._replace(id=SendId.random(KEEP_S))
         else:
             leave_open(send.id)
-        self.postponed.add(target or message.exchange, _write_of(target, send, is_untried=is_untried), why)
+        self.postponed.add(target or message.exchange, _write_of(target, send, is_untried=is_untried), why, send.doubt.since)
 
     def _targets(self, message: Envelope) -> list[str]:
         return self._run(partial(self._broker.targets, message)) if message.exchange else [message.routing_key]
@@ -97,23 +96,27 @@ class Sender:
     async def _revoke(self, task_ids: Sequence[str]) -> None:
         async def postpone(queue: str, notice: Send) -> None:
             with borrow(KEEP_S) as send_id:
-                await self.postponed.enqueue(queue, json.dumps(_write_of(queue, notice, is_untried=False)).encode(), send_id)
+                await self.postponed.enqueue(queue, json.dumps(_write_of(queue, notice, is_untried=False)).encode(), send_id, Doubt())
 
         await together([partial(self._broker.revoke, task_id, postpone) for task_id in task_ids])
 
-    def _apply(self, write: Write, job: Job | None) -> None:
+    def _apply(self, write: Write, job: Job | None, doubt: Doubt) -> None:
         if "binding" in write:
             self._run(partial(self._broker.set_binding, write["exchange"], Binding(*write["binding"]), is_bound=True))
             return
-        send = Send(Envelope.decode(write["body"]), write["body"], SendId(*write["id"]))
+        send = Send(Envelope.decode(write["body"]), write["body"], SendId(*write["id"]), doubt)
         for target in [write["target"]] if write["target"] else self._targets(send.message):
-            if job and write["untried"]:
-                since = send.id.since if job.attempt > 1 else time.time() - (lease_time() - job.claim.taken)
-                if self._send(target, send._replace(id=SendId.of_job(job, since))):
-                    continue
-                # Later jobs have overtaken this one. Either another worker has finished it, and this raises, or it was dead for a while.
-                self._run(partial(self._broker.caller.call, wire.Extend(job.queue, wire.Receipt(job.id, job.token), job.claim.visibility_ms)))
-            self._send(target, send)
+            began = min(doubt.since, time.time())
+            self._repeat(target, send, job if write["untried"] else None)
+            doubt.note_unknown(began)  # If the next target refuses, this one gets the message again.
+
+    def _repeat(self, target: str, send: Send, job: Job | None) -> None:
+        if job:
+            if self._send(target, send._replace(id=SendId.of_job(job))):
+                return
+            # Later jobs have overtaken this one. Either another worker has finished it, and this raises, or it was dead for a while.
+            self._run(partial(self._broker.caller.call, wire.Extend(job.queue, wire.Receipt(job.id, job.token), job.claim.visibility_ms)))
+        self._send(target, send)
 
 
 def _write_of(target: str | None, send: Send, *, is_untried: bool) -> Write:

@@ -6,14 +6,18 @@ retries or sessions. So it takes only requests that are safe to repeat, and afte
 
 from __future__ import annotations
 
+import time
 from typing import Any, NamedTuple
 
 from .. import wire
+from ..call import may_be_done
 from ..client import PerLoop
 from ..connection import Failure, Request
 from ..direct import way_of
+from ..errors import Unknown
 from ..portal import can_block
 from ..sockets import Unavailable
+from .doubt import Doubt
 from .process import caller_of
 from .url import Url
 
@@ -24,13 +28,18 @@ HEADER = wire.RequestHeader(1_500)
 class Shortcut(NamedTuple):
     caller: PerLoop
 
-    def attempt(self, request: Request[Any]) -> bool:
+    def attempt(self, request: Request[Any], doubt: Doubt | None = None) -> bool:
         """Returns True if the request has succeeded. Otherwise it may or may not have been executed."""
         if not can_block():
             return False
+        began = time.time()
         try:
             way_of(self.caller.of_portal(), request).request(HEADER, request)
-        except (Unavailable, Failure):
+        except Unavailable:
+            return False
+        except Failure as failure:
+            if doubt is not None and (may_be_done(failure) or isinstance(failure.error, Unknown)):
+                doubt.note_unknown(began)
             return False
         return True
 
