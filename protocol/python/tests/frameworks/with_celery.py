@@ -26,7 +26,7 @@ from trine.celery.chords import Chord
 from trine.celery.leases import Leases
 from trine.celery.postponed import Postponed
 from trine.celery.process import WORKER, caller_of
-from trine.celery.send_ids import SendId
+from trine.celery.send_ids import KEEP_SHARED_S, SendId
 from trine.celery.shortcut import shortcut_of
 from trine.celery.url import parse
 from trine.errors import Forbidden, NoSuchQueue, OutcomeUnknown, QueueFull, TooLarge, Unauthenticated, Unreachable
@@ -488,21 +488,55 @@ class SendsOfWorkers(OwnProject):
             until(postponed._repeat_keys)
         self.assertIn('"second":true', project.queue.peek()[0].text)
 
+    def after(self, seconds: float) -> Any:
+        return patch("trine.celery.doubt.time", SimpleNamespace(time=lambda: time.time() + seconds))
+
+    def test_a_postponed_callback_stays_in_doubt_because_another_process_may_send_it(self) -> None:
+        project = self.forgetful()
+        project.queue.drain()
+        self.end_chord(project, "group")
+        with patch("trine.celery.postponed.ARRIVAL_S_MAX", -1):
+            self.repeat_next(project)
+        project.queue.resume()
+        with self.after(KEEP_SHARED_S), patch("trine.celery.postponed.TURN_S", 2 * KEEP_SHARED_S):
+            self.repeat_next(project)
+        self.assertIn('"second":true', project.queue.peek()[0].text)
+
+    def test_a_refusal_ends_the_doubt_only_when_no_request_can_still_arrive(self) -> None:
+        for refused_after_s, mark in ((3600, '"second":false'), (0, '"second":true')):
+            project = self.forgetful()
+            project.queue.drain()
+            project.send("echo", 1)
+            _, lost = self.take_postponed(project)
+            project.t.call(Nack(lost.queue, Receipt(lost.id, lost.token), 0))
+            self.repeat_next(project)
+            with patch("trine.celery.postponed.TURN_S", 2 * KEEP_SHARED_S):
+                # The deadline from the first refusal has to count, not a new one.
+                with self.after(refused_after_s), patch("trine.celery.postponed.ARRIVAL_S_MAX", KEEP_SHARED_S):
+                    self.repeat_next(project)
+                project.queue.resume()
+                with self.after(KEEP_SHARED_S):
+                    self.repeat_next(project)
+            self.assertIn(mark, project.queue.peek()[0].text)
+
+    def fill_cache(self, project: Project) -> None:
+        with self.assertRaises(TooLarge):
+            for number in range(5000):
+                project.t.cache.set(f"{project.prefix}{{sends}}{number}", b"x", through=True)
+
     def test_a_task_leaves_a_full_cache(self) -> None:
         _, project = self.on_own_nodes("messages = 1, cache_bytes = 5000")
         for number in range(2):
             project.send("echo", number)
-        with self.assertRaises(TooLarge):
-            for number in range(5000):
-                project.t.cache.set(f"{project.prefix}{{sends}}{number}", b"x", through=True)
+        self.fill_cache(project)
         postponed = project.app.connection().transport.sender.postponed
         self.assertFalse(postponed._repeat_keys())
         project.queue.purge()
         self.assertTrue(postponed._repeat_keys())
         self.assert_unmarked(project)
 
-    def test_postponed_tasks_that_fill_the_quota_drain_once(self) -> None:
-        _, project = self.on_own_nodes("messages = 1")
+    def with_postponed_task(self, shares: str) -> Project:
+        _, project = self.on_own_nodes(shares)
         # A quota applies to each group.
         ring = Ring(PORTAL.wait(caller_of(parse(project.url)).groups()))
         shared = ring.group("queue", f"{project.prefix}celery-postponed.sends")
@@ -513,6 +547,27 @@ class SendsOfWorkers(OwnProject):
         with patch("trine.celery.sender.KEEP_S", 0.001):
             project.send("echo", 1, queue=name)
         project.queue.resume()
+        return project
+
+    def test_a_full_quota_with_a_full_cache_is_reported_and_ends_when_either_has_room(self) -> None:
+        for freed in ("quota", "cache"):
+            project = self.with_postponed_task("messages = 2, cache_bytes = 5000")
+            project.queue.send("other")
+            self.fill_cache(project)
+            self.repeat_next(project)
+            with self.assertLogs("trine.celery", "ERROR") as logs:
+                self.repeat_next(project)
+            self.assertRegex(logs.output[0], "Raise.*quota of messages.*quota of cache")
+            if freed == "quota":
+                project.queue.purge()
+            else:
+                project.t.cache.delete_prefix(f"{project.prefix}{{sends}}")
+            self.repeat_next(project)
+            project.app.connection().transport.sender.postponed._repeat_keys()
+            self.assertEqual(sum('"second":false' in message.text for message in project.queue.peek()), 1)
+
+    def test_postponed_tasks_that_fill_the_quota_drain_once(self) -> None:
+        project = self.with_postponed_task("messages = 1")
         self.repeat_next(project)
         postponed, job = self.take_postponed(project)
         self.assertTrue(postponed._repeat_job(job))

@@ -28,6 +28,8 @@ class Doubt:
     """When `earlier` has to be looked up again."""
     own: float = NEVER
     """When this holder began its first attempt with an unknown outcome."""
+    arrives_until: float = NEVER
+    """Until when a request of a previous holder may still arrive. Only a later refusal shows that none has stored the message."""
 
     @property
     def since(self) -> float:
@@ -53,7 +55,7 @@ class Doubt:
             self.note_unknown(began)
             raise
         except (QueueFull, QueueDraining) as error:
-            # A queue refuses no duplicate, but a node at its reserve does. And an attempt that has just timed out may still arrive.
-            if not is_at_reserve(error) and not self.outlasts(keep_s):
+            # A queue refuses no duplicate, but a node at its reserve does.
+            if began > self.arrives_until and not is_at_reserve(error) and not self.outlasts(keep_s):
                 self.earlier = NEVER
             raise

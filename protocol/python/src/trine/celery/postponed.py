@@ -16,6 +16,8 @@ before an attempt, and loses it after a certain refusal. That is a stopwatch whi
 from __future__ import annotations
 
 import asyncio
+import logging
+import re
 import secrets
 import threading
 import time
@@ -56,19 +58,22 @@ PART_BYTES = wire.VALUE_BYTES_MAX - 1024
 WRITE_BYTES_MAX = 16 * 1024 * 1024
 # How long a worker relies on what it has read about a write. It is well below the lifetime of an id.
 TURN_S = 300
+# How long after a delivery its request may still arrive: the rest of its turn, and as long again on the way.
+ARRIVAL_S_MAX = 2 * TURN_S
 # How long others leave a key to the worker that has started its stopwatch.
 KEY_TURN_S = 20
 # Notes for the next delivery, in the reason with which a message is returned.
 NOT_STORED = "[not stored] "
 MOVING = "[moving to the cache] "
+IN_DOUBT = re.compile(r"\[in doubt from (\d+) to (\d+)\] ")
 
 _NEXT_WARNINGS: dict[str, float] = {}
 
 
-def _warn(what: str, why: Exception) -> None:
+def _warn(what: str, why: Exception | str, level: int = logging.WARNING) -> None:
     if time.monotonic() >= _NEXT_WARNINGS.get(what, 0):
         _NEXT_WARNINGS[what] = time.monotonic() + WARN_S
-        LOG.warning("%s: %s", what, why)
+        LOG.log(level, "%s: %s", what, why)
 
 
 _warn_of_wait = partial(_warn, "a write cannot be postponed, so its task is waiting for room")
@@ -94,9 +99,24 @@ def _stored_since(job: Job, history: Sequence[wire.Attempt], before_job: float) 
     for attempt in reversed(history):
         if _has_note(attempt, NOT_STORED):
             return since
+        if noted := IN_DOUBT.search(str(attempt.end)):
+            return min(since, float(noted[1]))
         # An outage stops a visibility timeout just as it stops the lifetime of an id.
         since = (attempt.ended_ms - job.claim.visibility_ms) / 1000
     return min(since, before_job)
+
+
+def _arrives_until(history: Sequence[wire.Attempt]) -> float:
+    noted = IN_DOUBT.search(str(history[-1].end)) if history else None
+    return float(noted[2]) if noted else time.time() + ARRIVAL_S_MAX
+
+
+def _note_of(doubt: Doubt) -> str:
+    if not doubt:
+        return NOT_STORED
+    if doubt.arrives_until == NEVER or doubt.own != NEVER:
+        return ""
+    return f"[in doubt from {int(doubt.since)} to {int(doubt.arrives_until)}] "
 
 
 class Postponed:
@@ -271,6 +291,9 @@ class Postponed:
             if len(history) < job.attempt - 1:
                 since = min(since, time.time() - peeked[0].age_ms / 1000)
         doubt = Doubt(_stored_since(job, history, since), time.time() + TURN_S - (lease_time() - job.claim.taken))
+        # Any other send may share its id with another process, which can store it after any number of refusals.
+        if write.get("untried"):
+            doubt.arrives_until = _arrives_until(history)
         # The job and its key exist together for a moment. So one delivery announces the move, and all later ones use the key's id.
         is_moving = any(_has_note(attempt, MOVING) for attempt in history)
         key = f"{self._key_prefix}{job.attributes.key.partition('-')[0]:0>8}:0{job.id:016x}"
@@ -281,10 +304,22 @@ class Postponed:
             return None
         # The job itself may hold the room that its write needs.
         if _is_quota_of_messages(refusal):
-            if is_moving and self._try(partial(self._store.put, key, _record_of(write, doubt.since), 0)):
+            if is_moving and self._move_to_cache(key, _record_of(write, doubt.since), refusal):
                 return None
             is_moving = is_moving or not doubt or doubt.outlasts(KEEP_SHARED_S) or not write.get("untried")
-        return f"{'' if doubt else NOT_STORED}{MOVING if is_moving else ''}{refusal}"
+        return f"{MOVING if is_moving else ''}{_note_of(doubt)}{refusal}"
+
+    def _move_to_cache(self, key: str, record: bytes, refusal: TrineError) -> bool:
+        try:
+            run_unless_full(self._caller, partial(self._store.put, key, record, 0))
+        except TrineError as error:
+            what = (
+                f"the tasks in '{self._queue.name}' cannot leave, because there is room neither for a message nor in the cache. "
+                "Raise either limit, or delete other messages or keys. The tasks are kept, and will then go on by themselves"
+            )
+            _warn(what, f"the queue reports '{refusal}', and the cache reports '{error}'", logging.ERROR)
+            return False
+        return True
 
     def _repeat_keys(self) -> bool:
         """Repeats the oldest writes of each target in the cache. Returns whether any has left."""
