@@ -72,6 +72,16 @@ fn wait_over_rest(address: SocketAddr, number: usize) -> TcpStream {
     stream
 }
 
+/// A node that is behind for a moment refuses a request. No other answer may come while the lock is held.
+fn is_told_to_retry(connection: &TcpStream) -> bool {
+    connection.set_nonblocking(true).unwrap();
+    let mut buffer = [0; 1024];
+    let Ok(length) = connection.peek(&mut buffer) else { return false };
+    let answer = String::from_utf8_lossy(&buffer[..length]);
+    assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+    true
+}
+
 async fn pull(client: &Client, queue: &str) -> Dequeued {
     client.dequeue_with(Dequeue { queue: queue.into(), wait_ms: 10_000, ..Dequeue::default() }).await.unwrap()
 }
@@ -103,8 +113,16 @@ async fn a_lock_is_for_the_next_client_that_is_alive() {
     );
     // As many again over REST, which hang up after they have asked.
     let over_rest = |number| wait_over_rest(cluster.sandbox.address(LOCK_HTTP, number % NODES + 1), number);
-    let connections: Vec<_> = (0..CLIENTS).map(over_rest).collect();
-    waiters(&client, "gone", 2 * CLIENTS).await;
+    let mut connections: Vec<_> = (0..CLIENTS).map(over_rest).collect();
+    wait::until("all wait", LONG, async || {
+        for (number, connection) in connections.iter_mut().enumerate() {
+            if is_told_to_retry(connection) {
+                *connection = over_rest(number);
+            }
+        }
+        (client.explain_lock("gone").await.ok()?.waiters_total as usize == 2 * CLIENTS).then_some(())
+    })
+    .await;
     waiting.iter_mut().for_each(trine_testkit::process::Process::kill);
     drop(connections);
     held.release().await.unwrap();

@@ -9,7 +9,7 @@ use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::Signal;
 use trine_testkit::ports::QUEUE_HTTP;
 use trine_testkit::process::{Process, command};
-use trine_testkit::sandbox::Sandbox;
+use trine_testkit::sandbox::{CLUSTER_ID, Sandbox};
 use trine_testkit::{http, wait};
 
 use crate::TRINE;
@@ -98,6 +98,7 @@ async fn a_sync_that_hangs_between_the_tasks_stops_no_request_and_no_shutdown() 
     let folder = sandbox.folder();
     let mut alone = command(TRINE);
     alone.args(["serve", "--node", "node1", "--data-dir", "data", "--threads", "1", "--member", &sandbox.member(1)]);
+    alone.args(["--cluster-id", CLUSTER_ID]);
     let mut node = Process::spawn(alone.envs(preload("cluster/disasters/stall.c")), folder, "node1");
     sandbox.ready(&[1]).await;
     let client = sandbox.patient_client(&[1]).await;
