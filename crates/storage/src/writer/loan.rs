@@ -64,7 +64,7 @@ pub(super) struct Round {
     pub(super) bytes: usize,
     pub(super) began_us: u64,
     pub(super) ended_us: u64,
-    /// Writes have stayed behind.
+    /// Writes have stayed behind, or arrived meanwhile.
     pub(super) has_more: bool,
 }
 
@@ -93,7 +93,8 @@ impl Suitability {
         let is_fast = round.ended_us.saturating_sub(round.began_us) <= FAST_ROUND_US;
         let is_small = round.records <= SMALL_ROUND_RECORDS && round.bytes <= SMALL_ROUND_BYTES;
         self.last_round_us = round.ended_us;
-        self.score = if !is_frequent {
+        // A write that arrives during a round shows that the tasks have work to do during a sync.
+        self.score = if !is_frequent || round.has_more {
             0
         } else if is_fast && is_small {
             (self.score + 1).min(SCORE_MAX)
@@ -165,7 +166,7 @@ impl Loans {
         state.on_return = None;
         if let Some(round) = &round {
             state.suitability.note(round);
-            if round.has_more || !state.suitability.allows_loan() {
+            if !state.suitability.allows_loan() {
                 state.log = None;
             }
         }
@@ -282,6 +283,14 @@ mod tests {
         assert!(!lends(3_000, 2_000, 100, false));
         assert!(!lends(3_000, 200, 1 << 20, false));
         assert!(!lends(3_000, 200, 100, true));
+    }
+
+    #[test]
+    fn writes_that_overlap_keep_the_log_with_its_thread() {
+        let loans = Loans::new(Tasks { is_urgent: false, stood_in: mpsc::channel().0 }, || 0);
+        for number in 1..100 {
+            assert!(!loans.is_due_after(&Round { has_more: number % 5 == 0, ..round(number * 1_000, 200, 100) }));
+        }
     }
 
     /// A log whose round lasts until another thread runs the tasks.

@@ -151,10 +151,8 @@ struct Worker<L> {
 impl<L: LogStore + Send + 'static> SharedLog for Worker<L> {
     fn write_next(&self) -> Option<Round> {
         let _on_panic = Fatal { what: "log", fatal: self.fatal.clone() };
-        let (writes, has_more) =
-            self.inbox.take_now(|queue| Some((self.take_round(queue)?, !queue.writes.is_empty())))?;
-        let round = self.attempt(|log| self.write_round(log, &writes?))?;
-        Some(Round { has_more, ..round })
+        let writes = self.inbox.take_now(|queue| self.take_round(queue))?;
+        self.attempt(|log| self.write_round(log, &writes?))
     }
 
     fn report(&self, round: &Round) {
@@ -245,7 +243,8 @@ impl<L: LogStore + Send + 'static> Worker<L> {
         self.stats.log_sync.record(ended_us.saturating_sub(before_us));
         add(&self.stats.log_writes, round.len() as u64);
         add(&self.stats.log_bytes, bytes as u64);
-        Ok(Round { highest, records, bytes, began_us: before_us, ended_us, has_more: false })
+        let has_more = self.inbox.inspect(|queue| !queue.writes.is_empty());
+        Ok(Round { highest, records, bytes, began_us: before_us, ended_us, has_more })
     }
 }
 
