@@ -98,6 +98,13 @@ class WithOneWorker(unittest.TestCase):
         self.assertEqual(self.project.line().delayed, 0)
         self.assertRaises(exceptions.TaskRevokedError, waiting.get, WAIT_S)
 
+    def test_a_task_does_not_overtake_the_command_that_revokes_it(self) -> None:
+        broker = Broker(parse(self.project.url))
+        for number in range(10):
+            self.project.app.control.revoke_by_stamped_headers({"order": [number]})
+            shown = PORTAL.wait(broker.topic("celery.pidbox").show())
+            self.assertEqual({line.backlog for line in shown.subscriptions}, {0})
+
     def test_what_cannot_run_is_dead(self) -> None:
         project = self.project
         project.send("reject")

@@ -13,6 +13,7 @@ Tasks do not go through topics, because a topic's copy has no unique key by whic
 
 from __future__ import annotations
 
+import asyncio
 import json
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -41,6 +42,8 @@ from .url import Url
 TRANSIENT_S = 300
 # How long after its ETA a task can be cancelled in its queue. Celery's workers remember a revocation for the same time.
 OVERDUE_S = 3 * 3600
+# How long the sender of a control command waits for it to reach the workers' queues, and how often it looks.
+HAND_OVER_S, HAND_OVER_POLL_S = 1.0, 0.005
 REDIS_PRIORITY_MAX = 9
 QUEUES_REMEMBERED_MAX = 1000
 
@@ -160,6 +163,19 @@ class Broker:
         else:
             with suppress(NoSuchQueue):
                 await self.topic(message.exchange).publish(send.body, routing_key=message.routing_key, dedup_id=send.id.text, ttl=TRANSIENT_S)
+
+    async def await_hand_over(self, exchange: str) -> None:
+        """Waits a moment until the listeners have what was published. That takes a further commit, in which a task could overtake it."""
+        until = time.monotonic() + HAND_OVER_S
+        due: dict[str, int] = {}
+        # The message is sent all the same, also for a sender that may not look at the topic.
+        with suppress(TrineError):
+            while time.monotonic() < until:
+                behind = [line for line in (await self.topic(exchange).show()).subscriptions if line.backlog and not line.error]
+                due = due or {line.queue: line.delivered + line.backlog for line in behind}
+                if all(line.delivered >= due.get(line.queue, 0) for line in behind):
+                    return
+                await asyncio.sleep(HAND_OVER_POLL_S)
 
     async def publish_events(self, exchange: str, events: Sequence[tuple[str, bytes]]) -> None:
         """Publishes routing keys with their bodies in one commit."""

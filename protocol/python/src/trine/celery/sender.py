@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
+from celery import current_task  # type: ignore[import-untyped]
 from kombu import serialization
 from kombu.utils import json
 
@@ -43,6 +44,9 @@ class Sender:
         message = send.message
         if not WORKER.pid or send.id.keep_s or message.is_control or message.is_result or message.exchange == WORKER.event_exchange:
             self._send_or_postpone(send, owns_id=False)
+            # A task that fails a chord revokes the callbacks, and has to store their failure before a worker stores `REVOKED`.
+            if message.is_control and not is_for_replies(message.exchange) and not current_task:
+                self._run(partial(self._broker.await_hand_over, message.exchange))
             return
         with borrow(KEEP_S) as send_id:
             self._send_or_postpone(send._replace(id=send_id), owns_id=True)
