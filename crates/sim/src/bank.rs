@@ -169,7 +169,7 @@ bank! {
     SnapshotMadeInOneTurn 0 10 large_states "Trine 0.1.0: a large snapshot costs one leader after the other its term";
     SnapshotRestoredInOneTurn 0 10 large_states "Trine 0.1.0: a follower that restores counts as gone";
     ProposedWhileUnderWay 1 10 stalling_disks "Trine 0.1.0: overload that feeds itself";
-    ExpiredSessionReopened 0 10 expiring_sessions "Ongaro, 2014, 6.3: a new session for an unknown client runs its command twice";
+    ExpiredSessionReopened 1 10 expiring_sessions "Ongaro, 2014, 6.3: a new session for an unknown client runs its command twice";
     SoleVoterCampaignsAtOnce 0 10 moving_sole_voters "Trine 0.1.0: a special case for groups of one";
     UndoSentOnce 6 10 overloaded_hang_ups "Trine 0.1.0: a lock stays with a client that gave up";
     GrantLeftToWhoIsGone 0 10 hang_ups "Trine 0.1.0: a lease of an hour for a closed connection";
