@@ -11,6 +11,7 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, patch
@@ -733,7 +734,9 @@ class WithoutRoom(OwnProject):
         expected = self.send_workflows(project)
         large, too_large = project.send("noise", 2 * MIB), project.send("noise", 13 * MIB)
         nodes.kill(*nodes.NAMES)
-        nodes.start(*nodes.NAMES, reserve_mib=2**30)
+        # Workers may use half of the reserve, so this leaves two thirds of it.
+        free_kib = int(Path("/proc/meminfo").read_text().partition("MemAvailable:")[2].split()[0])
+        nodes.start(*nodes.NAMES, reserve_mib=free_kib // 1024 * 3 // 2)
         worker = project.start("--concurrency=1", "--max-tasks-per-child=4", mingles=True)
         self.assertRaises(QueueFull, until, project.app.control.ping)
         project.await_empty()
