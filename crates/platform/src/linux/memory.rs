@@ -67,7 +67,7 @@ impl MemoryLimits {
         machine.into_iter().chain(groups).collect()
     }
 
-    /// The kernel makes the text anew for each read from the start. A file that fails is opened again next time.
+    /// A read at offset 0 returns the current values. If it fails, the next call reopens the file.
     fn read(&self, path: PathBuf) -> Option<String> {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         let file = files.remove(&path).or_else(|| File::open(&path).ok())?;
