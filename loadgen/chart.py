@@ -76,6 +76,9 @@ def panels(comparisons: list[dict[str, Any]]) -> list[Panel]:
     found = []
     for work in dict.fromkeys(pair["work"] for pair in comparisons):
         pairs = [pair for pair in comparisons if pair["work"] == work]
+        if pairs[0].get("ours_failed"):
+            # No peer has a ratio then, so the chart would show Trine alone.
+            raise ValueError(f"too many of Trine's operations failed in {work}: repeat the measurement")
         compared = [pair for pair in pairs if pair.get("ratio", 1) is not None]
         for figure in figures_of(work):
             values = [(OURS, pairs[0].get(figure.ours)), *((pair["peer"], pair.get(figure.theirs)) for pair in compared)]
@@ -103,7 +106,7 @@ def draw_panel(panel: Panel, left: int, top: int) -> list[str]:
 
 
 def draw(comparisons: list[dict[str, Any]]) -> str:
-    """The chart as SVG. Raises ValueError if no row has a figure."""
+    """The chart as SVG. Raises ValueError if no row has a figure, or if Trine has failed in one."""
     if not panels(comparisons):
         raise ValueError("no row has a figure")
     settings: dict[int, list[dict[str, Any]]] = {}

@@ -55,6 +55,10 @@ class Chart(unittest.TestCase):
         pair = {"work": "w", "ours": 300, "peer": "p", "peer_rate": 46, "ratio": None}
         self.assertEqual(chart.panels([pair])[0].bars, [("Trine x3", 300)])
 
+    def test_a_run_in_which_trine_failed_is_refused(self) -> None:
+        pair = {"work": "w", "ours": 300, "peer": "p", "peer_rate": 46, "ratio": None, "ours_failed": True}
+        self.assertRaisesRegex(ValueError, "failed in w", chart.draw, [pair])
+
     def test_other_input_is_refused_in_one_line(self) -> None:
         for text in ["a table", "[]", '{"format": 1}', '[{"work": "w"}]']:
             command = [sys.executable, chart.__file__]

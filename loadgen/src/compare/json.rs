@@ -31,6 +31,8 @@ struct Object<'a> {
     limit_ms: Option<f64>,
     limit_rate: Option<f64>,
     limit_ratio: Option<f64>,
+    /// Too many of Trine's operations failed, so its figures mean nothing.
+    ours_failed: bool,
 }
 
 /// Rounds a figure to a multiple of 1 / `unit`: further digits would differ between two runs anyway.
@@ -66,6 +68,7 @@ pub(super) fn json(comparisons: &[Comparison], sync_delay_ms: u16) -> String {
             limit_ms: rounded(comparison.limit_ms(), 1000.0),
             limit_rate: rounded(comparison.limit_rate(), 10.0),
             limit_ratio: rounded(comparison.limit_ratio(), 1000.0),
+            ours_failed: comparison.ours.has_too_many_failures(),
         })
         .collect();
     serde_json::to_string_pretty(&objects).expect("names and finite numbers have a JSON form")
@@ -87,10 +90,10 @@ mod tests {
         let expected = serde_json::json!([
             {"work": "queue-32", "ours": 300.0, "ours_p50_ms": 2.0, "ours_p99_ms": 8.002, "peer": "etcd x3", "peer_rate": 100.0, "peer_p50_ms": 8.0, "peer_p99_ms": 32.0, "ratio": 3.0,
              "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": 30.0, "peer_client_us": 5.0, "ours_bytes": 200.0, "peer_bytes": 800.0, "ours_busiest_us": 4.0, "peer_busiest_us": 4.0,
-             "sync_delay_ms": 2, "limit_syncs": 3, "limit_round_trips": 6, "limit_ms": 1.6, "limit_rate": 20000.0, "limit_ratio": 66.658},
+             "sync_delay_ms": 2, "limit_syncs": 3, "limit_round_trips": 6, "limit_ms": 1.6, "limit_rate": 20000.0, "limit_ratio": 66.658, "ours_failed": false},
             {"work": "commit-1", "ours": 300.0, "ours_p50_ms": 2.0, "ours_p99_ms": 8.002, "peer": "etcd x3", "peer_rate": null, "peer_p50_ms": null, "peer_p99_ms": null, "ratio": null,
              "ours_server_us": 10.0, "ours_client_us": 5.0, "peer_server_us": null, "peer_client_us": null, "ours_bytes": 200.0, "peer_bytes": null, "ours_busiest_us": 4.0, "peer_busiest_us": null,
-             "sync_delay_ms": 2, "limit_syncs": 1, "limit_round_trips": 2, "limit_ms": 1.6, "limit_rate": null, "limit_ratio": 1.25},
+             "sync_delay_ms": 2, "limit_syncs": 1, "limit_round_trips": 2, "limit_ms": 1.6, "limit_rate": null, "limit_ratio": 1.25, "ours_failed": false},
         ]);
         assert_eq!(parsed, expected);
     }
