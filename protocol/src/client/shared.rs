@@ -345,14 +345,15 @@ impl Shared {
     }
 
     /// Lets a new client's commands go through the node that it is connected to, while it connects to the group's leader.
-    /// One hop between nodes is quicker than a handshake.
-    pub(super) fn avoid_handshake(self: &Arc<Self>, group: u32, may_detour: bool) {
-        if self.takes_offers()
-            && let Some(leader) = self.routes.postpone_leader(group, may_detour)
-        {
-            let shared = self.clone();
-            tokio::spawn(async move { drop(shared.connection(&leader, clock::now() + shared.config.deadline).await) });
+    /// One hop between nodes is quicker than a handshake. Returns whether this command is the first to take that detour.
+    pub(super) fn avoid_handshake(self: &Arc<Self>, group: u32, may_detour: bool) -> bool {
+        if !self.takes_offers() {
+            return false;
         }
+        let Some(leader) = self.routes.postpone_leader(group, may_detour) else { return false };
+        let shared = self.clone();
+        tokio::spawn(async move { drop(shared.connection(&leader, clock::now() + shared.config.deadline).await) });
+        true
     }
 
     /// A session that is kept alive from now on.

@@ -4,8 +4,8 @@ use futures_util::future::try_join_all;
 use trine_protocol::client::{Client, ClientConfig};
 use trine_testkit::clients::{bodies, drain, name_where};
 use trine_testkit::cluster::{Cluster, GROUPS};
-use trine_testkit::http;
 use trine_testkit::ports::QUEUE_HTTP;
+use trine_testkit::{http, wait};
 
 use crate::TRINE;
 
@@ -17,18 +17,25 @@ async fn a_new_client_sends_its_first_command_right_after_the_handshake() {
         let label = format!("command=\"{command}\",outcome=\"ok\"");
         if page.text().contains(&label) { http::metric(page.text(), "trine_requests_total", &label) } else { 0.0 }
     };
+    let connect =
+        async || Client::connect(ClientConfig::new([cluster.sandbox.endpoints(&[1])])).await.expect("a connection");
     // The first node leads only one of the groups.
     for group in 0..GROUPS {
-        let enqueues = requests("Enqueue");
-        let client = Client::connect(ClientConfig::new([cluster.sandbox.endpoints(&[1])])).await.expect("a connection");
-        let queue = name_where("q", |name| client.ring().group_of_queue(name) == group);
-        client.enqueue(&queue, "0").await.expect("a message");
-        assert_eq!((requests("Enqueue") - enqueues, requests("OpenSession")), (1.0, 0.0));
+        // A node makes no offer while it is not ready, as when a new cluster spreads its leaders.
+        wait::until("a first command that the first node gets alone", wait::PATIENCE, async || {
+            let (enqueues, sessions) = (requests("Enqueue"), requests("OpenSession"));
+            let client = connect().await;
+            let queue = name_where("first", |name| client.ring().group_of_queue(name) == group);
+            client.enqueue(&queue, "first").await.expect("a message");
+            (requests("Enqueue") == enqueues + 1.0 && requests("OpenSession") == sessions).then_some(())
+        })
+        .await;
 
         // These are on their way while another new client changes over to the leader.
-        let client = Client::connect(ClientConfig::new([cluster.sandbox.endpoints(&[1])])).await.expect("a connection");
+        let client = connect().await;
+        let queue = name_where("q", |name| client.ring().group_of_queue(name) == group);
         let sent = Vec::from_iter((0..30).map(|number| number.to_string()));
-        try_join_all(sent[1..].iter().map(|body| client.enqueue(&queue, body.clone()))).await.expect("messages");
+        try_join_all(sent.iter().map(|body| client.enqueue(&queue, body.clone()))).await.expect("messages");
         assert_eq!(bodies(&drain(&client, &queue).await), sent);
     }
 }

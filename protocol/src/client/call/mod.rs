@@ -163,14 +163,13 @@ impl<'a> Call<'a> {
     pub(super) fn new(shared: &'a Arc<Shared>, request: &'a Request, chosen: &'a Chosen) -> Self {
         let (group, fails_over) = (shared.group_of(request), chosen.fails_over && !route::is_about_one_node(request));
         let led_group = group.filter(|_| !route::is_for_chosen_node(request));
-        if let Some(group) = led_group
-            && request.repeat() == Repeat::InSession
-            && Purpose::of(request) == Purpose::Commands
-        {
+        let needs_handover = led_group.is_some_and(|group| {
+            let uses_session = request.repeat() == Repeat::InSession && Purpose::of(request) == Purpose::Commands;
             // The change to the leader keeps only the order of enqueues, so other work on queues goes there at once.
-            shared.avoid_handshake(group, ordered_queue(request).is_some() || request.command().module() != "queue");
-        }
-        let needs_handover = led_group.is_some_and(|group| !shared.routes.follow_successor(group, &shared.order));
+            let may_detour = ordered_queue(request).is_some() || request.command().module() != "queue";
+            let begins_detour = uses_session && shared.avoid_handshake(group, may_detour);
+            !begins_detour && !shared.routes.follow_successor(group, &shared.order)
+        });
         Self {
             shared,
             request,
