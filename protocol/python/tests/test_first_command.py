@@ -90,6 +90,16 @@ class FirstCommand(WithNodes):
         await client.call(ENQUEUE)
         self.assertEqual([[asked.header.sequence for asked in node.asked] for node in (first, leader)], [[1, 2], [3]])
 
+    async def test_a_send_with_headers_is_not_overtaken_either(self) -> None:
+        first, leader = await self.pair(after(Hang()), leader="node2")
+        client = await self.client(first)
+        unanswered = asyncio.create_task(client.call(wire.Transact(enqueue=ENQUEUE, headers=[wire.Header("a", "b")])))
+        await until(lambda: client.routes.endpoint(leader.address).latest)
+        with patch("trine.handover.HELD_S_MAX", 0):
+            await client.call(ENQUEUE)
+        unanswered.cancel()
+        self.assertEqual([type(asked.message) for asked in first.asked], [wire.Transact, wire.Enqueue])
+
     async def test_the_client_stays_if_it_cannot_reach_the_leader(self) -> None:
         first, leader = await self.pair(leader="node2")
         await leader.stop()

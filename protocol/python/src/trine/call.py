@@ -51,7 +51,7 @@ from .errors import (
     WaitCancelled,
 )
 from .order import Ticket
-from .requests import group_of, wait_ms_of, writes_of
+from .requests import group_of, ordered_queue, wait_ms_of, writes_of
 from .routes import Backoff, Endpoint
 from .session import Session
 from .specs import SPECS
@@ -161,12 +161,11 @@ class Call:
             routes = self.client.routes
             self.cache = routes.serving(self.cache) if self.roams else routes.for_cache(self.cache)
         request = self.request
-        enqueue = request.enqueue if type(request) is wire.Submit else request
-        if isinstance(enqueue, (wire.Enqueue, wire.EnqueueBatch)):
+        if (queue := ordered_queue(request)) is not None:
             handover = self.client.handovers.get(self.group)
             if handover and not self.failed and not await handover.turn(self.remaining_s()):
                 raise NotLeader("the time ended during the change to a new leader")
-            self.ticket = Ticket(self.client.lines, enqueue.queue, is_sent=bool(self.failed))
+            self.ticket = Ticket(self.client.lines, queue, is_sent=bool(self.failed))
         ticket = self.ticket
         try:
             if self.failed:

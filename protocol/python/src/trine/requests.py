@@ -48,6 +48,15 @@ def group_of(ring: Ring, request: Any) -> int | None:
     return spec.group
 
 
+def ordered_queue(request: object) -> str | None:
+    """The queue of a request that only sends, and so keeps its place among the client's other sends."""
+    if type(request) is wire.Submit:
+        request = request.enqueue
+    elif type(request) is wire.Transact and not (request.ack or request.lock or request.fence or request.write):
+        request = request.enqueue  # This is how a message with headers is sent.
+    return request.queue if isinstance(request, (wire.Enqueue, wire.EnqueueBatch)) else None
+
+
 def wait_ms_of(request: Any) -> int:
     """How long a request waits for messages, or for the end of a job."""
     path = SPECS[type(request)].wait
