@@ -15,10 +15,11 @@ from unittest.mock import patch
 
 import trine.sync
 from trine import errors, wire
+from trine.clock import lease_time
 from trine.connection import OPEN
 from trine.portal import PORTAL
 from trine.session import Session
-from trine.sockets import REQUESTS_MIN, SOCKETS_MAX
+from trine.sockets import IDLE_S, REQUESTS_MIN, SOCKETS_MAX
 
 from .cluster import ADDRESSES, needs_nodes, until
 from .node import Answer, Asked, Cut, Hang, Node
@@ -93,7 +94,7 @@ class Direct(unittest.TestCase):
             raise Hang
 
         self.addCleanup(signal.signal, signal.SIGUSR1, signal.getsignal(signal.SIGUSR1))
-        for kind in (KeyboardInterrupt, TimeoutError):
+        for kind in (KeyboardInterrupt, TimeoutError, InterruptedError, OSError):
 
             def handler(*_: object, kind: type[BaseException] = kind) -> None:
                 raise kind
@@ -117,6 +118,16 @@ class Direct(unittest.TestCase):
     def test_a_large_message_goes_through_the_event_loop(self) -> None:
         self.queue.send(bytes(100_000))
         self.assertEqual([asked.connection for asked in self.leader.asked], [1])
+
+    def test_large_messages_do_not_keep_an_idle_socket_open(self) -> None:
+        for share, body in ((0.6, bytes(100_000)), (1.2, b"small")):
+            with patch("trine.sockets.lease_time", return_value=lease_time() + share * IDLE_S):
+                self.queue.send(body)
+        self.assertEqual([asked.connection for asked in self.leader.asked], [1, 1])
+
+    def test_a_send_needs_no_lock_that_a_signal_handler_could_find_held(self) -> None:
+        with ThreadPoolExecutor(1) as thread, PORTAL.starting:
+            thread.submit(self.queue.send, bytes(100_000)).result(20)
 
     def test_a_node_that_gives_no_second_connection_is_not_asked_again_at_once(self) -> None:
         with patch("trine.sockets.IDLE_S", 0):

@@ -43,11 +43,11 @@ class Way(NamedTuple):
 
 def way_of(client: Client, request: Request[Any]) -> Way:
     """Raises `Unavailable` if the event loop has to connect, to change the leader, or to keep an order."""
-    routes, group = client.routes, group_of(client.ring, request) if client.ring else None
-    if group is None or group in routes.successors:
-        raise Unavailable
     # Enqueues in the event loop may be waiting for free space. Or they come from many threads, and are cheaper to write together.
     if client.lines:
+        raise Unavailable
+    routes, group = client.routes, group_of(client.ring, request) if client.ring else None
+    if group is None or group in routes.successors:
         raise Unavailable
     # The request of an interrupted call may still be on its way.
     if time.monotonic() < PORTAL.interrupted_at + client.deadline_s:

@@ -41,6 +41,9 @@ class Portal:
         self._running(patched()).call_soon_threadsafe(callback)
 
     def _running(self, green: Green | None) -> asyncio.AbstractEventLoop:
+        # A signal handler that makes a call would wait forever for a lock that its own thread holds.
+        if loop := self.loop:
+            return loop
         with self.starting:
             # The thread is not there in a process that was forked.
             if self._loop is None or self._process != os.getpid():

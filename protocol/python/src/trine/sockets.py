@@ -104,7 +104,6 @@ class _Socket:
     def request(self, header: tuple[int, ...], request: Request[Any]) -> Any:
         now = lease_time()
         self.close_if_idle(now)
-        self._used_at = now
         try:
             opened = self._socket or self._open(now)
             self._identity += 1
@@ -112,6 +111,7 @@ class _Socket:
             if len(frame) > REQUEST_BYTES_MAX:
                 self._pack = packer()  # It would keep its grown buffer.
                 raise Unavailable
+            self._used_at = now
             kind, body = self._exchange(opened, frame, now + header[0] / 1000 + GRACE_S)
         except Unavailable:
             raise
@@ -135,6 +135,7 @@ class _Socket:
 
     def _open(self, now: float) -> socket.socket:
         self._requests += 1
+        self._used_at = now
         if self._requests < REQUESTS_MIN or now < self._retry_at:
             raise Unavailable
         try:
@@ -207,7 +208,8 @@ class _Socket:
 
 
 def _pass_on_interruption(error: Exception) -> None:
-    """A program's time limit may be a signal handler that raises `TimeoutError`. Only the origin tells that from the timeout of a socket."""
+    """A program's time limit may be a signal handler that raises an `OSError`. Only the origin tells that from the timeout of a socket."""
     *_, (origin, _) = traceback.walk_tb(error.__traceback__)
-    if isinstance(error, TimeoutError) and origin.f_globals.get("__name__") not in (__name__, "socket", "ssl"):
+    may_be_of_handler = isinstance(error, TimeoutError) or (isinstance(error, OSError) and error.errno is None)
+    if may_be_of_handler and origin.f_globals.get("__name__") not in (__name__, "socket", "ssl"):
         raise error
