@@ -3,16 +3,25 @@
 There a `threading.Thread` is a greenlet of the thread that starts it. An event loop in one would count as running in every other greenlet, so
 Django would refuse all queries, and a busy greenlet would hold up the renewal of locks. The loop therefore gets a real thread. A greenlet
 waits for it on a pipe, because the patched locks do not work across threads, and the original ones would stop all greenlets.
+
+Python ends a thread that wakes during its shutdown by unwinding the stack. Inside a greenlet, such as the hub in which every patched function
+waits, that can crash the process. So the threads here must not wait in a patched function by then.
 """
 
 from __future__ import annotations
 
 import asyncio
+import atexit
 import importlib
 import os
+import selectors
 import sys
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, NamedTuple
+
+# How long the exit of the process waits for an event loop that is blocked.
+EXIT_S = 1.0
 
 
 class Green(NamedTuple):
@@ -25,10 +34,11 @@ class Green(NamedTuple):
     def start_loop(self) -> asyncio.AbstractEventLoop:
         """A running event loop. Its sockets belong to the thread that makes them, so that thread makes the loop too."""
         start, made, loops = self.original("_thread", "start_new_thread"), self.original("_thread", "allocate_lock")(), list[_Loop]()
+        getaddrinfo = self.original("socket", "getaddrinfo")
 
         def run() -> None:
             try:
-                loops.append(_Loop(start))
+                loops.append(_Loop(start, getaddrinfo))
             finally:
                 made.release()
             loops[0].run_forever()
@@ -36,7 +46,32 @@ class Green(NamedTuple):
         made.acquire()
         start(run, ())
         made.acquire()
+        atexit.register(self._leave_hub, loops[0], os.getpid())
         return loops[0]
+
+    def _leave_hub(self, loop: _Loop, process: int) -> None:
+        """Lets the loop go on without its hub, as later exit handlers may still make calls. Until now, greenlets in its thread needed the hub."""
+        if process != os.getpid():
+            return
+        loop.selector.select = partial(self._select, loop.selector)  # type: ignore[method-assign]
+        left = self.original("_thread", "allocate_lock")()
+        left.acquire()
+        loop.call_soon_threadsafe(left.release)
+        left.acquire(timeout=EXIT_S)
+
+    def _select(self, selector: selectors.BaseSelector, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        """`selector.select` with the original `poll`."""
+        poll, readable, writable = (self.original("select", name) for name in ("poll", "POLLIN", "POLLOUT"))
+        polling, keys = poll(), selector.get_map()
+        for key in keys.values():
+            reads, writes = key.events & selectors.EVENT_READ, key.events & selectors.EVENT_WRITE
+            polling.register(key.fd, (readable if reads else 0) | (writable if writes else 0))
+        ready = []
+        for descriptor, flags in polling.poll(None if timeout is None else timeout * 1000):
+            # An error counts for both directions.
+            events = (selectors.EVENT_READ if flags != writable else 0) | (selectors.EVENT_WRITE if flags != readable else 0)
+            ready.append((keys[descriptor], events & keys[descriptor].events))
+        return ready
 
     def wait(self, coroutine: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> Any:
         """Runs a coroutine in the loop, while other greenlets go on. An interrupted wait is cancelled."""
@@ -68,9 +103,14 @@ class Green(NamedTuple):
 class _Loop(asyncio.SelectorEventLoop):
     """Runs what blocks, such as a look-up of a name, in real threads."""
 
-    def __init__(self, start: Callable[..., object]) -> None:
-        super().__init__()
-        self._start = start
+    def __init__(self, start: Callable[..., object], getaddrinfo: Callable[..., Any]) -> None:
+        self.selector = selectors.DefaultSelector()
+        super().__init__(self.selector)
+        self._start, self._getaddrinfo = start, getaddrinfo
+
+    async def getaddrinfo(self, host: Any, port: Any, **options: int) -> Any:
+        """That of gevent would start a hub and a pool of threads for each look-up."""
+        return await self.run_in_executor(None, partial(self._getaddrinfo, host, port, **options))
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
         future = self.create_future()

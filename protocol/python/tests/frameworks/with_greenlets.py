@@ -55,6 +55,31 @@ t.close()
 GEVENT = "import gevent, gevent.monkey\nfrom gevent import Timeout\ngevent.monkey.patch_all()\nspawn = lambda run: gevent.spawn(run).get\n"
 EVENTLET = "import eventlet\nfrom eventlet import Timeout\neventlet.monkey_patch()\nspawn = lambda run: eventlet.spawn(run).wait\n"
 
+# Python ends a thread that wakes during its shutdown. Inside a greenlet, that may crash the process, depending on what is left on the stack.
+AT_EXIT = """
+import atexit, sys, traceback
+from _thread import get_ident
+
+@atexit.register
+def last():
+    stacks = [traceback.extract_stack(frame) for thread, frame in sys._current_frames().items() if thread != get_ident()]
+    print("in greenlets:", [stack[0] for stack in stacks if "gevent" in stack[0].filename or "eventlet" in stack[0].filename])
+"""
+LATE_CALL = """
+import trine.sync
+t = trine.sync.connect(sys.argv[1].replace("127.0.0.1", "localhost"), deadline=20)
+atexit.register(lambda: print("late:", t.cache.get(sys.argv[2])))
+t.cache.get(sys.argv[2])
+"""
+# The thread that looks for the supervisor has made a whole pause since the patch.
+TWO_LOOKS = """
+import os, time
+looks, getppid = [], os.getppid
+os.getppid = lambda: looks.append(None) or getppid()
+while len(looks) < 2:
+    time.sleep(0.05)
+"""
+
 
 @needs_nodes
 class Greenlets(OnNodes):
@@ -70,8 +95,16 @@ class Greenlets(OnNodes):
         program = "import trine\nt = trine.connect()\n@t.task(queue='greenlets')\ndef synchronous(): ...\n"
         for name, start in (("gevent", GEVENT), ("eventlet", EVENTLET)):
             with self.subTest(name), tempfile.TemporaryDirectory() as folder:
-                Path(folder, "app.py").write_text(start + program, encoding="utf-8")
+                Path(folder, "app.py").write_text(AT_EXIT + start + TWO_LOOKS + program, encoding="utf-8")
                 command = [sys.executable, "-B", "-m", "trine.worker", "app:t", "--endpoints", ADDRESSES]
                 ended = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=120, check=False)
                 self.assertEqual(ended.returncode, 1, ended.stderr)
                 self.assertIn(f"{name} has patched this process, so app:synchronous", ended.stderr)
+                self.assertEqual(ended.stdout, "in greenlets: []\n")
+
+    def test_no_thread_is_inside_a_greenlet_at_exit_and_late_calls_work(self) -> None:
+        for start in (GEVENT, EVENTLET, "import trine.sync\n" + GEVENT, "import trine.sync\n" + EVENTLET):
+            with self.subTest(start):
+                command = [sys.executable, "-B", "-W", "ignore", "-c", AT_EXIT + start + LATE_CALL, ADDRESSES, self.tag]
+                ended = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+                self.assertEqual((ended.returncode, ended.stdout), (0, "late: None\nin greenlets: []\n"), ended.stderr)

@@ -48,7 +48,7 @@ class Link:
             os.set_inheritable(descriptor, False)
         self.socket.setblocking(False)
         # If `threading` knows a second thread, gevent's patch breaks the import of the program that applies it.
-        _thread.start_new_thread(self._end_as_orphan, (grace,))
+        _thread.start_new_thread(self._end_as_orphan, (grace, time.sleep))
 
     @property
     def is_up(self) -> bool:
@@ -115,13 +115,16 @@ class Link:
         # The supervisor is gone.
         worker.drain()
 
-    def _end_as_orphan(self, grace: float) -> None:
-        """Without a supervisor, nobody else ends a process whose event loop is blocked."""
+    def _end_as_orphan(self, grace: float, sleep: Callable[[float], None]) -> None:
+        """Without a supervisor, nobody else ends a process whose event loop is blocked.
+
+        sleep: The one from before the import of the program. That of gevent could crash the exit, see `trine.green`.
+        """
         while self.is_up:
-            time.sleep(1)
+            sleep(1)
         # The grace period may be infinite, which `sleep` refuses.
         grace = min(grace, threading.TIMEOUT_MAX - END_S)
-        time.sleep(grace + END_S)
+        sleep(grace + END_S)
         os.killpg(0, signal.SIGKILL)
 
 
