@@ -63,9 +63,6 @@ class Project(ExitStack):
         # As in a container, the next worker finds none of its files.
         temporary = tempfile.mkdtemp(dir=self.folder)
         variables = {**os.environ, "SETTINGS_OF_TEST": json.dumps(self._settings), "C_FORCE_ROOT": "1", "TMPDIR": temporary}
-        # Compiling Celery takes longer than most of these tests.
-        variables.pop("PYTHONDONTWRITEBYTECODE", None)
-        variables.setdefault("PYTHONPYCACHEPREFIX", str(Path(tempfile.gettempdir(), f"trine-celery-bytecode-{os.getuid()}")))
         with (self.folder / "log").open("a") as log:
             worker = self.enter_context(subprocess.Popen(command, env=variables, stdout=log, stderr=log, start_new_session=True))
         self.callback(kill, worker)
