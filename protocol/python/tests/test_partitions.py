@@ -13,6 +13,7 @@ import trine
 import trine.sync
 import trine.testing
 from trine import errors, wire
+from trine.jobs.queue import Taker
 from trine.testing.queues import Queues
 from trine.worker import Worker
 
@@ -90,6 +91,33 @@ class Partitions(OnMemory):
         self.assertEqual({sent.queue for sent in await queue.send_many(list("abc"), if_delivery=job)}, {f"{queue.name}#0"})
         await job.hand_off(queue.name, "d", write=trine.Add(f"{self.tag}n"), headers={"h": "1"})
         self.assertEqual((await self.t.queue(f"{queue.name}#0").size(), await self.t.cache.get(f"{self.tag}n")), (4, b"1"))
+
+    async def test_a_surplus_message_returns_while_the_wait_at_another_partition_goes_on(self) -> None:
+        queue, take = await self.partitioned(), Taker.take
+        for number in (0, 1):
+            await self.t.queue(f"{queue.name}#{number}").send(number)
+        both_taken, is_over, won = asyncio.Event(), asyncio.Event(), list[trine.Job]()
+
+        async def take_only_in_a_wait(taker: Taker, name: str, count: int, wait_s: float, visibility_ms: int, consumer: str) -> list[trine.Job]:
+            if not wait_s:
+                return []
+            if name.endswith("#2"):
+                await is_over.wait()
+                return []
+            jobs = await take(taker, name, count, wait_s, visibility_ms, consumer)
+            won.extend(jobs)
+            if len(won) == 2:
+                both_taken.set()
+            return jobs
+
+        try:
+            with mock.patch.object(Taker, "take", take_only_in_a_wait):
+                first = await taken(queue, visibility=600)
+            await asyncio.wait_for(both_taken.wait(), 30)
+            second = await taken(queue)
+        finally:
+            is_over.set()
+        self.assertEqual({first.json(), second.json()}, {0, 1})
 
     async def test_a_worker_follows_each_change_of_the_number(self) -> None:
         queue, done = self.t.queue(f"{self.tag}q"), list[int]()

@@ -422,11 +422,15 @@ class Taker:
             raise
 
     async def _return(self, jobs: list[Job], taking: set[asyncio.Task[list[Job]]]) -> None:
-        """Several partitions may deliver at once, where one is enough."""
-        for found in await asyncio.gather(*taking, return_exceptions=True):
-            if isinstance(found, list):
-                jobs += found
-        await give_back_all(jobs)
+        """Gives back surplus jobs, and those that the remaining waits still win.
+
+        Each returns at once. If it waited for the other partitions, the next abandoned wait would win it again, and so on for ever.
+        """
+
+        async def return_won(task: asyncio.Task[list[Job]]) -> None:
+            await give_back_all(await task)
+
+        await asyncio.gather(give_back_all(jobs), *map(return_won, taking), return_exceptions=True)
 
 
 def _settle(jobs: Sequence[Job], errors: dict[int, TrineError]) -> list[Job]:
