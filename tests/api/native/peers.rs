@@ -18,6 +18,7 @@ use trine_core::raft;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{Hello, Welcome};
 use trine_protocol::{Error, ErrorCode};
+use trine_testkit::wait;
 
 use super::bench::{CLUSTER, PATIENCE, local};
 
@@ -82,7 +83,8 @@ async fn listen(handler: RecordingHandler, address: &str) -> Listening {
 
 /// The same with an acceptor that may accept or require TLS.
 pub(crate) async fn listen_behind(handler: RecordingHandler, address: &str, acceptor: Acceptor) -> Listening {
-    let listener = TcpListener::bind(address).await.unwrap();
+    // A program that another test is starting keeps the previous listener open until its `exec`.
+    let listener = wait::until("a free port", PATIENCE, async || TcpListener::bind(address).await.ok()).await;
     let address = listener.local_addr().unwrap().to_string();
     let close = CancellationToken::new();
     let tracker = TaskTracker::new();

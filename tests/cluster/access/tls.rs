@@ -156,13 +156,14 @@ async fn whoever_poses_as_a_node_is_refused_on_each_port_and_by_whoever_it_answe
     let answer = http::over_tls(&tls, sandbox.address(CACHE_HTTP, 1), "GET", "/healthz", "", "").await.unwrap();
     assert!(answer.detail(403).contains("not signed by"), "{answer:?}");
 
+    // Bound only once. A program that another test is starting keeps a closed socket open until its `exec`.
+    let listener = TcpListener::bind(sandbox.address(PEER, 3)).await.unwrap();
     for (file, word) in [
         ("false.pem", "not signed by"),
         ("node2.pem", "node2 of cluster main answers at"),
         ("billing.pem", "not made for accepting connections"),
     ] {
         let acceptor = certificates(file).acceptor(false).unwrap();
-        let listener = TcpListener::bind(sandbox.address(PEER, 3)).await.unwrap();
         let (stream, _) = tokio::time::timeout(READY_WITHIN, listener.accept()).await.unwrap().unwrap();
         let mut connection = Connection::new(acceptor.accept(stream).await.unwrap());
         let frame = tokio::time::timeout(READY_WITHIN, connection.read_frame()).await.unwrap().unwrap().unwrap();
