@@ -111,6 +111,10 @@ impl Cluster {
             return;
         }
         let id = *self.damage.random.pick(&candidates);
+        // A damaged slab may cost the whole node, like any other flipped bit.
+        if id >= SLAB_FIRST && self.has_last_copy(node_index) {
+            return;
+        }
         let node = &mut self.nodes[node_index];
         let Ok(Some(intact)) = node.disk.read_body(group, id) else { return };
         if self.damage.bodies.contains_key(&(group, id)) || !node.disk.rot_body(group, id, &mut self.damage.random) {

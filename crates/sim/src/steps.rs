@@ -138,7 +138,9 @@ impl Cluster {
             let raft = node.replicas.get(&group).and_then(Replica::raft).filter(|raft| raft.term() < leader.term);
             let until_us = raft.and_then(Raft::lease_until_us);
             let now_us = node.clock.at(self.schedule.now_us()).mono_us;
-            if node.is_up() && until_us.is_some_and(|until_us| now_us < until_us) {
+            // After a pause of its machine, a replica gives up the lease before it can use it.
+            let can_use_lease = node.is_up() && !self.turns.begins_with_pause(node_index, group);
+            if can_use_lease && until_us.is_some_and(|until_us| now_us < until_us) {
                 let NewLeader { node_index: elected, term, .. } = leader;
                 return Err(format!(
                     "{group}: node {elected} leads term {term} while node {node_index} holds the leader lease"

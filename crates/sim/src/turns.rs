@@ -44,6 +44,12 @@ impl Turns {
         Some(if random.chance(300) { random.below(WAIT_US_MAX) } else { random.below(50) })
     }
 
+    /// Whether the task learns of a pause of its machine before it does anything else.
+    pub(crate) fn begins_with_pause(&self, node_index: NodeIndex, group: GroupId) -> bool {
+        let next = self.waiting.get(&(node_index, group)).and_then(|inputs| inputs.first());
+        matches!(next, Some(Input::Paused))
+    }
+
     /// Takes all inputs that wait for the task.
     pub(crate) fn take(&mut self, node_index: NodeIndex, group: GroupId) -> Vec<Input> {
         self.waiting.remove(&(node_index, group)).unwrap_or_default()
