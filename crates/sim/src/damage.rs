@@ -1,7 +1,8 @@
 //! Bits that flip in the bodies of running nodes, and nodes that rebuild themselves after a start has found damage.
 //!
 //! Many nodes may have damage at once, but each body is damaged on one node only, and only when all voters have it. So
-//! an intact copy always exists, and no promise has an exception.
+//! an intact copy always exists, and no promise has an exception. A node with the last copy of a group gets no damage
+//! that could cost its whole directory, because that would be a lost majority.
 //!
 //! # What is checked
 //! - No node ends over a body. Before the audit, each one has its old bytes again or is gone, even if no client read it.

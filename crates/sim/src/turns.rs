@@ -38,7 +38,9 @@ impl Turns {
     /// Adds an input. If it is the first to wait, returns the microseconds until the task's turn.
     pub(crate) fn wait(&mut self, node_index: NodeIndex, group: GroupId, input: Input) -> Option<u64> {
         let waiting = self.waiting.entry((node_index, group)).or_default();
-        waiting.push(input);
+        // The server looks for a pause before it takes anything from the inbox.
+        let place = if matches!(input, Input::Paused) { 0 } else { waiting.len() };
+        waiting.insert(place, input);
         let first = waiting.len() == 1;
         let random = self.random.as_mut().filter(|_| first)?;
         Some(if random.chance(300) { random.below(WAIT_US_MAX) } else { random.below(50) })
