@@ -159,8 +159,11 @@ impl Twins {
 
     fn entry(&mut self, command: &Command, from: Option<Progress>) {
         self.unbudgeted = self.unbudgeted.saturating_sub(1);
-        self.state.set_budgeted(self.unbudgeted == 0);
-        self.twin.set_budgeted(self.unbudgeted == 0);
+        for state in [&mut self.state, &mut self.twin] {
+            state.set_budgeted(self.unbudgeted == 0);
+            // Only feature level 1 has no budget, and it knows no suspects.
+            state.engine.store.rules.isolates_suspects = self.unbudgeted == 0;
+        }
         self.at.index += self.stride;
         let At { log_ms, elapsed_ms, .. } = self.at;
         assert_eq!(self.state.expire(log_ms, elapsed_ms), self.twin.expire(log_ms, elapsed_ms), "timeouts");

@@ -354,8 +354,11 @@ fn popular_keys_stay_through_scans() {
 fn a_value_that_is_read_once_stays_until_then() {
     let mut traces = Traces::new();
     for percent_waiting in [10, 25, 75] {
-        let trace = traces.read_once(traces.room * percent_waiting / 100, 0);
-        let ratio = traces.check(&[], &trace);
+        let waiting = traces.room * percent_waiting / 100;
+        let (first, second) = (traces.read_once(waiting, 0), traces.read_once(waiting, 0));
+        traces.check(&[], &first);
+        // The leader learns from misses how long a value has to wait, so a new one loses some values.
+        let ratio = traces.check(&first, &second);
         assert!(ratio > 0.9, "{ratio:.3} with {percent_waiting}% waiting");
     }
 }

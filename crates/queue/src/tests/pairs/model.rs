@@ -265,7 +265,9 @@ impl Model {
     fn expires(&self, job: &Job, how: Expired) -> bool {
         let is_old = self.policy.age_ms_max > 0 && job.since_ms + self.policy.age_ms_max <= self.now_ms;
         let is_over = is_old || job.expires_ms.is_some_and(|ms| ms <= self.now_ms);
-        is_over && self.policy.expired == how && !job.waits && job.state != Some(Dead)
+        // A job with a step "becomes dead instead of being dropped".
+        let outcome = if job.steps > 0 { Expired::Bury } else { self.policy.expired };
+        is_over && outcome == how && !job.waits && job.state != Some(Dead)
     }
 
     fn vanished(&mut self, number: usize) -> Kept {
