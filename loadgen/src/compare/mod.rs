@@ -1,7 +1,7 @@
 //! `compare`: the same work on Trine and on the systems that people use for it today, side by side in one run.
 //!
 //! Figures of another system that were taken elsewhere say nothing about this machine's disk and cores. This module
-//! therefore runs each row of work ([`rows`]) on Trine and then on each of its peers, with the same generator on the
+//! therefore runs each row of work ([`rows`]) on Trine and on each of its peers in turn, with the same generator on the
 //! same machine, and repeats that `--runs` times. It shows the medians and their ratio.
 //!
 //! ```text

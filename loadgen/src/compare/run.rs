@@ -1,4 +1,4 @@
-//! Runs the rows in order, each several times on Trine and then on its peers, and prints the figures.
+//! Runs the rows in order, each several times on Trine and on its peers, and prints the figures.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -118,9 +118,16 @@ async fn compare(
     let mut our_trials = Trials::default();
     let mut their_trials = vec![Trials::default(); peers.len()];
     for run in 1..=repetitions.runs {
-        let sample = trial(ours, repetitions.seconds).await;
-        show(row, run, repetitions, ours, &sample);
-        our_trials.add(Ok(sample?));
+        let run_ours = async || {
+            let sample = trial(ours, repetitions.seconds).await;
+            show(row, run, repetitions, ours, &sample);
+            sample
+        };
+        // A run is slowed by what the previous one has left to do, such as a checkpoint. So the order changes each time.
+        let ours_is_first = run % 2 == 1;
+        if ours_is_first {
+            our_trials.add(Ok(run_ours().await?));
+        }
         for (peer, trials) in peers.iter().zip(&mut their_trials) {
             // A peer that was absent once has no figures, so further runs would be in vain.
             if trials.absent().is_none() {
@@ -128,6 +135,9 @@ async fn compare(
                 show(row, run, repetitions, peer, &sample);
                 trials.add(sample.map_err(|failure| failure.to_string()));
             }
+        }
+        if !ours_is_first {
+            our_trials.add(Ok(run_ours().await?));
         }
     }
     let compared = peers.iter().zip(their_trials).map(|(peer, theirs)| Comparison {
@@ -265,6 +275,21 @@ mod tests {
         let trials = |memory: &Memory| memory.trials.load(std::sync::atomic::Ordering::Relaxed);
         assert_eq!((trials(&ours), trials(&twin)), (3 * 3, 3 * 3));
         assert!(ours.values.lock().unwrap().is_empty(), "what a run made is removed");
+    }
+
+    #[tokio::test]
+    async fn trine_and_its_peer_take_turns_to_run_first() {
+        let row = rows::find("write-two-sharers").unwrap();
+        let order = Arc::new(Mutex::new(Vec::new()));
+        let recorded = |name| {
+            let (inner, order) = (contender(name, Memory::default(), row), Arc::clone(&order));
+            Contender::new((name, inner.durability), move |seconds, run| {
+                order.lock().unwrap().push(name);
+                (inner.trial)(seconds, run)
+            })
+        };
+        compare(row, &recorded("ours"), &[recorded("peer")], REPETITIONS).await.unwrap();
+        assert_eq!(*order.lock().unwrap(), ["ours", "peer", "peer", "ours", "ours", "peer"]);
     }
 
     #[tokio::test]
