@@ -28,12 +28,13 @@ impl SlowDisk {
     /// to `folder`.
     pub(super) async fn attach(pid: u32, threads: &[&str], delay: Duration, folder: &Path) -> Result<Self, Failure> {
         let log = folder.join("strace.log");
+        let thread_ids = thread_ids(pid, threads)?;
         let mut command = Command::new("strace");
         if threads.is_empty() {
             command.args(["-f", "-p", &pid.to_string()]);
         }
-        for name in threads {
-            command.args(["-p", &thread_id(pid, name)?]);
+        for id in &thread_ids {
+            command.args(["-p", id]);
         }
         command.args(["-e", "signal=none", "-e", &format!("trace={SYNCS}")]);
         command.args(["-e", &format!("inject={SYNCS}:delay_enter={}", delay.as_micros())]);
@@ -41,7 +42,7 @@ impl SlowDisk {
         let strace = fs::File::create(&log).and_then(|file| command.stderr(file).spawn());
         let strace = strace.map_err(|error| failure(format!("strace cannot be started: {error}")))?;
         let mut disk = Self { strace, log };
-        while disk.printed().matches(" attached").count() < threads.len().max(1) {
+        while disk.printed().matches(" attached").count() < thread_ids.len().max(1) {
             if !matches!(disk.strace.try_wait(), Ok(None)) {
                 return Err(failure(format!("strace cannot trace the node: {}", disk.printed().trim())));
             }
@@ -60,14 +61,18 @@ impl SlowDisk {
     }
 }
 
-/// The id of a process's thread with this name.
-fn thread_id(pid: u32, name: &str) -> Result<String, Failure> {
+/// The ids of a process's threads with these names. Which of them exist depends on its version and on the machine's cores.
+fn thread_ids(pid: u32, names: &[&str]) -> Result<Vec<String>, Failure> {
     let threads = fs::read_dir(format!("/proc/{pid}/task"))
         .map_err(|error| failure(format!("the node has no threads: {error}")))?;
+    let mut ids = Vec::new();
     for thread in threads.flatten() {
-        if fs::read_to_string(thread.path().join("comm")).is_ok_and(|found| found.trim_end() == name) {
-            return Ok(thread.file_name().to_string_lossy().into_owned());
+        if fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| names.contains(&name.trim_end())) {
+            ids.push(thread.file_name().to_string_lossy().into_owned());
         }
     }
-    Err(failure(format!("the node has no thread '{name}'")))
+    if ids.is_empty() && !names.is_empty() {
+        return Err(failure(format!("the node has none of the threads {names:?}")));
+    }
+    Ok(ids)
 }

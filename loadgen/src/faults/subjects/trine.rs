@@ -29,7 +29,7 @@ pub(in super::super) struct TrineSubject<'a>(pub(in super::super) &'a Path);
 
 impl Subject for TrineSubject<'_> {
     const READY_PATH: &'static str = "/readyz";
-    const SYNCING_THREADS: &'static [&'static str] = &["trine-log", "trine-state"];
+    const SYNCING_THREADS: &'static [&'static str] = &["trine-node", "trine-log", "trine-state"];
     type Backlog = Client;
 
     fn command(&self, layout: &Layout, node: u16) -> Result<Command, Failure> {
