@@ -145,6 +145,8 @@ async def exit_in_a_subtask() -> None:
 async def cancel_all() -> None:
     for task in asyncio.all_tasks() - {asyncio.current_task()}:
         task.cancel()
+    # If the function returned before its process has died, the job would count as done.
+    await swallow()
 
 
 HARM: dict[str, tuple[Callable[[], object], str]] = {
