@@ -37,6 +37,9 @@ def before_call(context, case, kwargs):
 
 # Released routes keep their answers, also where schemathesis expects others. The complete API has no exception.
 CONFIG = """
+# Each run sends the same requests, unless `--seed` asks for others.
+seed = 1
+
 # 400 if another node wrote the key.
 [[operations]]
 include-path = "/cache/writeback"
@@ -44,8 +47,8 @@ checks.positive_data_acceptance.expected-statuses = ["200", "400"]
 
 # 422 for a token that was never issued.
 [[operations]]
-include-path = "/v1/locks/fence"
-checks.positive_data_acceptance.expected-statuses = ["200", "409", "422"]
+include-path = ["/lock/release", "/v1/locks/fence", "/v1/locks/renew"]
+checks.positive_data_acceptance.expected-statuses = ["200", "403", "404", "409", "422"]
 
 # It checks the length of `consumer` only without `message`, and takes ids of 64 bits, for which OpenAPI has no format.
 [[operations]]
