@@ -18,7 +18,8 @@ use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode};
 
 pub(crate) use output::{
-    has_reader, no_reader, print, print_answer, print_data, print_error, print_json, print_prose, shown, shown_body,
+    has_lost_output, has_reader, no_reader, print, print_answer, print_data, print_error, print_json, print_prose,
+    shown, shown_body,
 };
 
 /// The meaning of each exit code. `--help` prints this text, and scripts rely on it.

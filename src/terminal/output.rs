@@ -141,10 +141,18 @@ pub(crate) fn print_usage(error: &clap::Error) {
 
 /// Whether standard output has a reader. A file always has one.
 pub(crate) fn has_reader() -> bool {
-    let out = std::io::stdout();
-    let mut reader = [PollFd::new(&out, PollFlags::empty())];
+    !conditions_of(std::io::stdout()).intersects(PollFlags::ERR | PollFlags::HUP)
+}
+
+/// Whether a socket or a terminal has lost output. A peer that closes its socket after reading everything is no error.
+pub(crate) fn has_lost_output(stream: impl AsFd) -> bool {
+    conditions_of(stream).contains(PollFlags::ERR)
+}
+
+fn conditions_of(stream: impl AsFd) -> PollFlags {
+    let mut polled = [PollFd::new(&stream, PollFlags::empty())];
     let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-    poll(&mut reader, Some(&now)).is_err() || !reader[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
+    if poll(&mut polled, Some(&now)).is_ok() { polled[0].revents() } else { PollFlags::empty() }
 }
 
 /// Returns when standard output has lost its reader.

@@ -15,7 +15,7 @@ use trine_protocol::queue::{Delivery, Dequeue, QueueReceipt, Submit};
 use crate::api::receipt;
 use crate::cli::delivery::headers_json;
 use crate::terminal::client::{ClientArgs, merged, with_text};
-use crate::terminal::{Exit, Failure, has_reader, print_data, print_error, shown_body};
+use crate::terminal::{Exit, Failure, has_lost_output, has_reader, print_data, print_error, shown_body};
 
 use super::jobs::{sent_id, sent_json};
 
@@ -80,16 +80,18 @@ pub(super) async fn pull(dequeue: Dequeue, ack: bool, client: &ClientArgs) -> Re
 async fn was_read() -> bool {
     let out = std::io::stdout();
     let is_pipe = fstat(&out).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo);
+    if is_pipe { pipe_was_read(has_reader, || ioctl_fionread(&out) == Ok(0)).await } else { !has_lost_output(&out) }
+}
+
+async fn pipe_was_read(has_reader: impl Fn() -> bool, is_empty: impl Fn() -> bool) -> bool {
     for _ in 0..READ_MS_MAX {
-        // A reader may take everything and leave, so an empty pipe counts more than an absent reader.
-        if is_pipe && ioctl_fionread(&out) == Ok(0) {
+        // A reader may take everything and leave at any moment. So only what is in the pipe after it has left is unread.
+        let has_left = !has_reader();
+        if is_empty() {
             return true;
         }
-        if !has_reader() {
+        if has_left {
             return false;
-        }
-        if !is_pipe {
-            return true;
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -115,6 +117,33 @@ mod tests {
     use trine_protocol::queue::Receipt;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_reader_may_take_everything_and_leave_between_any_two_checks() {
+        for checks_before in 0..5 {
+            let checks = std::cell::Cell::new(0);
+            let is_done = || checks.replace(checks.get() + 1) >= checks_before;
+            assert!(pipe_was_read(|| !is_done(), is_done).await, "after {checks_before} checks");
+        }
+        assert!(!pipe_was_read(|| false, || false).await);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_closed_socket_has_lost_output_only_if_some_was_unread() {
+        use std::io::{Read, Write};
+
+        for (bytes_read, is_lost) in [(3, false), (2, true)] {
+            let (mut out, mut reader) = std::os::unix::net::UnixStream::pair().unwrap();
+            out.write_all(b"ada").unwrap();
+            reader.read_exact(&mut vec![0; bytes_read]).unwrap();
+            drop(reader);
+            // A process that another test starts may hold the socket for a moment.
+            let mut closed = [rustix::event::PollFd::new(&out, rustix::event::PollFlags::empty())];
+            rustix::io::retry_on_intr(|| rustix::event::poll(&mut closed, None)).unwrap();
+            assert_eq!(has_lost_output(&out), is_lost);
+        }
+    }
 
     #[test]
     fn a_receipt_names_its_partition() {
