@@ -504,7 +504,7 @@ fn no_read_is_stale_whatever_the_bus_does() {
 macro_rules! broken {
     ($test:ident, $rule:ident) => {
         #[test]
-        #[ignore = "slow: searches 400 seeds"]
+        #[ignore = "simulation: searches 400 seeds"]
         fn $test() {
             let run = |seed| std::panic::catch_unwind(|| run(seed)).is_err();
             let found = (0..400).any(|seed| bugs::with(Bug::$rule, || run(seed)));

@@ -3,8 +3,10 @@
 use super::rules::Complaint;
 use super::source::{blank, is_test_file, line_of};
 
-/// Beginnings of the reasons of ignored tests that the stage `ignored` runs.
-const OF_STAGE_IGNORED: [&str; 2] = ["slow: ", "needs "];
+/// How the reason of a test begins that the stage `ignored` runs.
+const OF_STAGE_IGNORED: &str = "needs ";
+/// The stage `simulation` runs all ignored tests of these crates, so a macro may name them.
+const WITH_CHECKERS: [&str; 2] = ["crates/cache/", "crates/raft/"];
 
 fn ci_script() -> String {
     std::fs::read_to_string(trine_tidy::root().join(".ci/run")).expect(".ci/run")
@@ -26,16 +28,15 @@ pub(super) fn stages(path: &str, text: &str) -> Vec<Complaint> {
     for (at, mark) in blank(text).match_indices("#[ignore = ") {
         let mut lines = text[at + mark.len()..].lines();
         let reason = lines.next().unwrap_or_default().trim_start_matches('"');
-        if OF_STAGE_IGNORED.iter().any(|start| reason.starts_with(start)) {
+        if reason.starts_with(OF_STAGE_IGNORED) || WITH_CHECKERS.iter().any(|folder| path.starts_with(folder)) {
             continue;
         }
         let location = format!("{path}:{}", line_of(text, at));
         let stages = stages_with_own_tests();
         let next = lines.next().unwrap_or_default().trim_start().trim_start_matches("async ");
         if !stages.iter().any(|stage| reason.starts_with(&format!("{stage}: "))) {
-            complaints.push(format!(
-                "{location}: begin the reason with one of {OF_STAGE_IGNORED:?}, or a stage of {stages:?}"
-            ));
+            complaints
+                .push(format!("{location}: begin the reason with {OF_STAGE_IGNORED:?}, or a stage of {stages:?}"));
         } else if !next.starts_with("fn ") || next.starts_with("fn $") {
             complaints.push(format!("{location}: .ci/run reads the name of the test from the next line"));
         }
@@ -107,7 +108,7 @@ mod tests {
         assert_eq!(found("long: takes an hour", "#[test]\nfn a() {}"), 1);
         assert_eq!(found("long: takes an hour", "fn $test() {}"), 1);
         assert_eq!(found("long: takes an hour", "async fn a() {}"), 0);
-        assert_eq!(found("slow: a model check", "fn $test() {}"), 0);
+        assert_eq!(found("slow: a model check", "fn $test() {}"), 1);
         assert_eq!(found("needs curl", "fn a() {}"), 0);
     }
 

@@ -41,7 +41,7 @@ macro_rules! found {
         const FOUND: &[(&str, &str)] = &[$((stringify!($bug), stringify!($start))),*];
 
         $(#[test]
-        #[ignore = "slow: a model check"]
+        #[ignore = "simulation: a model check"]
         fn $test() {
             found(Bug::$bug, Start::$start, $property);
         })*

@@ -32,7 +32,7 @@ fn found(bug: Bug, start: Start, expected: &str) {
 macro_rules! found {
     ($($test:ident: $bug:ident from $start:ident violates $property:ident;)*) => {
         $(#[test]
-        #[ignore = "slow: a model check"]
+        #[ignore = "simulation: a model check"]
         fn $test() {
             found(Bug::$bug, Start::$start, $property);
         })*

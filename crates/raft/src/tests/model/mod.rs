@@ -164,7 +164,7 @@ macro_rules! walks {
         const ALL: &[Start] = &[$(Start::$start),*];
 
         $(#[test]
-        #[ignore = "slow: a model check"]
+        #[ignore = "simulation: a model check"]
         fn $test() {
             $(let walked = walk(Start::$start, usize::MAX);
             assert_eq!((walked.states, walked.all), ($states, true), "another space than it was: why?");)?
