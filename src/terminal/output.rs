@@ -144,7 +144,7 @@ pub(crate) fn has_reader() -> bool {
     !conditions_of(std::io::stdout()).intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
-/// Whether a socket or a terminal has lost output. A peer that closes its socket after reading everything is no error.
+/// Whether the peer of a socket has closed it without reading everything.
 pub(crate) fn has_lost_output(stream: impl AsFd) -> bool {
     conditions_of(stream).contains(PollFlags::ERR)
 }

@@ -92,6 +92,27 @@ async fn what_nobody_reads_is_given_back_and_not_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_socket_whose_reader_leaves_loses_no_message() {
+    use std::io::Read;
+
+    let node = Node::start().await;
+    node.shell("for n in 1 2 3 4 5; do trine queue push q $n; done").await;
+    let (out, mut reader) = std::os::unix::net::UnixStream::pair().unwrap();
+    let mut pull = tokio::process::Command::from(process::command(crate::TRINE))
+        .args(["queue", "pull", "q", "--count", "5", "--ack"])
+        .env("TRINE_ENDPOINTS", node.address.to_string())
+        .env("TRINE_CREDENTIALS", "secret")
+        .stdout(std::os::fd::OwnedFd::from(out))
+        .spawn()
+        .unwrap();
+    // The first line, and a part of the second.
+    reader.read_exact(&mut [0; 3]).unwrap();
+    reader.shutdown(std::net::Shutdown::Both).unwrap();
+    assert!(pull.wait().await.unwrap().success());
+    assert_eq!(node.finished(), [1, 1, 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_observer_ends_when_nobody_reads_what_it_prints() {
     let node = Node::start().await;
     let line = "trine lock acquire job --client one >/dev/null; trine lock elect job --observe | head -n 1";

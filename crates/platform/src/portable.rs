@@ -52,6 +52,11 @@ pub async fn until_peer_closes(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+/// Never knows.
+pub fn has_queued_output(_socket: BorrowedFd<'_>) -> Option<bool> {
+    None
+}
+
 /// Outside Linux, sled calls [`File::sync_all`] itself.
 pub fn sled_syncs_are_real() -> bool {
     true

@@ -4,11 +4,13 @@
 //! In `trine queue pull --ack ... | head -n 1`, the second message has no reader. So `pull` prints one message after
 //! another, acknowledges only what was read, and returns the rest.
 
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use rustix::fs::{FileType, fstat};
 use rustix::io::ioctl_fionread;
 use serde_json::json;
+use trine_platform::has_queued_output;
 use trine_protocol::operations::{Queue, Received};
 use trine_protocol::queue::{Delivery, Dequeue, QueueReceipt, Submit};
 
@@ -79,11 +81,18 @@ pub(super) async fn pull(dequeue: Dequeue, ack: bool, client: &ClientArgs) -> Re
 /// Whether the reader of standard output has read all output, or may still read it.
 async fn was_read() -> bool {
     let out = std::io::stdout();
-    let is_pipe = fstat(&out).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo);
-    if is_pipe { pipe_was_read(has_reader, || ioctl_fionread(&out) == Ok(0)).await } else { !has_lost_output(&out) }
+    match fstat(&out).map(|stat| FileType::from_raw_mode(stat.st_mode)) {
+        Ok(FileType::Fifo) => wait_for_reader(has_reader, || ioctl_fionread(&out) == Ok(0)).await,
+        // Node.js and ksh connect their children by sockets. Unlike a pipe, a socket drops what is unread when it closes.
+        Ok(FileType::Socket) => {
+            let is_empty = || has_queued_output(out.as_fd()) == Some(false) && !has_lost_output(&out);
+            wait_for_reader(has_reader, is_empty).await
+        }
+        _ => has_reader(),
+    }
 }
 
-async fn pipe_was_read(has_reader: impl Fn() -> bool, is_empty: impl Fn() -> bool) -> bool {
+async fn wait_for_reader(has_reader: impl Fn() -> bool, is_empty: impl Fn() -> bool) -> bool {
     for _ in 0..READ_MS_MAX {
         // A reader may take everything and leave at any moment. So only what is in the pipe after it has left is unread.
         let has_left = !has_reader();
@@ -123,13 +132,12 @@ mod tests {
         for checks_before in 0..5 {
             let checks = std::cell::Cell::new(0);
             let is_done = || checks.replace(checks.get() + 1) >= checks_before;
-            assert!(pipe_was_read(|| !is_done(), is_done).await, "after {checks_before} checks");
+            assert!(wait_for_reader(|| !is_done(), is_done).await, "after {checks_before} checks");
         }
-        assert!(!pipe_was_read(|| false, || false).await);
+        assert!(!wait_for_reader(|| false, || false).await);
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn a_closed_socket_has_lost_output_only_if_some_was_unread() {
         use std::io::{Read, Write};
 

@@ -13,7 +13,7 @@ mod process;
 mod real_sync;
 
 use std::io;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
 
@@ -44,4 +44,12 @@ pub async fn until_peer_closes(stream: &TcpStream) -> io::Result<()> {
 /// Whether the other end of a connection has closed its sending side, or is gone. Does not wait.
 pub fn peer_has_closed(socket: BorrowedFd<'_>) -> bool {
     poll(&mut [PollFd::new(&socket, PollFlags::RDHUP)], Some(&Timespec::default())).is_ok_and(|count| count > 0)
+}
+
+/// Whether the other end of a socket has yet to take something that was written to it. None if that is unknown.
+#[expect(unsafe_code, reason = "the call writes one integer, which outlives it")]
+pub fn has_queued_output(socket: BorrowedFd<'_>) -> Option<bool> {
+    let mut bytes: libc::c_int = 0;
+    let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    (result == 0).then_some(bytes > 0)
 }
