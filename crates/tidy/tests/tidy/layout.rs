@@ -28,7 +28,8 @@ pub(super) fn stages(path: &str, text: &str) -> Vec<Complaint> {
     for (at, mark) in blank(text).match_indices("#[ignore = ") {
         let mut lines = text[at + mark.len()..].lines();
         let reason = lines.next().unwrap_or_default().trim_start_matches('"');
-        if reason.starts_with(OF_STAGE_IGNORED) || WITH_CHECKERS.iter().any(|folder| path.starts_with(folder)) {
+        let has_checkers = WITH_CHECKERS.iter().any(|folder| path.starts_with(folder));
+        if reason.starts_with(OF_STAGE_IGNORED) || (has_checkers && reason.starts_with("simulation: ")) {
             continue;
         }
         let location = format!("{path}:{}", line_of(text, at));
