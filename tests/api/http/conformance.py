@@ -45,7 +45,7 @@ seed = 1
 include-path = "/cache/writeback"
 checks.positive_data_acceptance.expected-statuses = ["200", "400"]
 
-# 422 for a token that was never issued.
+# 422 for a token that was never issued. The other codes are among those that schemathesis expects by default.
 [[operations]]
 include-path = ["/lock/release", "/v1/locks/fence", "/v1/locks/renew"]
 checks.positive_data_acceptance.expected-statuses = ["200", "403", "404", "409", "422"]
