@@ -14,6 +14,9 @@
 
 use bytes::{Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
+use trine_common::access::{Keys, Rules};
+use trine_http::http;
+use trine_http::sqs;
 use trine_protocol::build::{Build, Life};
 use trine_protocol::frame::{Frame, FrameCodec, Kind};
 use trine_protocol::handshake::{Hello, Welcome};
@@ -23,10 +26,7 @@ use trine_protocol::{Request, Response, codec};
 use trine_storage::backup::Reader;
 use trine_storage::backup::pairs::Pairs;
 
-use crate::access::{Keys, Rules};
-use crate::api::http;
 use crate::api::native::peer::batch;
-use crate::api::sqs;
 
 /// Parses an input, and panics if the code has a bug.
 type FuzzTarget = fn(&[u8]);

@@ -215,8 +215,16 @@ macro_rules! commands {
         }
 
         /// A request from a client.
-        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-        pub enum Request { $(#[doc = concat!("[`", stringify!($module), "::", stringify!($name), "`]")] $name($module::$name),)* }
+        #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum Request {$(
+            #[doc = concat!("[`", stringify!($module), "::", stringify!($name), "`]")]
+            $name(#[serde(serialize_with = "codec::out_of_line")] $module::$name),
+        )*}
+
+        // A derived `clone` is `#[inline]`, so each crate would compile it for all commands.
+        impl Clone for Request {
+            fn clone(&self) -> Self { match self { $(Self::$name(it) => Self::$name(Clone::clone(it))),* } }
+        }
 
         impl Request {
             /// Its command.
@@ -264,16 +272,23 @@ macro_rules! commands {
             }
 
             pub(crate) fn decode_with_items(command: Command, body: &[u8]) -> Result<(FullHeader, Self, usize), Error> {
-                match command { $(Command::$name => {
-                    let (header, message, items) = codec::decode_request_as(command, body)?;
-                    Ok((header, Self::$name(message), items))
-                })* }
+                codec::decode_request_with(command, body, |decoder| match command {
+                    $(Command::$name => Deserialize::deserialize(decoder).map(Self::$name),)*
+                })
             }
         }
 
         /// An answer to a client.
-        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-        pub enum Response { $(#[doc = concat!("Answer to [`", stringify!($module), "::", stringify!($name), "`].")] $name($module::$answer),)* }
+        #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum Response {$(
+            #[doc = concat!("Answer to [`", stringify!($module), "::", stringify!($name), "`].")]
+            $name(#[serde(serialize_with = "codec::out_of_line")] $module::$answer),
+        )*}
+
+        // A derived `clone` is `#[inline]`, so each crate would compile it for all commands.
+        impl Clone for Response {
+            fn clone(&self) -> Self { match self { $(Self::$name(it) => Self::$name(Clone::clone(it))),* } }
+        }
 
         impl Response {
             /// The command it answers.
@@ -295,9 +310,10 @@ macro_rules! commands {
             /// # Errors
             /// `MalformedBody`.
             pub fn decode(command: Command, body: &[u8]) -> Result<Self, Error> {
-                match command { $(Command::$name => {
-                    codec::decode(concat!("answer to ", stringify!($name)), body).map(Self::$name)
-                })* }
+                let decoded = codec::decode_with(body, |decoder| match command {
+                    $(Command::$name => Deserialize::deserialize(decoder).map(Self::$name),)*
+                });
+                decoded.map_err(|malformed| malformed.to_error(&format!("answer to {}", command.name())))
             }
         }
 

@@ -26,6 +26,8 @@ pub mod queue;
 #[doc(hidden)]
 pub mod saved;
 #[doc(hidden)]
+pub mod small_code;
+#[doc(hidden)]
 pub mod spec;
 #[doc(hidden)]
 pub mod table;

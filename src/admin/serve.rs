@@ -12,14 +12,15 @@ use std::path::PathBuf;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::signal::unix::SignalKind;
 use tokio_util::sync::CancellationToken;
+use trine_cli::admin::directory_lock::{self, DirectoryLock};
+use trine_cli::admin::{damage, keep_from_others, log, settings};
+use trine_cli::terminal::signals::{StopSignals, listen};
+use trine_cli::terminal::{Exit, Failure, print_error};
+use trine_common::config::{FileArgs, Secret, ServeArgs, ServeConfig, SqsFiles, default_memory_mb};
+use trine_common::log_lines;
+use trine_protocol::small_code::boxed;
 
-use crate::config::{FileArgs, Secret, ServeArgs, ServeConfig, SqsFiles};
-use crate::{log_lines, server};
-
-use super::directory_lock::{self, DirectoryLock};
-use super::{damage, keep_from_others, log};
-use crate::terminal::signals::{StopSignals, listen};
-use crate::terminal::{Exit, Failure, print_error};
+use crate::server;
 
 pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
     Secret::check_once("--credentials", args.credentials.as_ref(), args.credentials_file.as_deref())
@@ -30,13 +31,13 @@ pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
     overridden.iter().for_each(|line| tracing::warn!("{line}"));
     let filter = log_from.is_some().then_some(filter);
     let until_stdin_closes = args.until_stdin_closes;
-    args.memory_mb = args.memory_mb.or_else(|| Some(server::default_memory_mb(1)));
+    args.memory_mb = args.memory_mb.or_else(|| Some(default_memory_mb(1)));
     let mut config = ServeConfig::new(args).map_err(|error| Failure::failed(error.to_string()))?;
     let if_damaged = damage::advice(&config);
     config.if_damaged.clone_from(&if_damaged);
     let cache_mb = cache_mb_from.is_some().then(|| config.cache_mb.clone());
     if let Some(path) = log_from.or(cache_mb_from).or(file.map(PathBuf::from).filter(|path| path.is_file())) {
-        tokio::spawn(super::settings::follow(path, filter, cache_mb, config.refuses_file.clone()));
+        tokio::spawn(boxed(settings::follow(path, filter, cache_mb, config.refuses_file.clone())));
     }
     let has_keys = config.flags.tls_dir.is_some() || config.flags.sqs.files != SqsFiles::default();
     if has_keys || config.main_memory.is_some() || config.credentials != Secret::default() {
@@ -45,10 +46,10 @@ pub(crate) async fn run(mut args: ServeArgs) -> Result<Exit, Failure> {
     }
     let stop = CancellationToken::new();
     let signals = StopSignals::without_hangup()?;
-    tokio::spawn(stop_at_signal(signals, stop.clone(), config.flags.data_dir.clone()));
+    tokio::spawn(boxed(stop_at_signal(signals, stop.clone(), config.flags.data_dir.clone())));
     // A handled signal does not terminate the process.
     let mut hangup = listen(SignalKind::hangup())?;
-    tokio::spawn(async move { while hangup.recv().await.is_some() {} });
+    tokio::spawn(boxed(async move { while hangup.recv().await.is_some() {} }));
     if until_stdin_closes {
         let reader = std::thread::Builder::new().name("stdin".into());
         reader.spawn(end_with_input).map_err(|error| Failure::failed(format!("cannot start a thread: {error}")))?;

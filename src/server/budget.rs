@@ -20,13 +20,12 @@
 //!   follower, which holds a group's whole state with the bodies of its queues.
 //! - The allocator keeps some of the freed memory.
 
+use trine_common::config::ServeConfig;
 use trine_core::cache::LINE_OVERHEAD_BYTES;
 use trine_core::node::Timing;
 use trine_storage::bodies::BODY_FILE_BYTES;
 use trine_storage::log::SEGMENT_BYTES;
 use trine_storage::{StateOptions, StorageOptions};
-
-use crate::config::ServeConfig;
 
 const MIB: u64 = 1024 * 1024;
 /// Smallest limit for a group's uncommitted proposals: a few messages of the largest size.
@@ -88,7 +87,7 @@ impl Budget {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{GROUPS_DEFAULT, MEMORY_MB_DEFAULT};
+    use trine_common::config::{GROUPS_DEFAULT, MEMORY_MB_DEFAULT};
 
     use super::*;
 

@@ -7,6 +7,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use trine_common::clock;
+use trine_common::metrics;
 use trine_core::ids::GroupId;
 use trine_core::node::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone, Write};
 use trine_core::raft::Snapshot;
@@ -16,9 +18,6 @@ use trine_storage::{
     BodyBytes, FetchedRecords, LogStore, Part, RecordReader, Records, SegmentLog, StateDisk, StateReading, StateStore,
     StorageError, StorageStats,
 };
-
-use crate::clock;
-use crate::metrics;
 
 use super::backup::{Backups, ChangeTracker};
 use super::examiner::time_sync;

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use trine_common::clock;
+use trine_common::config::ServeConfig;
+use trine_common::gateway::Gateway;
+use trine_common::gateway::test_clock::{AHEAD_MS_MAX, Advanced, Advances, TestClock};
 use trine_core::node::Replica;
 use trine_core::node::effect::Input;
 use trine_protocol::{Error, ErrorCode};
-
-use crate::clock;
-use crate::config::ServeConfig;
-use crate::gateway::Gateway;
-use crate::gateway::test_clock::{AHEAD_MS_MAX, Advanced, Advances, TestClock};
 
 use super::error::ServeError;
 

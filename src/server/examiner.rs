@@ -11,17 +11,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use trine_common::config::ServeConfig;
+use trine_common::gateway::vitals::{BACKUP_AGE_MS_DEFAULT, BackupAge, Machine, Recent, Repairs, Vitals};
+use trine_common::mutex::Mutex;
+use trine_common::tls::Tls;
+use trine_common::{clock, metrics};
 use trine_protocol::cluster::NoteBackup;
 use trine_protocol::{Error, ErrorCode};
 use trine_storage::{LastBackup, StorageStats};
 
 use crate::api::native::Outbox;
 use crate::api::native::peer::Arrivals;
-use crate::config::ServeConfig;
-use crate::gateway::vitals::{BACKUP_AGE_MS_DEFAULT, BackupAge, Machine, Recent, Repairs, Vitals};
-use crate::mutex::Mutex;
-use crate::tls::Tls;
-use crate::{clock, metrics};
 
 use super::budget::Budget;
 use super::process;

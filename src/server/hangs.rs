@@ -18,9 +18,8 @@ use std::time::Duration;
 
 use rustix::fs::{Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, futimens};
 use tokio_util::sync::CancellationToken;
-
-use crate::mutex::Mutex;
-use crate::{clock, metrics};
+use trine_common::mutex::Mutex;
+use trine_common::{clock, metrics};
 
 /// Work that takes this long counts as hanging. A busy disk may need a second or two for one sync.
 const HANGS_AFTER_US: u64 = 5_000_000;

@@ -25,11 +25,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
+use trine_common::mutex::Mutex;
 use trine_core::ids::{GroupId, Index, NodeId};
 use trine_core::node::effect::Input;
 use trine_core::node::message::GroupMessage;
-
-use crate::mutex::Mutex;
 
 /// Messages from peers. A follower's window is 64 appends; the rest are bus messages, each of which awaits its answer.
 pub(super) const PEER_MESSAGES_MAX: usize = 16_384;

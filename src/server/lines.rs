@@ -16,12 +16,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use trine_common::clock;
+use trine_common::mutex::Mutex;
 use trine_core::cache::{ByState, Found, LineChange, Lines};
 use trine_core::ids::GroupId;
 use trine_protocol::placement;
-
-use crate::clock;
-use crate::mutex::Mutex;
 
 /// Tables per group: with a few dozen threads, two of them rarely need the same one.
 const SHARDS: usize = 16;

@@ -16,17 +16,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::metrics::Gauge;
+use trine_common::config::QueueMetricsArgs;
+use trine_common::findings::losses;
+use trine_common::gateway::inquiry::GroupCounts;
+use trine_common::metrics::{self, MirroredTotal};
 use trine_core::cache::{self, ByState};
 use trine_core::ids::{GroupId, NodeId, Now};
 use trine_core::ledger::{Table, Usage};
 use trine_core::node::Replica;
 use trine_core::{lock, queue, raft};
 use trine_protocol::cluster::{GroupStatus, Role};
-
-use crate::config::QueueMetricsArgs;
-use crate::findings::losses;
-use crate::gateway::inquiry::GroupCounts;
-use crate::metrics::{self, MirroredTotal};
 
 use super::queue_sample::QueueSample;
 use super::repair_sample::RepairSample;

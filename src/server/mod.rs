@@ -55,11 +55,9 @@ mod transfers;
 
 pub(crate) use ephemeral::EphemeralNode;
 pub use error::ServeError;
-pub(crate) use free_space::default_memory_mb;
 pub use ports::CannotListen;
 pub(crate) use ports::Ports;
-pub use process::execute_again;
 pub(crate) use replicas::redis_server;
+pub(crate) use run::read_protection;
 pub use run::run;
-pub(crate) use run::{STOP_MAX, read_protection};
-pub(crate) use trine_platform::program;
+pub use trine_common::process::execute_again;

@@ -12,11 +12,10 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use tokio::sync::{RwLock, RwLockReadGuard};
+use trine_common::clock;
+use trine_common::mutex::Mutex;
 use trine_protocol::cluster::HoldMoves;
 use trine_protocol::limits::MOVES_HOLD_MS;
-
-use crate::clock;
-use crate::mutex::Mutex;
 
 /// Backups whose holds a node keeps. One more gets no hold.
 const HOLDS_MAX: usize = 64;

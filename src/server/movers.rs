@@ -8,15 +8,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Semaphore, watch};
+use trine_common::access::Access;
+use trine_common::clock;
+use trine_common::gateway::{CallOptions, Gateway};
 use trine_core::ledger::{Identity, is_over_quota};
 use trine_core::queue::{DueMoves, MoveStep, Mover};
 use trine_protocol::needs::{Action, Need::On};
 use trine_protocol::queue::EnqueueBatch;
 use trine_protocol::{Error, Request, Response};
-
-use crate::access::Access;
-use crate::clock;
-use crate::gateway::{CallOptions, Gateway};
 
 use super::move_holds::MoveHolds;
 

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::{Mutex, Semaphore};
+use trine_common::clock;
+use trine_common::gateway::inquiry::{Question, Report};
 use trine_core::node::Roster;
 use trine_protocol::cluster::NodeAddresses;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::api::native::peer::Arrivals;
 use crate::api::native::{NodeIdentity, Outbox};
-use crate::clock;
-use crate::gateway::inquiry::{Question, Report};
 
 use super::reply_table::RETRY_AFTER_MS;
 use super::roster_task;

@@ -12,6 +12,9 @@ use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use tokio::sync::watch;
+use trine_common::gateway::log_limit;
+use trine_common::metrics;
+use trine_common::mutex::Mutex;
 use trine_core::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use trine_core::level;
 use trine_core::node::Roster;
@@ -24,9 +27,6 @@ use trine_storage::{DataDirectory, Outdated, StorageError};
 
 use crate::api::native::PeerHandler;
 use crate::api::native::peer::{Age, OLD_COPY};
-use crate::gateway::log_limit;
-use crate::metrics;
-use crate::mutex::Mutex;
 
 use super::free_space::FreeSpace;
 use super::hangs::{Watched, Work};
@@ -361,7 +361,7 @@ mod tests {
         let node = NodeId::numbered(1);
         let directory = DataDirectory::open(path, &Claim { node, cluster: Some(5), groups: 3, joins: false }).unwrap();
         let member = |number| format!("node{number},h:410{number},h:420{number},h:900{number}").parse().unwrap();
-        let standing = Standing::of_node1(crate::config::roster_of(&[1, 2, 3].map(member), 3));
+        let standing = Standing::of_node1(trine_common::config::roster_of(&[1, 2, 3].map(member), 3));
         let space = Arc::new(FreeSpace::new(node, Vec::new()));
         let exits = Exits { fatal: |_| {}, restart: |_| {}, accepts_old_copy: false };
         NodePeers::new(Arc::new(standing), vec![Arc::default()], space, directory, exits)

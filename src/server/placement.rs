@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
+use trine_common::metrics;
+use trine_common::mutex::Mutex;
 use trine_protocol::cluster::PlacementShown;
-
-use crate::metrics;
-use crate::mutex::Mutex;
 
 use super::standing::Standing;
 

@@ -5,10 +5,10 @@ use std::io;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
+use trine_common::config::{Address, ServeConfig};
+use trine_http::http;
 
-use crate::api::http;
 use crate::api::native::limits::CLIENT_CONNECTIONS_MAX;
-use crate::config::{Address, ServeConfig};
 
 /// File descriptors that are kept from clients: for the storage, for peers, and for unauthenticated connections.
 const OWN_FILES: u64 = 2_048;
@@ -163,7 +163,7 @@ mod tests {
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
-        args: crate::config::ServeArgs,
+        args: trine_common::config::ServeArgs,
     }
 
     #[tokio::test]
@@ -173,7 +173,8 @@ mod tests {
                 "serve --node a --data-dir d --member a,a:1,a:2,a:3 --listen-client {host}:0 --listen-peer 127.0.0.1:0 --listen-http 127.0.0.1:0 {more}"
             );
             let config =
-                ServeConfig::new(crate::config::parse_flags::<Line>(line.split_whitespace()).unwrap().args).unwrap();
+                ServeConfig::new(trine_common::config::parse_flags::<Line>(line.split_whitespace()).unwrap().args)
+                    .unwrap();
             let ports = Ports::bind(&config).await.unwrap();
             (ports.loopback_warning(&config), ports.addresses())
         };

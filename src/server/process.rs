@@ -1,31 +1,15 @@
-//! This process: its metrics from the operating system, and how it replaces itself.
+//! The metrics of this process that come from the operating system.
 //!
 //! The crate `metrics-process` is not used: it names its metrics `process_*`, has none for the disk, and would add
 //! `procfs` to the build to replace a dozen lines.
 
-use std::os::unix::process::CommandExt;
+use std::fs;
 use std::path::Path;
-use std::process::Command;
-use std::{env, fs, io};
 
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
-use trine_platform::program;
-
-use crate::gateway::vitals::Machine;
-use crate::metrics;
-
-/// Executes this program again, in the same process, with the same arguments and these additional environment
-/// variables. Returns only on failure.
-pub fn execute_again(variables: &[(&str, &str)]) -> io::Error {
-    crate::log_lines::flush();
-    let mut arguments = env::args_os();
-    let name = arguments.next().unwrap_or_default();
-    match program() {
-        Ok(program) => Command::new(program).arg0(name).args(arguments).envs(variables.iter().copied()).exec(),
-        Err(error) => error,
-    }
-}
+use trine_common::gateway::vitals::Machine;
+use trine_common::metrics;
 
 /// Asks the operating system, and updates the gauges. Blocks: lists a directory with an entry for each open file.
 pub(super) fn measure(data_dir: &Path) -> Machine {

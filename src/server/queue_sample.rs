@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use trine_common::config::QueueMetricsArgs;
+use trine_common::findings::losses::{self, Impact};
+use trine_common::metrics;
+use trine_common::paging;
 use trine_core::queue::{Instants, State};
 use trine_protocol::queue::{ListLosses, ListTopics, Loss, QueueLine, TopicLine};
-
-use crate::config::QueueMetricsArgs;
-use crate::findings::losses::{self, Impact};
-use crate::metrics;
-use crate::paging;
+use trine_protocol::small_code::{CollectByInsert, SharedSort};
 
 /// The most queues that a leader walks over in an average second. The walk holds up its group.
 const WALKED_MAX: u64 = 10_000;
@@ -49,7 +49,7 @@ impl QueueSample {
         if chosen.queue_metrics_max > 0 {
             (sample.queues, sample.left_out) =
                 state.busiest(now, &|name| chosen.has(name), chosen.queue_metrics_max as usize);
-            let names = BTreeSet::from_iter(sample.queues.iter().map(|line| &line.queue));
+            let names: BTreeSet<_> = sample.queues.iter().map(|line| &line.queue).collect_by_insert();
             let topics = paging::all(&ListTopics::new(0, ""), |page| state.list_topics(page));
             sample.topics = topics.iter().filter(|line| names.contains(&line.topic)).cloned().collect();
         }
@@ -62,7 +62,7 @@ impl QueueSample {
         self.queues_with_losses = losses::KINDS.map(|kind| all.iter().filter(|loss| loss.kind == kind).count());
         all.retain(|loss| chosen.has(&loss.queue));
         // The oldest stay, so that the series of a pending alert does not come and go.
-        all.sort_by_key(|loss| (Impact::of(loss) == Impact::Discarded, std::cmp::Reverse(loss.first_ms)));
+        all.shared_sort_by_key(|loss| (Impact::of(loss) == Impact::Discarded, std::cmp::Reverse(loss.first_ms)));
         all.truncate(chosen.queue_metrics_max as usize);
         self.losses = all;
     }

@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 
 use ::metrics::Gauge;
+use trine_common::metrics;
+use trine_common::mutex::Mutex;
 use trine_core::ledger::{Identity, Payer, Table, Usage};
 use trine_protocol::cluster::NearLimit;
-
-use crate::metrics;
-use crate::mutex::Mutex;
+use trine_protocol::small_code::SharedSort;
 
 /// From this part of a quota or a table on, the status names it.
 const NEAR: f64 = 0.8;
@@ -56,7 +56,7 @@ impl Level {
 /// The quotas and tables that are nearly full.
 pub(super) fn near_limits(mut levels: Vec<Level>) -> Vec<NearLimit> {
     levels.retain(|level| level.ratio() >= NEAR);
-    levels.sort_by(|one, other| other.ratio().total_cmp(&one.ratio()));
+    levels.shared_sort_by(|one, other| other.ratio().total_cmp(&one.ratio()));
     let listed = |Level { group, table, identity, used, max }| NearLimit {
         group,
         table: table.to_string(),

@@ -16,16 +16,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
+use trine_common::config::ServeConfig;
+use trine_common::gateway::inquiry::{Question, RebuildEvidence, Report};
+use trine_common::tls::{Dialer, Tls};
+use trine_common::{clock, metrics};
 use trine_core::ids::NodeId;
 use trine_core::node::Roster;
 use trine_core::node::repair::rebuild::{self, Readmit, Refusal, Reports};
 use trine_storage::{DataDirectory, Rebuilding, StorageError};
 
 use crate::api::native::{NodeIdentity, Outbox};
-use crate::config::ServeConfig;
-use crate::gateway::inquiry::{Question, RebuildEvidence, Report};
-use crate::tls::{Dialer, Tls};
-use crate::{clock, metrics};
 
 use super::budget::Budget;
 use super::error::ServeError;

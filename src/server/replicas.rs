@@ -7,6 +7,8 @@ use std::sync::atomic::AtomicU64;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use trine_common::clock;
+use trine_common::config::{QueueMetricsArgs, ServeConfig, TimingArgs, prefix};
 use trine_core::ids::GroupId;
 use trine_core::level;
 use trine_core::node::placement::Planning;
@@ -16,8 +18,6 @@ use trine_core::node::{Replica, Roster, Setup, Timing};
 use trine_storage::{Recovered, StateDisk, read_records, redis};
 
 use crate::api::native::Outbox;
-use crate::clock;
-use crate::config::{QueueMetricsArgs, ServeConfig, TimingArgs, prefix};
 
 use super::budget::Budget;
 use super::disk::NodeDisk;

@@ -13,14 +13,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use foldhash::HashMap;
 use tokio::sync::oneshot;
+use trine_common::gateway::PushClients;
+use trine_common::metrics;
+use trine_common::mutex::Mutex;
 use trine_core::ledger::{Identity, Ledger, Payer, Table};
 use trine_core::node::claim::{Claim, Won};
 use trine_core::node::effect::{Input, RequestId};
 use trine_protocol::{Error, ErrorCode, Request, Response};
-
-use crate::gateway::PushClients;
-use crate::metrics;
-use crate::mutex::Mutex;
 
 use super::inbox::Inbox;
 

@@ -15,13 +15,14 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use trine_common::gateway::inquiry::Question;
 use trine_core::ids::{GroupId, NodeId, ReplicaId};
 use trine_core::node::Roster;
 use trine_core::node::effect::Input;
 use trine_protocol::cluster::{NodeAddresses, Role};
+use trine_protocol::small_code::boxed;
 
 use crate::api::native::{NodeIdentity, Outbox};
-use crate::gateway::inquiry::Question;
 
 use super::peers::NodePeers;
 use super::replica_task::GroupHealth;
@@ -133,7 +134,7 @@ impl RosterTask {
     pub(super) fn connect(&self, roster: &Roster) {
         let others = roster.nodes.iter().filter(|(node, _)| **node != self.replica.node);
         for peer in self.outbox.set(others.map(|(node, listed)| (*node, listed.peer.clone())).collect()) {
-            self.connections.spawn(peer.run(Arc::clone(&self.identity), self.peers.clone(), self.close.clone()));
+            self.connections.spawn(boxed(peer.run(Arc::clone(&self.identity), self.peers.clone(), self.close.clone())));
         }
     }
 

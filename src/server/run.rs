@@ -23,22 +23,24 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use trine_common::access::{Access, Authorizer, follow};
+use trine_common::config::{ServeConfig, TlsMode};
+use trine_common::gateway::request_memory::RequestMemory;
+use trine_common::gateway::test_clock::TestClock;
+use trine_common::metrics;
+use trine_common::process::{STOP_MAX, execute_again};
+use trine_common::tls::{Acceptor, Dialer, Port, Public, Tls};
 use trine_core::ids::{Incarnation, ReplicaId};
 use trine_core::level;
 use trine_core::node::effect::Input;
+use trine_http::http;
+use trine_http::sqs;
 use trine_protocol::placement::Ring;
+use trine_protocol::small_code::boxed;
 use trine_storage::StorageStats;
 
-use crate::access::{Access, Authorizer, follow};
-use crate::api::http;
 use crate::api::native::peer::Arrivals;
 use crate::api::native::{NodeIdentity, Outbox, Permits, listener, peer, session};
-use crate::api::sqs;
-use crate::config::{ServeConfig, TlsMode};
-use crate::gateway::request_memory::RequestMemory;
-use crate::gateway::test_clock::TestClock;
-use crate::metrics;
-use crate::tls::{Acceptor, Dialer, Port, Public, Tls};
 
 use super::disk::Writers;
 use super::error::ServeError;
@@ -60,9 +62,6 @@ use super::timeline::SAMPLE_MS;
 use super::transfers::Transfers;
 use super::{hangs, movers, process, rebuild, start, systemd};
 
-/// Longest shutdown. Every supervisor waits longer before it kills a node: `trine up`, `docker-compose.yml`,
-/// `trine.service`.
-pub(crate) const STOP_MAX: Duration = Duration::from_secs(14);
 /// Longest drain at a shutdown. The journal keeps the lines that are not written back by then.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 /// Time to answer clients and to say goodbye to them after the drain.
@@ -145,12 +144,12 @@ pub(crate) fn read_protection(config: &ServeConfig) -> Result<(Tls, Access), Ser
 /// Exits after an error that makes every further answer unsafe.
 fn die(reason: &str) {
     tracing::error!("fatal error, this node stops: {reason}");
-    crate::log_lines::exit(1);
+    trine_common::log_lines::exit(1);
 }
 
 /// Restarts the node in the same process. `heard` is the introduction of the peer that is the reason, or empty.
 fn restart(heard: &str) {
-    let failed = process::execute_again(&[(start::HEARD_VARIABLE, heard)]);
+    let failed = execute_again(&[(start::HEARD_VARIABLE, heard)]);
     die(&format!("cannot restart: {failed}"));
 }
 
@@ -258,12 +257,12 @@ impl Node {
             pod: None,
         };
         let close = || node.stages.close_peers.clone();
-        node.peer_tasks.spawn(warning);
-        node.peer_tasks.spawn(hangs::report(config.flags.data_dir.clone(), close()));
-        node.peer_tasks.spawn(tls.clone().watch(close()));
-        node.peer_tasks.spawn(update_metrics(node.gateway.clone(), close()));
-        node.peer_tasks.spawn(node.gateway.clone().watch_groups(close()));
-        node.peer_tasks.spawn(take_samples(node.gateway.clone(), close()));
+        node.peer_tasks.spawn(boxed(warning));
+        node.peer_tasks.spawn(boxed(hangs::report(config.flags.data_dir.clone(), close())));
+        node.peer_tasks.spawn(boxed(tls.clone().watch(close())));
+        node.peer_tasks.spawn(boxed(update_metrics(node.gateway.clone(), close())));
+        node.peer_tasks.spawn(boxed(node.gateway.clone().watch_groups(close())));
+        node.peer_tasks.spawn(boxed(take_samples(node.gateway.clone(), close())));
 
         let space = node.watch_free_space(config, inboxes.clone());
         let exits = Exits { fatal: die, restart, accepts_old_copy: config.flags.accept_old_copy };
@@ -271,10 +270,10 @@ impl Node {
         node.accept_peers(ports.peer, Acceptor::new(tls, config.tls_peer, Port::Peer), peers.clone(), arrivals);
         let replica = ReplicaId::of(config.flags.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);
-        node.peer_tasks.spawn(rebuild::rejoin(config, Arc::clone(&standing), &roster_task));
+        node.peer_tasks.spawn(boxed(rebuild::rejoin(config, Arc::clone(&standing), &roster_task)));
         node.pod = config.set.clone().map(|set| Pod::new(set, node.gateway.clone(), standing, &roster_task));
         roster_task.connect(&stored_roster.borrow());
-        node.peer_tasks.spawn(roster_task.run(received_roster, stored_roster));
+        node.peer_tasks.spawn(boxed(roster_task.run(received_roster, stored_roster)));
 
         let options = http::RestOptions { clock, ..http_options(config, tls, connections, refuses_foreign_hosts) };
         let permits = Permits::for_clients_up_to(connections.native).within(options.memory.clone());
@@ -283,7 +282,7 @@ impl Node {
         node.serve_sqs(config, tls, ports.sqs, &access, &options);
         node.move_messages(&access);
         node.serve_http(ports.http, ports.metrics, node.authorizer(&access, config.tls_http), options);
-        node.peer_tasks.spawn(follow(access, close()));
+        node.peer_tasks.spawn(boxed(follow(access, close())));
         Ok(node)
     }
 
@@ -292,7 +291,7 @@ impl Node {
         let space = Arc::new(FreeSpace::new(config.flags.node, inboxes));
         let mut gauge = free_space::Gauge::new(config);
         free_space::begin(&space, &mut gauge);
-        self.peer_tasks.spawn(free_space::watch(Arc::clone(&space), gauge, self.stages.close_peers.clone()));
+        self.peer_tasks.spawn(boxed(free_space::watch(Arc::clone(&space), gauge, self.stages.close_peers.clone())));
         space
     }
 
@@ -324,9 +323,9 @@ impl Node {
             // Scrapers and probes have no tokens.
             let options = options.clone().for_health();
             let authorizer = Authorizer::new(self.gateway.clone(), None);
-            self.client_tasks.spawn(http::serve(vec![port], authorizer, options, stop.clone()));
+            self.client_tasks.spawn(boxed(http::serve(vec![port], authorizer, options, stop.clone())));
         }
-        self.client_tasks.spawn(http::serve(ports, authorizer, options, stop.clone()));
+        self.client_tasks.spawn(boxed(http::serve(ports, authorizer, options, stop.clone())));
     }
 
     /// Serves SQS until the drain is over, because a refused connection ends some workers.
@@ -348,25 +347,25 @@ impl Node {
             ..options.clone()
         };
         if let Some(public) = tls.public() {
-            self.peer_tasks.spawn(Arc::clone(public).watch(self.stages.close_peers.clone()));
+            self.peer_tasks.spawn(boxed(Arc::clone(public).watch(self.stages.close_peers.clone())));
         }
         // A public certificate only encrypts. Whether a client has to prove anything is as for HTTP.
         let authorizer = self.authorizer(access, config.tls_http).trusting_headers();
-        self.client_tasks.spawn(http::serve(vec![port], authorizer, options, self.stages.close_clients.clone()));
+        self.client_tasks.spawn(boxed(http::serve(vec![port], authorizer, options, self.stages.close_clients.clone())));
     }
 
     fn move_messages(&self, access: &Arc<Access>) {
         for (group, handle) in (0..).zip(&self.groups) {
             let (gateway, holds) = (self.gateway.clone(), self.gateway.move_holds());
-            self.peer_tasks.spawn(movers::run(gateway, Arc::clone(access), holds, group, handle.moves.clone()));
+            self.peer_tasks.spawn(boxed(movers::run(gateway, Arc::clone(access), holds, group, handle.moves.clone())));
             let transfers = Transfers::new(self.gateway.clone(), Arc::clone(access), group, self.groups.len());
-            self.peer_tasks.spawn(transfers.run(Arc::clone(&handle.work), self.stages.close_peers.clone()));
+            self.peer_tasks.spawn(boxed(transfers.run(Arc::clone(&handle.work), self.stages.close_peers.clone())));
         }
     }
 
     /// Accepts the connections of other nodes.
     fn accept_peers(&self, port: TcpListener, acceptor: Acceptor, peers: NodePeers, arrivals: Arrivals) {
-        self.peer_tasks.spawn(grow_older(peers.clone(), self.stages.close_peers.clone()));
+        self.peer_tasks.spawn(boxed(grow_older(peers.clone(), self.stages.close_peers.clone())));
         let identity = Arc::clone(&self.identity);
         let gateway = self.gateway.clone();
         let arrivals = arrivals.telling(move |question| Box::pin(gateway.clone().report(question)));
@@ -376,7 +375,7 @@ impl Node {
         };
         let stop = self.stages.close_peers.clone();
         let permits = Permits::for_peers().behind(acceptor);
-        self.peer_tasks.spawn(listener::accept(port, permits, self.peer_tasks.clone(), stop, serve));
+        self.peer_tasks.spawn(boxed(listener::accept(port, permits, self.peer_tasks.clone(), stop, serve)));
     }
 
     /// The authorizer between the clients of a port and this node. A port that requires TLS refuses unauthenticated
@@ -397,7 +396,7 @@ impl Node {
         let close = self.stages.close_clients.clone();
         let serve = move |connection| session::serve(connection, Arc::clone(&identity), gateway.clone(), close.clone());
         let stop = self.stages.stop_accepting.clone();
-        self.client_tasks.spawn(listener::accept(port, permits, self.client_tasks.clone(), stop, serve));
+        self.client_tasks.spawn(boxed(listener::accept(port, permits, self.client_tasks.clone(), stop, serve)));
     }
 
     /// Returns if a replica's task has panicked.
@@ -491,7 +490,7 @@ async fn grow_older(peers: NodePeers, close: CancellationToken) {
 /// Takes a sample at the start, and then at the same wall times as the other nodes, until `close`.
 async fn take_samples(gateway: NodeGateway, close: CancellationToken) {
     // A timer may end a moment early, and a sample of a few milliseconds would be all noise.
-    let until_next = || Duration::from_millis(SAMPLE_MS + 500 - (crate::clock::wall_ms() + 500) % SAMPLE_MS);
+    let until_next = || Duration::from_millis(SAMPLE_MS + 500 - (trine_common::clock::wall_ms() + 500) % SAMPLE_MS);
     gateway.take_sample();
     while close.run_until_cancelled(tokio::time::sleep(until_next())).await.is_some() {
         gateway.take_sample();

@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
+use trine_common::access::Access;
+use trine_common::config::{ServeConfig, TlsMode};
+use trine_common::metrics;
+use trine_common::tls::{Port, Tls};
 use trine_core::ledger::Payer;
 use trine_protocol::cluster::Security;
 
-use crate::access::Access;
 use crate::api::native::Outbox;
-use crate::config::{ServeConfig, TlsMode};
-use crate::metrics;
-use crate::tls::{Port, Tls};
 
 use super::ports::Ports;
 
@@ -144,13 +144,14 @@ mod tests {
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
-        serve: crate::config::ServeArgs,
+        serve: trine_common::config::ServeArgs,
     }
 
     fn warned(flags: &str, ports: &[Port], address: &str) -> Option<String> {
         let line = format!("serve --node node1 --member node1,a:1,a:2,a:3 --data-dir d {flags}");
         let config =
-            ServeConfig::new(crate::config::parse_flags::<Line>(line.split_whitespace()).unwrap().serve).unwrap();
+            ServeConfig::new(trine_common::config::parse_flags::<Line>(line.split_whitespace()).unwrap().serve)
+                .unwrap();
         warning(&config, &ports.iter().map(|port| (*port, address.parse().unwrap())).collect::<Vec<_>>())
     }
 

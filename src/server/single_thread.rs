@@ -10,16 +10,12 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak, mpsc};
-use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
+use trine_common::runtime::SHUTDOWN_MAX;
+use trine_common::{clock, metrics};
 use trine_storage::writer::{Borrower, Loans, STACK_BYTES, Written};
-
-use crate::{clock, metrics};
-
-/// How long a process that is done waits for its threads. One may wait for a disk that hangs.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
 /// For this long after a read of the cache, the node expects more.
 const EXPECTS_READS_US: u64 = 1_000_000;

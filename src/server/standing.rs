@@ -6,13 +6,12 @@
 use std::sync::atomic::AtomicBool;
 
 use tokio::sync::watch;
+use trine_common::clock;
+use trine_common::gateway::inquiry::PodState;
+use trine_common::mutex::Mutex;
 use trine_core::ids::{GroupId, NodeId};
 use trine_core::node::Roster;
 use trine_core::node::start::{Peers, Progress, Start};
-
-use crate::clock;
-use crate::gateway::inquiry::PodState;
-use crate::mutex::Mutex;
 
 use super::placement::ShownPlacement;
 use super::replicas::GroupHandle;

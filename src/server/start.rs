@@ -6,13 +6,12 @@
 //!
 //! Every reason to refuse the data comes before the first change to it.
 
+use trine_common::clock;
+use trine_common::config::ServeConfig;
 use trine_core::level;
 use trine_core::node::Replica;
 use trine_core::node::start::{Flags, Introduction, Start, plan};
 use trine_storage::{Claim, DataDirectory, DirectoryAccess, Examined, Opened, StorageError, redis};
-
-use crate::clock;
-use crate::config::ServeConfig;
 
 use super::budget::Budget;
 use super::error::ServeError;

@@ -8,10 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use trine_common::gateway::inquiry::{Activity, GroupCounts, NodeSample, NodeTimeline};
+use trine_common::metrics::REQUEST_SECONDS;
 use trine_protocol::cluster::{ClusterEvent, ClusterSample, NodeStatus, Role, Timeline};
-
-use crate::gateway::inquiry::{Activity, GroupCounts, NodeSample, NodeTimeline};
-use crate::metrics::REQUEST_SECONDS;
+use trine_protocol::small_code::SharedSort;
 
 pub(super) const SAMPLE_MS: u64 = 5_000;
 const SAMPLES_MAX: usize = 720;
@@ -152,7 +152,7 @@ pub(super) fn merge(nodes: &[NodeTimeline], wall_ms: u64) -> Timeline {
         by_time.entry(sample.at_ms).or_default().push(sample);
     }
     let mut events = Vec::from_iter(nodes.iter().flat_map(|node| node.events.iter().cloned()));
-    events.sort_by_key(|event| event.at_ms);
+    events.shared_sort_by_key(|event| event.at_ms);
     let (mut elections, mut away) = (BTreeSet::new(), BTreeSet::new());
     events.retain(|event| match event.kind.as_str() {
         "election" => elections.insert(event.sentence.clone()),

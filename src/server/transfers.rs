@@ -10,6 +10,10 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
+use trine_common::access::Access;
+use trine_common::clock;
+use trine_common::gateway::{CallOptions, Gateway};
+use trine_common::mutex::Mutex;
 use trine_core::ledger::{Identity, Payer};
 use trine_core::queue::transfers::{Cluster, MoveKind, Next, Runner, Work, retry_ms};
 use trine_protocol::cache::Delete;
@@ -18,10 +22,6 @@ use trine_protocol::{Error, Request, Response};
 
 use super::move_holds::MoveHolds;
 use super::node_gateway::NodeGateway;
-use crate::access::Access;
-use crate::clock;
-use crate::gateway::{CallOptions, Gateway};
-use crate::mutex::Mutex;
 
 /// Rounds of one pool at a time. Each holds a page of messages.
 const ROUNDS_MAX: usize = 16;

@@ -359,6 +359,14 @@ pub const CAN_BE_PLANTED: bool = cfg!(any(test, feature = "bugs"));
 /// without: see the profile `test`.
 pub const EXTRA_CHECKS: bool = CAN_BE_PLANTED || cfg!(debug_assertions);
 
+/// Runs a check of a whole state. Only tests and the simulator do that, so the server is compiled without `check`.
+///
+/// # Panics
+/// Without the feature `simulation`, because the check must not seem to pass.
+pub fn check_invariants(check: impl FnOnce()) {
+    if cfg!(feature = "simulation") { check() } else { panic!("this needs the feature `simulation` of trine-base") }
+}
+
 /// Runs `act` with no bug planted.
 ///
 /// # Panics

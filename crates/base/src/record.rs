@@ -70,6 +70,18 @@ pub struct Change {
     pub value: Option<Vec<u8>>,
 }
 
+/// Sorts changes by their keys. Runs that are in order already are only merged.
+#[inline(never)]
+pub fn sort_changes(changes: &mut [Change]) {
+    changes.sort_by(|one, other| one.key.cmp(&other.key));
+}
+
+/// The same for records.
+#[inline(never)]
+pub fn sort_records(records: &mut [(Vec<u8>, Vec<u8>)]) {
+    records.sort_by(|(one, _), (other, _)| one.cmp(other));
+}
+
 /// A record that cannot be read: the disk or the snapshot is damaged, or Trine did not write it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("record {key:?} cannot be read: {why}")]
@@ -81,6 +93,8 @@ pub struct BadRecord {
 }
 
 impl BadRecord {
+    #[cold]
+    #[inline(never)]
     pub fn new(key: &[u8], why: impl Into<String>) -> Self {
         Self { key: key.to_vec(), why: why.into() }
     }
@@ -99,7 +113,7 @@ pub fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
 /// # Errors
 /// If the bytes are not such a value.
 pub fn decode<T: serde::de::DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, BadRecord> {
-    codec::decode_stored(value).map_err(|why| BadRecord { key: key.to_vec(), why })
+    codec::decode_stored(value).map_err(|why| BadRecord::new(key, why))
 }
 
 /// The records of a state as the bytes of a snapshot: a MessagePack array of (key, value), both as `bin`.

@@ -15,6 +15,10 @@ impl State {
     /// # Panics
     /// If an invariant is violated, which is a bug in this module.
     pub fn check_invariants(&self) {
+        trine_base::bugs::check_invariants(|| self.check_all());
+    }
+
+    fn check_all(&self) {
         let bounds = &self.bounds;
         assert!(self.locks.len() <= bounds.locks_max, "{} locks", self.locks.len());
         assert!(self.waiters.table.len() <= bounds.waiters_max && self.fences.len() <= bounds.fences_max);

@@ -132,7 +132,7 @@ impl State {
             (stored || value.is_some()).then(|| Change { key: record.key(), value })
         });
         let mut changes: Vec<Change> = changed.collect();
-        changes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        record::sort_changes(&mut changes);
         changes
     }
 
@@ -144,7 +144,7 @@ impl State {
         let waiters = self.waiters.table.keys().copied().map(Record::Waiter);
         let all = locks.chain(fences).chain(previous).chain(waiters);
         let mut records: Vec<_> = all.filter_map(|record| Some((record.key(), self.value(&record)?))).collect();
-        records.sort_unstable();
+        record::sort_records(&mut records);
         records
     }
 

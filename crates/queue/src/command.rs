@@ -36,7 +36,10 @@ macro_rules! commands {
             AckAndDequeue(Box<wire::AckAndDequeue>),
             /// A dequeue with more options.
             Receive(Box<wire::Receive>),
-            $(#[doc = concat!("[`wire::", stringify!($name), "`]")] $name(wire::$name),)*
+            $(
+                #[doc = concat!("[`wire::", stringify!($name), "`]")]
+                $name(#[serde(serialize_with = "trine_protocol::codec::out_of_line")] wire::$name),
+            )*
         }
 
         /// The result of a command.
@@ -56,7 +59,10 @@ macro_rules! commands {
             AckedAndDelivered(wire::AckedBatch, Vec<DeliveredMessage>),
             /// The consumer has these messages.
             Received(Box<Received>),
-            $(#[doc = concat!("[`wire::", stringify!($answer), "`]")] $answer(wire::$answer),)*
+            $(
+                #[doc = concat!("[`wire::", stringify!($answer), "`]")]
+                $answer(#[serde(serialize_with = "trine_protocol::codec::out_of_line")] wire::$answer),
+            )*
         }
 
         impl Command {

@@ -10,7 +10,7 @@
 //! checksummed and chained segments per node. The state store ([`sled_store`]) holds the applied state; replaying the
 //! log brings it up to date. [`open`] takes a data directory into use ([`identity`]) and combines the two, and the
 //! threads in [`writer`] do the work. Message bodies that the log no longer holds lie in files beside sled
-//! ([`bodies`]). The simulator runs nodes on in-memory disks ([`simulated`]), which pass the same test suite.
+//! ([`bodies`]). The simulator runs nodes on in-memory disks (`simulated`), which pass the same test suite.
 //!
 //! # What "durable" means here
 //! fdatasync has returned for the file, and the directory was fsynced after the file was created, renamed or removed.
@@ -53,6 +53,7 @@ mod rebuilding;
 mod recovery;
 pub mod redis;
 mod restore;
+#[cfg(any(test, feature = "simulation"))]
 pub mod simulated;
 pub mod sled_store;
 mod state_disk;

@@ -36,6 +36,7 @@ use crate::queue::{
     Ack, AckBatch, AckWhich, Acked, BatchMessage, Enqueue, EnqueueBatch, Enqueued, EnqueuedBatch, IfQueue,
     MatchedMessage, Receipt, Submitted,
 };
+use crate::small_code::boxed;
 
 use super::call::Call;
 use super::mutex::Mutex;
@@ -142,10 +143,10 @@ impl Flight<'_> {
         shared.batching.open_count.store(all.len(), Release);
         drop(all);
         let shared = shared.clone();
-        runtime.spawn(async move {
+        runtime.spawn(boxed(async move {
             tokio::task::yield_now().await;
             send_open(&shared, group);
-        });
+        }));
         Some(Batched(result))
     }
 }
@@ -249,7 +250,7 @@ impl Open {
         });
         let _in_runtime = runtime.enter();
         if sending.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
-            runtime.spawn(sending);
+            runtime.spawn(boxed(sending));
         }
     }
 }

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode};
+use crate::small_code::boxed;
 
 use super::call::Call;
 use super::clock;
@@ -88,7 +89,7 @@ pub(super) fn hold(
     if may_begin && !state.holding.contains_key(&group) && !shared.routes.follow_successor(group, &shared.order) {
         let (holding, held) = mpsc::unbounded_channel();
         state.holding.insert(group, holding);
-        runtime.spawn(hand_over(shared.clone(), group, held));
+        runtime.spawn(boxed(hand_over(shared.clone(), group, held)));
     }
     shared.handovers.holding_count.store(state.holding.len(), Ordering::Release);
     let holding = state.holding.get(&group)?;
@@ -142,7 +143,7 @@ impl Held {
         });
         let _in_runtime = runtime.enter();
         if sending.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
-            runtime.spawn(sending);
+            runtime.spawn(boxed(sending));
         }
     }
 }

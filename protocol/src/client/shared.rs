@@ -14,6 +14,7 @@ use crate::handshake::Hello;
 use crate::handshake::offers::OFFERED_SESSION_MS;
 use crate::limits::{HANDSHAKE_MS_MAX, SESSION_MS_MAX};
 use crate::placement::Ring;
+use crate::small_code::boxed;
 
 use super::backoff::Backoff;
 use super::batching::Batching;
@@ -190,11 +191,11 @@ impl Shared {
         for &other in &others {
             other.health.set_in_doubt(true);
             let (shared, other, checked) = (self.clone(), other.clone(), checked.clone());
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 shared.status_of(&other).await;
                 other.health.set_in_doubt(false);
                 checked.notify_one();
-            });
+            }));
         }
         refusing.health.avoid();
         if !others.is_empty() {
@@ -208,13 +209,13 @@ impl Shared {
             return;
         }
         let (shared, endpoint) = (self.clone(), endpoint.clone());
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let Some(status) = shared.status_of(&endpoint).await else { return };
             endpoint.health.note_answer();
             if status.outside.is_empty() && status.groups.iter().all(|group| group.ready) {
                 endpoint.health.note_ready();
             }
-        });
+        }));
     }
 
     /// The status of one node, for work in the background.
@@ -263,7 +264,7 @@ impl Shared {
 
     fn start_polling_members(self: &Arc<Self>) {
         if self.config.retry && self.routes.members() > 0 {
-            tokio::spawn(poll_members(Arc::downgrade(self)));
+            tokio::spawn(boxed(poll_members(Arc::downgrade(self))));
         }
     }
 
@@ -314,14 +315,14 @@ impl Shared {
     fn refresh_in_background(self: &Arc<Self>) {
         self.routes.configured().iter().for_each(|endpoint| self.try_again(endpoint));
         let weak = Arc::downgrade(self);
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             if let Some(shared) = weak.upgrade() {
                 shared.refresh().await;
                 for successor in shared.routes.successors() {
                     drop(shared.connection(&successor, clock::now() + shared.config.deadline).await);
                 }
             }
-        });
+        }));
     }
 
     /// Asks for the leaders in the background if that of the group is unknown, at most once a second.
@@ -352,7 +353,9 @@ impl Shared {
         }
         let Some(leader) = self.routes.postpone_leader(group, may_detour) else { return false };
         let shared = self.clone();
-        tokio::spawn(async move { drop(shared.connection(&leader, clock::now() + shared.config.deadline).await) });
+        tokio::spawn(boxed(
+            async move { drop(shared.connection(&leader, clock::now() + shared.config.deadline).await) },
+        ));
         true
     }
 
@@ -367,7 +370,8 @@ impl Shared {
     ) -> Arc<Session> {
         let timeout = Duration::from_millis(timeout_ms.into());
         let session = Session::new(id, sent, timeout);
-        let task = tokio::spawn(keep_alive(Arc::downgrade(self), Arc::downgrade(&session), group, purpose, timeout));
+        let task =
+            tokio::spawn(boxed(keep_alive(Arc::downgrade(self), Arc::downgrade(&session), group, purpose, timeout)));
         session.set_keep_alive(task.abort_handle());
         session
     }

@@ -45,6 +45,7 @@ use crate::limits::{BATCH_MAX, CREDIT_MAX, VISIBILITY_MS_DEFAULT};
 use crate::queue::{
     Credit, Delivery, QueueReceipt, Receipt, RefusedReceipt, ShowQueue, Subscribe, Transact, Transacted, Unsubscribe,
 };
+use crate::small_code::boxed;
 
 /// How long an acknowledgement waits for others to share its command.
 const COALESCE: Duration = Duration::from_millis(2);
@@ -109,7 +110,7 @@ impl Client {
             flush_at: None,
             settling: TaskTracker::new(),
         };
-        Ok(Subscription { deliveries, done, task: tokio::spawn(worker.run(done_by_consumer)) })
+        Ok(Subscription { deliveries, done, task: tokio::spawn(boxed(worker.run(done_by_consumer))) })
     }
 }
 
@@ -212,10 +213,10 @@ impl Drop for Stream {
         let connection = self.connection.clone();
         let subscription = self.subscription;
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move {
+            runtime.spawn(boxed(async move {
                 let until = clock::now() + Duration::from_secs(1);
                 let _ = connection.call(RequestHeader::default(), &Unsubscribe { subscription }.into(), until).await;
-            });
+            }));
         }
     }
 }
@@ -358,21 +359,21 @@ impl Worker {
         // The commands under way count too, and closing the subscription still has to wait for them.
         let (earlier, unsettled) = (std::mem::take(&mut self.settling), TaskTracker::new());
         earlier.close();
-        self.settling.spawn(unsettled.track_future(async move { earlier.wait().await }));
+        self.settling.spawn(boxed(unsettled.track_future(async move { earlier.wait().await })));
         for (&(id, token), held) in self.held.iter_mut().filter(|(_, held)| matches!(held, Held::Current(_))) {
             let settled = CancellationToken::new();
             *held = Held::Carried { _guard: settled.clone().drop_guard() };
             let (client, queue, visibility_ms) = (self.client.clone(), self.queue.clone(), stream.visibility_ms);
-            unsettled.spawn(async move {
+            unsettled.spawn(boxed(async move {
                 // The first extension is due at once, because the last one may be stuck at the old node.
                 while !settled.is_cancelled() {
                     spawn_extend(&client, &queue, Receipt { id, token }, visibility_ms);
                     let _ = timeout(third, settled.cancelled()).await;
                 }
-            });
+            }));
         }
         unsettled.close();
-        tokio::spawn(drain(self.client.clone(), self.queue.clone(), stream, unsettled));
+        tokio::spawn(boxed(drain(self.client.clone(), self.queue.clone(), stream, unsettled)));
     }
 
     /// Does what the consumer says. There is no stream while the connection is lost. Returns true if the subscription is to end.
@@ -389,33 +390,33 @@ impl Worker {
                 let held = self.settle(receipt);
                 give_credit(stream, held.is_some().into());
                 let (client, queue) = (self.client.clone(), self.queue.clone());
-                self.settling.spawn(async move {
+                self.settling.spawn(boxed(async move {
                     drop(reply.send(client.nack(queue, receipt, delay_ms, reason).await.map(drop)));
                     drop(held);
-                });
+                }));
             }
             Some(Done::Snooze(receipt, delay_ms, hold, reply)) => {
                 let (held, client, queue) = (self.settle(receipt), self.client.clone(), self.queue.clone());
                 let credit = credit_for(stream, held.is_some().into());
-                self.settling.spawn(async move {
+                self.settling.spawn(boxed(async move {
                     let result = client.snooze(queue, receipt, delay_ms, hold).await;
                     drop(held);
                     // Earlier credit could bring a message that the hold is meant for.
                     if let Some(credit) = credit {
-                        tokio::spawn(credit);
+                        tokio::spawn(boxed(credit));
                     }
                     drop(reply.send(result.map(drop)));
-                });
+                }));
             }
             Some(Done::Transact(receipt, steps, reply)) => {
                 let held = self.settle(receipt);
                 give_credit(stream, held.is_some().into());
                 let client = self.client.clone();
                 let transact = Transact { ack: Some(QueueReceipt { queue: self.queue.clone(), receipt }), ..*steps };
-                self.settling.spawn(async move {
+                self.settling.spawn(boxed(async move {
                     drop(reply.send(client.transact(transact).await));
                     drop(held);
-                });
+                }));
             }
             Some(Done::Close(reply)) => {
                 // Without credit for more messages.
@@ -457,7 +458,7 @@ impl Worker {
         let queue = self.queue.clone();
         give_credit(stream, held.len() as u32);
         // In a separate task, so that the next deliveries do not wait for these acknowledgements to reach the disks.
-        self.settling.spawn(async move {
+        self.settling.spawn(boxed(async move {
             let result = client.ack_many(queue, receipts).await;
             drop(held);
             for (index, (receipt, reply)) in acks.into_iter().enumerate() {
@@ -467,7 +468,7 @@ impl Worker {
                 };
                 let _ = reply.send(answer);
             }
-        });
+        }));
     }
 
     /// Notes that the consumer is done with a delivery. Returns it if it used credit; the caller keeps it until its command has ended.
@@ -490,7 +491,7 @@ impl Worker {
 fn spawn_extend(client: &Client, queue: &str, receipt: Receipt, visibility_ms: u32) {
     let (client, queue) = (client.clone(), queue.to_owned());
     // If the delivery has been lost in the meantime, its acknowledgement will say so.
-    tokio::spawn(async move { client.extend(queue, receipt, visibility_ms).await.map(drop) });
+    tokio::spawn(boxed(async move { client.extend(queue, receipt, visibility_ms).await.map(drop) }));
 }
 
 /// Keeps a stream open until its deliveries are settled. Its unused credit has passed to the next stream, so further pushes go back.
@@ -503,12 +504,12 @@ async fn drain(client: Client, queue: String, mut stream: Stream, unsettled: Tas
         };
         for delivery in deliveries {
             let (client, queue, receipt) = (client.clone(), queue.clone(), delivery.receipt());
-            unsettled.spawn(async move {
+            unsettled.spawn(boxed(async move {
                 // A snooze uses no attempt, but an older cluster does not have it.
                 if client.snooze(queue.clone(), receipt, 0, false).await.is_err() {
                     let _ = client.nack(queue, receipt, Some(0), "the subscription has moved").await;
                 }
-            });
+            }));
         }
     }
 }
@@ -557,7 +558,7 @@ fn refusal(refused: &[RefusedReceipt], index: usize, receipt: Receipt) -> Result
 
 fn give_credit(stream: Option<&Stream>, more: u32) {
     if let Some(credit) = credit_for(stream, more) {
-        tokio::spawn(credit);
+        tokio::spawn(boxed(credit));
     }
 }
 

@@ -16,6 +16,7 @@ use crate::queue::{
     BatchMessage, DeclareTopic, QueueSubscribed, QueueUnsubscribed, ShowTopic, Submitted, SubscribeQueue,
     TopicDeclared, TopicLine, TopicShown, UnsubscribeQueue,
 };
+use crate::small_code::boxed;
 
 /// The lease of a [`Listener`], which outlasts a failover and a few failed renewals.
 const LEASE_MS: u32 = 30_000;
@@ -131,7 +132,7 @@ impl Client {
         ask(self, subscribe.clone()).await?;
         let gaps = Arc::default();
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(keep_subscribed(self.clone(), subscribe, Arc::clone(&gaps), stopped));
+        let task = tokio::spawn(boxed(keep_subscribed(self.clone(), subscribe, Arc::clone(&gaps), stopped)));
         Ok(Listener { queue, gaps, stop, task })
     }
 

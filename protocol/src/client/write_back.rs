@@ -14,6 +14,7 @@ use super::{Client, answer};
 use crate::cache::{AllWrittenBack, WriteBackAll};
 use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode};
+use crate::small_code::SharedSort;
 
 /// The nodes that have taken writes in place of the chosen one, by address.
 #[derive(Default)]
@@ -57,7 +58,7 @@ pub(super) async fn key(client: &Client, request: &Request) -> Result<Response, 
         }
     }
     // A node that has failed in another way may be the writer.
-    errors.sort_by_key(|error| error.code == ErrorCode::NotWrittenHere);
+    errors.shared_sort_by_key(|error| error.code == ErrorCode::NotWrittenHere);
     Err(errors.swap_remove(0))
 }
 

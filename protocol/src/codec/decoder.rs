@@ -41,7 +41,7 @@ pub(super) enum UnknownFields {
 }
 
 /// A cursor over MessagePack values.
-pub(super) struct Decoder<'de> {
+pub(crate) struct Decoder<'de> {
     rest: &'de [u8],
     unknown_fields: UnknownFields,
     /// How many more arrays and maps may be nested here.
@@ -589,6 +589,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         visitor.visit_newtype_struct(self)
     }
 
+    #[inline(never)]
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Malformed> {
         let length = self.open_list(&visitor)?;
         self.array(length, None, visitor)
@@ -608,6 +609,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         self.deserialize_tuple(length, visitor)
     }
 
+    #[inline(never)]
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         owner: &'static str,
@@ -625,6 +627,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
+    #[inline(never)]
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,

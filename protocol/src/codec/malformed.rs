@@ -13,7 +13,7 @@ pub(super) const DETAIL_CHARACTERS_MAX: usize = 200;
 ///
 /// Boxed: every function that decodes hands results on, and most of them hold nothing bigger than a pointer.
 #[derive(Debug)]
-pub(super) struct Malformed(Box<Detail>);
+pub(crate) struct Malformed(Box<Detail>);
 
 #[derive(Debug)]
 struct Detail {
@@ -30,6 +30,12 @@ pub(super) struct Field {
 }
 
 impl Malformed {
+    #[cold]
+    #[inline(never)]
+    pub(super) fn into_text(self) -> String {
+        self.to_string()
+    }
+
     #[cold]
     pub(super) fn new(what: impl Into<String>) -> Self {
         Self(Box::new(Detail { code: ErrorCode::MalformedBody, what: what.into(), field: None }))
@@ -49,7 +55,7 @@ impl Malformed {
     }
 
     /// The error that travels; `what` names the message.
-    pub(super) fn to_error(&self, what: &str) -> Error {
+    pub(crate) fn to_error(&self, what: &str) -> Error {
         let location = self.0.field.map(|Field { owner, name }| format!(" in {owner}.{name}")).unwrap_or_default();
         Error::new(self.0.code, format!("{what}{location}: {}", self.0.what))
     }

@@ -21,6 +21,10 @@
 //!   item is read. This holds for every command, without any code of its own.
 //! - A body ends with its message; a further byte is `MalformedBody`.
 //!
+//! # Build time
+//! A generic function is compiled again in each crate that uses it, unless it is `#[inline(never)]`. So the code for a
+//! struct sits behind such a function, and the log and the messages between nodes reuse what this crate has compiled.
+//!
 //! # Caveats
 //! - Values are copied out of the frame. Borrowing them would save one copy of at most 1 MiB, but tie every message to
 //!   the buffer of its frame. On a node, the bodies of a batch share one copy.
@@ -33,7 +37,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::command::{Command, LEVEL_MAX, Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
@@ -71,15 +75,24 @@ pub fn encode<T: Serialize>(message: &T) -> Bytes {
 /// The same as a vector, for what a node stores.
 #[doc(hidden)]
 pub fn encode_to_vec<T: Serialize>(message: &T) -> Vec<u8> {
+    to_vec(message)
+}
+
+#[inline(never)]
+fn to_vec(message: &dyn Encode) -> Vec<u8> {
     // A vector that grows while it is filled is copied several times, and ends up to twice as large as its content.
-    with_encoded(message, |bytes| if bytes.len() > SCRATCH_BYTES_MAX { std::mem::take(bytes) } else { bytes.clone() })
+    in_scratch(message, |bytes| if bytes.len() > SCRATCH_BYTES_MAX { std::mem::take(bytes) } else { bytes.clone() })
 }
 
 /// Passes the bytes of a message to `inspect`, without an allocation.
 #[doc(hidden)]
 pub fn with_encoded<T: Serialize, R>(message: &T, inspect: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+    in_scratch(message, inspect)
+}
+
+fn in_scratch<R>(message: &dyn Encode, inspect: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     let mut scratch = SCRATCH.try_with(Cell::take).unwrap_or_default();
-    encode_into(message, &mut scratch);
+    append(message, &mut scratch);
     let (is_small, seen) = (scratch.len() <= SCRATCH_BYTES_MAX, inspect(&mut scratch));
     if is_small {
         scratch.clear();
@@ -92,7 +105,36 @@ pub fn with_encoded<T: Serialize, R>(message: &T, inspect: impl FnOnce(&mut Vec<
 /// Appends a message to `bytes`.
 #[doc(hidden)]
 pub fn encode_into<T: Serialize>(message: &T, bytes: &mut Vec<u8>) {
-    rmp_serde::encode::write(bytes, message).expect("our own messages have a MessagePack form");
+    append(message, bytes);
+}
+
+/// The encoder owns its vector, as does the one that rmp-serde uses inside a list. With any other writer, the code for
+/// the items of each list would be compiled twice.
+type Encoder = rmp_serde::Serializer<Vec<u8>>;
+
+/// [`Serialize`] as a trait object, so that the code around the encoder exists once.
+trait Encode {
+    fn encode(&self, encoder: &mut Encoder) -> Result<(), rmp_serde::encode::Error>;
+}
+
+impl<T: Serialize> Encode for T {
+    fn encode(&self, encoder: &mut Encoder) -> Result<(), rmp_serde::encode::Error> {
+        out_of_line(self, encoder)
+    }
+}
+
+#[inline(never)]
+fn append(message: &dyn Encode, bytes: &mut Vec<u8>) {
+    let mut encoder = Encoder::new(std::mem::take(bytes));
+    message.encode(&mut encoder).expect("our own messages have a MessagePack form");
+    *bytes = encoder.into_inner();
+}
+
+/// Serializes a value as usual, with code that all crates share. It is for `serialize_with` in enums of many messages.
+#[doc(hidden)]
+#[inline(never)]
+pub fn out_of_line<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+    value.serialize(serializer)
 }
 
 /// Decodes what [`encode`] returned. `what` is the name of the message in errors.
@@ -100,7 +142,15 @@ pub fn encode_into<T: Serialize>(message: &T, bytes: &mut Vec<u8>) {
 /// # Errors
 /// `MalformedBody`, with the field and the reason in its message.
 pub fn decode<T: DeserializeOwned>(what: &str, body: &[u8]) -> Result<T, Error> {
-    decode_whole(&mut Decoder::new(body, UnknownFields::Skip)).map_err(|malformed| malformed.to_error(what))
+    decode_with(body, |decoder| T::deserialize(decoder)).map_err(|malformed| malformed.to_error(what))
+}
+
+/// Decodes a body that has one message, which `read` reads.
+pub(crate) fn decode_with<T>(
+    body: &[u8],
+    read: impl FnOnce(&mut Decoder<'_>) -> Result<T, Malformed>,
+) -> Result<T, Malformed> {
+    decode_whole(&mut Decoder::new(body, UnknownFields::Skip), read)
 }
 
 /// Begins the body of a request; its message follows. A level above that of the command comes first. So a node reads
@@ -116,13 +166,14 @@ pub(crate) fn begin_request(command: Command, level: u32, header: &FullHeader, b
 }
 
 /// Decodes a request, whose lists have a limit. Also returns the number of their items.
-pub(crate) fn decode_request_as<T: DeserializeOwned>(
+pub(crate) fn decode_request_with<T>(
     command: Command,
     body: &[u8],
+    read: impl FnOnce(&mut Decoder<'_>) -> Result<T, Malformed>,
 ) -> Result<(FullHeader, T, usize), Error> {
     let mut decoder = Decoder::of_request(body);
     let header = decode_header(command, &mut decoder)?;
-    let message = decode_whole(&mut decoder).map_err(|malformed| malformed.to_error(command.name()))?;
+    let message = decode_whole(&mut decoder, read).map_err(|malformed| malformed.to_error(command.name()))?;
     Ok((header, message, decoder.items()))
 }
 
@@ -147,8 +198,11 @@ fn decode_header(command: Command, decoder: &mut Decoder<'_>) -> Result<FullHead
     FullHeader::deserialize(decoder).map_err(malformed)
 }
 
-fn decode_whole<T: DeserializeOwned>(decoder: &mut Decoder<'_>) -> Result<T, Malformed> {
-    match T::deserialize(&mut *decoder) {
+fn decode_whole<T>(
+    decoder: &mut Decoder<'_>,
+    read: impl FnOnce(&mut Decoder<'_>) -> Result<T, Malformed>,
+) -> Result<T, Malformed> {
+    match read(decoder) {
         Ok(_) if !decoder.is_at_end() => Err(Malformed::new("bytes follow the message")),
         decoded => decoded,
     }
@@ -160,8 +214,9 @@ fn decode_whole<T: DeserializeOwned>(decoder: &mut Decoder<'_>) -> Result<T, Mal
 /// # Errors
 /// The reason, for people to read.
 #[doc(hidden)]
+#[inline(never)]
 pub fn decode_stored<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, String> {
-    T::deserialize(&mut Decoder::new(bytes, UnknownFields::Reject)).map_err(|malformed| malformed.to_string())
+    T::deserialize(&mut Decoder::new(bytes, UnknownFields::Reject)).map_err(Malformed::into_text)
 }
 
 /// Decodes the body of a request, `[header, message]`, by the code of its command.
@@ -189,8 +244,9 @@ pub fn decode_request_with_items(code: u16, body: &[u8]) -> Result<(FullHeader, 
 #[inline(never)]
 fn decode_batch(body: &[u8]) -> Result<(FullHeader, Request, usize), Error> {
     let frame = Bytes::copy_from_slice(body);
-    let (header, mut batch, items) =
-        sliced::slicing(&frame, |body| decode_request_as::<EnqueueBatch>(Command::EnqueueBatch, body))?;
+    let (header, mut batch, items) = sliced::slicing(&frame, |body| {
+        decode_request_with(Command::EnqueueBatch, body, |decoder| EnqueueBatch::deserialize(decoder))
+    })?;
     let slices = batch.messages.iter().map(|message| &message.body).filter(|body| sliced::is_part(body, &frame));
     // A node counts the bytes of a request once, and the slices would keep all other bytes a second time.
     if frame.len() - slices.map(Bytes::len).sum::<usize>() > AROUND_BODY_BYTES_MAX * (batch.messages.len() + 8) {

@@ -15,6 +15,7 @@ use crate::queue::{
     AckAndDequeue, AckBatch, AckMany, AckedBatch, BatchMessage, Dequeue, EnqueueBatch, Enqueued, IfQueue, QueueReceipt,
     RefusedMessages, Submit, Submitted, Transact, Transacted,
 };
+use crate::small_code::SharedSort;
 
 /// Deliveries to acknowledge, each with the name of its queue or partition.
 #[derive(Clone, Debug, Default)]
@@ -252,6 +253,6 @@ fn acked(response: Response) -> Result<AckedBatch, Error> {
 /// Sorts results by their positions.
 fn in_order<'a, T>(indexes: impl Iterator<Item = &'a usize>, results: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut indexed: Vec<_> = indexes.zip(results).collect();
-    indexed.sort_by_key(|(index, _)| **index);
+    indexed.shared_sort_by_key(|(index, _)| **index);
     indexed.into_iter().map(|(_, result)| result).collect()
 }

@@ -3,6 +3,7 @@
 use super::{Call, ask};
 use crate::error::Error;
 use crate::lock::{FenceView, ForceRelease, ForceReleaseSeen, ForceReleased, ListFences, SeenReleased, UnfencePrefix};
+use crate::small_code::SharedSort;
 
 /// Lists the fences whose resources begin with a prefix, ordered by resource.
 ///
@@ -18,7 +19,7 @@ pub async fn list_fences(node: &dyn Call, groups: u32, prefix: &str) -> Result<V
             fences.extend(page.fences);
         }
     }
-    fences.sort_unstable_by(|one, other| one.resource.cmp(&other.resource));
+    fences.shared_sort_by(|one, other| one.resource.cmp(&other.resource));
     Ok(fences)
 }
 

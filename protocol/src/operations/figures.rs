@@ -19,6 +19,7 @@ use crate::placement::{Ring, partition_name};
 use crate::queue::{
     ConsumerLine, Consumers, CountDead, DeadGroup, FindDead, ListConsumers, ListSources, MessageState, Peek,
 };
+use crate::small_code::SharedSort;
 
 /// Keys for tracebacks in one queue. A prime, so that ids at any regular distance use all of them.
 pub const TRACEBACKS_MAX: u64 = 4_093;
@@ -69,7 +70,7 @@ pub async fn dead_groups(node: &dyn Call, queue: &str) -> Result<DeadGroups, Err
         }
     }
     let mut groups = Vec::from_iter(merged.into_values());
-    groups.sort_by_key(|(group, _)| Reverse((group.count, group.newest_ms)));
+    groups.shared_sort_by_key(|(group, _)| Reverse((group.count, group.newest_ms)));
     more |= groups.len() > DEAD_GROUPS_MAX;
     groups.truncate(DEAD_GROUPS_MAX);
     Ok(DeadGroups { groups, more })

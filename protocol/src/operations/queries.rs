@@ -7,6 +7,7 @@ use crate::queue::{
     About, Cause, ExplainQueue, ExplainedQueue, FurtherCause, ListQueues, Peek, PeekedMessage, QueueLimits, QueueLine,
     QueueShown, ShowQueue,
 };
+use crate::small_code::SharedSort;
 
 /// A page of messages from one partition.
 #[derive(Clone, Debug, Default)]
@@ -106,7 +107,7 @@ pub async fn list(node: &dyn Call, groups: u32) -> Result<Vec<QueueLine>, Error>
             lines.extend(page.queues);
         }
     }
-    lines.sort_unstable_by(|one, other| one.queue.cmp(&other.queue));
+    lines.shared_sort_by(|one, other| one.queue.cmp(&other.queue));
     Ok(lines)
 }
 

@@ -10,6 +10,7 @@ use crate::queue::{
     ChangeSchedule, ListSchedules, PutSchedule, PutScheduleWithin, ScheduleChange, ScheduleLine, SchedulePut,
     ScheduleShown, ScheduleWindow, Schedules, ShowSchedule,
 };
+use crate::small_code::SharedSort;
 
 /// The queues that the error for an ambiguous name lists.
 const NAMED_MAX: usize = 5;
@@ -32,7 +33,7 @@ pub async fn schedule_page(node: &dyn Call, groups: u32, list: &ListSchedules) -
     for group in 0..groups {
         let page = ask(node, ListSchedules { group, ..list.clone() }).await?;
         all.schedules.extend(page.schedules);
-        all.schedules.sort_by(|one, other| (&one.schedule, &one.queue).cmp(&(&other.schedule, &other.queue)));
+        all.schedules.shared_sort_by(|one, other| (&one.schedule, &one.queue).cmp(&(&other.schedule, &other.queue)));
         all.more |= page.more || all.schedules.len() > SCHEDULES_LISTED_MAX;
         all.schedules.truncate(SCHEDULES_LISTED_MAX);
     }

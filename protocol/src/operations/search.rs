@@ -19,6 +19,7 @@ use crate::queue::{
     CauseGroup, ChangeMessages, FinishedJob, FoundMessage, Header, MessageFilter, MessagesFound, Moment, RetryPace,
     SearchMessages, SearchPlace, SearchState, ShowHistory, ShowJobs, TaskFigures, TrafficSample, Wanted,
 };
+use crate::small_code::SharedSort;
 
 /// The groups of causes that a search keeps when it has too many.
 const CAUSES_KEPT: usize = 4 * SEARCH_LOOKS_MAX;
@@ -214,7 +215,7 @@ type FoundCause = (CauseGroup, Option<u32>);
 
 fn largest_causes(causes: BTreeMap<String, FoundCause>, count_max: usize) -> Vec<FoundCause> {
     let mut causes: Vec<FoundCause> = causes.into_values().collect();
-    causes.sort_by_key(|(group, _)| Reverse((group.count, group.example.at_ms)));
+    causes.shared_sort_by_key(|(group, _)| Reverse((group.count, group.example.at_ms)));
     causes.truncate(count_max);
     causes
 }
@@ -400,7 +401,7 @@ pub async fn history(node: &dyn Call, queue: &str, jobs: bool) -> Result<History
             tasks.entry(figures.task.clone()).or_insert(empty).add(&figures);
         }
     }
-    all.finished.sort_by_key(|(job, _)| Reverse(job.ended_ms));
+    all.finished.shared_sort_by_key(|(job, _)| Reverse(job.ended_ms));
     all.finished.truncate(FINISHED_MAX);
     Ok(History { samples: samples.into_values().collect(), tasks: tasks.into_values().collect(), ..all })
 }

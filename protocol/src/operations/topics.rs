@@ -6,6 +6,7 @@ use crate::queue::{
     BatchMessage, EnqueueBatch, IfQueue, ListTopics, QueueUnsubscribed, ShowTopic, Submitted, TopicLine,
     UnsubscribeQueue,
 };
+use crate::small_code::SharedSort;
 
 /// Publishes messages in one commit: all of them, or none. Returns their ids in the topic.
 ///
@@ -51,7 +52,7 @@ pub async fn topics(node: &dyn Call, groups: u32, prefix: &str) -> Result<Vec<To
             all.extend(page.topics);
         }
     }
-    all.sort_by(|one, other| one.topic.cmp(&other.topic));
+    all.shared_sort_by(|one, other| one.topic.cmp(&other.topic));
     Ok(all)
 }
 

@@ -11,6 +11,7 @@ use super::queries::QueueLine;
 use crate::error::Error;
 use crate::limits::{NAME_BYTES_MAX, REASON_BYTES_MAX};
 use crate::needs::{Action, Need};
+use crate::small_code::SharedSort;
 use crate::spec::specs;
 use crate::validate;
 
@@ -197,7 +198,8 @@ impl QueueRanking {
     pub fn absorb(&mut self, part: Self, request: &mut RankQueues) -> bool {
         let count_max = request.count_max as usize;
         self.queues.extend(part.queues);
-        self.queues.sort_by(|one, other| request.order((one.rank, &one.line.queue), (other.rank, &other.line.queue)));
+        self.queues
+            .shared_sort_by(|one, other| request.order((one.rank, &one.line.queue), (other.rank, &other.line.queue)));
         self.more |= part.more || self.queues.len() > count_max;
         self.queues.truncate(count_max);
         self.total += part.total;

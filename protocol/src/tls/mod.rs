@@ -49,6 +49,8 @@ pub use files::Files;
 
 use key_proof::KeyProof;
 
+use crate::small_code::CollectByInsert;
+
 /// The kinds of keys that `ring` signs and verifies with.
 const KEYS: &str = "ECDSA with P-256 or P-384, Ed25519, or RSA with 2,048 to 4,096 bits";
 
@@ -182,7 +184,8 @@ impl Certificates {
                 .is_ok_and(|then| then.check_signatures(leaf, others, side, now.max(time + 1)).is_ok())
         };
         let last = end(leaf);
-        let earlier: BTreeSet<u64> = others.iter().chain(&self.roots).map(end).filter(|time| *time < last).collect();
+        let earlier: BTreeSet<u64> =
+            others.iter().chain(&self.roots).map(end).filter(|time| *time < last).collect_by_insert();
         earlier.into_iter().find(|time| !outlasts(*time)).unwrap_or(last)
     }
 

@@ -20,11 +20,10 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::Decoder;
 use tokio_util::io::poll_read_buf;
+use trine_common::gateway::request_memory::{self, FREE_BYTES, RequestMemory};
+use trine_common::tls::Proof;
 use trine_protocol::frame::{Frame, FrameCodec, FrameError, HEADER_BYTES, LENGTH_BYTES};
 use trine_protocol::{Error, Response};
-
-use crate::gateway::request_memory::{self, FREE_BYTES, RequestMemory};
-use crate::tls::Proof;
 
 use super::ConnectionSlot;
 

@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
+use trine_common::gateway::log_limit;
+use trine_common::metrics::{self, Refused};
+use trine_common::text::printable::cut;
+use trine_common::tls::Proof;
 use trine_core::ids::{Incarnation, NodeId};
 use trine_core::node::start::Introduction;
 use trine_protocol::build::Build;
@@ -13,11 +17,6 @@ use trine_protocol::handshake::{self, Hello, Role, Welcome};
 use trine_protocol::limits::HANDSHAKE_MS_MAX;
 use trine_protocol::saved::compared;
 use trine_protocol::{Error, ErrorCode};
-
-use crate::gateway::log_limit;
-use crate::metrics::{self, Refused};
-use crate::text::printable::cut;
-use crate::tls::Proof;
 
 use super::Connection;
 use super::peer::inquiry::is_inquiry;

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use ::metrics::Gauge;
 use tokio::sync::Semaphore;
+use trine_common::gateway::connection_slots::{Full, Slot, Slots};
+use trine_common::gateway::request_memory::RequestMemory;
+use trine_common::tls::Acceptor;
 use trine_protocol::limits::CONNECTIONS_MAX;
-
-use crate::gateway::connection_slots::{Full, Slot, Slots};
-use crate::gateway::request_memory::RequestMemory;
-use crate::tls::Acceptor;
 
 /// Connections reserved for peers, out of [`CONNECTIONS_MAX`], so that clients cannot lock the other nodes out.
 pub const PEER_CONNECTIONS_MAX: usize = 128;
@@ -153,12 +152,13 @@ impl Permits {
 
     /// The permits for clients of a node that is limited to `count` connections.
     pub(crate) fn for_clients_up_to(count: usize) -> Self {
-        Self::new(count, crate::metrics::node().connections_client.clone()).of_address(count / 4 * OF_ADDRESS_OF_FOUR)
+        Self::new(count, trine_common::metrics::node().connections_client.clone())
+            .of_address(count / 4 * OF_ADDRESS_OF_FOUR)
     }
 
     /// The permits for peers.
     pub fn for_peers() -> Self {
-        Self::new(PEER_CONNECTIONS_MAX, crate::metrics::node().connections_peer.clone()).after_authentication()
+        Self::new(PEER_CONNECTIONS_MAX, trine_common::metrics::node().connections_peer.clone()).after_authentication()
     }
 
     /// Takes a permit for a connection from this address.

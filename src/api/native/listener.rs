@@ -17,14 +17,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use trine_common::gateway::connection_slots::Full;
+use trine_common::gateway::{keepalive, log_limit};
+use trine_common::metrics::{self, Refused};
+use trine_common::tls::{Acceptor, FirstByte, PLAIN_REFUSED, Proof, Socket, Stream};
 use trine_protocol::frame::Frame;
 use trine_protocol::limits::HANDSHAKE_MS_MAX;
 use trine_protocol::{Error, ErrorCode};
-
-use crate::gateway::connection_slots::Full;
-use crate::gateway::{keepalive, log_limit};
-use crate::metrics::{self, Refused};
-use crate::tls::{Acceptor, FirstByte, PLAIN_REFUSED, Proof, Socket, Stream};
 
 use super::slot::too_many;
 use super::{Connection, ConnectionSlot, Permits, handshake};

@@ -3,7 +3,7 @@
 //! A [`Connection`] is a socket with two buffers that are split into frames. [`listener`] accepts sockets, [`session`]
 //! serves a client's connection, and [`peer`] a connection between nodes; both begin with the handshake. None of them
 //! knows about queues, locks or cache lines: the task of a client passes requests to a
-//! [`Gateway`](crate::gateway::Gateway), and peer messages go to a [`PeerHandler`].
+//! [`Gateway`](trine_common::gateway::Gateway), and peer messages go to a [`PeerHandler`].
 //!
 //! ```text
 //!                 listener ---- handshake ----+----> session -----> Gateway

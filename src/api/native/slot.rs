@@ -11,9 +11,8 @@ use std::net::IpAddr;
 
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
+use trine_common::gateway::connection_slots::{Full, Slot};
 use trine_protocol::{Error, ErrorCode};
-
-use crate::gateway::connection_slots::{Full, Slot};
 
 use super::Permits;
 use super::limits::Permit;

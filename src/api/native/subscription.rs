@@ -31,6 +31,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use tokio_util::sync::CancellationToken;
+use trine_common::gateway::{CallOptions, Gateway};
+use trine_common::metrics;
 use trine_core::node::claim::{Claim, Won};
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, CREDIT_MAX, SUBSCRIPTIONS_MAX};
@@ -38,10 +40,8 @@ use trine_protocol::needs::{Action, Need};
 use trine_protocol::queue::{
     CONNECTION_ENDED, Credited, Delivery, Dequeue, Header, Nack, Pushed, Receipt, Subscribe, Subscribed, Unsubscribed,
 };
+use trine_protocol::small_code::boxed;
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
-
-use crate::gateway::{CallOptions, Gateway};
-use crate::metrics;
 
 /// Remembered deliveries of one subscription: as many as may be outstanding, and as many again whose acknowledgement
 /// took another connection.
@@ -212,8 +212,8 @@ impl<G: Gateway> Subscriptions<G> {
     /// this fails returns after its visibility timeout.
     fn return_deliveries(&self, Subscription { subscribe, outstanding, .. }: Subscription, reason: &'static str) {
         let gateway = self.gateway.unchecked();
-        let until_us = crate::clock::mono_us() + RETURN_US;
-        tokio::spawn(stream::iter(outstanding).for_each_concurrent(RETURNS_MAX, move |receipt| {
+        let until_us = trine_common::clock::mono_us() + RETURN_US;
+        tokio::spawn(boxed(stream::iter(outstanding).for_each_concurrent(RETURNS_MAX, move |receipt| {
             let (gateway, queue) = (gateway.clone(), subscribe.queue.clone());
             let reason = reason.to_owned();
             let nack = Nack { queue, receipt, delay_ms: Some(0), reason, ..Nack::default() };
@@ -223,12 +223,12 @@ impl<G: Gateway> Subscriptions<G> {
                     .call(nack.clone().into(), CallOptions::default())
                     .await
                     .is_err_and(|error| error.code == ErrorCode::NoLeader)
-                    && crate::clock::mono_us() < until_us
+                    && trine_common::clock::mono_us() < until_us
                 {
                     tokio::time::sleep(Duration::from_millis(PAUSE_MS.into())).await;
                 }
             }
-        }));
+        })));
     }
 
     fn close(&mut self, id: u64) -> Option<Subscription> {

@@ -31,6 +31,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use trine_common::clock;
+use trine_common::mutex::Mutex;
 use trine_core::ids::{GroupId, Index};
 use trine_core::raft::SnapshotMeta;
 use trine_protocol::cluster::{BackupBegun, BackupPart, BackupRead, BackupStands};
@@ -38,9 +40,6 @@ use trine_protocol::limits::{BACKUP_IDLE_MS_MAX, BACKUP_PART_BYTES_MAX, BACKUPS_
 use trine_protocol::{Error, ErrorCode};
 use trine_storage::backup::pairs;
 use trine_storage::{ScannedRecord, StateReader, StorageError};
-
-use crate::clock;
-use crate::mutex::Mutex;
 
 pub(super) use track::ChangeTracker;
 use track::{FINAL_RECORDS_MAX, FinalRead};

@@ -15,12 +15,11 @@ use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
+use trine_common::mutex::Mutex;
 use trine_core::ids::GroupId;
 use trine_core::node::effect::Checkpoint;
 use trine_core::raft::{Snapshot, SnapshotMeta};
 use trine_storage::{StateDisk, StateStore, StorageError};
-
-use crate::mutex::Mutex;
 
 /// Changed records of one backup. A group that changes faster is not backed up.
 const CHANGED_MAX: usize = 1_000_000;

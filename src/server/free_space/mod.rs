@@ -32,6 +32,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use trine_common::clock;
+use trine_common::config::ServeConfig;
+use trine_common::metrics;
+use trine_common::mutex::Mutex;
 use trine_core::cache::Room;
 use trine_core::ids::NodeId;
 use trine_core::node::effect::Input;
@@ -39,15 +43,9 @@ use trine_core::node::free_space::{Shortage, Shortages};
 use trine_core::node::placement::Space;
 use trine_core::record;
 
-use crate::clock;
-use crate::config::ServeConfig;
-use crate::metrics;
-use crate::mutex::Mutex;
-
 use super::budget::Budget;
 use super::inbox::Inbox;
 use memory::MemoryReader;
-pub(crate) use memory::default_memory_mb;
 use relief::Relief;
 
 /// Time between two measurements.

@@ -31,14 +31,15 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use trine_common::clock;
+use trine_common::config::StatefulSet;
+use trine_common::gateway::inquiry::{PodState, Question};
+use trine_common::gateway::{CallOptions, Gateway};
 use trine_core::ids::NodeId;
 use trine_protocol::cluster::{NodeStanding, Reshape, Role};
+use trine_protocol::small_code::CollectByInsert;
 
 use crate::api::native::{NodeIdentity, Outbox};
-use crate::clock;
-use crate::config::StatefulSet;
-use crate::gateway::inquiry::{PodState, Question};
-use crate::gateway::{CallOptions, Gateway};
 
 use super::node_gateway::NodeGateway;
 use super::peers::NodePeers;
@@ -110,13 +111,14 @@ impl Pod {
         let older = self.outbox.older();
         let listed = roster.nodes.iter().map(|(node, listed)| (*node, listed.peer.clone()));
         let pods = self.set.pods.iter().take(pods).map(|pod| (pod.name, pod.peer.to_string()));
-        let mut others: BTreeMap<_, _> = listed.chain(pods).collect();
+        let mut others: BTreeMap<_, _> = listed.chain(pods).collect_by_insert();
         others.retain(|node, _| *node != self.identity.node && !older.contains_key(node.as_str()));
         let ask = async |(node, address)| {
             let asked = self.outbox.inquire_at(node, address, &self.identity, &Question::Status);
             Some((node, tokio::time::timeout(ANSWER_MAX, asked).await.ok()??))
         };
-        let mut reports: BTreeMap<_, _> = join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect();
+        let mut reports: BTreeMap<_, _> =
+            join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect_by_insert();
         reports.insert(self.identity.node, self.gateway.clone().report(Question::Status).await);
         Observation { set: &self.set, roster, reports, older: older.into_keys().collect() }
     }

@@ -2,15 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trine_common::config::StatefulSet;
+use trine_common::findings::Answers;
+use trine_common::findings::majority::{self, node_of};
+use trine_common::gateway::inquiry::{PodState, Report};
 use trine_core::ids::{GroupId, NodeId};
 use trine_core::node::Roster;
 use trine_protocol::cluster::{GroupStatus, NewNode, NodeStanding, NodeStatus, Reshaping, Role};
 use trine_protocol::{Error, ErrorCode};
-
-use crate::config::StatefulSet;
-use crate::findings::Answers;
-use crate::findings::majority::{self, node_of};
-use crate::gateway::inquiry::{PodState, Report};
 
 /// The state of the cluster, as one poll has found it.
 #[derive(Debug)]

@@ -1,8 +1,8 @@
+use trine_common::config::roster_of;
+use trine_common::gateway::inquiry::Report;
 use trine_core::ids::{GroupId, Incarnation};
 use trine_protocol::cluster::{GroupStatus, NodeStanding, NodeStatus, Reshaping};
 
-use crate::config::roster_of;
-use crate::gateway::inquiry::Report;
 use crate::server::replica_task::not_started;
 use crate::server::roster_task::addresses;
 

@@ -22,14 +22,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ::metrics::Histogram;
+use trine_common::metrics::{self, BusKind};
 use trine_core::cache::{BusMessage, LeaseTag, LineChange, ToHome, ToNode};
 use trine_core::ids::{Index, NodeId};
 use trine_core::node::effect::{Effects, Input};
 use trine_core::node::message::GroupMessage;
 use trine_core::raft::{Body, Message};
 use trine_protocol::cache::LineState;
-
-use crate::metrics::{self, BusKind};
 
 /// Unanswered snoops of one home: enough for a few thousand keys that are written at once.
 const SNOOPS_MAX: usize = 4_096;

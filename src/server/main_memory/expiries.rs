@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use trine_common::clock;
 use trine_core::cache::RedisAnswer;
-
-use crate::clock;
 
 /// Memory for the keys of one group. Above this limit, the keys that expire last are forgotten, and every copy is read
 /// again when the first of them expires.

@@ -30,14 +30,14 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::Sleep;
+use trine_common::clock;
 use trine_core::cache::{Fetched, Lifetime, RedisAnswer, RedisCall, StoreRefusal, Versioned};
 use trine_core::ids::{GroupId, Term};
 use trine_core::node::effect::Input;
 use trine_core::node::redis::{MainMemory, MainMemoryEvent};
 use trine_protocol::cache::Version;
+use trine_protocol::small_code::boxed;
 use trine_storage::redis::{Connection, Fence, MemoryError, Push, Server, Stored};
-
-use crate::clock;
 
 use super::inbox::Inbox;
 
@@ -66,7 +66,7 @@ static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
 /// Starts the task of one group, which exits when the sender is dropped.
 pub(super) fn start(group: GroupId, server: Server, inbox: Arc<Inbox>) -> mpsc::UnboundedSender<MainMemory> {
     let (sender, orders) = mpsc::unbounded_channel();
-    tokio::spawn(Task { group, server, inbox, orders, logged: String::new(), warned: Vec::new() }.run());
+    tokio::spawn(boxed(Task { group, server, inbox, orders, logged: String::new(), warned: Vec::new() }.run()));
     sender
 }
 

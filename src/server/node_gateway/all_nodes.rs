@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use trine_common::clock;
+use trine_common::gateway::Gateway;
+use trine_common::gateway::inquiry::{Inquired, Question};
 use trine_protocol::cluster::{BackupNoted, Examined, HoldMoves, MovesHeld, NoteBackup, OlderNode, Surveyed};
+use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, Response};
 
-use crate::clock;
-use crate::gateway::Gateway;
-use crate::gateway::inquiry::{Inquired, Question};
 use crate::server::timeline;
 
 use super::{NodeGateway, NodeInfo};
@@ -24,7 +25,7 @@ impl NodeGateway {
     pub(super) async fn examine(self) -> Result<Response, Error> {
         let reports = self.inquire(Question::Activity).await?.reports.into_iter();
         let vitals: BTreeMap<_, _> =
-            reports.filter_map(|report| Some((report.status.node, report.activity?.vitals))).collect();
+            reports.filter_map(|report| Some((report.status.node, report.activity?.vitals))).collect_by_insert();
         let vitals = serde_json::to_string(&vitals).expect("names and numbers have a JSON form");
         Ok(Response::Examine(Examined { vitals }))
     }

@@ -11,14 +11,13 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use trine_common::gateway::CallOptions;
 use trine_core::ledger::Payer;
 use trine_protocol::limits::{NAME_BYTES_MAX, PARTITIONS_MAX};
 use trine_protocol::operations::{Call, ask, call_each, check_empty, partition_count, partition_names};
 use trine_protocol::placement::partition_name;
 use trine_protocol::queue::{Repartition, RepartitionStep, Repartitioned};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
-
-use crate::gateway::CallOptions;
 
 use super::{GRACE, Router};
 

@@ -7,16 +7,15 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use trine_common::clock;
+use trine_common::gateway::CallOptions;
+use trine_common::mutex::Mutex;
 use trine_core::level;
 use trine_protocol::cache::{Delete, DeletePrefix, DeletedPrefix, EndFills, KeyWrite, Keys, ListKeys, OnlyIf};
 use trine_protocol::limits::MULTI_MAX;
 use trine_protocol::operations::answer;
 use trine_protocol::{Error, ErrorCode, Response};
 use trine_storage::redis::{MemoryError, Server};
-
-use crate::clock;
-use crate::gateway::CallOptions;
-use crate::mutex::Mutex;
 
 use super::Router;
 use super::multi::rest_of;

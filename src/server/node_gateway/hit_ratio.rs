@@ -1,10 +1,9 @@
 //! The application's hit ratio: how many of its reads find a value, wherever that comes from.
 
+use trine_common::metrics;
 use trine_core::ids::GroupId;
 use trine_protocol::cache::{CopyGot, Got};
 use trine_protocol::{Request, Response};
-
-use crate::metrics;
 
 use super::Router;
 

@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use trine_common::gateway::CallOptions;
 use trine_protocol::operations::answer;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{About, ExplainQueue, FurtherCause, ListLosses};
 use trine_protocol::{Error, Response};
 
 use super::Router;
-use crate::gateway::CallOptions;
 
 /// The queue's own group may be down, and the partition's explanation is useful without it.
 const PATIENCE: Duration = Duration::from_secs(1);

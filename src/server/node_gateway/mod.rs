@@ -20,6 +20,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use trine_common::clock;
+use trine_common::gateway::inquiry::{Activity, Inquired, Question, Report};
+use trine_common::gateway::{CallOptions, Gateway, Pushes};
+use trine_common::metrics::{self, Refused};
 use trine_core::cache::Versioned;
 use trine_core::ids::{GroupId, Index};
 use trine_core::node::Roster;
@@ -36,10 +40,6 @@ use trine_protocol::{Error, ErrorCode, Request, Response, Rpc, requests};
 use trine_storage::{StorageStats, redis};
 
 use crate::api::native::NodeIdentity;
-use crate::clock;
-use crate::gateway::inquiry::{Activity, Inquired, Question, Report};
-use crate::gateway::{CallOptions, Gateway, Pushes};
-use crate::metrics::{self, Refused};
 
 use super::backup::{BackupSource, Backups};
 use super::examiner::Examiner;
@@ -100,7 +100,7 @@ struct Router {
     move_holds: Arc<MoveHolds>,
     quotas: QuotaMetrics,
     shutting_down: AtomicBool,
-    outages: crate::mutex::Mutex<readiness::Outages>,
+    outages: trine_common::mutex::Mutex<readiness::Outages>,
 }
 
 /// The gateway of a running node. Clones lead to the same node.
@@ -203,7 +203,7 @@ impl NodeGateway {
         let passed_us = clock::mono_us().saturating_sub(self.router.started_us);
         metrics::node().uptime_seconds.set(Duration::from_micros(passed_us).as_secs_f64());
         metrics::node().ready.set(if self.readiness().is_ok() { 1.0 } else { 0.0 });
-        metrics::node().log_lines_dropped.absolute(crate::log_lines::dropped());
+        metrics::node().log_lines_dropped.absolute(trine_common::log_lines::dropped());
         metrics::node().export_reads();
         self.router.quotas.update(&self.levels());
         self.router.node.examiner.update_metrics();

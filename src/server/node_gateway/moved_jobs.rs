@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use trine_common::gateway::CallOptions;
 use trine_core::ids::Index;
 use trine_core::queue::transfers::{Located, locate, located};
 use trine_protocol::operations::{answer, partition_names};
@@ -16,7 +17,6 @@ use trine_protocol::queue::{JobPlace, JobState, ReadTransfer, ShowJob, WhichJob}
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use super::Router;
-use crate::gateway::CallOptions;
 
 /// The moves of one job that a node follows.
 const MOVES_MAX: usize = 32;

@@ -3,13 +3,12 @@
 use std::time::Duration;
 use std::vec::IntoIter;
 
+use trine_common::clock;
+use trine_common::gateway::CallOptions;
 use trine_protocol::cache::{Get, MultiGet, MultiGot};
 use trine_protocol::limits::MULTI_BYTES_MAX;
 use trine_protocol::operations::answer;
 use trine_protocol::{Error, ErrorCode, Response};
-
-use crate::clock;
-use crate::gateway::CallOptions;
 
 use super::{Router, Submitted};
 

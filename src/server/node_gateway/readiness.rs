@@ -8,12 +8,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
+use trine_common::clock;
+use trine_common::gateway::Gateway;
+use trine_common::gateway::inquiry::{Inquired, Question};
 use trine_core::ids::GroupId;
 use trine_protocol::cluster::GroupStatus;
-
-use crate::clock;
-use crate::gateway::Gateway;
-use crate::gateway::inquiry::{Inquired, Question};
 
 use super::NodeGateway;
 

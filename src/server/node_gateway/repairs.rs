@@ -2,6 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trine_common::clock;
+use trine_common::gateway::CallOptions;
+use trine_common::gateway::inquiry::RebuildEvidence;
+use trine_common::gateway::vitals::{Damage, RebuildProgress, Repairs, SnapshotProgress};
 use trine_core::ids::NodeId;
 use trine_core::node::Roster;
 use trine_core::node::message::GroupMessage;
@@ -9,10 +13,6 @@ use trine_core::node::repair::RepairStatus;
 use trine_core::node::repair::rebuild::{Readmit, readmission};
 use trine_protocol::cluster::NodeStatus;
 
-use crate::clock;
-use crate::gateway::CallOptions;
-use crate::gateway::inquiry::RebuildEvidence;
-use crate::gateway::vitals::{Damage, RebuildProgress, Repairs, SnapshotProgress};
 use crate::server::hangs;
 
 use super::NodeGateway;

@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use trine_common::gateway::CallOptions;
 use trine_core::queue::transfers::{ask_is_target, is_target};
 use trine_protocol::queue::{ReadTransfer, Setting, ShowTopic};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response, Rpc};
 
 use super::Router;
-use crate::gateway::CallOptions;
 
 /// A group that is down delays the commands of other groups by at most this time.
 const CHECK_MAX: Duration = Duration::from_millis(500);

@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use trine_common::clock;
+use trine_common::gateway::CallOptions;
 use trine_core::level;
 use trine_protocol::cache::{Delete, KeyWrite, KeysWritten, OnlyIf, Put, WriteKeys, Written};
 use trine_protocol::error::Outcome;
 use trine_protocol::operations::mismatch;
+use trine_protocol::small_code::SharedSort;
 use trine_protocol::{Error, Request, Response};
-
-use crate::clock;
-use crate::gateway::CallOptions;
 
 use super::multi::{rest_of, time_left};
 use super::{Router, Submitted};
@@ -106,7 +106,7 @@ impl Writes {
             }
             self.submit_round(router);
         }
-        results.sort_by_key(|(index, _)| *index);
+        results.shared_sort_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, result)| result).collect()
     }
 }

@@ -25,6 +25,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
+use trine_common::clock;
+use trine_common::config::QueueMetricsArgs;
+use trine_common::gateway::inquiry::GroupCounts;
+use trine_common::metrics;
 use trine_core::ids::{GroupId, Index, Now, ReplicaId};
 use trine_core::ledger::Usage;
 use trine_core::node::effect::{Checkpoint, Effects, Fetch, Input, SnapshotIo, Write};
@@ -35,10 +39,6 @@ use trine_core::raft::{self, Raft};
 use trine_protocol::cluster::{GroupStatus, Role};
 
 use crate::api::native::Outbox;
-use crate::clock;
-use crate::config::QueueMetricsArgs;
-use crate::gateway::inquiry::GroupCounts;
-use crate::metrics;
 
 use super::inbox::Inbox;
 use super::latencies::Latencies;

@@ -22,7 +22,7 @@ fn files(root: &Path, folder: &Path) -> Vec<String> {
 #[tokio::test]
 async fn every_file_is_served_under_a_strict_policy_and_only_once() {
     let service = Service::start(RestOptions::default()).await;
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api/console");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/http/src/console");
     for name in files(&root, &root) {
         let path = format!("/console/{name}");
         let answer = service.get(&path).await;

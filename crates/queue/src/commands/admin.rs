@@ -16,6 +16,7 @@ use trine_protocol::queue::{
     ChangeMessages, Held, Hold, JobState, LimitBy, MessageState, MessagesChanged, NotedRedriven, Pick, Purge, Purged,
     Redrive, RedriveFilter, RedriveNoted, Redriven, RetryPace,
 };
+use trine_protocol::small_code::CollectByInsert;
 
 use super::Handle;
 use crate::jobs::keys::LimitKey;
@@ -143,7 +144,7 @@ fn redrive(
         return Ok(Redriven { messages: from.messages, more: false });
     };
     let queue = &store.queues[slot];
-    let named: BTreeSet<Index> = request.filter.iter().flat_map(|filter| &filter.ids).copied().collect();
+    let named: BTreeSet<Index> = request.filter.iter().flat_map(|filter| &filter.ids).copied().collect_by_insert();
     let names_ids = !named.is_empty();
     let candidates: Box<dyn Iterator<Item = Index>> = if names_ids {
         Box::new(named.into_iter().filter(|id| *id > from.through && queue.dead.contains(id)))

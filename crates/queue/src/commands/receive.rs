@@ -10,6 +10,7 @@ use trine_base::ids::{At, Index};
 use trine_protocol::Error;
 use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;
 use trine_protocol::queue::{MessageDates, NewTimeout, Receive, RefusedMessages, Retime, Retimed};
+use trine_protocol::small_code::SharedSort;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Handle;
@@ -73,7 +74,7 @@ fn repeat_attempt(engine: &mut Engine, at: At, receive: &Receive) -> Option<Vec<
     let slot = store.slot_of(*ids.first()?);
     let mark_of = |id: Index| store.queues[slot].deliveries[id].attempt().expect("the index has only marks");
     let AttemptMark { count, since_ms, .. } = mark_of(ids[0]);
-    ids.sort_by_key(|id| mark_of(*id).position);
+    ids.shared_sort_by_key(|id| mark_of(*id).position);
 
     let is_whole = ids.len() == count as usize || bugs::has(Bug::ChangedAttemptRepeated);
     let is_late = at.log_ms >= since_ms.saturating_add(DEDUP_WINDOW_MS_DEFAULT.into());

@@ -11,6 +11,7 @@ use trine_protocol::limits::{CONSUMERS_LISTED_MAX, DEAD_GROUPS_MAX, MESSAGES_EXA
 use trine_protocol::queue::{
     ConsumerLine, Consumers, DeadCounted, DeadFound, DeadGroup, DeadLetter, FindDead, MessageState,
 };
+use trine_protocol::small_code::SharedSort;
 
 use crate::store::Store;
 use crate::store::delivery::Delivery;
@@ -39,7 +40,7 @@ pub(crate) fn count_dead(store: &Store, queue: &str) -> Result<DeadCounted, Erro
         }
     }
     let mut groups: Vec<DeadGroup> = by_cause.into_values().collect();
-    groups.sort_by_key(|group| Reverse((group.count, group.newest_ms)));
+    groups.shared_sort_by_key(|group| Reverse((group.count, group.newest_ms)));
     let more = dead.len() > MESSAGES_EXAMINED_MAX || groups.len() > DEAD_GROUPS_MAX;
     groups.truncate(DEAD_GROUPS_MAX);
     Ok(DeadCounted { groups, more })

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use trine_base::ids::At;
+use trine_protocol::small_code::CollectByInsert;
 
 use super::event::{Effects, JobEvent, JobRef, Part};
 use crate::request::transfer::{Batch, BatchId, Move, MoveKind, PublishNumber, Verdict};
@@ -209,7 +210,7 @@ impl Part for Streams {
         let mut ids = Vec::from_iter(self.batches().flat_map(|(_, batch)| &batch.ids));
         ids.sort_unstable();
         assert_eq!(ids, Vec::from_iter(store.in_transit.iter().map(|(id, _)| id)), "the jobs in transit");
-        let routes = BTreeSet::from_iter(self.batches().map(|(_, batch)| (&batch.of, &batch.destination)));
+        let routes: BTreeSet<_> = self.batches().map(|(_, batch)| (&batch.of, &batch.destination)).collect_by_insert();
         assert_eq!(routes.len(), self.outbound.len(), "two batches of one move have the same destination");
     }
 }

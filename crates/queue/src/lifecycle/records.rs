@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use trine_base::ids::Index;
-use trine_base::record::{BadRecord, Change};
+use trine_base::record::{self, BadRecord, Change};
 
 use super::Engine;
 use crate::scheduling::Origin;
@@ -51,7 +51,7 @@ impl Engine {
             changes.extend(table.take_changes());
         }
         // Each table's records are in order already, and this sort only merges such runs.
-        changes.sort_by(|one, other| one.key.cmp(&other.key));
+        record::sort_changes(&mut changes);
         changes
     }
 
@@ -62,7 +62,7 @@ impl Engine {
         for table in self.side_tables() {
             records.extend(table.records());
         }
-        records.sort_by(|(one, _), (other, _)| one.cmp(other));
+        record::sort_records(&mut records);
         records
     }
 

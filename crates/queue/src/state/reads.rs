@@ -124,7 +124,7 @@ impl State {
     /// # Panics
     /// If one does not hold, which is a bug of this crate.
     pub fn check_invariants(&self) {
-        invariants::check(&self.engine);
+        trine_base::bugs::check_invariants(|| invariants::check(&self.engine));
     }
 }
 

@@ -9,6 +9,7 @@ use trine_base::ledger::{Fill, Identity, Payer, Table, Usage};
 use trine_base::record;
 use trine_protocol::Error;
 use trine_protocol::queue::{Header, MoveTask, Profile};
+use trine_protocol::small_code::CollectByInsert;
 
 use super::side_table::{self, Records, Row, SideTable};
 
@@ -177,7 +178,7 @@ impl Profiles {
     }
 
     fn list_sources(&self) -> BTreeSet<(String, String)> {
-        self.table.iter().filter_map(|(queue, stored)| stored.source(queue)).collect()
+        self.table.iter().filter_map(|(queue, stored)| stored.source(queue)).collect_by_insert()
     }
 
     pub(crate) fn check_invariants(&self) {

@@ -164,17 +164,12 @@ impl<K: Ord + Clone, V: Row> SideTable<K, V> {
         if before == after {
             return;
         }
-        if let Some(due_ms) = before {
-            self.due.remove(&(due_ms, key.clone()));
-            if let Some(owner) = &owner {
-                self.due_by_identity.remove(&(owner.clone(), due_ms, key.clone()));
-            }
-        }
-        if let Some(due_ms) = after {
-            self.due.insert((due_ms, key.clone()));
-            if let Some(owner) = owner {
-                self.due_by_identity.insert((owner, due_ms, key.clone()));
-            }
+        move_entry(&mut self.due, before, after, &|due_ms| (due_ms, key.clone()));
+        // The constant keeps this kind of set from being compiled for the other tables.
+        if V::IS_BY_IDENTITY
+            && let Some(owner) = owner
+        {
+            move_entry(&mut self.due_by_identity, before, after, &|due_ms| (owner.clone(), due_ms, key.clone()));
         }
     }
 
@@ -229,6 +224,17 @@ impl<K: Ord + Clone, V: Row> SideTable<K, V> {
     }
 }
 
+/// Moves the entry of a row from one due time to another. It is compiled for each type of key, not for each table.
+#[inline(never)]
+fn move_entry<E: Ord>(set: &mut BTreeSet<E>, before: Option<u64>, after: Option<u64>, entry: &dyn Fn(u64) -> E) {
+    if let Some(due_ms) = before {
+        set.remove(&entry(due_ms));
+    }
+    if let Some(due_ms) = after {
+        set.insert(entry(due_ms));
+    }
+}
+
 /// A side table of any type, for writing and restoring its records.
 pub(crate) trait Records {
     /// See [`Row::LETTER`].
@@ -245,6 +251,7 @@ pub(crate) const fn key_prefix(letter: u8) -> [u8; 3] {
     [prefix::QUEUE, Kind::Job.letter(), letter]
 }
 
+#[inline(never)]
 pub(crate) fn record_key(letter: u8, key: &impl Serialize) -> Vec<u8> {
     [&key_prefix(letter), record::encode(key).as_slice()].concat()
 }

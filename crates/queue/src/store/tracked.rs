@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
-use trine_base::record::Change;
+use trine_base::record::{self, Change};
 
 /// A `BTreeMap` whose changes can be written as records.
 #[derive(Clone, Debug)]
@@ -31,10 +31,9 @@ impl<K, V> Deref for Tracked<K, V> {
 impl<K: Ord + Clone, V> Tracked<K, V> {
     /// An existing entry, marked as changed.
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        if self.map.contains_key(key) {
-            self.touch(key);
-        }
-        self.map.get_mut(key)
+        let value = self.map.get_mut(key)?;
+        mark_dirty(&mut self.dirty, key, true);
+        Some(value)
     }
 
     /// The entry, created if it is missing, marked as changed.
@@ -42,20 +41,19 @@ impl<K: Ord + Clone, V> Tracked<K, V> {
     where
         V: Default,
     {
-        self.touch(key);
+        mark_dirty(&mut self.dirty, key, self.map.contains_key(key));
         self.map.entry(key.clone()).or_default()
     }
 
     pub(crate) fn insert(&mut self, key: K, value: V) {
-        self.touch(&key);
+        mark_dirty(&mut self.dirty, &key, self.map.contains_key(&key));
         self.map.insert(key, value);
     }
 
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
-        if self.map.contains_key(key) {
-            self.touch(key);
-        }
-        self.map.remove(key)
+        let value = self.map.remove(key)?;
+        mark_dirty(&mut self.dirty, key, true);
+        Some(value)
     }
 
     /// Adds an entry that was read from its record. Returns false if it exists already.
@@ -63,23 +61,11 @@ impl<K: Ord + Clone, V> Tracked<K, V> {
         self.map.insert(key, value).is_none()
     }
 
-    fn touch(&mut self, key: &K) {
-        if !self.dirty.contains_key(key) {
-            self.dirty.insert(key.clone(), self.map.contains_key(key));
-        }
-    }
-
     /// The records that changed since the last call, in key order. That may differ from the order of the entries,
     /// because a key may have the length of a text before the text.
     pub(crate) fn take_changes(&mut self, key: impl Fn(&K) -> Vec<u8>, value: impl Fn(&V) -> Vec<u8>) -> Vec<Change> {
-        let dirty = std::mem::take(&mut self.dirty);
-        let changed = dirty.into_iter().filter_map(|(entry, stored)| {
-            let present = self.map.get(&entry).map(&value);
-            (stored || present.is_some()).then(|| Change { key: key(&entry), value: present })
-        });
-        let mut changes: Vec<Change> = changed.collect();
-        changes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
-        changes
+        let encode = |entry: &K| self.map.get(entry).map(&value);
+        changes_of(std::mem::take(&mut self.dirty), &key, &encode)
     }
 
     /// All records, in key order.
@@ -88,10 +74,42 @@ impl<K: Ord + Clone, V> Tracked<K, V> {
         key: impl Fn(&K) -> Vec<u8>,
         value: impl Fn(&V) -> Vec<u8>,
     ) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let mut records: Vec<_> = self.map.iter().map(|(entry, row)| (key(entry), value(row))).collect();
-        records.sort_unstable();
-        records
+        sorted_records(&mut self.map.iter().map(|(entry, row)| (key(entry), value(row))))
     }
+}
+
+// There are many tables but few types of keys. These functions do not know the type of the values, so that they are not
+// compiled for each table.
+
+#[inline(never)]
+fn mark_dirty<K: Ord + Clone>(dirty: &mut BTreeMap<K, bool>, key: &K, has_record: bool) {
+    if !dirty.contains_key(key) {
+        dirty.insert(key.clone(), has_record);
+    }
+}
+
+#[inline(never)]
+fn changes_of<K>(
+    dirty: BTreeMap<K, bool>,
+    key: &dyn Fn(&K) -> Vec<u8>,
+    value: &dyn Fn(&K) -> Option<Vec<u8>>,
+) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for (entry, has_record) in dirty {
+        let value = value(&entry);
+        if has_record || value.is_some() {
+            changes.push(Change { key: key(&entry), value });
+        }
+    }
+    record::sort_changes(&mut changes);
+    changes
+}
+
+#[inline(never)]
+fn sorted_records(records: &mut dyn Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut records = Vec::from_iter(records);
+    record::sort_records(&mut records);
+    records
 }
 
 #[cfg(test)]

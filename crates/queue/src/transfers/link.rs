@@ -8,6 +8,7 @@ use trine_base::ledger::Payer;
 use trine_base::record;
 use trine_protocol::limits::REASON_BYTES_MAX;
 use trine_protocol::queue::{ApplyTransfer, EnqueueBatch, MessageContent, ReadTransfer};
+use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, ErrorCode, Rpc};
 
 use super::Cluster;
@@ -49,7 +50,7 @@ impl<C: Cluster> Link<'_, C> {
         let request = ReadTransfer::new(self.group, record::encode(&query));
         let read =
             ReadTransfer::answer(self.cluster.call(request.into(), Payer::default()).await?).ok_or_else(unreadable)?;
-        Ok((decode(&read.result)?, read.contents.into_iter().map(|content| (content.id, content)).collect()))
+        Ok((decode(&read.result)?, read.contents.into_iter().map(|content| (content.id, content)).collect_by_insert()))
     }
 
     /// Asks a queue of any group whether it would take a body.

@@ -37,6 +37,7 @@
 mod calls;
 mod link;
 mod moves;
+#[cfg(any(test, feature = "simulation"))]
 mod stepper;
 mod subscriptions;
 mod targets;
@@ -45,6 +46,7 @@ mod upkeep;
 use calls::CallRunner;
 use link::Link;
 use moves::MoveRunner;
+#[cfg(any(test, feature = "simulation"))]
 pub use stepper::Stepper;
 use subscriptions::SubscriptionRunner;
 use trine_base::ledger::{Identity, Payer};

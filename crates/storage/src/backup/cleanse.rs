@@ -17,6 +17,7 @@ use trine_core::node::Roster;
 use trine_core::node::machine::{GENERATION_KEY, ROSTER_KEY, TOKEN_FLOOR_KEY};
 use trine_core::queue::{ID_OFFSET_KEY, can_move};
 use trine_core::record::{self, BadRecord, Change, prefix};
+use trine_protocol::small_code::CollectByInsert;
 
 use super::Missing;
 
@@ -96,7 +97,7 @@ pub fn generation(generation: u16) -> Change {
 pub fn missing(groups: &[Survey], why: impl Fn(&str) -> String) -> Vec<Missing> {
     let owners = || groups.iter().flat_map(|group| group.owned.values()).map(|owner| owner.node);
     let of = |node| (node, owners().filter(|owner| *owner == node).count() as u64);
-    let counted = owners().collect::<BTreeSet<_>>().into_iter().map(of);
+    let counted = owners().collect_by_insert::<BTreeSet<_>>().into_iter().map(of);
     counted.map(|(node, keys)| Missing { node: node.to_string(), why: why(node.as_str()), keys }).collect()
 }
 

@@ -20,6 +20,7 @@ use trine_core::level;
 use trine_core::node::roster::Raised;
 use trine_core::node::{Roster, Salvaged, body_key};
 use trine_core::raft::SnapshotMeta;
+use trine_protocol::small_code::SharedSort;
 
 use crate::assemble::{Stores, read_records};
 use crate::identity::{RESTORING, lock, read_json, refused, stored_bootstrap, stored_identity};
@@ -173,7 +174,7 @@ fn write_newest<W: Cut>(
     warn: fn(&str),
 ) -> Result<Option<(GroupEnd, Survey, bool)>, StorageError> {
     let mut replicas: Vec<&Stopped> = nodes.iter().filter(|node| node.newness(group).is_some()).collect();
-    replicas.sort_by_key(|node| node.newness(group));
+    replicas.shared_sort_by_key(|node| node.newness(group));
     let mark = writer.mark();
     while let Some(newest) = replicas.pop() {
         match write_group(newest, nodes, group, writer) {

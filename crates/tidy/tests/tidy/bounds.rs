@@ -9,14 +9,14 @@ use super::source::{blank, is_test_file, without_tests, words};
 
 /// The files and folders with tables that requests can grow, and the bounds of those tables.
 const BOUNDS: &[(&str, &[&str])] = &[
-    ("src/access/account.rs", &["CONNECTIONS_MAX"]),
-    ("src/access/fill_leases.rs", &["FILL_LEASES_MAX"]),
-    ("src/access/refusals.rs", &["REFUSALS_BYTES_MAX", "AUDITED_MAX"]),
-    ("src/gateway/connection_slots.rs", &["CONNECTIONS_MAX"]),
-    ("src/gateway/pushes.rs", &["CONNECTIONS_MAX", "PUSHES_MAX"]),
-    ("src/log_lines.rs", &["WAITING_BYTES_MAX"]),
-    ("src/api/sqs/queue.rs", &["KNOWN_QUEUES_MAX"]),
-    ("src/api/http/unknown.rs", &["NAMES_MAX"]),
+    ("crates/common/src/access/account.rs", &["CONNECTIONS_MAX"]),
+    ("crates/common/src/access/fill_leases.rs", &["FILL_LEASES_MAX"]),
+    ("crates/common/src/access/refusals.rs", &["REFUSALS_BYTES_MAX", "AUDITED_MAX"]),
+    ("crates/common/src/gateway/connection_slots.rs", &["CONNECTIONS_MAX"]),
+    ("crates/common/src/gateway/pushes.rs", &["CONNECTIONS_MAX", "PUSHES_MAX"]),
+    ("crates/common/src/log_lines.rs", &["WAITING_BYTES_MAX"]),
+    ("crates/http/src/sqs/queue.rs", &["KNOWN_QUEUES_MAX"]),
+    ("crates/http/src/http/unknown.rs", &["NAMES_MAX"]),
     ("src/server/backup/", &["BACKUPS_MAX", "CHANGED_BYTES_MAX"]),
     ("src/server/inbox.rs", &["REQUESTS_MAX"]),
     ("src/server/latencies/", &["COMMITS_MAX"]),
@@ -25,8 +25,8 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("src/server/reply_table.rs", &["UNANSWERED_MAX"]),
     ("src/server/timeline.rs", &["SAMPLES_MAX", "EVENTS_MAX"]),
     ("src/server/transfers.rs", &["ROUNDS_MAX", "QUEUES_MAX", "TOPIC_SUBSCRIPTIONS_PER_GROUP_MAX"]),
-    ("src/findings/queues.rs", &["PROBLEMS_MAX", "TARGETS_MAX"]),
-    ("src/tls/listed.rs", &["CONNECTIONS_MAX"]),
+    ("crates/common/src/findings/queues.rs", &["PROBLEMS_MAX", "TARGETS_MAX"]),
+    ("crates/common/src/tls/listed.rs", &["CONNECTIONS_MAX"]),
     ("src/api/native/answers.rs", &["REQUESTS_BYTES_MAX"]),
     ("src/api/native/peer/outgoing.rs", &["QUEUE_MESSAGES_MAX"]),
     ("src/api/native/session/", &["IN_FLIGHT_MAX", "FILLS_MAX"]),
@@ -78,13 +78,13 @@ const BOUNDS: &[(&str, &[&str])] = &[
 
 /// The files and folders whose tables grow with something else.
 const NOT_BY_REQUESTS: &[(&str, &str)] = &[
-    ("src/access/file.rs", "the access file"),
-    ("src/access/keys.rs", "the file of the access keys"),
-    ("src/admin/", "the work of one subcommand"),
-    ("src/findings/", "nodes"),
-    ("src/gateway/inquiry.rs", "nodes"),
-    ("src/gateway/vitals.rs", "nodes"),
-    ("src/api/compat/field.rs", "the fields of a route"),
+    ("crates/common/src/access/file.rs", "the access file"),
+    ("crates/common/src/access/keys.rs", "the file of the access keys"),
+    ("crates/cli/src/admin/", "the work of one subcommand"),
+    ("crates/common/src/findings/", "nodes"),
+    ("crates/common/src/gateway/inquiry.rs", "nodes"),
+    ("crates/common/src/gateway/vitals.rs", "nodes"),
+    ("crates/http/src/compat/field.rs", "the fields of a route"),
     ("src/server/disk.rs", "groups"),
     ("src/server/main_memory/expiries.rs", "the keys in Redis, up to 8 MiB"),
     ("src/server/meter.rs", "nodes"),
@@ -129,7 +129,7 @@ fn every_table_that_a_request_can_grow_has_a_bound_that_the_docs_name() {
     let root = trine_tidy::root();
     let mut files = Vec::new();
     sources(root, "src", &mut files);
-    for name in ["base", "cache", "core", "lock", "queue", "raft"] {
+    for name in ["base", "cache", "cli", "common", "core", "http", "lock", "queue", "raft"] {
         sources(root, &format!("crates/{name}/src"), &mut files);
     }
     let prefixes = || BOUNDS.iter().map(|(prefix, _)| prefix).chain(NOT_BY_REQUESTS.iter().map(|(prefix, _)| prefix));

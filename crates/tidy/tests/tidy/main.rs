@@ -60,7 +60,7 @@ fn every_module_has_a_layer() {
             .lines()
             .filter_map(|line| line.trim_start_matches("pub ").strip_prefix("mod ")?.strip_suffix(';'))
             .collect();
-        assert!(declared.len() > 6, "{declared:?}");
+        assert!(declared.len() > 3, "{declared:?}");
         for module in &declared {
             assert!(layers.modules.iter().any(|(name, _)| name == module), "`{module}` has no layer");
         }
@@ -85,6 +85,9 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("crates/tidy", &[]),
     ("crates/platform", &[]),
     ("crates/storage", &["trine-core", "trine-platform", "trine-protocol"]),
+    ("crates/common", &["trine-core", "trine-platform", "trine-protocol"]),
+    ("crates/http", &["trine-common", "trine-core", "trine-platform", "trine-protocol"]),
+    ("crates/cli", &["trine-common", "trine-core", "trine-http", "trine-platform", "trine-protocol", "trine-storage"]),
     ("crates/count", &["trine-core", "trine-protocol", "trine-storage"]),
     ("crates/sim", &["trine-core", "trine-protocol", "trine-storage"]),
     ("crates/testkit", &["trine-protocol"]),

@@ -64,72 +64,56 @@ pub(super) const LAYERS: &[Layers] = &[
         ],
     },
     Layers {
-        folder: "src/",
+        folder: "crates/common/src/",
         modules: &[
             ("text", &[]),
             ("metrics", &[]),
             ("clock", &[]),
             ("mutex", &[]),
+            ("runtime", &[]),
             ("config", &["text"]),
             ("paging", &[]),
             ("log_lines", &["text"]),
+            ("process", &["log_lines"]),
             ("findings", &["gateway", "text", "paging"]),
             ("tls", &["config", "metrics", "mutex", "clock"]),
             ("gateway", &["clock", "tls", "metrics", "mutex"]),
             ("access", &["gateway", "metrics", "mutex", "clock", "config", "tls", "text", "paging"]),
-            ("api", &["findings", "gateway", "tls", "metrics", "mutex", "clock", "text", "paging"]),
-            (
-                "server",
-                &[
-                    "access",
-                    "api",
-                    "findings",
-                    "gateway",
-                    "tls",
-                    "metrics",
-                    "mutex",
-                    "clock",
-                    "config",
-                    "log_lines",
-                    "paging",
-                ],
-            ),
-            ("fuzz", &["access", "api"]),
-            ("terminal", &["access", "clock", "config", "log_lines", "text"]),
-            (
-                "admin",
-                &[
-                    "access",
-                    "api",
-                    "clock",
-                    "config",
-                    "findings",
-                    "log_lines",
-                    "server",
-                    "terminal",
-                    "text",
-                    "paging",
-                    "tls",
-                ],
-            ),
-            (
-                "cli",
-                &[
-                    "access",
-                    "admin",
-                    "api",
-                    "clock",
-                    "config",
-                    "findings",
-                    "log_lines",
-                    "server",
-                    "terminal",
-                    "text",
-                    "paging",
-                ],
-            ),
         ],
     },
+    Layers {
+        folder: "crates/cli/src/",
+        modules: &[
+            ("terminal", &[]),
+            ("admin", &["server", "terminal"]),
+            ("server", &["admin", "terminal"]),
+            ("commands", &["admin", "server", "terminal"]),
+        ],
+    },
+    Layers {
+        folder: "src/",
+        modules: &[
+            ("api", &[]),
+            ("server", &["api"]),
+            ("fuzz", &["api"]),
+            ("admin", &["server"]),
+            ("cli", &["admin", "server"]),
+        ],
+    },
+];
+
+/// The packages that are parts of the binary, above the state machines and the storage.
+const BINARY: &[&str] = &["src/", "crates/cli/src/", "crates/common/src/", "crates/http/src/"];
+
+fn is_of_binary(path: &str) -> bool {
+    BINARY.iter().any(|folder| path.starts_with(folder))
+}
+
+/// What the crates' dependencies would allow, and the layers do not: a folder, and the paths that it may not name.
+const FORBIDDEN: &[(&str, &[&str])] = &[
+    ("src/server/", &["trine_cli"]),
+    ("src/api/", &["trine_cli", "trine_common::access", "trine_common::config"]),
+    ("crates/http/src/", &["trine_common::access", "trine_common::config"]),
 ];
 
 /// Packages without clock, randomness, socket, disk, or an iteration order that differs from run to run.
@@ -248,7 +232,9 @@ fn purity(path: &str, text: &str) -> Vec<Complaint> {
 
 /// Two files write to the standard streams, and escape what a terminal would obey.
 fn streams(path: &str, text: &str) -> Vec<Complaint> {
-    if !path.starts_with("src/") || is_test_file(path) || ["src/terminal/output.rs", "src/log_lines.rs"].contains(&path)
+    if !is_of_binary(path)
+        || is_test_file(path)
+        || ["crates/cli/src/terminal/output.rs", "crates/common/src/log_lines.rs"].contains(&path)
     {
         return Vec::new();
     }
@@ -263,7 +249,8 @@ fn streams(path: &str, text: &str) -> Vec<Complaint> {
 
 /// Only `crates/platform` knows the operating system. The client is published without it, and chooses its own clock.
 fn platform(path: &str, text: &str) -> Vec<Complaint> {
-    let is_product = ["src/", "crates/storage/src/", "protocol/src/"].iter().chain(PURE).any(|it| path.starts_with(it));
+    let is_product =
+        ["crates/storage/src/", "protocol/src/"].iter().chain(BINARY).chain(PURE).any(|it| path.starts_with(it));
     if !is_product || !path.ends_with(".rs") || is_test_file(path) || path == "protocol/src/client/clock.rs" {
         return Vec::new();
     }
@@ -297,6 +284,31 @@ fn layers(path: &str, text: &str) -> Vec<Complaint> {
         }
     }
     complaints
+}
+
+fn layers_across_crates(path: &str, text: &str) -> Vec<Complaint> {
+    let Some((_, names)) = FORBIDDEN.iter().find(|(folder, _)| path.starts_with(folder)) else { return Vec::new() };
+    if !path.ends_with(".rs") || is_test_file(path) {
+        return Vec::new();
+    }
+    let code = without_tests(&blank(text));
+    let found = names.iter().flat_map(|name| code.match_indices(name));
+    found.map(|(at, name)| format!("{path}:{}: may not use `{name}`", line_of(&code, at))).collect()
+}
+
+/// Users filter the log by targets such as `trine::tls`. The default target begins with the name of the crate.
+fn log_targets(path: &str, text: &str) -> Vec<Complaint> {
+    if !is_of_binary(path) || path.starts_with("src/") || !path.ends_with(".rs") {
+        return Vec::new();
+    }
+    let code = blank(text);
+    let events = ["error!(", "warn!(", "info!(", "debug!(", "trace!(", "event!("]
+        .iter()
+        .flat_map(|name| code.match_indices(name));
+    let untargeted = events.filter(|(at, name)| !code[at + name.len()..].trim_start().starts_with("target:"));
+    untargeted
+        .map(|(at, _)| format!("{path}:{}: give the event a `target:` below `trine::`", line_of(&code, at)))
+        .collect()
 }
 
 /// The first names of a path, or of each path of a `{a::b, c}` list.
@@ -375,6 +387,8 @@ pub(super) const RULES: &[Rule] = &[
     ("streams", streams),
     ("platform", platform),
     ("layers", layers),
+    ("layers across crates", layers_across_crates),
+    ("log targets", log_targets),
     ("essays", essays),
     ("whereabouts", whereabouts),
     ("modules", layout::modules),
@@ -391,7 +405,10 @@ mod tests {
     fn only_two_files_write_to_the_standard_streams() {
         for sample in ["fn a() { eprintln!(); }", "fn a() { writeln!(std::io::stdout(), \"a\"); }"] {
             assert_eq!(
-                (streams("src/cli/cache.rs", sample).len(), streams("src/terminal/output.rs", sample).len()),
+                (
+                    streams("crates/cli/src/commands/cache.rs", sample).len(),
+                    streams("crates/cli/src/terminal/output.rs", sample).len()
+                ),
                 (1, 0)
             );
         }
@@ -457,23 +474,35 @@ mod tests {
     fn a_wrong_import_is_found() {
         let bad = [
             ("crates/base/src/ledger/mod.rs", "use crate::record::Change;"),
-            ("src/tls/listed.rs", "use crate::{clock::now, api::{http, v1}};"),
+            ("crates/common/src/tls/listed.rs", "use crate::{clock::now, api::{http, v1}};"),
             ("src/api/mod.rs", "fn f() { crate::server::start() }"),
-            ("src/metrics/mod.rs", "use crate::clock::now;"),
+            ("crates/common/src/metrics/mod.rs", "use crate::clock::now;"),
             ("crates/base/src/novelty.rs", ""),
         ];
         for (path, sample) in bad {
             assert_eq!(layers(path, sample).len(), 1, "{path}");
         }
         let good = [
-            ("src/api/http/mod.rs", "use crate::clock::now; // see crate::server\nuse crate::api::v1;"),
-            ("src/server/mod.rs", "use crate::{clock::now, api::{http, v1}};"),
-            ("src/api/http/mod.rs", "#[cfg(test)]\nmod tests { use crate::server::Node; }"),
+            ("src/api/native/mod.rs", "// see crate::server\nuse crate::api::native;"),
+            ("src/cli.rs", "use crate::{admin::serve, server::{run, Ports}};"),
+            ("src/api/native/mod.rs", "#[cfg(test)]\nmod tests { use crate::server::Node; }"),
             ("src/main.rs", "use trine::server;"),
         ];
         for (path, sample) in good {
             assert_eq!(layers(path, sample), [""; 0], "{path}");
         }
+    }
+
+    #[test]
+    fn the_server_does_not_use_the_command_line() {
+        let found = |path| layers_across_crates(path, "use trine_cli::terminal;").len();
+        assert_eq!(["src/server/run.rs", "src/admin/serve.rs"].map(found), [1, 0]);
+    }
+
+    #[test]
+    fn an_event_outside_the_root_crate_names_its_target() {
+        let found = |sample| log_targets("crates/http/src/a.rs", sample).len();
+        assert_eq!(["tracing::warn!(%error);", "tracing::warn!(\n target: LOG_TARGET, %error);"].map(found), [1, 0]);
     }
 
     #[test]

@@ -22,6 +22,7 @@ use super::{Call, Case, Failure, Verdict, is_of_endpoint, is_stored, judge, may_
 use crate::command::{Repeat, Request, Response};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::lock::{Acquire, Cancel};
+use crate::small_code::boxed;
 
 use crate::client::clock::{self, LeaseTime};
 use crate::client::endpoint::Endpoint;
@@ -55,7 +56,7 @@ impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         let Some(sequenced) = self.sequenced.take() else { return };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(take_back(self.shared.clone(), self.group, self.cancel.clone(), sequenced));
+            runtime.spawn(boxed(take_back(self.shared.clone(), self.group, self.cancel.clone(), sequenced)));
         }
     }
 }

@@ -22,6 +22,7 @@ use crate::error::{Error, ErrorCode};
 use crate::frame::Frame;
 use crate::handshake::offers::FullHeader;
 use crate::queue::Pushed;
+use crate::small_code::SharedSort;
 
 use super::{Failure, Pushes};
 
@@ -199,7 +200,7 @@ impl InFlight {
         self.closed.cancel();
         self.subscribers.lock().clear();
         // The callers retry in the order in which they hear of it, and that has to be the order of their requests.
-        waiting.sort_unstable_by_key(|(id, _)| *id);
+        waiting.shared_sort_by_key(|(id, _)| *id);
         for (_, mut waiting) in waiting {
             waiting.tell(Err(if waiting.batch == unsent { not_sent(&error) } else { Failure::CutOff(error.clone()) }));
         }

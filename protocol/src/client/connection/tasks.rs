@@ -15,6 +15,7 @@ use crate::command::{Command, Response};
 use crate::error::{Error, ErrorCode};
 use crate::frame::{Frame, FrameCodec, FrameError, Kind};
 use crate::push::Push;
+use crate::small_code::boxed;
 
 use super::in_flight::InFlight;
 use super::{Failure, OnPush};
@@ -41,12 +42,13 @@ pub(super) type Write = Box<dyn AsyncWrite + Send + Unpin>;
 /// Starts the tasks. They end when `in_flight` is closed.
 pub(super) fn start(reader: Reader, write: Write, in_flight: &Arc<InFlight>, on_push: Option<OnPush>) {
     let (writing, reading) = (CloseOnDrop(in_flight.clone()), CloseOnDrop(in_flight.clone()));
-    let tasks = [tokio::spawn(write_all(write, writing)), tokio::spawn(read_all(reader, reading, on_push))];
+    let tasks =
+        [tokio::spawn(boxed(write_all(write, writing))), tokio::spawn(boxed(read_all(reader, reading, on_push)))];
     let in_flight = in_flight.clone();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         in_flight.closed.run_until_cancelled(in_flight.expire()).await;
         tasks.iter().for_each(tokio::task::JoinHandle::abort);
-    });
+    }));
 }
 
 /// Closes the connection if a task is dropped with its runtime: callers on other runtimes have no timers of their own.

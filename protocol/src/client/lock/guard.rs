@@ -21,6 +21,7 @@ use crate::client::{Client, answer, clock};
 use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::lock::{Acquire, Granted, IfToken, Previous, Release, Released, Renew};
+use crate::small_code::boxed;
 
 /// Time between two rounds of a release that has to succeed.
 pub(super) const REPEAT_PAUSE: Duration = Duration::from_millis(100);
@@ -184,7 +185,7 @@ impl Guard {
         let by_session = acquire.through_session;
         let session = session.filter(|_| by_session);
         let held = Arc::new(Held { client, acquire, granted, session, state });
-        let renewal = (renew && !by_session).then(|| tokio::spawn(keep_renewed(held.clone())).abort_handle());
+        let renewal = (renew && !by_session).then(|| tokio::spawn(boxed(keep_renewed(held.clone()))).abort_handle());
         let Acquire { lock, client, also, .. } = held.acquire.clone();
         let release = Release { lock, client, token: held.granted.token, also, left: Bytes::new() };
         let grant = Grant::new(release, held.state.subscribe());
@@ -329,7 +330,7 @@ impl Guard {
         let entries = self.entries.clone();
         request.check()?;
         let (tell, told) = oneshot::channel();
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let held = &entries.held;
             let mut call = held.call(&request);
             let result = call.run().await;
@@ -347,7 +348,7 @@ impl Guard {
                 drop(unreleased::settle(&held.client, call).await);
             }
             drop(release_under_way);
-        });
+        }));
         told.await.unwrap_or_else(|_| Err(Error::new(ErrorCode::OutcomeUnknown, "the runtime has ended")))
     }
 
@@ -376,12 +377,12 @@ impl Drop for Entries {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         if held.session.is_none() {
             if held.why_lost().is_none() {
-                runtime.spawn(grant.release_rest(held.client.clone()));
+                runtime.spawn(boxed(grant.release_rest(held.client.clone())));
             }
         } else if held.state().lost.is_none() {
             // A session that is only late goes on, and keeps its locks.
             let release = grant.release.clone().into();
-            runtime.spawn(async move {
+            runtime.spawn(boxed(async move {
                 for _ in 0..inside {
                     let mut call = held.call(&release);
                     let mut result = call.run().await;
@@ -392,7 +393,7 @@ impl Drop for Entries {
                         return;
                     }
                 }
-            });
+            }));
         }
     }
 }

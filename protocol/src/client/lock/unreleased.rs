@@ -19,6 +19,7 @@ use crate::client::{Client, clock};
 use crate::command::Response;
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::lock::{Acquire, Release};
+use crate::small_code::boxed;
 
 /// A client remembers its grants of this many locks, because the holder of a lost one may never come back for it.
 const UNRELEASED_MAX: usize = 4096;
@@ -102,7 +103,7 @@ impl Grant {
     /// If a release was not executed. The client then still remembers the grant.
     pub(super) async fn release_rest(self: Arc<Self>, client: Client) -> Result<(), Error> {
         let turn = self.releasing.clone().write_owned().await;
-        let releasing = tokio::spawn(async move {
+        let releasing = tokio::spawn(boxed(async move {
             let _turn = turn;
             while self.inside.load(Ordering::Relaxed) > 0 {
                 match self.release_once(&client).await {
@@ -114,7 +115,7 @@ impl Grant {
             }
             client.shared.unreleased.remove(&self);
             Ok(())
-        });
+        }));
         releasing.await.unwrap_or_else(|_| Err(Error::new(ErrorCode::Unreachable, "the runtime has ended")))
     }
 

@@ -39,6 +39,7 @@ use crate::command::{Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
 use crate::limits::COPY_LEASE_MS;
 use crate::push::Push;
+use crate::small_code::boxed;
 
 use super::backoff::Backoff;
 use super::call::{Call, is_of_endpoint, may_be_of_another_node};
@@ -213,7 +214,7 @@ impl Inner {
                 && failures.retry_at.is_none_or(|retry_at| clock::now() >= retry_at)
             {
                 let inner = self.clone();
-                tokio::spawn(async move { inner.open_or_note(failures, until).await });
+                tokio::spawn(boxed(async move { inner.open_or_note(failures, until).await }));
             }
             return self.current();
         }
@@ -264,14 +265,14 @@ impl Inner {
         let connection = opened.ok()?;
         let link = Arc::new(Link { copies, endpoint, connection, store });
         let weak = Arc::downgrade(&link);
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             while let Some(gone) = to_answer.recv().await {
                 let Some(link) = weak.upgrade() else { return };
                 link.answer(&gone).await;
             }
-        });
-        tokio::spawn(renew_leases(Arc::downgrade(self), Arc::downgrade(&link)));
-        tokio::spawn(report(Arc::downgrade(&link)));
+        }));
+        tokio::spawn(boxed(renew_leases(Arc::downgrade(self), Arc::downgrade(&link))));
+        tokio::spawn(boxed(report(Arc::downgrade(&link))));
         *self.current.lock() = Some(link.clone());
         Some(link)
     }

@@ -19,14 +19,14 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
+use trine_common::gateway::inquiry::{Question, Report};
+use trine_common::tls::Dialer;
 use trine_core::ids::NodeId;
 use trine_protocol::codec;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{Hello, Role, Welcome};
 
 use crate::api::native::{Connection, NodeIdentity};
-use crate::gateway::inquiry::{Question, Report};
-use crate::tls::Dialer;
 
 /// Makes the reports of this node.
 #[derive(Clone)]

@@ -26,6 +26,12 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
+use trine_common::clock;
+use trine_common::gateway::inquiry::{Question, Report};
+use trine_common::gateway::log_limit;
+use trine_common::gateway::vitals::{Link, Recent};
+use trine_common::metrics;
+use trine_common::tls::{Dialer, Socket};
 use trine_core::ids::{GroupId, Incarnation, NodeId};
 use trine_core::node::message::GroupMessage;
 use trine_protocol::build::{Build, Life, introduction_of_sender};
@@ -34,12 +40,6 @@ use trine_protocol::handshake::{Hello, Welcome};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::api::native::{Connection, NodeIdentity};
-use crate::clock;
-use crate::gateway::inquiry::{Question, Report};
-use crate::gateway::log_limit;
-use crate::gateway::vitals::{Link, Recent};
-use crate::metrics;
-use crate::tls::{Dialer, Socket};
 
 use super::batch;
 use super::outage::Outage;

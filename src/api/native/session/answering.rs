@@ -5,14 +5,14 @@ use std::io;
 
 use futures_util::{FutureExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite};
+use trine_common::gateway::Gateway;
+use trine_common::metrics::{self, Refused};
 use trine_protocol::command::Repeat;
 use trine_protocol::frame::{Frame, FrameError};
 use trine_protocol::{Command, Error, ErrorCode, Push};
 
 use crate::api::native::limits::REQUEST_BYTES;
 use crate::api::native::subscription::Polled;
-use crate::gateway::Gateway;
-use crate::metrics::{self, Refused};
 
 use super::{ClientTask, Completion, End, closed};
 

@@ -2,14 +2,14 @@
 
 use std::io;
 
+use trine_common::gateway::connection_slots::Full;
+use trine_common::gateway::log_limit;
+use trine_common::metrics::{self, Refused};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::api::native::limits::{FRAME_BYTES_PER_SECOND_MIN, FRAME_SECONDS_FREE};
 use crate::api::native::slot::too_many;
 use crate::api::native::subscription::cut_off;
-use crate::gateway::connection_slots::Full;
-use crate::gateway::log_limit;
-use crate::metrics::{self, Refused};
 
 /// Why a connection closes.
 #[derive(Debug)]

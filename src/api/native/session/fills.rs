@@ -7,12 +7,11 @@
 
 use std::collections::VecDeque;
 
+use trine_common::gateway::Gateway;
 use trine_core::node::claim::Won;
 use trine_protocol::cache::Put;
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::{Request, Response};
-
-use crate::gateway::Gateway;
 
 /// Leases that one connection remembers. With the longest keys, they take as much memory as its write buffer.
 const FILLS_MAX: usize = 1_024;

@@ -58,6 +58,10 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{MissedTickBehavior, Sleep};
 use tokio_util::sync::CancellationToken;
+use trine_common::clock;
+use trine_common::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes};
+use trine_common::metrics::{self, Refused};
+use trine_common::tls::withdrawal;
 use trine_core::node::claim::{Claim, Won};
 use trine_core::node::effect::SessionRef;
 use trine_protocol::codec;
@@ -67,11 +71,6 @@ use trine_protocol::handshake::{Hello, Role, Welcome};
 use trine_protocol::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, IN_FLIGHT_MAX};
 use trine_protocol::queue::Receipt;
 use trine_protocol::{Error, ErrorCode, Push, Request, Response};
-
-use crate::clock;
-use crate::gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes};
-use crate::metrics::{self, Refused};
-use crate::tls::withdrawal;
 
 use super::answers::Answers;
 use super::handshake::perform_handshake;

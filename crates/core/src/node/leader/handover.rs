@@ -10,6 +10,7 @@
 //! - A leader cannot tell how close its followers are to each other, so one that is far from all of them stays.
 
 use trine_protocol::cluster::Transfer;
+use trine_protocol::small_code::SharedSort;
 
 use crate::bugs::{self, Bug};
 use crate::ids::NodeId;
@@ -61,7 +62,7 @@ impl Replica {
         let voters = &raft.membership().voters;
         let mut followers = raft.followers();
         followers.retain(|follower| follower.active && !follower.lost && voters.contains(&follower.replica));
-        followers.sort_by_key(|follower| follower.ack_us.unwrap_or(u64::MAX));
+        followers.shared_sort_by_key(|follower| follower.ack_us.unwrap_or(u64::MAX));
         // The time until `count` followers have an entry.
         let ack_us_of = |count: usize| followers.get(count.checked_sub(1)?)?.ack_us;
         let majority = voters.len() / 2 + 1;

@@ -21,6 +21,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trine_protocol::small_code::CollectByInsert;
+
 use crate::bugs::{self, Bug};
 use crate::cache;
 use crate::ids::{NodeId, ReplicaId, Term};
@@ -171,8 +173,8 @@ impl Replica {
 
     /// Whether the group has committed exactly the voters and learners that the list of nodes gives it.
     fn members_match_roster(&self) -> bool {
-        let voters = BTreeSet::from_iter(self.roster.placement(self.setup.group, false));
-        let future_voters = BTreeSet::from_iter(self.roster.placement(self.setup.group, true));
+        let voters: BTreeSet<_> = self.roster.placement(self.setup.group, false).into_iter().collect_by_insert();
+        let future_voters: BTreeSet<_> = self.roster.placement(self.setup.group, true).into_iter().collect_by_insert();
         let learners = &future_voters - &voters;
         let current = self.member.raft.membership();
         current.voters == voters && current.learners == learners && !self.member.raft.change_in_progress()
@@ -202,17 +204,17 @@ impl Replica {
     fn take_reconcile_step(&mut self, step: &mut Step) -> Result<(), String> {
         let group = self.setup.group;
         let own = self.member.raft.replica();
-        let wanted: BTreeSet<ReplicaId> = self.roster.placement(group, false).into_iter().collect();
+        let wanted: BTreeSet<ReplicaId> = self.roster.placement(group, false).into_iter().collect_by_insert();
         // The voters once the nodes that are listed as learners have been promoted.
-        let future: BTreeSet<ReplicaId> = self.roster.placement(group, true).into_iter().collect();
+        let future: BTreeSet<ReplicaId> = self.roster.placement(group, true).into_iter().collect_by_insert();
         let current = self.member.raft.membership().clone();
         let learners: BTreeSet<ReplicaId> =
-            wanted.union(&future).copied().filter(|id| !current.voters.contains(id)).collect();
+            wanted.union(&future).copied().filter(|id| !current.voters.contains(id)).collect_by_insert();
         let followers = self.member.raft.followers();
         let caught_up = followers.iter().filter(|follower| self.has_caught_up(follower));
-        let caught_up: BTreeSet<ReplicaId> = caught_up.map(|follower| follower.replica).collect();
+        let caught_up: BTreeSet<ReplicaId> = caught_up.map(|follower| follower.replica).collect_by_insert();
         let followers: BTreeMap<ReplicaId, FollowerStatus> =
-            followers.into_iter().map(|follower| (follower.replica, follower)).collect();
+            followers.into_iter().map(|follower| (follower.replica, follower)).collect_by_insert();
         let last_index = self.member.raft.last_index();
         let is_active = |id: &ReplicaId| followers.get(id).is_some_and(|follower| follower.active);
         let has_caught_up = |id: &ReplicaId| caught_up.contains(id);

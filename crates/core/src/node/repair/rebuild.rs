@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::cluster::{NewNode, NodeStanding, Reshape, Reshaping};
+use trine_protocol::small_code::CollectByInsert;
 
 use crate::ids::{Incarnation, NodeId, Now};
 use crate::level;
@@ -145,7 +146,8 @@ impl Replica {
             return None;
         }
         let following = raft.followers().into_iter().filter(|follower| follower.active && !follower.lost);
-        let following: BTreeSet<_> = following.map(|follower| follower.replica).chain([raft.replica()]).collect();
+        let following: BTreeSet<_> =
+            following.map(|follower| follower.replica).chain([raft.replica()]).collect_by_insert();
         let keys_of = |node: NodeId| memory.owners().filter(|(_, owner)| owner.node == node).count() as u64;
         let away = self.roster.names().into_iter().filter(|node| !home.has_lease(*node, now.mono_us));
         Some(LeaderReport {

@@ -8,6 +8,7 @@ use trine_base::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, VALUE_BYTES_MAX};
 use trine_protocol::queue::{EnqueueOptions, Flow, JobPlace, MovingMessage, PeekedMessage, ReadTransfer, WhichJob};
+use trine_protocol::small_code::SharedSort;
 
 use super::{calls, source, target};
 use crate::lifecycle::Engine;
@@ -81,7 +82,7 @@ fn locate(engine: &Engine, queue: &str, job: &WhichJob, payer: &Payer) -> Locate
             located.next.extend(jobs.moves.traces.with_key(queue, key).take(LOCATED_MAX).filter_map(follow));
             let dead = jobs.unique_keys.newest_dead(store, queue, key);
             located.next.extend(dead.map(|id| (id, JobPlace { queue: queue.to_owned(), id })));
-            located.next.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
+            located.next.shared_sort_by_key(|(id, _)| std::cmp::Reverse(*id));
         }
     }
     located

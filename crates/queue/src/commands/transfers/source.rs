@@ -7,6 +7,7 @@ use trine_base::ids::{At, Index};
 use trine_base::ledger::Identity;
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::queue::{JobState, MoveState, MoveTask};
+use trine_protocol::small_code::CollectByInsert;
 
 use crate::commands::moves::{keep_dead_letter, running_task, set_held};
 use crate::lifecycle::Engine;
@@ -89,7 +90,7 @@ pub(super) fn settle(engine: &mut Engine, id: BatchId, verdict: &Verdict, other_
         engine.new_work.extend(due.into_iter().map(|queue| Work::Traces { queue }));
     }
     if let Some(group) = other_group {
-        let senders = BTreeSet::from_iter(moved.iter().map(|(id, _)| engine.store.sender_of(*id)));
+        let senders: BTreeSet<_> = moved.iter().map(|(id, _)| engine.store.sender_of(*id)).collect_by_insert();
         for identity in senders.into_iter().filter(|identity| !identity.is_nobody()) {
             watch_quota(engine, &identity, group, id.number);
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use trine_base::ids::Index;
 use trine_protocol::cause::cause_of;
 use trine_protocol::queue::{DECLINES_FREE_MS, FurtherCause, JoinLine, Suspicion};
+use trine_protocol::small_code::SharedSort;
 use trine_protocol::words::{counted, span};
 
 use super::{Explainer, cause};
@@ -96,7 +97,7 @@ impl Explainer<'_> {
             *longest_ms = self.now.log_ms.saturating_sub(wait.since_ms).max(*longest_ms);
         }
         let mut groups = Vec::from_iter(groups);
-        groups.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
+        groups.shared_sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
         let at_least = if delayed.len() > 2 * WAIT_SCANS_MAX { "at least " } else { "" };
         let sentence = |(waits, (count, longest_ms))| match count {
             1 => format!("{at_least}1 job {waits} (for {})", span(longest_ms)),

@@ -2,6 +2,7 @@
 
 use trine_protocol::limits::CAUSES_MAX;
 use trine_protocol::queue::{FurtherCause, SubscriptionLine};
+use trine_protocol::small_code::SharedSort;
 use trine_protocol::words::counted;
 
 use super::{Explainer, cause};
@@ -22,7 +23,8 @@ impl Explainer<'_> {
         if subscriptions.is_empty() {
             return vec![cause("Topic", format!("it is a topic with {count}, and no message waits"))];
         }
-        subscriptions.sort_by_key(|subscription| (subscription.error.is_empty(), u64::MAX - subscription.backlog));
+        subscriptions
+            .shared_sort_by_key(|subscription| (subscription.error.is_empty(), u64::MAX - subscription.backlog));
         let describe = |SubscriptionLine { queue, backlog, error, .. }| {
             let colon = if String::is_empty(&error) { "" } else { ": " };
             cause("Topic", format!("{} for queue '{queue}'{colon}{error}", messages_wait(backlog)))

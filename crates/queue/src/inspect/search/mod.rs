@@ -20,6 +20,7 @@ use trine_protocol::queue::{
     CauseGroup, FoundMessage, Header, MessageFailure, MessageFilter, MessageState, MessagesFound, Moment,
     PeekedMessage, Pick, SearchMessages, SearchPlace, StepFilter, StepWait, Wanted,
 };
+use trine_protocol::small_code::SharedSort;
 
 use crate::lifecycle::Engine;
 use crate::monitor::history::task_of;
@@ -138,7 +139,7 @@ impl Scan {
                 break;
             }
         }
-        self.found.picks.sort_unstable_by_key(|pick| pick.id);
+        self.found.picks.shared_sort_by_key(|pick| pick.id);
         MessagesFound { causes: self.causes.into_values().collect(), ..self.found }
     }
 

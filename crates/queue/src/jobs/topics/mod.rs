@@ -19,6 +19,7 @@ use trine_base::ledger::{Fill, Identity, Table, Usage};
 use trine_base::refusal::too_large;
 use trine_protocol::limits::{ROUTING_KEY_BYTES_MAX, TOPIC_BACKLOG_DEFAULT, TOPIC_SUBSCRIPTIONS_MAX};
 use trine_protocol::queue::{SubscribeQueue, SubscriptionLine, TopicLine};
+use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, ErrorCode};
 
 use super::event::{Effect, Effects, JobEvent, JobRef, Part};
@@ -182,7 +183,7 @@ impl Topics {
     }
 
     fn list_abandoned(&self) -> BTreeSet<u64> {
-        self.backlog.subscriptions().filter(|id| self.find(*id).is_none_or(|(_, it)| it.has_ended)).collect()
+        self.backlog.subscriptions().filter(|id| self.find(*id).is_none_or(|(_, it)| it.has_ended)).collect_by_insert()
     }
 }
 

@@ -17,6 +17,7 @@ use trine_base::ledger::Payer;
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::needs::{Action, Need};
+use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, ErrorCode};
 
 use super::link::{Contents, Link, error_text, is_worth_recording};
@@ -127,9 +128,8 @@ impl MoveRunner {
     /// Tells which destinations belong to the scan that has the turn.
     fn serves(&self) -> impl Fn(&str) -> bool + use<> {
         let own = self.scans[0].destination.clone();
-        let of_others = BTreeSet::from_iter(
-            self.scans.iter().filter(|_| own.is_none()).filter_map(|scan| scan.destination.clone()),
-        );
+        let of_others: BTreeSet<_> =
+            self.scans.iter().filter(|_| own.is_none()).filter_map(|scan| scan.destination.clone()).collect_by_insert();
         move |destination| own.as_ref().map_or_else(|| !of_others.contains(destination), |own| own == destination)
     }
 

@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trine_protocol::lock::Cancel;
+use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::bugs::{self, Bug};
@@ -134,7 +135,7 @@ impl Replica {
         // A later request is answered after the cancellation, and never sees a grant that the cancellation released.
         let under_way = leadership.requests_under_way(acquire_id);
         let waiter = leadership.lock_waits.waiter(acquire_id);
-        let recipients: BTreeSet<ReplyTo> = under_way.chain(waiter).chain(sole_recipient).collect();
+        let recipients: BTreeSet<ReplyTo> = under_way.chain(waiter).chain(sole_recipient).collect_by_insert();
         if is_elsewhere || recipients.iter().any(|recipient| precedes(from, *recipient)) {
             return Ok(false);
         }

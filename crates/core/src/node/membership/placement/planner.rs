@@ -9,6 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use trine_protocol::small_code::{CollectByInsert, SharedSort};
+
 use crate::ids::{GroupId, NodeId};
 
 use super::obstacles::Obstacles;
@@ -255,7 +257,7 @@ impl Planner {
     fn spread(&self) -> Option<Shift> {
         let mut healthy =
             Vec::from_iter((0..self.voters.len()).filter(|group| self.groups[*group] == GroupState::Healthy));
-        healthy.sort_by_key(|group| self.failures(*group));
+        healthy.shared_sort_by_key(|group| self.failures(*group));
         healthy.into_iter().find_map(|group| {
             let is_crowded = |voter: &Position| {
                 self.nodes[*voter].zone.is_some() && self.neighbours(group, *voter, Some(*voter)) > 0
@@ -274,7 +276,7 @@ impl Planner {
         }
         // Clients do not notice the move of a follower.
         for (node, groups) in held.iter_mut().enumerate() {
-            groups.sort_by_key(|group| (self.failures(*group), self.voters[*group][0] == node));
+            groups.shared_sort_by_key(|group| (self.failures(*group), self.voters[*group][0] == node));
         }
         self.even_out(&held, |shift| {
             self.groups[shift.group] == GroupState::Healthy
@@ -290,9 +292,9 @@ impl Planner {
         let load = |node: Position| held[node].len();
         let all = 0..self.nodes.len();
         let mut unreached = Vec::from_iter(all.clone().filter(|node| self.nodes[*node].state == NodeState::Available));
-        unreached.sort_by_key(|node| load(*node));
+        unreached.shared_sort_by_key(|node| load(*node));
         let lowest = load(*unreached.first()?);
-        let levels: BTreeSet<usize> = all.clone().map(load).filter(|level| *level >= lowest + 2).collect();
+        let levels: BTreeSet<usize> = all.clone().map(load).filter(|level| *level >= lowest + 2).collect_by_insert();
         for level in levels.into_iter().rev() {
             // A breadth-first search from all nodes of this load. Each entry has the first shift of the way to it.
             let sources = all.clone().filter(|node| load(*node) == level);

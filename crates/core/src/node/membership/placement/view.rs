@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use trine_protocol::cluster::{NodeStanding, PlacedGroup, PlacedNode, PlacementShown, ReplicaMove};
+use trine_protocol::small_code::CollectByInsert;
 
 use crate::ids::{GroupId, NodeId};
 use crate::node::Roster;
@@ -66,7 +67,7 @@ fn show_node(table: &Table, node: NodeId) -> PlacedNode {
 
 fn show_group(table: &Table, group: u32, voters: &[NodeId], copies_meant: u32) -> PlacedGroup {
     let living = || voters.iter().filter(|voter| !table.dead.contains(voter));
-    let zones: BTreeSet<&String> = living().filter_map(|voter| table.zones.get(voter)).collect();
+    let zones: BTreeSet<&String> = living().filter_map(|voter| table.zones.get(voter)).collect_by_insert();
     let survivors = |zone: &String| living().filter(|voter| table.zones.get(voter) != Some(zone)).count();
     let mut shown = PlacedGroup::default();
     shown.group = group;

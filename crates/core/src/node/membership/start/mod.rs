@@ -29,6 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::cluster::NodeStanding;
+use trine_protocol::small_code::CollectByInsert;
 
 use crate::bugs::{self, Bug};
 use crate::ids::{GroupId, Incarnation, NodeId, ReplicaId};
@@ -189,7 +190,7 @@ fn derive(flags: &Flags, disk: &Disk<'_>) -> Result<Roster, String> {
         let in_entries = log.entries.iter().filter_map(|entry| entry.membership.as_ref());
         log.base.membership.iter().chain(in_entries)
     });
-    let mut founders: BTreeSet<NodeId> = disk.known.keys().copied().collect();
+    let mut founders: BTreeSet<NodeId> = disk.known.keys().copied().collect_by_insert();
     founders.insert(flags.node);
     for replica in memberships.flat_map(|membership| membership.replicas()).chain(newest.replicas()) {
         if replica == ReplicaId::founder(replica.node) {

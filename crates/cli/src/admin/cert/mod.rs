@@ -1,0 +1,317 @@
+//! `trine cert`: makes the certificates of a cluster, and shows the identity in one.
+//!
+//! Each certificate is in one file together with its key and the CA's certificate, so there is one file to copy
+//! and one to name. Only its owner can read the file.
+//!
+//! # Invariants
+//! - No file is ever replaced: a lost key cannot be made again.
+//! - No certificate outlives its CA.
+//!
+//! # Caveats
+//! - The holder of the CA's file can make a node's certificate, and with it do everything.
+
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use trine_common::access::Rules;
+use trine_common::clock;
+use trine_common::tls::{Lists, Owner, key_digest};
+use trine_core::ids::NodeId;
+use trine_protocol::tls::{Certificate, Certificates, DOMAIN, Files, Name, Side, Tls, date};
+
+use crate::terminal::{Exit, Failure, print_prose};
+
+use authority::CertificateAuthority;
+
+mod authority;
+
+/// How far a certificate is backdated, for machines whose clocks are behind.
+const BEGINS_EARLIER: Duration = Duration::from_secs(3_600);
+/// Longest wait for a node whose certificate is shown.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+const DAY_SECONDS: u64 = 86_400;
+/// Days for which a CA is valid.
+const CA_DAYS: u32 = 3_650;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CertCommand {
+    /// Makes the certificate authority (CA) of a cluster, which signs the certificates of nodes and clients.
+    Authority {
+        /// Name of the cluster: letters, digits and '-'.
+        #[arg(long, default_value = "main", value_name = "NAME", value_parser = label)]
+        cluster: String,
+        /// Make the successor of the CA in this file. Certificates of both accept each other [default:
+        /// authority.pem]
+        #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "authority.pem", conflicts_with = "cluster")]
+        next: Option<PathBuf>,
+        /// File to write. Keep it off the nodes: its holder can make certificates [default: authority.pem, or next.pem
+        /// with --next]
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+        /// Days until the CA expires.
+        #[arg(long, default_value_t = CA_DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+        days: u32,
+    },
+    /// Makes the certificate of a node, with its key and the CA's certificate in the same file.
+    Node {
+        /// Name of the node, as in --node.
+        name: NodeId,
+        /// Host name or IP address under which clients reach its HTTP ports; may be repeated. localhost always works.
+        #[arg(long = "host", value_name = "HOST")]
+        hosts: Vec<String>,
+        #[command(flatten)]
+        signing: SigningArgs,
+    },
+    /// Makes the certificate of a client, in the same form.
+    Client {
+        /// Name of the client: letters, digits, '-', '_' and '.'.
+        #[arg(value_parser = client_name)]
+        name: String,
+        #[command(flatten)]
+        signing: SigningArgs,
+    },
+    /// Shows whom a certificate names and until when, and says why a cluster would refuse it.
+    Show {
+        /// A file or directory with certificates, or HOST:PORT of a node.
+        what: String,
+        /// Certificates of the cluster that judges; by default, those in the file itself.
+        #[arg(long, env = "TRINE_TLS_DIR", value_name = "PATH")]
+        tls_dir: Option<PathBuf>,
+        /// Access file of the cluster, for the keys that it revokes and the names that it lists.
+        #[arg(long, env = "TRINE_ACCESS", value_name = "FILE")]
+        access: Option<PathBuf>,
+    },
+}
+
+/// How a certificate is signed, and where it goes.
+#[derive(Debug, Args)]
+pub(crate) struct SigningArgs {
+    /// File of the CA, as `trine cert authority` writes it.
+    #[arg(long, default_value = "authority.pem", value_name = "FILE")]
+    authority: PathBuf,
+    /// With a CA of --next: do not trust the one before it any more, in this certificate and in all later ones.
+    #[arg(long)]
+    drop_previous: bool,
+    /// File to write; by default, NAME.pem.
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// Days until the certificate expires.
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    days: u32,
+}
+
+impl CertCommand {
+    pub(crate) async fn run(self) -> Result<Exit, Failure> {
+        match self {
+            Self::Authority { cluster, next, out, days } => {
+                let (text, cluster, file) = match next.as_deref().map(CertificateAuthority::read).transpose()? {
+                    Some(previous) => (previous.next(days), previous.cluster, "next.pem"),
+                    None => (CertificateAuthority::first(&cluster, days), cluster, "authority.pem"),
+                };
+                let out = out.unwrap_or_else(|| file.into());
+                write(&out, &text.map_err(failed("cannot make the CA"))?)?;
+                print_prose(&format!("{}: the CA of cluster {cluster}\n", out.display()))?;
+            }
+            Self::Node { name, hosts, signing } => print_prose(&signing.node(name.as_str(), hosts)?)?,
+            Self::Client { name, signing } => print_prose(&signing.client(&name)?)?,
+            Self::Show { what, tls_dir, access } => {
+                let rules = access.as_deref().map(Rules::read).transpose().map_err(failed("--access"))?;
+                print_prose(&show(&what, tls_dir.as_deref(), &rules.unwrap_or_default().lists).await?)?;
+            }
+        }
+        Ok(Exit::Done)
+    }
+}
+
+/// Makes the missing certificates of a cluster on this machine: `authority.pem`, `client.pem`, and one for each node.
+/// They expire with the CA.
+///
+/// # Errors
+/// If a certificate cannot be made or written.
+pub(crate) fn make_missing<'a>(directory: &Path, nodes: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
+    let signer = directory.join("authority.pem");
+    if !signer.exists() {
+        write(&signer, &CertificateAuthority::first("main", CA_DAYS).map_err(failed("cannot make the CA"))?)?;
+    }
+    let signing = |out: &Path| SigningArgs {
+        authority: signer.clone(),
+        drop_previous: false,
+        out: Some(out.into()),
+        days: CA_DAYS,
+    };
+    let client = directory.join("client.pem");
+    if !client.exists() {
+        signing(&client).client("client")?;
+    }
+    for node in nodes {
+        let file = directory.join(format!("{node}.pem"));
+        if !file.exists() {
+            signing(&file).node(node, Vec::new())?;
+        }
+    }
+    Ok(())
+}
+
+impl SigningArgs {
+    /// Makes the certificate of a node. Returns the report to print.
+    fn node(self, name: &str, hosts: Vec<String>) -> Result<String, Failure> {
+        let both = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let own = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+        let names = |cluster: &str| -> Vec<String> {
+            let of_cluster = [format!("{name}.{cluster}.{DOMAIN}"), format!("{cluster}.{DOMAIN}")];
+            of_cluster.into_iter().chain(own).chain(hosts).collect()
+        };
+        self.make(name, names, both)
+    }
+
+    /// Makes the certificate of a client. Returns the report to print.
+    fn client(self, name: &str) -> Result<String, Failure> {
+        let names = |cluster: &str| vec![format!("{}.client.{cluster}.{DOMAIN}", name.to_ascii_lowercase())];
+        self.make(name, names, vec![ExtendedKeyUsagePurpose::ClientAuth])
+    }
+
+    /// Makes a certificate with the names that it has in the CA's cluster, and writes it.
+    fn make(
+        self,
+        subject: &str,
+        names: impl FnOnce(&str) -> Vec<String>,
+        usages: Vec<ExtendedKeyUsagePurpose>,
+    ) -> Result<String, Failure> {
+        let ca = CertificateAuthority::read(&self.authority)?;
+        let cluster = &ca.cluster;
+        let ends = in_days(self.days).min(ca.ends);
+        let signed = || {
+            let own = KeyPair::generate()?;
+            let mut params = CertificateParams::new(names(cluster))?;
+            params.distinguished_name = common_name(subject);
+            params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+            params.extended_key_usages = usages;
+            params.use_authority_key_identifier_extension = true;
+            set_dates(&mut params, ends);
+            Ok::<_, rcgen::Error>((params.signed_by(&own, &ca.issuer)?, own.serialize_pem()))
+        };
+        let (certificate, own_key) = signed().map_err(failed("cannot make the certificate"))?;
+        let key = key_digest(certificate.der()).map_err(failed("cannot make the certificate"))?;
+        let previous = if self.drop_previous { "" } else { &ca.previous };
+        let out = self.out.unwrap_or_else(|| format!("{subject}.pem").into());
+        write(&out, &(certificate.pem() + &own_key + previous + &ca.certificate))?;
+        if self.drop_previous && !ca.previous.is_empty() {
+            forget_previous(&self.authority, &ca)?;
+        }
+        Ok(format!("{}: {subject} of cluster {cluster}, until {}\nkey {key}\n", out.display(), date(ends)))
+    }
+}
+
+/// Removes the previous CA from a CA's file. A later renewal would otherwise trust that CA again,
+/// and with it a stolen key.
+fn forget_previous(path: &Path, ca: &CertificateAuthority) -> Result<(), Failure> {
+    let what = format!("cannot take the previous CA out of {}", path.display());
+    let path = fs::canonicalize(path).map_err(failed(&what))?;
+    let new = path.with_extension(format!("new-{}", std::process::id()));
+    write(&new, &(ca.certificate.clone() + &ca.issuer.key().serialize_pem()))?;
+    // The file has the only copy of the key.
+    File::open(&new).and_then(|file| file.sync_all()).and_then(|()| fs::rename(&new, &path)).map_err(failed(&what))
+}
+
+/// The time `days` from now, in seconds since 1970.
+fn in_days(days: u32) -> u64 {
+    clock::wall_seconds() + u64::from(days) * DAY_SECONDS
+}
+
+fn common_name(name: &str) -> DistinguishedName {
+    let mut subject = DistinguishedName::new();
+    subject.push(DnType::CommonName, name);
+    subject
+}
+
+fn set_dates(params: &mut CertificateParams, ends: u64) {
+    let epoch = rcgen::date_time_ymd(1970, 1, 1);
+    params.not_before = epoch + Duration::from_secs(clock::wall_seconds()).saturating_sub(BEGINS_EARLIER);
+    params.not_after = epoch + Duration::from_secs(ends);
+}
+
+/// Writes a new file that only its user can read.
+fn write(path: &Path, text: &str) -> Result<(), Failure> {
+    let what = format!("cannot write {}", path.display());
+    let unwritable = failed(&what);
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path).map_err(&unwritable)?;
+    file.write_all(text.as_bytes()).map_err(|error| {
+        // A partial file would block the next attempt.
+        drop(fs::remove_file(path));
+        unwritable(error)
+    })
+}
+
+async fn show(what: &str, judging: Option<&Path>, lists: &Lists) -> Result<String, Failure> {
+    let judge = judging.map(Tls::read).transpose().map_err(Failure::failed)?;
+    let path = Path::new(what);
+    if path.exists() {
+        let shown = Files::read(path).and_then(|files| files.certificates()).map_err(Failure::failed)?;
+        if shown.chain().is_empty() {
+            let line = format!("{what} has the certificate of a CA alone, which names no node or client");
+            return Err(Failure::refused(line));
+        }
+        shown.connector().map_err(Failure::refused)?;
+        let judge = judge.as_ref().map_or(&shown, Tls::certificates);
+        let of_node = shown.own().is_some_and(|own| matches!(own.name, Name::Node(_)));
+        if of_node {
+            lists.judge(judge, shown.chain(), Side::Listens).map_err(Failure::refused)?;
+        }
+        return describe(lists, judge, shown.chain(), Side::Connects).map_err(Failure::refused);
+    }
+    let Some(judge) = judge else {
+        let line =
+            format!("there is no file {what}. To show the certificate of a node there, give your own with --tls-dir");
+        return Err(Failure::usage(line));
+    };
+    let unreachable = |why: &dyn Display| Failure::new(Exit::NotDone, format!("{what}: {why}"));
+    let asked = async { judge.handshake(TcpStream::connect(what).await?).await };
+    let stream = tokio::time::timeout(ANSWER_MAX, asked).await.map_err(|_| unreachable(&"no answer in time"))?;
+    let mut stream = stream.map_err(|error| unreachable(&error))?;
+    // Otherwise the node warns of a broken connection.
+    drop(stream.shutdown().await);
+    judge.judge(&stream, clock::wall_seconds()).map_err(Failure::refused)?;
+    let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    describe(lists, judge.certificates(), shown, Side::Listens).map_err(Failure::refused)
+}
+
+/// The lines about a chain, or why it is refused.
+fn describe(lists: &Lists, judge: &Certificates, chain: &[CertificateDer<'_>], side: Side) -> Result<String, String> {
+    let Owner { title, key, .. } = lists.judge(judge, chain, side)?;
+    let (ends, own) = (judge.ends(chain, side, clock::wall_seconds()), Certificate::read(&chain[0])?.ends);
+    let mut lines = format!("{title}, until {}\nkey {key}\n", date(ends));
+    if ends < own {
+        lines += &format!("a CA in its chain ends then; the certificate itself ends on {}\n", date(own));
+    }
+    Ok(lines)
+}
+
+fn failed<E: Display>(what: &str) -> impl Fn(E) -> Failure {
+    move |error: E| Failure::failed(format!("{what}: {error}"))
+}
+
+/// Parses one part of a DNS name.
+fn label(text: &str) -> Result<String, String> {
+    let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    match (1..=63).contains(&text.len()) && text.bytes().all(allowed) && !text.starts_with('-') && !text.ends_with('-')
+    {
+        true => Ok(text.to_owned()),
+        false => Err(format!("'{text}' is not a name: expected 1 to 63 of a-z, 0-9 and '-'")),
+    }
+}
+
+fn client_name(text: &str) -> Result<String, String> {
+    match text.to_ascii_lowercase().replace('_', "a").split('.').all(|part| label(part).is_ok()) {
+        true => Ok(text.to_owned()),
+        false => Err("expected parts of 1 to 63 letters, digits, '_' and inner '-', with '.' between them".to_owned()),
+    }
+}

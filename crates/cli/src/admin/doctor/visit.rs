@@ -1,0 +1,117 @@
+//! Asks the nodes for all that the rules need, directly or through one of them, and notes what it does not get.
+
+use std::collections::BTreeMap;
+
+use trine_common::clock;
+use trine_common::findings::{self, Answers, Check, Evidence, Finding, Measured, Severity, machines, owners, queues};
+use trine_protocol::client::Client;
+use trine_protocol::cluster::NodeStatus;
+use trine_protocol::{Error, ErrorCode};
+
+use crate::admin::nodes::{Asked, ask_each, examine};
+use crate::terminal::Failure;
+
+use super::DoctorArgs;
+
+/// The lowest feature level whose nodes know `Survey` and `Examine`.
+const EXAMINE_LEVEL: u32 = 3;
+
+#[derive(Default)]
+pub(super) struct Visit {
+    pub(super) answers: Answers,
+    pub(super) vitals: Measured,
+    /// The number of queues that were looked at.
+    pub(super) queues: usize,
+    /// The worst first.
+    pub(super) findings: Vec<Finding>,
+    /// The losses that somebody has asked for. They change neither the verdict nor the exit code.
+    pub(super) notes: Vec<String>,
+}
+
+impl Visit {
+    pub(super) async fn make(args: &DoctorArgs) -> Result<Self, Failure> {
+        let client = args.client.connect().await?;
+        let mut asked = ask_each(&client, &args.client).await?;
+        // Behind a load balancer, only the first connection is sure to lead to that node.
+        asked.clients.entry(asked.first.node.clone()).or_insert_with(|| client.clone());
+        asked.answers.entry(asked.first.node.clone()).or_insert_with(|| Ok(asked.first.clone()));
+        excuse_hidden_nodes(&mut asked);
+        let Asked { answers, clients, mut expiries, .. } = asked;
+        let (vitals, mut more) = measure(&answers, &clients).await;
+        let queues::Survey { queues, findings: of_queues, mut notes, .. } =
+            queues::examine(&client, &answers, args.message_age.unwrap_or(queues::AGE_MS_DEFAULT)).await;
+        more.extend(of_queues);
+        // A key can be a secret, such as the id of a session, and a bundle goes to other people.
+        more.extend(owners::examine(&client, &answers, args.bundle.is_none()).await);
+
+        // A handshake shows the certificate of a node that gives no vitals.
+        expiries.retain(|node, _| !vitals.contains_key(node));
+        let own = args.client.tls()?.and_then(|tls| tls.certificates().own().map(|own| own.ends));
+        expiries.extend(own.map(|ends| ("this client".to_owned(), ends)));
+        let now = clock::wall_seconds();
+        more.extend(expiries.iter().filter_map(|(owner, ends)| machines::certificate(owner, *ends, now)));
+
+        let placement = &findings::placement::show(&client).await;
+        let evidence = Evidence { placement, answers: &answers, vitals: &vitals, now, backup_age_ms: args.backup_age };
+        let mut findings = findings::judge(&evidence, more);
+        findings.retain(|finding| !args.skip.contains(&finding.check));
+        if args.skip.contains(&Check::Losses) {
+            notes.clear();
+        }
+        Ok(Self { answers, vitals, queues, findings, notes })
+    }
+
+    pub(super) fn nodes(&self) -> usize {
+        self.answers.values().flatten().count()
+    }
+
+    pub(super) fn links(&self) -> usize {
+        self.vitals.values().map(|vitals| vitals.links.len()).sum()
+    }
+}
+
+fn is_old(status: &NodeStatus) -> bool {
+    status.build.level_max < EXAMINE_LEVEL
+}
+
+/// An old node asks no others. If it is ready and the only one reached, a majority runs out of this machine's sight.
+fn excuse_hidden_nodes(Asked { first, answers, clients, .. }: &mut Asked) {
+    if is_old(first) && clients.len() == 1 && findings::why_not_ready(first).is_none() {
+        for (node, answer) in answers.iter_mut().filter(|(_, answer)| answer.is_err()) {
+            let why = format!(
+                "this machine does not reach {node}, and {} ({}) is too old to ask it",
+                first.node, first.version
+            );
+            *answer = Err(Error::new(ErrorCode::UnsupportedVersion, why));
+        }
+    }
+}
+
+/// The vitals, and findings for the nodes that answer and give none. One node tells of all that it reaches.
+async fn measure(answers: &Answers, clients: &BTreeMap<String, Client>) -> (Measured, Vec<Finding>) {
+    let (mut vitals, mut failure) = (Measured::new(), None);
+    for status in answers.values().flatten().filter(|status| !is_old(status)) {
+        let Some(client) = clients.get(&status.node).filter(|_| !vitals.contains_key(&status.node)) else { continue };
+        match examine(client).await {
+            Ok(measured) => vitals.extend(measured),
+            Err(error) => failure = Some(error),
+        }
+    }
+    let mut missing = BTreeMap::<_, Vec<&str>>::new();
+    for status in answers.values().flatten().filter(|status| !vitals.contains_key(&status.node)) {
+        let cause = match &failure {
+            _ if is_old(status) => ("versions before 0.2.0 do not tell", "upgrade all nodes"),
+            Some(error) if error.code == ErrorCode::Forbidden => {
+                (error.message.as_str(), "ask with the permission `node:metrics`")
+            }
+            Some(error) => (error.message.as_str(), "ask again"),
+            None => ("no answer within a second", "ask again"),
+        };
+        missing.entry(cause).or_default().push(&status.node);
+    }
+    let findings = missing.into_iter().map(|((why, advice), nodes)| {
+        let text = format!("links, clock, disk, descriptors and backups of {} are unknown: {why}", nodes.join(", "));
+        Check::Measurements.finds(Severity::Unchecked, text, advice)
+    });
+    (vitals, findings.collect())
+}

@@ -1,0 +1,167 @@
+//! The profile of a queue: its options of `set`, its lines of `show`, and `move`.
+
+use clap::Args;
+use serde_json::{Value, json};
+use trine_common::log_lines;
+use trine_common::text::printable::escaped;
+use trine_protocol::client::Client;
+use trine_protocol::operations::{ask, start_move};
+use trine_protocol::queue::{CancelMove, Header, MoveState, MoveTask, Profile, Setting, StartMove, StartMoveBySource};
+
+use crate::commands::delivery::{header, headers_json};
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure, print_error};
+
+/// The feature level from which messages can move to a queue with partitions.
+const PARTITIONED_TARGET_LEVEL: u32 = 5;
+
+/// The changes of a profile that a command line names.
+#[derive(Debug, Args)]
+pub(super) struct ProfileSettings {
+    /// Move dead messages to this declared queue.
+    #[arg(long, value_name = "QUEUE", group = "settings")]
+    dead_to: Option<String>,
+    /// Keep dead messages in their own queue again.
+    #[arg(long, group = "settings", conflicts_with = "dead_to")]
+    no_dead_to: bool,
+    /// Store a text with the queue, which `show` prints; may be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = header, group = "settings")]
+    attribute: Vec<Header>,
+    /// Remove an attribute; may be repeated.
+    #[arg(long, value_name = "NAME", group = "settings")]
+    no_attribute: Vec<String>,
+}
+
+impl ProfileSettings {
+    pub(super) fn named(self) -> Vec<Setting> {
+        let dead_to = self.dead_to.or(self.no_dead_to.then(String::new)).map(Setting::DeadTo);
+        let removed = self.no_attribute.into_iter().map(Setting::NoAttribute);
+        dead_to.into_iter().chain(removed).chain(self.attribute.into_iter().map(Setting::Attribute)).collect()
+    }
+}
+
+/// Prints on standard error what these settings have changed in a profile, one per line.
+pub(super) async fn print_changes(connected: &Client, mut profile: Profile, settings: &[Setting]) {
+    for setting in settings {
+        let (option, old, new) = match setting {
+            Setting::DeadTo(to) => {
+                if let Some(why) = unfit_target(connected, to).await {
+                    print_error(&format!("dead messages stay for now, because {why}"));
+                }
+                ("dead-to".to_owned(), given(&profile.dead_to), given(to))
+            }
+            Setting::Attribute(Header { name, value }) => {
+                (format!("attribute {name}"), profile.attribute(name), Some(value.as_str()))
+            }
+            Setting::NoAttribute(name) => (format!("attribute {name}"), profile.attribute(name), None),
+            _ => continue,
+        };
+        if old != new {
+            let line = format!("{option} {} -> {}", old.unwrap_or("none"), new.unwrap_or("none"));
+            log_lines::print(escaped(&line).into_owned());
+        }
+        setting.apply_to_profile(&mut profile);
+    }
+}
+
+/// Why no message can move to this queue. A client that may not look at it learns that only from `show`.
+async fn unfit_target(connected: &Client, to: &str) -> Option<String> {
+    match connected.show_queue(given(to)?).await.ok()?.policy {
+        None => Some(format!("queue '{to}' is not declared: declare it")),
+        Some(policy) if policy.partitions > 1 && connected.status().await.ok()?.level < PARTITIONED_TARGET_LEVEL => {
+            Some(format!("queue '{to}' has partitions: name one without, or run `trine cluster upgrade`"))
+        }
+        Some(_) => None,
+    }
+}
+
+fn given(text: &str) -> Option<&str> {
+    Some(text).filter(|text| !text.is_empty())
+}
+
+/// A move to start or to cancel.
+#[derive(Debug, Args)]
+pub(crate) struct MoveArgs {
+    queue: String,
+    /// A declared queue; by default, each message goes back to the queue in which it died.
+    #[arg(long, value_name = "QUEUE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    to: Option<String>,
+    /// Most messages per second; by default 500.
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    per_second: u32,
+    /// Only the dead letters with this cause, as `causes --state ready` prints it.
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    cause: Option<String>,
+    /// Only the dead letters that have died in this queue.
+    #[arg(long, value_name = "QUEUE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    source: Option<String>,
+    /// Stop the move with this id instead. The messages that have moved stay at their target.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["to", "per_second", "cause", "source"])]
+    cancel: Option<u64>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+impl MoveArgs {
+    pub(super) async fn run(self) -> Result<Exit, Failure> {
+        let Self { queue, to, per_second, cause, source, cancel, client } = self;
+        let (connected, to) = (client.connect().await?, to.unwrap_or_default());
+        if let Some(task) = cancel {
+            let moved = ask(&connected, CancelMove { queue: queue.clone(), task }).await?.moved;
+            let json = json!({ "status": "cancelled", "queue": queue, "task": task, "moved": moved });
+            return client.answer(format!("cancelled {task}, {moved} moved so far"), &json);
+        }
+        if let Some(why) = unfit_target(&connected, &to).await {
+            return Err(Failure::refused(why));
+        }
+        let start = StartMove { queue: queue.clone(), to, per_second };
+        let task = match source {
+            Some(source) => ask(&connected, StartMoveBySource::new(start, source, cause)).await?.task,
+            None => start_move(&connected, start, cause).await?,
+        };
+        client.answer(task.to_string(), &json!({ "status": "started", "queue": queue, "task": task }))
+    }
+}
+
+fn state_name(state: MoveState) -> &'static str {
+    match state {
+        MoveState::Running => "running",
+        MoveState::Cancelling => "cancelling",
+        MoveState::Completed => "completed",
+        MoveState::Cancelled => "cancelled",
+        MoveState::Failed => "failed",
+    }
+}
+
+/// The lines of `show`, each as a name and a printable text.
+pub(super) fn facts(profile: &Profile) -> Vec<(&'static str, String)> {
+    let why = |last_error| given(last_error).map(|error| format!(" ({error})")).unwrap_or_default();
+    let dead_to = given(&profile.dead_to).map(|to| ("dead-to", format!("{to}{}", why(&profile.trouble))));
+    let attributes = profile.attributes.iter().map(|Header { name, value }| ("attribute", format!("{name}={value}")));
+    let moves = profile.moves.iter().map(|MoveTask { task, to, messages, moved, state, trouble, cause, .. }| {
+        let to = given(to).map_or_else(|| "back".to_owned(), |to| format!("to {to}"));
+        let only = cause.as_ref().map(|cause| format!(", only for '{cause}'")).unwrap_or_default();
+        ("move", format!("{task} {}, {moved} of {messages} moved {to}{only}{}", state_name(*state), why(trouble)))
+    });
+    dead_to.into_iter().chain(attributes).chain(moves).map(|(name, text)| (name, escaped(&text).into_owned())).collect()
+}
+
+pub(super) fn json(profile: &Profile) -> Value {
+    let moves = profile.moves.iter().map(
+        |MoveTask { task, to, per_second, started_ms, messages, moved, state, trouble, cause }| {
+            json!({
+                "task": task, "to": given(to), "per_second": per_second, "started_ms": started_ms,
+                "messages": messages, "moved": moved, "state": state_name(*state), "trouble": given(trouble),
+                "cause": cause,
+            })
+        },
+    );
+    json!({
+        "created_ms": profile.created_ms,
+        "changed_ms": profile.changed_ms,
+        "attributes": headers_json(&profile.attributes),
+        "dead_to": given(&profile.dead_to),
+        "trouble": given(&profile.trouble),
+        "moves": Value::from_iter(moves),
+    })
+}

@@ -1,0 +1,282 @@
+//! `trine topic`: publishes to topics, and manages their subscriptions. `--json` prints the objects of the REST API.
+
+use clap::builder::NonEmptyStringValueParser as NonEmpty;
+use clap::{Args, Subcommand};
+use futures_util::future::join_all;
+use serde_json::json;
+use trine_common::text::duration;
+use trine_common::text::printable::escaped;
+use trine_http::v1::objects;
+use trine_protocol::client::{Client, Listener};
+use trine_protocol::limits::{BATCH_MAX, LEASE_MS_MAX, SESSION_MS_MIN};
+use trine_protocol::operations::Queue;
+use trine_protocol::queue::{
+    BatchMessage, Delivery, Dequeue, Header, SubscribeQueue, SubscriptionLine, TopicLine, TopicShown,
+};
+use trine_protocol::words::counted;
+
+use super::delivery::{self, headers_json};
+use super::queue::PushOptions;
+use crate::terminal::client::{ClientArgs, value_or_input, with_text};
+use crate::terminal::human::span;
+use crate::terminal::output::print_json;
+use crate::terminal::signals::StopSignals;
+use crate::terminal::{Exit, Failure, has_reader, layout, print, print_data, print_error, prompt, shown_body};
+
+/// How long `listen` waits for messages before it checks its reader and its subscription again.
+const LISTEN_WAIT_MS: u32 = 1_000;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum TopicCommand {
+    /// Creates a topic, unless it exists. Topics and queues share their names.
+    Declare {
+        topic: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Publishes a message, which each matching queue gets once, and prints its id in the topic.
+    Publish(Box<PublishArgs>),
+    /// Gives a queue the messages that are published from now on. A repeat replaces the options.
+    Subscribe {
+        topic: String,
+        queue: String,
+        #[command(flatten)]
+        only: Filters,
+        /// End the subscription unless the command is repeated within this time.
+        #[arg(long, value_name = "TIME", value_parser = duration::within::<u32>(SESSION_MS_MIN.into()..=LEASE_MS_MAX.into()))]
+        lease: Option<u32>,
+        /// Delete all messages of the queue when the subscription ends. Its name has to begin with `TOPIC.listener-`.
+        #[arg(long)]
+        temporary: bool,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Ends a subscription, and drops what still waits in the topic for its queue; exit code 3 if there is none.
+    Unsubscribe {
+        topic: String,
+        queue: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Prints the messages that are published from now on, until Ctrl-C. The subscribed queues still get them.
+    Listen {
+        topic: String,
+        #[command(flatten)]
+        only: Filters,
+        /// Stop after so many messages.
+        #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+        count: Option<u64>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Shows a topic with its subscriptions, and why one is blocked.
+    Show {
+        topic: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Lists the topics.
+    #[command(visible_alias = "list")]
+    Ls {
+        /// Only topics whose names begin so.
+        prefix: Option<String>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Deletes a topic for good, with its subscriptions and its backlog.
+    ///
+    /// If you type the command on a terminal and the topic has subscriptions, it asks first. It does not ask in a
+    /// script or with --json.
+    #[command(visible_alias = "rm")]
+    Delete {
+        topic: String,
+        /// Do not ask first.
+        #[arg(long, short = 'y')]
+        accept_loss: bool,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Filters {
+    /// Only messages whose routing key matches this, such as 'order.*'; may be repeated. `*` stands for one word, and
+    /// `#` for any number of words.
+    #[arg(long = "filter", value_name = "FILTER", value_parser = NonEmpty::new())]
+    filters: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct PublishArgs {
+    topic: String,
+    /// The message; by default, or if it is `-` and something is piped in, all of standard input.
+    message: Option<String>,
+    /// Words between dots, such as order.paid, which the filters of subscriptions match.
+    #[arg(long, value_name = "KEY", value_parser = NonEmpty::new())]
+    routing_key: Option<String>,
+    /// A header; may be repeated.
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = delivery::header)]
+    headers: Vec<Header>,
+    #[command(flatten)]
+    options: PushOptions,
+    /// Deduplication id; a second message with the same id is dropped.
+    #[arg(long, default_value = "")]
+    dedup_id: String,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+impl TopicCommand {
+    pub(super) async fn run(self) -> Result<Exit, Failure> {
+        match self {
+            Self::Declare { topic, client } => {
+                let declared = client.connect().await?.declare_topic(&topic).await?;
+                client.answer("declared", &objects::topic_declared(&declared))
+            }
+            Self::Publish(args) => publish(*args).await,
+            Self::Subscribe { topic, queue, only, lease, temporary, client } => {
+                let mut subscribe = SubscribeQueue::new(topic, queue);
+                subscribe.filters = only.filters;
+                subscribe.lease_ms = lease.unwrap_or(0);
+                subscribe.temporary = temporary;
+                let subscribed = client.connect().await?.subscribe_queue(subscribe).await?;
+                client.answer(if subscribed.made { "subscribed" } else { "updated" }, &objects::subscribed(&subscribed))
+            }
+            Self::Unsubscribe { topic, queue, client } => unsubscribe(&client, &topic, &queue).await,
+            Self::Listen { topic, only, count, client } => listen(&client, &topic, &only.filters, count).await,
+            Self::Show { topic, client } => {
+                let shown = client.connect().await?.show_topic(&topic).await?;
+                client.answer_lines(describe(&shown), &objects::topic(&shown))
+            }
+            Self::Ls { prefix, client } => list(&client, &prefix.unwrap_or_default()).await,
+            Self::Delete { topic, accept_loss, client } => delete(&client, &topic, accept_loss).await,
+        }
+    }
+}
+
+async fn publish(args: PublishArgs) -> Result<Exit, Failure> {
+    let mut message = BatchMessage::routed(&args.routing_key.unwrap_or_default(), value_or_input(args.message)?);
+    message.headers.extend(args.headers);
+    message.options = args.options.to_wire(args.dedup_id);
+    let published = args.client.connect().await?.publish_batch(&args.topic, vec![message]).await?;
+    args.client.answer(published[0].id.to_string(), &objects::published(&published[0]))
+}
+
+async fn unsubscribe(client: &ClientArgs, topic: &str, queue: &str) -> Result<Exit, Failure> {
+    let ended = client.connect().await?.unsubscribe_queue(topic, queue).await?;
+    if !ended.existed {
+        return Err(Failure::new(Exit::Nothing, format!("queue '{queue}' is not subscribed to topic '{topic}'")));
+    }
+    let text = match ended.dropped {
+        0 => "unsubscribed".to_owned(),
+        dropped => format!("unsubscribed, and dropped {}", counted(dropped, "message", "messages")),
+    };
+    client.answer(text, &objects::unsubscribed(&ended))
+}
+
+fn summary(line: &TopicLine) -> String {
+    let subscriptions = counted(line.subscriptions, "subscription", "subscriptions");
+    format!("{subscriptions} and a backlog of {}", line.backlog)
+}
+
+fn describe(TopicShown { line, subscriptions }: &TopicShown) -> String {
+    let mut lines = vec![format!("{} has {} (at most {})", escaped(&line.topic), summary(line), line.backlog_max)];
+    let row = |subscription: &SubscriptionLine| {
+        [
+            subscription.queue.clone(),
+            subscription.delivered.to_string(),
+            subscription.backlog.to_string(),
+            subscription.lease_left_ms.map_or_else(|| "-".to_owned(), span),
+            if subscription.filters.is_empty() { "#".to_owned() } else { subscription.filters.join(" ") },
+        ]
+    };
+    if !subscriptions.is_empty() {
+        let heading = ["QUEUE", "DELIVERED", "BACKLOG", "LEASE", "FILTERS"];
+        lines.push(layout::headed(heading, subscriptions.iter().map(row)).trim_end().to_owned());
+    }
+    // A table would cut the reasons.
+    for blocked in subscriptions.iter().filter(|subscription| !subscription.error.is_empty()) {
+        lines.push(format!("{} is blocked: {}", escaped(&blocked.queue), escaped(&blocked.error)));
+    }
+    lines.join("\n")
+}
+
+async fn list(client: &ClientArgs, prefix: &str) -> Result<Exit, Failure> {
+    let topics = client.connect().await?.topics(prefix).await?;
+    if client.json {
+        topics.iter().try_for_each(|line| print_json(&objects::topic_summary(line)))?;
+    } else {
+        let row = |line: TopicLine| {
+            [line.topic, line.subscriptions.to_string(), line.blocked.to_string(), line.backlog.to_string()]
+        };
+        let heading = ["TOPIC", "SUBSCRIPTIONS", "BLOCKED", "BACKLOG"];
+        print(layout::headed(heading, topics.into_iter().map(row)).as_bytes())?;
+    }
+    Ok(Exit::Done)
+}
+
+async fn delete(client: &ClientArgs, topic: &str, accept_loss: bool) -> Result<Exit, Failure> {
+    let connected = client.connect().await?;
+    if !accept_loss && !client.json && prompt::can_ask() {
+        let line = connected.show_topic(topic).await?.line;
+        let question = format!("Delete the topic '{}' with {}?", escaped(topic), summary(&line));
+        if line.subscriptions > 0 && !prompt::confirm(&question).await {
+            return Err(Failure::refused("nothing was deleted"));
+        }
+    }
+    let deleted = connected.delete_topic(topic).await?;
+    if !deleted.existed {
+        return Err(Failure::new(Exit::Nothing, format!("there is no topic '{topic}'")));
+    }
+    let messages = counted(deleted.progress.messages, "message", "messages");
+    client.answer(format!("deleted {topic} with {messages}"), &objects::topic_deleted(&deleted))
+}
+
+async fn listen(client: &ClientArgs, topic: &str, filters: &[String], count: Option<u64>) -> Result<Exit, Failure> {
+    let connected = client.connect().await?;
+    let mut signals = StopSignals::new()?;
+    let listener = connected.listen(topic, &Vec::from_iter(filters.iter().map(String::as_str))).await?;
+    // A script can wait for this line before it publishes.
+    print_error(&format!("listening to '{topic}'"));
+    let printed = tokio::select! {
+        printed = print_messages(&connected, &listener, count.unwrap_or(u64::MAX), client.json) => printed,
+        () = signals.recv() => Ok(()),
+    };
+    // If this fails, the subscription ends with its lease.
+    drop(listener.close().await);
+    printed.map(|()| Exit::Done)
+}
+
+/// Returns after `left` messages, or when standard output has lost its reader.
+async fn print_messages(connected: &Client, listener: &Listener, mut left: u64, is_json: bool) -> Result<(), Failure> {
+    let queue = Queue::new(listener.queue());
+    let mut dequeue = Dequeue { queue: listener.queue().to_owned(), wait_ms: LISTEN_WAIT_MS, ..Dequeue::default() };
+    let mut reported_gaps = 0;
+    while left > 0 && has_reader() {
+        dequeue.count_max = left.min(BATCH_MAX.into()) as u32;
+        let deliveries = queue.receive(connected, &dequeue).await?.deliveries;
+        // Nobody else takes from this queue, so nothing is gained by holding the messages while a slow reader reads.
+        // An acknowledgement that fails only repeats a line.
+        join_all(deliveries.iter().map(|delivery| connected.ack(listener.queue(), delivery))).await;
+        if listener.gaps() > reported_gaps {
+            reported_gaps = listener.gaps();
+            print_error("the subscription was interrupted, so messages may be missing");
+        }
+        for delivery in &deliveries {
+            if !print_data(&message_line(delivery, is_json), is_json)? {
+                return Ok(());
+            }
+        }
+        left -= deliveries.len() as u64;
+    }
+    Ok(())
+}
+
+fn message_line(delivery: &Delivery, is_json: bool) -> Vec<u8> {
+    if !is_json {
+        return [&shown_body(&delivery.body)[..], b"\n"].concat();
+    }
+    let headers = headers_json(delivery.headers());
+    let about = json!({ "routing_key": headers[Header::ROUTING_KEY], "headers": headers });
+    format!("{}\n", with_text(about, "message", &delivery.body)).into_bytes()
+}

@@ -1,0 +1,414 @@
+//! The authorizer in front of a node, which passes the requests that the client's permissions cover.
+
+use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, Either};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use trine_core::level;
+use trine_core::node::Roster;
+use trine_core::node::claim::Won;
+use trine_core::node::effect::SessionRef;
+use trine_core::node::session_id::{self, Owner};
+use trine_protocol::cache::{KeyWrite, Put};
+use trine_protocol::cluster::{NodeStatus, Role};
+use trine_protocol::handshake::offers::{Greeting, SessionOffer};
+use trine_protocol::needs::{Action, Need};
+use trine_protocol::placement::partition;
+use trine_protocol::queue::QueueNames;
+use trine_protocol::{Command, Error, ErrorCode, Request, Response};
+
+use crate::clock;
+use crate::gateway::inquiry::{ClientPermissions, Inquired, Question};
+use crate::gateway::request_memory::RequestMemory;
+use crate::gateway::{CallOptions, Credentials, Gateway, OwnMemory, Pushes, check_sizes};
+use crate::mutex::Mutex;
+
+use super::account::{Account, Counted, Resource};
+use super::caller::{Admission, Caller};
+use super::file::Mode;
+use super::listing::{self, is_listing};
+use super::{Access, Rules};
+
+/// A request that still waits after this time costs its node only memory, so it no longer counts as in flight.
+const WAITS_AFTER: Duration = Duration::from_millis(50);
+
+/// A gateway for one client. Without an access file the authorizer passes everything but the headers of the cluster.
+#[derive(Clone, Debug)]
+pub struct Authorizer<G> {
+    gateway: G,
+    client: Option<Arc<Client>>,
+    /// Whether the node, and not the client, names the headers of messages.
+    trusts_headers: bool,
+}
+
+#[derive(Debug)]
+struct Client {
+    access: Arc<Access>,
+    admission: Admission,
+    /// The rules at the client's admission or last review.
+    reviewed: Mutex<Arc<Rules>>,
+    /// The identity's account, and this client's connection in it; None if the client has no limits.
+    account: Option<(Arc<Account>, Counted)>,
+}
+
+impl<G: Gateway> Authorizer<G> {
+    /// The authorizer for clients that have not authenticated yet.
+    pub fn new(gateway: G, access: Option<Arc<Access>>) -> Self {
+        let client = access.map(|access| {
+            let reviewed = Mutex::new(access.rules());
+            Arc::new(Client { access, admission: Caller::Anyone.into(), reviewed, account: None })
+        });
+        Self { gateway, client, trusts_headers: false }
+    }
+
+    /// For a front end that writes headers of the cluster, and gives its clients no way to.
+    pub fn trusting_headers(self) -> Self {
+        Self { trusts_headers: true, ..self }
+    }
+
+    /// Whether the authorizer authenticates clients.
+    pub fn judges(&self) -> bool {
+        self.client.is_some()
+    }
+}
+
+impl Client {
+    fn permit(&self, needs: &[Need<'_>]) -> Result<(), Error> {
+        self.access.permit(&self.admission.caller, needs).map_err(|mut error| {
+            if self.admission.ignores_credentials {
+                error.message += ". Its certificate says who it is, so its credentials are ignored";
+            }
+            error
+        })
+    }
+
+    /// The needs of a request. A backup begins with a write-back, which changes no value, so its permission will do
+    /// too.
+    fn needs<'a>(&self, request: &'a Request) -> Vec<Need<'a>> {
+        // The permission for `a` covers `a#1`, but not the names that look like partitions of that.
+        if let Request::RankQueues(rank) = request
+            && let Some(QueueNames::Whole(queue)) = &rank.within
+            && partition(queue).is_some()
+        {
+            return vec![Need::OnAll(Action::QueueLook, queue)];
+        }
+        let (own, backup) = (request.needs(), [Need::Somewhere(Action::ClusterBackup)]);
+        let backs_up =
+            request.command() == Command::WriteBackAll && self.access.allows(&self.admission.caller, &backup);
+        if backs_up { backup.to_vec() } else { own }
+    }
+
+    /// Whether an answer may name this queue.
+    fn may_look(&self, queue: &str) -> bool {
+        self.access.rules().mode == Mode::Observe
+            || self.access.allows(&self.admission.caller, &[Need::On(Action::QueueLook, queue)])
+    }
+
+    /// Takes the quotas of other identities out of a status, which needs no permission.
+    fn hide_quotas(&self, status: &mut NodeStatus) {
+        if !self.access.administers(&self.admission.caller) {
+            let payer = self.access.payer(&self.admission.caller);
+            status.near_limits.retain(|near| near.identity.is_empty() || near.identity == payer.identity().as_str());
+        }
+    }
+
+    /// Counts the fill lease in an answer, and takes it back if the identity has used up its quota.
+    fn count_fill(&self, gateway: &impl Gateway, request: &Request, response: Response) -> Result<Response, Error> {
+        if let (Request::GetOrFill(get), Response::GetOrFill(filling), Some((account, _))) =
+            (request, &response, &self.account)
+            && filling.token != 0
+            && let Err(error) =
+                self.access.fill_leases.add(account.identity(), &get.key, clock::mono_us(), get.lease_ms)
+            && self.access.rules().mode == Mode::Enforce
+        {
+            gateway.take_back(Won::Fill { key: get.key.clone(), token: filling.token });
+            return Err(error);
+        }
+        Ok(response)
+    }
+
+    fn uncount_fill(&self, key: &str) {
+        if let Some((account, _)) = &self.account {
+            self.access.fill_leases.remove(account.identity(), key);
+        }
+    }
+
+    async fn call<G: Gateway>(
+        &self,
+        gateway: &G,
+        mut request: Request,
+        mut options: CallOptions,
+    ) -> Result<Response, Error> {
+        // Errors and the audit log repeat the names.
+        check_sizes(&mut request)?;
+        options.payer = self.access.payer(&self.admission.caller);
+        let count = |(account, _): &(Arc<Account>, Counted)| self.access.count(account, Resource::Request);
+        let mut counted = self.account.as_ref().map(count).transpose()?;
+        if is_listing(&request)
+            && let Some(visible) = self.access.visible(&self.admission.caller, &request)
+        {
+            return match self.access.rules().mode {
+                Mode::Enforce => Box::pin(visible.list(gateway, &request, options)).await,
+                Mode::Observe => gateway.call(request, options).await,
+            };
+        }
+        // Subscribes before the permissions are checked, so that no change falls between the two.
+        let changes = request.effect().waits.then(|| self.access.changes());
+        let needs = self.needs(&request);
+        self.permit(&needs)?;
+        if needs.iter().any(is_administration) && request.command() != Command::BackupRead {
+            self.access.note_administration(&self.admission.caller, &request, &needs);
+        }
+        drop(needs);
+        if let Request::ListRefusals(_) = request {
+            return Ok(Response::ListRefusals(self.access.refusals()));
+        }
+        if let Request::ListSources(list) = request {
+            let listed = listing::sources((gateway, &options), list, |queue| self.may_look(queue));
+            return Box::pin(listed).await.map(Response::ListSources);
+        }
+        if matches!(request, Request::Status(_) | Request::Survey(_)) {
+            let mut response = gateway.call(request, options).await?;
+            match &mut response {
+                Response::Status(status) => self.hide_quotas(status),
+                Response::Survey(surveyed) => surveyed.nodes.iter_mut().for_each(|status| self.hide_quotas(status)),
+                _ => {}
+            }
+            return Ok(response);
+        }
+        let uncount = |put: &Put| {
+            if put.fill != 0 {
+                self.uncount_fill(&put.key);
+            }
+        };
+        match &request {
+            Request::Put(put) => uncount(put),
+            Request::MultiPut(multi) => multi.puts.iter().for_each(uncount),
+            Request::WriteKeys(keys) => keys.writes.iter().filter_map(KeyWrite::put).for_each(uncount),
+            _ => {}
+        }
+        let Some(mut changes) = changes else { return gateway.call(request, options).await };
+        let asked = request.clone();
+        let mut called = pin!(gateway.call(request, options));
+        let mut waits = pin!(async { tokio::time::sleep(WAITS_AFTER).await });
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut called => return self.count_fill(gateway, &asked, result?),
+                // Returning drops the call, which cancels its wait.
+                Ok(()) = changes.changed() => {
+                    self.admission.check(&self.access.rules())?;
+                    self.permit(&self.needs(&asked))?;
+                }
+                () = &mut waits, if counted.is_some() => counted = None,
+            }
+        }
+    }
+}
+
+/// Whether the audit log records the request although it was allowed.
+fn is_administration(need: &Need<'_>) -> bool {
+    let (Need::Somewhere(action) | Need::On(action, _) | Need::OnAll(action, _)) = need else { return false };
+    matches!(action, Action::ClusterChange | Action::ClusterBackup | Action::QueueManage | Action::LockForce)
+        // Deleting a prefix is the cache's purge.
+        || matches!(need, Need::OnAll(Action::CacheWrite, _))
+}
+
+impl<G: Gateway> Authorizer<G> {
+    fn owner(&self) -> Owner {
+        self.client.as_ref().map_or(Owner::Unknown, |client| client.admission.caller.owner())
+    }
+
+    fn new_session_id(&self) -> Result<u64, Error> {
+        let random =
+            getrandom::u64().map_err(|error| Error::new(ErrorCode::Internal, format!("no random number: {error}")))?;
+        Ok(session_id::new(random, self.owner()))
+    }
+
+    /// Chooses the id of a session that the client opens, and refuses a session of another owner.
+    fn check_session(&self, request: &Request, options: &mut CallOptions) -> Result<(), Error> {
+        if let Request::OpenSession(_) = request {
+            options.session =
+                Some(SessionRef { session: self.new_session_id()?, sequence: 0, acked_below: 0, opens: 0 });
+        } else if let Some(used) = options.session {
+            self.owner().check(used.session)?;
+        }
+        Ok(())
+    }
+}
+
+/// The steps of transfers name any payer and pass every check, so no permission allows them.
+fn check_is_for_clients(request: &Request) -> Result<(), Error> {
+    if matches!(request, Request::ApplyTransfer(_) | Request::ReadTransfer(_)) {
+        let why = format!("only nodes send {}: use StartMove, dead_to or a topic", request.command().name());
+        return Err(Error::new(ErrorCode::Forbidden, why));
+    }
+    Ok(())
+}
+
+impl<G: Gateway> Gateway for Authorizer<G> {
+    fn call(
+        &self,
+        mut request: Request,
+        mut options: CallOptions,
+    ) -> impl Future<Output = Result<Response, Error>> + Send {
+        if let Err(error) = check_is_for_clients(&request).and_then(|()| self.check_session(&request, &mut options)) {
+            return Either::Right(Either::Left(ready(Err(error))));
+        }
+        if !self.trusts_headers {
+            request.drop_headers_of_cluster();
+        }
+        match &self.client {
+            None => Either::Left(self.gateway.call(request, options)),
+            // Boxed, so that the future stays as small as it is without a file.
+            Some(client) => Either::Right(Either::Right(Box::pin(client.call(&self.gateway, request, options)))),
+        }
+    }
+
+    fn hit(&self, request: &Request) -> Option<Response> {
+        if let Some(client) = &self.client {
+            let is_allowed =
+                request.command() == Command::Get && client.access.allows(&client.admission.caller, &request.needs());
+            let is_within_limit = |(account, _): &(Arc<Account>, Counted)| account.add(Resource::Request).1.is_ok();
+            if !is_allowed || !client.account.as_ref().is_none_or(is_within_limit) {
+                return None;
+            }
+        }
+        self.gateway.hit(request)
+    }
+
+    fn take_back(&self, won: Won) {
+        if let (Some(client), Won::Fill { key, .. }) = (&self.client, &won) {
+            client.uncount_fill(key);
+        }
+        self.gateway.take_back(won);
+    }
+
+    fn admit(&self, shown: &Credentials<'_>) -> Result<Option<Self>, Error> {
+        let Some(client) = &self.client else { return Ok(None) };
+        let access = &client.access;
+        let reviewed = Mutex::new(access.rules());
+        let admission = access.judge(shown)?;
+        let connect = |account| access.count(&account, Resource::Connection).map(|connection| (account, connection));
+        let account = access.account(&admission.caller).map(connect).transpose()?;
+        let client = Client { access: Arc::clone(access), admission, reviewed, account };
+        Ok(Some(Self { gateway: self.gateway.clone(), client: Some(Arc::new(client)), ..*self }))
+    }
+
+    fn identity(&self) -> &str {
+        self.client.as_ref().map_or("", |client| client.admission.caller.name())
+    }
+
+    fn administers(&self) -> bool {
+        self.client.as_ref().is_some_and(|client| client.access.administers(&client.admission.caller))
+    }
+
+    fn memory(&self) -> Option<RequestMemory> {
+        let (account, _) = self.client.as_ref()?.account.as_ref()?;
+        Some(account.memory().clone())
+    }
+
+    fn memory_for(&self, shown: &Credentials<'_>) -> Result<Option<OwnMemory>, Error> {
+        let access = self.client.as_ref().map(|client| &client.access);
+        let Some(access) = access.filter(|access| access.rules().mode == Mode::Enforce) else { return Ok(None) };
+        Ok(access.account(&access.judge(shown)?.caller).map(|account| account as OwnMemory))
+    }
+
+    fn has_its_share(&self) -> bool {
+        let account = self.client.as_ref().and_then(|client| client.account.as_ref());
+        account.is_some_and(|(account, _)| account.has_its_share())
+    }
+
+    fn permit(&self, needs: &[Need<'_>]) -> Result<(), Error> {
+        self.client.as_ref().map_or(Ok(()), |client| client.permit(needs))
+    }
+
+    fn changes(&self) -> BoxStream<'static, ()> {
+        let Some(client) = &self.client else { return stream::pending().boxed() };
+        let next = |mut changes: tokio::sync::watch::Receiver<_>| async move {
+            changes.changed().await.ok().map(|()| ((), changes))
+        };
+        stream::unfold(client.access.changes(), next).chain(stream::pending()).boxed()
+    }
+
+    fn review(&self, has_copies: bool) -> Result<(), Error> {
+        let Some(client) = &self.client else { return Ok(()) };
+        let now = client.access.rules();
+        let before = std::mem::replace(&mut *client.reviewed.lock(), Arc::clone(&now));
+        client.admission.check(&now)?;
+        if has_copies { client.admission.check_copies(&before, &now) } else { Ok(()) }
+    }
+
+    fn unchecked(&self) -> Self {
+        Self { gateway: self.gateway.clone(), client: None, ..*self }
+    }
+
+    fn listen(&self, client: u64) -> Option<Pushes> {
+        self.gateway.listen(client)
+    }
+
+    fn bootstrapped(&self) -> BoxFuture<'_, Roster> {
+        self.gateway.bootstrapped()
+    }
+
+    fn status(&self) -> NodeStatus {
+        let mut status = self.gateway.status();
+        self.client.iter().for_each(|client| client.hide_quotas(&mut status));
+        status
+    }
+
+    fn greeting(&self) -> Option<Greeting> {
+        let status = self.status();
+        if status.level < level::OFFERED_SESSIONS || !status.outside.is_empty() {
+            return None;
+        }
+        // The offer of a replica that is behind may have lapsed already.
+        let current = status.groups.iter().filter(|group| group.ready && group.role != Role::Outside);
+        let mut offers = Vec::new();
+        for group in current {
+            offers.push(SessionOffer {
+                group: group.group,
+                session: self.new_session_id().ok()?,
+                opens: group.applied_index + 1,
+            });
+        }
+        Some(Greeting { offers, status: Some(Box::new(status)) })
+    }
+
+    fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>> {
+        let Some(client) = &self.client else { return self.gateway.inquire(question) };
+        Box::pin(async move {
+            client.permit(&question.needs())?;
+            let mut inquired = self.gateway.inquire(question).await?;
+            inquired.reports.iter_mut().for_each(|report| client.hide_quotas(&mut report.status));
+            Ok(inquired)
+        })
+    }
+
+    fn client_permissions(&self) -> ClientPermissions {
+        self.client
+            .as_ref()
+            .map(|client| client.access.client_permissions(&client.admission.caller))
+            .unwrap_or_default()
+    }
+
+    fn readiness(&self) -> Result<(), String> {
+        self.gateway.readiness()
+    }
+
+    fn is_cut_off_from(&self, queue: &str) -> bool {
+        self.gateway.is_cut_off_from(queue)
+    }
+
+    fn metrics(&self) -> String {
+        self.gateway.metrics()
+    }
+
+    fn queue_metrics(&self, is_shown: &dyn Fn(&str) -> bool) -> String {
+        let may_look = |queue: &str| self.client.as_ref().is_none_or(|client| client.may_look(queue));
+        self.gateway.queue_metrics(&|queue| is_shown(queue) && may_look(queue))
+    }
+}

@@ -1,0 +1,477 @@
+//! Answers requests: checks for cross-site requests, receives the body, finds the route, validates, and calls the
+//! handler.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use futures_util::stream::{BoxStream, StreamExt};
+use http_body_util::Full;
+use hyper::body::{Body, Bytes, Incoming};
+use hyper::header::{ALLOW, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use hyper::http::request::Parts;
+use hyper::http::uri::Scheme;
+use hyper::{Method, Request, Response, StatusCode};
+use percent_encoding::percent_decode_str;
+use trine_common::gateway::connection_slots::{Full as NoSlot, Slot};
+use trine_common::gateway::{Credentials, log_limit};
+use trine_common::metrics::{self, Refused};
+use trine_common::tls::{Pass, Proof};
+use trine_core::node::claim::Won;
+use trine_protocol::needs::{Action, Need};
+use trine_protocol::{Error, ErrorCode};
+
+use super::connection::LAST_ANSWER_MAX;
+use super::gateway::SharedGateway;
+use super::memory::Memory;
+use super::problem::{Part, Problem};
+use super::reply::{Failure, Reply};
+use super::service::RestService;
+use super::socket::Watch;
+use super::unknown::Unknown;
+use super::{BODY_BYTES_MAX, RestOptions, authorization, body, docs, encoding, host, node, origin};
+use crate::compat::field::{Arguments, Checked, check_body, check_query};
+use crate::compat::table::{Operation, ROUTES, Route};
+use crate::compat::{cache, extras, lock, openapi, queue};
+use crate::{console, sqs, v1};
+
+const LOG_TARGET: &str = "trine::api::http::dispatch";
+
+/// More than the names and numbers in the answers of `/enqueue` and `/ack` take.
+const ECHO_FRAME_BYTES: usize = 1_024;
+
+/// The state of the connection that a request arrived on.
+pub(crate) struct Arrival {
+    /// The identity that the peer has authenticated with TLS.
+    pub(crate) proof: Proof,
+    /// Whether only programs of this machine reach the address that the connection came to.
+    pub(crate) at_loopback: bool,
+    /// Whether it uses TLS.
+    pub(crate) over_tls: bool,
+    /// The gateway of the client that sent the last request. An idle connection counts against that client's limit.
+    pub(crate) client: Mutex<Option<SharedGateway>>,
+    /// The permission of the peer's certificate, if it has shown one.
+    pub(crate) pass: Option<Pass>,
+    pub(crate) slot: Slot,
+}
+
+impl Arrival {
+    /// Counts the connection for the client's identity.
+    ///
+    /// # Errors
+    /// `TooManyConnections` if it has no slot, and no other identity at its address has to give one up.
+    pub(crate) fn take_turn(&self, client: &SharedGateway) -> Result<(), Error> {
+        self.slot.serves(client.identity()).map_err(|full| {
+            let (refused, why) = match full {
+                NoSlot::Node => (Refused::TooManyConnections, "the node has reached its limit of HTTP connections"),
+                NoSlot::Address => {
+                    (Refused::TooManyFromAddress, "this address has reached its limit of HTTP connections")
+                }
+            };
+            metrics::node().refuse(refused);
+            if let Some(suppressed) = log_limit::allow("too many HTTP connections") {
+                tracing::warn!(target: LOG_TARGET, address = %self.slot.address(), suppressed, "an HTTP connection was refused: {why}");
+            }
+            Error::new(ErrorCode::TooManyConnections, why)
+        })
+    }
+
+    /// Waits until another identity has the connection's slot, and a request that waits for nothing has had its time.
+    pub(crate) async fn displaced(&self) -> Error {
+        self.slot.evicted().cancelled().await;
+        tokio::time::sleep(LAST_ANSWER_MAX / 2).await;
+        let why = "all HTTP connections are taken, and this identity has the most, so this one goes to another";
+        Error::new(ErrorCode::DeadlineExceeded, why)
+    }
+
+    /// Waits until the peer's certificate is revoked, and returns why.
+    async fn withdrawn(&self) -> Error {
+        match &self.pass {
+            Some(pass) => pass.withdrawn().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Waits until the peer's certificate is revoked, or one of the `changes` revokes the last request's credentials.
+    pub(crate) async fn revoked(&self, mut changes: BoxStream<'static, ()>) {
+        let is_revoked = || {
+            let client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+            client.as_ref().is_some_and(|client| client.review(false).is_err())
+        };
+        tokio::select! {
+            _ = self.withdrawn() => {}
+            () = async { while changes.next().await.is_some() && !is_revoked() {} } => {}
+        }
+    }
+}
+
+/// Answers a request, whatever it is.
+pub(crate) async fn answer(
+    service: &RestService,
+    arrival: &Arrival,
+    disconnect: &Watch,
+    request: Request<Incoming>,
+) -> Response<Full<Bytes>> {
+    let (mut head, incoming) = request.into_parts();
+    if arrival.over_tls {
+        head.extensions.insert(Scheme::HTTPS);
+    }
+    let answered = async {
+        let is_probe = head.method != Method::POST && ["/healthz", "/readyz"].contains(&head.uri.path());
+        if let Some(endpoint) = service.options().sqs.as_ref().filter(|_| !is_probe) {
+            // Boxed, so that the future of a REST connection stays small.
+            return Box::pin(sqs::answer(service, endpoint, arrival, disconnect, &head, incoming)).await;
+        }
+        match admit(service, arrival, &head, is_probe) {
+            Ok(admitted) => tokio::select! {
+                biased;
+                answered = receive(admitted.as_ref().unwrap_or(service), disconnect, &head, incoming) => answered,
+                error = arrival.displaced() => (refusal(&head, error.into()), false),
+            },
+            // Strangers get no memory for a body. Whoever is still sending one may miss this answer.
+            Err(failure) => (refusal(&head, failure), incoming.is_end_stream()),
+        }
+    };
+    let (reply, body_was_read) = tokio::select! {
+        biased;
+        // Dropping the request cancels its wait.
+        error = arrival.withdrawn() => (refusal(&head, error.into()), false),
+        answered = answered => answered,
+    };
+    tracing::debug!(target: LOG_TARGET, method = %head.method, path = head.uri.path(), status = reply.status().as_u16(), "REST");
+    let mut response = reply.into_response();
+    let headers = response.headers_mut();
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    origin::welcome(&head.headers, &service.options().origins, headers);
+    if !body_was_read {
+        // The rest of the body may still come, where the next request would have to begin.
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+/// Decides who sends the request. Returns the service for that client, or None if it is the same for all. No limit
+/// of connections refuses a probe: a balancer would take the node out because it is in use.
+fn admit(
+    service: &RestService,
+    arrival: &Arrival,
+    head: &Parts,
+    is_probe: bool,
+) -> Result<Option<RestService>, Failure> {
+    check_arrival(service.options(), arrival, head)?;
+    let given = authorization::read(&head.headers);
+    let name = given.as_ref().and_then(|given| given.name.as_deref());
+    let secret = given.as_ref().map(|given| given.secret.as_slice());
+    let credentials = Credentials { proof: &arrival.proof, name, secret, is_asked: false, signed: None };
+    match admit_as(service, arrival, &credentials) {
+        Err(Failure::Node(error)) if is_probe && error.code == ErrorCode::TooManyConnections => Ok(None),
+        Ok(admitted) if !is_probe => {
+            arrival.take_turn(admitted.as_ref().unwrap_or(service).gateway())?;
+            Ok(admitted)
+        }
+        other => other,
+    }
+}
+
+/// Checks the name under which the request has reached this node.
+pub(crate) fn check_arrival(options: &RestOptions, arrival: &Arrival, head: &Parts) -> Result<(), Failure> {
+    let Arrival { proof, at_loopback, over_tls, .. } = arrival;
+    if head.headers.get_all(hyper::header::HOST).iter().nth(1).is_some() {
+        return Err(Failure::SeveralHosts);
+    }
+    // Over TLS, a browser checks the name itself.
+    if *at_loopback && !over_tls && matches!(proof, Proof::Nothing | Proof::InClear) {
+        check_host(options, head)?;
+    }
+    Ok(())
+}
+
+/// Authenticates the client, whose connection this is from now on.
+pub(crate) fn admit_as(
+    service: &RestService,
+    arrival: &Arrival,
+    credentials: &Credentials<'_>,
+) -> Result<Option<RestService>, Failure> {
+    // No change can panic halfway.
+    let mut client = arrival.client.lock().unwrap_or_else(PoisonError::into_inner);
+    *client = None;
+    let admitted = service.admit(credentials);
+    let admitted = admitted.inspect_err(|error| {
+        if error.code == ErrorCode::Unauthenticated {
+            metrics::node().refuse(Refused::Unauthenticated);
+        }
+    })?;
+    *client = admitted.as_ref().map(|service| service.gateway().clone());
+    Ok(admitted)
+}
+
+fn check_host(options: &RestOptions, head: &Parts) -> Result<(), Failure> {
+    let Err(foreign) = host::check(&head.headers, &options.hosts) else { return Ok(()) };
+    if !options.allow_foreign_hosts {
+        metrics::node().refuse(Refused::ForeignHost);
+        return Err(foreign.into());
+    }
+    if let Some(suppressed) = log_limit::allow("foreign host") {
+        tracing::warn!(target: LOG_TARGET, suppressed, "the next version refuses this HTTP request: {foreign}");
+    }
+    Ok(())
+}
+
+/// Receives the body and answers. Also returns whether the whole body was read.
+async fn receive(service: &RestService, disconnect: &Watch, head: &Parts, incoming: Incoming) -> (Reply, bool) {
+    // Receive the body before judging what it is for: a client that is still sending would not read the answer.
+    let mut memory = service.memory();
+    let received = body::receive(head, incoming, BODY_BYTES_MAX, service.options(), &mut memory).await;
+    let body_was_read = received.is_ok();
+    let reply = reply(service, head, received, &mut memory).await.unwrap_or_else(|failure| refusal(head, failure));
+    match hand_over(service, disconnect, reply, memory).await {
+        Ok(reply) => (reply, body_was_read),
+        Err(error) => {
+            let is_there = error.code != ErrorCode::WaitCancelled;
+            (refusal(head, error.into()), body_was_read && is_there)
+        }
+    }
+}
+
+/// Finds memory for an answer. Gives back what the request has acquired if there is none, or if the client is gone.
+pub(crate) async fn hand_over(
+    service: &RestService,
+    disconnect: &Watch,
+    mut reply: Reply,
+    memory: Memory,
+) -> Result<Reply, Error> {
+    let mut unsent = Unsent { gateway: service.gateway(), won: reply.take_won() };
+    let reply = reply.within(memory)?;
+    if unsent.won.is_some() && !disconnect.is_there().await {
+        return Err(Error::new(ErrorCode::WaitCancelled, "the client has closed the connection"));
+    }
+    unsent.won = None;
+    Ok(reply)
+}
+
+/// The deliveries or grants in an answer that is not sent yet. Dropping this gives them back, also if the connection
+/// closes.
+struct Unsent<'a> {
+    gateway: &'a SharedGateway,
+    won: Option<Won>,
+}
+
+impl Drop for Unsent<'_> {
+    fn drop(&mut self) {
+        if let Some(won) = self.won.take() {
+            self.gateway.take_back(won);
+        }
+    }
+}
+
+/// An error in the form of the request's route.
+fn refusal(head: &Parts, failure: Failure) -> Reply {
+    if v1::find(head.uri.path()).is_some() { v1::error::reply(failure) } else { failure.into_reply() }
+}
+
+async fn reply(
+    service: &RestService,
+    head: &Parts,
+    received: Result<Bytes, Failure>,
+    memory: &mut Memory,
+) -> Result<Reply, Failure> {
+    let query = head.uri.query().unwrap_or_default();
+    let route = match find_route(head, service.options().only_health)? {
+        Routed::Found(route) => route,
+        Routed::V1(route) => {
+            if route.changes {
+                origin::check(&head.headers, &service.options().origins)?;
+            }
+            let input = v1::check(route, query, &encoding::text(&received?, &head.headers)?)?;
+            return route.perform(service, &head.headers, input).await;
+        }
+        Routed::Answered(reply) => return Ok(reply),
+    };
+    if route.changes() {
+        origin::check(&head.headers, &service.options().origins)?;
+    }
+    let received = received?;
+    let text = match encoding::text(&received, &head.headers) {
+        // A route without a body ignores any that it gets.
+        Err(_) if route.body.is_empty() => Cow::Borrowed(""),
+        text => text?,
+    };
+    let (arguments, unknown) = check(route, query, &text);
+    if matches!(route.operation, Operation::Enqueue | Operation::Ack) {
+        // The answer repeats the message, and afterwards it is too late to refuse. `%01` in the query becomes `\u0001`.
+        let listed = unknown.members().map_or(0, |members| members.len());
+        memory.hold(text.len() + 2 * query.len() + listed + ECHO_FRAME_BYTES)?;
+    }
+    // The request may wait for long.
+    drop(text);
+    drop(received);
+    let reply = match arguments {
+        Ok(arguments) => perform(service, route.operation, arguments, head).await,
+        Err(problems) => Err(Failure::Invalid(problems)),
+    };
+    Ok(reply.map_or_else(Failure::into_reply, |reply| reply.changing(route.changes())).listing(&unknown))
+}
+
+fn find_route(head: &Parts, only_health: bool) -> Result<Routed, Failure> {
+    if head.method == Method::OPTIONS && head.uri.path() == "*" {
+        return Ok(Routed::Answered(allowed("GET, HEAD, POST, OPTIONS")));
+    }
+    if !only_health && let Some(reply) = console::answer(head) {
+        return reply.map(Routed::Answered);
+    }
+    if let Some(route) = v1::find(head.uri.path()).filter(|_| !only_health) {
+        let allow = "POST, OPTIONS";
+        return match head.method {
+            Method::POST => Ok(Routed::V1(route)),
+            Method::OPTIONS => Ok(Routed::Answered(allowed(allow))),
+            _ => Err(Failure::MethodNotAllowed { allow: allow.to_owned() }),
+        };
+    }
+    let route = ROUTES.iter().find(|route| route.path == head.uri.path() && (!only_health || route.is_health()));
+    let Some(route) = route else {
+        let is_read = !only_health && matches!(head.method, Method::GET | Method::HEAD);
+        let file = is_read.then(|| docs::file(head.uri.path(), &head.headers)).flatten();
+        return file.map(Routed::Answered).ok_or(Failure::NotFound);
+    };
+    match &head.method {
+        method if route.takes(method) => Ok(Routed::Found(route)),
+        &Method::OPTIONS => Ok(Routed::Answered(allowed(&route.allow()))),
+        _ => Err(Failure::MethodNotAllowed { allow: route.allow() }),
+    }
+}
+
+/// The node checks the permissions of native requests. An operation that reveals stored data without one checks them
+/// here.
+async fn perform(
+    service: &RestService,
+    operation: Operation,
+    arguments: Arguments,
+    head: &Parts,
+) -> Result<Reply, Failure> {
+    match operation {
+        Operation::Describe => node::describe(&service.gateway().status(), node::scheme(head)),
+        Operation::Enqueue => queue::enqueue(service, arguments).await,
+        Operation::Dequeue => queue::dequeue(service, arguments).await,
+        Operation::Ack => queue::ack(service, arguments).await,
+        Operation::Nack => extras::queues::nack(service, arguments).await,
+        Operation::Extend => extras::queues::extend(service, arguments).await,
+        Operation::ShowQueue => extras::queues::show(service, arguments).await,
+        Operation::ExplainQueue => extras::queues::explain(service, arguments).await,
+        Operation::LockAcquire => lock::acquire(service, arguments, head).await,
+        Operation::LockRelease => lock::release(service, arguments, head).await,
+        Operation::LockExplain => extras::locks::explain(service, arguments).await,
+        Operation::LockRenew => extras::locks::renew(service, arguments).await,
+        Operation::LockForce => extras::locks::force(service, arguments).await,
+        Operation::LockFence => extras::locks::fence(service, arguments).await,
+        Operation::CacheRead => cache::read(service, arguments).await,
+        Operation::CacheWrite => cache::write(service, arguments).await,
+        Operation::CacheWriteBack => cache::write_back(service, arguments).await,
+        Operation::Docs => Ok(docs::interactive()),
+        Operation::Redoc => Ok(docs::readable()),
+        Operation::OpenApi => Ok(openapi::reply()),
+        Operation::Healthz => Ok(node::healthz(service.node())),
+        Operation::Readyz => Ok(node::readyz(&service.gateway().status(), service.gateway().readiness())),
+        Operation::Metrics => {
+            service.gateway().permit(&[Need::Somewhere(Action::NodeMetrics)])?;
+            // It sums up the samples since the last time, which would hold up the replicas on this thread.
+            let gateway = service.gateway().clone();
+            let names_queues = !service.options().only_health || service.options().public_queue_metrics;
+            let text =
+                tokio::task::spawn_blocking(move || gateway.metrics() + &gateway.queue_metrics(&|_| names_queues))
+                    .await;
+            Ok(node::metrics(text.map_err(|error| Error::new(ErrorCode::Internal, format!("no metrics: {error}")))?))
+        }
+    }
+}
+
+enum Routed {
+    Found(&'static Route),
+    V1(&'static v1::Route),
+    Answered(Reply),
+}
+
+fn allowed(methods: &str) -> Reply {
+    let methods = HeaderValue::from_str(methods).expect("method names are ASCII");
+    Reply::empty(StatusCode::NO_CONTENT).header(ALLOW, methods)
+}
+
+/// Validates a request. Also returns the names that the route ignored.
+fn check(route: &Route, query: &str, body: &str) -> (Result<Arguments, Vec<Problem>>, Unknown) {
+    let mut checked = Checked::default();
+    let mut unknown = Unknown::default();
+    match pairs(query) {
+        Ok(mut pairs) => {
+            check_query(route.query, &mut pairs, &mut checked);
+            unknown.add_query(route, pairs.into_keys());
+        }
+        Err(problem) => checked.problems.push(problem),
+    }
+    match body::members(body, route.body) {
+        Ok(mut members) => {
+            check_body(route.body, &mut members, &mut checked);
+            unknown.add_body(route, members.into_keys());
+        }
+        Err(problem) if !route.body.is_empty() => checked.problems.push(problem),
+        // A route without a body ignores any that it gets.
+        Err(_) => {}
+    }
+    (checked.done(), unknown)
+}
+
+/// Parses the pairs of a query. If a name occurs twice, the last one counts.
+fn pairs(query: &str) -> Result<BTreeMap<String, String>, Problem> {
+    let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8().map(String::from);
+    let mut pairs = BTreeMap::new();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let location = [Part::Name("query")];
+        let problem = |_| Problem::string_unicode(&location);
+        pairs.insert(decode(name).map_err(problem)?, decode(value).map_err(problem)?);
+    }
+    Ok(pairs)
+}
+
+/// The head and the body in a fuzzer's input. None if hyper would refuse it.
+pub(crate) fn split(bytes: &[u8]) -> Option<(Parts, &[u8])> {
+    let end = bytes.windows(2).position(|two| two == b"\n\n").unwrap_or(bytes.len());
+    let (head, body) = (String::from_utf8_lossy(&bytes[..end]), bytes.get(end + 2..).unwrap_or_default());
+    let mut lines = head.lines();
+    let (method, target) = lines.next().and_then(|line| line.split_once(' ')).unwrap_or_default();
+    let headers = lines.filter_map(|line| line.split_once(':'));
+    let request = headers.fold(Request::builder().method(method).uri(target), |request, (name, value)| {
+        request.header(name.trim(), value.trim())
+    });
+    request.body(body).map(Request::into_parts).ok()
+}
+
+/// Checks a request without a connection and a node, for the fuzzer.
+pub(crate) fn read(bytes: &[u8]) {
+    let Some((head, body)) = split(bytes) else { return };
+    drop(authorization::read(&head.headers));
+    drop((host::check(&head.headers, &[]), origin::check(&head.headers, &[])));
+    let Ok(text) = encoding::text(body, &head.headers) else { return };
+    let query = head.uri.query().unwrap_or_default();
+    match find_route(&head, false) {
+        Ok(Routed::Found(route)) => {
+            let (arguments, unknown) = check(route, query, &text);
+            let reply = arguments.map_or_else(|problems| Failure::Invalid(problems).into_reply(), |_| Reply::ok(&()));
+            drop(reply.listing(&unknown).into_response());
+        }
+        Ok(Routed::V1(route)) => drop(v1::check(route, query, &text).map_err(v1::error::reply)),
+        Ok(Routed::Answered(_)) | Err(_) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queries_are_taken_apart() {
+        let found = pairs("key=user%3A123&a=+b%2B&&key=%C3%B6&flag").unwrap();
+        assert_eq!(found["key"], "ö");
+        assert_eq!(found["a"], " b+");
+        assert_eq!(found["flag"], "");
+        assert_eq!(pairs("key=%FF").unwrap_err().kind, "string_unicode");
+    }
+}

@@ -1,0 +1,16 @@
+//! The HTTP APIs of a node. Each is an adapter over [`trine_common::gateway::Gateway`].
+//!
+//! | folder | speaks |
+//! | --- | --- |
+//! | `http` | the HTTP that the four below share: connections, bodies, credentials, origins |
+//! | `v1` | the complete REST API |
+//! | `compat` | the frozen REST routes of the replaced system |
+//! | `sqs` | Amazon SQS, on a port of its own |
+//! | `console` | the web application, which calls `v1` |
+
+mod compat;
+mod console;
+pub mod http;
+pub mod receipt;
+pub mod sqs;
+pub mod v1;

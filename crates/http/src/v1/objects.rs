@@ -1,0 +1,39 @@
+//! Answers of this API for the command line, whose `--json` prints the same objects.
+
+use serde_json::Value;
+use trine_protocol::cluster::Timeline;
+use trine_protocol::operations::{Changed, Deleted, History, Searched};
+use trine_protocol::queue::{QueueSubscribed, QueueUnsubscribed, Submitted, TopicDeclared, TopicLine, TopicShown};
+
+use super::form::Shown;
+use super::json::Encoding;
+use super::{history, search, topics};
+
+fn object<T>(form: Shown<T>, value: &T) -> Value {
+    form.render(value, Encoding::Text).into_value()
+}
+
+macro_rules! objects {
+    ($($name:ident($type:ty) = $form:expr;)*) => {$(
+        pub fn $name(value: &$type) -> Value {
+            object($form, value)
+        }
+    )*};
+}
+
+objects! {
+    page(Searched) = search::PAGE;
+    causes(Searched) = search::CAUSES;
+    counted(Searched) = search::COUNTED;
+    changed(Changed) = search::CHANGED;
+    finished(History) = history::FINISHED;
+    traffic(History) = history::QUEUE_TRAFFIC;
+    timeline(Timeline) = history::TIMELINE;
+    topic_declared(TopicDeclared) = topics::DECLARED;
+    published(Submitted) = topics::PUBLISHED;
+    subscribed(QueueSubscribed) = topics::SUBSCRIBED;
+    unsubscribed(QueueUnsubscribed) = topics::UNSUBSCRIBED;
+    topic_summary(TopicLine) = topics::TOPIC_SUMMARY;
+    topic(TopicShown) = topics::SHOWN;
+    topic_deleted(Deleted) = topics::DELETED;
+}

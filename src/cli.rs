@@ -1,0 +1,43 @@
+//! Connects the command line, which is in `trine-cli`, with the server.
+
+use std::error::Error;
+use std::process::ExitCode;
+
+use futures_util::FutureExt;
+use trine_cli::admin::ephemeral::EphemeralArgs;
+use trine_cli::terminal::{Exit, Failure};
+use trine_common::config::{ServeArgs, ServeConfig, default_threads};
+use trine_common::runtime;
+
+use crate::admin::{ephemeral, serve};
+use crate::server::{self, single_thread};
+
+/// Runs the command that the arguments of this process name.
+pub fn main() -> ExitCode {
+    trine_cli::main(&Server)
+}
+
+struct Server;
+
+impl trine_cli::Server for Server {
+    fn serve(&self, args: ServeArgs) -> Result<Exit, Failure> {
+        let threads = args.threads.map_or_else(|| default_threads(1), usize::from);
+        let node = serve::run(args);
+        let outcome = if threads == 1 {
+            single_thread::run(node.boxed())
+        } else {
+            runtime::block_on(threads, node.boxed_local())
+        };
+        outcome.map_err(Failure::no_runtime)?
+    }
+
+    fn serve_ephemeral(&self, args: EphemeralArgs) -> Result<Exit, Failure> {
+        runtime::block_on(1, ephemeral::run(args).boxed_local()).map_err(Failure::no_runtime)?
+    }
+
+    fn check(&self, config: &ServeConfig) -> Result<(), Box<dyn Error>> {
+        server::read_protection(config)?;
+        server::redis_server(config, config.flags.cluster_id.unwrap_or_default())?;
+        Ok(())
+    }
+}
