@@ -11,14 +11,21 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::wait;
 
+/// The threads of each node that a test starts. A node's own default depends on the machine, and is 1 on a small one,
+/// where no test would then run the code that production runs.
+pub fn node_threads() -> usize {
+    std::env::var("TRINE_TEST_THREADS").map_or(2, |count| count.parse().expect("TRINE_TEST_THREADS is a number"))
+}
+
 /// A command for a program, without the variables that the developer's shell sets for a cluster of theirs or for its
-/// terminal.
+/// terminal. All nodes below it get [`node_threads`].
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.env_remove("CLICOLOR_FORCE").env_remove("COLUMNS");
     for (variable, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TRINE_")) {
         command.env_remove(variable);
     }
+    command.env("TRINE_THREADS", node_threads().to_string());
     command
 }
 
