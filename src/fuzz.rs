@@ -11,6 +11,8 @@
 //! | `certificates` | the reader of PEM and of the names in a certificate |
 //! | `access` | the readers of the access file and of the keys |
 //! | `backups` | the reader of backup files, and that of the records in them |
+//!
+//! The targets are `#[inline]` so that only a crate that calls them compiles them, and the server does not.
 
 use bytes::{Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
@@ -52,6 +54,7 @@ pub type Meter = fn(&dyn Fn()) -> u64;
 ///
 /// # Panics
 /// If the target has a bug, or allocates more than the size of its input allows.
+#[inline]
 pub fn read(input: &[u8], meter: Meter) {
     if let Some((kind, bytes)) = input.split_first() {
         read_within_bound(TARGETS[usize::from(*kind) % TARGETS.len()], bytes, meter);
@@ -76,6 +79,7 @@ fn allocated_bytes_max(kind: &str, input_bytes: u64) -> u64 {
     }
 }
 
+#[inline]
 fn frames(bytes: &[u8]) {
     for mut codec in [FrameCodec::new(), FrameCodec::after_handshake()] {
         let mut source = BytesMut::from(bytes);
@@ -92,6 +96,7 @@ fn command(bytes: &[u8]) -> (u16, &[u8]) {
     bytes.split_first_chunk().map_or((0, &[][..]), |(code, body)| (u16::from_be_bytes(*code), body))
 }
 
+#[inline]
 fn requests(bytes: &[u8]) {
     let (code, body) = command(bytes);
     let Ok((header, request, _)) = codec::decode_request_with_items(code, body) else { return };
@@ -106,6 +111,7 @@ fn requests(bytes: &[u8]) {
     }
 }
 
+#[inline]
 fn answers(bytes: &[u8]) {
     let (code, body) = command(bytes);
     let Ok(response) = codec::decode_response(code, body) else { return };
@@ -113,6 +119,7 @@ fn answers(bytes: &[u8]) {
     assert_eq!(again, response);
 }
 
+#[inline]
 fn hellos(bytes: &[u8]) {
     for kind in [Kind::Hello, Kind::Welcome, Kind::Goodbye] {
         let frame = Frame::new(kind, Bytes::copy_from_slice(bytes));
@@ -123,6 +130,7 @@ fn hellos(bytes: &[u8]) {
     }
 }
 
+#[inline]
 fn access(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     drop(Keys::parse(text));
@@ -135,6 +143,7 @@ fn access(bytes: &[u8]) {
     }
 }
 
+#[inline]
 fn backups(bytes: &[u8]) {
     if let Ok(mut reader) = Reader::open(bytes) {
         while let Ok(Some(_)) = reader.next_item() {}

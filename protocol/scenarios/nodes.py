@@ -52,7 +52,7 @@ def body_of(task: str, arg: object) -> dict[str, object]:
 
 
 def plain_environment() -> dict[str, str]:
-    return {name: value for name, value in os.environ.items() if not name.startswith("TRINE_")}
+    return {name: value for name, value in os.environ.items() if name == "TRINE_THREADS" or not name.startswith("TRINE_")}
 
 
 class Cluster:

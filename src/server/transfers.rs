@@ -15,7 +15,7 @@ use trine_common::clock;
 use trine_common::gateway::{CallOptions, Gateway};
 use trine_common::mutex::Mutex;
 use trine_core::ledger::{Identity, Payer};
-use trine_core::queue::transfers::{Cluster, MoveKind, Next, Runner, Work, retry_ms};
+use trine_core::queue::transfers::{BoxFuture, Cluster, MoveKind, Next, Runner, Work, retry_ms};
 use trine_protocol::cache::Delete;
 use trine_protocol::needs::Need;
 use trine_protocol::{Error, Request, Response};
@@ -95,8 +95,8 @@ pub(super) struct Transfers {
 }
 
 impl Cluster for Transfers {
-    async fn call(&self, request: Request, payer: Payer) -> Result<Response, Error> {
-        self.gateway.call(request, CallOptions { payer, ..CallOptions::default() }).await
+    fn call(&self, request: Request, payer: Payer) -> BoxFuture<'_, Result<Response, Error>> {
+        Box::pin(self.gateway.call(request, CallOptions { payer, ..CallOptions::default() }))
     }
 
     fn authorize(&self, identity: &Identity, needs: &[Need<'_>]) -> Result<Payer, Error> {
@@ -115,9 +115,10 @@ impl Cluster for Transfers {
         self.holds.awaits_backup(group)
     }
 
-    async fn delete_records(&self, queue: &str, ids: &[u64]) {
+    fn delete_records(&self, queue: &str, ids: &[u64]) -> BoxFuture<'_, ()> {
         let delete = |id: &u64| Delete { key: self.gateway.record_key(queue, *id), through: true, ..Delete::default() };
-        join_all(ids.iter().map(|id| self.call(delete(id).into(), Payer::default()))).await;
+        let deletes = join_all(ids.iter().map(|id| self.call(delete(id).into(), Payer::default())));
+        Box::pin(async { drop(deletes.await) })
     }
 }
 
@@ -205,7 +206,7 @@ impl Transfers {
             Work::Traces { .. } | Work::Quota { .. } => None,
         };
         // Boxed, so that the runners that only wait take little memory.
-        let next = Box::pin(runner.round(self)).await;
+        let next = runner.round(self).await;
         (runner, work, next)
     }
 }

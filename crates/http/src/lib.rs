@@ -7,10 +7,13 @@
 //! | `compat` | the frozen REST routes of the replaced system |
 //! | `sqs` | Amazon SQS, on a port of its own |
 //! | `console` | the web application, which calls `v1` |
+//!
+//! [`kubernetes`] has the only HTTP requests that a node sends.
 
 mod compat;
 mod console;
 pub mod http;
+pub mod kubernetes;
 pub mod receipt;
 pub mod sqs;
 pub mod v1;

@@ -19,7 +19,6 @@
 //! - Nodes before 0.2.0 cannot be asked. They count as fit while they are connected, and no change is made while one
 //!   leads a group.
 
-mod api;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -36,6 +35,7 @@ use trine_common::config::StatefulSet;
 use trine_common::gateway::inquiry::{PodState, Question};
 use trine_common::gateway::{CallOptions, Gateway};
 use trine_core::ids::NodeId;
+use trine_http::kubernetes as api;
 use trine_protocol::cluster::{NodeStanding, Reshape, Role};
 use trine_protocol::small_code::CollectByInsert;
 

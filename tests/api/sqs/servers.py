@@ -76,7 +76,7 @@ class Cluster:
     def start(self) -> None:
         """Starts the nodes that are missing, and waits until all are ready."""
         members = [f"--member=node{it},{self.address(CLIENT, it)},127.0.0.1:{self.peer_ports[it]},{self.address(HTTP, it)}" for it in NODES]
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("TRINE_")}
+        environment = {name: value for name, value in os.environ.items() if name == "TRINE_THREADS" or not name.startswith("TRINE_")}
         for node in set(NODES) - set(self.processes):
             flags = [f"--node=node{node}", f"--data-dir={self.folder}/node{node}", f"--cluster-id={self.id}", *members]
             flags += [f"--listen-peer={self.address(PEER, node)}", f"--listen-sqs={self.address(SQS, node)}", *self.more_flags(node)]

@@ -16,6 +16,7 @@ use trine_protocol::cache::{KeyWrite, Put};
 use trine_protocol::cluster::{NodeStatus, Role};
 use trine_protocol::handshake::offers::{Greeting, SessionOffer};
 use trine_protocol::needs::{Action, Need};
+use trine_protocol::operations::Call;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::QueueNames;
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
@@ -151,7 +152,7 @@ impl Client {
             && let Some(visible) = self.access.visible(&self.admission.caller, &request)
         {
             return match self.access.rules().mode {
-                Mode::Enforce => Box::pin(visible.list(gateway, &request, options)).await,
+                Mode::Enforce => visible.list(&WithOptions(gateway, &options), &request, options.deadline).await,
                 Mode::Observe => gateway.call(request, options).await,
             };
         }
@@ -167,7 +168,8 @@ impl Client {
             return Ok(Response::ListRefusals(self.access.refusals()));
         }
         if let Request::ListSources(list) = request {
-            let listed = listing::sources((gateway, &options), list, |queue| self.may_look(queue));
+            let node = WithOptions(gateway, &options);
+            let listed = listing::sources(&node, list, |queue| self.may_look(queue));
             return Box::pin(listed).await.map(Response::ListSources);
         }
         if matches!(request, Request::Status(_) | Request::Survey(_)) {
@@ -206,6 +208,15 @@ impl Client {
                 () = &mut waits, if counted.is_some() => counted = None,
             }
         }
+    }
+}
+
+/// A gateway that executes every request with the same options.
+struct WithOptions<'a, G>(&'a G, &'a CallOptions);
+
+impl<G: Gateway> Call for WithOptions<'_, G> {
+    fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
+        Box::pin(self.0.call(request, self.1.clone()))
     }
 }
 

@@ -12,16 +12,18 @@
 
 use std::collections::BTreeMap;
 
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
 use trine_protocol::cache::Keys;
 use trine_protocol::limits::{NAME_BYTES_MAX, SCHEDULES_LISTED_MAX};
 use trine_protocol::lock::{FencePage, LockPage};
 use trine_protocol::needs::{Action, Need};
-use trine_protocol::operations::answer;
+use trine_protocol::operations::{Call, answer};
 use trine_protocol::queue::{ListSchedules, ListSources, Losses, Queues, RankQueues, Schedules, Sources, Topics};
 use trine_protocol::small_code::SharedSort;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use crate::gateway::{CallOptions, Gateway};
 use crate::paging::Listing;
 
 use super::permission::Names;
@@ -48,18 +50,20 @@ impl Visible {
     }
 
     /// Answers a listing.
-    pub(super) async fn list<G: Gateway>(
-        &self,
-        gateway: &G,
-        request: &Request,
-        options: CallOptions,
-    ) -> Result<Response, Error> {
-        request.check()?;
-        let late = |_| Error::new(ErrorCode::DeadlineExceeded, ErrorCode::DeadlineExceeded.meaning());
-        tokio::time::timeout(options.deadline, self.answer((gateway, &options), request)).await.map_err(late)?
+    pub(super) fn list<'a>(
+        &'a self,
+        node: &'a dyn Call,
+        request: &'a Request,
+        deadline: Duration,
+    ) -> BoxFuture<'a, Result<Response, Error>> {
+        Box::pin(async move {
+            request.check()?;
+            let late = |_| Error::new(ErrorCode::DeadlineExceeded, ErrorCode::DeadlineExceeded.meaning());
+            tokio::time::timeout(deadline, self.answer(node, request)).await.map_err(late)?
+        })
     }
 
-    async fn answer<G: Gateway>(&self, node: (&G, &CallOptions), request: &Request) -> Result<Response, Error> {
+    async fn answer(&self, node: &dyn Call, request: &Request) -> Result<Response, Error> {
         Ok(match request {
             Request::ListQueues(list) => {
                 let (queues, more) = self.page(node, list, &list.after).await?;
@@ -92,16 +96,10 @@ impl Visible {
     }
 
     /// The granted items after this name, and whether more follow.
-    async fn page<G: Gateway, L: Listing>(
-        &self,
-        (gateway, options): (&G, &CallOptions),
-        listing: &L,
-        after: &str,
-    ) -> Result<(Vec<L::Item>, bool), Error> {
+    async fn page<L: Listing>(&self, node: &dyn Call, listing: &L, after: &str) -> Result<(Vec<L::Item>, bool), Error> {
         let (mut page, mut after) = (Vec::new(), after.to_owned());
         while let Some(from) = self.skip_ahead(&after) {
-            let (items, more) =
-                L::items(answer::<L>(gateway.call(listing.after(from).into(), options.clone()).await?)?);
+            let (items, more) = L::items(answer::<L>(node.call(listing.after(from).into()).await?)?);
             let Some(last) = items.last() else { break };
             after = L::name(last).to_owned();
             let is_granted =
@@ -121,11 +119,7 @@ impl Visible {
     }
 
     /// Schedules are granted by their queue and ordered by their own name, so each range is listed by itself.
-    async fn schedules<G: Gateway>(
-        &self,
-        (gateway, options): (&G, &CallOptions),
-        list: &ListSchedules,
-    ) -> Result<Schedules, Error> {
+    async fn schedules(&self, node: &dyn Call, list: &ListSchedules) -> Result<Schedules, Error> {
         let mut all = BTreeMap::new();
         for range in &self.ranges {
             // One of the two begins with the other, so the greater one is the narrower.
@@ -133,7 +127,7 @@ impl Visible {
             let (mut list, mut granted) = (ListSchedules { queue_prefix, ..list.clone() }, 0);
             let mut more = list.queue_prefix.len() <= NAME_BYTES_MAX;
             while more && granted <= SCHEDULES_LISTED_MAX {
-                let page = answer::<ListSchedules>(gateway.call(list.clone().into(), options.clone()).await?)?;
+                let page = answer::<ListSchedules>(node.call(list.clone().into()).await?)?;
                 more = page.more;
                 for line in page.schedules {
                     (list.after_schedule, list.after_queue) = (line.schedule.clone(), line.queue.clone());
@@ -160,13 +154,13 @@ impl Visible {
 }
 
 /// The next sources of a dead-letter queue that the client may look at. The page is empty only if none follow.
-pub(super) async fn sources<G: Gateway>(
-    (gateway, options): (&G, &CallOptions),
+pub(super) async fn sources(
+    node: &dyn Call,
     mut list: ListSources,
     may_look: impl Fn(&str) -> bool,
 ) -> Result<Sources, Error> {
     loop {
-        let mut page = answer::<ListSources>(gateway.call(list.clone().into(), options.clone()).await?)?;
+        let mut page = answer::<ListSources>(node.call(list.clone().into()).await?)?;
         list.after = page.queues.last().cloned().unwrap_or_default();
         page.queues.retain(|queue| may_look(queue));
         if !page.more || !page.queues.is_empty() {

@@ -12,16 +12,14 @@ use std::collections::BTreeSet;
 use trine_protocol::Error;
 use trine_protocol::limits::{NAME_BYTES_MAX, PARTITIONS_MAX};
 use trine_protocol::needs::Action;
-use trine_protocol::operations::{answer, partition_names};
+use trine_protocol::operations::{Call, answer, partition_names};
 use trine_protocol::queue::{QueueNames, QueueRanking, RankQueues};
-
-use crate::gateway::{CallOptions, Gateway};
 
 use super::Permission;
 use super::permission::Names;
 
-pub(super) async fn rank<G: Gateway>(
-    (gateway, options): (&G, &CallOptions),
+pub(super) async fn rank(
+    node: &dyn Call,
     permissions: &[Permission],
     asked: &RankQueues,
 ) -> Result<QueueRanking, Error> {
@@ -29,7 +27,7 @@ pub(super) async fn rank<G: Gateway>(
     for part in parts(permissions) {
         (request.within, request.from) = (Some(part), asked.from.clone());
         loop {
-            let ranking = answer::<RankQueues>(gateway.call(request.clone().into(), options.clone()).await?)?;
+            let ranking = answer::<RankQueues>(node.call(request.clone().into()).await?)?;
             if !all.absorb(ranking, &mut request) {
                 break;
             }

@@ -4,12 +4,14 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trine_core::ids::NodeId;
 use trine_core::node::Roster;
 use trine_core::node::repair::rebuild::{Readmit, ReplicaReport};
 use trine_protocol::cache::Explained;
 use trine_protocol::cluster::{ClusterEvent, HoldMoves, NodeStatus, NoteBackup};
+use trine_protocol::codec;
 use trine_protocol::needs::{Action, Need};
 
 use super::vitals::Vitals;
@@ -102,6 +104,18 @@ pub enum PodState {
     Stopping,
     /// The node was removed, and has handed everything over.
     Left,
+}
+
+impl Report {
+    /// The body of its frame.
+    pub fn encode(&self) -> Bytes {
+        codec::encode(self)
+    }
+
+    /// None if the body is malformed.
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        codec::decode("Report", body).ok()
+    }
 }
 
 impl From<NodeStatus> for Report {

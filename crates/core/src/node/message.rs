@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
-use trine_protocol::{Error, Request, Response};
+use trine_protocol::{Error, Request, Response, codec};
 
 use crate::cache::{BusMessage, Room, UsesNews};
 use crate::ids::{GroupId, Index};
@@ -111,4 +111,18 @@ pub struct Answer {
 pub struct PeerBatch {
     /// Each with its group.
     pub messages: Vec<(GroupId, GroupMessage)>,
+}
+
+// The server calls these rather than the generic codec, which would be compiled in its crate: the last of a build.
+impl PeerBatch {
+    /// Appends one item of [`PeerBatch::messages`].
+    pub fn encode_item(group: GroupId, message: &GroupMessage, bytes: &mut Vec<u8>) {
+        codec::encode_into(&(group, message), bytes);
+    }
+
+    /// # Errors
+    /// `MalformedBody`.
+    pub fn decode(body: &[u8]) -> Result<Self, Error> {
+        codec::decode("PeerBatch", body)
+    }
 }

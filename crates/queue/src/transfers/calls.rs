@@ -16,8 +16,8 @@ use trine_base::ledger::Payer;
 use trine_protocol::Error;
 use trine_protocol::limits::BATCH_MAX;
 
+use super::Next;
 use super::link::Link;
-use super::{Cluster, Next};
 use crate::request::transfer::{CallState, Interest, OpenCall, Query, Step};
 
 /// The moves of one job that a poll follows. A dead letter stays after a hundred.
@@ -51,7 +51,7 @@ impl CallRunner {
         self.idle_passes = 0;
     }
 
-    pub(super) async fn round(&mut self, link: &Link<'_, impl Cluster>) -> Result<Next, Error> {
+    pub(super) async fn round(&mut self, link: &Link<'_>) -> Result<Next, Error> {
         let page: Vec<OpenCall> =
             link.read(Query::OpenCalls { queue: self.queue.clone(), after: self.after.clone() }).await?;
         if page.is_empty() && self.after.is_empty() {
@@ -78,7 +78,7 @@ impl CallRunner {
     /// Asks one queue, and acts on its answers. Adds the jobs that have left it to `moved`.
     async fn poll(
         &mut self,
-        link: &Link<'_, impl Cluster>,
+        link: &Link<'_>,
         queue: String,
         calls: Vec<(OpenCall, String)>,
         moved: &mut CallsByQueue,

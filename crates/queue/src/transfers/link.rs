@@ -23,8 +23,8 @@ const REPORT_EVERY: u32 = 60;
 pub(super) type Contents = BTreeMap<Index, MessageContent>;
 
 /// The way to one group.
-pub(super) struct Link<'a, C> {
-    pub(super) cluster: &'a C,
+pub(super) struct Link<'a> {
+    pub(super) cluster: &'a dyn Cluster,
     pub(super) group: u32,
 }
 
@@ -36,7 +36,7 @@ pub(super) fn decode<T: DeserializeOwned>(result: &[u8]) -> Result<T, Error> {
     record::decode(&[], result).map_err(|_| unreadable())
 }
 
-impl<C: Cluster> Link<'_, C> {
+impl Link<'_> {
     /// The way to the group of a queue.
     pub(super) fn to(&self, queue: &str) -> Self {
         Self { cluster: self.cluster, group: self.cluster.group_of(queue) }

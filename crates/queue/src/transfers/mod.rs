@@ -43,6 +43,8 @@ mod subscriptions;
 mod targets;
 mod upkeep;
 
+use std::pin::Pin;
+
 use calls::CallRunner;
 use link::Link;
 use moves::MoveRunner;
@@ -65,11 +67,13 @@ const RETRY_MS_PER_RUNNER: u64 = 20;
 const LONGEST_RETRY_MS_MIN: u64 = 500;
 const LONGEST_RETRY_MS_MAX: u64 = 30_000;
 
+/// A future of any type.
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
 /// What a [`Runner`] needs of its node.
-#[expect(async_fn_in_trait, reason = "only the server's futures have to be `Send`, and it knows their types")]
-pub trait Cluster {
+pub trait Cluster: Sync {
     /// Executes a request with all permissions.
-    async fn call(&self, request: Request, payer: Payer) -> Result<Response, Error>;
+    fn call(&self, request: Request, payer: Payer) -> BoxFuture<'_, Result<Response, Error>>;
 
     /// The present quotas of an identity.
     ///
@@ -87,7 +91,7 @@ pub trait Cluster {
     fn awaits_backup(&self, group: u32) -> bool;
 
     /// Deletes the records of these jobs from the cache. If that fails, they expire.
-    async fn delete_records(&self, queue: &str, ids: &[u64]);
+    fn delete_records(&self, queue: &str, ids: &[u64]) -> BoxFuture<'_, ()>;
 }
 
 /// What follows a round of a [`Runner`].
@@ -146,18 +150,20 @@ impl Runner {
     }
 
     /// Does the next round, which handles at most a page of messages.
-    pub async fn round(&mut self, cluster: &impl Cluster) -> Next {
-        let link = Link { cluster, group: self.group };
-        let result = match &mut self.task {
-            Task::Move(runner) => runner.round(&link).await,
-            Task::Subscription(runner) => runner.round(&link).await,
-            Task::Calls(runner) => runner.round(&link).await,
-            Task::Traces { queue } => upkeep::check_traces(&link, queue).await,
-            Task::Quota { identity, group } => upkeep::poll_quota(&link, identity, *group).await,
-        };
-        // The runners record the errors of targets. These are of the leader's own group, where nothing can be recorded.
-        self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
-        result.unwrap_or(Next::Retry(self.failures))
+    pub fn round<'a>(&'a mut self, cluster: &'a dyn Cluster) -> BoxFuture<'a, Next> {
+        Box::pin(async move {
+            let link = Link { cluster, group: self.group };
+            let result = match &mut self.task {
+                Task::Move(runner) => runner.round(&link).await,
+                Task::Subscription(runner) => runner.round(&link).await,
+                Task::Calls(runner) => runner.round(&link).await,
+                Task::Traces { queue } => upkeep::check_traces(&link, queue).await,
+                Task::Quota { identity, group } => upkeep::poll_quota(&link, identity, *group).await,
+            };
+            // The runners record the errors of targets. These are of the leader's own group, where nothing can be recorded.
+            self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
+            result.unwrap_or(Next::Retry(self.failures))
+        })
     }
 }
 

@@ -1,32 +1,43 @@
 //! Drives a [`Runner`] one request at a time, so that a test or the simulator decides what happens in between.
 
-use std::cell::Cell;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use trine_base::ledger::{Identity, Payer};
 use trine_protocol::needs::Need;
 use trine_protocol::{Error, Request, Response};
 
-use super::{Cluster, Next, Runner, Work};
+use super::{BoxFuture, Cluster, Next, Runner, Work};
 
 /// A cluster without an access file, whose requests wait for [`Stepper::answer`].
 struct Mailbox {
     group_of: fn(&str) -> u32,
     wall_ms: u64,
-    awaits_backup: Cell<bool>,
-    request: Cell<Option<Request>>,
-    result: Cell<Option<Result<Response, Error>>>,
-    last_round: Cell<Option<Next>>,
+    contents: Mutex<Contents>,
+}
+
+#[derive(Default)]
+struct Contents {
+    awaits_backup: bool,
+    request: Option<Request>,
+    result: Option<Result<Response, Error>>,
+    last_round: Option<Next>,
+}
+
+impl Mailbox {
+    fn open(&self) -> MutexGuard<'_, Contents> {
+        self.contents.lock().expect("nothing panics under this lock")
+    }
 }
 
 impl Cluster for Mailbox {
-    async fn call(&self, request: Request, _: Payer) -> Result<Response, Error> {
-        self.request.set(Some(request));
-        poll_fn(|_| self.result.take().map_or(Poll::Pending, Poll::Ready)).await
+    fn call(&self, request: Request, _: Payer) -> BoxFuture<'_, Result<Response, Error>> {
+        self.open().request = Some(request);
+        Box::pin(poll_fn(|_| self.open().result.take().map_or(Poll::Pending, Poll::Ready)))
     }
 
     fn authorize(&self, _: &Identity, _: &[Need<'_>]) -> Result<Payer, Error> {
@@ -42,11 +53,13 @@ impl Cluster for Mailbox {
     }
 
     fn awaits_backup(&self, _: u32) -> bool {
-        self.awaits_backup.get()
+        self.open().awaits_backup
     }
 
     /// It has no cache.
-    async fn delete_records(&self, _: &str, _: &[u64]) {}
+    fn delete_records(&self, _: &str, _: &[u64]) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// A runner that does one round after the other, without pauses. Dropping it is a crash of its leader.
@@ -59,19 +72,13 @@ pub struct Stepper {
 impl Stepper {
     /// Begins work of a group, with a wall clock that stands still.
     pub fn new(group: u32, work: Work, group_of: fn(&str) -> u32, wall_ms: u64) -> Self {
-        let mailbox = Rc::new(Mailbox {
-            group_of,
-            wall_ms,
-            awaits_backup: Cell::default(),
-            request: Cell::default(),
-            result: Cell::default(),
-            last_round: Cell::default(),
-        });
+        let mailbox = Rc::new(Mailbox { group_of, wall_ms, contents: Mutex::default() });
         let cluster = Rc::clone(&mailbox);
         let rounds = Box::pin(async move {
             let mut runner = Runner::new(group, work);
-            while cluster.last_round.get() != Some(Next::Done) {
-                cluster.last_round.set(Some(runner.round(&*cluster).await));
+            while cluster.open().last_round != Some(Next::Done) {
+                let next = runner.round(&*cluster).await;
+                cluster.open().last_round = Some(next);
             }
         });
         let mut stepper = Self { mailbox, rounds, request: None };
@@ -87,19 +94,19 @@ impl Stepper {
     /// Takes the result of that request. If that ends a round, returns what a server would do next.
     pub fn answer(&mut self, result: Result<Response, Error>) -> Option<Next> {
         self.request.as_ref()?;
-        self.mailbox.result.set(Some(result));
+        self.mailbox.open().result = Some(result);
         self.run();
-        self.mailbox.last_round.take()
+        self.mailbox.open().last_round.take()
     }
 
     /// Sets the answer to [`Cluster::awaits_backup`].
     pub fn set_awaits_backup(&self, awaits: bool) {
-        self.mailbox.awaits_backup.set(awaits);
+        self.mailbox.open().awaits_backup = awaits;
     }
 
     fn run(&mut self) {
         let is_done = self.rounds.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
-        self.request = if is_done { None } else { self.mailbox.request.take() };
+        self.request = if is_done { None } else { self.mailbox.open().request.take() };
     }
 }
 

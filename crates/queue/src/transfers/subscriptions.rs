@@ -6,8 +6,8 @@ use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::queue::{BatchMessage, EnqueueBatch, Header, MessageContent};
 
+use super::Next;
 use super::link::{Contents, Link, error_text, is_worth_recording};
-use super::{Cluster, Next};
 use crate::request::transfer::{Copied, Query, Step, SubscriptionPage};
 
 /// The pause of a runner that has nothing to send but cannot end, because of a backup or a paused topic.
@@ -34,7 +34,7 @@ impl SubscriptionRunner {
         Self { id, queue, sent_through: 0, unconfirmed: 0, failures: 0, may_be_full: false }
     }
 
-    pub(super) async fn round(&mut self, link: &Link<'_, impl Cluster>) -> Result<Next, Error> {
+    pub(super) async fn round(&mut self, link: &Link<'_>) -> Result<Next, Error> {
         let subscription = self.id;
         let count_max = if self.failures > 1 { 1 } else { BATCH_MAX };
         let query = Query::Subscription { id: subscription, after: self.sent_through, count_max };
@@ -82,12 +82,7 @@ impl SubscriptionRunner {
     }
 
     /// Sends the messages of a page. Fails if the queue has taken none of them.
-    async fn send(
-        &mut self,
-        link: &Link<'_, impl Cluster>,
-        page: &SubscriptionPage,
-        mut contents: Contents,
-    ) -> Result<(), Error> {
+    async fn send(&mut self, link: &Link<'_>, page: &SubscriptionPage, mut contents: Contents) -> Result<(), Error> {
         let Some(first) = contents.values().next() else { return Ok(()) };
         let needs = [Need::On(Action::QueueTake, &page.topic), Need::On(Action::QueueSend, &self.queue)];
         let payer = link.cluster.authorize(&page.identity, &needs)?;

@@ -4,7 +4,6 @@ use trine_protocol::Error;
 use trine_protocol::placement::{hash, partition, partition_name, partition_of};
 use trine_protocol::queue::{Header, SCHEDULE_KEY_PREFIX};
 
-use super::Cluster;
 use super::link::Link;
 use crate::request::past;
 use crate::request::transfer::{Candidate, MoveKind};
@@ -20,7 +19,7 @@ pub(super) struct Route {
 impl Route {
     /// Reads the partitions of a destination. `seed` spreads the pages of a move over them.
     pub(super) async fn find(
-        link: &Link<'_, impl Cluster>,
+        link: &Link<'_>,
         kind: MoveKind,
         destination: &str,
         goes_back: bool,

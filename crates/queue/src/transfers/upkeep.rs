@@ -3,15 +3,15 @@
 use trine_base::ledger::Identity;
 use trine_protocol::Error;
 
+use super::Next;
 use super::link::Link;
-use super::{Cluster, Next};
 use crate::request::transfer::{DueTraces, Excess, Query, Step};
 
 /// The pause between two polls while an identity is over its quota, or its jobs keep moving.
 const QUOTA_POLL_MS: u64 = 250;
 
 /// Removes the traces of the jobs that a queue no longer knows: see `jobs::moves::traces`.
-pub(super) async fn check_traces(link: &Link<'_, impl Cluster>, queue: &str) -> Result<Next, Error> {
+pub(super) async fn check_traces(link: &Link<'_>, queue: &str) -> Result<Next, Error> {
     let DueTraces { rows, new_ids } = link.read(Query::Traces { queue: queue.to_owned() }).await?;
     if rows.is_empty() {
         return Ok(Next::Done);
@@ -22,7 +22,7 @@ pub(super) async fn check_traces(link: &Link<'_, impl Cluster>, queue: &str) -> 
 }
 
 /// Updates by how much an identity is over its quotas in another group: see `store::excess`.
-pub(super) async fn poll_quota(link: &Link<'_, impl Cluster>, identity: &Identity, group: u32) -> Result<Next, Error> {
+pub(super) async fn poll_quota(link: &Link<'_>, identity: &Identity, group: u32) -> Result<Next, Error> {
     let known: Option<(Excess, u64)> = link.read(Query::KnownExcess { identity: identity.clone(), group }).await?;
     let Some((known, version)) = known else { return Ok(Next::Done) };
     // An identity that the access file no longer has can send nothing anyway.

@@ -1,5 +1,6 @@
 //! One connection to Redis: requests, and the subscription to changes by others.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,13 +104,20 @@ impl Server {
         Ok(Scan::new(self.dial(AsyncConnectionConfig::new()).await?, prefix))
     }
 
-    async fn dial(&self, config: AsyncConnectionConfig) -> Result<MultiplexedConnection, MemoryError> {
-        let config = config.set_connection_timeout(Some(CONNECT_TIMEOUT)).set_response_timeout(Some(ANSWER_TIMEOUT));
-        let connecting = self.client.get_multiplexed_async_connection_with_config(&config);
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT * 2, connecting).await;
-        connected
-            .map_err(|_| MemoryError::Lost("it does not answer".into()))?
-            .map_err(|error| lost_or_refused(&error, ""))
+    /// Boxed, so that the library's code for a connection is compiled in this crate and not in the caller's.
+    fn dial(
+        &self,
+        config: AsyncConnectionConfig,
+    ) -> Pin<Box<dyn Future<Output = Result<MultiplexedConnection, MemoryError>> + Send + '_>> {
+        Box::pin(async move {
+            let config =
+                config.set_connection_timeout(Some(CONNECT_TIMEOUT)).set_response_timeout(Some(ANSWER_TIMEOUT));
+            let connecting = self.client.get_multiplexed_async_connection_with_config(&config);
+            let connected = tokio::time::timeout(CONNECT_TIMEOUT * 2, connecting).await;
+            connected
+                .map_err(|_| MemoryError::Lost("it does not answer".into()))?
+                .map_err(|error| lost_or_refused(&error, ""))
+        })
     }
 
     /// Connects, and subscribes to changes by other clients. If `pushes` is full, the connection closes.

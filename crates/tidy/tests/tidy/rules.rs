@@ -113,6 +113,7 @@ fn is_of_binary(path: &str) -> bool {
 const FORBIDDEN: &[(&str, &[&str])] = &[
     ("src/server/", &["trine_cli"]),
     ("src/api/", &["trine_cli", "trine_common::access", "trine_common::config"]),
+    ("crates/http/src/kubernetes.rs", &["trine_common::access"]),
     ("crates/http/src/", &["trine_common::access", "trine_common::config"]),
 ];
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use trine_core::ids::GroupId;
 use trine_core::node::message::{GroupMessage, PeerBatch};
 use trine_core::raft;
-use trine_protocol::{Error, codec};
+use trine_protocol::Error;
 
 /// Bytes from which a body takes no further message: as much as one append, so that a heartbeat never waits behind
 /// several.
@@ -37,7 +37,7 @@ pub fn put_body(buffer: &mut Vec<u8>, messages: &[(GroupId, Arc<GroupMessage>)])
             // A vector that grows by large entries is copied at each of them.
             buffer.reserve(entries.iter().map(|entry| entry.data.len() + AROUND_ENTRY_BYTES).sum());
         }
-        codec::encode_into(&(group, &**message), buffer);
+        PeerBatch::encode_item(*group, message, buffer);
         if count > 0 && buffer.len() - start > BATCH_BYTES_MAX {
             buffer.truncate(before);
             break;
@@ -57,7 +57,7 @@ pub fn put_body(buffer: &mut Vec<u8>, messages: &[(GroupId, Arc<GroupMessage>)])
 /// # Errors
 /// `MalformedBody`.
 pub fn decode(body: &[u8]) -> Result<PeerBatch, Error> {
-    codec::decode("PeerBatch", body)
+    PeerBatch::decode(body)
 }
 
 #[cfg(test)]
@@ -66,8 +66,8 @@ mod tests {
     use trine_core::cache::{BusMessage, LeaseTag, ToHome, Versioned};
     use trine_core::ids::NodeId;
     use trine_core::node::message::Forward;
-    use trine_protocol::ErrorCode;
     use trine_protocol::cache::{Put, Version};
+    use trine_protocol::{ErrorCode, codec};
 
     use super::*;
 

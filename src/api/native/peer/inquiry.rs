@@ -37,7 +37,7 @@ impl Reporter {
     pub(super) async fn answer<S: AsyncRead + AsyncWrite + Unpin>(&self, mut connection: Connection<S>) -> Option<()> {
         let frame = connection.read_frame().await.ok()?.filter(|frame| frame.kind == Kind::Peer)?;
         let report = (self.0)(codec::decode("Question", &frame.body).ok()?).await;
-        connection.put_frame(&Frame::peer(codec::encode(&report))).ok()?;
+        connection.put_frame(&Frame::peer(report.encode())).ok()?;
         connection.flush().await.ok()
     }
 }
@@ -68,5 +68,5 @@ pub(super) async fn ask(
     Welcome::from_frame(&connection.read_frame().await.ok()??).ok()?;
     connection.put_frame(&Frame::peer(codec::encode(question))).ok()?;
     let frame = connection.read_frame().await.ok()?.filter(|frame| frame.kind == Kind::Peer)?;
-    codec::decode::<Report>("Report", &frame.body).ok().filter(|report| report.status.node == node.as_str())
+    Report::decode(&frame.body).filter(|report| report.status.node == node.as_str())
 }

@@ -6,12 +6,11 @@ use trine_protocol::{Error, ErrorCode};
 
 use crate::request::transfer::{BatchId, JobRecord, Move, MoveKind, Outgoing, Query, Step, Verdict};
 use crate::request::{CopyKind, past};
-use crate::transfers::Cluster;
 use crate::transfers::link::{Contents, Link};
 
 /// Ends a batch. The `known` contents save reading its bodies a second time.
 pub(super) async fn send(
-    link: &Link<'_, impl Cluster>,
+    link: &Link<'_>,
     of: &Move,
     id: BatchId,
     to: &str,

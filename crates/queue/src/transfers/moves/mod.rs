@@ -20,9 +20,9 @@ use trine_protocol::needs::{Action, Need};
 use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, ErrorCode};
 
+use super::Next;
 use super::link::{Contents, Link, error_text, is_worth_recording};
 use super::targets::Route;
-use super::{Cluster, Next};
 use crate::request::transfer::{Batch, BatchId, Candidate, Move, MoveKind, MovePage, MoveTerms, Query, Step, Verdict};
 
 /// The error of a move that has had to leave jobs behind.
@@ -96,7 +96,7 @@ impl MoveRunner {
         matches!(self.of.kind, MoveKind::Task(_))
     }
 
-    pub(super) async fn round(&mut self, link: &Link<'_, impl Cluster>) -> Result<Next, Error> {
+    pub(super) async fn round(&mut self, link: &Link<'_>) -> Result<Next, Error> {
         let Some(scan) = self.scans.front() else { return self.end(link).await };
         let count_max = if scan.failures > 1 && self.of.kind != MoveKind::ToPartitions { 1 } else { self.page_size };
         let query = Query::Move { of: self.of.clone(), after: scan.after, count_max };
@@ -133,7 +133,7 @@ impl MoveRunner {
         move |destination| own.as_ref().map_or_else(|| !of_others.contains(destination), |own| own == destination)
     }
 
-    async fn end(&mut self, link: &Link<'_, impl Cluster>) -> Result<Next, Error> {
+    async fn end(&mut self, link: &Link<'_>) -> Result<Next, Error> {
         self.record_error(link).await?;
         if self.is_task() {
             link.tell(Step::EndTask { of: self.of.clone(), version: self.version, error: self.failure.clone() })
@@ -148,13 +148,7 @@ impl MoveRunner {
     }
 
     /// Ends a batch whose round has failed, or that a former leader has left.
-    async fn resume_batch(
-        &mut self,
-        link: &Link<'_, impl Cluster>,
-        id: BatchId,
-        batch: &Batch,
-        terms: Option<&MoveTerms>,
-    ) -> Next {
+    async fn resume_batch(&mut self, link: &Link<'_>, id: BatchId, batch: &Batch, terms: Option<&MoveTerms>) -> Next {
         match self.send_batch(link, id, &batch.to, None).await {
             // Some of its jobs may have gone back behind the scan.
             Ok(_) => self.scans[0] = self.scans[0].restarted(),
@@ -169,7 +163,7 @@ impl MoveRunner {
 
     async fn send_batch(
         &mut self,
-        link: &Link<'_, impl Cluster>,
+        link: &Link<'_>,
         id: BatchId,
         to: &str,
         known: Option<&mut Contents>,
@@ -185,13 +179,7 @@ impl MoveRunner {
         Ok(verdict)
     }
 
-    async fn move_page(
-        &mut self,
-        link: &Link<'_, impl Cluster>,
-        terms: &MoveTerms,
-        page: MovePage,
-        mut contents: Contents,
-    ) -> Next {
+    async fn move_page(&mut self, link: &Link<'_>, terms: &MoveTerms, page: MovePage, mut contents: Contents) -> Next {
         let per_second = if terms.task.per_second == 0 { PER_SECOND_DEFAULT } else { terms.task.per_second };
         let count_max = if self.is_task() { (per_second / ROUNDS_PER_SECOND).clamp(1, BATCH_MAX) } else { BATCH_MAX };
         let listed = page.candidates.len();
@@ -248,7 +236,7 @@ impl MoveRunner {
     /// Moves jobs to one destination, with a batch for each partition.
     async fn move_jobs(
         &mut self,
-        link: &Link<'_, impl Cluster>,
+        link: &Link<'_>,
         terms: &MoveTerms,
         destination: &str,
         jobs: Vec<Candidate>,
@@ -295,7 +283,7 @@ impl MoveRunner {
     /// How many jobs to send to a queue. Asking first keeps them in their own queue while it would refuse them.
     async fn room_at(
         &self,
-        link: &Link<'_, impl Cluster>,
+        link: &Link<'_>,
         terms: &MoveTerms,
         route: &Route,
         to: &str,
@@ -359,7 +347,7 @@ impl MoveRunner {
     }
 
     /// Records the error of the first destination that waits, or that none does.
-    async fn record_error(&mut self, link: &Link<'_, impl Cluster>) -> Result<(), Error> {
+    async fn record_error(&mut self, link: &Link<'_>) -> Result<(), Error> {
         let recorded = self.recorded.as_deref().unwrap_or_default();
         let error = match self.scans.iter().filter(|scan| scan.failures > 0).min_by_key(|scan| &scan.destination) {
             Some(scan) if is_worth_recording(&scan.error, recorded, scan.failures) => scan.error.clone(),

@@ -7,6 +7,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
 use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Request, StatusCode};
@@ -26,9 +27,12 @@ const OBJECT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 type Failed = Box<dyn Error + Send + Sync>;
 
+/// Makes the path of an object from the name of the pod's namespace.
+type PathIn<'a> = &'a (dyn Fn(&str) -> String + Sync);
+
 /// Why the number of pods is unknown.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unknown {
+pub enum Unknown {
     /// An uninstall looks the same: it removes the set, the role and the account.
     #[error("the API server answers {0}: unless the set is being deleted, let the pods' service account `get` it")]
     Refused(StatusCode),
@@ -37,36 +41,39 @@ pub(super) enum Unknown {
 }
 
 /// The pods that the set should have; 0 if it is being deleted.
-pub(super) async fn replicas(set: &StatefulSet) -> Result<usize, Unknown> {
+pub async fn replicas(set: &StatefulSet) -> Result<usize, Unknown> {
     let object =
-        get(set, |namespace| format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{}", set.name)).await?;
+        get(set, &|namespace| format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{}", set.name)).await?;
     let replicas = object["spec"]["replicas"].as_u64().and_then(|replicas| usize::try_from(replicas).ok());
     let replicas = replicas.ok_or_else(|| Unknown::Unreachable("the answer has no spec.replicas".into()))?;
     Ok(if is_being_deleted(&object) { 0 } else { replicas })
 }
 
 /// Kubernetes deletes the pods of a namespace first, and the set only when they are gone.
-pub(super) async fn is_namespace_being_deleted(set: &StatefulSet) -> bool {
-    get(set, |namespace| format!("/api/v1/namespaces/{namespace}")).await.is_ok_and(|object| is_being_deleted(&object))
+pub async fn is_namespace_being_deleted(set: &StatefulSet) -> bool {
+    get(set, &|namespace| format!("/api/v1/namespaces/{namespace}")).await.is_ok_and(|object| is_being_deleted(&object))
 }
 
 fn is_being_deleted(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
 
-async fn get(set: &StatefulSet, path: impl FnOnce(&str) -> String) -> Result<Value, Unknown> {
-    let answer = tokio::time::timeout(ANSWER_MAX, exchange(set, path)).await;
-    let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {ANSWER_MAX:?}").into()));
-    match answer.map_err(Unknown::Unreachable)? {
-        (StatusCode::OK, object) => Ok(object),
-        (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND), _) => {
-            Err(Unknown::Refused(status))
+/// Boxed, so that hyper's client is compiled in this crate and not in the caller's.
+fn get<'a>(set: &'a StatefulSet, path: PathIn<'a>) -> BoxFuture<'a, Result<Value, Unknown>> {
+    Box::pin(async move {
+        let answer = tokio::time::timeout(ANSWER_MAX, exchange(set, path)).await;
+        let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {ANSWER_MAX:?}").into()));
+        match answer.map_err(Unknown::Unreachable)? {
+            (StatusCode::OK, object) => Ok(object),
+            (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND), _) => {
+                Err(Unknown::Refused(status))
+            }
+            (status, _) => Err(Unknown::Unreachable(format!("the answer is {status}").into())),
         }
-        (status, _) => Err(Unknown::Unreachable(format!("the answer is {status}").into())),
-    }
+    })
 }
 
-async fn exchange(set: &StatefulSet, path: impl FnOnce(&str) -> String) -> Result<(StatusCode, Value), Failed> {
+async fn exchange(set: &StatefulSet, path: PathIn<'_>) -> Result<(StatusCode, Value), Failed> {
     // The files are in memory, so reading them does not block.
     let file = |name: &str| {
         let path = set.service_account.join(name);
