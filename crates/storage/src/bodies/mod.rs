@@ -171,6 +171,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
     }
 
     /// The file, the offset and the length of a body's record.
+    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn place_of(&self, group: GroupId, id: Index) -> Option<(String, u64, u64)> {
         let BodyLocation { file, offset, bytes } = self.bucket(group, bucket_of(id)).ok()?.get(id)?;
         Some((files::name_of(file), offset, files::HEADER_BYTES as u64 + u64::from(bytes)))
